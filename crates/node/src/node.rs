@@ -53,8 +53,8 @@ pub(crate) enum Work {
 /// One whole node. See the crate's documentation.
 pub struct Node {
     pub(crate) config: NodeConfig,
-    /// The term of `default` that the disk knew when this life began: no earlier life led a later one.
-    pub(crate) recovered_term: u64,
+    /// The first term of `default` that this life has led. Earlier lives, also those of a folder that is lost, led only terms before it.
+    pub(crate) first_led_term: Option<u64>,
     pub(crate) replicas: Vec<Replica>,
     pub(crate) pending: PendingTable,
     pub(crate) arena: DraftArena,
@@ -107,7 +107,6 @@ impl core::fmt::Debug for Node {
 impl Node {
     pub(crate) fn new(config: NodeConfig, replicas: Vec<Replica>, life: u64, durable: Lsn) -> Node {
         assert!(replicas.len() == crate::GROUPS.len(), "one replica per group");
-        let recovered_term = replicas[DEFAULT_AT].raft.term();
         let Machine::Catalog(catalog) = &replicas[CATALOG_AT].machine else {
             unreachable!("the catalog's replica holds the catalog")
         };
@@ -115,7 +114,7 @@ impl Node {
         let clocks = Clocks::new(config.id, config.clock_skew_bound_ms);
         let mut node = Node {
             config,
-            recovered_term,
+            first_led_term: None,
             replicas,
             pending: PendingTable::default(),
             arena: DraftArena::default(),
@@ -224,6 +223,9 @@ impl Node {
         replica.raft.assert_invariants();
         self.absorb(at, context, out);
         if at == DEFAULT_AT {
+            if self.replicas[at].leads() {
+                self.first_led_term.get_or_insert(self.replicas[at].raft.term());
+            }
             self.follow_voters();
             let bounded = !self.replicas[at].leads() || self.clocks.knows_majority();
             assert!(bounded, "who leads has heard a majority's clocks, or its stamps would have no bound");

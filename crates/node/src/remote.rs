@@ -41,8 +41,8 @@ impl Node {
         self.counters.forwards_taken += 1;
         let raft = &self.replicas[DEFAULT_AT].raft;
         let serves = raft.role() == Role::Leader && raft.term() == term;
-        if (1..=self.recovered_term).contains(&term) {
-            // An earlier life of this node may have led that term and taken this very command, and what follows it; the network kept a copy
+        if self.first_led_term.is_none_or(|first| term < first) {
+            // An earlier life of this node led that term, and may have taken this very command, and what follows it; the network kept a copy
             // back. Sent back, even a read would take the writes behind it along, to be applied twice.
             return self.answer_forward(key, generation, place, Resolution::Uncertain, out);
         }

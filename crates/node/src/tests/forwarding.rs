@@ -92,8 +92,13 @@ fn several_commands_are_redirected_in_order() {
 #[test]
 fn a_command_of_another_term_is_sent_back() {
     let mut cluster = Cluster::new(3, Reads::Lease);
-    let term = cluster.raft(cluster.pair().0).term();
-    for wrong in [term - 1, term + 1] {
+    let (leader, other) = cluster.pair();
+    let led_before = cluster.raft(leader).term();
+    cluster.hand_over(DEFAULT, other);
+    cluster.hand_over(DEFAULT, leader);
+    let term = cluster.raft(leader).term();
+    assert!(led_before < term);
+    for wrong in [led_before, term + 1] {
         let replies = replies_to(&mut cluster, vec![forward(1, wrong, 1, 0, "INCR n")]);
         assert_eq!(replies.len(), 1);
         assert!(is_redirect(&replies[0]));
@@ -177,8 +182,7 @@ fn a_copy_for_an_earlier_life_is_uncertain() {
 
 /// Guards a write that was carried out, and whose answer was lost: a copy of the read before it reaches the leader's next life, and must not
 /// bring both back.
-#[test]
-fn a_copy_of_a_read_takes_no_write_along() {
+fn copy_reaches_next_life(loses_folder: bool) {
     let mut cluster = Cluster::new(3, Reads::Lease);
     let (leader, other) = cluster.pair();
     cluster.network(|packet| if is_forward(packet) { Fate::Waits } else { Fate::Arrives });
@@ -188,11 +192,25 @@ fn a_copy_of_a_read_takes_no_write_along() {
     sent.iter().for_each(|packet| cluster.deliver(packet.clone()));
     cluster.settle();
     cluster.crash(leader, false);
+    if loses_folder {
+        cluster.furnish(leader, 2);
+    }
     cluster.start(leader);
     cluster.network_heals();
     cluster.deliver(sent[0].clone());
     assert_eq!(cluster.until_told(&asked), ["-CLUSTERDOWN", "-UNCERTAIN"]);
     assert_eq!(cluster.run(other, 2, "GET n"), "1");
+}
+
+#[test]
+fn a_copy_of_a_read_takes_no_write_along() {
+    copy_reaches_next_life(false);
+}
+
+/// An empty folder does not know which terms the node has led.
+#[test]
+fn a_copy_for_a_lost_folder_takes_no_write_along() {
+    copy_reaches_next_life(true);
 }
 
 /// An answer to a command of an earlier life, or of a generation that was given up, is for nobody.

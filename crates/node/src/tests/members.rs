@@ -12,7 +12,7 @@ use crate::{
 
 impl Cluster {
     /// A folder for a node that joins, under a life of its own; it asks the founders.
-    fn furnish(&mut self, id: u64, incarnation: u64) -> Member {
+    pub(super) fn furnish(&mut self, id: u64, incarnation: u64) -> Member {
         let founders = self.configs.len().min(3) as u64;
         let mut own = members(id).pop().expect("ids count from 1");
         own.incarnation = incarnation;
@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     /// Has whoever leads a group hand it over, until this node leads it.
-    fn hand_over(&mut self, group: GroupId, to: u64) {
+    pub(super) fn hand_over(&mut self, group: GroupId, to: u64) {
         for _ in 0..500 {
             match self.leader_of(group) {
                 Some(leader) if leader == to => return,
