@@ -228,7 +228,7 @@ async fn ask(
 ) -> Result<(), Failure> {
     let kind = if load.op == Op::Incr { b'n' } else { b'k' };
     let value = value(load.value_bytes);
-    let mut random = Random::new(load.seed ^ client.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let mut random = Random::of_client(load.seed, client);
     let mut keys = vec![key(kind, 0); load.pipelining];
     let mut start = Instant::now();
     while shared.phase.load(Ordering::Relaxed) != ENDED {
@@ -335,6 +335,11 @@ impl Random {
         Random(seed)
     }
 
+    /// One client's. Its start is drawn: starts that differ by multiples of the step would give all clients the same keys, a few requests apart.
+    fn of_client(seed: u64, client: u64) -> Random {
+        Random::new(seed ^ Random::new(client).below(u64::MAX))
+    }
+
     /// A number below `bound`.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -353,6 +358,17 @@ mod tests {
     fn keys_have_one_length_and_differ() {
         assert_eq!(&key(b'k', 7), b"k000000007");
         assert_eq!(&key(b'n', 123_456_789), b"n123456789");
+    }
+
+    #[test]
+    fn clients_draw_keys_independently() {
+        let mut seen = std::collections::BTreeSet::new();
+        for client in 0..64 {
+            let mut random = Random::of_client(1, client);
+            seen.extend((0..100).map(|_| random.below(KEYS as u64)));
+        }
+        // 6,400 draws out of 10,000 give 4,727 different ones on average.
+        assert!((4_600..4_850).contains(&seen.len()), "{}", seen.len());
     }
 
     #[test]
