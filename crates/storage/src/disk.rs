@@ -34,6 +34,11 @@ pub trait File: std::fmt::Debug {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset`, growing the file (with zeros between) as needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// The same, for bytes that nobody will read soon: they need not stay in memory. Fastest if they begin in the page (4 KiB) in which
+    /// the last ones ended, and end with one. The file must not be written through another handle meanwhile.
+    fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_at(offset, bytes)
+    }
     /// Makes all bytes written so far, and the length, durable (`fdatasync`).
     fn sync(&self) -> io::Result<()>;
     /// Length of the file.

@@ -2,15 +2,14 @@
 
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
-use rustix::io::retry_on_intr;
+use rustix::fs::{FlockOperation, flock};
 
-use crate::disk::{Disk, File};
+use crate::disk::Disk;
 use crate::error::StorageError;
+use crate::real_file::RealFile;
 
 const LOCK: &str = "lock";
 
@@ -107,11 +106,11 @@ impl Disk for FileDisk {
 
     fn create(&self, name: &str) -> io::Result<RealFile> {
         let options = fs::OpenOptions::new().read(true).write(true).create_new(true).clone();
-        Ok(RealFile(options.open(self.path(name))?))
+        Ok(RealFile::new(options.open(self.path(name))?))
     }
 
     fn open(&self, name: &str) -> io::Result<RealFile> {
-        Ok(RealFile(fs::OpenOptions::new().read(true).write(true).open(self.path(name))?))
+        Ok(RealFile::new(fs::OpenOptions::new().read(true).write(true).open(self.path(name))?))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -140,40 +139,5 @@ impl Disk for FileDisk {
 
     fn describe(&self, name: &str) -> String {
         self.inner.folder.join(name).display().to_string()
-    }
-}
-
-/// An open file of a [`FileDisk`].
-#[derive(Debug)]
-pub struct RealFile(fs::File);
-
-impl File for RealFile {
-    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {
-        loop {
-            match self.0.read_at(into, offset) {
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                result => return result,
-            }
-        }
-    }
-
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        self.0.sync_data()
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
-    }
-
-    fn reserve(&self, bytes: u64) -> io::Result<()> {
-        match retry_on_intr(|| fallocate(&self.0, FallocateFlags::empty(), 0, bytes)) {
-            // Zeros will be written anyway; reserving only keeps the blocks together and finds a full disk early.
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(()),
-            other => Ok(other?),
-        }
     }
 }

@@ -6,11 +6,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::disk::{Disk, File};
 use crate::error::StorageError;
-use crate::layout::{SECTOR_BYTES, SegmentHeader};
+use crate::layout::SegmentHeader;
 use crate::wal::Wal;
 
-/// Zeros are written in pieces of this many bytes.
-const ZEROS_BYTES: usize = 64 << 10;
+/// Zeros are written in pieces that end at multiples of this, bytes: no page is written in two parts.
+const ZEROS_BYTES: usize = 256 << 10;
 static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 
 /// Files that a next segment can be made of, without a segment's name.
@@ -106,8 +106,8 @@ pub(crate) fn promote<D: Disk>(
 pub(crate) fn fill(file: &impl File, from: u64, to: u64) -> io::Result<()> {
     let mut at = from;
     while at < to {
-        let piece = (to - at).min(ZEROS_BYTES as u64);
-        file.write_at(at, &ZEROS[..usize::try_from(piece).expect("at most 64 KiB")])?;
+        let piece = (to - at).min(ZEROS_BYTES as u64 - at % ZEROS_BYTES as u64);
+        file.write_uncached_at(at, &ZEROS[..usize::try_from(piece).expect("at most 256 KiB")])?;
         at += piece;
     }
     file.sync()
@@ -140,7 +140,7 @@ impl<D: Disk> Wal<D> {
                 self.unless_full(begun)
             }
             Preparation::Filling { name, file, filled } => {
-                let from = (*filled).max(SECTOR_BYTES as u64);
+                let from = *filled;
                 let to = from.saturating_add(budget_bytes.max(1)).min(self.options.segment_bytes);
                 if from < to {
                     let result = fill(file, from, to);

@@ -286,8 +286,8 @@ impl<D: Disk> Wal<D> {
         result
     }
 
-    /// How much of the page in which a frame ends is behind it. It is written, too: of a page of which only a part is written the system first
-    /// reads the rest, if it has put it out of memory since it was filled with zeros. That took as long as the write.
+    /// How much of the page in which a frame ends is behind it. It is written, too: of a page of which only a part is written the rest
+    /// has to be read first, which takes as long as the write.
     fn rest_of_page(&self, frame_end: u64) -> usize {
         let page_end = frame_end.next_multiple_of(PAGE_BYTES as u64).min(self.options.segment_bytes);
         usize::try_from(page_end.saturating_sub(frame_end)).expect("less than a page")
@@ -309,7 +309,7 @@ impl<D: Disk> Wal<D> {
         seal_frame(bytes, header, self.current.salt);
         self.current
             .file
-            .write_at(self.current.offset, bytes)
+            .write_uncached_at(self.current.offset, bytes)
             .map_err(|e| self.current_error("write to", e))?;
         self.dirty = true;
         self.current.offset += header.padded_bytes();

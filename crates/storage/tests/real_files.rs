@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use keypact_protocol::{GroupId, Lsn};
 use keypact_storage::{
-    Checkpoints, Disk, FileDisk, Folder, Record, Recovered, StorageError, Wal, WalOptions,
+    Checkpoints, Disk, File, FileDisk, Folder, Record, Recovered, StorageError, Wal, WalOptions,
 };
 use machine::{Random, small_options};
 
@@ -143,4 +143,35 @@ fn checkpoints_and_identity_on_real_files() {
     assert_eq!(checkpoints.read_meta(GroupId(1)).expect("it is there"), [2][..]);
     assert_eq!(disk.list().expect("a list").iter().filter(|n| n.starts_with("checkpoint-")).count(), 1);
     assert_eq!(Folder::open(disk).expect("sound").identity().expect("written"), "node 7");
+}
+
+/// Direct I/O writes whole pages: what lies before and behind the bytes that were given must stay, however it was written.
+#[test]
+fn past_the_cache_or_through_it_a_file_has_the_same_bytes() {
+    let folder = Temporary::new();
+    let disk = FileDisk::open(&folder.0).expect("the folder");
+    for seed in 0..20 {
+        let mut random = Random(seed);
+        let file = disk.create(&format!("file-{seed}")).expect("a new file");
+        let (mut expected, mut end) = (Vec::new(), 0);
+        for step in 0..100 {
+            let unit = [1, 512, 4096][random.below(3) as usize];
+            let offset = if random.below(2) == 0 { end } else { random.below(40_000) / unit * unit };
+            // The last one is written in several pieces.
+            let most = if step == 99 { 6 << 20 } else { [600, 10_000][random.below(2) as usize] };
+            end = (offset + 1 + random.below(most)).next_multiple_of(unit);
+            let bytes: Vec<u8> = (offset..end).map(|at| ((at + step) % 251) as u8).collect();
+            match random.below(4) {
+                0 => file.write_at(offset, &bytes).expect("a sound disk"),
+                _ => file.write_uncached_at(offset, &bytes).expect("a sound disk"),
+            }
+            expected.resize(expected.len().max(end as usize), 0);
+            expected[offset as usize..end as usize].copy_from_slice(&bytes);
+            if step % 3 == 0 {
+                let mut found = vec![0; expected.len() + 1];
+                let read = file.read_at(0, &mut found).expect("a sound disk");
+                assert!(found[..read] == expected, "seed {seed}, step {step}");
+            }
+        }
+    }
 }

@@ -1,0 +1,222 @@
+//! A real file, written through the page cache or past it (direct I/O, `O_DIRECT`).
+//!
+//! The log is synced at once and read only at a start. In the page cache each of its pages would have to be allocated, marked, written
+//! back and reclaimed, on the way of a commit. Direct I/O wants whole pages, from memory that begins at one:
+//!
+//! ```text
+//!   pages     ├─────────┼─────────┼─────────┤
+//!   asked          ├─────────────────────┤
+//!   written   ├────┴─────────────────────┴──┤     with what the file has before and behind
+//! ```
+//! The last page is remembered, so who writes on from there reads nothing. What reaches into a page within which the file ends goes through the
+//! cache, and so does everything where the file system has no direct I/O.
+//!
+//! Invariant: both ways leave the same bytes and the same length, and neither is durable before [`File::sync`].
+
+use std::cell::RefCell;
+use std::fs;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::{Mutex, MutexGuard};
+
+use memmap2::{Advice, MmapMut};
+use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl};
+use rustix::io::{Errno, pread, retry_on_intr};
+
+use crate::disk::File;
+use crate::layout::PAGE_BYTES;
+
+const PAGE: u64 = PAGE_BYTES as u64;
+/// More is not written by one call, bytes: one huge page.
+const PIECE_BYTES: usize = 2 << 20;
+
+thread_local! {
+    /// One for each thread that writes, not for each file. `None`: the system had no memory for it.
+    static STAGING: RefCell<Option<Staging>> = RefCell::new(Staging::new());
+}
+
+/// Where a piece is put together. In one huge page, if the system gives one: the disk then gets one range of memory instead of one for each
+/// 4 KiB, and a virtual disk pays for each (`docs/decisions/0021-direct-io-for-the-log.md`).
+struct Staging(MmapMut);
+
+impl Staging {
+    fn new() -> Option<Staging> {
+        // Twice as much has a whole huge page in it wherever it begins. The rest is never touched.
+        let memory = MmapMut::map_anon(2 * PIECE_BYTES).ok()?;
+        // Small pages are slower, and as right.
+        let _ = memory.advise(Advice::HugePage);
+        Some(Staging(memory))
+    }
+
+    /// So many whole pages as hold `bytes`.
+    fn pages(&mut self, bytes: usize) -> &mut [u8] {
+        assert!(bytes <= PIECE_BYTES, "more is written in pieces");
+        let start = self.0.as_ptr().align_offset(PIECE_BYTES);
+        &mut self.0[start..][..bytes.next_multiple_of(PAGE_BYTES)]
+    }
+}
+
+/// An open file of a [`crate::FileDisk`].
+#[derive(Debug)]
+pub struct RealFile(Mutex<Open>);
+
+#[derive(Debug)]
+struct Open {
+    file: fs::File,
+    /// Whether `O_DIRECT` is set now.
+    is_direct: bool,
+    /// The file system has refused it.
+    is_refused: bool,
+    /// Where `last_page` lies in the file; `None`: it says nothing.
+    last_page_at: Option<u64>,
+    last_page: Vec<u8>,
+}
+
+impl RealFile {
+    pub(crate) fn new(file: fs::File) -> RealFile {
+        let last_page = Vec::new();
+        RealFile(Mutex::new(Open {
+            file,
+            is_direct: false,
+            is_refused: false,
+            last_page_at: None,
+            last_page,
+        }))
+    }
+
+    fn open(&self) -> MutexGuard<'_, Open> {
+        self.0.lock().expect("nothing panics while it holds the file")
+    }
+}
+
+impl File for RealFile {
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {
+        let mut open = self.open();
+        open.set_direct(false)?;
+        Ok(retry_on_intr(|| pread(&open.file, &mut *into, offset))?)
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.open().write_cached(offset, bytes)
+    }
+
+    fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut open = self.open();
+        STAGING.with_borrow_mut(|staging| {
+            if let Some(staging) = staging.as_mut().filter(|_| !open.is_refused) {
+                match open.write_direct(offset, bytes, staging) {
+                    // No direct I/O here, or only in larger blocks. That is no failure of the disk, which is never tried again.
+                    Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
+                        open.is_refused = true
+                    }
+                    result => return result,
+                }
+            }
+            open.write_cached(offset, bytes)
+        })
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.open().file.sync_data()
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.open().file.metadata()?.len())
+    }
+
+    fn reserve(&self, bytes: u64) -> io::Result<()> {
+        match retry_on_intr(|| fallocate(&self.open().file, FallocateFlags::empty(), 0, bytes)) {
+            // Zeros will be written anyway; reserving only keeps the blocks together and finds a full disk early.
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
+            other => Ok(other?),
+        }
+    }
+}
+
+impl Open {
+    fn set_direct(&mut self, is_direct: bool) -> io::Result<()> {
+        if self.is_direct != is_direct {
+            fcntl_setfl(&self.file, if is_direct { OFlags::DIRECT } else { OFlags::empty() })?;
+            self.is_direct = is_direct;
+        }
+        Ok(())
+    }
+
+    fn write_cached(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.last_page_at = None;
+        self.set_direct(false)?;
+        self.file.write_all_at(bytes, offset)
+    }
+
+    fn write_direct(&mut self, mut offset: u64, mut bytes: &[u8], staging: &mut Staging) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let before = usize::try_from(offset % PAGE).expect("less than a page");
+            let (piece, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES - before));
+            let pages = staging.pages(before + piece.len());
+            self.write_pages(offset - before as u64, before, piece, pages)?;
+            offset += piece.len() as u64;
+            bytes = rest;
+        }
+        Ok(())
+    }
+
+    /// Writes `piece`, which lies `before` bytes into `pages`, which lie at `start` in the file.
+    fn write_pages(&mut self, start: u64, before: usize, piece: &[u8], pages: &mut [u8]) -> io::Result<()> {
+        let (end, last) = (before + piece.len(), pages.len() - PAGE_BYTES);
+        assert!(before < PAGE_BYTES && end > last, "each page has a part of the piece");
+        let ends_within = end < pages.len();
+        if ends_within && self.file.metadata()?.len() < start + pages.len() as u64 {
+            // The whole page would make the file too long.
+            return self.write_cached(start + before as u64, piece);
+        }
+        self.set_direct(true)?;
+        if before > 0 {
+            self.read_page(start, &mut pages[..PAGE_BYTES])?;
+        }
+        if ends_within {
+            self.read_page(start + last as u64, &mut pages[last..])?;
+        }
+        pages[before..end].copy_from_slice(piece);
+        self.last_page_at = None;
+        self.file.write_all_at(pages, start)?;
+        pages[last..].clone_into(&mut self.last_page);
+        self.last_page_at = Some(start + last as u64);
+        Ok(())
+    }
+
+    /// What the file has in one page; zeros behind its end.
+    fn read_page(&self, at: u64, page: &mut [u8]) -> io::Result<()> {
+        assert!(at.is_multiple_of(PAGE) && page.len() == PAGE_BYTES, "one whole page");
+        if self.last_page_at == Some(at) {
+            page.copy_from_slice(&self.last_page);
+            return Ok(());
+        }
+        let read = retry_on_intr(|| pread(&self.file, &mut *page, at))?;
+        if read < PAGE_BYTES && at + (read as u64) < self.file.metadata()?.len() {
+            // Zeros would be written over what was not read.
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        page[read..].fill(0);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `/dev/null` takes writes and refuses `O_DIRECT`, as some file systems do.
+    #[test]
+    fn where_direct_io_is_refused_the_cache_is_used() {
+        let file = RealFile::new(fs::File::create("/dev/null").unwrap());
+        file.write_uncached_at(0, &[1; PAGE_BYTES]).unwrap();
+        assert!(file.open().is_refused);
+    }
+
+    #[test]
+    fn and_its_errors_are_told() {
+        let file = RealFile::new(fs::File::options().write(true).open("/dev/full").unwrap());
+        let error = file.write_uncached_at(0, &[1; PAGE_BYTES]).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+    }
+}
