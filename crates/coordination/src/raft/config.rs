@@ -47,7 +47,8 @@ pub struct Config {
     pub gather_us: u64,
     /// The same for a peer of which no commit needs the answer, since the leader and others that are further are a majority: new entries wait
     /// so long after each append to it, whether it was answered or not, microseconds. A third copy then costs little; but if one of the others fails
-    /// to answer, a commit waits so much longer. 0: no peer is treated so.
+    /// to answer, a commit waits so much longer. After three quarters of it they go with the first flush that has nothing for the others.
+    /// 0: no peer is treated so.
     pub spare_us: u64,
     /// After how long an unanswered append or snapshot chunk is sent again, milliseconds. More than a round trip and a sync take.
     pub resend_ms: u64,

@@ -34,6 +34,17 @@ pub enum ProgressState {
     Snapshot,
 }
 
+/// What a commit needs of a peer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Need {
+    /// Its answer.
+    Decides,
+    /// Nothing, and those who decide have yet to be sent to.
+    Spare,
+    /// Nothing, and those who decide were sent everything before: to send to it now holds up no append of theirs.
+    SpareInLull,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Inflight {
     last_index: u64,
@@ -239,22 +250,27 @@ impl Progress {
     }
 
     /// Until when new entries wait for others. They don't if half a frame of them does, nor for who is behind. For a spare peer they wait after
-    /// each append, for others only while one is unanswered (Nagle), or until `company_ns`.
+    /// each append, for others only while one is unanswered (Nagle), or until `company_ns`. In a lull three quarters of a spare peer's
+    /// time or bytes are enough: else its large append would mostly be due together with the next one that a commit waits for.
     fn gathers_until(
         &self,
-        is_spare: bool,
+        need: Need,
         appended_bytes: u64,
         company_ns: u64,
+        now_ns: u64,
         config: &Config,
     ) -> Option<u64> {
         let waiting_bytes = appended_bytes - self.sent_all_at?;
-        if waiting_bytes >= config.max_append_bytes as u64 / 2 {
+        let most_bytes = config.max_append_bytes as u64 / 2;
+        let after_ns = |wait_ns: u64| self.sent_ns.saturating_add(wait_ns);
+        let is_soon_due =
+            waiting_bytes >= most_bytes / 4 * 3 || now_ns >= after_ns(config.spare_ns() / 4 * 3);
+        if waiting_bytes >= most_bytes || (need == Need::SpareInLull && is_soon_due) {
             return None;
         }
-        let after_ns = |wait_ns: u64| self.sent_ns.saturating_add(wait_ns);
         let unanswered_ns = if self.inflight.is_empty() { 0 } else { after_ns(config.gather_ns()) };
-        let spare_ns = if is_spare { after_ns(config.spare_ns()) } else { 0 };
-        Some(unanswered_ns.max(spare_ns).max(company_ns))
+        let spare_ns = if need == Need::Decides { 0 } else { after_ns(config.spare_ns()) };
+        Some(unanswered_ns.max(spare_ns).max(company_ns)).filter(|until_ns| *until_ns > now_ns)
     }
 
     fn sent(&mut self, last_index: u64, bytes: usize, now_ns: u64) {
@@ -363,20 +379,23 @@ impl Raft {
         let config = &self.config;
         self.shared_index = leader.peers.iter().map(Progress::matched).min().unwrap_or(last.index);
         let company_ns = leader.company.waits_until(last.index, now_ns, config.gather_ns()).unwrap_or(0);
+        let is_lull =
+            config.spare_us > 0 && sent_index(&self.active, last.index, &leader.peers) == last.index;
+        let spare = if is_lull { Need::SpareInLull } else { Need::Spare };
         let mut due_ns = u64::MAX;
         for at in 0..leader.peers.len() {
             if leader.peers[at].next > last.index {
                 continue;
             }
             let is_spare = config.spare_us > 0 && is_spare(&self.active, last.index, &leader.peers, at);
+            let need = if is_spare { spare } else { Need::Decides };
             let peer = &mut leader.peers[at];
             for _ in 0..FRAMES_PER_FLUSH {
                 if peer.next > last.index || !peer.may_send(config.max_inflight, config.max_inflight_bytes) {
                     break;
                 }
-                if let Some(until_ns) = peer
-                    .gathers_until(is_spare, leader.appended_bytes, company_ns, config)
-                    .filter(|until| *until > now_ns)
+                if let Some(until_ns) =
+                    peer.gathers_until(need, leader.appended_bytes, company_ns, now_ns, config)
                 {
                     due_ns = due_ns.min(until_ns);
                     self.counters.appends_gathered += 1;
@@ -411,9 +430,7 @@ impl Raft {
             }
         }
         leader.log_may_wait = due_ns < u64::MAX && {
-            // Up to there a commit needs only disks, this member's among them.
-            let sent = leader.peers.iter().map(|peer| (peer.seat, peer.next - 1));
-            let sent_index = self.active.reached(last.index, sent);
+            let sent_index = sent_index(&self.active, last.index, &leader.peers);
             sent_index < last.index && sent_index <= self.tail.durable_index()
         };
         // Mostly the answer comes before, and the timer finds nothing; so it is set anew only for an earlier time.
@@ -435,6 +452,13 @@ impl Raft {
     pub fn log_may_wait(&self) -> bool {
         matches!(&self.state, State::Leader(leader) if leader.log_may_wait)
     }
+}
+
+/// What a majority has or was sent: up to there a commit needs only disks, the leader's among them.
+fn sent_index(active: &Active, last_index: u64, peers: &[Progress]) -> u64 {
+    let index = active.reached(last_index, peers.iter().map(|peer| (peer.seat, peer.next - 1)));
+    assert!(index <= last_index, "only what is in the log is sent");
+    index
 }
 
 /// Whether the leader and peers that are further than this one decide without it. Of equal ones the first counts as further, so that they don't
