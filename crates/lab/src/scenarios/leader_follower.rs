@@ -120,6 +120,18 @@ fn deposed_leaders(swarm: &mut Swarm, workload: &mut Workload, random: &mut Rand
     workload.levels = vec![ReadLevel::Linearizable];
 }
 
+/// Of those, the seeds without acknowledgements: a leader is often cut off, and not for long. So it has applied more by itself than the next one
+/// has when they meet again, and has to take that back.
+fn leaders_run_ahead(swarm: &mut Swarm, workload: &mut Workload) {
+    swarm.faults = FaultSet::of(&[FaultKind::Partition, FaultKind::OneWay]);
+    swarm.fault_gap_ns = 150 * MILLISECOND_NS;
+    swarm.fault_max_ns = 500 * MILLISECOND_NS;
+    workload.reads_ppm = 300_000;
+    // Clients last as long as the faults do.
+    workload.operations = 4_000;
+    workload.think_max_ns = 40 * MILLISECOND_NS;
+}
+
 impl Scenario for LeaderFollowerScenario {
     type Process = Process;
     type Clients = LeaderFollowerClients;
@@ -160,6 +172,9 @@ impl Scenario for LeaderFollowerScenario {
             // The others can go on without the leader, and do.
             let half = members.len() / 2;
             drawn.acks = random.pick(&[0, half, half]);
+        }
+        if deposes && drawn.acks == 0 {
+            leaders_run_ahead(&mut swarm, &mut workload);
         }
         let catalog_at = random.pick(&members);
         let assigner = draw_assigner(&drawn, lease_ms * MILLISECOND_NS, random);

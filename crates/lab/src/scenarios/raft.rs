@@ -113,11 +113,14 @@ fn deposed_leaders(swarm: &mut Swarm, workload: &mut Workload, random: &mut Rand
 fn changing_leaders(swarm: &mut Swarm, workload: &mut Workload, random: &mut Random) {
     let kinds =
         [FaultKind::Crash, FaultKind::Partition, FaultKind::OneWay, FaultKind::Partial, FaultKind::Pause];
+    // A leader also goes because its disk hangs, and then can't stand again.
+    let hangs = random.chance(500_000);
+    let kinds: Vec<FaultKind> = kinds.into_iter().chain(hangs.then_some(FaultKind::HungDisk)).collect();
     swarm.faults = FaultSet::of(&kinds);
     calm_messages(swarm);
     swarm.crash_after_send_ppm = random.pick(&[1_000, 5_000, 20_000]);
     swarm.fault_gap_ns = random.pick(&[20, 60, 150]) * MILLISECOND_NS;
-    swarm.fault_max_ns = random.pick(&[100, 500]) * MILLISECOND_NS;
+    swarm.fault_max_ns = random.pick(if hangs { &[500, 800] } else { &[100, 500] }) * MILLISECOND_NS;
     swarm.active_max = random.pick(&[1, 2]);
     swarm.safety_ns = 20 * SECOND_NS;
     workload.clients = random.between(3, 8) as u32;
@@ -220,6 +223,8 @@ impl Scenario for RaftScenario {
             // What an older term left behind then arrives some time before what the new one adds.
             drawn.max_append_bytes = random.pick(&[50, 300]);
             drawn.max_inflight = random.pick(&[1, 4]);
+            // Faults are short here.
+            drawn.disk_hang_ms = 60;
         }
         let_laggards_catch_up(&mut swarm, drawn.max_inflight, drawn.max_append_bytes);
         let configs = ids
