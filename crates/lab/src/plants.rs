@@ -1,6 +1,6 @@
 //! Planted bugs: known mistakes, each with the scenario in which it must be caught.
 
-use keypact_protocol::Plant;
+use keypact_protocol::{Bug, Plant};
 use keypact_recovery::plant as recovery;
 
 /// Whether this build has the planted bugs in it (feature `plant`).
@@ -22,6 +22,7 @@ pub struct PlantInfo {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Which {
     Protocol(Plant),
+    Bug(Bug),
     Recovery(recovery::Plant),
 }
 
@@ -33,7 +34,13 @@ pub fn plants() -> impl Iterator<Item = PlantInfo> {
         scenario: plant.scenario(),
         plant: Which::Protocol(plant),
     });
-    protocol.chain(recovery::Plant::ALL.iter().map(|&plant| PlantInfo {
+    let bugs = Bug::ALL.iter().map(|&bug| PlantInfo {
+        name: bug.name(),
+        about: bug.about(),
+        scenario: bug.scenario(),
+        plant: Which::Bug(bug),
+    });
+    protocol.chain(bugs).chain(recovery::Plant::ALL.iter().map(|&plant| PlantInfo {
         name: plant.name(),
         about: plant.about(),
         scenario: plant.scenario(),
@@ -50,6 +57,7 @@ impl Switched {
         #[cfg(feature = "plant")]
         match plant.plant {
             Which::Protocol(plant) => keypact_protocol::switch_on(Some(plant)),
+            Which::Bug(bug) => bug.plant(),
             Which::Recovery(plant) => recovery::switch_on(Some(plant)),
         }
         let _ = plant.plant;

@@ -53,5 +53,5 @@ pub use gate::{Gate, Gated, Held, Outlet};
 pub use ids::{GroupId, Incarnation, Lsn, NodeId, RequestId};
 #[cfg(feature = "plant")]
 pub use plant::switch_on;
-pub use plant::{Plant, planted};
+pub use plant::{Bug, Plant, planted};
 pub use wire::{DecodeError, Wire};

@@ -3,23 +3,23 @@
 //! Without the feature [`planted`] is `false` at compile time, and the mistakes are not in the binary.
 
 macro_rules! plants {
-    ($(($plant:ident, $name:literal, $scenario:literal, $about:literal),)*) => {
-        /// The mistakes that can be planted inside our own code.
+    ($(#[$attribute:meta])* enum $table:ident; $(($plant:ident, $name:literal, $scenario:literal, $about:literal),)*) => {
+        $(#[$attribute])*
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[repr(u32)]
-        pub enum Plant {
+        pub enum $table {
             $(#[doc = $about] $plant,)*
         }
 
-        impl Plant {
+        impl $table {
             /// All of them, in a fixed order.
-            pub const ALL: &[Plant] = &[$(Plant::$plant),*];
+            pub const ALL: &[$table] = &[$($table::$plant),*];
 
             /// Its name on the command line.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
-                    $(Plant::$plant => $name,)*
+                    $($table::$plant => $name,)*
                 }
             }
 
@@ -27,7 +27,7 @@ macro_rules! plants {
             #[must_use]
             pub const fn scenario(self) -> &'static str {
                 match self {
-                    $(Plant::$plant => $scenario,)*
+                    $($table::$plant => $scenario,)*
                 }
             }
 
@@ -35,7 +35,7 @@ macro_rules! plants {
             #[must_use]
             pub const fn about(self) -> &'static str {
                 match self {
-                    $(Plant::$plant => $about,)*
+                    $($table::$plant => $about,)*
                 }
             }
         }
@@ -43,6 +43,8 @@ macro_rules! plants {
 }
 
 plants! {
+    /// The mistakes that can be planted inside our own code. The enum is exhaustive, so new ones go into [`Bug`].
+    enum Plant;
     // Raft, and what drives it.
     (GateAlwaysOpen, "gate-always-open", "raft", "messages and answers leave before the disk has what they say"),
     (QuorumOffByOne, "quorum-off-by-one", "raft", "a majority is one vote too small"),
@@ -135,6 +137,39 @@ plants! {
     (OpensWithoutCollecting, "opens-without-collecting", "total", "a new sequencer begins with what it has, and asks nobody"),
     (SubmittedTwiceDelivered, "submitted-twice-delivered", "total", "a message that stands in the log twice is delivered twice"),
     (ContextStale, "context-stale", "causal", "a message's clock lacks the newest message of each other stream"),
+}
+
+plants! {
+    /// More planted bugs. Unlike [`Plant`], this table may grow.
+    #[non_exhaustive]
+    enum Bug;
+    (VotesWhileLeaderHeard, "votes-while-leader-heard", "raft", "a member grants a vote although it has just heard from a leader"),
+    (CommitsPastMatch, "commits-past-match", "raft", "a follower commits entries that it has not matched against the leader's log"),
+    (ExpiredReadWithoutTick, "expired-read-without-tick", "node", "a key is reported as expired before the log's time has passed its deadline"),
+}
+
+impl Bug {
+    /// Whether this bug is switched on. Always `false` without feature `plant`.
+    #[must_use]
+    #[inline]
+    pub fn is_planted(self) -> bool {
+        #[cfg(feature = "plant")]
+        return ACTIVE.load(core::sync::atomic::Ordering::Relaxed) == self.number();
+        #[cfg(not(feature = "plant"))]
+        false
+    }
+
+    /// Switches this bug on for the whole process, until the next [`switch_on`].
+    #[cfg(feature = "plant")]
+    pub fn plant(self) {
+        ACTIVE.store(self.number(), core::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Counts down from the top, so that it never equals the number of a [`Plant`].
+    #[cfg(feature = "plant")]
+    const fn number(self) -> u32 {
+        u32::MAX - self as u32
+    }
 }
 
 /// 0: none; else the plant's place in the list, counted from 1.
