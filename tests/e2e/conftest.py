@@ -1,0 +1,56 @@
+"""Fixtures that start clusters and always end their processes."""
+
+import shutil
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from harness import Cluster
+from network import Network
+
+
+@contextmanager
+def cluster_factory(tmp_path_factory):
+    with ExitStack() as cleanup:
+
+        def make(size=3, *, start=True, **options):
+            directory = tmp_path_factory.mktemp("cluster")
+            cleanup.callback(shutil.rmtree, directory)
+            cluster = Cluster(directory, size, **options)
+            cleanup.callback(cluster.close)
+            return cluster.start() if start else cluster
+
+        yield make
+
+
+@pytest.fixture
+def make_cluster(tmp_path_factory):
+    """`make_cluster(size, start=True, env=, init=, network=, binary=, setting=value ...)`."""
+    with cluster_factory(tmp_path_factory) as make:
+        yield make
+
+
+@pytest.fixture
+def cluster(make_cluster):
+    """Three serving nodes."""
+    return make_cluster()
+
+
+@pytest.fixture
+def node(make_cluster):
+    """The node of a one-node cluster."""
+    return make_cluster(1).nodes[0]
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory):
+    """Three serving nodes for all tests of a file that inject no faults."""
+    with cluster_factory(tmp_path_factory) as make:
+        yield make()
+
+
+@pytest.fixture
+def network():
+    """For `make_cluster(network=network)`."""
+    network = Network()
+    yield network
+    network.close()

@@ -1,0 +1,259 @@
+"""Real `keypact serve` processes for end-to-end tests. KEYPACT_BIN names the binary under test."""
+
+import json
+import os
+import random
+import re
+import signal
+import socket
+import subprocess
+import time
+import tomllib
+from http.client import HTTPConnection
+from pathlib import Path
+
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+ROOT = Path(__file__).resolve().parents[2]
+BINARY = os.environ.get("KEYPACT_BIN", str(ROOT / "target/release/keypact"))
+PEER_OFFSET, HTTP_OFFSET = 100, 200
+
+
+def keypact(*args, check=True, binary=BINARY, timeout=120, **options):
+    """Runs the command line and returns the completed process, with text output."""
+    done = subprocess.run([binary, *map(str, args)], capture_output=True, text=True, timeout=timeout, **options)
+    assert not check or done.returncode == 0, f"keypact {args}: exit {done.returncode}\n{done.stdout}{done.stderr}"
+    return done
+
+
+def wait_for(condition, what="a condition", timeout=30):
+    """Polls until `condition` returns a true value, and returns it. Connection and reply errors count as false."""
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            if last := condition():
+                return last
+        except (OSError, redis.RedisError) as error:
+            last = error
+        assert time.monotonic() < deadline, f"waited {timeout} s for {what}; last result: {last!r}"
+        time.sleep(0.05)
+
+
+def free_port(count=1):
+    """The first of `count` consecutive client ports that are free, with their peer and HTTP ports."""
+    for _ in range(100):
+        first = random.SystemRandom().randrange(12_000, 31_000)
+        try:
+            for port in range(first, first + count):
+                for offset in (0, PEER_OFFSET, HTTP_OFFSET):
+                    with socket.socket() as probe:
+                        probe.bind(("127.0.0.1", port + offset))
+            return first
+        except OSError:
+            continue
+    raise AssertionError("no free ports")
+
+
+def encode(*args):
+    """A command in RESP."""
+    words = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
+
+
+class Error(str):
+    """An error reply, with its prefix."""
+
+
+class Connection:
+    """A plain RESP2 connection that never reconnects: `connection("GET", "k")`. Errors are `Error` values."""
+
+    def __init__(self, host, port, timeout=30):
+        self.socket = socket.create_connection((host, port), timeout=timeout)
+        self.input = self.socket.makefile("rb")
+
+    def __call__(self, *args):
+        self.send(*args)
+        return self.read()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.close()
+
+    def send(self, *args):
+        self.socket.sendall(encode(*args))
+
+    def read(self):
+        line = self.input.readline()
+        if not line.endswith(b"\r\n"):
+            raise ConnectionError("closed by the server")
+        kind, text = line[:1], line[1:-2].decode(errors="replace")
+        if kind in b"+-":
+            return text if kind == b"+" else Error(text)
+        number = int(text)
+        if kind == b":":
+            return number
+        if number < 0:
+            return None
+        if kind == b"*":
+            return [self.read() for _ in range(number)]
+        assert kind == b"$", line
+        data = self.input.read(number + 2)
+        if len(data) < number + 2:
+            raise ConnectionError("closed by the server")
+        return data[:-2]
+
+    def close(self):
+        self.input.close()
+        self.socket.close()
+
+
+class Node:
+    """One node's directory and process."""
+
+    def __init__(self, directory, binary=BINARY, env=None, prefix=()):
+        self.directory, self.binary, self.env, self.prefix = directory, binary, env or {}, prefix
+        self.config, self.data = directory / "keypact.toml", directory / "data"
+        self.log_path = directory.with_suffix(".log")
+        settings = tomllib.loads(self.config.read_text())
+        self.id, self.password = settings["id"], settings.get("password")
+        self.host, port = settings["resp"].rsplit(":", 1)
+        self.port = int(port)
+        self.process = None
+
+    def __repr__(self):
+        return f"node {self.id}"
+
+    def configure(self, **settings):
+        """Sets keys that the configuration file names, commented out or not; other keys go to its top level."""
+        text = self.config.read_text()
+        for key, value in settings.items():
+            line = f"{key} = {json.dumps(value)}"
+            found = re.search(rf"^(# )?{key} = .*$", text, re.MULTILINE)
+            text = text[: found.start()] + line + text[found.end() :] if found else f"{line}\n{text}"
+        self.config.write_text(text)
+
+    def start(self, stderr=None):
+        """Starts the process without waiting for it to serve."""
+        assert not self.running
+        with self.log_path.open("ab") as log:
+            command = [*self.prefix, self.binary, "serve", "--config", self.config]
+            self.process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=stderr or log, env=os.environ | self.env
+            )
+        return self
+
+    @property
+    def running(self):
+        return self.process is not None and self.process.poll() is None
+
+    def wait_ready(self):
+        def ready():
+            assert self.running, f"{self} exited:\n{self.log()[-2000:]}"
+            return self.http("/ready")[0] == 200 and self("EXISTS", "no such key") == 0
+
+        wait_for(ready, f"{self} to serve", timeout=60)
+        return self
+
+    def stop(self):
+        """Sends SIGTERM and returns the exit code."""
+        self.process.terminate()
+        return self.process.wait(60)
+
+    def kill(self):
+        if self.process:
+            self.process.kill()
+            self.process.wait()
+
+    def pause(self):
+        self.process.send_signal(signal.SIGSTOP)
+
+    def resume(self):
+        self.process.send_signal(signal.SIGCONT)
+
+    def connect(self, timeout=30):
+        connection = Connection(self.host, self.port, timeout)
+        if self.password:
+            assert connection("AUTH", self.password) == "OK"
+        return connection
+
+    def __call__(self, *args):
+        """Runs one command on a new connection."""
+        with self.connect() as connection:
+            return connection(*args)
+
+    def client(self, **options):
+        """A redis-py client that does not resend commands."""
+        defaults = {"password": self.password, "socket_timeout": 30, "retry": Retry(NoBackoff(), 0)}
+        return redis.Redis(self.host, self.port, **(defaults | options))
+
+    def cli(self, *args, **options):
+        """Runs an administrative command against this node."""
+        env = os.environ | ({"KEYPACT_PASSWORD": self.password} if self.password else {})
+        return keypact(*args, "--host", self.host, "--port", self.port, env=env, **options)
+
+    def http(self, path):
+        """Status code and body."""
+        connection = HTTPConnection(self.host, self.port + HTTP_OFFSET, timeout=10)
+        try:
+            headers = {"Authorization": f"Bearer {self.password}"} if self.password else {}
+            connection.request("GET", path, headers=headers)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+        finally:
+            connection.close()
+
+    def status(self):
+        return json.loads(self("KEYPACT", "STATUS"))
+
+    def group(self, name="default"):
+        return next(group for group in self.status()["groups"] if group["name"] == name)
+
+    def log(self):
+        return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
+
+
+class Cluster:
+    """Nodes made by `keypact init`, on loopback or in the namespaces of a `network.Network`."""
+
+    def __init__(self, directory, size=3, *, binary=BINARY, env=None, init=(), network=None, **settings):
+        first = free_port(size + 2)
+        ids = range(1, size + 1)
+        addresses = [f"{network.add(n) if network else '127.0.0.1'}:{first + n - 1}" for n in ids]
+        keypact("init", "--nodes", ",".join(addresses), "--out", directory, *init, binary=binary)
+        self.directory = directory
+        self.nodes = [Node(directory / f"node-{n}", binary, env, network.enter(n) if network else ()) for n in ids]
+        for node in self.nodes:
+            node.configure(**settings)
+
+    def node(self, node_id):
+        return next(node for node in self.nodes if node.id == node_id)
+
+    def start(self):
+        """Starts the nodes that are not running, and waits until all serve."""
+        for node in self.nodes:
+            if not node.running:
+                node.start()
+        for node in self.nodes:
+            node.wait_ready()
+        return self
+
+    def leader(self, group="default"):
+        def find():
+            return next((n for n in self.nodes if n.running and n.group(group)["role"] == "leader"), None)
+
+        return wait_for(find, f"a leader of {group}")
+
+    def followers(self, group="default"):
+        leader = self.leader(group)
+        return [node for node in self.nodes if node is not leader]
+
+    def close(self):
+        """Kills the nodes and prints the ends of their logs. Fails if a node panicked."""
+        for node in self.nodes:
+            node.kill()
+            print(f"--- {node}\n{node.log()[-2500:]}")
+        assert not [node for node in self.nodes if "panicked" in node.log()]
