@@ -27,6 +27,25 @@ mod tests;
 
 /// Where folders are made before they get their names, so that a cluster is formed as a whole or not at all.
 const FORMING: &str = "forming";
+/// Entries that a new volume or an otherwise empty directory may hold.
+const IGNORED: &[&str] = &[
+    "lost+found",
+    ".snapshot",
+    ".snapshots",
+    ".zfs",
+    ".DS_Store",
+    ".fseventsd",
+    ".Spotlight-V100",
+    ".Trashes",
+    ".directory",
+    "Thumbs.db",
+    "desktop.ini",
+    "System Volume Information",
+    "$RECYCLE.BIN",
+    ".gitkeep",
+    ".gitignore",
+    ".keep",
+];
 const CONFIG: &str = "keypact.toml";
 /// Lines `node life`, one for each folder that was made here; written before the folder is.
 const LIVES: &str = "lives";
@@ -69,10 +88,11 @@ pub(crate) struct Plan<'a> {
     pub(crate) password: Option<&'a str>,
 }
 
-/// Whether nothing is in this folder, or no folder is there.
+/// Whether the directory is missing, or holds only what file systems, desktops and version control put into an empty one.
 pub(crate) fn is_empty(folder: &Path) -> Result<bool, Failure> {
     match fs::read_dir(folder) {
-        Ok(mut entries) => Ok(entries.next().is_none()),
+        Ok(mut entries) => Ok(entries
+            .all(|entry| entry.is_ok_and(|entry| IGNORED.iter().any(|name| entry.file_name() == *name)))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(Failure::cannot(format!("cannot read the folder {}: {error}", folder.display()))),
     }

@@ -4,6 +4,7 @@
 //! `config` (a node's TOML), `cluster` (folders of nodes), `ports`, `fleet` (node processes), `probe` (asking nodes how they are),
 //! `load` (clients that record what they were told), `signals`, `output`, `failure` (exit codes).
 
+mod address;
 mod cluster;
 mod cmd;
 mod config;
@@ -42,6 +43,9 @@ enum Command {
     Up(cmd::up::Up),
     Status(cmd::status::Status),
     Node(cmd::node::Node),
+    Keyspace(cmd::keyspace::Keyspace),
+    Rebalance(cmd::rebalance::Rebalance),
+    Verify(cmd::verify::Verify),
     Demo(cmd::demo::Demo),
     Sim(cmd::sim::Sim),
     Lab(cmd::lab::Lab),
@@ -56,6 +60,9 @@ fn main() -> ExitCode {
         Command::Up(up) => up.run(),
         Command::Status(status) => status.run(),
         Command::Node(node) => node.run(),
+        Command::Keyspace(keyspace) => keyspace.run(),
+        Command::Rebalance(rebalance) => rebalance.run(),
+        Command::Verify(verify) => verify.run(),
         Command::Demo(demo) => demo.run(),
         Command::Sim(sim) => sim.run(),
         Command::Lab(lab) => lab.run(),

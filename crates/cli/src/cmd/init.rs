@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use keypact_node::{Member, Reads};
 
+use crate::address;
 use crate::cluster::{self, Plan};
 use crate::failure::Failure;
 use crate::output::say;
@@ -25,13 +26,13 @@ A cluster is formed once: to form it again, use a new folder.";
 #[command(after_help = AFTER)]
 pub(crate) struct Init {
     /// Where clients will reach each node; peers use the port 100 above, the admin HTTP 200 above
-    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',', required = true)]
+    #[arg(long, value_name = "HOST:PORT,..", num_args = 1.., required = true)]
     nodes: Vec<String>,
     /// Folder to write; it must be empty or missing
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// The cluster's name
-    #[arg(long, default_value = "keypact")]
+    #[arg(long, default_value = "keypact", value_parser = parse_name)]
     name: String,
     /// How reads are answered: lease, read-index or stale
     #[arg(long, default_value = "lease", value_parser = parse_reads)]
@@ -41,6 +42,14 @@ pub(crate) struct Init {
 /// A level of reads from the command line.
 pub(crate) fn parse_reads(text: &str) -> Result<Reads, String> {
     Reads::from_name(text).ok_or_else(|| String::from("lease, read-index or stale"))
+}
+
+/// The name is written into configuration files and log lines, where a line break would start a new entry.
+fn parse_name(text: &str) -> Result<String, String> {
+    match text.trim() {
+        name if name.contains(char::is_control) => Err("a name cannot contain control characters".to_owned()),
+        name => Ok(name.to_owned()),
+    }
 }
 
 impl Init {
@@ -82,6 +91,10 @@ impl Init {
 
 /// Members from `host:port`, with ids from 1.
 fn members(nodes: &[String]) -> Result<Vec<Member>, Failure> {
+    let nodes: Vec<&str> = nodes.iter().flat_map(|list| address::split_list(list)).collect();
+    if nodes.is_empty() {
+        return Err(Failure::cannot("--nodes: name at least one host:port"));
+    }
     if nodes.len() > usize::from(NODES_MAX) {
         return Err(Failure::cannot(format!(
             "--nodes: at most {NODES_MAX}, since each write waits for a majority"
@@ -89,18 +102,20 @@ fn members(nodes: &[String]) -> Result<Vec<Member>, Failure> {
     }
     let mut members = Vec::with_capacity(nodes.len());
     for (id, node) in (1..).zip(nodes) {
-        let parts = node.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-        let port = parts.and_then(|(_, port)| port.parse::<u16>().ok()).filter(|port| *port > 0);
-        let (Some((host, _)), Some(port)) = (parts, port) else {
-            return Err(Failure::cannot(format!("--nodes: {node:?} is not of the form host:port")));
-        };
+        let (host, port) =
+            address::parse(node).map_err(|error| Failure::cannot(format!("--nodes: {error}")))?;
+        if port == 0 {
+            return Err(Failure::cannot(format!(
+                "--nodes: {node:?} is not of the form host:port: the port cannot be 0"
+            )));
+        }
         if port > u16::MAX - HTTP_OFFSET {
             return Err(Failure::cannot(format!(
                 "--nodes: {node}: the port must be at most {}, since the admin HTTP listens {HTTP_OFFSET} above it",
                 u16::MAX - HTTP_OFFSET
             )));
         }
-        members.push(ports::member(host, port, id));
+        members.push(ports::member(&host, port, id));
     }
     ports::check_distinct(&members)?;
     Ok(members)
