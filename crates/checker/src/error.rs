@@ -98,6 +98,9 @@ pub enum Problem {
         /// The operation.
         operation: String,
     },
+    /// The file holds no operation, so a verdict would mean nothing.
+    #[error("no operation was read: nothing was checked")]
+    Empty,
 }
 
 /// What is wrong with EDN text.

@@ -10,6 +10,7 @@
 pub mod delivery;
 pub mod durability;
 pub mod error;
+mod expected;
 pub mod format;
 pub mod history;
 pub mod linearizable;
@@ -21,6 +22,7 @@ pub mod report;
 mod search;
 #[cfg(test)]
 mod tests;
+pub mod text;
 pub mod witness;
 
 pub use delivery::{

@@ -6,6 +6,7 @@ use std::time::Instant;
 use serde::Serialize;
 
 use crate::error::CheckError;
+use crate::expected::{self, Expectation};
 use crate::format::{FailedCas, Format, ReadOptions, read_file};
 use crate::history::{Answer, Call, History, Operation, Outcome, Value};
 use crate::linearizable::{Checked, LimitReached, Limits, Verdict, Violation, check};
@@ -275,6 +276,9 @@ pub fn check_history(
 /// The file can't be read, is malformed, or uses operations that the model does not have.
 pub fn check_file(path: &Path, options: &Options) -> Result<Report, CheckError> {
     let (format, history) = read_file(path, &options.read)?;
+    if history.operations.is_empty() {
+        return Err(crate::text::whole_file_error(path, crate::Problem::Empty));
+    }
     let initial = options.initial.value(&options.model, format, &history);
     let report = check_history(&history, &options.model, &initial, &options.limits);
     let mut report = report.map_err(|error| match error {
@@ -303,9 +307,7 @@ pub struct Row {
     pub error: Option<String>,
 }
 
-const COLUMNS: [&str; 3] = ["path", "check", "valid"];
-
-/// Checks the files of a table: tab-separated columns `path`, `check`, `valid`; paths relative to the table. `limits` hold
+/// Checks the files of a TSV or CSV table with the columns `path`, `check`, `valid`; paths relative to the table. `limits` hold
 /// for each file; `done` is told of each row when it is finished.
 ///
 /// # Errors
@@ -315,44 +317,17 @@ pub fn check_expected(
     limits: &Limits,
     mut done: impl FnMut(&Row),
 ) -> Result<Vec<Row>, CheckError> {
-    let text = std::fs::read_to_string(table)
-        .map_err(|source| CheckError::File { path: table.to_path_buf(), source })?;
     let folder = table.parent().unwrap_or(Path::new(""));
-    let bad = |line: usize, column: usize, problem: String| CheckError::Expected {
-        path: table.to_path_buf(),
-        line: line as u32 + 1,
-        column: column as u32 + 1,
-        problem,
-    };
-    let mut lines = text.lines().enumerate();
-    let header: Vec<&str> = lines.next().map(|(_, line)| line.split('\t').collect()).unwrap_or_default();
-    if header != COLUMNS {
-        return Err(bad(0, 0, "the columns must be path, check, valid".to_owned()));
-    }
-    let mut wanted = Vec::new();
-    for (number, line) in lines.filter(|(_, line)| !line.trim().is_empty()) {
-        let fields: Vec<&str> = line.split('\t').collect();
-        let &[path, check, valid] = fields.as_slice() else {
-            return Err(bad(number, 0, format!("{} columns instead of 3", fields.len())));
-        };
-        let column = line.chars().count() - valid.chars().count();
-        let valid = valid
-            .trim()
-            .parse()
-            .map_err(|_| bad(number, column, format!("{valid:?} is not true or false")))?;
-        let options = Options::parse(check, *limits)
-            .map_err(|error| bad(number, path.chars().count() + 1, error.to_string()))?;
-        wanted.push((path, check, valid, options));
-    }
+    let wanted = expected::read(table, limits)?;
     let mut rows = Vec::with_capacity(wanted.len());
-    for (path, check, valid, options) in wanted {
-        let (report, error) = match check_file(&folder.join(path), &options) {
+    for Expectation { path, check, valid, options } in wanted {
+        let (report, error) = match check_file(&folder.join(&path), &options) {
             Ok(report) => (Some(report), None),
             Err(error) => (None, Some(error.to_string())),
         };
         let expected = if valid { Judgement::Linearizable } else { Judgement::NotLinearizable };
         let right = report.as_ref().is_some_and(|report| report.verdict == expected);
-        let row = Row { path: path.to_owned(), check: check.to_owned(), valid, right, report, error };
+        let row = Row { path, check, valid, right, report, error };
         done(&row);
         rows.push(row);
     }

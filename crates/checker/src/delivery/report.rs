@@ -44,9 +44,11 @@ impl DeliveryReport {
 /// # Errors
 /// The file can't be read, or is malformed.
 pub fn check_delivery_file(path: &Path, order: DeliveryOrder) -> Result<DeliveryReport, CheckError> {
-    let in_file = |source| CheckError::File { path: path.to_path_buf(), source };
-    let text = std::fs::read_to_string(path).map_err(in_file)?;
+    let text = crate::text::read(path)?;
     let history = read_delivery(&text).map_err(|error| CheckError::History(error.in_file(path)))?;
+    if history.messages() == 0 {
+        return Err(crate::text::whole_file_error(path, crate::Problem::Empty));
+    }
     let start = Instant::now();
     let violation = check_delivery(&history, order).err();
     Ok(DeliveryReport {

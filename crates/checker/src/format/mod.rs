@@ -99,26 +99,7 @@ pub fn read_text(text: &str, options: &ReadOptions) -> Result<(Format, History),
 /// # Errors
 /// The file can't be read, or is malformed.
 pub fn read_file(path: &Path, options: &ReadOptions) -> Result<(Format, History), CheckError> {
-    let in_file = |source| CheckError::File { path: path.to_path_buf(), source };
-    let size = std::fs::metadata(path).map_err(in_file)?.len();
-    if size > MAX_HISTORY_BYTES as u64 {
-        let problem = Problem::TooLarge { limit_bytes: MAX_HISTORY_BYTES };
-        return Err(HistoryError::at(1, 1, problem).in_file(path).into());
-    }
-    let bytes = std::fs::read(path).map_err(in_file)?;
-    let text = std::str::from_utf8(&bytes).map_err(|error| {
-        let (line, column) = place(&bytes[..error.valid_up_to()]);
-        HistoryError::at(line, column, Problem::NotText).in_file(path)
-    })?;
-    Ok(read_text(text, options).map_err(|error| error.in_file(path))?)
-}
-
-/// Line and column of what comes after these bytes.
-fn place(before: &[u8]) -> (u32, u32) {
-    let start = before.iter().rposition(|&byte| byte == b'\n').map_or(0, |newline| newline + 1);
-    let lines = before.iter().filter(|&&byte| byte == b'\n').count();
-    let characters = String::from_utf8_lossy(&before[start..]).chars().count();
-    (lines as u32 + 1, characters as u32 + 1)
+    Ok(read_text(&crate::text::read(path)?, options).map_err(|error| error.in_file(path))?)
 }
 
 /// What operations are called in files, in all formats; the first of each line is what we write.

@@ -22,8 +22,8 @@ use serde_json::Value as Json;
 
 use super::{ListOutcome, ListTransaction, MicroOperation};
 use crate::error::{CheckError, HistoryError, Problem};
+use crate::format::Format;
 use crate::format::edn::{self, Edn, Located};
-use crate::format::{Format, MAX_HISTORY_BYTES};
 use crate::history::{Moment, Value};
 
 /// Reads a file, whose format is told by its first characters.
@@ -31,13 +31,7 @@ use crate::history::{Moment, Value};
 /// # Errors
 /// The file can't be read, or the first place that is malformed or impossible.
 pub fn read_list_file(path: &Path) -> Result<(Format, Vec<ListTransaction>), CheckError> {
-    let in_file = |source| CheckError::File { path: path.to_path_buf(), source };
-    let bytes = std::fs::read(path).map_err(in_file)?;
-    let wrong = |problem| CheckError::History(HistoryError::at(1, 1, problem).in_file(path));
-    if bytes.len() > MAX_HISTORY_BYTES {
-        return Err(wrong(Problem::TooLarge { limit_bytes: MAX_HISTORY_BYTES }));
-    }
-    let text = String::from_utf8(bytes).map_err(|_| wrong(Problem::NotText))?;
+    let text = crate::text::read(path)?;
     read_list_text(&text).map_err(|error| CheckError::History(error.in_file(path)))
 }
 

@@ -65,6 +65,9 @@ impl ListReport {
 /// The file can't be read, is malformed, or appends an element twice.
 pub fn check_list_file(path: &Path) -> Result<ListReport, CheckError> {
     let (format, transactions) = read_list_file(path)?;
+    if transactions.is_empty() {
+        return Err(crate::text::whole_file_error(path, crate::Problem::Empty));
+    }
     let start = Instant::now();
     let checked = check_list(&transactions).map_err(|problem| {
         let found = problem.to_string();

@@ -1,0 +1,4 @@
+//! The checker on files.
+
+mod deliveries;
+mod histories;

@@ -1,0 +1,57 @@
+"""Addresses, directories, histories and tables as people, editors and spreadsheets write them."""
+
+import pytest
+from harness import Connection, Node, keypact, up
+
+STALE_READ = """; the read is stale
+{:process 0 :type :invoke :f :write :value 1}
+{:process 0 :type :ok :f :write :value 1}
+{:process 0 :type :invoke :f :read :value nil}
+{:process 0 :type :ok :f :read :value 2}
+"""
+
+
+@pytest.mark.parametrize("form", ["{}, {}", "{} {}", "{};{},", "redis://{}/0,redis://{}", "{}\r\n{}\r\n"])
+def test_init_understands_lists_of_addresses(form, tmp_path):
+    keypact("init", "--nodes", form.format("127.0.0.1:7001", "127.0.0.1:7002"), "--out", tmp_path)
+    nodes = [Node(path) for path in sorted(tmp_path.glob("node-*"))]
+    assert [(node.host, node.port) for node in nodes] == [("127.0.0.1", 7001), ("127.0.0.1", 7002)]
+
+
+def test_a_cluster_is_formed_on_a_new_volume(tmp_path):
+    (tmp_path / "my volume/lost+found").mkdir(parents=True)
+    port = None
+    for start in (1, 2):
+        with up(tmp_path, "--nodes", 1, "--dir", "my volume/", port=port) as port:
+            assert Connection("127.0.0.1", port)("INCR", "starts") == start
+
+
+@pytest.mark.parametrize("model", ["register", "kv", "list-append", "total"])
+@pytest.mark.parametrize("text", ["", "\ufeff\n\n", "; a comment", "[]", "INFO other.logger - hi", '{"type":"rest"}'])
+def test_check_refuses_a_file_without_operations(model, text, tmp_path):
+    (tmp_path / "history").write_text(text)
+    assert keypact("check", "--model", model, tmp_path / "history", check=False).returncode == 2
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+def test_check_finds_the_violation_in_any_encoding(encoding, newline, tmp_path):
+    (tmp_path / "history").write_text(STALE_READ, encoding=encoding, newline=newline)
+    done = keypact("check", "--model", "register", tmp_path / "history", check=False)
+    assert done.returncode == 1 and "not linearizable" in done.stdout
+
+
+@pytest.mark.parametrize(
+    "table, code, message",
+    [
+        ("Verdicts;;\r\n Valid ;Path;Check;Note\r\nFALSE;h;CHECK;x\r\n;;;\r\n", 0, "1 of 1 rows right"),
+        ('\ufeff"path","check","valid"\n"h","CHECK","true"', 1, "0 of 1 rows right"),
+        ("path\tcheck\tvalid\n", 2, "no rows"),
+        ("path\tcheck\tvalid\nh\tCHECK\tperhaps", 2, '"perhaps" is not true or false'),
+    ],
+)
+def test_check_reads_tables_from_spreadsheets(table, code, message, tmp_path):
+    (tmp_path / "h").write_text(STALE_READ)
+    (tmp_path / "table").write_text(table.replace("CHECK", "linearizable:register"))
+    done = keypact("check", "--expected", tmp_path / "table", check=False)
+    assert done.returncode == code and message in done.stdout + done.stderr
