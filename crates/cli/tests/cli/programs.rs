@@ -1,11 +1,9 @@
 //! With other people's clients. Those that are programs of their own are ignored here and run by `cargo xtask verify`.
 
-mod support;
-
 use std::process::Command;
 
+use crate::support::{Folder, Up, free_port, text};
 use redis::Commands;
-use support::{Folder, Up, free_port, text};
 
 /// redis-rs: connects, and its typed commands get what they expect, from every node.
 #[test]

@@ -1,13 +1,11 @@
 //! The other commands, as people and scripts call them.
 
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
+use crate::support::{Folder, connect, eventually, free_port, keypact, run, signal, text};
 use serde_json::Value as Json;
-use support::{Folder, connect, eventually, free_port, keypact, run, signal, text};
 
 /// The demo's verdict is a checker's; its JSON has what the documentation promises, and its folder goes away.
 #[test]

@@ -1,7 +1,5 @@
 //! Nodes that come, go, and lose their folders, with real processes under load.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -11,10 +9,10 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use crate::support::{Folder, LIMIT, Up, bulk, eventually, free_port, keypact, lives, signal, text};
 use keypact_client::{Connection, Outcome, Timeouts, Value};
 use keypact_node::Member;
 use serde_json::Value as Json;
-use support::{Folder, LIMIT, Up, bulk, eventually, free_port, keypact, lives, signal, text};
 
 /// `keypact node WORDS` of this cluster, asked at node `index`.
 fn node(up: &Up, dir: &Path, index: u16, words: &[&str]) -> Output {

@@ -1,15 +1,15 @@
 //! `keypact up` with real processes: what a newcomer does, and what goes wrong around it.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use crate::support::{
+    Folder, LIMIT, Up, bulk, connect, eventually, free_port, keypact, lives, run, signal, text,
+};
 use keypact_client::{Outcome, Value};
-use support::{Folder, LIMIT, Up, bulk, connect, eventually, free_port, keypact, lives, run, signal, text};
 
 /// Any node answers any key; status tells the truth; Ctrl-C stops all; the data is there again, and is not formed anew.
 #[test]

@@ -14,15 +14,15 @@ use serde_json::Value as Json;
 use super::{Folder, connect, eventually, free_port, keypact, run, signal, text};
 
 /// A cluster of three made by `init`, with its settings changed before the first start.
-pub struct Nodes {
-    pub folder: Folder,
-    pub port: u16,
+pub(crate) struct Nodes {
+    pub(crate) folder: Folder,
+    pub(crate) port: u16,
     children: [Option<Child>; 3],
 }
 
 impl Nodes {
     /// Forms a cluster and starts all. `settings` are keys of `keypact.toml` that are there as comments, with other values.
-    pub fn start(name: &str, settings: &[(&str, u64)]) -> Nodes {
+    pub(crate) fn start(name: &str, settings: &[(&str, u64)]) -> Nodes {
         let folder = Folder::new(name);
         let port = free_port();
         let members: Vec<String> = (0..3).map(|node| format!("127.0.0.1:{}", port + node)).collect();
@@ -45,17 +45,17 @@ impl Nodes {
     }
 
     /// Its log, checkpoints and identity.
-    pub fn data(&self, index: usize) -> PathBuf {
+    pub(crate) fn data(&self, index: usize) -> PathBuf {
         self.home(index).join("data")
     }
 
     /// What it said on standard error in all its lives.
-    pub fn said(&self, index: usize) -> String {
+    pub(crate) fn said(&self, index: usize) -> String {
         read_to_string(self.home(index).join("node.log")).expect("its log can be read")
     }
 
     /// Changes a setting in a node's file, for its next start.
-    pub fn set(&self, index: usize, key: &str, value: &str) {
+    pub(crate) fn set(&self, index: usize, key: &str, value: &str) {
         let file = self.home(index).join("keypact.toml");
         let before = read_to_string(&file).expect("written by init");
         let is_it = |line: &&str| line.trim_start_matches("# ").starts_with(&format!("{key} = "));
@@ -68,7 +68,7 @@ impl Nodes {
     }
 
     /// Starts a node that is down.
-    pub fn begin(&mut self, index: usize) {
+    pub(crate) fn begin(&mut self, index: usize) {
         assert!(self.children[index].is_none(), "node {} runs", index + 1);
         let log = OpenOptions::new().create(true).append(true).open(self.home(index).join("node.log"));
         let log: File = log.expect("its log can be written");
@@ -83,29 +83,29 @@ impl Nodes {
     }
 
     /// SIGKILL, and its end.
-    pub fn kill(&mut self, index: usize) {
+    pub(crate) fn kill(&mut self, index: usize) {
         let mut child = self.children[index].take().expect("only who runs is killed");
         child.kill().expect("it is there");
         child.wait().expect("it ends");
     }
 
     /// SIGSTOP or SIGCONT.
-    pub fn send(&self, index: usize, which: Signal) {
+    pub(crate) fn send(&self, index: usize, which: Signal) {
         signal(self.children[index].as_ref().expect("it runs").id(), which);
     }
 
     /// Where clients reach the nodes.
-    pub fn addresses(&self) -> Vec<String> {
+    pub(crate) fn addresses(&self) -> Vec<String> {
         (0..3).map(|index| format!("127.0.0.1:{}", self.port + index)).collect()
     }
 
     /// A connection to a node that runs.
-    pub fn connect(&self, index: usize) -> Connection {
+    pub(crate) fn connect(&self, index: usize) -> Connection {
         connect(self.port + index as u16)
     }
 
     /// What a node says of itself; `None` if it does not answer soon.
-    pub fn status(&self, index: usize) -> Option<Json> {
+    pub(crate) fn status(&self, index: usize) -> Option<Json> {
         let patience = Duration::from_millis(500);
         let timeouts = Timeouts { connect: patience, answer: patience };
         let mut connection = Connection::open(&self.addresses()[index], timeouts).ok()?;
@@ -116,19 +116,19 @@ impl Nodes {
     }
 
     /// A number of group `default` in a node's own status.
-    pub fn group(&self, index: usize, field: &str) -> Option<u64> {
+    pub(crate) fn group(&self, index: usize, field: &str) -> Option<u64> {
         let status = self.status(index)?;
         let groups = status["groups"].as_array()?;
         groups.iter().find(|group| group["name"] == "default")?[field].as_u64()
     }
 
     /// Whether this node answers and knows a leader.
-    pub fn knows_leader(&self, index: usize) -> bool {
+    pub(crate) fn knows_leader(&self, index: usize) -> bool {
         self.group(index, "leader").is_some_and(|leader| leader > 0)
     }
 
     /// Place of the leader by the word of those asked, once one of them says that it leads itself.
-    pub fn leader_among(&self, asked: &[usize]) -> usize {
+    pub(crate) fn leader_among(&self, asked: &[usize]) -> usize {
         let mut leader = None;
         eventually("one of them leads", || {
             leader =
@@ -139,7 +139,7 @@ impl Nodes {
     }
 
     /// A figure of a node's `/metrics`, by its name without `keypact_`; 0 if the node does not answer.
-    pub fn metric(&self, index: usize, name: &str) -> u64 {
+    pub(crate) fn metric(&self, index: usize, name: &str) -> u64 {
         let address = ("127.0.0.1", self.port + 200 + index as u16);
         let asked = TcpStream::connect(address).and_then(|mut stream| {
             stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n")?;
@@ -152,7 +152,7 @@ impl Nodes {
     }
 
     /// Files of a node's folder whose names begin and end so.
-    pub fn files(&self, index: usize, begin: &str, end: &str) -> Vec<PathBuf> {
+    pub(crate) fn files(&self, index: usize, begin: &str, end: &str) -> Vec<PathBuf> {
         let listed = std::fs::read_dir(self.data(index)).expect("the folder is there");
         let paths = listed.filter_map(|entry| entry.ok().map(|entry| entry.path()));
         let fits = |path: &PathBuf| {
@@ -163,7 +163,7 @@ impl Nodes {
     }
 
     /// Ends all, cleanly; each has to say so.
-    pub fn stop(mut self) {
+    pub(crate) fn stop(mut self) {
         for index in 0..3 {
             let Some(mut child) = self.children[index].take() else { continue };
             drop(child.stdin.take());

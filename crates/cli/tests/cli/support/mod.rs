@@ -1,7 +1,6 @@
 //! Real processes for tests: the binary, clusters of it, and waiting on conditions.
-#![allow(dead_code, unreachable_pub, reason = "each test file is a crate of its own, and uses its part")]
 
-pub mod nodes;
+pub(crate) mod nodes;
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;
@@ -15,27 +14,27 @@ use keypact_client::{Connection, Timeouts, Value};
 use serde_json::Value as Json;
 
 /// No wait in these tests is longer; on a busy machine things take their time.
-pub const LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
 /// The binary under test.
-pub fn keypact() -> Command {
+pub(crate) fn keypact() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_keypact"));
     command.env_remove("KEYPACT_PASSWORD").env_remove("KEYPACT_LOG").stdin(Stdio::null());
     command
 }
 
 /// Runs it to its end.
-pub fn run(arguments: &[&str]) -> Output {
+pub(crate) fn run(arguments: &[&str]) -> Output {
     keypact().args(arguments).output().expect("the binary runs")
 }
 
 /// What it wrote, for assertions about words.
-pub fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// Waits until something holds.
-pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + LIMIT;
     while !holds() {
         assert!(Instant::now() < deadline, "not within {LIMIT:?}: {what}");
@@ -44,17 +43,17 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// A folder that goes away with the test.
-pub struct Folder(pub PathBuf);
+pub(crate) struct Folder(pub(crate) PathBuf);
 
 impl Folder {
-    pub fn new(name: &str) -> Folder {
+    pub(crate) fn new(name: &str) -> Folder {
         let path = std::env::temp_dir().join(format!("keypact-test-{name}-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&path);
         std::fs::create_dir_all(&path).expect("a folder for the test");
         Folder(path)
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
 }
@@ -68,7 +67,7 @@ impl Drop for Folder {
 }
 
 /// A port from which a cluster of up to five can take all it needs: below what the system hands out, above what `demo` chooses.
-pub fn free_port() -> u16 {
+pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = (std::process::id() % 150) as u16;
     for _ in 0..160 {
@@ -82,35 +81,35 @@ pub fn free_port() -> u16 {
 }
 
 /// A connection to a node of this machine.
-pub fn connect(port: u16) -> Connection {
+pub(crate) fn connect(port: u16) -> Connection {
     let timeouts = Timeouts { connect: Duration::from_secs(5), answer: Duration::from_secs(20) };
     Connection::open(&format!("127.0.0.1:{port}"), timeouts).expect("the node accepts")
 }
 
 /// Whether a process of this id is there (and no zombie).
-pub fn lives(pid: u32) -> bool {
+pub(crate) fn lives(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(')').next().and_then(|rest| rest.split_whitespace().next()).is_some_and(|state| state != "Z")
 }
 
 /// Sends a signal to a process that we started.
-pub fn signal(pid: u32, signal: rustix::process::Signal) {
+pub(crate) fn signal(pid: u32, signal: rustix::process::Signal) {
     let pid = rustix::process::Pid::from_raw(pid.try_into().expect("a process id")).expect("not 0");
     rustix::process::kill_process(pid, signal).expect("the process is there");
 }
 
 /// A running `keypact up --json`.
-pub struct Up {
-    pub child: Child,
+pub(crate) struct Up {
+    pub(crate) child: Child,
     /// What it said once all served.
-    pub json: Json,
-    pub port: u16,
+    pub(crate) json: Json,
+    pub(crate) port: u16,
     out: BufReader<ChildStdout>,
 }
 
 impl Up {
     /// Starts a cluster of three and waits until it serves.
-    pub fn start(dir: &Path, port: u16, more: &[&str]) -> Up {
+    pub(crate) fn start(dir: &Path, port: u16, more: &[&str]) -> Up {
         let mut command = keypact();
         command.arg("up").arg("--json").arg("--dir").arg(dir).args(more).process_group(0);
         if std::fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none()) {
@@ -131,28 +130,28 @@ impl Up {
     }
 
     /// Node `index` (from 0) as `up` announced it.
-    pub fn node(&self, index: usize) -> &Json {
+    pub(crate) fn node(&self, index: usize) -> &Json {
         &self.json["nodes"][index]
     }
 
     /// The process of node `index` at the start.
-    pub fn pid(&self, index: usize) -> u32 {
+    pub(crate) fn pid(&self, index: usize) -> u32 {
         self.node(index)["pid"].as_u64().expect("a process id") as u32
     }
 
     /// A connection to node `index`.
-    pub fn connect(&self, index: u16) -> Connection {
+    pub(crate) fn connect(&self, index: u16) -> Connection {
         connect(self.port + index)
     }
 
     /// `keypact status --json` of this cluster, asked at node `index`; `None` if it prints none.
-    pub fn status(&self, index: u16) -> Option<Json> {
+    pub(crate) fn status(&self, index: u16) -> Option<Json> {
         let port = (self.port + index).to_string();
         serde_json::from_slice(&run(&["status", "--json", "--port", &port]).stdout).ok()
     }
 
     /// Place of the leader of `default`, once there is one.
-    pub fn leader(&self) -> usize {
+    pub(crate) fn leader(&self) -> usize {
         let mut leader = None;
         eventually("one node leads", || {
             let nodes = (0..3).find_map(|index| self.status(index)).map(|status| status["nodes"].clone());
@@ -164,7 +163,7 @@ impl Up {
     }
 
     /// Ctrl-C; what it said on standard error.
-    pub fn stop(mut self) -> String {
+    pub(crate) fn stop(mut self) -> String {
         signal(self.child.id(), rustix::process::Signal::INT);
         let mut said = String::new();
         let _ = self.child.stderr.take().expect("piped").read_to_string(&mut said);
@@ -183,6 +182,6 @@ impl Drop for Up {
 }
 
 /// A bulk reply.
-pub fn bulk(text: &str) -> Value {
+pub(crate) fn bulk(text: &str) -> Value {
     Value::bulk(text.as_bytes().to_vec())
 }

@@ -2,22 +2,17 @@
 //!
 //! Clients are those of `keypact demo`, and its checker judges what they were told. Every wait is for a condition.
 
-#[allow(dead_code, unreachable_pub, reason = "the demo's clients; a test uses its part")]
-#[path = "../src/load/mod.rs"]
-mod load;
-mod support;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::load::{Load, Promised};
+use crate::support::nodes::Nodes;
+use crate::support::{bulk, eventually};
 use keypact_checker::report::Judgement;
 use keypact_checker::{History, Limits, ModelKind, Value as Kept, check_history};
 use keypact_client::{Outcome, Value};
-use load::{Load, Promised};
 use rustix::process::Signal;
-use support::nodes::Nodes;
-use support::{bulk, eventually};
 
 /// A log of which little is kept, so that whoever is away for a moment needs a snapshot. All keys of the configuration file.
 const SHORT_LOG: [(&str, u64); 6] = [
