@@ -9,6 +9,7 @@ import socket
 import subprocess
 import time
 import tomllib
+from contextlib import contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -54,6 +55,19 @@ def free_port(count=1):
         except OSError:
             continue
     raise AssertionError("no free ports")
+
+
+@contextmanager
+def up(directory, *args, binary=BINARY, port=None):
+    """Runs `keypact up` with `directory` as its working directory. Yields the first client port once it serves."""
+    port = port or free_port(10)
+    command = [binary, "up", "--json", "--port", str(port), *map(str, args)]
+    with subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout.readline(), "keypact up exited"
+            yield port
+        finally:
+            process.terminate()
 
 
 def encode(*args):

@@ -1,8 +1,10 @@
 //! Repository tasks: what is run beside `cargo build` and `cargo test`.
 
 mod bench;
+mod e2e;
 mod process;
 mod ratchet;
+mod release;
 mod repository;
 mod verify;
 
@@ -37,6 +39,23 @@ enum TaskName {
     /// Builds the binary with every planted bug in it, for `keypact sim --plant`.
     #[command(after_help = "Example:\n  cargo xtask plant && keypact sim --plant quorum-off-by-one")]
     Plant,
+    /// Runs the end-to-end tests against a release build. Needs Linux and root for network namespaces.
+    #[command(after_help = "Examples:\n  cargo xtask e2e\n  cargo xtask e2e -- -k upgrade")]
+    E2e {
+        /// Arguments for pytest.
+        #[arg(last = true)]
+        more: Vec<String>,
+    },
+    /// Kills, pauses and partitions real nodes under load, and checks each keyspace against its contract.
+    #[command(after_help = "Examples:\n  cargo xtask chaos\n  cargo xtask chaos --rounds 10 --seed 7")]
+    Chaos {
+        /// Each round injects every kind of fault once, and takes about half a minute.
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+        rounds: u32,
+        /// Chooses the order and the targets of faults.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// Runs the benches of all crates briefly; prints one table.
     #[command(
         after_help = "Examples:\n  cargo xtask bench\n  cargo xtask bench resp    names that contain `resp`"
@@ -112,6 +131,8 @@ fn run(task: &TaskName) -> Result<(), Failure> {
             println!("{}", binary.display());
             Ok(())
         }
+        TaskName::E2e { more } => e2e::suite(&repository)?.arguments(more).run(),
+        TaskName::Chaos { rounds, seed } => e2e::chaos(&repository, *rounds, *seed),
         TaskName::Bench { filter } => bench::bench(&repository, filter.as_deref()),
         TaskName::Peers { peer, json, rounds, more } => peers(&repository, *peer, *json, *rounds, more),
     }

@@ -63,6 +63,11 @@ impl Package {
         self.manifest_path.parent().expect("a manifest lies in a folder")
     }
 
+    /// Whether it has a library target.
+    pub(crate) fn is_library(&self) -> bool {
+        self.targets.iter().any(|target| target.kind.iter().any(|kind| kind == "lib"))
+    }
+
     /// Names of its bench targets.
     pub(crate) fn benches(&self) -> impl Iterator<Item = &str> {
         let of_kind = |target: &&Target| target.kind.iter().any(|kind| kind == "bench");
@@ -96,20 +101,21 @@ impl Repository {
     ///
     /// If it does not build.
     pub(crate) fn keypact(&self, build: Build) -> Result<PathBuf, Failure> {
-        let task = Task::cargo(self, ["build", "--quiet", "-p", "keypact-cli"]);
-        // Built as for tests, with the features that they ask for: built otherwise, it would all be compiled once more.
-        let tested = Task::cargo(self, ["test", "--quiet", "--no-run"]);
+        let task = Task::cargo(self, ["build", "--quiet", "--bin", "keypact"]);
         let (task, folder) = match build {
-            Build::Release => {
-                (tested.arguments(["--release", "-p", "keypact-cli"]), self.target.join("release"))
-            }
+            Build::Release => (task.argument("--release"), self.target.join("release")),
             Build::Dist => (task.arguments(["--profile", "dist"]), self.target.join("dist")),
-            Build::Debug => (tested.arguments(["--test", "edges"]), self.target.join("debug")),
+            // With the features that `cargo test` selects, so that nothing is compiled again.
+            Build::Debug => (
+                Task::cargo(self, ["test", "--quiet", "--no-run", "--test", "cli"]),
+                self.target.join("debug"),
+            ),
             Build::Plant => {
+                // Dependencies are shared with the release build; only the binary has its own directory.
                 let target = self.target.join("plant");
                 let task =
                     task.arguments(["--release", "--features", "plant", "--target-dir"]).argument(&target);
-                (task, target.join("release"))
+                (task.variable("CARGO_BUILD_BUILD_DIR", &self.target), target.join("release"))
             }
         };
         task.run()?;

@@ -1,5 +1,7 @@
 //! `cargo xtask verify`: everything that must hold, step by step, and a table at the end.
 
+mod api;
+mod install;
 mod patterns;
 mod programs;
 mod purity;
@@ -11,15 +13,15 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use crate::process::{Failure, Task};
-use crate::ratchet;
 use crate::repository::Repository;
+use crate::{e2e, ratchet};
 
 /// What to verify.
 #[derive(Args)]
 #[command(after_help = "Examples:\n  cargo xtask verify\n  cargo xtask verify --list\n  \
                         cargo xtask verify --only clippy --only ratchet\n  cargo xtask verify --long --only seeds")]
 pub(crate) struct Options {
-    /// Thousands of seeds instead of hundreds.
+    /// Thousands of seeds instead of hundreds, and the long chaos, scale and installation tests.
     #[arg(long)]
     long: bool,
     /// Runs this step only; may be repeated.
@@ -85,8 +87,24 @@ const STEPS: &[Step] = &[
         run: patterns::examples,
     },
     Step { name: "programs", about: "tests that need redis, etcd and Python pass", run: programs::check },
+    Step {
+        name: "ruff",
+        about: "the Python tests are formatted and pass the linter",
+        run: |c| e2e::lint(c.repository),
+    },
+    Step {
+        name: "e2e",
+        about: "real processes serve real clients through faults, upgrades and a short chaos run",
+        run: |c| e2e::test(c.repository, c.long),
+    },
+    Step { name: "api", about: "the public Rust API of the release still compiles", run: api::check },
+    Step {
+        name: "install",
+        about: "the crates can be packaged; with --long, installed binaries serve",
+        run: install::check,
+    },
     Step { name: "plants", about: "each planted bug is caught in its budget", run: simulation::plants },
-    Step { name: "seeds", about: "no violation on fresh seeds", run: simulation::seeds },
+    Step { name: "seeds", about: "no violation on seeds derived from the sources", run: simulation::seeds },
     Step { name: "determinism", about: "the same seeds leave the same traces", run: simulation::determinism },
 ];
 
@@ -182,7 +200,7 @@ fn clippy(context: &Context) -> Result<String, Failure> {
 
 fn edges(context: &Context) -> Result<String, Failure> {
     // Without naming the package: with its features alone everything would be compiled once more.
-    let task = Task::cargo(context.repository, ["test", "--quiet", "--test", "edges"]);
+    let task = Task::cargo(context.repository, ["test", "--quiet", "--test", "cli", "edges::"]);
     passed_tests(task).map(|passed| format!("{passed} tests"))
 }
 

@@ -45,14 +45,9 @@ pub(super) fn check(context: &Context) -> Result<String, Failure> {
     }
     none_found(missing)?;
     let (python, _) = python.expect("a missing one was reported");
-    let tests = [
-        Task::cargo(repository, ["test", "-p", "keypact-cli", "--release", "--", "--ignored"]),
-        Task::cargo(repository, ["test", "-p", "keypact-data", "--test", "redis", "--", "--ignored"]),
-    ];
-    let mut passed = 0;
-    for task in tests {
-        passed += passed_tests(task.variable(PYTHON_VARIABLE, &python))?;
-    }
+    // Without naming packages, so that what `cargo test` built is reused.
+    let tests = Task::cargo(repository, ["test", "--quiet", "--tests", "--", "--ignored"]);
+    let passed = passed_tests(tests.variable(PYTHON_VARIABLE, &python))?;
     Ok(format!("{passed} tests"))
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -34,8 +34,6 @@ const FIRST_SEEDS: u64 = 10;
 const UNDECIDED_PART: u64 = 20;
 /// Seeds whose traces are compared.
 const TRACED_SEEDS: u64 = 50;
-/// Fresh seeds begin below this, so that they stay short enough to type.
-const SEED_SPACE: u64 = 1 << 32;
 
 /// What `keypact sim --json` prints. Fields that are not judged here are left out.
 #[derive(Debug, Deserialize)]
@@ -121,10 +119,15 @@ fn next_seeds(done: u64, elapsed: Duration, budget: Budget) -> u64 {
     ((seconds_left * per_second * 0.8) as u64).clamp(1, left.max(1)).min(left)
 }
 
-fn fresh_seed() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    // Neighbouring runs should not share seeds: spread the nanoseconds (Knuth's multiplicative hashing).
-    (now.as_nanos() as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) % SEED_SPACE
+/// The first seed, from the hash of the committed `crates` tree: new with every change of the code, and the same on every machine.
+fn first_seed(repository: &Repository) -> Result<u64, Failure> {
+    let hash = Task::new(repository, "git").arguments(["rev-parse", "HEAD:crates"]).output()?;
+    seed_of(&hash).ok_or_else(|| Failure::found(format!("{hash:?} is not the hash of a tree")))
+}
+
+/// 32 bits of a hash, so that seeds stay short enough to type.
+fn seed_of(hash: &str) -> Option<u64> {
+    u64::from_str_radix(hash.get(..8)?, 16).ok()
 }
 
 /// Names from `list --json`: an array, or an object with the array under `field`; of strings, or of objects with `name`.
@@ -166,7 +169,7 @@ pub(super) fn plants(context: &Context) -> Result<String, Failure> {
 }
 
 fn catch(repository: &Repository, binary: &Path, plant: &str, budget: Budget) -> Result<Violation, Failure> {
-    let first = fresh_seed();
+    let first = first_seed(repository)?;
     let (start, mut done) = (Instant::now(), 0);
     while done < budget.seeds && start.elapsed() < budget.time {
         let count = next_seeds(done, start.elapsed(), budget);
@@ -190,7 +193,7 @@ pub(super) fn seeds(context: &Context) -> Result<String, Failure> {
     let mut found = Vec::new();
     let mut total = 0;
     for scenario in listed(repository, &binary, "--scenario", "scenarios")? {
-        let first = fresh_seed();
+        let first = first_seed(repository)?;
         let swept = sweep(repository, &binary, &scenario, first, budget)?;
         println!("  {scenario}: {} seeds from {first}, {:.1} s", swept.seeds, swept.took.as_secs_f64());
         total += swept.seeds;
@@ -265,7 +268,7 @@ pub(super) fn determinism(context: &Context) -> Result<String, Failure> {
     let debug = repository.keypact(Build::Debug)?;
     let processes: [(&str, &PathBuf); 3] =
         [("release", &release), ("release again", &release), ("debug", &debug)];
-    let first = fresh_seed();
+    let first = first_seed(repository)?;
     let scenarios = listed(repository, &release, "--scenario", "scenarios")?;
     let mut found = Vec::new();
     for scenario in &scenarios {

@@ -188,8 +188,7 @@ fn traces_differ_unless_all_are_equal_and_there() {
 }
 
 #[test]
-fn fresh_seeds_differ_and_are_short() {
-    let seeds: std::collections::BTreeSet<u64> = (0..100).map(|_| fresh_seed()).collect();
-    assert!(seeds.len() > 1);
-    assert!(seeds.iter().all(|seed| *seed < SEED_SPACE));
+fn the_first_seed_follows_from_the_hash() {
+    assert_eq!(seed_of("000000ffab12\n"), Some(255));
+    assert_eq!(seed_of("fatal: no tree"), None);
 }

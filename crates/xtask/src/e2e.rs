@@ -1,0 +1,54 @@
+//! The Python tests in `tests/`, which drive real processes.
+
+use crate::process::{Failure, Task};
+use crate::release;
+use crate::repository::{Build, Repository};
+
+/// A program from a virtual environment with `tests/requirements.txt`, which is created on first use.
+pub(crate) fn tool(repository: &Repository, name: &str) -> Result<Task, Failure> {
+    let environment = repository.target.join("venv");
+    let pip = environment.join("bin/pip");
+    if !pip.exists() {
+        Task::new(repository, "python3").arguments(["-m", "venv"]).argument(&environment).run()?;
+    }
+    let install = ["install", "--quiet", "--disable-pip-version-check", "-r", "tests/requirements.txt"];
+    Task::new(repository, pip).arguments(install).run()?;
+    Ok(Task::new(repository, environment.join("bin").join(name)))
+}
+
+fn pytest(repository: &Repository, path: &str) -> Result<Task, Failure> {
+    Ok(tool(repository, "pytest")?
+        .argument(path)
+        .variable("KEYPACT_BIN", repository.keypact(Build::Release)?))
+}
+
+/// pytest on all end-to-end tests, with the binaries that they need.
+pub(crate) fn suite(repository: &Repository) -> Result<Task, Failure> {
+    Ok(pytest(repository, "tests/e2e")?.variable("KEYPACT_RELEASED_BIN", release::binary(repository)?))
+}
+
+/// Runs the suite. pytest fails if it finds no test.
+pub(crate) fn test(repository: &Repository, long: bool) -> Result<String, Failure> {
+    let marks = if long { "long or not long" } else { "not long" };
+    // Most of a test's time is spent waiting for timeouts, so two files run at once.
+    suite(repository)?
+        .arguments(["--quiet", "--durations=10", "-n", "2", "--dist=loadfile", "-m", marks])
+        .run()?;
+    Ok(String::new())
+}
+
+/// Runs the chaos test alone, showing each fault as it is injected.
+pub(crate) fn chaos(repository: &Repository, rounds: u32, seed: u64) -> Result<(), Failure> {
+    pytest(repository, "tests/e2e/test_chaos.py")?
+        .arguments(["--capture=no", &format!("--timeout={}", 300 * rounds)])
+        .variable("KEYPACT_CHAOS_ROUNDS", rounds.to_string())
+        .variable("KEYPACT_CHAOS_SEED", seed.to_string())
+        .run()
+}
+
+/// Checks all Python files with ruff.
+pub(crate) fn lint(repository: &Repository) -> Result<String, Failure> {
+    tool(repository, "ruff")?.arguments(["check", "tests"]).run()?;
+    tool(repository, "ruff")?.arguments(["format", "--check", "tests"]).run()?;
+    Ok(String::new())
+}

@@ -1,0 +1,53 @@
+//! The public Rust API against the release, by `cargo-semver-checks`.
+
+use std::path::PathBuf;
+
+use super::Context;
+use crate::process::{Failure, Task, none_found};
+use crate::release;
+use crate::repository::Repository;
+
+/// Pinned, because each version reads only a few versions of rustdoc's JSON format.
+const CHECKER: &str = "cargo-semver-checks@0.51.0";
+const DOCUMENT: &[&str] = &["doc", "--quiet", "--workspace", "--lib", "--no-deps", "--all-features"];
+
+/// Fails if any library has a change that would need a new major version.
+pub(super) fn check(context: &Context) -> Result<String, Failure> {
+    let repository = context.repository;
+    let checker = install(repository)?;
+    // One rustdoc run per workspace: left to itself, the checker builds each crate's dependencies again.
+    let (document_release, release_target) = release::cargo(repository, DOCUMENT)?;
+    as_json(repository, document_release).run()?;
+    as_json(repository, Task::cargo(repository, DOCUMENT.iter().copied())).run()?;
+    let (mut broken, mut checked) = (Vec::new(), 0);
+    for package in repository.packages.iter().filter(|package| package.is_library()) {
+        let json = format!("doc/{}.json", package.name.replace('-', "_"));
+        let task = Task::new(repository, &checker)
+            .arguments(["semver-checks", "--release-type", "minor", "--baseline-rustdoc"])
+            .argument(release_target.join(&json))
+            .argument("--current-rustdoc")
+            .argument(repository.target.join(&json));
+        broken.extend(task.run().err().map(|failure| format!("{}: {failure}", package.name)));
+        checked += 1;
+    }
+    none_found(broken)?;
+    Ok(format!("{checked} crates against {}", release::COMMIT))
+}
+
+/// JSON output is unstable, so it is enabled for our crates the way the checker itself does it.
+fn as_json(repository: &Repository, task: Task) -> Task {
+    let crates: Vec<String> =
+        repository.packages.iter().map(|package| package.name.replace('-', "_")).collect();
+    let flags = "-Z unstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";
+    task.variable("RUSTC_BOOTSTRAP", crates.join(",")).variable("RUSTDOCFLAGS", flags)
+}
+
+/// Unoptimized, because compiling the checker takes longer than running it.
+fn install(repository: &Repository) -> Result<PathBuf, Failure> {
+    let root = repository.target.join("tools");
+    Task::cargo(repository, ["install", "--quiet", "--debug", "--locked", CHECKER, "--root"])
+        .argument(&root)
+        .variable("CARGO_PROFILE_DEV_DEBUG", "false")
+        .run()?;
+    Ok(root.join("bin/cargo-semver-checks"))
+}
