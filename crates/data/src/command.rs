@@ -1,7 +1,7 @@
 //! One command: its row of the table and its arguments; and its bytes in the log and on the wire.
 //!
 //! ```text
-//! offset 0  id     u16            of the table
+//! offset 0  id     u16            of the table; the top bit asks for a RESP3 reply
 //!        2  count  u32            arguments, the name not included
 //!        6  ends   u32 x count    where each argument ends, counted from the first argument's first byte
 //!           the arguments, one after the other
@@ -14,9 +14,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use keypact_resp::{Arguments, ErrorReply, Span};
 use smallvec::SmallVec;
 
+use crate::table::keys::{Movable, has_sort_pattern};
 use crate::table::{self, CommandId, Flags, Spec};
 
 const HEADER_BYTES: usize = 6;
+const RESP3_BIT: u16 = 1 << 15;
 /// As much of the arguments as an error about an unknown command repeats.
 const MAX_ECHO_BYTES: usize = 128;
 
@@ -25,6 +27,7 @@ const MAX_ECHO_BYTES: usize = 128;
 pub struct Command {
     spec: &'static Spec,
     arguments: Arguments,
+    resp3: bool,
 }
 
 impl Command {
@@ -47,7 +50,41 @@ impl Command {
                 return Err(wrong_arity(spec));
             }
         }
-        Ok(Command { spec, arguments })
+        Ok(Command { spec, arguments, resp3: false })
+    }
+
+    /// Copies `parts` and parses them.
+    ///
+    /// # Errors
+    /// As [`Command::parse`].
+    pub fn from_parts(parts: &[&[u8]]) -> Result<Command, ErrorReply> {
+        Command::parse(Arguments::from_parts(parts))
+    }
+
+    /// Asks for the reply in its RESP3 shape, such as pairs for `WITHSCORES`. Version 1 commands have one shape and
+    /// keep their encoding.
+    #[inline]
+    pub fn set_resp3(&mut self, resp3: bool) {
+        self.resp3 = resp3 && self.spec.min_cluster_version() > 1;
+    }
+
+    pub(crate) fn is_resp3(&self) -> bool {
+        self.resp3
+    }
+
+    /// Whether the command reads keys that [`Command::keys`] cannot list: `SORT` with a `BY` or `GET` pattern.
+    pub fn reads_undeclared_keys(&self) -> bool {
+        matches!(self.spec.name, "sort" | "sort_ro") && has_sort_pattern(&self.arguments)
+    }
+
+    /// The argument indices of its keys. A malformed `numkeys` or `STREAMS` list contributes none.
+    #[inline]
+    pub fn key_indices(&self) -> impl Iterator<Item = usize> + use<> {
+        let movable = match self.spec.movable {
+            Movable::None => 0..0,
+            movable => movable.indices(&self.arguments),
+        };
+        self.spec.key_indices(self.arguments.len()).chain(movable)
     }
 
     /// Its number in the table.
@@ -77,14 +114,13 @@ impl Command {
     /// Its keys, in order, one named twice comes twice.
     #[inline]
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let indices = self.spec.key_indices(self.arguments.len());
-        indices.map(|index| self.arguments.get(index).expect("key indices are below the count"))
+        self.key_indices().map(|index| self.arguments.get(index).expect("key indices are below the count"))
     }
 
-    /// The first key of an encoded command, read from its bytes alone; `None` if it has none, or is none. O(1).
+    /// The first fixed-position key of an encoded command, read from its bytes alone; `None` if it has none, or is none. O(1).
     pub fn first_key(encoded: &[u8]) -> Option<&[u8]> {
         let mut header = encoded.get(..HEADER_BYTES)?;
-        let spec = table::by_id(CommandId(header.get_u16_le()))?;
+        let spec = table::by_id(CommandId(header.get_u16_le() & !RESP3_BIT))?;
         let count = header.get_u32_le() as usize;
         let index = spec.key_indices(count.checked_add(1)?).next()?;
         assert!((1..=count).contains(&index), "the name is no key, and keys are arguments");
@@ -112,7 +148,7 @@ impl Command {
         let length = self.encoded_len();
         let before = out.len();
         out.reserve(length);
-        out.put_u16_le(self.spec.id.0);
+        out.put_u16_le(self.spec.id.0 | if self.resp3 { RESP3_BIT } else { 0 });
         out.put_u32_le(u32::try_from(self.arguments.len().saturating_sub(1)).expect("bounded by the parser"));
         let mut end = 0u32;
         for argument in self.arguments.iter().skip(1) {
@@ -132,7 +168,8 @@ impl Command {
     /// [`DecodeError`] on anything that [`Command::encode`] can't have written.
     pub fn decode(bytes: Bytes) -> Result<Command, DecodeError> {
         let mut header = bytes.get(..HEADER_BYTES).ok_or(DecodeError::CutOff)?;
-        let id = CommandId(header.get_u16_le());
+        let number = header.get_u16_le();
+        let (id, resp3) = (CommandId(number & !RESP3_BIT), number & RESP3_BIT != 0);
         let count = header.get_u32_le() as usize;
         let spec = table::by_id(id).ok_or(DecodeError::UnknownCommand(id.0))?;
         if bytes.len() > u32::MAX as usize {
@@ -161,7 +198,7 @@ impl Command {
         if from != bytes.len() {
             return Err(DecodeError::BadOffset);
         }
-        Ok(Command { spec, arguments: Arguments { buffer: bytes, spans } })
+        Ok(Command { spec, arguments: Arguments { buffer: bytes, spans }, resp3 })
     }
 }
 

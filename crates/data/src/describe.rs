@@ -9,7 +9,7 @@ use crate::command::Command;
 use crate::glob;
 use crate::table::{self, Flags, Spec, TABLE};
 
-/// Answers `COMMAND` and its subcommands. The arguments are those of a [`Command`] whose row is one of these.
+/// Answers `COMMAND` and its subcommands, and the `HELP` of every container. The arguments are those of a [`Command`] whose row is one of these.
 ///
 /// # Panics
 /// If `command` is none of the family.
@@ -22,8 +22,10 @@ pub fn answer(command: &Command) -> Value {
         "command|docs" => docs(arguments),
         "command|list" => list(arguments),
         "command|getkeys" => keys(arguments),
-        "command|help" => help("command"),
-        other => panic!("{other} is not of the COMMAND family"),
+        other => match other.strip_suffix("|help") {
+            Some(container) => help(container),
+            None => panic!("{other} is not of the COMMAND family"),
+        },
     }
 }
 
@@ -207,7 +209,7 @@ fn doc(spec: &'static Spec) -> Value {
     let mut fields = vec![
         text("summary", spec.summary),
         text("since", spec.since),
-        text("group", spec.group.name()),
+        text("group", spec.family.name()),
         text("complexity", spec.complexity),
     ];
     let arguments = syntax::arguments(spec.syntax);

@@ -13,6 +13,8 @@
 //! table happens to keep things.
 
 mod command;
+mod commands;
+pub mod convergent;
 pub mod describe;
 mod expire;
 mod extended;
@@ -22,6 +24,7 @@ mod integer;
 mod numbers;
 mod partition;
 mod scan;
+pub mod script;
 mod store;
 mod strings;
 pub mod table;
@@ -32,4 +35,4 @@ pub use scan::CURSOR_BITS;
 pub use store::listing::ListingId;
 pub use store::load::{LoadError, Loader};
 pub use store::snapshot::{MAX_CHUNK_BYTES, SnapshotMeta};
-pub use table::{CommandId, Flags, Group, Place, Spec};
+pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};

@@ -94,7 +94,7 @@ impl Partition {
         self.advance(index, stamp_ms, EXPIRED_PER_APPLY);
         self.store.free(FREED_PER_APPLY);
         match command.spec().handler {
-            Handler::Write(handler) => {
+            Handler::Mutate(handler) => {
                 let mut write = Write { store: &mut self.store, stamp_ms, seed };
                 table::reply(handler(&mut write, command.arguments()))
             }

@@ -2,7 +2,8 @@
 //!
 //! A command's number is what stands in the log and on the wire; a number is never given to another command.
 
-mod rows;
+mod family;
+pub(crate) mod keys;
 
 use core::ops::BitOr;
 
@@ -10,7 +11,15 @@ use keypact_resp::{Arguments, Value};
 
 use crate::partition::{Reply, View, Write};
 
-pub use rows::TABLE;
+use crate::commands::FAMILIES;
+pub use family::{Family, Support};
+use keys::Movable;
+
+/// Every command that a client can name.
+pub static TABLE: &[Spec] = &all_rows();
+
+/// The highest id of a partition command at cluster version 1.
+const LAST_VERSION_1_ID: u16 = 59;
 
 /// The number of a command in the table, in the log and on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -49,6 +58,20 @@ impl Flags {
     pub const KEYSPACE: Flags = Flags(1 << 11);
     /// Has subcommands.
     pub const CONTAINER: Flags = Flags(1 << 12);
+    /// May wait for data. A partition only ever makes one non-blocking attempt.
+    pub const BLOCKING: Flags = Flags(1 << 13);
+    /// Part of publish/subscribe.
+    pub const PUBSUB: Flags = Flags(1 << 14);
+    /// Refused inside `MULTI`.
+    pub const NO_MULTI: Flags = Flags(1 << 15);
+    /// Not a write itself, but may cause one.
+    pub const MAY_REPLICATE: Flags = Flags(1 << 16);
+    /// Not shown by `MONITOR`.
+    pub const SKIP_MONITOR: Flags = Flags(1 << 17);
+    /// Not recorded in the slow log.
+    pub const SKIP_SLOWLOG: Flags = Flags(1 << 18);
+    /// Takes keys, but is valid without any.
+    pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 19);
 
     /// Whether all of `other` are set.
     #[inline]
@@ -108,7 +131,7 @@ impl Group {
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
     Read(fn(&View<'_>, &Arguments) -> Reply),
-    Write(fn(&mut Write<'_>, &Arguments) -> Reply),
+    Mutate(fn(&mut Write<'_>, &Arguments) -> Reply),
     /// Not ours: the node's.
     Node,
 }
@@ -144,9 +167,47 @@ pub struct Spec {
     /// Hints for clients, as in `COMMAND INFO`.
     pub tips: &'static [&'static str],
     pub(crate) handler: Handler,
+    pub(crate) family: Family,
+    pub(crate) movable: Movable,
+    /// Flags of the keys after the first, where they differ from `key_flags`.
+    pub(crate) other_key_flags: &'static [&'static str],
+    pub(crate) support: Support,
 }
 
 impl Spec {
+    /// Records a difference from Redis.
+    pub(crate) const fn differs(self, difference: &'static str) -> Spec {
+        Spec { support: Support::Different(difference), ..self }
+    }
+
+    /// Sets the flags of the keys after the first.
+    pub(crate) const fn other_keys(self, other_key_flags: &'static [&'static str]) -> Spec {
+        Spec { other_key_flags, ..self }
+    }
+
+    /// The command's family; finer than [`Spec::group`].
+    #[inline]
+    pub fn family(&self) -> Family {
+        self.family
+    }
+
+    /// How the command compares with Redis in Raft, chain and leader-follower keyspaces.
+    pub fn support(&self) -> Support {
+        self.support
+    }
+
+    /// The cluster version from which the command may be logged or forwarded; 1 for the node's own commands.
+    #[inline]
+    pub fn min_cluster_version(&self) -> u32 {
+        if self.id.0 <= LAST_VERSION_1_ID || self.place() == Place::Node { 1 } else { 2 }
+    }
+
+    /// Whether the command takes keys, at fixed positions or not.
+    #[inline]
+    pub fn has_keys(&self) -> bool {
+        self.first_key != 0 || self.movable != Movable::None
+    }
+
     /// Whether it goes through the log.
     #[inline]
     pub fn is_write(&self) -> bool {
@@ -158,7 +219,7 @@ impl Spec {
     pub fn place(&self) -> Place {
         match self.handler {
             Handler::Node => Place::Node,
-            Handler::Read(_) | Handler::Write(_) => Place::Partition,
+            Handler::Read(_) | Handler::Mutate(_) => Place::Partition,
         }
     }
 
@@ -174,7 +235,7 @@ impl Spec {
         self.name.split_once('|').map(|(container, _)| container)
     }
 
-    /// Indices of its keys in a call with `count` arguments. Empty if it has none.
+    /// Indices of the fixed-position keys in a call with `count` arguments. [`crate::Command::key_indices`] finds all keys.
     #[inline]
     pub fn key_indices(&self, count: usize) -> core::iter::StepBy<core::ops::Range<usize>> {
         if self.first_key == 0 {
@@ -205,14 +266,14 @@ impl core::fmt::Debug for Spec {
 }
 
 /// Slots of the name index: a power of two, several times the number of rows, so that probes are short.
-const NAME_SLOTS: usize = 512;
+const NAME_SLOTS: usize = 2048;
 /// One above the highest number that a command may have.
-const MAX_IDS: usize = 512;
-const EMPTY: u8 = u8::MAX;
+pub const MAX_IDS: usize = 2048;
+const EMPTY: u16 = u16::MAX;
 
 /// Row by name, open addressing; and row by number. Built by the compiler.
-static BY_NAME: [u8; NAME_SLOTS] = index_by_name();
-static BY_ID: [u8; MAX_IDS] = index_by_id();
+static BY_NAME: [u16; NAME_SLOTS] = index_by_name();
+static BY_ID: [u16; MAX_IDS] = index_by_id();
 
 /// Spreads names over the slots. Folding a letter's case is one bit; other bytes may collide, and are compared anyway.
 const fn name_slot(name: &[u8]) -> usize {
@@ -227,8 +288,32 @@ const fn name_slot(name: &[u8]) -> usize {
     (first * 31 + middle * 131 + before_last * 211 + last * 17 + length * 71) % NAME_SLOTS
 }
 
-const fn index_by_name() -> [u8; NAME_SLOTS] {
-    assert!(TABLE.len() < EMPTY as usize, "a row's index has 8 bits");
+const fn row_count() -> usize {
+    let (mut count, mut family) = (0, 0);
+    while family < FAMILIES.len() {
+        count += FAMILIES[family].len();
+        family += 1;
+    }
+    count
+}
+
+const fn all_rows() -> [Spec; row_count()] {
+    let mut rows = [const { Spec { ..FAMILIES[0][0] } }; row_count()];
+    let (mut next, mut family) = (0, 0);
+    while family < FAMILIES.len() {
+        let mut row = 0;
+        while row < FAMILIES[family].len() {
+            rows[next] = Spec { ..FAMILIES[family][row] };
+            next += 1;
+            row += 1;
+        }
+        family += 1;
+    }
+    rows
+}
+
+const fn index_by_name() -> [u16; NAME_SLOTS] {
+    assert!(TABLE.len() < EMPTY as usize, "a row's index has 16 bits");
     let mut slots = [EMPTY; NAME_SLOTS];
     let mut row = 0;
     while row < TABLE.len() {
@@ -236,19 +321,19 @@ const fn index_by_name() -> [u8; NAME_SLOTS] {
         while slots[slot] != EMPTY {
             slot = (slot + 1) % NAME_SLOTS;
         }
-        slots[slot] = row as u8;
+        slots[slot] = row as u16;
         row += 1;
     }
     slots
 }
 
-const fn index_by_id() -> [u8; MAX_IDS] {
+const fn index_by_id() -> [u16; MAX_IDS] {
     let mut slots = [EMPTY; MAX_IDS];
     let mut row = 0;
     while row < TABLE.len() {
         let id = TABLE[row].id.0 as usize;
         assert!(slots[id] == EMPTY, "a number is given once");
-        slots[id] = row as u8;
+        slots[id] = row as u16;
         row += 1;
     }
     slots

@@ -23,7 +23,7 @@ fn names_are_found_in_any_case() {
         for name in [spec.name.to_owned(), spec.name.to_ascii_uppercase()] {
             assert_eq!(table::find(name.as_bytes()).map(|found| found.id), Some(spec.id));
         }
-        assert!(table::find(format!("{}x", spec.name).as_bytes()).is_none());
+        assert!(table::find(format!("{}x", spec.name).as_bytes()).is_none_or(|found| found.id != spec.id));
         assert!(table::find(&spec.name.as_bytes()[1..]).is_none_or(|found| found.id != spec.id));
     }
     assert!(table::find(b"").is_none());
@@ -62,7 +62,7 @@ fn wrong_bytes_are_refused() {
         bytes[at] = byte;
         Command::decode(bytes.freeze()).unwrap_err()
     };
-    assert_eq!(with(1, 2), DecodeError::UnknownCommand(0x0202));
+    assert_eq!(with(1, 0x22), DecodeError::UnknownCommand(0x2202));
     assert_eq!(with(2, 1), DecodeError::WrongArity(2));
     assert_eq!(with(5, 0xff), DecodeError::CutOff);
     assert_eq!(with(6, 9), DecodeError::BadOffset);
@@ -86,7 +86,7 @@ proptest! {
         // Most are wrong in their number of arguments; the others must survive.
         if let Ok(command) = Command::parse(Arguments::from_parts(&parts)) {
             let bytes = encoded(&command);
-            prop_assert_eq!(Command::first_key(&bytes), command.keys().next());
+            prop_assert_eq!(Command::first_key(&bytes), command.keys().next().filter(|_| command.spec().first_key != 0));
             let back = Command::decode(bytes).unwrap();
             prop_assert_eq!(&back, &command);
             prop_assert_eq!(back.keys().collect::<Vec<_>>(), command.keys().collect::<Vec<_>>());
@@ -101,7 +101,7 @@ proptest! {
         let first_key = Command::first_key(&bytes);
         if let Ok(command) = Command::decode(bytes.clone().into()) {
             prop_assert_eq!(&encoded(&command)[..], &bytes[..]);
-            prop_assert_eq!(first_key, command.keys().next());
+            prop_assert_eq!(first_key, command.keys().next().filter(|_| command.spec().first_key != 0));
         }
     }
 }

@@ -1,0 +1,85 @@
+//! One module per command family, each with its table rows and handlers.
+//!
+//! Ids 1 to 255 and 1024 to 2047 are partition commands; those in between are answered by the node or server.
+
+use keypact_resp::ErrorReply;
+
+use crate::table::Handler::{Mutate, Node, Read};
+use crate::table::keys::Movable;
+use crate::table::{CommandId, Family, Flags, Spec, Support};
+
+pub(crate) use crate::strings::SYNTAX;
+pub(crate) const WRONG_TYPE: ErrorReply =
+    ErrorReply::fixed("WRONGTYPE", "Operation against a key holding the wrong kind of value");
+
+/// Key positions: first, last, step, and the keys that have no fixed position.
+type Keys = (i16, i16, i16, Movable);
+
+const NONE: Keys = (0, 0, 0, Movable::None);
+const ONE: Keys = (1, 1, 1, Movable::None);
+const TWO: Keys = (1, 2, 1, Movable::None);
+const REST: Keys = (1, -1, 1, Movable::None);
+const PAIRS: Keys = (1, -1, 2, Movable::None);
+const COUNT_1: Keys = (0, 0, 0, Movable::Counted(1));
+const COUNT_2: Keys = (0, 0, 0, Movable::Counted(2));
+
+const READ_FAST: Flags = Flags::READONLY.and(Flags::FAST);
+const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
+const GROW: Flags = Flags::WRITE.and(Flags::DENYOOM);
+const GROW_FAST: Flags = GROW.and(Flags::FAST);
+const WHOLE: Flags = Flags::KEYSPACE;
+const FLUSH: Flags = Flags::WRITE.and(Flags::DANGEROUS).and(WHOLE);
+const ALWAYS: Flags = Flags::LOADING.and(Flags::STALE);
+const ALWAYS_FAST: Flags = ALWAYS.and(Flags::FAST);
+const CONNECTION: Flags = ALWAYS.and(Flags::NOSCRIPT);
+const LOGIN: Flags = ALWAYS_FAST.and(Flags::NOSCRIPT).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
+const OPERATOR: Flags = CONNECTION.and(Flags::ADMIN).and(Flags::DANGEROUS);
+
+const SHARDS: &str = "request_policy:all_shards";
+const MULTI: &str = "request_policy:multi_shard";
+const SUM: &str = "response_policy:agg_sum";
+const ALL_OK: &str = "response_policy:all_succeeded";
+const VARIES: &str = "nondeterministic_output";
+const ORDER_VARIES: &str = "nondeterministic_output_order";
+
+const LOOK: &[&str] = &["RO", "access"];
+const META: &[&str] = &["RO"];
+const STEP: &[&str] = &["RW", "access", "update"];
+const CHANGE: &[&str] = &["RW", "update"];
+
+macro_rules! row {
+    ($id:literal $name:literal $arity:literal, $flags:expr, $keys:ident $key_flags:expr, $group:ident $since:literal
+     $complexity:literal, $summary:literal, $syntax:literal, $tips:expr, $handler:expr) => {
+        Spec {
+            id: CommandId($id),
+            name: $name,
+            arity: $arity,
+            flags: $flags,
+            first_key: $keys.0,
+            last_key: $keys.1,
+            key_step: $keys.2,
+            key_flags: $key_flags,
+            group: Family::$group.group(),
+            family: Family::$group,
+            movable: $keys.3,
+            other_key_flags: &[],
+            support: Support::Same,
+            since: $since,
+            complexity: $complexity,
+            summary: $summary,
+            syntax: $syntax,
+            tips: $tips,
+            handler: $handler,
+        }
+    };
+}
+
+mod cluster;
+mod keys;
+mod server;
+mod session;
+mod string;
+
+/// The rows that clients can name, by family.
+pub(crate) const FAMILIES: &[&[Spec]] =
+    &[string::ROWS, keys::ROWS, server::ROWS, session::ROWS, cluster::ROWS];

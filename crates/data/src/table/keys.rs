@@ -1,0 +1,69 @@
+//! Where a command's keys are among its arguments.
+
+use core::ops::Range;
+
+use keypact_resp::Arguments;
+
+use crate::integer::integer;
+
+/// Keys whose positions depend on the arguments.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Movable {
+    None,
+    /// The argument at this index counts the keys that follow it.
+    Counted(usize),
+    /// The first half of what follows `STREAMS`.
+    Streams,
+    /// The destination after `STORE` or `STOREDIST`; options start at this index.
+    Store(usize),
+}
+
+impl Movable {
+    /// The argument indices of these keys; empty if the arguments are malformed.
+    pub(crate) fn indices(self, arguments: &Arguments) -> Range<usize> {
+        let found = match self {
+            Movable::None => None,
+            Movable::Counted(at) => counted(arguments, at),
+            Movable::Streams => streams(arguments),
+            Movable::Store(from) => options(arguments, from)
+                .filter(|&(at, name)| is_any(name, &["store", "storedist"]) && at + 1 < arguments.len())
+                .last()
+                .map(|(at, _)| at + 1..at + 2),
+        };
+        found.unwrap_or(0..0)
+    }
+}
+
+fn counted(arguments: &Arguments, at: usize) -> Option<Range<usize>> {
+    let count = usize::try_from(integer(arguments.get(at)?)?).ok()?;
+    (count < arguments.len() - at).then(|| at + 1..at + 1 + count)
+}
+
+fn streams(arguments: &Arguments) -> Option<Range<usize>> {
+    let first = options(arguments, 1).find(|(_, name)| is_any(name, &["streams"]))?.0 + 1;
+    let rest = arguments.len() - first;
+    rest.is_multiple_of(2).then_some(first..first + rest / 2)
+}
+
+/// Whether a `SORT` looks up other keys through a `BY` or `GET` pattern.
+pub(crate) fn has_sort_pattern(arguments: &Arguments) -> bool {
+    options(arguments, 2).any(|(at, name)| {
+        is_any(name, &["by", "get"]) && arguments.get(at + 1).is_some_and(|pattern| pattern.contains(&b'*'))
+    })
+}
+
+/// Option names with their indices. Option values are skipped, since a value may be spelled like a name.
+fn options(arguments: &Arguments, mut next: usize) -> impl Iterator<Item = (usize, &[u8])> {
+    core::iter::from_fn(move || {
+        let (at, name) = (next, arguments.get(next)?);
+        next += match is_any(name, &["group", "limit"]) {
+            true => 3,
+            false => 1 + usize::from(is_any(name, &["by", "get", "count", "block", "store", "storedist"])),
+        };
+        Some((at, name))
+    })
+}
+
+fn is_any(word: &[u8], names: &[&str]) -> bool {
+    names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+}
