@@ -46,9 +46,10 @@ pub(crate) fn chaos(repository: &Repository, rounds: u32, seed: u64) -> Result<(
         .run()
 }
 
-/// Checks all Python files with ruff.
+/// Checks all Python files with ruff, and those that are not tests with mypy.
 pub(crate) fn lint(repository: &Repository) -> Result<String, Failure> {
-    tool(repository, "ruff")?.arguments(["check", "tests"]).run()?;
-    tool(repository, "ruff")?.arguments(["format", "--check", "tests"]).run()?;
+    tool(repository, "ruff")?.arguments(["check", "tests", "benches"]).run()?;
+    tool(repository, "ruff")?.arguments(["format", "--check", "tests", "benches"]).run()?;
+    tool(repository, "mypy")?.arguments(["--strict", "benches/compare.py"]).run()?;
     Ok(String::new())
 }

@@ -88,8 +88,8 @@ const STEPS: &[Step] = &[
     },
     Step { name: "programs", about: "tests that need redis, etcd and Python pass", run: programs::check },
     Step {
-        name: "ruff",
-        about: "the Python tests are formatted and pass the linter",
+        name: "python",
+        about: "Python files pass ruff and mypy",
         run: |c| e2e::lint(c.repository),
     },
     Step {
