@@ -40,7 +40,10 @@ mod sweep;
 mod timers;
 mod value;
 
-pub use catalog::{Catalog, CatalogCommand, Keyspace};
+pub use catalog::{
+    CLUSTER_NODES_MAX, Catalog, CatalogCommand, Durability, Eviction, KeyOrdering, Keyspace, Location,
+    Partitioning, Policy, PolicyError, ReadPolicy, Replication,
+};
 pub use config::{ConfigError, Member, NodeConfig, Reads};
 pub use members::{Order, OrderRefusal};
 pub use node::Node;

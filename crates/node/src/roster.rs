@@ -7,8 +7,9 @@ use keypact_protocol::{Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::Member;
+use crate::catalog::CLUSTER_NODES_MAX;
 
-/// The most nodes of a cluster. All of them hold all groups for now, and a group has no more voters.
+/// The most nodes of a cluster at version 1, where every node votes in every group.
 pub const NODES_MAX: usize = 7;
 /// The most nodes that are remembered as removed.
 pub const GONE_MAX: usize = 256;
@@ -114,7 +115,7 @@ impl Roster {
 
     /// Whether it is one that somebody could have made: what comes from outside is asked this.
     pub(crate) fn is_sound(&self) -> bool {
-        let few = self.nodes.len() <= 2 * NODES_MAX && self.gone.len() <= GONE_MAX;
+        let few = self.nodes.len() <= 2 * CLUSTER_NODES_MAX && self.gone.len() <= GONE_MAX;
         let rising = self.nodes.windows(2).all(|pair| pair[0].id < pair[1].id)
             && self.gone.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let named = self.nodes.first().is_none_or(|member| member.id != 0);

@@ -1,0 +1,209 @@
+//! What the catalog records about nodes, keyspaces and groups.
+
+use keypact_partitioning::Position;
+use keypact_partitioning::hash::{SLOTS, Slot};
+use keypact_partitioning::range::{KeyOrder, RangeKey};
+use keypact_protocol::{GroupId, Incarnation, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::options::quoted;
+use super::policy::{KeyOrdering, Partitioning, Policy, PolicyError};
+use super::repr;
+
+/// The failure domains of a node. Replicas of a partition are placed in distinct zones and on distinct hosts where possible.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Location {
+    zone: String,
+    host: String,
+}
+
+impl Location {
+    /// An empty `host` stands for the host of the node's peer address. Only the first 255 characters of each name count.
+    #[must_use]
+    pub fn new(zone: &str, host: &str) -> Location {
+        Location { zone: zone.chars().take(255).collect(), host: host.chars().take(255).collect() }
+    }
+
+    /// The zone; empty if none was given.
+    #[must_use]
+    pub fn zone(&self) -> &str {
+        &self.zone
+    }
+
+    /// The host; empty if none was given.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+}
+
+/// Identifies a keyspace. Never reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct KeyspaceId(pub(crate) u32);
+
+/// The keyspace `default`: all keys of database 0 that no other keyspace claims.
+pub(crate) const DEFAULT_KEYSPACE: KeyspaceId = KeyspaceId(0);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum KeyspaceState {
+    /// Its replicas are starting and `default` is giving up the prefix. No key is routed to it.
+    Creating,
+    Active,
+    /// Its groups are gone and `default` is taking the prefix back.
+    Dropping,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct KeyspaceDescriptor {
+    pub(crate) id: KeyspaceId,
+    pub(crate) name: String,
+    /// In database 0 a keyspace owns a prefix; any other database it owns whole.
+    pub(crate) database: u8,
+    pub(crate) policy: Policy,
+    pub(crate) state: KeyspaceState,
+    /// One group per partition, in the order of their spans.
+    #[serde(with = "repr")]
+    pub(crate) groups: Vec<GroupId>,
+}
+
+impl KeyspaceDescriptor {
+    /// The prefix that it claims in database 0.
+    pub(crate) fn prefix(&self) -> Option<String> {
+        (self.database == 0 && self.id != DEFAULT_KEYSPACE).then(|| format!("{}:", self.name))
+    }
+}
+
+/// The keys of one partition. Ends are exclusive.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Span {
+    /// Hash and ring partitioning.
+    Slots { start: u16, end: u16 },
+    Range {
+        #[serde(with = "repr")]
+        start: RangeKey,
+        #[serde(with = "repr")]
+        end: Option<RangeKey>,
+    },
+}
+
+impl Span {
+    /// The spans of a new keyspace. Split points may omit the keyspace's `prefix`.
+    pub(super) fn initial(policy: &Policy, prefix: &[u8]) -> Result<Vec<Span>, PolicyError> {
+        if policy.partitioning != Partitioning::Range {
+            let bound = |index: u32| (index * u32::from(SLOTS)).div_ceil(policy.partitions) as u16;
+            let span = |index| Span::Slots { start: bound(index), end: bound(index + 1) };
+            return Ok((0..policy.partitions).map(span).collect());
+        }
+        let order = KeyOrder::from(policy.order);
+        let mut starts = vec![RangeKey::first()];
+        for point in &policy.split_points {
+            let mut start = order.split_point(point);
+            if policy.order == KeyOrdering::Integer && start.number().is_none() {
+                return Err(PolicyError(format!(
+                    "with ORDER integer, SPLIT point {} must be an integer",
+                    quoted(point)
+                )));
+            }
+            if policy.order == KeyOrdering::Bytes && !point.starts_with(prefix) {
+                start = order.split_point(&[prefix, point].concat());
+            }
+            match starts.binary_search(&start) {
+                Ok(_) => return Err(PolicyError(format!("SPLIT point {} is given twice", quoted(point)))),
+                Err(index) => starts.insert(index, start),
+            }
+        }
+        let ends = starts.iter().skip(1).cloned().map(Some).chain([None]);
+        Ok(starts.iter().cloned().zip(ends).map(|(start, end)| Span::Range { start, end }).collect())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum PlacementState {
+    /// Receiving the group's data.
+    Joining,
+    Active,
+    /// To be removed once every joining replica has caught up.
+    Leaving,
+}
+
+/// One replica of a group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Placement {
+    #[serde(with = "repr")]
+    pub(crate) node: NodeId,
+    /// The incarnation of the node's data directory.
+    #[serde(with = "repr")]
+    pub(crate) incarnation: Incarnation,
+    /// The replica's incarnation in its protocol. Higher each time the group is placed on this node.
+    #[serde(with = "repr")]
+    pub(crate) generation: Incarnation,
+    pub(crate) state: PlacementState,
+}
+
+/// The replicas of one partition.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct GroupDescriptor {
+    #[serde(with = "repr")]
+    pub(crate) id: GroupId,
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) span: Span,
+    /// A copy of the keyspace's policy.
+    pub(crate) policy: Policy,
+    /// The preferred leader comes first.
+    pub(crate) replicas: Vec<Placement>,
+    /// The nodes and generations that bootstrap the group. Never changes.
+    #[serde(with = "repr")]
+    pub(crate) founders: Vec<(NodeId, Incarnation)>,
+    /// The leader or chain head, for protocols whose roles the catalog assigns.
+    #[serde(with = "repr")]
+    pub(crate) leader: Option<NodeId>,
+    /// Rises when the span, the policy or the replicas change.
+    pub(crate) version: u64,
+}
+
+impl GroupDescriptor {
+    pub(crate) fn placement(&self, node: NodeId) -> Option<&Placement> {
+        self.replicas.iter().find(|placement| placement.node == node)
+    }
+
+    /// Whether this replica may bootstrap the group. Any other starts empty and waits to be added.
+    pub(crate) fn is_founder(&self, placement: &Placement) -> bool {
+        self.founders.contains(&(placement.node, placement.generation))
+    }
+
+    /// The replicas that remain when the current move ends.
+    pub(crate) fn staying(&self) -> impl Iterator<Item = &Placement> {
+        self.replicas.iter().filter(|placement| placement.state != PlacementState::Leaving)
+    }
+
+    pub(crate) fn is_moving(&self) -> bool {
+        self.replicas.iter().any(|placement| placement.state != PlacementState::Active)
+    }
+
+    /// Whether a key of this group's keyspace lies in its span.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        match &self.span {
+            Span::Slots { start, end } => (*start..*end).contains(&Slot::of(key).number()),
+            Span::Range { start, end } => {
+                let position = (KeyOrder::from(self.policy.order).number(key), key);
+                sort_key(start) <= position && end.as_ref().is_none_or(|end| position < sort_key(end))
+            }
+        }
+    }
+}
+
+/// A form of `bound` that compares with a borrowed key.
+pub(super) fn sort_key(bound: &RangeKey) -> (Option<i64>, &[u8]) {
+    (bound.number(), bound.bytes())
+}
+
+/// A range split in progress: the keys of `target`'s span are copied out of `source`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Split {
+    #[serde(with = "repr")]
+    pub(crate) source: GroupId,
+    #[serde(with = "repr")]
+    pub(crate) target: GroupId,
+    /// The copy is complete and keys are routed to `target`.
+    pub(crate) switched: bool,
+}

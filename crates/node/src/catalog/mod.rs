@@ -1,0 +1,344 @@
+//! The catalog: nodes, keyspaces, groups and their placement. A state machine behind a Raft group of its own.
+//!
+//! Every node has one [`Catalog`], which only ever holds committed states and only moves forward. It is fed by the node's Raft replica, by
+//! the copy in its manifest, and, on a node without a vote, by the catalog's leader. So it may be ahead of the local replica.
+
+mod command;
+mod descriptor;
+mod history;
+mod options;
+mod policy;
+mod records;
+pub(crate) mod repr;
+mod routes;
+mod snapshot;
+mod topology;
+mod update;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use keypact_protocol::{DecodeError, GroupId, Incarnation, NodeId};
+use keypact_resp::Value;
+
+pub use command::{CatalogCommand, Keyspace};
+pub use descriptor::Location;
+pub(crate) use descriptor::{
+    DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Placement,
+    PlacementState, Span, Split,
+};
+pub(crate) use options::{Options, number, quoted};
+pub use policy::{
+    Durability, Eviction, KeyOrdering, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
+};
+pub(crate) use policy::{PARTITIONS_MAX, SPLIT_POINT_BYTES_MAX};
+pub(crate) use records::{RecordChange, Table};
+pub(crate) use snapshot::CatalogLoader;
+pub(crate) use update::{Change, ControllerState, Layout, Update};
+
+use crate::Member;
+use crate::roster::{NODES_MAX, Roster};
+use history::History;
+use records::Records;
+use routes::Routes;
+use topology::Topology;
+use update::Entry;
+
+/// The most nodes of a cluster from version 2 on.
+pub const CLUSTER_NODES_MAX: usize = 128;
+/// The number of databases that `SELECT` can choose from.
+pub(crate) const DATABASES: usize = 16;
+/// The most keyspaces in database 0.
+pub(crate) const KEYSPACES_MAX: usize = 1_024;
+/// The most partitions of all keyspaces together.
+pub(crate) const GROUPS_MAX: usize = 4_096;
+/// The longest keyspace name.
+pub(crate) const NAME_BYTES_MAX: usize = 64;
+/// A growing cluster gives this many nodes a vote in the catalog.
+pub(crate) const VOTERS: usize = 5;
+
+/// Which of a new cluster's nodes bootstrap groups 1 and 2: all of them if one group can hold them, else those with the lowest ids.
+pub(crate) fn founders(members: &[Member]) -> Vec<&Member> {
+    let mut founders: Vec<&Member> = members.iter().collect();
+    if founders.len() > NODES_MAX {
+        founders.sort_unstable_by_key(|member| member.id);
+        founders.truncate(VOTERS);
+    }
+    founders
+}
+
+/// Updates `members` by a log entry that may not be committed. Recovery finds peers this way before it can apply the log.
+pub(crate) fn members_in_entry(entry: &[u8], members: &mut BTreeMap<u64, Member>) {
+    match Entry::decode(entry) {
+        Ok(
+            Entry::Command(CatalogCommand::Found { nodes, .. }) | Entry::Update(Update::Found { nodes, .. }),
+        ) => {
+            members.extend(nodes.into_iter().map(|member| (member.id, member)));
+        }
+        Ok(Entry::Command(CatalogCommand::Admit { member })) => _ = members.insert(member.id, member),
+        Ok(Entry::Command(CatalogCommand::Dismiss { node, .. })) => _ = members.remove(&node),
+        _ => {}
+    }
+}
+
+/// What exists in a cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Catalog {
+    applied_index: u64,
+    cluster: String,
+    roster: Roster,
+    summaries: Vec<Keyspace>,
+    topology: Box<Topology>,
+    records: Records,
+    routes: Box<Routes>,
+    history: History,
+}
+
+impl Catalog {
+    /// Applies one entry; `None` only advances the index.
+    pub fn apply(&mut self, index: u64, command: Option<CatalogCommand>) {
+        assert!(index > self.applied_index, "each entry is applied once");
+        self.applied_index = index;
+        match command {
+            // Two leaders in a row may both have proposed it.
+            Some(CatalogCommand::Found { cluster, nodes, keyspaces }) if !self.is_founded() => {
+                (self.cluster, self.roster, self.summaries) = (cluster, Roster::of(nodes), keyspaces);
+            }
+            Some(CatalogCommand::Admit { member }) => self.admit(&member),
+            Some(CatalogCommand::Dismiss { node, incarnation }) => {
+                self.dismiss(NodeId(node), Incarnation(incarnation));
+            }
+            Some(CatalogCommand::Found { .. }) | None => {}
+        }
+    }
+
+    /// Applies a committed entry of either version, unless it was applied before. Returns `OK`, or the reason why nothing changed.
+    ///
+    /// After a [`DecodeError`] the node must stop: skipping the entry would let it diverge.
+    pub(crate) fn apply_entry(&mut self, index: u64, entry: &[u8]) -> Result<Value, DecodeError> {
+        if index <= self.applied_index {
+            return Ok(Value::error("UNCERTAIN", "the change was committed, but its result is not known"));
+        }
+        let mut result = Value::ok();
+        match Entry::decode(entry)? {
+            Entry::Empty => self.apply(index, None),
+            Entry::Command(command) => self.apply(index, Some(command)),
+            Entry::Update(update) => {
+                self.applied_index = index;
+                result = self.update(update).unwrap_or_else(|reason| Value::error("ERR", reason));
+            }
+        }
+        self.history.push(index, entry);
+        Ok(result)
+    }
+
+    /// Replaces this catalog by `other` if that is newer.
+    pub(crate) fn adopt(&mut self, other: Catalog) {
+        if other.applied_index > self.applied_index {
+            *self = other;
+        }
+    }
+
+    fn update(&mut self, update: Update) -> Result<Value, String> {
+        let read_policy = |name: &str| ReadPolicy::from_name(name).unwrap_or(ReadPolicy::Lease);
+        let revision = self.revision();
+        match update {
+            Update::Found { cluster, nodes, reads, default } if !self.is_founded() => {
+                let roster = Roster::of(nodes);
+                *self.topology = Topology::new(&roster, read_policy(&reads), default)?;
+                (self.cluster, self.roster) = (cluster, roster);
+            }
+            Update::Upgrade { nodes } if self.version() == 1 && nodes == self.nodes() => {
+                let reads = self.summaries.first().map_or("", |default| &default.reads);
+                *self.topology = Topology::new(&self.roster, read_policy(reads), None)?;
+            }
+            Update::Found { .. } | Update::Upgrade { .. } => {
+                return Err("the entry is out of date".to_owned());
+            }
+            _ if self.version() == 1 => return Err("the cluster is at version 1".to_owned()),
+            Update::Records(changes) => return Ok(self.records.apply(changes)),
+            Update::Controllers(states) => {
+                states.into_iter().for_each(|state| self.topology.save_controller(state))
+            }
+            Update::Topology(change) => self.topology.apply(change, &self.roster)?,
+        }
+        if self.revision() != revision {
+            self.rebuild_routes();
+        }
+        Ok(Value::ok())
+    }
+
+    fn rebuild_routes(&mut self) {
+        *self.routes = Routes::new(&self.topology);
+        let active = self.topology.keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
+        let summaries = active.map(|KeyspaceDescriptor { name, policy, .. }| Keyspace {
+            name: name.clone(),
+            replication: policy.replication.name().to_owned(),
+            partitions: policy.partitions,
+            reads: policy.reads.name().to_owned(),
+        });
+        self.summaries = summaries.collect();
+    }
+
+    fn admit(&mut self, member: &Member) {
+        let has_room = self.roster.node(member.node_id()).is_some() || self.nodes().len() < self.nodes_max();
+        if self.is_founded() && has_room && self.roster.admit(member) && self.version() > 1 {
+            self.topology.admit(member, &self.roster);
+        }
+        assert!(self.nodes().len() <= self.nodes_max(), "a cluster's size is bounded");
+    }
+
+    fn dismiss(&mut self, node: NodeId, incarnation: Incarnation) {
+        let is_known = self.roster.node(node).is_some_and(|member| member.incarnation <= incarnation.0);
+        if is_known && self.nodes().len() > 1 && self.roster.dismiss(node, incarnation) && self.version() > 1
+        {
+            self.topology.dismiss(node, &self.roster);
+        }
+    }
+
+    /// Whether the first entry was applied.
+    #[must_use]
+    pub fn is_founded(&self) -> bool {
+        !self.roster.nodes().is_empty()
+    }
+
+    /// Index of the last entry applied.
+    #[must_use]
+    pub fn applied_index(&self) -> u64 {
+        self.applied_index
+    }
+
+    /// The cluster version, which decides what may be logged and sent. 1 until every member supports 2.
+    #[must_use]
+    pub fn version(&self) -> u32 {
+        if self.revision() == 0 { 1 } else { 2 }
+    }
+
+    /// The current and the removed members.
+    #[must_use]
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    /// The nodes.
+    #[must_use]
+    pub fn nodes(&self) -> &[Member] {
+        self.roster.nodes()
+    }
+
+    /// The keyspaces that serve clients.
+    #[must_use]
+    pub fn keyspaces(&self) -> &[Keyspace] {
+        &self.summaries
+    }
+
+    /// The group that holds a key; `None` if the database has no keyspace yet.
+    #[must_use]
+    #[inline]
+    pub fn resolve(&self, database: u8, key: &[u8]) -> Option<GroupId> {
+        self.sole_group(database).or_else(|| self.routes.find(database, key)?.group(key))
+    }
+
+    /// The group of a database that has exactly one.
+    #[inline]
+    pub(crate) fn sole_group(&self, database: u8) -> Option<GroupId> {
+        match self.routes.groups(database) {
+            [group] => Some(*group),
+            _ => None,
+        }
+    }
+
+    /// All groups of a database, by id. A split moves keys only to a higher id, so a scan in this order misses none.
+    pub(crate) fn database_groups(&self, database: u8) -> &[GroupId] {
+        self.routes.groups(database)
+    }
+
+    /// Rises whenever the version, a keyspace, a span, a policy or a placement changes. 0 at version 1.
+    pub(crate) fn revision(&self) -> u64 {
+        self.topology.revision()
+    }
+
+    pub(crate) fn topology(&self) -> &Topology {
+        &self.topology
+    }
+
+    pub(crate) fn nodes_max(&self) -> usize {
+        if self.version() == 1 { NODES_MAX } else { CLUSTER_NODES_MAX }
+    }
+
+    /// Whether a member is to vote in the catalog's own group.
+    pub(crate) fn is_voter(&self, node: NodeId) -> bool {
+        self.version() == 1 || self.topology.is_voter(node)
+    }
+
+    /// The read policy of `default`, once an operator has chosen one. Until then each node follows its own `reads` setting.
+    pub(crate) fn default_reads(&self) -> Option<ReadPolicy> {
+        self.topology.default_reads()
+    }
+
+    pub(crate) fn keyspace(&self, id: KeyspaceId) -> Option<&KeyspaceDescriptor> {
+        self.topology.keyspace(id)
+    }
+
+    /// The keyspace with this name, in any state. O(keyspaces).
+    pub(crate) fn keyspace_named(&self, name: &[u8]) -> Option<&KeyspaceDescriptor> {
+        self.topology.keyspaces().find(|keyspace| keyspace.name.as_bytes() == name)
+    }
+
+    pub(crate) fn keyspace_of(&self, database: u8, key: &[u8]) -> Option<&KeyspaceDescriptor> {
+        self.keyspace(self.routes.find(database, key)?.keyspace)
+    }
+
+    /// The keyspace that a database is; `default` for database 0.
+    pub(crate) fn database(&self, database: u8) -> Option<&KeyspaceDescriptor> {
+        self.keyspace_of(database, b"")
+    }
+
+    pub(crate) fn group(&self, id: GroupId) -> Option<&GroupDescriptor> {
+        self.topology.group(id)
+    }
+
+    /// All data groups, by id. None at version 1, where group 2 is implied.
+    pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = &GroupDescriptor> {
+        self.topology.groups()
+    }
+
+    /// The replicas that this incarnation of a node's directory is to host.
+    pub(crate) fn placed_on(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> impl Iterator<Item = (&GroupDescriptor, &Placement)> {
+        let placed = self.groups().filter_map(move |group| Some((group, group.placement(node)?)));
+        placed.filter(move |(_, placement)| placement.incarnation == incarnation)
+    }
+
+    /// Whether a replica was removed for good. Once true it stays true, so a stale catalog never condemns a live replica.
+    pub(crate) fn is_retired(&self, group: GroupId, node: NodeId, generation: Incarnation) -> bool {
+        self.topology.is_retired(group, node, generation)
+    }
+
+    /// What a group's controller last saved.
+    pub(crate) fn controller_state(&self, group: GroupId) -> Option<&Bytes> {
+        self.topology.controller_state(group)
+    }
+
+    pub(crate) fn record(&self, table: Table, key: &[u8]) -> Option<&Bytes> {
+        self.records.table(table)?.rows.get(key)
+    }
+
+    pub(crate) fn records(&self, table: Table) -> impl Iterator<Item = (&[u8], &Bytes)> {
+        let rows = self.records.table(table).into_iter().flat_map(|table| &table.rows);
+        rows.map(|(key, value)| (&key[..], value))
+    }
+
+    /// Rises with each change of the table.
+    pub(crate) fn table_revision(&self, table: Table) -> u64 {
+        self.records.table(table).map_or(0, |table| table.revision)
+    }
+
+    /// The entries from `index + 1` to the applied index, if they are still in memory.
+    pub(crate) fn entries_after(&self, index: u64) -> Option<Vec<Bytes>> {
+        self.history.after(index)
+    }
+}

@@ -1,0 +1,281 @@
+//! The text form of a policy: the options of `KEYSPACE CREATE` and `KEYSPACE ALTER`.
+
+use core::fmt;
+use core::str::FromStr;
+
+use super::DATABASES;
+use super::descriptor::Span;
+use super::policy::{
+    Durability, Eviction, KeyOrdering, PARTITIONS_MAX, Partitioning, Policy, PolicyError, REPLICAS_MAX,
+    ReadPolicy, Replication, SPLIT_POINT_BYTES_MAX,
+};
+
+const FIXED: [&str; 7] =
+    ["REPLICATION", "PARTITIONING", "PARTITIONS", "DURABILITY", "DATABASE", "ORDER", "SPLIT"];
+const ALTERABLE: [&str; 7] = ["REPLICAS", "ACKS", "READS", "MAXMEMORY", "EVICTION", "SPLITSIZE", "SPLITLOAD"];
+const RANGE_ONLY: [&str; 4] = ["ORDER", "SPLIT", "SPLITSIZE", "SPLITLOAD"];
+/// Below this, a partition's fixed overhead exceeds its data.
+const SPLIT_BYTES_MIN: u64 = 16 << 10;
+
+/// A client's word as it may appear in an error message: escaped and shortened.
+pub(crate) fn quoted(word: &[u8]) -> String {
+    let shown = &word[..word.len().min(80)];
+    format!("'{}{}'", shown.escape_ascii(), if shown.len() < word.len() { "..." } else { "" })
+}
+
+fn keyword(word: &[u8]) -> Option<&'static str> {
+    FIXED.into_iter().chain(ALTERABLE).find(|option| word.eq_ignore_ascii_case(option.as_bytes()))
+}
+
+/// Options that have been told apart, but not interpreted.
+pub(crate) struct Options<'a>(Vec<(&'static str, &'a [u8])>);
+
+impl<'a> Options<'a> {
+    pub(crate) fn parse(words: &[&'a [u8]]) -> Result<Options<'a>, PolicyError> {
+        let mut options = Options(Vec::new());
+        let mut words = words.iter().copied();
+        while let Some(word) = words.next() {
+            if options.0.len() > 2 * PARTITIONS_MAX as usize {
+                return Err(PolicyError(format!("a keyspace has at most {PARTITIONS_MAX} partitions")));
+            }
+            let pair = match keyword(word) {
+                Some(option) if option != "SPLIT" && options.has(option) => {
+                    Err(format!("{option} is given twice"))
+                }
+                Some(option) => {
+                    words.next().map(|value| (option, value)).ok_or(format!("{option} needs a value"))
+                }
+                None if matches!(options.0.last(), Some(("SPLIT", _))) => Ok(("SPLIT", word)),
+                None => Err(format!("unknown option {}; see KEYSPACE HELP", quoted(word))),
+            };
+            options.0.push(pair.map_err(PolicyError)?);
+        }
+        Ok(options)
+    }
+
+    pub(crate) fn has(&self, option: &str) -> bool {
+        self.0.iter().any(|(name, _)| *name == option)
+    }
+
+    /// The database that the keyspace is to be; 0 if it is to own a prefix.
+    pub(crate) fn database(&self) -> Result<u8, PolicyError> {
+        let Some((option, value)) = self.0.iter().find(|(option, _)| *option == "DATABASE") else {
+            return Ok(0);
+        };
+        Ok(number(option, value, 1, DATABASES as u64 - 1)? as u8)
+    }
+
+    /// The policy of a new keyspace.
+    pub(crate) fn create(&self) -> Result<Policy, PolicyError> {
+        let mut policy = Policy::default();
+        if let Some((option, value)) = self.0.iter().find(|(option, _)| *option == "REPLICATION") {
+            policy.replication = named(option, value, Replication::from_name, Replication::NAMES)?;
+            policy.reads = policy.replication.read_policies()[0];
+        }
+        self.apply(&mut policy)?;
+        if policy.default_acks && policy.replication == Replication::LeaderFollower {
+            policy.acks = u8::from(policy.replicas != Some(1));
+        }
+        policy.validate()?;
+        if policy.partitioning == Partitioning::Range {
+            let partitions = policy.split_points.len() as u32 + 1;
+            if self.has("PARTITIONS") && policy.partitions != partitions {
+                let (wanted, points) = (policy.partitions, policy.partitions - 1);
+                return Err(PolicyError(format!(
+                    "{wanted} range partitions need exactly {points} SPLIT points"
+                )));
+            }
+            policy.partitions = partitions;
+            policy.validate()?;
+            Span::initial(&policy, b"")?;
+        }
+        Ok(policy)
+    }
+
+    /// An existing keyspace's policy with these options changed.
+    pub(crate) fn alter(&self, current: &Policy) -> Result<Policy, PolicyError> {
+        if let Some(option) = FIXED.into_iter().find(|option| self.has(option)) {
+            let alterable = ALTERABLE.join(", ");
+            return Err(PolicyError(format!("{option} is fixed at creation; ALTER changes {alterable}")));
+        }
+        let mut policy = current.clone();
+        self.apply(&mut policy)?;
+        policy.validate()?;
+        Ok(policy)
+    }
+
+    fn apply(&self, policy: &mut Policy) -> Result<(), PolicyError> {
+        for &(option, value) in &self.0 {
+            set(policy, option, value)?;
+        }
+        if policy.partitioning == Partitioning::Range {
+            return Ok(());
+        }
+        match RANGE_ONLY.into_iter().find(|option| self.has(option)) {
+            Some(option) => Err(PolicyError(format!("{option} needs PARTITIONING range"))),
+            None => Ok(()),
+        }
+    }
+}
+
+fn set(policy: &mut Policy, option: &str, value: &[u8]) -> Result<(), PolicyError> {
+    match option {
+        "REPLICATION" | "DATABASE" => {}
+        "PARTITIONING" => {
+            policy.partitioning = named(option, value, Partitioning::from_name, Partitioning::NAMES)?
+        }
+        "PARTITIONS" => policy.partitions = number(option, value, 1, PARTITIONS_MAX.into())? as u32,
+        "REPLICAS" if value.eq_ignore_ascii_case(b"auto") => policy.replicas = None,
+        "REPLICAS" => policy.replicas = Some(number(option, value, 1, REPLICAS_MAX.into())? as u8),
+        "ACKS" => {
+            policy.acks = number(option, value, 0, u64::from(REPLICAS_MAX) - 1)? as u8;
+            policy.default_acks = false;
+        }
+        "READS" => policy.reads = reads(policy.replication, value)?,
+        "DURABILITY" => policy.durability = named(option, value, Durability::from_name, Durability::NAMES)?,
+        "ORDER" => policy.order = named(option, value, KeyOrdering::from_name, KeyOrdering::NAMES)?,
+        "SPLIT" if (1..=SPLIT_POINT_BYTES_MAX).contains(&value.len()) => {
+            policy.split_points.push(value.to_vec())
+        }
+        "SPLIT" => return Err(PolicyError(format!("a SPLIT point has 1 to {SPLIT_POINT_BYTES_MAX} bytes"))),
+        "SPLITSIZE" => {
+            policy.split_bytes = size(option, value)?;
+            if (1..SPLIT_BYTES_MIN).contains(&policy.split_bytes) {
+                return Err(PolicyError(format!(
+                    "SPLITSIZE must be 0 (off) or at least {SPLIT_BYTES_MIN} bytes"
+                )));
+            }
+        }
+        "SPLITLOAD" => policy.split_load = number(option, value, 0, u32::MAX.into())?,
+        "MAXMEMORY" => policy.max_memory = size(option, value)?,
+        "EVICTION" => policy.eviction = named(option, value, Eviction::from_name, Eviction::NAMES)?,
+        _ => unreachable!("every keyword has an arm"),
+    }
+    Ok(())
+}
+
+fn reads(replication: Replication, value: &[u8]) -> Result<ReadPolicy, PolicyError> {
+    let supported = replication.read_policies();
+    if value.eq_ignore_ascii_case(b"linearizable") && !replication.is_tunable() {
+        return Ok(supported[0]);
+    }
+    if value.eq_ignore_ascii_case(b"any") && replication == Replication::LeaderFollower {
+        return Ok(ReadPolicy::Stale);
+    }
+    let names: Vec<&str> = supported.iter().map(|reads| reads.name()).collect();
+    named("READS", value, ReadPolicy::from_name, &names)
+}
+
+fn named<T>(
+    option: &str,
+    value: &[u8],
+    parse: fn(&str) -> Option<T>,
+    names: &[&str],
+) -> Result<T, PolicyError> {
+    let parsed = str::from_utf8(value).ok().and_then(parse);
+    parsed.ok_or_else(|| {
+        PolicyError(format!("{option} must be one of {}, not {}", names.join(", "), quoted(value)))
+    })
+}
+
+/// Parses the decimal value of an option.
+pub(crate) fn number(option: &str, value: &[u8], min: u64, max: u64) -> Result<u64, PolicyError> {
+    let parsed = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
+    parsed.filter(|number| (min..=max).contains(number)).ok_or_else(|| {
+        PolicyError(format!("{option} must be an integer between {min} and {max}, not {}", quoted(value)))
+    })
+}
+
+/// Parses a number of bytes with the units of `redis.conf`.
+fn size(option: &str, value: &[u8]) -> Result<u64, PolicyError> {
+    let (digits, unit) = value.split_at(value.iter().take_while(|byte| byte.is_ascii_digit()).count());
+    let factor: Option<i64> = match unit.trim_ascii().to_ascii_lowercase().as_slice() {
+        b"" | b"b" => Some(1),
+        b"k" => Some(1_000),
+        b"m" => Some(1_000_000),
+        b"g" => Some(1_000_000_000),
+        b"kb" | b"kib" => Some(1 << 10),
+        b"mb" | b"mib" => Some(1 << 20),
+        b"gb" | b"gib" => Some(1 << 30),
+        _ => None,
+    };
+    let count = str::from_utf8(digits).ok().and_then(|digits| digits.parse::<i64>().ok());
+    let bytes = count.zip(factor).and_then(|(count, factor)| count.checked_mul(factor));
+    bytes.map(i64::unsigned_abs).ok_or_else(|| {
+        PolicyError(format!("{option} must be a size such as 65536, 100mb or 2gb, not {}", quoted(value)))
+    })
+}
+
+impl Policy {
+    /// Parses the options of `KEYSPACE CREATE`, one word per element.
+    ///
+    /// # Errors
+    /// [`PolicyError`] for an unknown option, a bad value or an illegal combination.
+    pub fn parse(words: &[impl AsRef<[u8]>]) -> Result<Policy, PolicyError> {
+        let words: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
+        let options = Options::parse(&words)?;
+        if options.has("DATABASE") {
+            return Err(PolicyError("DATABASE is not part of a policy".to_owned()));
+        }
+        options.create()
+    }
+}
+
+impl FromStr for Policy {
+    type Err = PolicyError;
+
+    /// Words are separated by white space. `\xHH` stands for any byte.
+    fn from_str(text: &str) -> Result<Policy, PolicyError> {
+        Policy::parse(&text.split_whitespace().map(unescape).collect::<Vec<_>>())
+    }
+}
+
+fn unescape(word: &str) -> Vec<u8> {
+    let mut parts = word.split("\\x");
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        match part.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
+            Some(byte) => bytes.extend([&[byte], &part.as_bytes()[2..]].concat()),
+            None => bytes.extend([b"\\x", part.as_bytes()].concat()),
+        }
+    }
+    bytes
+}
+
+impl fmt::Display for Policy {
+    /// Writes the options that [`Policy::from_str`] reads.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "REPLICATION {} PARTITIONING {}", self.replication.name(), self.partitioning.name())?;
+        write!(f, " PARTITIONS {}", self.partitions)?;
+        if let Some(replicas) = self.replicas {
+            write!(f, " REPLICAS {replicas}")?;
+        }
+        if !self.default_acks {
+            write!(f, " ACKS {}", self.acks)?;
+        }
+        write!(f, " READS {} DURABILITY {}", self.reads.name(), self.durability.name())?;
+        if self.max_memory > 0 || self.eviction != Eviction::NoEviction {
+            write!(f, " MAXMEMORY {} EVICTION {}", self.max_memory, self.eviction.name())?;
+        }
+        if self.partitioning == Partitioning::Range {
+            write!(
+                f,
+                " ORDER {} SPLITSIZE {} SPLITLOAD {}",
+                self.order.name(),
+                self.split_bytes,
+                self.split_load
+            )?;
+        }
+        for point in &self.split_points {
+            f.write_str(" SPLIT ")?;
+            for &byte in point {
+                if byte.is_ascii_graphic() && byte != b'\\' {
+                    write!(f, "{}", char::from(byte))?;
+                } else {
+                    write!(f, "\\x{byte:02x}")?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

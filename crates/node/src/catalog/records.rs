@@ -1,0 +1,122 @@
+//! Small cluster-wide tables that other modules keep in the catalog.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use keypact_resp::Value;
+use serde::{Deserialize, Serialize};
+
+use super::repr;
+
+/// The most bytes of keys and values in one table.
+const TABLE_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum Table {
+    Scripts,
+    Functions,
+    Settings,
+}
+
+/// One part of an atomic change.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum RecordChange {
+    Put {
+        table: Table,
+        #[serde(with = "repr")]
+        key: Bytes,
+        #[serde(with = "repr")]
+        value: Bytes,
+    },
+    Delete {
+        table: Table,
+        #[serde(with = "repr")]
+        key: Bytes,
+    },
+    Clear {
+        table: Table,
+    },
+    /// Fails the whole change with `TRYAGAIN CONFLICT` unless the table is at this revision.
+    Expect {
+        table: Table,
+        revision: u64,
+    },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Rows {
+    #[serde(with = "repr")]
+    pub(super) rows: BTreeMap<Bytes, Bytes>,
+    pub(super) revision: u64,
+    bytes: usize,
+}
+
+impl Rows {
+    fn remove(&mut self, key: &[u8]) {
+        let freed = self.rows.remove(key).map_or(0, |value| key.len() + value.len());
+        self.bytes = self.bytes.saturating_sub(freed);
+        self.revision += 1;
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Records(BTreeMap<Table, Rows>);
+
+impl Records {
+    pub(super) fn table(&self, table: Table) -> Option<&Rows> {
+        self.0.get(&table)
+    }
+
+    /// Applies all changes or none.
+    pub(super) fn apply(&mut self, changes: Vec<RecordChange>) -> Value {
+        if let Some(error) = self.refusal(&changes) {
+            return error;
+        }
+        for change in changes {
+            match change {
+                RecordChange::Put { table, key, value } => {
+                    let rows = self.0.entry(table).or_default();
+                    rows.remove(&key);
+                    rows.bytes += key.len() + value.len();
+                    rows.rows.insert(key, value);
+                }
+                RecordChange::Delete { table, key } => self.0.entry(table).or_default().remove(&key),
+                RecordChange::Clear { table } => {
+                    let rows = self.0.entry(table).or_default();
+                    *rows = Rows { revision: rows.revision + 1, ..Rows::default() };
+                }
+                RecordChange::Expect { .. } => {}
+            }
+        }
+        Value::ok()
+    }
+
+    /// Rows that the same change replaces or deletes still count towards the limit.
+    fn refusal(&self, changes: &[RecordChange]) -> Option<Value> {
+        let mut sizes: BTreeMap<Table, usize> =
+            self.0.iter().map(|(table, rows)| (*table, rows.bytes)).collect();
+        for change in changes {
+            match change {
+                RecordChange::Put { table, key, value } => {
+                    *sizes.entry(*table).or_default() += key.len() + value.len()
+                }
+                RecordChange::Clear { table } => *sizes.entry(*table).or_default() = 0,
+                RecordChange::Expect { table, revision }
+                    if self.table(*table).map_or(0, |rows| rows.revision) != *revision =>
+                {
+                    return Some(Value::error(
+                        "TRYAGAIN",
+                        "CONFLICT with a concurrent change; nothing was applied",
+                    ));
+                }
+                RecordChange::Expect { .. } | RecordChange::Delete { .. } => {}
+            }
+        }
+        let (table, _) = sizes.into_iter().find(|(_, bytes)| *bytes > TABLE_BYTES_MAX)?;
+        let limit = TABLE_BYTES_MAX >> 20;
+        Some(Value::error(
+            "OOM",
+            format!("{table:?} are limited to {limit} MiB in total; nothing was applied"),
+        ))
+    }
+}

@@ -1,0 +1,122 @@
+//! The index from database and key to group. Derived from the topology, never stored.
+
+use std::collections::BTreeMap;
+
+use keypact_partitioning::hash::{SLOTS, Slot};
+use keypact_partitioning::range::{KeyOrder, RangeKey};
+use keypact_protocol::GroupId;
+
+use super::descriptor::{DEFAULT_KEYSPACE, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Span, sort_key};
+use super::topology::Topology;
+use super::{DATABASES, NAME_BYTES_MAX};
+use crate::DEFAULT;
+
+/// The partitions of one keyspace.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Route {
+    pub(super) keyspace: KeyspaceId,
+    groups: Vec<GroupId>,
+    order: KeyOrder,
+    /// Where each range partition but the last ends. Empty for slots.
+    ends: Vec<RangeKey>,
+}
+
+impl Route {
+    fn new(keyspace: &KeyspaceDescriptor, topology: &Topology) -> Route {
+        let ends = keyspace.groups.iter().filter_map(|id| match &topology.group(*id)?.span {
+            Span::Range { end, .. } => end.clone(),
+            Span::Slots { .. } => None,
+        });
+        Route {
+            keyspace: keyspace.id,
+            groups: keyspace.groups.clone(),
+            order: keyspace.policy.order.into(),
+            ends: ends.collect(),
+        }
+    }
+
+    pub(super) fn group(&self, key: &[u8]) -> Option<GroupId> {
+        let index = if self.groups.len() == 1 {
+            0
+        } else if self.ends.is_empty() {
+            usize::from(Slot::of(key).number()) * self.groups.len() / usize::from(SLOTS)
+        } else {
+            let position = (self.order.number(key), key);
+            self.ends.partition_point(|end| sort_key(end) <= position)
+        };
+        self.groups.get(index).copied()
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Database {
+    /// The route of keys without a claimed prefix.
+    route: Option<Route>,
+    /// All groups, by id.
+    groups: Vec<GroupId>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Routes {
+    databases: [Database; DATABASES],
+    /// Keyspaces of database 0, by name.
+    prefixes: BTreeMap<Vec<u8>, Route>,
+    /// Whether any name begins with this byte: most keys of `default` skip the search.
+    first_bytes: [bool; 256],
+}
+
+impl Default for Routes {
+    /// The routes of cluster version 1.
+    fn default() -> Routes {
+        let mut routes = Routes::empty();
+        let groups = vec![DEFAULT];
+        let route = Route {
+            keyspace: DEFAULT_KEYSPACE,
+            groups: groups.clone(),
+            order: KeyOrder::Bytes,
+            ends: Vec::new(),
+        };
+        routes.databases[0] = Database { route: Some(route), groups };
+        routes
+    }
+}
+
+impl Routes {
+    fn empty() -> Routes {
+        Routes { databases: Default::default(), prefixes: BTreeMap::new(), first_bytes: [false; 256] }
+    }
+
+    /// O(groups · log groups).
+    pub(super) fn new(topology: &Topology) -> Routes {
+        let mut routes = Routes::empty();
+        for keyspace in topology.keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active) {
+            let route = Route::new(keyspace, topology);
+            let database = &mut routes.databases[usize::from(keyspace.database)];
+            database.groups.extend(&keyspace.groups);
+            if let Some(prefix) = keyspace.prefix() {
+                routes.first_bytes[usize::from(prefix.as_bytes()[0])] = true;
+                routes.prefixes.insert(keyspace.name.clone().into_bytes(), route);
+            } else {
+                database.route = Some(route);
+            }
+        }
+        routes.databases.iter_mut().for_each(|database| database.groups.sort_unstable());
+        routes
+    }
+
+    #[inline]
+    pub(super) fn groups(&self, database: u8) -> &[GroupId] {
+        self.databases.get(usize::from(database)).map_or(&[], |database| &database.groups)
+    }
+
+    pub(super) fn find(&self, database: u8, key: &[u8]) -> Option<&Route> {
+        if database == 0
+            && key.first().is_some_and(|byte| self.first_bytes[usize::from(*byte)])
+            && let Some(colon) = key.iter().take(NAME_BYTES_MAX + 1).position(|byte| *byte == b':')
+            && let Some(route) = self.prefixes.get(&key[..colon])
+        {
+            return Some(route);
+        }
+        self.databases.get(usize::from(database))?.route.as_ref()
+    }
+}

@@ -1,0 +1,100 @@
+//! The catalog as checkpoint chunks.
+//!
+//! Version 1 is a single chunk: index, cluster name, nodes, keyspaces and, optionally, removed nodes. Version 2 is [`MAGIC`] followed by
+//! tagged sections, cut into chunks anywhere.
+
+use bytes::Bytes;
+use keypact_protocol::DecodeError;
+use serde::de::DeserializeOwned;
+
+use super::{Catalog, Keyspace};
+use crate::{Member, Roster};
+
+/// Version 1 cannot begin like this: its first field is a varint of at most ten bytes.
+const MAGIC: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02";
+const CHUNK_BYTES: usize = 256 << 10;
+/// More than the limits on tables, groups and controller states allow.
+const SNAPSHOT_BYTES_MAX: usize = 1 << 30;
+
+const SECTION_MEMBERS: u8 = 1;
+const SECTION_TOPOLOGY: u8 = 2;
+const SECTION_RECORDS: u8 = 3;
+
+const INVALID: DecodeError = DecodeError::new("a catalog");
+
+impl Catalog {
+    /// The whole catalog in the format of its cluster version. At version 1 it fits one checkpoint chunk.
+    #[must_use]
+    pub fn to_chunk(&self) -> Bytes {
+        let (index, roster) = (self.applied_index, &self.roster);
+        let bytes = if self.version() == 1 {
+            postcard::to_allocvec(&(index, &self.cluster, roster.nodes(), &self.summaries, roster.gone()))
+        } else {
+            let sections = (
+                (SECTION_MEMBERS, index, &self.cluster, roster),
+                (SECTION_TOPOLOGY, &self.topology),
+                (SECTION_RECORDS, &self.records),
+            );
+            postcard::to_extend(&sections, MAGIC.to_vec())
+        };
+        Bytes::from(bytes.expect("a vector takes any length"))
+    }
+
+    /// The whole catalog in one or more chunks for a [`CatalogLoader`].
+    pub(crate) fn to_chunks(&self) -> Vec<Bytes> {
+        let bytes = self.to_chunk();
+        bytes.chunks(CHUNK_BYTES).map(|chunk| bytes.slice_ref(chunk)).collect()
+    }
+
+    /// Reads back what [`Catalog::to_chunk`] wrote.
+    ///
+    /// # Errors
+    /// [`DecodeError`] for anything else.
+    pub fn from_chunk(bytes: &[u8]) -> Result<Catalog, DecodeError> {
+        let Some(mut rest) = bytes.strip_prefix(MAGIC) else { return from_version_1(bytes) };
+        let (applied_index, cluster, roster) = section(SECTION_MEMBERS, &mut rest)?;
+        let topology = section(SECTION_TOPOLOGY, &mut rest)?;
+        let records = section(SECTION_RECORDS, &mut rest)?;
+        let mut catalog = Catalog { applied_index, cluster, roster, topology, records, ..Catalog::default() };
+        if !rest.is_empty() || !catalog.roster.is_sound() || !catalog.topology.is_consistent() {
+            return Err(INVALID);
+        }
+        catalog.rebuild_routes();
+        Ok(catalog)
+    }
+}
+
+fn section<T: DeserializeOwned>(tag: u8, bytes: &mut &[u8]) -> Result<T, DecodeError> {
+    let body = bytes.strip_prefix(&[tag]).ok_or(DecodeError::new("a known catalog section"))?;
+    let (value, rest) = postcard::take_from_bytes(body).map_err(|_| INVALID)?;
+    *bytes = rest;
+    Ok(value)
+}
+
+fn from_version_1(bytes: &[u8]) -> Result<Catalog, DecodeError> {
+    let ((applied_index, cluster, nodes, summaries), rest) =
+        postcard::take_from_bytes::<(u64, String, Vec<Member>, Vec<Keyspace>)>(bytes).map_err(|_| INVALID)?;
+    let gone = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).map_err(|_| INVALID)? };
+    let roster = Roster::restored(nodes, gone).ok_or(DecodeError::new("a catalog's nodes"))?;
+    Ok(Catalog { applied_index, cluster, roster, summaries, ..Catalog::default() })
+}
+
+/// Collects the chunks of a catalog of either version.
+#[derive(Debug, Default)]
+pub(crate) struct CatalogLoader {
+    bytes: Vec<u8>,
+}
+
+impl CatalogLoader {
+    pub(crate) fn chunk(&mut self, chunk: &[u8]) -> Result<(), DecodeError> {
+        if self.bytes.len() + chunk.len() > SNAPSHOT_BYTES_MAX {
+            return Err(INVALID);
+        }
+        self.bytes.extend_from_slice(chunk);
+        Ok(())
+    }
+
+    pub(crate) fn finish(self) -> Result<Catalog, DecodeError> {
+        Catalog::from_chunk(&self.bytes)
+    }
+}

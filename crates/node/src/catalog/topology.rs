@@ -1,0 +1,454 @@
+//! Keyspaces, groups and their placement: the state that cluster version 2 adds to the catalog.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use keypact_partitioning::hash::SLOTS;
+use keypact_partitioning::range::RangeKey;
+use keypact_protocol::{GroupId, Incarnation, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::descriptor::{
+    DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Location, Placement,
+    PlacementState, Span, Split,
+};
+use super::policy::{PARTITIONS_MAX, Policy, ReadPolicy, Replication};
+use super::update::{Change, ControllerState, Layout};
+use super::{DATABASES, GROUPS_MAX, KEYSPACES_MAX, VOTERS, founders, repr};
+use crate::{DEFAULT, Member, Roster};
+
+/// Allocated generations begin here, above the directory incarnations that group 2 starts with.
+const FIRST_GENERATION: u64 = 1 << 20;
+
+/// Hands out replica generations.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct Generations {
+    allocated: u64,
+    /// The latest generation of group 2 on each node.
+    default_group: BTreeMap<u64, u64>,
+}
+
+impl Generations {
+    fn place(&mut self, group: GroupId, member: &Member, state: PlacementState) -> Placement {
+        let mut generation = FIRST_GENERATION + self.allocated;
+        self.allocated += 1;
+        if group == DEFAULT {
+            // A directory starts group 2 under its own incarnation before it has read the catalog.
+            let latest = self.default_group.get(&member.id).copied();
+            generation = match latest.filter(|latest| *latest >= member.incarnation) {
+                Some(latest) => generation.max(latest.saturating_add(1)),
+                None => member.incarnation,
+            };
+            self.default_group.insert(member.id, generation);
+        }
+        let incarnation = Incarnation(member.incarnation);
+        Placement { node: member.node_id(), incarnation, generation: Incarnation(generation), state }
+    }
+
+    fn was_allocated(&self, group: GroupId, node: NodeId, generation: Incarnation) -> bool {
+        if group == DEFAULT {
+            return self.default_group.get(&node.0).is_some_and(|latest| generation.0 <= *latest);
+        }
+        generation.0 < FIRST_GENERATION + self.allocated
+    }
+}
+
+/// Empty at cluster version 1.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Topology {
+    revision: u64,
+    next_keyspace: u32,
+    next_group: u64,
+    generations: Generations,
+    keyspaces: BTreeMap<KeyspaceId, KeyspaceDescriptor>,
+    groups: BTreeMap<u64, GroupDescriptor>,
+    #[serde(with = "repr")]
+    controllers: BTreeMap<GroupId, Bytes>,
+    /// The nodes that vote in the catalog's own group.
+    voters: BTreeSet<u64>,
+    locations: BTreeMap<u64, Location>,
+    draining: BTreeSet<u64>,
+    #[serde(with = "repr")]
+    ring: Bytes,
+    /// Moves that have not started.
+    #[serde(with = "repr")]
+    plan: BTreeMap<GroupId, Vec<NodeId>>,
+    split: Option<Split>,
+    default_reads: Option<ReadPolicy>,
+}
+
+impl Topology {
+    /// The topology of a cluster that is founded at version 2 or upgraded to it.
+    pub(super) fn new(
+        roster: &Roster,
+        reads: ReadPolicy,
+        default: Option<Layout>,
+    ) -> Result<Topology, String> {
+        let voters = founders(roster.nodes());
+        let mut topology = Topology {
+            revision: 1,
+            next_group: DEFAULT.0 + u64::from(default.is_some()),
+            voters: voters.iter().map(|member| member.id).collect(),
+            default_reads: default.as_ref().map(|layout| layout.policy.reads),
+            ..Topology::default()
+        };
+        let layout = default.unwrap_or_else(|| Layout {
+            policy: Policy { reads, ..Policy::default() },
+            nodes: vec![voters.iter().map(|member| member.node_id()).collect()],
+        });
+        topology.create("default".to_owned(), 0, layout, roster)?;
+        topology.advance(DEFAULT_KEYSPACE, KeyspaceState::Creating)?.state = KeyspaceState::Active;
+        if let Some(group) = topology.groups.get_mut(&DEFAULT.0) {
+            assert!(group.span == Span::Slots { start: 0, end: SLOTS }, "group 2 holds all of `default`");
+            // Group 2 is bootstrapped from the nodes' identities, and may have changed members since.
+            group.founders.clear();
+        }
+        Ok(topology)
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// All keyspaces in the order of their creation, including those being created or dropped.
+    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = &KeyspaceDescriptor> {
+        self.keyspaces.values()
+    }
+
+    pub(super) fn keyspace(&self, id: KeyspaceId) -> Option<&KeyspaceDescriptor> {
+        self.keyspaces.get(&id)
+    }
+
+    pub(super) fn groups(&self) -> impl ExactSizeIterator<Item = &GroupDescriptor> {
+        self.groups.values()
+    }
+
+    pub(super) fn group(&self, id: GroupId) -> Option<&GroupDescriptor> {
+        self.groups.get(&id.0)
+    }
+
+    pub(super) fn controller_state(&self, group: GroupId) -> Option<&Bytes> {
+        self.controllers.get(&group)
+    }
+
+    pub(super) fn is_voter(&self, node: NodeId) -> bool {
+        self.voters.contains(&node.0)
+    }
+
+    pub(crate) fn location(&self, node: NodeId) -> Option<&Location> {
+        self.locations.get(&node.0)
+    }
+
+    pub(crate) fn is_draining(&self, node: NodeId) -> bool {
+        self.draining.contains(&node.0)
+    }
+
+    pub(crate) fn ring(&self) -> &Bytes {
+        &self.ring
+    }
+
+    pub(crate) fn plan(&self) -> &BTreeMap<GroupId, Vec<NodeId>> {
+        &self.plan
+    }
+
+    pub(crate) fn split(&self) -> Option<Split> {
+        self.split
+    }
+
+    pub(super) fn default_reads(&self) -> Option<ReadPolicy> {
+        self.default_reads
+    }
+
+    pub(super) fn is_retired(&self, group: GroupId, node: NodeId, generation: Incarnation) -> bool {
+        let Some(descriptor) = self.group(group) else {
+            return (DEFAULT.0..self.next_group).contains(&group.0);
+        };
+        descriptor.placement(node).is_none_or(|placement| placement.generation != generation)
+            && self.generations.was_allocated(group, node, generation)
+    }
+
+    /// Whether a decoded topology is safe to index.
+    pub(super) fn is_consistent(&self) -> bool {
+        let is_whole = |keyspace: &KeyspaceDescriptor| {
+            usize::from(keyspace.database) < DATABASES
+                && keyspace.groups.iter().all(|id| self.group(*id).is_some())
+        };
+        self.revision > 0
+            && self.keyspaces.contains_key(&DEFAULT_KEYSPACE)
+            && self.keyspaces().all(is_whole)
+            && self.groups().all(|group| self.keyspaces.contains_key(&group.keyspace))
+    }
+
+    /// Applies a change, or returns why nothing changed.
+    pub(super) fn apply(&mut self, change: Change, roster: &Roster) -> Result<(), String> {
+        let concerns_replicas = !matches!(
+            change,
+            Change::Locate(..) | Change::Drain(..) | Change::Ring(_) | Change::Plan(_) | Change::CancelPlan
+        );
+        match change {
+            Change::Create { name, database, layout } => self.create(name, database, layout, roster)?,
+            Change::Activate(id) => self.advance(id, KeyspaceState::Creating)?.state = KeyspaceState::Active,
+            Change::Alter { keyspace, policy, sets_reads } => self.alter(keyspace, policy, sets_reads)?,
+            Change::Drop(id) => self.drop_keyspace(id)?,
+            Change::Forget(id) => {
+                self.advance(id, KeyspaceState::Dropping)?;
+                self.keyspaces.remove(&id);
+            }
+            Change::Locate(node, _) | Change::Drain(node, _) if roster.node(node).is_none() => {
+                return Err(format!("node {} is not a member", node.0));
+            }
+            Change::Locate(node, location) => _ = self.locations.insert(node.0, location),
+            Change::Drain(node, true) => {
+                self.draining.insert(node.0);
+                self.plan.retain(|_, nodes| !nodes.contains(&node));
+            }
+            Change::Drain(node, false) => _ = self.draining.remove(&node.0),
+            Change::Ring(ring) => self.ring = ring,
+            Change::Plan(moves) => {
+                self.plan.extend(moves.into_iter().filter(|(id, _)| self.groups.contains_key(&id.0)))
+            }
+            Change::CancelPlan => self.plan.clear(),
+            Change::StartMoves(groups) => groups.into_iter().for_each(|group| self.start_move(group, roster)),
+            Change::FinishMove(group, version) => self.finish_move(group, version)?,
+            Change::BeginSplit(source, at) => {
+                self.begin_split(source, at, roster).ok_or("the split is out of date")?
+            }
+            Change::SwitchSplit(target) => self.switch_split(target).ok_or("the split is out of date")?,
+            Change::FinishSplit(target) => {
+                _ = self.split.take_if(|split| split.target == target && split.switched)
+            }
+        }
+        self.revision += u64::from(concerns_replicas);
+        Ok(())
+    }
+
+    pub(super) fn save_controller(&mut self, saved: ControllerState) {
+        if let Some(group) = self.groups.get_mut(&saved.group.0) {
+            group.leader = saved.leader;
+            self.controllers.insert(saved.group, saved.state);
+        }
+    }
+
+    /// Checks that a keyspace with this name, database and number of partitions can be added.
+    pub(crate) fn check_create(&self, name: &str, database: u8, partitions: u32) -> Result<(), String> {
+        if let Some(existing) = self.keyspaces().find(|keyspace| keyspace.name == name) {
+            return Err(match existing.state {
+                KeyspaceState::Dropping => format!("keyspace '{name}' is still being dropped"),
+                KeyspaceState::Creating | KeyspaceState::Active => {
+                    format!("keyspace '{name}' already exists")
+                }
+            });
+        }
+        if let Some(owner) = self.keyspaces().find(|keyspace| database > 0 && keyspace.database == database) {
+            return Err(format!("database {database} is already keyspace '{}'", owner.name));
+        }
+        if database == 0
+            && self.keyspaces().filter(|keyspace| keyspace.database == 0).count() >= KEYSPACES_MAX
+        {
+            return Err(format!("database 0 has at most {KEYSPACES_MAX} keyspaces"));
+        }
+        if self.groups.len() + partitions as usize > GROUPS_MAX {
+            return Err(format!(
+                "a cluster has at most {GROUPS_MAX} partitions, and {} exist",
+                self.groups.len()
+            ));
+        }
+        Ok(())
+    }
+
+    fn create(&mut self, name: String, database: u8, layout: Layout, roster: &Roster) -> Result<(), String> {
+        let Layout { policy, nodes } = layout;
+        policy.validate()?;
+        self.check_create(&name, database, policy.partitions)?;
+        let id = KeyspaceId(self.next_keyspace);
+        let state = KeyspaceState::Creating;
+        let mut keyspace = KeyspaceDescriptor { id, name, database, policy, state, groups: Vec::new() };
+        let spans = Span::initial(&keyspace.policy, keyspace.prefix().unwrap_or_default().as_bytes())?;
+        if spans.len() != nodes.len() || usize::from(database) >= DATABASES {
+            return Err("the placement does not match the policy".to_owned());
+        }
+        let members: Option<Vec<_>> = nodes.iter().map(|nodes| members(nodes, roster)).collect();
+        let members = members.ok_or("the cluster's members changed; try again")?;
+        self.next_keyspace = id.0.checked_add(1).ok_or("all keyspace ids are used")?;
+        keyspace.policy.split_points.clear();
+        for (span, members) in spans.into_iter().zip(members) {
+            keyspace.groups.push(self.add_group(id, span, keyspace.policy.clone(), &members));
+        }
+        self.keyspaces.insert(id, keyspace);
+        Ok(())
+    }
+
+    fn add_group(
+        &mut self,
+        keyspace: KeyspaceId,
+        span: Span,
+        policy: Policy,
+        members: &[&Member],
+    ) -> GroupId {
+        let id = GroupId(self.next_group);
+        self.next_group += 1;
+        let replicas: Vec<Placement> =
+            members.iter().map(|member| self.generations.place(id, member, PlacementState::Active)).collect();
+        let founders = replicas.iter().map(|placement| (placement.node, placement.generation)).collect();
+        let group =
+            GroupDescriptor { id, keyspace, span, policy, replicas, founders, leader: None, version: 1 };
+        assert!(self.groups.insert(id.0, group).is_none(), "group ids are never reused");
+        id
+    }
+
+    /// The keyspace, if it is in the state that a change expects.
+    fn advance(&mut self, id: KeyspaceId, from: KeyspaceState) -> Result<&mut KeyspaceDescriptor, String> {
+        let keyspace = self.keyspaces.get_mut(&id).filter(|keyspace| keyspace.state == from);
+        keyspace.ok_or_else(|| "the keyspace is being created or dropped".to_owned())
+    }
+
+    fn alter(&mut self, id: KeyspaceId, policy: Policy, sets_reads: bool) -> Result<(), String> {
+        policy.validate()?;
+        let reads = policy.reads;
+        self.advance(id, KeyspaceState::Active)?.policy = policy;
+        if id == DEFAULT_KEYSPACE && sets_reads {
+            self.default_reads = Some(reads);
+        }
+        // Queued moves were planned for the old number of replicas.
+        self.plan.retain(|group, _| self.groups.get(&group.0).is_some_and(|group| group.keyspace != id));
+        self.copy_policy_to_groups(id);
+        Ok(())
+    }
+
+    fn copy_policy_to_groups(&mut self, id: KeyspaceId) {
+        let keyspace = self.keyspaces.get_mut(&id).expect("the caller changed this keyspace");
+        keyspace.policy.partitions = keyspace.groups.len() as u32;
+        for group in self.groups.values_mut().filter(|group| group.keyspace == id) {
+            group.policy = keyspace.policy.clone();
+            group.version += 1;
+        }
+    }
+
+    fn drop_keyspace(&mut self, id: KeyspaceId) -> Result<(), String> {
+        let keyspace = self.keyspaces.get_mut(&id).filter(|_| id != DEFAULT_KEYSPACE);
+        let keyspace = keyspace.ok_or("the keyspace does not exist or cannot be dropped")?;
+        keyspace.state = KeyspaceState::Dropping;
+        keyspace.groups.clear();
+        self.groups.retain(|_, group| group.keyspace != id);
+        self.controllers.retain(|group, _| self.groups.contains_key(&group.0));
+        self.plan.retain(|group, _| self.groups.contains_key(&group.0));
+        self.split.take_if(|split| !self.groups.contains_key(&split.source.0));
+        Ok(())
+    }
+
+    fn start_move(&mut self, id: GroupId, roster: &Roster) {
+        let Some(group) = self.groups.get_mut(&id.0) else { return };
+        let Some(nodes) = self.plan.remove(&id) else { return };
+        let Some(members) = members(&nodes, roster) else { return };
+        // A leaving replica may be out of its group already, so it cannot be told to stay.
+        if group.replicas.iter().any(|old| old.state == PlacementState::Leaving && nodes.contains(&old.node))
+        {
+            return;
+        }
+        let staying = members.iter().map(|member| {
+            let existing = group.placement(member.node_id()).copied();
+            existing.unwrap_or_else(|| self.generations.place(id, member, PlacementState::Joining))
+        });
+        let leaving = group.replicas.iter().filter(|placement| !nodes.contains(&placement.node));
+        let leaving = leaving.map(|placement| Placement { state: PlacementState::Leaving, ..*placement });
+        group.replicas = staying.chain(leaving).collect();
+        group.version += 1;
+    }
+
+    fn finish_move(&mut self, id: GroupId, version: u64) -> Result<(), String> {
+        let group = self
+            .groups
+            .get_mut(&id.0)
+            .filter(|group| group.version == version && group.staying().count() > 0);
+        let group = group.ok_or("the move is out of date")?;
+        group.replicas = group
+            .staying()
+            .map(|placement| Placement { state: PlacementState::Active, ..*placement })
+            .collect();
+        group.version += 1;
+        Ok(())
+    }
+
+    fn begin_split(&mut self, source: GroupId, at: RangeKey, roster: &Roster) -> Option<()> {
+        let group = self.group(source).filter(|_| self.split.is_none() && self.groups.len() < GROUPS_MAX)?;
+        let Span::Range { start, end } = &group.span else { return None };
+        let is_inside = *start < at && end.as_ref().is_none_or(|end| at < *end);
+        if !is_inside || group.policy.partitions >= PARTITIONS_MAX {
+            return None;
+        }
+        let mut members =
+            members(&group.staying().map(|placement| placement.node).collect::<Vec<_>>(), roster)?;
+        // The two halves get different leaders.
+        members.rotate_left(1);
+        let span = Span::Range { start: at, end: end.clone() };
+        let target = self.add_group(group.keyspace, span, group.policy.clone(), &members);
+        self.split = Some(Split { source, target, switched: false });
+        Some(())
+    }
+
+    fn switch_split(&mut self, target: GroupId) -> Option<()> {
+        let split = self.split.filter(|split| split.target == target && !split.switched)?;
+        let Span::Range { start: at, .. } = self.group(target)?.span.clone() else { return None };
+        let source = self.groups.get_mut(&split.source.0)?;
+        let id = source.keyspace;
+        let groups = &mut self.keyspaces.get_mut(&id)?.groups;
+        let index = groups.iter().position(|group| *group == split.source)?;
+        let Span::Range { end, .. } = &mut source.span else { return None };
+        *end = Some(at);
+        groups.insert(index + 1, target);
+        self.split = Some(Split { switched: true, ..split });
+        self.copy_policy_to_groups(id);
+        Some(())
+    }
+
+    /// A node joined, or returned with an empty directory: its replicas are rebuilt under new generations.
+    pub(super) fn admit(&mut self, member: &Member, roster: &Roster) {
+        let node = member.node_id();
+        for group in self.groups.values_mut().filter(|group| group.placement(node).is_some()) {
+            group
+                .replicas
+                .retain(|placement| placement.node != node || placement.state != PlacementState::Leaving);
+            for placement in group.replicas.iter_mut().filter(|placement| placement.node == node) {
+                *placement = self.generations.place(group.id, member, PlacementState::Joining);
+            }
+            group.version += 1;
+        }
+        self.fill_voters(roster);
+        self.revision += 1;
+    }
+
+    pub(super) fn dismiss(&mut self, node: NodeId, roster: &Roster) {
+        for group in self.groups.values_mut().filter(|group| group.placement(node).is_some()) {
+            // A Raft group may need the node's vote to remove it.
+            let needs_vote = group.policy.replication == Replication::Raft;
+            group.replicas.retain(|placement| placement.node != node || needs_vote);
+            for placement in group.replicas.iter_mut().filter(|placement| placement.node == node) {
+                placement.state = PlacementState::Leaving;
+            }
+            group.replicas.sort_by_key(|placement| placement.state == PlacementState::Leaving);
+            group.version += 1;
+        }
+        self.plan.retain(|_, nodes| !nodes.contains(&node));
+        self.locations.remove(&node.0);
+        self.draining.remove(&node.0);
+        self.voters.remove(&node.0);
+        self.fill_voters(roster);
+        self.revision += 1;
+    }
+
+    fn fill_voters(&mut self, roster: &Roster) {
+        for member in roster.nodes() {
+            if self.voters.len() < VOTERS {
+                self.voters.insert(member.id);
+            }
+        }
+    }
+}
+
+/// `None` unless `nodes` are one or more distinct members.
+fn members<'a>(nodes: &[NodeId], roster: &'a Roster) -> Option<Vec<&'a Member>> {
+    if nodes.is_empty() || nodes.iter().collect::<BTreeSet<_>>().len() < nodes.len() {
+        return None;
+    }
+    nodes.iter().map(|node| roster.node(*node)).collect()
+}

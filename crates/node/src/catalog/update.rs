@@ -1,0 +1,115 @@
+//! Catalog entries of cluster version 2.
+//!
+//! An entry carries the controller's decision, never the inputs of a heuristic, so a log replays identically under a later release.
+//! Variants are stored by position: only append.
+
+use bytes::Bytes;
+use keypact_partitioning::range::RangeKey;
+use keypact_protocol::{DecodeError, GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::descriptor::{KeyspaceId, Location};
+use super::policy::Policy;
+use super::records::RecordChange;
+use super::{CatalogCommand, repr};
+use crate::Member;
+
+/// The first byte of an update. A [`CatalogCommand`] begins with 0, 1 or 2.
+const TAG: u8 = 0x7f;
+
+/// A policy and the nodes of each partition, the preferred leader first.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Layout {
+    pub(crate) policy: Policy,
+    #[serde(with = "repr")]
+    pub(crate) nodes: Vec<Vec<NodeId>>,
+}
+
+/// What a group's controller must not forget.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct ControllerState {
+    #[serde(with = "repr")]
+    pub(crate) group: GroupId,
+    #[serde(with = "repr")]
+    pub(crate) leader: Option<NodeId>,
+    #[serde(with = "repr")]
+    pub(crate) state: Bytes,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Update {
+    /// The first entry of a new cluster. Without a layout, `default` is group 2 on the founders.
+    Found {
+        cluster: String,
+        nodes: Vec<Member>,
+        reads: String,
+        default: Option<Layout>,
+    },
+    /// Raises a cluster to version 2, unless its members are no longer these.
+    Upgrade {
+        nodes: Vec<Member>,
+    },
+    Records(Vec<RecordChange>),
+    Controllers(Vec<ControllerState>),
+    Topology(Change),
+}
+
+/// A change of keyspaces or placement.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Create {
+        name: String,
+        database: u8,
+        layout: Layout,
+    },
+    Activate(KeyspaceId),
+    Alter {
+        keyspace: KeyspaceId,
+        policy: Policy,
+        sets_reads: bool,
+    },
+    Drop(KeyspaceId),
+    /// Ends a drop.
+    Forget(KeyspaceId),
+    Locate(#[serde(with = "repr")] NodeId, Location),
+    Drain(#[serde(with = "repr")] NodeId, bool),
+    /// The encoded ring that places ring-partitioned keyspaces.
+    Ring(#[serde(with = "repr")] Bytes),
+    /// Queues moves: the nodes that each group is to have.
+    Plan(#[serde(with = "repr")] Vec<(GroupId, Vec<NodeId>)>),
+    /// Discards the moves that have not started.
+    CancelPlan,
+    StartMoves(#[serde(with = "repr")] Vec<GroupId>),
+    /// Ends a move, if the descriptor still has this version.
+    FinishMove(#[serde(with = "repr")] GroupId, u64),
+    BeginSplit(#[serde(with = "repr")] GroupId, #[serde(with = "repr")] RangeKey),
+    /// Routes keys to this target group.
+    SwitchSplit(#[serde(with = "repr")] GroupId),
+    FinishSplit(#[serde(with = "repr")] GroupId),
+}
+
+impl Update {
+    pub(crate) fn encode(&self) -> Bytes {
+        Bytes::from(postcard::to_extend(self, vec![TAG]).expect("a vector takes any length"))
+    }
+}
+
+/// Any entry of the catalog's log.
+pub(super) enum Entry {
+    Empty,
+    Command(CatalogCommand),
+    Update(Update),
+}
+
+impl Entry {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Entry, DecodeError> {
+        match bytes {
+            [] => Ok(Entry::Empty),
+            [TAG, update @ ..] => match postcard::take_from_bytes(update) {
+                Ok((update, [])) => Ok(Entry::Update(update)),
+                _ => Err(DecodeError::new("a catalog update")),
+            },
+            _ => CatalogCommand::decode(bytes).map(Entry::Command),
+        }
+    }
+}
