@@ -1,0 +1,10 @@
+//! The crate's integration tests, linked as one binary.
+
+#[cfg(feature = "chain")]
+mod chain_scripts;
+#[cfg(feature = "gossip")]
+mod gossip_laws;
+#[cfg(feature = "gossip")]
+mod gossip_scripts;
+#[cfg(feature = "leader-follower")]
+mod leader_follower_scripts;
