@@ -5,8 +5,8 @@ use core::ops::Range;
 use keypact_protocol::{GroupId, Lsn};
 
 use crate::layout::{
-    FRAME_HEADER_BYTES, FrameHeader, RECORD_BYTES_MAX, RECORD_HEADER_BYTES, RecordHeader, SECTOR_BYTES,
-    body_checksum, chain_checksum, checksum, padded,
+    FRAME_HEADER_BYTES, FrameHeader, PAGE_BYTES, RECORD_BYTES_MAX, RECORD_HEADER_BYTES, RecordHeader,
+    SECTOR_BYTES, body_checksum, chain_checksum, checksum, padded,
 };
 
 /// Buffers up to this size are kept for reuse; larger ones, grown by a burst, are given back.
@@ -63,12 +63,11 @@ impl Batch {
         self.frames.get(self.next_frame).cloned()
     }
 
-    /// Its bytes with the padding; and behind those `zeros` more, unless another frame is there.
-    pub(crate) fn bytes_to_write(&mut self, zeros: usize) -> &mut [u8] {
+    /// Its bytes, followed by zeros up to a multiple of `page_bytes`.
+    pub(crate) fn bytes_to_write(&mut self, page_bytes: usize) -> &mut [u8] {
         let frame = &self.frames[self.next_frame].bytes;
-        let (start, mut end) = (frame.start, frame.start + padded(frame.len()));
-        if end == self.buffer.len() {
-            end += zeros;
+        let (start, end) = (frame.start, frame.start + frame.len().next_multiple_of(page_bytes));
+        if end > self.buffer.len() {
             self.buffer.resize(end, 0);
         }
         &mut self.buffer[start..end]
@@ -207,8 +206,8 @@ impl Appender {
 
     fn begin_frame(&mut self) {
         self.batch.close_frame();
-        let start = self.batch.buffer.len();
-        assert_eq!(start % SECTOR_BYTES, 0, "frames start at a sector");
+        // Leaves room to pad the previous frame to a page in place.
+        let start = self.batch.buffer.len().next_multiple_of(PAGE_BYTES);
         self.batch.buffer.resize(start + FRAME_HEADER_BYTES, 0);
         self.batch.frames.push(Frame {
             bytes: start..start + FRAME_HEADER_BYTES,

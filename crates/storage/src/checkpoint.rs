@@ -15,6 +15,7 @@ use crate::checkpoint_layout::{
 };
 use crate::disk::{Disk, File, read_full};
 use crate::error::StorageError;
+use crate::inventory;
 
 /// Largest chunk of a checkpoint, bytes: what travels in one frame.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
@@ -61,7 +62,7 @@ impl<D: Disk> Checkpoints<D> {
     /// and chunk tables, not the chunks.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`] if a checkpoint is not what was written.
+    /// [`StorageError::Damaged`] if a checkpoint is missing, older than the last one written, or not what was written.
     pub fn open(disk: D) -> Result<Self, StorageError> {
         let names = disk.list().map_err(|e| StorageError::io("list", disk.describe(""), e))?;
         let mut newest: BTreeMap<GroupId, u64> = BTreeMap::new();
@@ -70,11 +71,23 @@ impl<D: Disk> Checkpoints<D> {
             let best = newest.entry(group).or_insert(id);
             *best = id.max(*best);
         }
-        let next_id = newest.values().max().map_or(1, |id| id + 1);
+        let listed = inventory::read(&disk)?;
+        for &(group, id) in listed.iter().flatten() {
+            if newest.get(&group).is_none_or(|found| *found < id) {
+                let missing = disk.describe(&checkpoint_name(group, id));
+                return Err(StorageError::damaged(missing, 0, "the file is missing"));
+            }
+        }
+        let next_id = newest.values().max().map_or(1, |id| id.saturating_add(1));
         let mut checkpoints = Self { disk, groups: BTreeMap::new(), next_id };
         for (&group, &id) in &newest {
             let newest = checkpoints.open_one(group, id)?;
             checkpoints.groups.insert(group, Group { newest, old: Vec::new() });
+        }
+        // A killed process may have left a name that is not durable yet.
+        checkpoints.sync_directory()?;
+        if listed != Some(checkpoints.list()) {
+            checkpoints.write_inventory()?;
         }
         // Only after the newest ones were found to be whole.
         let superseded = found.iter().filter(|(group, id)| newest[group] != *id);
@@ -193,7 +206,7 @@ impl<D: Disk> Checkpoints<D> {
         let (group, id) = (newest.group(), newest.id());
         let Some(found) = self.groups.get_mut(&group) else {
             self.groups.insert(group, Group { newest, old: Vec::new() });
-            return Ok(());
+            return self.write_inventory();
         };
         let before = core::mem::replace(&mut found.newest, newest);
         assert!(before.id() < id, "a checkpoint is replaced by a newer one only");
@@ -203,14 +216,24 @@ impl<D: Disk> Checkpoints<D> {
         }
         found.old.push(Arc::downgrade(&before.inner));
         self.remove(&checkpoint_name(group, before.id()))?;
-        self.sync_directory()
+        self.write_inventory()
     }
 
     /// Removes the group's checkpoint, durably; nothing happens if it has none.
     pub fn forget(&mut self, group: GroupId) -> Result<(), StorageError> {
         let Some(found) = self.groups.remove(&group) else { return Ok(()) };
+        self.write_inventory()?;
         self.remove(&checkpoint_name(group, found.newest.id()))?;
         self.sync_directory()
+    }
+
+    fn list(&self) -> Vec<(GroupId, u64)> {
+        self.groups.iter().map(|(group, found)| (*group, found.newest.id())).collect()
+    }
+
+    /// Also syncs the directory.
+    fn write_inventory(&self) -> Result<(), StorageError> {
+        inventory::write(&self.disk, &self.list())
     }
 
     fn remove(&self, name: &str) -> Result<(), StorageError> {

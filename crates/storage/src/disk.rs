@@ -20,12 +20,17 @@ pub trait Disk: Clone + std::fmt::Debug {
     fn list(&self) -> io::Result<Vec<String>>;
     /// Renames atomically, replacing `to` if it exists.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Removes a name.
+    /// Removes a name. Fails with `NotFound`.
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Makes all creations, renamings and removals so far durable.
     fn sync_directory(&self) -> io::Result<()>;
     /// Where a name is, for messages to people.
     fn describe(&self, name: &str) -> String;
+    /// How many bytes an interrupted write can destroy as a unit: a power of two from 512 to 4,096. The log never appends to a
+    /// page that it has synced.
+    fn page_bytes(&self) -> usize {
+        crate::layout::PAGE_BYTES
+    }
 }
 
 /// One open file; offsets and lengths are bytes.
@@ -34,8 +39,8 @@ pub trait File: std::fmt::Debug {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset`, growing the file (with zeros between) as needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// The same, for bytes that nobody will read soon: they need not stay in memory. Fastest if they begin in the page (4 KiB) in which
-    /// the last ones ended, and end with one. The file must not be written through another handle meanwhile.
+    /// The same, for bytes that nobody will read soon: they need not stay in memory. Fastest for whole pages (4 KiB).
+    /// The file must not be written through another handle meanwhile.
     fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_at(offset, bytes)
     }

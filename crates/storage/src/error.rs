@@ -116,7 +116,10 @@ pub struct Damage {
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is damaged at byte {}: {}", self.file, self.offset, self.what)?;
+        match self.offset {
+            0 => write!(f, "{} is damaged: {}", self.file, self.what)?,
+            offset => write!(f, "{} is damaged at byte {offset}: {}", self.file, self.what)?,
+        }
         if let Some((first, last)) = self.lost {
             write!(f, "; records {first} to {last} were confirmed and can't be read")?;
         }

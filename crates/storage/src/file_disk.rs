@@ -9,6 +9,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::disk::Disk;
 use crate::error::StorageError;
+use crate::platform;
 use crate::real_file::RealFile;
 
 const LOCK: &str = "lock";
@@ -51,6 +52,16 @@ impl FileDisk {
         Ok(Self { inner: Arc::new(Inner { folder, directory, _lock: None }) })
     }
 
+    /// Why the log is written through the page cache here; `None` if direct I/O is available.
+    #[must_use]
+    pub fn direct_io_fallback(&self) -> Option<&'static str> {
+        if platform::is_portable() {
+            return Some("only portable system calls are in use");
+        }
+        let refused = self.open(LOCK).is_ok_and(|file| !file.supports_direct_io());
+        refused.then_some("the file system does not support O_DIRECT")
+    }
+
     /// Where it is.
     #[must_use]
     pub fn folder(&self) -> &Path {
@@ -63,17 +74,12 @@ impl FileDisk {
     }
 }
 
-/// Makes the folder; where it is new, its own name is made durable too.
+/// Makes the folder and its missing ancestors, and makes each new name durable.
 fn make_folder(folder: &Path) -> io::Result<()> {
-    if folder.is_dir() {
-        return Ok(());
-    }
-    fs::create_dir_all(folder)?;
-    match folder.parent() {
-        Some(parent) if parent.as_os_str().is_empty() => fs::File::open(".")?.sync_all(),
-        Some(parent) => fs::File::open(parent)?.sync_all(),
-        None => Ok(()),
-    }
+    let folder = std::path::absolute(folder)?;
+    let missing = folder.ancestors().take_while(|path| !path.is_dir()).count();
+    fs::create_dir_all(&folder)?;
+    folder.ancestors().skip(1).take(missing).try_for_each(|parent| fs::File::open(parent)?.sync_all())
 }
 
 fn lock(path: &Path, folder: &str) -> Result<fs::File, StorageError> {
@@ -117,7 +123,8 @@ impl Disk for FileDisk {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.inner.folder)? {
             let entry = entry?;
-            if let (Ok(name), true) = (entry.file_name().into_string(), entry.file_type()?.is_file()) {
+            // Follows symbolic links: a file that was moved to another volume and linked back is still there.
+            if let (Ok(name), true) = (entry.file_name().into_string(), entry.path().is_file()) {
                 names.push(name);
             }
         }

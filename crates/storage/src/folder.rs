@@ -6,9 +6,10 @@ use bytes::Bytes;
 
 use crate::disk::Disk;
 use crate::error::StorageError;
+use crate::extent::MARKER;
 use crate::file_disk::FileDisk;
+use crate::inventory::{self, INVENTORY};
 use crate::layout::FORMAT_VERSION;
-use crate::recover::MARKER;
 use crate::small::{SMALL_BYTES_MAX, read_small, write_small};
 
 /// Who the node in this folder is, while it may be running there: an identity is written once. `None` if there is no folder, or none was written.
@@ -22,6 +23,10 @@ pub fn peek_identity(folder: &Path) -> Result<Option<Bytes>, StorageError> {
     read_small(&FileDisk::look(folder)?, IDENTITY)
 }
 
+/// The newest directory version that this program reads. Version 2 may hold the groups and entries of cluster version 2.
+pub const DIRECTORY_VERSION: u32 = 2;
+const FIRST_VERSION: u32 = 1;
+
 const FORMAT: &str = "format";
 const IDENTITY: &str = "identity";
 /// Says that no log was ever made here. A folder of which the log is gone does not have it, so it is not taken for a new one.
@@ -31,11 +36,12 @@ const NEW: &str = "log.new";
 #[derive(Clone, Debug)]
 pub struct Folder<D: Disk> {
     disk: D,
+    version: u32,
     identity: Option<Bytes>,
 }
 
 impl<D: Disk> Folder<D> {
-    /// Opens the folder; an empty one gets the current format version.
+    /// Opens the folder; an empty one gets version 1, until [`Folder::raise_version`].
     ///
     /// # Errors
     /// [`StorageError::Version`] if another version wrote it, [`StorageError::Damaged`] if a file is not what was written, or
@@ -43,10 +49,10 @@ impl<D: Disk> Folder<D> {
     pub fn open(disk: D) -> Result<Self, StorageError> {
         let format = read_small(&disk, FORMAT)?;
         let file = disk.describe(FORMAT);
-        match format {
+        let version = match format {
             Some(bytes) => match <[u8; 4]>::try_from(&bytes[..]).map(u32::from_le_bytes) {
-                Ok(FORMAT_VERSION) => {}
-                Ok(found) => return Err(StorageError::Version { file, found, supported: FORMAT_VERSION }),
+                Ok(version @ FIRST_VERSION..=DIRECTORY_VERSION) => version,
+                Ok(found) => return Err(StorageError::Version { file, found, supported: DIRECTORY_VERSION }),
                 Err(_) => return Err(StorageError::damaged(file, 0, "it does not hold a version")),
             },
             None => {
@@ -60,11 +66,37 @@ impl<D: Disk> Folder<D> {
                         "the file is missing, but a node's other files are here",
                     ));
                 }
-                write_small(&disk, FORMAT, &FORMAT_VERSION.to_le_bytes())?;
+                write_small(&disk, FORMAT, &FIRST_VERSION.to_le_bytes())?;
+                FIRST_VERSION
             }
+        };
+        if version > FIRST_VERSION && inventory::read(&disk)?.is_none() {
+            return Err(StorageError::damaged(disk.describe(INVENTORY), 0, "the file is missing"));
         }
         let identity = read_small(&disk, IDENTITY)?;
-        Ok(Self { disk, identity })
+        Ok(Self { disk, version, identity })
+    }
+
+    /// The directory's version, from 1 to [`DIRECTORY_VERSION`].
+    #[must_use]
+    pub fn version(&self) -> u32 {
+        self.version
+    }
+
+    /// Durably raises the version to at least `to`. Programs that read only older versions refuse the directory from then on.
+    ///
+    /// # Panics
+    /// If `to` is above [`DIRECTORY_VERSION`].
+    pub fn raise_version(&mut self, to: u32) -> Result<(), StorageError> {
+        assert!(to <= DIRECTORY_VERSION, "directory version {to} is unknown");
+        if to > self.version {
+            if inventory::read(&self.disk)?.is_none() {
+                inventory::write(&self.disk, &[])?;
+            }
+            write_small(&self.disk, FORMAT, &to.to_le_bytes())?;
+            self.version = to;
+        }
+        Ok(())
     }
 
     /// Who this node is, as [`Folder::write_identity`] was told; `None` if it never was.

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 pub const SECTOR_BYTES: usize = 512;
 /// What the system reads and writes as a whole, bytes.
 pub(crate) const PAGE_BYTES: usize = 4096;
-/// Version of the log's and the folder's format.
+/// Version of the byte layout of the log, the checkpoints and the small files. See also [`crate::DIRECTORY_VERSION`].
 pub const FORMAT_VERSION: u32 = 1;
 /// Length of a frame's header, bytes.
 pub(crate) const FRAME_HEADER_BYTES: usize = 64;
@@ -44,6 +44,15 @@ pub(crate) fn put_u32(bytes: &mut [u8], at: usize, value: u32) {
 
 pub(crate) fn put_u64(bytes: &mut [u8], at: usize, value: u64) {
     bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
+}
+
+pub(crate) fn encode_words(words: impl IntoIterator<Item = u64>) -> Vec<u8> {
+    words.into_iter().flat_map(u64::to_le_bytes).collect()
+}
+
+pub(crate) fn decode_words(bytes: &[u8]) -> Option<Vec<u64>> {
+    let (words, rest) = bytes.as_chunks();
+    rest.is_empty().then(|| words.iter().copied().map(u64::from_le_bytes).collect())
 }
 
 pub(crate) fn padded(bytes: usize) -> usize {
@@ -106,6 +115,21 @@ pub(crate) struct FrameHeader {
 }
 
 impl FrameHeader {
+    /// A frame without records at `offset`, after record `last`.
+    pub(crate) fn empty(last: Lsn, durable: Lsn, kept_from: Lsn, offset: u64) -> Self {
+        let bytes = FRAME_HEADER_BYTES as u32;
+        Self { bytes, count: 0, first: last.next(), durable, kept_from, records_checksum: 0, offset }
+    }
+
+    /// Repeats this empty frame in each sector of `padding`, which starts at its offset.
+    pub(crate) fn pad(mut self, salt: u64, padding: &mut [u8]) {
+        assert!(self.count == 0 && padding.len().is_multiple_of(SECTOR_BYTES), "padding is empty sectors");
+        for sector in padding.chunks_mut(SECTOR_BYTES) {
+            self.encode(salt, sector);
+            self.offset += SECTOR_BYTES as u64;
+        }
+    }
+
     pub(crate) fn encode(self, salt: u64, into: &mut [u8]) {
         assert!(self.durable < self.first, "a frame can't claim its own records durable");
         into[..FRAME_HEADER_BYTES].fill(0);

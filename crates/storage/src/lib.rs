@@ -15,14 +15,16 @@
 //!
 //! # A node's folder
 //!
-//! `lock` (held with `flock`, holds the pid), `format` (version), `identity`, `log.new` until there is a log and `log.created` since
+//! `lock` (held with `flock`, holds the pid), `format` (version), `identity`, `log.new` until there is a log and `log.created` since,
+//! `inventory` (the checkpoints that must exist), `witness` (see [`Witness`]), `log.repair` during recovery
 //! (small files: magic, version, length, checksum, content), `wal-<sequence>.log`, `spare-<number>.log`, `checkpoint-<group>-<id>.snap`; numbers are 16 hex digits.
 //!
 //! # The log's bytes (little-endian)
 //!
 //! A segment is a file: a header in the first 512 bytes, then frames, each at a multiple of 512. Files are filled with zeros
 //! ahead, so that a sync has no metadata to write, and are recycled under a new sequence and salt: all that an earlier use left
-//! has another salt and so no valid checksum.
+//! has another salt and so no valid checksum. Every write is padded to a page boundary with empty frames, so no later write
+//! touches a synced page.
 //!
 //! | segment header | bytes | | frame header | bytes | | record header | bytes |
 //! |---|---|---|---|---|---|---|---|
@@ -46,12 +48,13 @@
 //! Recovery reads frames in order up to the first that is not what should be there; let `e` be the record expected there. If any
 //! frame header behind that place tells of a durable LSN at or after `e`, confirmed bytes are gone: [`StorageError::Damaged`],
 //! and nothing is changed. Otherwise nothing behind was ever confirmed: a torn tail, cut and erased. Also damage: a bad segment
-//! header, a missing segment between others or before records that are to be kept, and a log whose files are all gone.
+//! header, a missing segment between others or before records that are to be kept, and a log that is shorter than
+//! `log.created` says: that file records the newest segment, its length and the durable LSN at each start, stop and segment change.
 //!
 //! What remains undecidable from the log alone: damage to the last frames that were synced, if no frame header written after
-//! that sync is on disk; and the loss of the newest segments' whole files. An idle or closing log writes an empty frame, which
-//! narrows the first; recovery writes one too, so it is about what was synced last before a crash. Then the log is cut there,
-//! as if the frames had been torn, and the group's other copies must have them. [`WalOptions::durable_at_least`] closes both as
+//! that sync is on disk. An idle or closing log writes an empty frame, which
+//! narrows that; recovery writes one too, so it is about what was synced last before a crash. Then the log is cut there,
+//! as if the frames had been torn, and the group's other copies must have them. [`WalOptions::durable_at_least`] closes the gap as
 //! far as the caller knows better.
 //!
 //! # A checkpoint's bytes
@@ -65,11 +68,15 @@ mod batch;
 mod checkpoint;
 mod checkpoint_layout;
 mod disk;
+mod double_write;
 mod error;
+mod extent;
 mod file_disk;
 mod folder;
+mod inventory;
 mod layout;
 mod memory_disk;
+mod platform;
 mod rate;
 mod real_file;
 mod recover;
@@ -77,16 +84,19 @@ mod scan;
 mod segments;
 mod small;
 mod wal;
+mod witness;
 
 pub use batch::{Appender, Batch};
 pub use checkpoint::{CHUNK_BYTES_MAX, CheckpointReader, CheckpointWriter, Checkpoints, META_BYTES_MAX};
 pub use disk::{Disk, File};
 pub use error::{Damage, StorageError};
 pub use file_disk::FileDisk;
-pub use folder::{Folder, peek_identity};
+pub use folder::{DIRECTORY_VERSION, Folder, peek_identity};
 pub use layout::{FORMAT_VERSION, RECORD_BYTES_MAX, SECTOR_BYTES, checksum};
 pub use memory_disk::{MemoryDisk, MemoryDiskCounts, MemoryFile};
+pub use platform::is_portable;
 pub use rate::RateLimit;
 pub use real_file::RealFile;
 pub use recover::{Record, Recovered, RecoveryReport};
 pub use wal::{Wal, WalOptions};
+pub use witness::{Fence, GREETING_BYTES_MAX, PeerPosition, Saver, Witness};

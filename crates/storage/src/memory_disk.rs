@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::disk::{Disk, File};
-use crate::layout::SECTOR_BYTES;
+use crate::layout::{PAGE_BYTES, SECTOR_BYTES};
 
 const SECTOR: u64 = SECTOR_BYTES as u64;
 
@@ -18,6 +18,7 @@ pub struct MemoryDisk {
     state: Arc<Mutex<State>>,
     /// Which life of the machine this handle belongs to.
     life: u64,
+    tears_pages: bool,
 }
 
 /// An open file of a [`MemoryDisk`].
@@ -110,6 +111,12 @@ impl MemoryDisk {
         Self::default()
     }
 
+    /// The same on a disk with pages of 4 KiB. A crash can also garble any page that was being written, its synced bytes included.
+    #[must_use]
+    pub fn with_torn_pages() -> Self {
+        Self { tears_pages: true, ..Self::default() }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
@@ -128,7 +135,7 @@ impl MemoryDisk {
         state.faults.clear();
         state.inodes.iter_mut().for_each(|inode| inode.handles = 0);
         state.crash_names(&mut random);
-        state.crash_contents(&mut random);
+        state.crash_contents(self.tears_pages, &mut random);
     }
 
     /// The machine stops here, and nothing is left of what was not synced: neither a byte nor a change of the folder.
@@ -219,7 +226,7 @@ impl MemoryDisk {
             faults: Faults { capacity_bytes: state.faults.capacity_bytes, ..Faults::default() },
             counts: state.counts,
         };
-        Self { state: Arc::new(Mutex::new(copy)), life: self.life }
+        Self { state: Arc::new(Mutex::new(copy)), ..*self }
     }
 
     /// What was done so far.
@@ -277,10 +284,10 @@ impl State {
         self.free_unreachable();
     }
 
-    fn crash_contents(&mut self, random: &mut impl FnMut(u64) -> u64) {
+    fn crash_contents(&mut self, tears_pages: bool, random: &mut impl FnMut(u64) -> u64) {
         let mut lost = 0;
         for inode in &mut self.inodes {
-            lost += inode.crash(random);
+            lost += inode.crash(tears_pages, random);
         }
         self.counts.sectors_lost += lost;
     }
@@ -393,13 +400,15 @@ impl Inode {
     }
 
     /// Returns how many sectors were lost.
-    fn crash(&mut self, random: &mut impl FnMut(u64) -> u64) -> u64 {
+    fn crash(&mut self, tears_pages: bool, random: &mut impl FnMut(u64) -> u64) -> u64 {
         if self.unsynced.is_empty() {
             self.bytes.truncate(usize::try_from(self.durable_len).expect("fits"));
             return 0;
         }
         let survival = Survival::draw(random);
         let (mut lost, mut len) = (0, self.durable_len);
+        let pages: BTreeSet<u64> =
+            self.unsynced.keys().map(|sector| sector * SECTOR / PAGE_BYTES as u64).collect();
         let full_len = self.bytes.len();
         for (sector, unsynced) in core::mem::take(&mut self.unsynced) {
             let start = usize::try_from(sector * SECTOR).expect("fits");
@@ -413,6 +422,16 @@ impl Inode {
         }
         self.bytes.truncate(usize::try_from(len).expect("fits"));
         self.durable_len = self.bytes.len() as u64;
+        if tears_pages && matches!(survival, Survival::Each) {
+            for page in pages.into_iter().filter(|_| random(3) == 0) {
+                if let Some(page) =
+                    self.bytes.chunks_mut(PAGE_BYTES).nth(usize::try_from(page).expect("fits"))
+                {
+                    page.fill(0xA5);
+                    lost += page.len().div_ceil(SECTOR_BYTES) as u64;
+                }
+            }
+        }
         lost
     }
 }
@@ -473,6 +492,10 @@ impl Disk for MemoryDisk {
 
     fn describe(&self, name: &str) -> String {
         name.to_owned()
+    }
+
+    fn page_bytes(&self) -> usize {
+        if self.tears_pages { PAGE_BYTES } else { SECTOR_BYTES }
     }
 }
 

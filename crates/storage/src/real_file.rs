@@ -8,7 +8,7 @@
 //!   asked          ├─────────────────────┤
 //!   written   ├────┴─────────────────────┴──┤     with what the file has before and behind
 //! ```
-//! The last page is remembered, so who writes on from there reads nothing. What reaches into a page within which the file ends goes through the
+//! The log writes whole pages and so reads nothing. What reaches into a page within which the file ends goes through the
 //! cache, and so does everything where the file system has no direct I/O.
 //!
 //! Invariant: both ways leave the same bytes and the same length, and neither is durable before [`File::sync`].
@@ -19,12 +19,12 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::{Mutex, MutexGuard};
 
-use memmap2::{Advice, MmapMut};
-use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl};
+use memmap2::MmapMut;
 use rustix::io::{Errno, pread, retry_on_intr};
 
 use crate::disk::File;
 use crate::layout::PAGE_BYTES;
+use crate::platform;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 /// More is not written by one call, bytes: one huge page.
@@ -43,8 +43,7 @@ impl Staging {
     fn new() -> Option<Staging> {
         // Twice as much has a whole huge page in it wherever it begins. The rest is never touched.
         let memory = MmapMut::map_anon(2 * PIECE_BYTES).ok()?;
-        // Small pages are slower, and as right.
-        let _ = memory.advise(Advice::HugePage);
+        platform::advise_huge_pages(&memory);
         Some(Staging(memory))
     }
 
@@ -67,21 +66,15 @@ struct Open {
     is_direct: bool,
     /// The file system has refused it.
     is_refused: bool,
-    /// Where `last_page` lies in the file; `None`: it says nothing.
-    last_page_at: Option<u64>,
-    last_page: Vec<u8>,
 }
 
 impl RealFile {
     pub(crate) fn new(file: fs::File) -> RealFile {
-        let last_page = Vec::new();
-        RealFile(Mutex::new(Open {
-            file,
-            is_direct: false,
-            is_refused: false,
-            last_page_at: None,
-            last_page,
-        }))
+        RealFile(Mutex::new(Open { file, is_direct: false, is_refused: platform::is_portable() }))
+    }
+
+    pub(crate) fn supports_direct_io(&self) -> bool {
+        self.open().set_direct(true).is_ok()
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
@@ -125,25 +118,20 @@ impl File for RealFile {
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
-        match retry_on_intr(|| fallocate(&self.open().file, FallocateFlags::empty(), 0, bytes)) {
-            // Zeros will be written anyway; reserving only keeps the blocks together and finds a full disk early.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
-            other => Ok(other?),
-        }
+        platform::preallocate(&self.open().file, bytes)
     }
 }
 
 impl Open {
     fn set_direct(&mut self, is_direct: bool) -> io::Result<()> {
         if self.is_direct != is_direct {
-            fcntl_setfl(&self.file, if is_direct { OFlags::DIRECT } else { OFlags::empty() })?;
+            platform::set_direct(&self.file, is_direct)?;
             self.is_direct = is_direct;
         }
         Ok(())
     }
 
     fn write_cached(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.last_page_at = None;
         self.set_direct(false)?;
         self.file.write_all_at(bytes, offset)
     }
@@ -177,20 +165,12 @@ impl Open {
             self.read_page(start + last as u64, &mut pages[last..])?;
         }
         pages[before..end].copy_from_slice(piece);
-        self.last_page_at = None;
-        self.file.write_all_at(pages, start)?;
-        pages[last..].clone_into(&mut self.last_page);
-        self.last_page_at = Some(start + last as u64);
-        Ok(())
+        self.file.write_all_at(pages, start)
     }
 
     /// What the file has in one page; zeros behind its end.
     fn read_page(&self, at: u64, page: &mut [u8]) -> io::Result<()> {
         assert!(at.is_multiple_of(PAGE) && page.len() == PAGE_BYTES, "one whole page");
-        if self.last_page_at == Some(at) {
-            page.copy_from_slice(&self.last_page);
-            return Ok(());
-        }
         let read = retry_on_intr(|| pread(&self.file, &mut *page, at))?;
         if read < PAGE_BYTES && at + (read as u64) < self.file.metadata()?.len() {
             // Zeros would be written over what was not read.
@@ -211,9 +191,11 @@ mod tests {
         let file = RealFile::new(fs::File::create("/dev/null").unwrap());
         file.write_uncached_at(0, &[1; PAGE_BYTES]).unwrap();
         assert!(file.open().is_refused);
+        assert!(!file.supports_direct_io());
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn and_its_errors_are_told() {
         let file = RealFile::new(fs::File::options().write(true).open("/dev/full").unwrap());
         let error = file.write_uncached_at(0, &[1; PAGE_BYTES]).unwrap_err();

@@ -19,16 +19,14 @@ use keypact_protocol::{GroupId, Lsn, Plant, planted};
 
 use crate::batch::Appender;
 use crate::disk::{Disk, File, read_full};
+use crate::double_write;
 use crate::error::{Damage, StorageError};
-use crate::layout::{FORMAT_VERSION, SECTOR_BYTES, SegmentHeader, SegmentHeaderError};
+use crate::extent::Extent;
+use crate::layout::{FORMAT_VERSION, PAGE_BYTES, SECTOR_BYTES, SegmentHeader, SegmentHeaderError};
 use crate::scan::{End, Sighting, Tail, scan_segment, sight};
-use crate::segments::{Preparation, Prepared, Spares, fill, promote, segment_name, segment_sequence};
-use crate::small::{read_small, write_small};
+use crate::segments::{Spares, fill, promote, segment_name, segment_sequence};
+use crate::small::sync_directory;
 use crate::wal::{Current, Segment, Start, Wal, WalOptions};
-
-/// Says that the log was made once, so that a log whose files are all gone is not taken for a new one.
-pub(crate) const MARKER: &str = "log.created";
-const COPY_BYTES: usize = 1 << 20;
 
 /// One record as it was appended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,12 +95,17 @@ impl<D: Disk> Wal<D> {
         mut replay: impl FnMut(Record),
     ) -> Result<Recovered<D>, StorageError> {
         options.assert_sane();
+        let page_bytes = disk.page_bytes();
+        assert!(
+            page_bytes >= SECTOR_BYTES && PAGE_BYTES.is_multiple_of(page_bytes),
+            "pages of {page_bytes} bytes"
+        );
         let names = disk.list().map_err(|e| StorageError::io("list", disk.describe(""), e))?;
         let mut sequences: Vec<u64> = names.iter().filter_map(|name| segment_sequence(name)).collect();
         sequences.sort_unstable();
-        let existed = read_small(&disk, MARKER)?.is_some();
+        let extent = Extent::read(&disk)?;
         if sequences.is_empty() {
-            if existed || options.had_log {
+            if extent.is_some() || options.had_log {
                 let what = "the log was made, but all of its files are missing";
                 return Err(StorageError::damaged(disk.describe("wal-*.log"), 0, what));
             }
@@ -113,12 +116,15 @@ impl<D: Disk> Wal<D> {
             }
             return create(disk, options, &names);
         }
-        let mut recovery = Recovery { disk: &disk, options, report: RecoveryReport::default() };
+        double_write::restore(&disk, &sequences)?;
+        let extent = extent.unwrap_or_default();
+        let mut recovery = Recovery { disk: &disk, options, extent, report: RecoveryReport::default() };
         let found = recovery.read(&sequences, &mut replay)?;
         let report = recovery.report;
         let spares = adopt_spares(&disk, &names, options.spares_max)?;
-        if !existed {
-            write_small(&disk, MARKER, &FORMAT_VERSION.to_le_bytes())?;
+        if extent.sequence > found.current.header.sequence {
+            // That segment's first frame was torn, and its file is about to go.
+            Extent { durable: extent.durable, ..Extent::default() }.write(&disk)?;
         }
         repair(disk, options, found, spares, report)
     }
@@ -143,21 +149,20 @@ fn create<D: Disk>(disk: D, options: WalOptions, names: &[String]) -> Result<Rec
     let file = disk.create(&spare).map_err(error("create"))?;
     file.reserve(options.segment_bytes).map_err(error("reserve room for"))?;
     fill(&file, SECTOR_BYTES as u64, options.segment_bytes).map_err(error("fill"))?;
-    let Prepared { file, sequence, salt } = promote(&disk, &spare, file, 1, options.seed)?;
-    write_small(&disk, MARKER, &FORMAT_VERSION.to_le_bytes())?;
-    let first = Lsn::ZERO.next();
+    let (sequence, first) = (1, Lsn::ZERO.next());
+    let current = promote(&disk, &spare, file, sequence, options.seed, Lsn::ZERO, first)?;
     let wal = Wal::start(Start {
         disk,
         options,
-        current: Current { file, sequence, salt, offset: SECTOR_BYTES as u64 },
+        current,
         records_end: SECTOR_BYTES as u64,
         segments: VecDeque::from([Segment { sequence, last: Lsn::ZERO }]),
-        preparation: Preparation::None,
         spares,
         last: Lsn::ZERO,
         claimed: Lsn::ZERO,
         kept_from: first,
     });
+    wal.write_extent()?;
     let report = RecoveryReport { first, created: true, ..RecoveryReport::default() };
     Ok(Recovered { wal, appender: Appender::new(first, options.frame_bytes_max), report })
 }
@@ -188,6 +193,7 @@ struct Found<F> {
 struct Recovery<'d, D: Disk> {
     disk: &'d D,
     options: WalOptions,
+    extent: Extent,
     report: RecoveryReport,
 }
 
@@ -223,6 +229,10 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     fn refuse_gaps(&self, sequences: &[u64]) -> Result<(), StorageError> {
+        if sequences.last().is_some_and(|last| *last < self.extent.sequence) {
+            let missing = self.disk.describe(&segment_name(self.extent.sequence));
+            return Err(StorageError::damaged(missing, 0, "the file is missing"));
+        }
         for pair in sequences.windows(2) {
             if pair[1] != pair[0] + 1 {
                 let missing = segment_name(pair[0] + 1);
@@ -281,17 +291,51 @@ impl<D: Disk> Recovery<'_, D> {
         sight(segment, from).map_err(|e| StorageError::io("read", segment.name.clone(), e))
     }
 
+    /// Segment files never shrink, so one that is shorter than it was has been truncated.
+    fn refuse_truncation(
+        &self,
+        current: &Opened<D::File>,
+        end: End,
+        later: &[Opened<D::File>],
+    ) -> Result<(), StorageError> {
+        let len = |segment: &Opened<D::File>| {
+            segment.file.len().map_err(|e| StorageError::io("read the length of", segment.name.clone(), e))
+        };
+        let recorded = later.iter().chain([current]).find(|s| s.header.sequence == self.extent.sequence);
+        let (segment, expected) = match (recorded, end, later.first()) {
+            (Some(segment), ..) => (segment, self.extent.file_bytes),
+            // The first release recorded no extent, but it preallocated its segments.
+            (None, End::Short, _) if self.extent == Extent::default() => {
+                (current, self.options.segment_bytes)
+            }
+            (None, End::File, Some(next)) if self.extent == Extent::default() => {
+                (current, len(next)?.min(self.options.segment_bytes))
+            }
+            _ => return Ok(()),
+        };
+        let found = len(segment)?;
+        if found < expected {
+            let what = format!("the file was truncated from {expected} bytes");
+            return Err(StorageError::damaged(segment.name.clone(), found, what));
+        }
+        Ok(())
+    }
+
     /// The scan ended in `current`: a torn tail, or damage?
     fn decide(
         &mut self,
         current: Opened<D::File>,
         end: End,
-        tail: Tail,
+        mut tail: Tail,
         segments: VecDeque<Segment>,
         later: Vec<Opened<D::File>>,
     ) -> Result<Found<D::File>, StorageError> {
+        self.refuse_truncation(&current, end, &later)?;
+        if self.extent.sequence == current.header.sequence {
+            tail.unproven_from = tail.unproven_from.max(self.extent.synced_bytes.min(tail.offset));
+        }
         let behind = self.sight(&current, tail.offset)?;
-        let mut known_durable = behind.durable.max(self.options.durable_at_least);
+        let mut known_durable = behind.durable.max(self.options.durable_at_least).max(self.extent.durable);
         let mut later_seen = Vec::with_capacity(later.len());
         for segment in later {
             let seen = self.sight(&segment, SECTOR_BYTES as u64)?;
@@ -337,7 +381,7 @@ fn repair<D: Disk>(
     disk: D,
     options: WalOptions,
     found: Found<D::File>,
-    spares: Spares,
+    mut spares: Spares,
     report: RecoveryReport,
 ) -> Result<Recovered<D>, StorageError> {
     let Found { current, tail, segments, later, stale_end, claimed, kept_from, expected } = found;
@@ -345,77 +389,47 @@ fn repair<D: Disk>(
         let name = name.to_owned();
         move |e: io::Error| StorageError::io(operation, name, e)
     };
-    let next = erase_later(&disk, later)?;
-    // Whatever a killed process left in the page cache is readable but perhaps not on disk, and after a failed sync the
-    // system believes it is: so it is written once more.
-    rewrite(&current.file, tail.unproven_from, tail.offset).map_err(failed("rewrite", &current.name))?;
-    erase(&current.file, tail.offset, stale_end).map_err(failed("erase the torn end of", &current.name))?;
-    current.file.sync().map_err(failed("sync", &current.name))?;
-    disk.sync_directory().map_err(failed("sync the folder of", &current.name))?;
-    let preparation = match next {
-        Some(Opened { file, header, .. }) => {
-            Preparation::Ready(Prepared { file, sequence: header.sequence, salt: header.salt })
-        }
-        None => Preparation::None,
-    };
     let SegmentHeader { sequence, salt } = current.header;
+    erase_later(&disk, later, &mut spares)?;
+    let first_page = tail.unproven_from - tail.unproven_from % disk.page_bytes() as u64;
+    if first_page < tail.offset {
+        double_write::begin(&disk, &current.file, sequence, first_page, tail.offset)?;
+    }
+    fill(&current.file, tail.offset, stale_end).map_err(failed("erase the torn end of", &current.name))?;
     let mut wal = Wal::start(Start {
         disk,
         options,
         current: Current { file: current.file, sequence, salt, offset: tail.offset },
         records_end: tail.records_end,
         segments,
-        preparation,
         spares,
         last: tail.last(),
         claimed,
         kept_from,
     });
     assert_eq!(wal.written().next(), expected, "the log goes on where the scan ended");
+    wal.pad_last_page()?;
+    double_write::finish(&wal.disk)?;
+    wal.write_extent()?;
     wal.note_durable()?;
     wal.sync()?;
     Ok(Recovered { appender: Appender::new(expected, options.frame_bytes_max), wal, report })
 }
 
-/// Removes the segments behind a cut, the last first so that there is never a gap; one without frames is kept as the next.
+/// Removes the segments behind a cut, the last first so that there is never a gap; one without frames is kept as a spare.
 fn erase_later<D: Disk>(
     disk: &D,
-    mut later: Vec<(Opened<D::File>, bool)>,
-) -> Result<Option<Opened<D::File>>, StorageError> {
-    while let Some((segment, has_frames)) = later.pop() {
-        if later.is_empty() && !has_frames {
-            return Ok(Some(segment));
-        }
+    later: Vec<(Opened<D::File>, bool)>,
+    spares: &mut Spares,
+) -> Result<(), StorageError> {
+    for (segment, has_frames) in later.into_iter().rev() {
         let name = segment_name(segment.header.sequence);
-        disk.remove(&name).map_err(|e| StorageError::io("remove", segment.name.clone(), e))?;
-        disk.sync_directory().map_err(|e| StorageError::io("sync the folder of", segment.name, e))?;
-    }
-    Ok(None)
-}
-
-fn rewrite(file: &impl File, from: u64, to: u64) -> io::Result<()> {
-    let mut buffer = vec![0; COPY_BYTES];
-    let mut at = from;
-    while at < to {
-        let want = usize::try_from((to - at).min(COPY_BYTES as u64)).expect("at most 1 MiB");
-        let read = read_full(file, at, &mut buffer[..want])?;
-        // A file can end within the last frame's padding, which nobody needs.
-        if read == 0 {
-            break;
+        if has_frames {
+            disk.remove(&name).map_err(|e| StorageError::io("remove", segment.name, e))?;
+        } else {
+            spares.recycle(disk, &name)?;
         }
-        file.write_at(at, &buffer[..read])?;
-        at += read as u64;
-    }
-    Ok(())
-}
-
-fn erase(file: &impl File, from: u64, to: u64) -> io::Result<()> {
-    let zeros = vec![0; COPY_BYTES];
-    let mut at = from;
-    while at < to {
-        let piece = usize::try_from((to - at).min(COPY_BYTES as u64)).expect("at most 1 MiB");
-        file.write_at(at, &zeros[..piece])?;
-        at += piece as u64;
+        sync_directory(disk)?;
     }
     Ok(())
 }

@@ -16,6 +16,11 @@ use crate::recover::{Opened, Record};
 
 const WINDOW_BYTES: usize = 1 << 20;
 
+/// How much of a file is read at once: whole sectors, and all of a small file.
+fn window_bytes(file: &impl File) -> io::Result<usize> {
+    Ok((file.len()?.min(WINDOW_BYTES as u64 - 1) as usize + 1).next_multiple_of(SECTOR_BYTES))
+}
+
 /// How far the log is valid.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tail {
@@ -117,7 +122,7 @@ impl<'f, F: File> Window<'f, F> {
         let inside = offset >= self.start && offset + len as u64 <= self.start + self.bytes.len() as u64;
         if !inside {
             self.start = offset;
-            self.bytes.resize(len.max(WINDOW_BYTES), 0);
+            self.bytes.resize(len.max(window_bytes(self.file)?), 0);
             let read = read_full(self.file, offset, &mut self.bytes)?;
             self.bytes.truncate(read);
         }
@@ -214,7 +219,7 @@ pub(crate) struct Sighting {
 /// Looks at every sector from `from` on for a frame header of this segment. O(bytes of the segment).
 pub(crate) fn sight<F: File>(segment: &Opened<F>, from: u64) -> io::Result<Sighting> {
     let mut sighting = Sighting::default();
-    let mut buffer = vec![0; WINDOW_BYTES];
+    let mut buffer = vec![0; window_bytes(&segment.file)?];
     let mut start = from;
     loop {
         let read = read_full(&segment.file, start, &mut buffer)?;

@@ -2,12 +2,13 @@
 
 use std::io;
 
+use keypact_protocol::Lsn;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::disk::{Disk, File};
 use crate::error::StorageError;
-use crate::layout::SegmentHeader;
-use crate::wal::Wal;
+use crate::layout::{FrameHeader, SECTOR_BYTES, SegmentHeader};
+use crate::wal::{Current, Wal};
 
 /// Zeros are written in pieces that end at multiples of this, bytes: no page is written in two parts.
 const ZEROS_BYTES: usize = 256 << 10;
@@ -31,6 +32,14 @@ impl Spares {
         (Self { names: found, next_number }, surplus)
     }
 
+    /// Renames a segment's file to a spare. The caller syncs the directory.
+    pub(crate) fn recycle(&mut self, disk: &impl Disk, name: &str) -> Result<(), StorageError> {
+        let spare = self.new_name();
+        disk.rename(name, &spare).map_err(|e| StorageError::io("rename", disk.describe(name), e))?;
+        self.names.push(spare);
+        Ok(())
+    }
+
     pub(crate) fn new_name(&mut self) -> String {
         let name = format!("spare-{:016x}.log", self.next_number);
         self.next_number += 1;
@@ -45,15 +54,6 @@ pub(crate) enum Preparation<D: Disk> {
     None,
     /// A spare file, without a segment's name; `filled` bytes of it are known to be written.
     Filling { name: String, file: D::File, filled: u64 },
-    /// The next segment, with header and name.
-    Ready(Prepared<D::File>),
-}
-
-#[derive(Debug)]
-pub(crate) struct Prepared<F> {
-    pub(crate) file: F,
-    pub(crate) sequence: u64,
-    pub(crate) salt: u64,
 }
 
 pub(crate) fn segment_name(sequence: u64) -> String {
@@ -82,23 +82,29 @@ pub(crate) fn salt_of(seed: u64, sequence: u64) -> u64 {
 }
 
 /// Gives a spare file a segment's header and name, durably; in this order, so that a named segment always has its header.
+/// The header's page is padded with empty frames that follow record `last`.
 pub(crate) fn promote<D: Disk>(
     disk: &D,
     spare: &str,
     file: D::File,
     sequence: u64,
     seed: u64,
-) -> Result<Prepared<D::File>, StorageError> {
+    last: Lsn,
+    kept_from: Lsn,
+) -> Result<Current<D::File>, StorageError> {
     let error = |operation, name: &str| {
         let name = disk.describe(name);
         move |e: io::Error| StorageError::io(operation, name, e)
     };
     let salt = salt_of(seed, sequence);
-    file.write_at(0, &SegmentHeader { sequence, salt }.encode()).map_err(error("write to", spare))?;
+    let mut page = SegmentHeader { sequence, salt }.encode().to_vec();
+    page.resize(disk.page_bytes(), 0);
+    FrameHeader::empty(last, last, kept_from, SECTOR_BYTES as u64).pad(salt, &mut page[SECTOR_BYTES..]);
+    file.write_uncached_at(0, &page).map_err(error("write to", spare))?;
     file.sync().map_err(error("sync", spare))?;
     disk.rename(spare, &segment_name(sequence)).map_err(error("rename", spare))?;
     disk.sync_directory().map_err(error("sync the folder of", &segment_name(sequence)))?;
-    Ok(Prepared { file, sequence, salt })
+    Ok(Current { file, sequence, salt, offset: page.len() as u64 })
 }
 
 /// Writes zeros from `from` to `to`, and syncs them: a few hundred KiB at a time, so that no sync of the log has to wait for
@@ -114,10 +120,6 @@ pub(crate) fn fill(file: &impl File, from: u64, to: u64) -> io::Result<()> {
 }
 
 impl<D: Disk> Wal<D> {
-    pub(crate) fn next_sequence(&self) -> u64 {
-        self.current.sequence + 1
-    }
-
     fn named_error(&self, operation: &'static str, name: &str, source: io::Error) -> StorageError {
         StorageError::io(operation, self.disk.describe(name), source)
     }
@@ -133,7 +135,6 @@ impl<D: Disk> Wal<D> {
         // An old segment may yet be dropped before the next is needed.
         let has_time = self.segments.len() > 1 && self.spares.names.is_empty() && self.is_half_empty();
         match &mut self.preparation {
-            Preparation::Ready(_) => Ok(true),
             Preparation::None if has_time => Ok(true),
             Preparation::None => {
                 let begun = self.begin_spare();
@@ -149,24 +150,17 @@ impl<D: Disk> Wal<D> {
                     let filled = result.map_err(|e| self.named_error("fill", &name, e));
                     return self.unless_full(filled);
                 }
-                self.prepare_now()?;
                 Ok(true)
             }
         }
     }
 
-    /// Goes one step towards a ready next segment, without filling it further: the writer is waiting for it.
-    pub(crate) fn prepare_now(&mut self) -> Result<(), StorageError> {
-        match core::mem::replace(&mut self.preparation, Preparation::None) {
-            Preparation::None => self.begin_spare(),
-            Preparation::Filling { name, file, .. } => {
-                let ready = promote(&self.disk, &name, file, self.next_sequence(), self.options.seed)?;
-                self.preparation = Preparation::Ready(ready);
-                Ok(())
-            }
-            ready @ Preparation::Ready(_) => {
-                self.preparation = ready;
-                Ok(())
+    /// The name and file for the next segment, without filling it further: the writer is waiting for it.
+    pub(crate) fn take_spare(&mut self) -> Result<(String, D::File), StorageError> {
+        loop {
+            match core::mem::replace(&mut self.preparation, Preparation::None) {
+                Preparation::None => self.begin_spare()?,
+                Preparation::Filling { name, file, .. } => return Ok((name, file)),
             }
         }
     }
@@ -216,9 +210,7 @@ impl<D: Disk> Wal<D> {
         let file = self.disk.open(&name).map_err(|e| self.named_error("open", &name, e))?;
         let len = file.len().map_err(|e| self.named_error("read the length of", &name, e))?;
         if len <= self.options.segment_bytes && self.spares.names.len() < self.options.spares_max {
-            let spare = self.spares.new_name();
-            self.disk.rename(&name, &spare).map_err(|e| self.named_error("rename", &name, e))?;
-            self.spares.names.push(spare);
+            self.spares.recycle(&self.disk, &name)?;
         } else {
             self.disk.remove(&name).map_err(|e| self.named_error("remove", &name, e))?;
         }

@@ -1,6 +1,8 @@
-//! Small files that are there as a whole or not at all.
+//! Files that are replaced atomically.
 //!
 //! Layout: magic `KEYPACTS`, version u32, length u32, XXH3 of the bytes before and of the content u64, content.
+
+use std::io::ErrorKind;
 
 use bytes::Bytes;
 
@@ -17,22 +19,20 @@ fn file_checksum(header: &[u8], content: &[u8]) -> u64 {
     checksum(&header[..16]) ^ checksum(content).rotate_left(1)
 }
 
-/// Writes under a temporary name, syncs, renames, syncs the folder.
 pub(crate) fn write_small<D: Disk>(disk: &D, name: &str, content: &[u8]) -> Result<(), StorageError> {
     assert!(content.len() <= SMALL_BYTES_MAX, "a small file of {} bytes", content.len());
+    write_atomic(disk, name, content)
+}
+
+/// Writes under a temporary name, syncs, renames, syncs the directory.
+pub(crate) fn write_atomic<D: Disk>(disk: &D, name: &str, content: &[u8]) -> Result<(), StorageError> {
     let temporary = format!("{name}.tmp");
-    let described = disk.describe(name);
-    let error = |operation| {
-        let described = described.clone();
-        move |e| StorageError::io(operation, described, e)
-    };
-    if disk.list().map_err(error("list the folder of"))?.contains(&temporary) {
-        disk.remove(&temporary).map_err(error("remove a leftover of"))?;
-    }
+    let error = |operation| move |e| StorageError::io(operation, disk.describe(name), e);
+    remove_if_present(disk, &temporary)?;
     let mut bytes = vec![0; HEADER_BYTES];
     bytes[..8].copy_from_slice(&MAGIC);
     put_u32(&mut bytes, 8, FORMAT_VERSION);
-    put_u32(&mut bytes, 12, u32::try_from(content.len()).expect("at most 1 MiB"));
+    put_u32(&mut bytes, 12, u32::try_from(content.len()).expect("less than 4 GiB"));
     let sum = file_checksum(&bytes, content);
     put_u64(&mut bytes, 16, sum);
     bytes.extend_from_slice(content);
@@ -40,25 +40,29 @@ pub(crate) fn write_small<D: Disk>(disk: &D, name: &str, content: &[u8]) -> Resu
     file.write_at(0, &bytes).map_err(error("write to"))?;
     file.sync().map_err(error("sync"))?;
     disk.rename(&temporary, name).map_err(error("rename"))?;
-    disk.sync_directory().map_err(error("sync the folder of"))
+    sync_directory(disk)
 }
 
 /// The content, `None` if there is no such file.
 pub(crate) fn read_small<D: Disk>(disk: &D, name: &str) -> Result<Option<Bytes>, StorageError> {
-    let described = disk.describe(name);
-    let error = |operation| {
-        let described = described.clone();
-        move |e| StorageError::io(operation, described, e)
+    read_atomic(disk, name, SMALL_BYTES_MAX)
+}
+
+/// The content, of at most `bytes_max` bytes; `None` if there is no such file.
+pub(crate) fn read_atomic<D: Disk>(
+    disk: &D,
+    name: &str,
+    bytes_max: usize,
+) -> Result<Option<Bytes>, StorageError> {
+    let error = |operation| move |e| StorageError::io(operation, disk.describe(name), e);
+    let file = match disk.open(name) {
+        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
+        opened => opened.map_err(error("open"))?,
     };
-    if !disk.list().map_err(error("list the folder of"))?.iter().any(|n| n == name) {
-        return Ok(None);
-    }
-    let file = disk.open(name).map_err(error("open"))?;
     let len = file.len().map_err(error("read the length of"))?;
-    let damaged = |what: &str| Err(StorageError::damaged(described.clone(), 0, what));
-    let Some(len) =
-        usize::try_from(len).ok().filter(|n| (HEADER_BYTES..=HEADER_BYTES + SMALL_BYTES_MAX).contains(n))
-    else {
+    let damaged = |what: &str| Err(StorageError::damaged(disk.describe(name), 0, what));
+    let allowed = HEADER_BYTES..=bytes_max.saturating_add(HEADER_BYTES);
+    let Some(len) = usize::try_from(len).ok().filter(|len| allowed.contains(len)) else {
         return damaged("its length is not what was written");
     };
     let mut bytes = vec![0; len];
@@ -71,6 +75,17 @@ pub(crate) fn read_small<D: Disk>(disk: &D, name: &str) -> Result<Option<Bytes>,
     }
     match u32_at(&bytes, 8) {
         FORMAT_VERSION => Ok(Some(Bytes::from(bytes).slice(HEADER_BYTES..))),
-        found => Err(StorageError::Version { file: described, found, supported: FORMAT_VERSION }),
+        found => Err(StorageError::Version { file: disk.describe(name), found, supported: FORMAT_VERSION }),
     }
+}
+
+pub(crate) fn remove_if_present<D: Disk>(disk: &D, name: &str) -> Result<(), StorageError> {
+    match disk.remove(name) {
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(StorageError::io("remove", disk.describe(name), e)),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn sync_directory<D: Disk>(disk: &D) -> Result<(), StorageError> {
+    disk.sync_directory().map_err(|e| StorageError::io("sync the directory", disk.describe(""), e))
 }

@@ -4,6 +4,7 @@
 //!
 //! - A segment gets its first frame only when the one before it is durable, so a gap before a segment with frames is damage.
 //! - A segment has its final name only when its header is durable, so a bad header is damage.
+//! - Every write begins and ends at a page boundary, so a torn write cannot reach a synced frame.
 //! - A segment is recycled only when a durable frame says that its records are no longer needed, and in order.
 
 use std::collections::VecDeque;
@@ -14,8 +15,9 @@ use keypact_protocol::Lsn;
 use crate::batch::{Batch, seal_frame};
 use crate::disk::{Disk, File};
 use crate::error::StorageError;
+use crate::extent::Extent;
 use crate::layout::{FRAME_HEADER_BYTES, FrameHeader, PAGE_BYTES, SECTOR_BYTES, padded};
-use crate::segments::{Preparation, Prepared, Spares, segment_name};
+use crate::segments::{Preparation, Spares, promote, segment_name};
 
 /// Sizes of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,7 +116,6 @@ pub(crate) struct Start<D: Disk> {
     pub(crate) current: Current<D::File>,
     pub(crate) records_end: u64,
     pub(crate) segments: VecDeque<Segment>,
-    pub(crate) preparation: Preparation<D>,
     pub(crate) spares: Spares,
     pub(crate) last: Lsn,
     pub(crate) claimed: Lsn,
@@ -130,7 +131,7 @@ impl<D: Disk> Wal<D> {
             options: start.options,
             current: start.current,
             segments: start.segments,
-            preparation: start.preparation,
+            preparation: Preparation::None,
             spares: start.spares,
             written: start.last,
             durable: start.last,
@@ -160,10 +161,9 @@ impl<D: Disk> Wal<D> {
         let Some(frame) = batch.frame_to_write() else { return Ok(self.written) };
         assert_eq!(frame.first, self.written.next(), "batches are written in the order they were gathered");
         self.alive_unless_error(|wal| {
-            let padded_bytes = padded(frame.bytes.len()) as u64;
-            wal.make_room(padded_bytes)?;
-            let zeros = wal.rest_of_page(wal.current.offset + padded_bytes);
-            wal.write_frame(batch.bytes_to_write(zeros), frame.bytes.len(), frame.count)
+            let bytes = batch.bytes_to_write(wal.disk.page_bytes());
+            wal.make_room(bytes.len() as u64)?;
+            wal.write_frame(bytes, frame.bytes.len(), frame.count)
         })?;
         batch.frame_written();
         Ok(self.written)
@@ -190,9 +190,9 @@ impl<D: Disk> Wal<D> {
             return Ok(false);
         }
         self.alive_unless_error(|wal| {
-            wal.make_room(SECTOR_BYTES as u64)?;
-            let mut bytes = [0; SECTOR_BYTES];
-            wal.write_frame(&mut bytes, FRAME_HEADER_BYTES, 0)
+            let page_bytes = wal.disk.page_bytes();
+            wal.make_room(page_bytes as u64)?;
+            wal.write_frame(&mut [0; PAGE_BYTES][..page_bytes], FRAME_HEADER_BYTES, 0)
         })?;
         Ok(true)
     }
@@ -201,7 +201,9 @@ impl<D: Disk> Wal<D> {
     pub fn close(mut self) -> Result<Lsn, StorageError> {
         self.sync()?;
         self.note_durable()?;
-        self.sync()
+        self.sync()?;
+        self.raise_extent()?;
+        Ok(self.durable)
     }
 
     /// Tells that records before `lsn` are no longer needed. Whole segments of such records are recycled by
@@ -211,7 +213,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Does up to about `budget_bytes` of writing ahead: the next segment is filled with zeros (so that a sync has no
-    /// metadata to write), given its header and its name; dropped segments' files are recycled for that. To be called by the log's
+    /// metadata to write); dropped segments' files are recycled for that. To be called by the log's
     /// thread when idle, with a budget of about 256 KiB. Returns whether nothing is left to do.
     pub fn prepare_ahead(&mut self, budget_bytes: u64) -> Result<bool, StorageError> {
         self.check_alive()?;
@@ -286,16 +288,38 @@ impl<D: Disk> Wal<D> {
         result
     }
 
-    /// How much of the page in which a frame ends is behind it. It is written, too: of a page of which only a part is written the rest
-    /// has to be read first, which takes as long as the write.
-    fn rest_of_page(&self, frame_end: u64) -> usize {
-        let page_end = frame_end.next_multiple_of(PAGE_BYTES as u64).min(self.options.segment_bytes);
-        usize::try_from(page_end.saturating_sub(frame_end)).expect("less than a page")
+    /// Records outside the log how far it reaches.
+    pub(crate) fn write_extent(&self) -> Result<(), StorageError> {
+        assert!(!self.dirty, "only what is synced is recorded");
+        let Current { file, sequence, offset, .. } = &self.current;
+        let file_bytes = file.len().map_err(|e| self.current_error("read the length of", e))?;
+        Extent { sequence: *sequence, file_bytes, synced_bytes: *offset, durable: self.durable }
+            .write(&self.disk)
     }
 
-    /// `bytes` may go on behind the frame with zeros, over which the next frame is written.
+    /// On a full disk the log can still run on recycled files, and the earlier extent remains a lower bound.
+    fn raise_extent(&self) -> Result<(), StorageError> {
+        match self.write_extent() {
+            Err(StorageError::NoSpace { .. }) => Ok(()),
+            other => other,
+        }
+    }
+
+    /// Durably pads the page within which recovery found the end of the log.
+    pub(crate) fn pad_last_page(&mut self) -> Result<(), StorageError> {
+        let offset = self.current.offset;
+        let rest = offset.next_multiple_of(self.disk.page_bytes() as u64) - offset;
+        if rest > 0 {
+            self.write_frame(&mut [0; PAGE_BYTES][..rest as usize], FRAME_HEADER_BYTES, 0)?;
+            self.sync_current()?;
+        }
+        Ok(())
+    }
+
+    /// `bytes` holds a frame of `unpadded` bytes and zeros up to a page boundary.
     fn write_frame(&mut self, bytes: &mut [u8], unpadded: usize, count: u32) -> Result<(), StorageError> {
-        assert_eq!(bytes.len() % SECTOR_BYTES, 0, "frames are whole sectors");
+        let end = self.current.offset + bytes.len() as u64;
+        assert_eq!(end % self.disk.page_bytes() as u64, 0, "a write ends with a page");
         assert_eq!(self.current.offset % SECTOR_BYTES as u64, 0, "frames start at a sector");
         let header = FrameHeader {
             bytes: u32::try_from(unpadded).expect("a frame is shorter than 4 GiB"),
@@ -307,14 +331,17 @@ impl<D: Disk> Wal<D> {
             offset: self.current.offset,
         };
         seal_frame(bytes, header, self.current.salt);
+        let frame_end = header.offset + header.padded_bytes();
+        FrameHeader::empty(header.last(), self.durable, self.kept_from, frame_end)
+            .pad(self.current.salt, &mut bytes[padded(unpadded)..]);
         self.current
             .file
             .write_uncached_at(self.current.offset, bytes)
             .map_err(|e| self.current_error("write to", e))?;
         self.dirty = true;
-        self.current.offset += header.padded_bytes();
+        self.current.offset = end;
         if count > 0 {
-            self.records_end = (self.current.sequence, self.current.offset);
+            self.records_end = (self.current.sequence, frame_end);
         }
         self.written = header.last();
         self.claimed_written = header.durable;
@@ -338,33 +365,20 @@ impl<D: Disk> Wal<D> {
 
     /// Switches to the next segment if `bytes` more don't fit. A frame longer than a segment goes to an empty one, which grows.
     fn make_room(&mut self, bytes: u64) -> Result<(), StorageError> {
-        let empty = self.current.offset == SECTOR_BYTES as u64;
+        let empty = self.current.offset == self.disk.page_bytes() as u64;
         if empty || self.current.offset + bytes <= self.options.segment_bytes {
             return Ok(());
         }
         if self.dirty {
             self.sync_current()?;
         }
-        while !matches!(self.preparation, Preparation::Ready(_)) {
-            self.prepare_now()?;
-        }
-        let Preparation::Ready(next) = core::mem::replace(&mut self.preparation, Preparation::None) else {
-            unreachable!("the loop above ends with a prepared segment")
-        };
-        self.enter(next);
-        Ok(())
-    }
-
-    fn enter(&mut self, next: Prepared<D::File>) {
-        assert_eq!(next.sequence, self.current.sequence + 1, "segments follow each other");
         assert_eq!(self.durable, self.written, "the segment before is durable");
-        self.segments.push_back(Segment { sequence: next.sequence, last: self.written });
-        self.current = Current {
-            file: next.file,
-            sequence: next.sequence,
-            salt: next.salt,
-            offset: SECTOR_BYTES as u64,
-        };
+        let (name, file) = self.take_spare()?;
+        let sequence = self.current.sequence + 1;
+        self.current =
+            promote(&self.disk, &name, file, sequence, self.options.seed, self.durable, self.kept_durable)?;
+        self.segments.push_back(Segment { sequence, last: self.written });
+        self.raise_extent()
     }
 
     /// How many segments are no longer needed, as a durable frame says. O(these).

@@ -1,14 +1,12 @@
 //! Checkpoints, small files and the rate limit, on a disk in memory: a stop at any step leaves the old or the new.
 
-mod machine;
-
+use crate::machine::{Random, small_options};
 use bytes::Bytes;
 use keypact_protocol::GroupId;
 use keypact_storage::{
     CHUNK_BYTES_MAX, Checkpoints, Disk, Folder, META_BYTES_MAX, MemoryDisk, RateLimit, StorageError, Wal,
     WalOptions,
 };
-use machine::{Random, small_options};
 
 const GROUP: GroupId = GroupId(3);
 
@@ -30,7 +28,7 @@ fn read(checkpoints: &Checkpoints<MemoryDisk>) -> Result<Option<(Bytes, Vec<Byte
 }
 
 fn files(disk: &MemoryDisk) -> Vec<String> {
-    disk.list().expect("a list")
+    disk.list().expect("a list").into_iter().filter(|name| !name.starts_with("inventory")).collect()
 }
 
 #[test]

@@ -1,10 +1,8 @@
 //! Any bytes at all in the files: a typed error or a right answer, never a panic, never a record that was not appended.
 
-mod machine;
-
+use crate::machine::{Machine, recover, small_options};
 use keypact_protocol::GroupId;
 use keypact_storage::{Checkpoints, Disk, Folder, MemoryDisk, SECTOR_BYTES, StorageError};
-use machine::{Machine, recover, small_options};
 use proptest::prelude::*;
 
 /// What happens to a file, in order.

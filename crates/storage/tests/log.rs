@@ -1,10 +1,8 @@
 //! The log against a model, on a disk in memory: every way in which the last batch can be torn, and random lives.
 
-mod machine;
-
+use crate::machine::{Machine, Random, random_lives, recover, rot_is_noticed, small_options};
 use keypact_protocol::{GroupId, Lsn};
 use keypact_storage::{Disk, File, MemoryDisk, StorageError, Wal, WalOptions};
-use machine::{Machine, Random, random_lives, recover, rot_is_noticed, small_options};
 
 /// Three batches, each committed; the last has a record that spans sectors.
 fn three_batches() -> Machine {
@@ -169,7 +167,7 @@ fn a_log_that_was_idle_tells_damage_as_well() {
 }
 
 #[test]
-fn a_log_cut_at_any_byte_is_a_prefix() {
+fn a_log_zeroed_from_any_byte_is_a_prefix_and_a_truncated_one_is_damage() {
     let machine = three_batches();
     let bytes = machine.disk.content(FIRST).expect("the segment");
     for end in 512..bytes.len() {
@@ -179,6 +177,10 @@ fn a_log_cut_at_any_byte_is_a_prefix() {
             let mut cut = bytes[..end].to_vec();
             cut.resize(if zeroed { bytes.len() } else { end }, 0);
             disk.set_content(FIRST, &cut);
+            if !zeroed {
+                assert!(recovered_last(&disk, &machine).expect_err("truncated").is_damage(), "at {end}");
+                continue;
+            }
             let last = recovered_last(&disk, &machine).expect("a prefix is never damage");
             assert!([Lsn(0), Lsn(2), Lsn(5), Lsn(8)].contains(&last), "{last} at {end}");
             disk.kill();
@@ -295,9 +297,10 @@ fn a_torn_beginning_of_a_segment_is_cut_in_order() {
     }
     assert_eq!(base.wal().segment_count(), 2);
     while !base.wal().prepare_ahead(4096).expect("a sound disk") {}
+    base.disk.sync_directory().expect("a sound disk");
     let mut asked = 0;
     base.disk.crash(|n| choose(n, 0b1110, &mut asked));
-    for steps in 0..12 {
+    for steps in 0..30 {
         for seed in 0..32 {
             let mut random = Random(seed);
             let mut disk = base.disk.fork();
@@ -320,7 +323,7 @@ fn a_missing_file_is_damage() {
     let names: Vec<String> =
         machine.disk.list().expect("a list").into_iter().filter(|n| n.starts_with("wal-")).collect();
     assert!(names.len() > 4);
-    for missing in &names[..names.len() - 1] {
+    for missing in &names {
         let mut disk = machine.disk.fork();
         disk.kill();
         disk.remove(missing).expect("it is there");
@@ -603,7 +606,7 @@ fn a_misdirected_write_is_never_read_as_data() {
 
 #[test]
 fn random_lives_lose_nothing_confirmed() {
-    for seed in 0..600 {
+    for seed in 0..1_200 {
         random_lives(seed, 12).unwrap_or_else(|e| panic!("{e}"));
     }
 }
@@ -649,19 +652,51 @@ fn a_batch_out_of_order_is_a_bug() {
     assert!(result.is_err());
 }
 
-/// Guards against a read before each write: the system reads a page of which only a part is written, if it is not in memory.
 #[test]
-fn the_page_in_which_a_frame_ends_is_written_whole() {
-    let mut machine = Machine::new(WalOptions::default());
-    let mut frame_at = 512;
+fn a_synced_page_is_never_written_again() {
+    let mut machine =
+        Machine::on(MemoryDisk::with_torn_pages(), WalOptions { segment_bytes: 1 << 20, ..small_options() });
     for bytes in [1, 400, 3_000, 8_000, 2] {
-        let before = machine.disk.counts().bytes_written;
+        let synced = machine.wal().len_bytes() as usize;
+        let before = machine.disk.content(FIRST).expect("the segment");
         machine.append(1, &vec![7; bytes]);
-        machine.commit().expect("a sound disk");
-        let written = machine.disk.counts().bytes_written - before;
-        assert_eq!((frame_at + written) % 4_096, 0, "{bytes} bytes at {frame_at}");
-        frame_at += (64 + 40 + bytes as u64).next_multiple_of(512);
+        machine.append(1, &vec![8; bytes]);
+        machine.write().expect("a sound disk");
+        for seed in 0..20 {
+            let (mut disk, mut random) = (machine.disk.fork(), Random(seed));
+            disk.crash(|n| random.below(n));
+            assert!(disk.content(FIRST).expect("the segment")[..synced] == before[..synced]);
+        }
+        machine.sync().expect("a sound disk");
     }
-    machine.disk.kill();
-    machine.restart().expect("a sound log");
+}
+
+#[test]
+fn the_simulated_disk_tears_the_synced_part_of_a_page() {
+    let mut disk = MemoryDisk::with_torn_pages();
+    disk.set_content("file", &[1; 4_096 + 512]);
+    disk.open("file").expect("it is there").write_at(4_096 + 512, &[2; 512]).expect("a sound disk");
+    disk.crash(|n| if n == 4 { 2 } else { 0 });
+    let content = disk.content("file").expect("it is there");
+    assert!(content[..4_096] == [1; 4_096] && content[4_096] != 1);
+}
+
+/// A log with frames at every sector, as the first release wrote it, ends within a page.
+#[test]
+fn an_unpadded_log_survives_a_power_loss_at_each_step_of_recovery() {
+    let mut machine = idle_after_one();
+    machine.append(1, &[2; 100]);
+    machine.commit().expect("a sound disk");
+    for (steps, seed) in (0..24).flat_map(|steps| (0..32).map(move |seed| (steps, seed))) {
+        let (mut disk, mut random) = (MemoryDisk::with_torn_pages(), Random(seed));
+        disk.set_content(FIRST, &machine.disk.content(FIRST).expect("the segment"));
+        disk.stop_after(steps);
+        drop(recover(&disk, machine.options));
+        disk.crash(|n| random.below(n));
+        assert_eq!(
+            recovered_last(&disk, &machine).expect("a sound log"),
+            Lsn(2),
+            "{steps} steps, seed {seed}"
+        );
+    }
 }

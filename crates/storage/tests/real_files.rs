@@ -1,15 +1,13 @@
 //! The same log and checkpoints on real files.
 
-mod machine;
-
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use crate::machine::{Random, small_options};
 use keypact_protocol::{GroupId, Lsn};
 use keypact_storage::{
     Checkpoints, Disk, File, FileDisk, Folder, Record, Recovered, StorageError, Wal, WalOptions,
 };
-use machine::{Random, small_options};
 
 /// A folder that is removed in the end.
 struct Temporary(PathBuf);
@@ -77,7 +75,7 @@ fn the_first_segment_is_filled_before_anything_is_served() {
     let first = folder.0.join("wal-0000000000000001.log");
     assert_eq!(std::fs::metadata(&first).expect("it is there").len(), 1 << 20);
     while !recovered.wal.prepare_ahead(64 << 10).expect("a sound disk") {}
-    let second = folder.0.join("wal-0000000000000002.log");
+    let second = folder.0.join("spare-0000000000000002.log");
     assert_eq!(std::fs::metadata(second).expect("it is there").len(), 1 << 20);
 }
 
@@ -112,12 +110,12 @@ fn damage_names_file_place_and_what_to_do() {
     drop(recovered);
     let path = folder.0.join("wal-0000000000000001.log");
     let mut bytes = std::fs::read(&path).expect("it is there");
-    bytes[800] ^= 1;
+    bytes[4096 + 288] ^= 1;
     std::fs::write(&path, &bytes).expect("a sound disk");
     let disk = FileDisk::open(&folder.0).expect("the folder");
     let error = Wal::recover(disk, small_options(), |_| ()).map(|_| ()).expect_err("it is damaged");
     let message = error.to_string();
-    for part in [path.to_str().expect("text"), "at byte 512", "l1 to l2", "join again"] {
+    for part in [path.to_str().expect("text"), "at byte 4096", "l1 to l2", "join again"] {
         assert!(message.contains(part), "{part} is not in: {message}");
     }
 }

@@ -1,7 +1,5 @@
 //! One node's log on a disk in memory, and a model of what must come back.
 
-#![allow(dead_code, unreachable_pub, reason = "each test binary uses a part")]
-
 use std::collections::BTreeMap;
 
 use keypact_protocol::{GroupId, Lsn};
@@ -11,10 +9,10 @@ use keypact_storage::{
 
 /// A seeded generator (splitmix64), so that the tests repeat.
 #[derive(Clone, Debug)]
-pub struct Random(pub u64);
+pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -22,17 +20,17 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    pub fn below(&mut self, n: u64) -> u64 {
+    pub(crate) fn below(&mut self, n: u64) -> u64 {
         self.next() % n
     }
 }
 
-pub fn small_options() -> WalOptions {
+pub(crate) fn small_options() -> WalOptions {
     WalOptions { segment_bytes: 4096, frame_bytes_max: 1024, seed: 7, ..WalOptions::default() }
 }
 
 /// Reads a log back, with its records.
-pub fn recover(
+pub(crate) fn recover(
     disk: &MemoryDisk,
     options: WalOptions,
 ) -> Result<(Recovered<MemoryDisk>, Vec<Record>), StorageError> {
@@ -42,25 +40,28 @@ pub fn recover(
 }
 
 /// What a record was when it was appended.
-pub type Appended = (GroupId, Vec<u8>);
+pub(crate) type Appended = (GroupId, Vec<u8>);
 
-pub struct Machine {
-    pub disk: MemoryDisk,
-    pub options: WalOptions,
-    pub wal: Option<Wal<MemoryDisk>>,
-    pub appender: Appender,
+pub(crate) struct Machine {
+    pub(crate) disk: MemoryDisk,
+    pub(crate) options: WalOptions,
+    pub(crate) wal: Option<Wal<MemoryDisk>>,
+    pub(crate) appender: Appender,
     /// The history as it stands: of each number, what was appended last under it.
-    pub appended: BTreeMap<u64, Appended>,
+    pub(crate) appended: BTreeMap<u64, Appended>,
     /// Confirmed to the node.
-    pub durable: Lsn,
-    pub kept_from: Lsn,
+    pub(crate) durable: Lsn,
+    pub(crate) kept_from: Lsn,
     /// Whether syncs may fail.
-    pub faulty: bool,
+    pub(crate) faulty: bool,
 }
 
 impl Machine {
-    pub fn new(options: WalOptions) -> Self {
-        let disk = MemoryDisk::new();
+    pub(crate) fn new(options: WalOptions) -> Self {
+        Self::on(MemoryDisk::new(), options)
+    }
+
+    pub(crate) fn on(disk: MemoryDisk, options: WalOptions) -> Self {
         let (recovered, records) = recover(&disk, options).expect("an empty disk");
         assert!(records.is_empty() && recovered.report.created);
         Self {
@@ -75,11 +76,16 @@ impl Machine {
         }
     }
 
-    pub fn wal(&mut self) -> &mut Wal<MemoryDisk> {
+    /// On a disk that tears whole pages, with eight pages in a segment.
+    pub(crate) fn paged() -> Self {
+        Self::on(MemoryDisk::with_torn_pages(), WalOptions { segment_bytes: 32 << 10, ..small_options() })
+    }
+
+    pub(crate) fn wal(&mut self) -> &mut Wal<MemoryDisk> {
         self.wal.as_mut().expect("the process runs")
     }
 
-    pub fn append(&mut self, group: u64, body: &[u8]) -> Lsn {
+    pub(crate) fn append(&mut self, group: u64, body: &[u8]) -> Lsn {
         let group = GroupId(group);
         let half = body.len() / 2;
         let lsn = match body.len() % 3 {
@@ -94,13 +100,13 @@ impl Machine {
     }
 
     /// Appends a record of that many bytes, unlike any other.
-    pub fn append_random(&mut self, random: &mut Random, bytes: u64) -> Lsn {
+    pub(crate) fn append_random(&mut self, random: &mut Random, bytes: u64) -> Lsn {
         let body: Vec<u8> = (0..bytes).map(|_| random.next().to_le_bytes()[3]).collect();
         self.append(random.below(5), &body)
     }
 
     /// Writes what gathered, without a sync.
-    pub fn write(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn write(&mut self) -> Result<(), StorageError> {
         let mut batch = self.appender.take();
         while !batch.is_written() {
             self.wal().write(&mut batch)?;
@@ -109,7 +115,7 @@ impl Machine {
         Ok(())
     }
 
-    pub fn sync(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn sync(&mut self) -> Result<(), StorageError> {
         let durable = self.wal().sync()?;
         assert!(durable >= self.durable, "what is durable stays so");
         self.durable = durable;
@@ -117,7 +123,7 @@ impl Machine {
     }
 
     /// Writes what gathered, with a sync after each frame, as the log's thread does.
-    pub fn commit(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn commit(&mut self) -> Result<(), StorageError> {
         let mut batch = self.appender.take();
         while !batch.is_written() {
             self.wal().write(&mut batch)?;
@@ -127,18 +133,18 @@ impl Machine {
         Ok(())
     }
 
-    pub fn drop_before(&mut self, lsn: Lsn) {
+    pub(crate) fn drop_before(&mut self, lsn: Lsn) {
         self.wal().drop_before(lsn);
         self.kept_from = self.kept_from.max(lsn);
     }
 
-    pub fn crash(&mut self, random: &mut Random) {
+    pub(crate) fn crash(&mut self, random: &mut Random) {
         self.wal = None;
         self.disk.crash(|n| random.below(n));
     }
 
     /// Reads the log back and holds it against the model; says what is wrong.
-    pub fn restart(&mut self) -> Result<(), String> {
+    pub(crate) fn restart(&mut self) -> Result<(), String> {
         let (recovered, records) = recover(&self.disk, self.options).map_err(|e| e.to_string())?;
         self.judge(&records, recovered.report.last)?;
         self.appended.retain(|lsn, _| *lsn <= recovered.report.last.0);
@@ -180,9 +186,12 @@ impl Machine {
 
 /// One random life after another on one disk: writes, syncs, drops, idles, fails, stops at any point, also within recovery.
 /// Returns what went wrong, if anything.
-pub fn random_lives(seed: u64, lives: u32) -> Result<(), String> {
+pub(crate) fn random_lives(seed: u64, lives: u32) -> Result<(), String> {
     let mut random = Random(seed);
-    let mut machine = Machine::new(WalOptions { seed, ..small_options() });
+    let mut machine = match seed % 2 {
+        0 => Machine::new(WalOptions { seed, ..small_options() }),
+        _ => Machine::paged(),
+    };
     machine.faulty = true;
     for life in 0..lives {
         if random.below(3) == 0 {
@@ -203,7 +212,7 @@ pub fn random_lives(seed: u64, lives: u32) -> Result<(), String> {
             _ => machine.crash(&mut random),
         }
         while random.below(3) == 0 {
-            machine.recover_partly(random.below(12));
+            machine.recover_partly(random.below(24));
             machine.crash(&mut random);
         }
         machine.disk.kill();
@@ -253,7 +262,7 @@ fn random_step(machine: &mut Machine, random: &mut Random) -> Result<(), Storage
 
 /// A random life, cleanly ended or crashed; then a byte of a frame rots that a later frame tells durable. Recovery must say so,
 /// or give back every record as it was.
-pub fn rot_is_noticed(seed: u64) -> Result<bool, String> {
+pub(crate) fn rot_is_noticed(seed: u64) -> Result<bool, String> {
     let mut random = Random(seed);
     let mut machine = Machine::new(WalOptions { seed, ..small_options() });
     for _ in 0..random.below(80) {

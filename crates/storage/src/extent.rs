@@ -1,0 +1,41 @@
+//! A lower bound on the log, stored outside it: a log cannot show that its own end is missing.
+
+use keypact_protocol::Lsn;
+
+use crate::disk::Disk;
+use crate::error::StorageError;
+use crate::layout::{decode_words, encode_words};
+use crate::small::{read_small, write_small};
+
+/// Exists once a log does, and holds its [`Extent`].
+pub(crate) const MARKER: &str = "log.created";
+
+/// How far the log reached at its last start, clean stop or change of segment. The default claims nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Extent {
+    /// The newest segment.
+    pub(crate) sequence: u64,
+    /// The length of its file.
+    pub(crate) file_bytes: u64,
+    /// Its frames before this offset were synced.
+    pub(crate) synced_bytes: u64,
+    pub(crate) durable: Lsn,
+}
+
+impl Extent {
+    /// `None` if the directory never had a log.
+    pub(crate) fn read(disk: &impl Disk) -> Result<Option<Extent>, StorageError> {
+        Ok(read_small(disk, MARKER)?.map(|bytes| match decode_words(&bytes).as_deref() {
+            Some(&[sequence, file_bytes, synced_bytes, durable]) => {
+                Extent { sequence, file_bytes, synced_bytes, durable: Lsn(durable) }
+            }
+            // The first release stored only its format version here.
+            _ => Extent::default(),
+        }))
+    }
+
+    pub(crate) fn write(self, disk: &impl Disk) -> Result<(), StorageError> {
+        let words = [self.sequence, self.file_bytes, self.synced_bytes, self.durable.0];
+        write_small(disk, MARKER, &encode_words(words))
+    }
+}

@@ -1,0 +1,107 @@
+//! The rule by which a directory is found to have lost what it announced.
+//!
+//! A log position alone is not enough: an older copy can write new records until it has passed the position that its peers remember.
+//! So a position is qualified by the boot in which it was announced, and a directory lists where each of its boots began.
+
+use crate::layout::{decode_words, encode_words};
+
+/// A directory remembers this many of its boots.
+pub(super) const BOOTS_MAX: usize = 64;
+
+/// One start of a node on its directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Boot {
+    /// Counted from 1.
+    pub(super) number: u64,
+    /// Random, so that two copies of a directory differ from their next start on.
+    pub(super) id: u64,
+    /// The last record that recovery found.
+    pub(super) start_lsn: u64,
+}
+
+/// The last position that a node announced. The default, with boot number 0, stands for a node that was never seen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub(super) incarnation: u64,
+    pub(super) boot_number: u64,
+    pub(super) boot_id: u64,
+    pub(super) lsn: u64,
+}
+
+impl Mark {
+    pub(super) fn words(self) -> [u64; 4] {
+        [self.incarnation, self.boot_number, self.boot_id, self.lsn]
+    }
+
+    pub(super) fn from_words([incarnation, boot_number, boot_id, lsn]: [u64; 4]) -> Mark {
+        Mark { incarnation, boot_number, boot_id, lsn }
+    }
+}
+
+/// A directory's latest boots, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct History {
+    pub(super) incarnation: u64,
+    pub(super) boots: Vec<Boot>,
+}
+
+impl History {
+    pub(super) fn push(&mut self, id: u64, start_lsn: u64) {
+        let number = self.boots.last().map_or(1, |boot| boot.number.saturating_add(1));
+        if self.boots.len() == BOOTS_MAX {
+            self.boots.remove(0);
+        }
+        self.boots.push(Boot { number, id, start_lsn });
+    }
+
+    /// Whether the directory, now synced up to `synced`, still has everything that `mark` says it announced.
+    pub(super) fn contains(&self, mark: Mark, synced: u64) -> bool {
+        // Which incarnation is a member is for the roster to say.
+        if mark.boot_number == 0 || mark.incarnation != self.incarnation {
+            return true;
+        }
+        let next = self.boots.iter().find(|boot| boot.number > mark.boot_number);
+        let is_ancestor = match self.boots.iter().find(|boot| boot.number == mark.boot_number) {
+            Some(boot) => boot.id == mark.boot_id,
+            None => next.is_some(),
+        };
+        is_ancestor && mark.lsn <= next.map_or(synced, |boot| boot.start_lsn)
+    }
+
+    pub(super) fn words(&self) -> impl Iterator<Item = u64> {
+        let boots = self.boots.iter().flat_map(|boot| [boot.number, boot.id, boot.start_lsn]);
+        [self.incarnation, self.boots.len() as u64].into_iter().chain(boots)
+    }
+
+    /// The history at the start of `words`, and the words after it.
+    pub(super) fn take(words: &[u64]) -> Option<(History, &[u64])> {
+        let (&[incarnation, count], words) = words.split_first_chunk()?;
+        let count = usize::try_from(count).ok().filter(|count| *count <= BOOTS_MAX)?;
+        let (boots, rest) = words.split_at_checked(3 * count)?;
+        let boots = boots.as_chunks().0.iter().map(|&[number, id, start_lsn]| Boot { number, id, start_lsn });
+        Some((History { incarnation, boots: boots.collect() }, rest))
+    }
+}
+
+/// What two nodes exchange when they connect.
+#[derive(Debug)]
+pub(super) struct Greeting {
+    pub(super) synced: u64,
+    /// What the sender remembers of the receiver.
+    pub(super) receiver: Mark,
+    pub(super) history: History,
+}
+
+impl Greeting {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        encode_words([self.synced].into_iter().chain(self.receiver.words()).chain(self.history.words()))
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Greeting> {
+        let words = decode_words(bytes)?;
+        let (&synced, words) = words.split_first()?;
+        let (&receiver, words) = words.split_first_chunk()?;
+        let (history, rest) = History::take(words)?;
+        rest.is_empty().then_some(Greeting { synced, receiver: Mark::from_words(receiver), history })
+    }
+}
