@@ -12,7 +12,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt;
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use super::record::Record;
@@ -83,6 +83,9 @@ pub struct FileStore {
 impl FileStore {
     /// Opens or creates it, and returns what it holds, in order. A torn tail is cut off. As long as the store lives it has `PATH.lock` locked.
     ///
+    /// The records are copied to a new file that replaces the old one. After a failed sync the page cache can show records that the disk
+    /// lacks, and syncing the same file again would not write them.
+    ///
     /// # Errors
     /// [`FileError`].
     pub fn open(path: impl AsRef<Path>) -> Result<(FileStore, Vec<Record>), FileError> {
@@ -98,12 +101,7 @@ impl FileStore {
         file.read_to_end(&mut bytes)?;
         let (records, whole) = scan(&bytes)?;
         assert!(whole <= bytes.len(), "what is whole is in the file");
-        if whole < bytes.len() {
-            file.set_len(whole as u64)?;
-        }
-        file.sync_all()?;
-        sync_folder(&path)?;
-        file.seek(SeekFrom::Start(whole as u64))?;
+        let file = replace_file(&path, &bytes[..whole])?;
         let store =
             FileStore { path, file, _lock: lock, gathered: Vec::new(), synced: whole as u64, position: 0 };
         Ok((store, records))
@@ -217,6 +215,19 @@ fn sealed(records: &mut dyn Iterator<Item = Record>) -> Result<Vec<u8>, FileErro
     Ok(bytes)
 }
 
+/// Durably replaces the file at `path`, keeping its permissions and any symbolic link to it. The result is positioned at its end.
+fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<File> {
+    let path = path.canonicalize()?;
+    let newer = beside(&path, ".new");
+    let mut file = File::create(&newer)?;
+    file.set_permissions(path.metadata()?.permissions())?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    std::fs::rename(&newer, &path)?;
+    sync_folder(&path)?;
+    Ok(file)
+}
+
 fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.to_path_buf().into_os_string();
     name.push(suffix);
@@ -252,13 +263,7 @@ impl Store for FileStore {
 
     fn replace(&mut self, records: &mut dyn Iterator<Item = Record>) -> Result<(), FileError> {
         let bytes = sealed(records)?;
-        let newer = beside(&self.path, ".new");
-        let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&newer)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&newer, &self.path)?;
-        sync_folder(&self.path)?;
-        self.file = file;
+        self.file = replace_file(&self.path, &bytes)?;
         self.synced = bytes.len() as u64;
         self.gathered.clear();
         assert!(self.synced >= HEAD_BYTES as u64, "a compacted file has its seal");
@@ -300,7 +305,27 @@ const CRC: [u32; 256] = {
 
 #[cfg(test)]
 mod tests {
-    use super::crc32c;
+    use super::*;
+
+    /// Only bytes that were written again are known to reach the disk after an earlier sync has failed.
+    #[test]
+    #[cfg(unix)]
+    fn opening_writes_the_contents_to_a_new_file() {
+        use std::os::unix::fs::{MetadataExt, PermissionsExt};
+        let path = std::env::temp_dir().join(alloc::format!("keypact-reopen-{}", std::process::id()));
+        let mut frame = Vec::new();
+        push_frame(None, &mut frame).unwrap();
+        finish_frame(&mut frame, 0);
+        std::fs::write(&path, &frame).unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
+        let before = path.metadata().unwrap();
+        FileStore::open(&path).unwrap();
+        let after = path.metadata().unwrap();
+        assert_ne!(after.ino(), before.ino());
+        assert_eq!((after.mode(), std::fs::read(&path).unwrap()), (before.mode(), frame));
+        std::fs::remove_file(beside(&path, ".lock")).unwrap();
+        std::fs::remove_file(path).unwrap();
+    }
 
     #[test]
     fn the_checksum_is_castagnolis() {
