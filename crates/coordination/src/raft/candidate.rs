@@ -1,10 +1,11 @@
 //! Elections: pre-votes and votes, asked and given (paper, 5.2 and 5.4.1; thesis, 4.2.3 and 9.6).
 
 use keypact_log::Position;
-use keypact_protocol::{Context, Incarnation, NodeId, Plant, Sink, planted};
+use keypact_protocol::{Bug, Context, Incarnation, NodeId, Plant, Sink, planted};
 
 use super::config::ns;
 use super::membership::{Active, Votes};
+use super::stall::Allowance;
 use super::{Body, Raft, State, Timer};
 
 /// After a hint that the leader is gone, members wait this much longer at random than the election time-out, milliseconds. Far shorter than
@@ -88,9 +89,10 @@ impl Raft {
         if !self.waits_for_nobody() {
             due_ns = due_ns.max(self.last_contact_ns + self.config.election_timeout_ns());
         }
-        if self.leader.is_some() && now_ns < self.last_contact_ns + self.timeout_ns {
+        let waits_from_ns = self.last_contact_ns + self.allowance.at(now_ns);
+        if self.leader.is_some() && now_ns < waits_from_ns + self.timeout_ns {
             self.timeout_ns = self.draw_timeout_ns();
-            due_ns = due_ns.max(self.last_contact_ns + self.timeout_ns);
+            due_ns = due_ns.max(waits_from_ns + self.timeout_ns);
         }
         if now_ns < due_ns {
             out.set_timer(Timer::Election, due_ns);
@@ -252,7 +254,7 @@ impl Raft {
             out.send(from, reply);
             return;
         }
-        if !transfer && self.hears_leader(now_ns) {
+        if !transfer && self.hears_leader(now_ns) && !Bug::VotesWhileLeaderHeard.is_planted() {
             self.counters.votes_withheld += 1;
             return;
         }
@@ -310,6 +312,8 @@ impl Raft {
         if self.leader != Some(peer) {
             return;
         }
+        // A busy leader keeps its connections.
+        self.allowance = Allowance::default();
         // Only a hint: never before a whole election time-out since the leader was heard, or its lease might still hold.
         let jitter_ns = self.chance.up_to(ns(HINT_JITTER_MS));
         self.timeout_ns = self.config.election_timeout_ns() + jitter_ns;

@@ -61,6 +61,9 @@ impl Disk {
 impl Raft {
     /// Writes one record.
     pub(super) fn append(&mut self, record: Record, now_ns: u64, out: &mut impl Sink<Raft>) -> Lsn {
+        if let Record::Entry(entry) = &record {
+            self.allow_for_bytes(entry.len_bytes(), now_ns);
+        }
         let lsn = out.append(record);
         self.disk.appended(lsn, now_ns);
         lsn
@@ -96,7 +99,7 @@ impl Raft {
     }
 
     pub(super) fn disk_hangs(&self, now_ns: u64) -> bool {
-        self.disk.hangs(now_ns, self.config.disk_hang_ns())
+        self.disk.hangs(now_ns, self.config.disk_hang_ns().saturating_add(2 * self.allowance.at(now_ns)))
     }
 
     /// Writes the hard state anew, so that the log up to the checkpoint is needed no more; says so once that is durable, since until then the

@@ -3,8 +3,9 @@
 use alloc::vec::Vec;
 
 use keypact_log::{Entry, Kind, Position};
-use keypact_protocol::{NodeId, Plant, Sink, planted};
+use keypact_protocol::{Bug, NodeId, Plant, Sink, planted};
 
+use super::quiesce::QUIESCE_ROUND;
 use super::{AppendOutcome, Body, Membership, Raft, Record, State, StepDown};
 
 impl Raft {
@@ -49,11 +50,19 @@ impl Raft {
         from: NodeId,
         commit: Position,
         round: u64,
+        now_ns: u64,
         out: &mut impl Sink<Raft>,
     ) {
+        if self.diverges_at(from, commit) {
+            return;
+        }
         // What the leader knows of this log may be of a life before this one, whose disk was lost.
         if self.tail.term_at(commit.index) == Some(commit.term) {
             self.commit_to(commit.index);
+        }
+        self.hear_of_commit(commit.index, now_ns);
+        if round == QUIESCE_ROUND && self.follow_into_quiescence(commit, now_ns, out) {
+            return;
         }
         let reply = self.message(Body::HeartbeatReply { round });
         self.reply_to_heartbeat(from, reply, out);
@@ -85,6 +94,15 @@ impl Raft {
             let reply = self.message(Body::HeartbeatReply { round });
             return self.reply_to_heartbeat(from, reply, out);
         }
+        // By log matching, the last entry that is committed here stands for all before it.
+        let committed = entries.iter().take_while(|entry| entry.index() <= self.commit).last();
+        if self.diverges_at(
+            from,
+            committed.map_or(prev, |entry| Position { index: entry.index(), term: entry.term() }),
+        ) {
+            return;
+        }
+        self.hear_of_commit(commit, now_ns);
         let outcome = match self.conflict_with(prev) {
             Some(conflict) => {
                 self.counters.conflicts_reported += 1;
@@ -93,7 +111,8 @@ impl Raft {
             None => {
                 let index = self.take_entries(prev, entries, now_ns, out);
                 assert!(index <= self.tail.last().index, "only what is held can match");
-                self.commit_to(commit.min(index));
+                let matched = if Bug::CommitsPastMatch.is_planted() { self.tail.last().index } else { index };
+                self.commit_to(commit.min(matched));
                 AppendOutcome::Match { index }
             }
         };
@@ -101,8 +120,7 @@ impl Raft {
         out.send(from, reply);
     }
 
-    /// Whether the log contradicts, or does not reach, the place before an append's entries. What is committed never contradicts a leader
-    /// (leader completeness), so it is not compared.
+    /// Whether the log contradicts, or does not reach, the place before an append's entries. The caller has compared what is committed.
     fn conflict_with(&self, prev: Position) -> Option<AppendOutcome> {
         let last = self.tail.last();
         if prev.index > last.index {
@@ -197,6 +215,7 @@ impl Raft {
         }
         assert!(index <= self.tail.last().index, "what is committed is in the log");
         self.commit = index;
+        self.lag.progressed();
         self.drop_incoming_if_passed();
     }
 }

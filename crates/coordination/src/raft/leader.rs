@@ -36,6 +36,12 @@ pub(super) struct Leader {
     pub(super) transfer: Option<Transfer>,
     /// Somebody was told to campaign without waiting for the lease to end. It may be told late, so the lease stays void for this term.
     pub(super) lease_void: bool,
+    /// When the heartbeat timer was last set.
+    pub(super) heartbeat_ns: u64,
+    /// The commit index at the last heartbeat, and for how many heartbeats later entries have waited.
+    pub(super) commit_wait: (u64, u64),
+    /// When a heartbeat last came late, and by how much.
+    pause: (u64, u64),
 }
 
 impl Leader {
@@ -52,6 +58,17 @@ impl Leader {
     /// When a majority was last heard: the latest time at or after which enough voters, the leader one of them, have spoken.
     pub(super) fn heard_quorum_ns(&self, now_ns: u64, active: &Active) -> u64 {
         active.reached(now_ns, self.peers.iter().map(|peer| (peer.seat(), peer.heard_ns())))
+    }
+
+    /// At a heartbeat: for how long a majority has been silent, less this leader's own longest pause since, in which it asked nothing.
+    fn silence_ns(&mut self, now_ns: u64, interval_ns: u64, active: &Active) -> u64 {
+        let heard_ns = self.heard_quorum_ns(now_ns, active);
+        let late_ns = now_ns.saturating_sub(self.heartbeat_ns + interval_ns);
+        self.heartbeat_ns = now_ns;
+        if self.pause.0 <= heard_ns || late_ns > self.pause.1 {
+            self.pause = (now_ns, late_ns);
+        }
+        now_ns.saturating_sub(heard_ns).saturating_sub(self.pause.1)
     }
 
     pub(super) fn assert_invariants(&self, last_index: u64) {
@@ -86,6 +103,9 @@ impl Raft {
             reads: VecDeque::new(),
             transfer: None,
             lease_void: false,
+            heartbeat_ns: now_ns,
+            commit_wait: (self.commit, 0),
+            pause: (0, 0),
         }));
         out.cancel_timer(Timer::Election);
         out.set_timer(Timer::Heartbeat, now_ns + self.config.heartbeat_ns());
@@ -130,6 +150,7 @@ impl Raft {
         out: &mut impl Sink<Raft>,
     ) {
         assert!(self.is_leader(), "only a leader makes entries");
+        self.quiescence.note_request();
         let header = EntryHeader {
             term: self.hard.term,
             index: self.tail.last().index + 1,
@@ -170,12 +191,21 @@ impl Raft {
 
     pub(super) fn on_heartbeat_timer(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = &mut self.state else { return };
-        let silent_ns = now_ns.saturating_sub(leader.heard_quorum_ns(now_ns, &self.active));
-        if silent_ns > self.config.election_timeout_ns() {
+        let silent_ns = leader.silence_ns(now_ns, self.config.heartbeat_ns(), &self.active);
+        if silent_ns > self.config.election_timeout_ns() + self.allowance.at(now_ns) {
             return self.step_down(StepDown::NoQuorum, now_ns, out);
         }
         if self.disk_hangs(now_ns) {
             return self.step_down(StepDown::DiskHangs, now_ns, out);
+        }
+        if self.commit_has_stalled(now_ns) {
+            self.step_down(StepDown::CommitStalled, now_ns, out);
+            // Its log is the longest, so it would win again. The others get the first attempts.
+            self.election_due_ns += 3 * self.timeout_ns;
+            return;
+        }
+        if self.try_quiesce(now_ns, out) {
+            return;
         }
         out.set_timer(Timer::Heartbeat, now_ns + self.config.heartbeat_ns());
         self.want_round();
@@ -195,12 +225,13 @@ impl Raft {
             StepDown::NewerTerm => self.counters.stepped_down_newer_term += 1,
             StepDown::NoQuorum => self.counters.stepped_down_no_quorum += 1,
             StepDown::DiskHangs => self.counters.stepped_down_disk_hangs += 1,
+            StepDown::CommitStalled => self.commit_stalls += 1,
             StepDown::Removed => self.counters.stepped_down_removed += 1,
         }
         out.cancel_timer(Timer::Heartbeat);
         self.rearm_election(now_ns, out);
         let refusal = match why {
-            StepDown::NoQuorum => Refusal::NoQuorum,
+            StepDown::NoQuorum | StepDown::CommitStalled => Refusal::NoQuorum,
             StepDown::NewerTerm | StepDown::DiskHangs | StepDown::Removed => {
                 Refusal::NotLeader { leader: None }
             }

@@ -113,7 +113,8 @@ impl Raft {
         }
         let round = leader.rounds.newest;
         for peer in &leader.peers {
-            let index = self.commit.min(peer.matched());
+            // A stalled peer gets no appends, and learns here that it is behind.
+            let index = if peer.is_stalled() { self.commit } else { self.commit.min(peer.matched()) };
             // Without a term the entry is older than the log, and the peer gets a snapshot, which says it, too.
             let commit = Position { index, term: self.tail.term_at(index).unwrap_or_default() };
             let body = Body::Heartbeat { commit, round };
@@ -130,7 +131,7 @@ impl Raft {
         now_ns: u64,
         out: &mut impl Sink<Raft>,
     ) {
-        let resend_ns = self.config.resend_ns();
+        let resend_ns = self.config.resend_ns().saturating_add(self.allowance.at(now_ns));
         let State::Leader(leader) = &mut self.state else { return };
         let newest = leader.rounds.newest;
         let Some(peer) = leader.peer_mut(from) else { return };

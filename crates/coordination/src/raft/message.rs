@@ -83,9 +83,9 @@ pub enum Body {
     /// The leader is there. Apart from appends, so that a node can merge the heartbeats of many groups.
     Heartbeat {
         /// The last entry known to be committed of those that the receiver is known to have. With its term: a receiver that lost its disk since
-        /// may have another there.
+        /// may have another there. A receiver whose replication has stalled gets the leader's last committed entry.
         commit: Position,
-        /// The leader's newest confirmation round.
+        /// The leader's newest confirmation round; 0 if it sends no more heartbeats (see [`super::Raft::quiesce_after`]).
         round: u64,
     },
     /// The answer. With round 0 it only tells an outdated leader the sender's term.

@@ -14,12 +14,12 @@
 //!        ▲         leader heard,                        time out            │                           │
 //!        │         newer term                                               │ leader heard, newer term  │
 //!        └──────────────────────────────────────────────────────────────────┴───────────────────────────┘
-//!                                                        newer term, no majority heard, disk hangs
+//!                                                        newer term, no majority heard, disk hangs, commits stall
 //! ```
 //!
 //! *Reading order.* `config`, `message`, `record`; here the dispatch; then `candidate`, `follower`, `leader`; `replication` (what a leader
 //! knows of each peer), `read` and `lease`, `checkpoint`, `snapshot`, `disk`, `recovery`; `membership` (who votes) and `change` (how that changes, and how
-//! leadership is handed over); `status` is what others may see.
+//! leadership is handed over); `stall`, `quiesce` and `divergence`; `status` is what others may see.
 
 mod candidate;
 mod chance;
@@ -28,17 +28,20 @@ mod checkpoint;
 mod company;
 mod config;
 mod disk;
+mod divergence;
 mod follower;
 pub mod invariants;
 mod leader;
 mod lease;
 mod membership;
 mod message;
+mod quiesce;
 mod read;
 mod record;
 mod recovery;
 mod replication;
 mod snapshot;
+mod stall;
 mod status;
 
 #[cfg(test)]
@@ -59,9 +62,12 @@ use checkpoint::Checkpoint;
 use disk::Disk;
 use leader::Leader;
 use membership::Active;
+use quiesce::Quiescence;
 use snapshot::Incoming;
+use stall::{Allowance, Lag};
 
 pub use config::{Config, ConfigError, MEMBERS_MAX};
+pub use divergence::Divergence;
 pub use invariants::{RaftInvariants, Violation};
 pub use membership::{Change, ChangeRefusal, LEARNERS_MAX, Member, Membership, Seat};
 pub use message::{AppendOutcome, Body, CHUNK_BYTES_MAX, META_BYTES_MAX, Message, SnapshotOutcome};
@@ -119,6 +125,11 @@ pub struct Raft {
     shared_index: u64,
     /// The log found at the start does not lead up to the checkpoint: a record must say that it is void.
     reset_owed: bool,
+    allowance: Allowance,
+    lag: Lag,
+    quiescence: Quiescence,
+    divergence: Option<Divergence>,
+    commit_stalls: u64,
     counters: Counters,
 }
 
@@ -136,6 +147,7 @@ enum StepDown {
     NewerTerm,
     NoQuorum,
     DiskHangs,
+    CommitStalled,
     Removed,
 }
 
@@ -151,7 +163,15 @@ impl Protocol for Raft {
     }
 
     fn handle(&mut self, input: Input<Raft>, context: Context, out: &mut impl Sink<Raft>) {
+        if self.divergence.is_some() {
+            return;
+        }
+        if self.is_quiesced() {
+            self.wake_for(&input, context.now_ns, out);
+        }
         match input {
+            // It was due in the batch that cancelled it.
+            Input::Timer(Timer::Election) if self.is_quiesced() => {}
             Input::Start => self.start(context.now_ns, out),
             Input::Message { from: OPERATOR, message } => self.on_operator(message.body, context, out),
             Input::Message { from, message } => self.on_message(from, message, context, out),
@@ -171,6 +191,9 @@ impl Protocol for Raft {
     }
 
     fn flush(&mut self, context: Context, out: &mut impl Sink<Raft>) {
+        if self.divergence.is_some() {
+            return;
+        }
         self.deliver(out);
         self.note_commit(context.now_ns, out);
         self.flush_change(context, out);
@@ -260,7 +283,7 @@ impl Raft {
             }
             Body::Heartbeat { commit, round } => {
                 if self.follow(from, now_ns, out) {
-                    self.on_heartbeat(from, commit, round, out);
+                    self.on_heartbeat(from, commit, round, now_ns, out);
                 }
             }
             Body::Snapshot { chunk } => {

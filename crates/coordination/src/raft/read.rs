@@ -33,6 +33,7 @@ impl Raft {
             // Early: what is committed stays so, whoever has it.
             return out.reply_early(Reply::ReadFrom { id, index });
         }
+        self.quiescence.note_request();
         let leader: Option<NodeId> = self.leader;
         let State::Leader(state) = &self.state else {
             return self.refuse(id, Refusal::NotLeader { leader }, out);

@@ -12,6 +12,8 @@ use super::chance::Chance;
 use super::checkpoint::Checkpoint;
 use super::disk::Disk;
 use super::membership::Active;
+use super::quiesce::Quiescence;
+use super::stall::{Allowance, Lag};
 use super::{Config, Counters, HardState, Membership, Raft, Record, State};
 
 /// A member on its way back.
@@ -68,6 +70,14 @@ impl Recovering {
         self.tail.reset(self.tail.base(), self.tail.base_stamp_ms());
     }
 
+    /// Without a checkpoint nothing was compacted, so the log must start at index 1 before it refers to entry `index`.
+    fn require_start(&self, index: u64, lsn: Lsn) -> Result<(), RecoveryError> {
+        if index > 0 && self.tail.last().index == 0 {
+            return Err(RecoveryError { what: "a compacted log whose checkpoint is missing", lsn });
+        }
+        Ok(())
+    }
+
     fn replay_entry(&mut self, lsn: Lsn, entry: Entry) -> Result<(), RecoveryError> {
         let base = self.tail.base();
         let place = Position { index: entry.index(), term: entry.term() };
@@ -80,6 +90,7 @@ impl Recovering {
             self.agrees = place == base || base.index == 0;
             return Ok(());
         }
+        self.require_start(place.index - 1, lsn)?;
         let last = self.tail.last();
         if !self.agrees || (place.index > last.index + 1 && self.tail.is_empty()) {
             return Ok(());
@@ -134,6 +145,7 @@ impl Recover<Raft> for Recovering {
                 Ok(())
             }
             Record::Commit { index } => {
+                self.require_start(index, lsn)?;
                 self.commit = self.commit.max(index);
                 Ok(())
             }
@@ -177,6 +189,11 @@ impl Recover<Raft> for Recovering {
             incoming: None,
             checkpoint: Checkpoint::of(base.index),
             shared_index: 0,
+            allowance: Allowance::default(),
+            lag: Lag::default(),
+            quiescence: Quiescence::default(),
+            divergence: None,
+            commit_stalls: 0,
             counters: Counters::default(),
             config: self.config,
         }

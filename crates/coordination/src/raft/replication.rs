@@ -80,6 +80,9 @@ pub(super) struct Progress {
     heard_ns: u64,
     /// The newest round that it answered.
     round: u64,
+    /// Heartbeats for which it has lacked entries and acknowledged nothing.
+    unacknowledged: u64,
+    is_stalled: bool,
     pub(super) outgoing: Option<Outgoing>,
 }
 
@@ -102,6 +105,8 @@ impl Progress {
             probe_sent_ns: None,
             heard_ns: now_ns,
             round: 0,
+            unacknowledged: 0,
+            is_stalled: false,
             outgoing: None,
         }
     }
@@ -124,6 +129,21 @@ impl Progress {
         assert!(last_index >= self.next_goal, "a leader's log only grows");
         self.goal = self.next_goal;
         self.next_goal = last_index;
+    }
+
+    /// A heartbeat has passed; after `limit` of them without an acknowledgement the peer has stalled.
+    pub(super) fn count_heartbeat(&mut self, last_index: u64, limit: u64) {
+        self.unacknowledged = if self.matched < last_index { self.unacknowledged + 1 } else { 0 };
+        self.is_stalled = self.unacknowledged > limit;
+    }
+
+    /// It accepted an append or a part of a snapshot.
+    pub(super) fn acknowledged(&mut self) {
+        (self.unacknowledged, self.is_stalled) = (0, false);
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_stalled
     }
 
     /// How many of the entries that were there one heartbeat ago it lacks.
@@ -204,6 +224,9 @@ impl Progress {
     fn matches(&mut self, index: u64, now_ns: u64) -> bool {
         let news = index > self.matched;
         let taken = index >= self.next;
+        if news {
+            self.acknowledged();
+        }
         self.matched = self.matched.max(index);
         self.next = self.next.max(index + 1);
         match self.state {

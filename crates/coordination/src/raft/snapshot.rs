@@ -123,6 +123,7 @@ impl Raft {
         let State::Leader(leader) = &mut self.state else { return };
         let Some(peer) = leader.peer_mut(from) else { return };
         peer.heard(0, 0, now_ns);
+        peer.acknowledged();
         let Some(outgoing) = &mut peer.outgoing else { return };
         match outcome {
             SnapshotOutcome::Next { chunk } => {
@@ -153,6 +154,10 @@ impl Raft {
             return;
         };
         let position = meta.position;
+        if self.diverges_at(from, position) {
+            return;
+        }
+        self.lag.progressed();
         if self.is_installing() || self.checkpoint.is_pending() {
             // Not answered: the leader sends it again. Two writers of checkpoints at once would leave open which is the newest.
             return;

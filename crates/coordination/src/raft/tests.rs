@@ -5,7 +5,7 @@ mod driver;
 mod elections;
 mod limits;
 mod membership;
-#[cfg(feature = "plant")]
+mod progress;
 mod reads;
 mod recovery;
 mod replication;

@@ -198,6 +198,12 @@ impl RaftInvariants {
         if self.places[at].incarnation != Some(raft.config().incarnation) {
             self.lost(at, raft.config().incarnation);
         }
+        if let Some(divergence) = raft.divergence() {
+            return Err(Violation {
+                property: "no-divergence",
+                detail: alloc::format!("{node}: {divergence}"),
+            });
+        }
         let before = self.places[at].seen;
         self.lease_exclusivity.check(at, &before, raft)?;
         let now = look(raft);

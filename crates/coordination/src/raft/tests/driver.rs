@@ -10,7 +10,7 @@ use keypact_protocol::{
     Reply, Request, RequestId, SnapshotChunk, SnapshotInput, SnapshotRead,
 };
 
-use crate::raft::{Config, Message, Raft, RaftInvariants, Record, Role, Timer};
+use crate::raft::{Body, Config, Message, Raft, RaftInvariants, Record, Role, Timer};
 
 /// Applied commands; what a checkpoint holds.
 pub(super) type State = Vec<(u64, Bytes)>;
@@ -95,6 +95,10 @@ pub(super) struct World {
     pub(super) network: VecDeque<(NodeId, NodeId, Message)>,
     /// From, to.
     pub(super) cut: BTreeSet<(u64, u64)>,
+    /// Directions in which only appends are lost.
+    pub(super) appends_cut: BTreeSet<(u64, u64)>,
+    /// Off for a test that breaks the assumption that disks keep what they synced.
+    pub(super) checks_invariants: bool,
     pub(super) invariants: RaftInvariants,
     /// Every delivered command by index, as first seen.
     pub(super) history: BTreeMap<u64, Bytes>,
@@ -147,6 +151,8 @@ impl World {
             now_ns: MS,
             network: VecDeque::new(),
             cut: BTreeSet::new(),
+            appends_cut: BTreeSet::new(),
+            checks_invariants: true,
             invariants: RaftInvariants::new(&ids),
             history: BTreeMap::new(),
             seed,
@@ -255,7 +261,7 @@ impl World {
             raft.flush(context, &mut sink);
         }
         raft.assert_invariants();
-        let checked = self.invariants.check(NodeId(id), raft);
+        let checked = if self.checks_invariants { self.invariants.check(NodeId(id), raft) } else { Ok(()) };
         for delivery in &node.effects.deliveries[before..] {
             let known = self.history.entry(delivery.index).or_insert_with(|| delivery.command.clone());
             assert_eq!(*known, delivery.command, "n{id} delivers what others delivered");
@@ -276,7 +282,9 @@ impl World {
     fn drain(&mut self, id: u64) {
         let sent = core::mem::take(&mut self.node_mut(id).effects.sent);
         for (to, message) in sent {
-            if !self.cut.contains(&(id, to.0)) {
+            let is_lost =
+                matches!(message.body, Body::Append { .. }) && self.appends_cut.contains(&(id, to.0));
+            if !is_lost && !self.cut.contains(&(id, to.0)) {
                 self.network.push_back((NodeId(id), to, message));
             }
         }

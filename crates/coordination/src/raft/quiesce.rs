@@ -1,0 +1,122 @@
+//! Quiescence: an idle group sends no messages and sets no timers.
+//!
+//! The leader announces it with a heartbeat of round 0, which no confirmation round uses. Safety does not depend on it: the lease runs
+//! out as usual, so the next read is confirmed by a majority. Liveness depends on the parent, which must report a silent peer.
+
+use keypact_log::Position;
+use keypact_protocol::{Input, ReadLevel, Request, Sink};
+
+use super::replication::Progress;
+use super::{Body, Raft, Seat, State, Timer};
+
+/// The round of the last heartbeat before quiescence.
+pub(super) const QUIESCE_ROUND: u64 = 0;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Quiescence {
+    /// 0: never.
+    after_ms: u64,
+    /// Heartbeat intervals since the last request, in milliseconds.
+    idle_ms: u64,
+    since_ns: Option<u64>,
+}
+
+impl Quiescence {
+    pub(super) fn note_request(&mut self) {
+        self.idle_ms = 0;
+    }
+}
+
+impl Raft {
+    /// Lets the group stop its heartbeats and election timers after `idle_ms` without a request; 0, the default, never does. Set it on all
+    /// members. The parent must then give a quiesced member [`Input::Unreachable`] when a peer falls silent, and a quiesced leader also
+    /// when a peer returns.
+    pub fn quiesce_after(&mut self, idle_ms: u64) {
+        self.quiescence.after_ms = idle_ms;
+    }
+
+    /// Whether this member has stopped its timers. The times at which it last heard others do not advance meanwhile.
+    #[must_use]
+    pub fn is_quiesced(&self) -> bool {
+        self.quiescence.since_ns.is_some()
+    }
+
+    /// At a leader's heartbeat: quiesces if every voter that answers has had all entries for long enough. Returns whether it did.
+    pub(super) fn try_quiesce(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) -> bool {
+        let State::Leader(leader) = &self.state else { return false };
+        let (last, timeout_ns) = (self.tail.last(), self.config.election_timeout_ns());
+        // A voter that returns wakes the group with its pre-vote; a learner would not.
+        let needs_nothing = |peer: &Progress| {
+            peer.seat() == Seat::Voter
+                && (peer.matched() == last.index || peer.heard_ns() + timeout_ns < now_ns)
+        };
+        let is_idle = self.quiescence.after_ms > 0
+            && self.commit == last.index
+            && self.tail.durable_index() == last.index
+            && leader.reads.is_empty()
+            && leader.transfer.is_none()
+            && self.hears_leader(now_ns)
+            && leader.peers.iter().all(needs_nothing);
+        self.quiescence.idle_ms =
+            if is_idle { self.quiescence.idle_ms + self.config.heartbeat_ms } else { 0 };
+        if self.quiescence.idle_ms <= self.quiescence.after_ms {
+            return false;
+        }
+        for peer in &leader.peers {
+            // Early: like any heartbeat.
+            out.send_early(peer.id(), self.message(Body::Heartbeat { commit: last, round: QUIESCE_ROUND }));
+        }
+        self.quiescence.since_ns = Some(now_ns);
+        true
+    }
+
+    /// The leader has quiesced with `last` committed. Returns whether this follower did too.
+    pub(super) fn follow_into_quiescence(
+        &mut self,
+        last: Position,
+        now_ns: u64,
+        out: &mut impl Sink<Raft>,
+    ) -> bool {
+        assert!(self.leader.is_some() && !self.is_leader(), "only a follower is told to quiesce");
+        if self.quiescence.after_ms > 0 && self.tail.last() == last && self.incoming.is_none() {
+            self.quiescence.since_ns = Some(now_ns);
+            out.cancel_timer(Timer::Election);
+        }
+        self.is_quiesced()
+    }
+
+    fn is_woken_by(&self, input: &Input<Raft>) -> bool {
+        match input {
+            // The answer to an earlier heartbeat may still be on its way.
+            Input::Message { message, .. } => {
+                message.term != self.hard.term || !matches!(message.body, Body::HeartbeatReply { round: 1.. })
+            }
+            Input::Request(Request::Read { level, .. } | Request::ReadKey { level, .. }) => {
+                self.is_leader() && *level != ReadLevel::Stale
+            }
+            Input::Request(Request::Propose { .. }) => self.is_leader(),
+            Input::Unreachable(peer) => self.is_leader() || self.leader == Some(*peer),
+            Input::Start | Input::Timer(_) | Input::Durable(_) | Input::Snapshot(_) | Input::Compact => false,
+        }
+    }
+
+    /// Ends quiescence if the input calls for it.
+    pub(super) fn wake_for(&mut self, input: &Input<Raft>, now_ns: u64, out: &mut impl Sink<Raft>) {
+        let Some(since_ns) = self.quiescence.since_ns.filter(|_| self.is_woken_by(input)) else { return };
+        self.quiescence = Quiescence { after_ms: self.quiescence.after_ms, ..Quiescence::default() };
+        if let State::Leader(leader) = &mut self.state {
+            // Peers were not asked anything, so that time does not count as silence.
+            for peer in &mut leader.peers {
+                peer.heard(0, 0, now_ns.min(peer.heard_ns() + now_ns.saturating_sub(since_ns)));
+            }
+            leader.heartbeat_ns = now_ns;
+            out.set_timer(Timer::Heartbeat, now_ns + self.config.heartbeat_ns());
+            return self.want_round();
+        }
+        if !matches!(input, Input::Unreachable(_)) {
+            // The parent has not reported the leader silent, so one member's pre-vote must not depose it.
+            self.last_contact_ns = now_ns;
+        }
+        self.rearm_election(now_ns, out);
+    }
+}

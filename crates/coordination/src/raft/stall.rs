@@ -1,0 +1,123 @@
+//! Telling slow replication from stalled replication.
+//!
+//! Heartbeats can pass while entries do not, since a node may send them over different connections. A leader therefore also watches
+//! acknowledgements. It counts heartbeats rather than time, so that its own pauses are not held against its peers.
+
+use keypact_protocol::NodeId;
+
+use super::config::ns;
+use super::replication::Progress;
+use super::{Raft, State};
+
+/// Replication has stalled after this many election timeouts without progress.
+const STALL_TIMEOUTS: u64 = 10;
+/// Timeouts grow by this much for each whole MiB that a node handles at once.
+const ALLOWANCE_MS_PER_MIB: u64 = 100;
+const ALLOWANCE_MS_MAX: u64 = 3_000;
+/// And stay longer for this long.
+const ALLOWANCE_LASTS_MS: u64 = 5_000;
+
+/// Extra time for a group that handles large entries. Longer timeouts affect only how fast a failure is noticed; leases do not grow.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Allowance {
+    extra_ns: u64,
+    until_ns: u64,
+}
+
+impl Allowance {
+    pub(super) fn at(self, now_ns: u64) -> u64 {
+        if now_ns < self.until_ns { self.extra_ns } else { 0 }
+    }
+}
+
+/// What a follower knows of its own lag.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Lag {
+    leader_commit: u64,
+    /// Since when it has been behind without receiving anything.
+    since_ns: Option<u64>,
+}
+
+impl Lag {
+    pub(super) fn progressed(&mut self) {
+        self.since_ns = None;
+    }
+}
+
+impl Raft {
+    /// Extends the failure-detection timeouts for five seconds, by 100 ms per whole MiB of `bytes` and at most 3 s. A member does this by
+    /// itself for its own entries; a parent calls it for large work that shares the member's thread or disk.
+    #[inline]
+    pub fn allow_for_bytes(&mut self, bytes: usize, now_ns: u64) {
+        let mebibytes = (bytes >> 20) as u64;
+        if mebibytes > 0 {
+            let extra_ns = ns((mebibytes * ALLOWANCE_MS_PER_MIB).min(ALLOWANCE_MS_MAX));
+            if extra_ns >= self.allowance.at(now_ns) {
+                self.allowance = Allowance { extra_ns, until_ns: now_ns + ns(ALLOWANCE_LASTS_MS) };
+            }
+        }
+    }
+
+    fn stall_heartbeats(&self) -> u64 {
+        let config = &self.config;
+        let limit_ms = config.election_timeout_ms.saturating_mul(STALL_TIMEOUTS).max(config.disk_hang_ms);
+        limit_ms / config.heartbeat_ms
+    }
+
+    /// Counts a heartbeat. Returns whether the peers that still make progress are too few to commit.
+    pub(super) fn commit_has_stalled(&mut self, now_ns: u64) -> bool {
+        let limit = self.stall_heartbeats() + 2 * self.allowance.at(now_ns) / self.config.heartbeat_ns();
+        let last = self.tail.last().index;
+        let State::Leader(leader) = &mut self.state else { return false };
+        leader.peers.iter_mut().for_each(|peer| peer.count_heartbeat(last, limit));
+        let (commit, heartbeats) = leader.commit_wait;
+        let waited = if commit == self.commit && commit < last { heartbeats + 1 } else { 0 };
+        leader.commit_wait = (self.commit, waited);
+        let progressing = leader.peers.iter().map(|peer| (peer.seat(), u64::from(!peer.is_stalled())));
+        waited >= limit && self.active.reached(1, progressing) == 0
+    }
+
+    pub(super) fn hear_of_commit(&mut self, index: u64, now_ns: u64) {
+        self.lag.leader_commit = self.lag.leader_commit.max(index);
+        if self.lag.leader_commit > self.commit {
+            self.lag.since_ns.get_or_insert(now_ns);
+        }
+    }
+
+    /// The highest commit index that this member has heard of.
+    #[must_use]
+    pub fn leader_commit_index(&self) -> u64 {
+        self.lag.leader_commit.max(self.commit)
+    }
+
+    /// Whether this member knows that it lacks committed entries and has received none for five election timeouts.
+    #[must_use]
+    pub fn is_stalled(&self, now_ns: u64) -> bool {
+        let limit_ns = self.config.election_timeout_ns() * STALL_TIMEOUTS / 2 + self.allowance.at(now_ns);
+        self.lag.leader_commit > self.commit
+            && self.lag.since_ns.is_some_and(|since_ns| now_ns > since_ns + limit_ns)
+    }
+
+    fn progress_of(&self, peer: NodeId) -> Option<&Progress> {
+        let State::Leader(leader) = &self.state else { return None };
+        leader.peers.iter().find(|progress| progress.id() == peer)
+    }
+
+    /// How many committed entries the peer has not acknowledged to this leader; `None` unless this member leads it.
+    #[must_use]
+    pub fn peer_lag(&self, peer: NodeId) -> Option<u64> {
+        self.progress_of(peer).map(|peer| self.commit.saturating_sub(peer.matched()))
+    }
+
+    /// Whether this member leads, and the peer lacks entries and has acknowledged nothing for ten election timeouts.
+    #[must_use]
+    pub fn is_peer_stalled(&self, peer: NodeId) -> bool {
+        self.progress_of(peer).is_some_and(Progress::is_stalled)
+    }
+
+    /// How often this member gave up leadership because it could not commit.
+    #[must_use]
+    pub fn commit_stalls(&self) -> u64 {
+        self.commit_stalls
+    }
+}
