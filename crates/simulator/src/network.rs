@@ -8,6 +8,10 @@ pub(crate) struct Network {
     nodes: usize,
     /// `cuts[from * nodes + to]`: how many faults that are going on cut this direction.
     cuts: Vec<u16>,
+    /// The same for faults that cut one traffic class.
+    class_cuts: Vec<[u16; 2]>,
+    /// Which classes the processes have used.
+    classes_used: [bool; 2],
     /// When the last message of each direction and traffic class arrives, if they keep their order.
     last_arrival_ns: Vec<[u64; 2]>,
 }
@@ -28,7 +32,13 @@ pub(crate) enum Route {
 
 impl Network {
     pub(crate) fn new(nodes: usize) -> Network {
-        Network { nodes, cuts: vec![0; nodes * nodes], last_arrival_ns: vec![[0; 2]; nodes * nodes] }
+        Network {
+            nodes,
+            cuts: vec![0; nodes * nodes],
+            class_cuts: vec![[0; 2]; nodes * nodes],
+            classes_used: [false; 2],
+            last_arrival_ns: vec![[0; 2]; nodes * nodes],
+        }
     }
 
     /// Whether messages from here to there are cut off.
@@ -48,7 +58,8 @@ impl Network {
         counts: &mut FaultCounts,
         random: &mut Random,
     ) -> Route {
-        if self.is_cut(from, to) {
+        self.classes_used[traffic as usize] = true;
+        if self.is_cut(from, to) || self.class_cuts[from * self.nodes + to][traffic as usize] > 0 {
             return Route::Lost;
         }
         // One draw decides all three, as all are rare.
@@ -95,7 +106,20 @@ impl Network {
         }
     }
 
-    /// Ends all cuts.
+    /// Whether one traffic class can fail while another works.
+    pub(crate) fn has_two_classes(&self) -> bool {
+        self.classes_used == [true; 2]
+    }
+
+    /// Begins (`change` 1) or ends (-1) a cut of one traffic class, as when one of two connections is half-open.
+    pub(crate) fn cut_class(&mut self, cut: &Cut, traffic: Traffic, change: i16) {
+        for (from, to) in cut {
+            let count = &mut self.class_cuts[from * self.nodes + to][traffic as usize];
+            *count = count.checked_add_signed(change).expect("only what is cut is mended");
+        }
+    }
+
+    /// Ends all cuts of whole links.
     pub(crate) fn mend_all(&mut self) {
         self.cuts.fill(0);
     }

@@ -1,10 +1,8 @@
 //! Interaction scripts, shown on the toy protocol; and what the runner says to a script that is wrong.
 
-mod primary;
-
+use crate::primary::{Bug, Config, Entry, Message, Primary};
 use keypact_protocol::NodeId;
 use keypact_simulator::script::{Settings, Story, replay, run_scripts};
-use primary::{Bug, Config, Entry, Message, Primary};
 
 struct Toy;
 

@@ -1,15 +1,13 @@
 //! What the simulator promises, shown on a toy protocol: bugs are found by seeds, runs repeat, every fault strikes.
 
-mod primary;
-
 use std::ops::ControlFlow;
 
+use crate::primary::{Bug, Config, Primary};
 use keypact_protocol::NodeId;
 use keypact_simulator::{
     Agreement, FaultKind, FaultSet, Kv, KvClients, Limits, ProcessConfig, ProtocolProcess, Random,
     RecordDisk, Report, SECOND_NS, Scenario, Setup, Swarm, Workload, run_seed, run_seeds,
 };
-use primary::{Bug, Config, Primary};
 
 struct Toy {
     bug: Bug,
@@ -142,7 +140,7 @@ fn messages_through_the_wire_have_the_same_effect() {
     assert_eq!(typed, encoded);
 }
 
-/// Prints one seed: `SEED=7 cargo test -p keypact-simulator --test world -- --ignored --nocapture one_seed`.
+/// Prints one seed: `SEED=7 cargo test -p keypact-simulator --test integration -- --ignored --nocapture one_seed`.
 #[test]
 #[ignore = "prints"]
 fn one_seed() {

@@ -109,6 +109,16 @@ fn deposed_leaders(swarm: &mut Swarm, workload: &mut Workload, random: &mut Rand
         random.pick(&[&[ReadLevel::Lease][..], &[ReadLevel::Lease, ReadLevel::Linearizable]]).to_vec();
 }
 
+/// A follower that is cut off from the leader alone asks for votes at once, and writes are so rare that its log is up to date. Only the
+/// voters' refusal while they hear the leader then keeps it from winning within the lease.
+fn disruptive_candidates(swarm: &mut Swarm, workload: &mut Workload, config: &mut Config) {
+    swarm.faults = FaultSet::of(&[FaultKind::Partial, FaultKind::OneWay]);
+    swarm.active_max = 2;
+    workload.reads_ppm = 995_000;
+    workload.operations = 10_000;
+    config.pre_vote = false;
+}
+
 /// A mix in which leaders come and go before they get anywhere: what earlier terms left behind is the rule.
 fn changing_leaders(swarm: &mut Swarm, workload: &mut Workload, random: &mut Random) {
     let kinds =
@@ -215,6 +225,9 @@ impl Scenario for RaftScenario {
         let operator_ms = if operated { random.pick(&[20, 100, 400]) } else { 0 };
         let mut drawn = draw_config(ids[0], &members, swarm.drift_max_ppm, random);
         if theme == Theme::DeposedLeaders {
+            if random.chance(300_000) {
+                disruptive_candidates(&mut swarm, &mut workload, &mut drawn);
+            }
             drawn.lease = true;
             drawn.election_timeout_ms = drawn.heartbeat_ms * random.pick(&[3, 8]);
             drawn.election_jitter_ms = if drawn.pre_vote { 10 } else { drawn.election_timeout_ms };

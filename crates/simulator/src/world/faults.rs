@@ -4,13 +4,15 @@ use super::{Event, World};
 use crate::fault::{MILLISECOND_NS, SECOND_NS};
 use crate::network::Cut;
 use crate::{
-    Clients, Disk, DiskDamage, FaultKind, FaultSet, MICROSECOND_NS, Observer, Process, Random, Violation,
+    Clients, Disk, DiskDamage, FaultKind, FaultSet, MICROSECOND_NS, Observer, Process, Random, Traffic,
+    Violation,
 };
 
 /// A fault that is going on.
 #[derive(Debug)]
 pub(super) enum Active {
     Cut(Cut),
+    ClassCut(Cut, Traffic),
     Stopped { node: usize, asleep: bool },
     Slow { node: usize },
     SlowDisk { node: usize },
@@ -153,7 +155,16 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
 
     fn strike_network(&mut self, kind: FaultKind, node: usize) {
         let cut = self.network.draw(kind, node, &mut self.random);
-        if !cut.is_empty() {
+        if cut.is_empty() {
+            return;
+        }
+        if self.network.has_two_classes() && self.random.chance(300_000) {
+            let traffic = self.random.pick(&[Traffic::Bulk, Traffic::Bulk, Traffic::Control]);
+            self.counters.add("traffic-class-cut", 1);
+            self.print(format_args!("the next cut affects only {traffic:?} traffic"));
+            self.network.cut_class(&cut, traffic, 1);
+            self.go_on(kind, cut[0].0, Active::ClassCut(cut, traffic));
+        } else {
             self.network.cut(&cut);
             self.go_on(kind, cut[0].0, Active::Cut(cut));
         }
@@ -222,6 +233,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         }
         match active {
             Active::Cut(cut) => self.network.mend(&cut),
+            Active::ClassCut(cut, traffic) => self.network.cut_class(&cut, traffic, -1),
             Active::Stopped { node, asleep } => self.change_stopped(node, -1, asleep)?,
             Active::Slow { node } => self.nodes[node].slow = 1,
             Active::SlowDisk { node } => self.nodes[node].disk_slow = 1,

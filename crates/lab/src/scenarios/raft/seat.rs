@@ -168,11 +168,26 @@ impl Member {
         self.raft.handle(input, context, &mut MemberSink { out });
     }
 
+    /// Sometimes an append that overlaps this log is preceded by a shorter one, which a leader may equally send. Ours always resumes
+    /// at the first conflict, so a follower would otherwise never match an append that ends before its own divergent entries.
+    fn draw_prefix(&mut self, message: &Message) -> Option<Message> {
+        let Body::Append { prev, ref entries, commit, shared, round } = message.body else { return None };
+        let random = &mut self.operator.random;
+        if entries.is_empty() || prev.index >= self.raft.last().index || random.chance(500_000) {
+            return None;
+        }
+        let entries = entries[..random.index(entries.len().min(2))].to_vec();
+        Some(Message { body: Body::Append { prev, entries, commit, shared, round }, ..*message })
+    }
+
     fn hear(&mut self, from: NodeId, message: MemberMessage, context: Context, out: &mut impl Sink<Member>) {
         match message {
             MemberMessage::Raft(message) => {
                 let leads = matches!(message.body, Body::Append { .. } | Body::Snapshot { .. });
                 self.operator.outside &= !leads;
+                if let Some(message) = self.draw_prefix(&message) {
+                    self.give(Input::Message { from, message }, context, out);
+                }
                 self.give(Input::Message { from, message }, context, out);
             }
             MemberMessage::Asks { incarnation } => {

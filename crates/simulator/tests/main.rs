@@ -1,0 +1,5 @@
+//! All integration tests of this crate, linked as one binary.
+
+mod primary;
+mod scripts;
+mod world;
