@@ -42,7 +42,8 @@ fn a_log_lives_through_many_restarts() {
     let mut expected: Vec<(Lsn, Vec<u8>)> = Vec::new();
     let mut kept = Lsn(1);
     for _ in 0..20 {
-        let (mut recovered, records) = open(&folder.0, small_options());
+        let (mut recovered, records) =
+            open(&folder.0, WalOptions { segment_bytes: 32 << 10, ..small_options() });
         let found: Vec<_> = records.iter().map(|r| (r.lsn, r.body.to_vec())).collect();
         assert!(found.first().is_none_or(|(first, _)| *first <= kept));
         assert!(expected.ends_with(&found) && found.len() as u64 + kept.0 > recovered.report.last.0);
@@ -61,7 +62,7 @@ fn a_log_lives_through_many_restarts() {
         recovered.wal.drop_before(kept);
         recovered.wal.note_durable().expect("a sound disk");
     }
-    let (recovered, records) = open(&folder.0, small_options());
+    let (recovered, records) = open(&folder.0, WalOptions { segment_bytes: 32 << 10, ..small_options() });
     assert_eq!(recovered.report.last, Lsn(300));
     assert_eq!(records.last().map(|r| r.body.to_vec()), expected.last().map(|(_, body)| body.clone()));
     assert!(recovered.wal.segment_count() < 12, "old segments are gone");
