@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use keypact_crdt::{Lattice, OrSet, PnCounter};
-use keypact_ordering::clock::{HybridStamp, ReplicaId, varint};
+use keypact_ordering::clock::{Dot, DotContext, HybridStamp, ReplicaId, varint};
 use keypact_protocol::{DecodeError, Refusal, Wire};
 
 use super::view::{end, take_byte};
@@ -27,6 +27,15 @@ pub struct Writer {
 /// Whatever changes something must be an event ([`Delta::events`](keypact_crdt::Delta::events)): by their events peers know what they lack. A
 /// [`keypact_crdt::LwwRegister`] by itself has none; under a key of an [`keypact_crdt::OrMap`] it has ([`keypact_crdt::Latest`]).
 pub trait Replicated: Lattice {
+    /// Whether the state is large, cheap to clone (copy-on-write), and held only by the replica. If so:
+    ///
+    /// - Repairs are built by [`Replicated::repair_part`] and merged by [`Replicated::apply_step`], one part at a time.
+    /// - A delivery only acknowledges a request. It carries no [`Change`], and indices have gaps. The parent reads
+    ///   [`super::Gossip::state`], which includes writes that are not durable yet.
+    /// - A checkpoint's metadata omits the state. The parent clones the state after the flush that requested the checkpoint, stores it, and
+    ///   returns it through [`super::Recovering::restore`].
+    const STREAMED: bool = false;
+
     /// Carries out a command as one mutation under the writer's name; returns its delta, empty if nothing changed.
     ///
     /// # Errors
@@ -38,6 +47,29 @@ pub trait Replicated: Lattice {
     /// Begins anew with nothing: the replica re-enters under another identity. For types that keep something beside the state.
     fn reset(&mut self) {
         *self = Self::default();
+    }
+
+    /// One part of what a replica at version `seen` lacks, of about `bytes_max` bytes, and the cursor for the next part. `from` is `None`
+    /// for the first part. The last part returns no cursor. Parts take effect together. `seen` may grow between parts.
+    fn repair_part(
+        &self,
+        seen: &DotContext,
+        from: Option<Dot>,
+        bytes_max: usize,
+    ) -> (Self::Delta, Option<Dot>) {
+        let _ = (from, bytes_max);
+        (self.delta_since(seen), None)
+    }
+
+    /// Does a bounded amount of the work of [`Lattice::apply`]. Called again with the same part until it returns `true`.
+    fn apply_step(&mut self, part: Self::Delta) -> bool {
+        self.apply(part);
+        true
+    }
+
+    /// Takes a copy of the state that is no longer needed, so that a large one can be freed incrementally.
+    fn discard(&mut self, copy: Self) {
+        drop(copy);
     }
 }
 

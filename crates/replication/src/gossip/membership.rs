@@ -7,7 +7,7 @@ use keypact_protocol::{NodeId, Sink};
 
 use super::change::{Change, Replicated};
 use super::config::{FORGETS_MAX, ns};
-use super::{Ask, Body, CATALOG, Gossip, Member, Record, Timer, View};
+use super::{Ask, Body, CATALOG, Gossip, Member, Progress, Record, Timer, View};
 
 /// Identities of which nothing lives here, and for which version and view that was found out.
 #[derive(Debug, Default)]
@@ -60,6 +60,7 @@ impl<L: Replicated> Gossip<L> {
         self.fresh.clear();
         self.incoming = None;
         self.outgoing.clear();
+        self.streams.abort(&mut self.state, |_, _| true);
         self.target = None;
         assert!(before < self.view.number, "views are entered in order");
         let mut changes = Vec::new();
@@ -86,6 +87,7 @@ impl<L: Replicated> Gossip<L> {
             self.recent.clear();
             self.version = self.state.version();
         }
+        self.progress = Progress::new(&self.version);
         assert!(
             own.is_none() || self.replica == own,
             "a member counts under the identity that it was granted"

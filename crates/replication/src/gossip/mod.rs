@@ -29,7 +29,7 @@
 //!   a ── Deltas{what you lack} ──────────▶ b
 //! ```
 //!
-//! *Reading order.* `config`, `view`, `message`, `record`, `change`; here the dispatch; then `write`, `round`, `transfer`, `membership`,
+//! *Reading order.* `config`, `view`, `message`, `record`, `change`; here the dispatch; then `write`, `round`, `transfer`, `stream`, `membership`,
 //! `recovery`; `roster` is the catalog's side; `status` is what others may see.
 
 mod change;
@@ -37,12 +37,14 @@ mod config;
 pub mod invariants;
 mod membership;
 mod message;
+mod progress;
 mod recent;
 mod record;
 mod recovery;
 mod roster;
 mod round;
 mod status;
+mod stream;
 mod transfer;
 mod view;
 mod write;
@@ -60,9 +62,11 @@ use keypact_protocol::{
     Request, RequestId, Sink, SnapshotInput, Wire,
 };
 
+use progress::Progress;
 use recent::Recent;
 use record::Meta;
 use round::Pace;
+use stream::Streams;
 use transfer::{Incoming, Outgoing};
 use write::Held;
 
@@ -114,6 +118,8 @@ pub struct Gossip<L: Replicated> {
     fresh: Vec<Bytes>,
     incoming: Option<Incoming>,
     outgoing: BTreeMap<NodeId, Outgoing>,
+    streams: Streams<L>,
+    progress: Progress,
     transfers_begun: u64,
     /// What a member had when it was first asked: with all of that a newcomer serves.
     target: Option<DotContext>,
@@ -163,7 +169,10 @@ impl<L: Replicated> Protocol for Gossip<L> {
             // The gate knows what is durable; nothing here counts it.
             Input::Durable(_) => {}
             // It may come back at any moment; what it lacks then, its digest says.
-            Input::Unreachable(peer) => drop(self.outgoing.remove(&peer)),
+            Input::Unreachable(peer) => {
+                self.outgoing.remove(&peer);
+                self.streams.abort(&mut self.state, |other, _| other == peer);
+            }
             Input::Snapshot(SnapshotInput::Checkpointed { .. }) => self.on_checkpointed(out),
             Input::Snapshot(_) => unreachable!("no snapshot was asked for"),
             Input::Compact => self.log.compact_wanted = true,
@@ -195,6 +204,26 @@ impl<L: Replicated> Protocol for Gossip<L> {
 }
 
 impl<L: Replicated> Gossip<L> {
+    /// Changes [`Config::acks`]. Waiting writes are judged by the new value from the next digest on.
+    pub fn set_acks(&mut self, acks: usize) {
+        self.config.acks = acks;
+    }
+
+    /// Changes [`Config::checkpoint_after_bytes`], so that a parent can keep it proportional to the size of the state.
+    pub fn set_checkpoint_after_bytes(&mut self, bytes: usize) {
+        self.config.checkpoint_after_bytes = bytes.max(1);
+    }
+
+    /// Lends the state for work that does not change its value, such as freeing discarded copies.
+    ///
+    /// # Panics
+    /// If `work` changes the version.
+    pub fn maintain<R>(&mut self, work: impl FnOnce(&mut L) -> R) -> R {
+        let result = work(&mut self.state);
+        assert!(self.state.version() == self.version, "maintenance creates no events");
+        result
+    }
+
     fn start(&mut self, context: Context, out: &mut impl Sink<Self>) {
         for delivery in core::mem::take(&mut self.again) {
             // Early: its record was read from the disk.
@@ -233,7 +262,14 @@ impl<L: Replicated> Gossip<L> {
             }
             Body::Part { stamp, transfer, index, count, delta } => {
                 self.observe(stamp, context.wall_ms);
-                self.on_part(from, (transfer, index, count), delta, context.now_ns, out);
+                if L::STREAMED {
+                    self.on_stream_part(from, (transfer, index, count), delta, context, out);
+                } else {
+                    self.on_part(from, (transfer, index, count), delta, context.now_ns, out);
+                }
+            }
+            Body::Next { transfer, index } if L::STREAMED => {
+                self.on_stream_next(from, (transfer, index), context.now_ns, out);
             }
             Body::Next { transfer, index } => self.on_next(from, transfer, index, context.now_ns, out),
             Body::View(_) => unreachable!("looked at above"),
@@ -295,7 +331,8 @@ impl<L: Replicated> Gossip<L> {
     fn keep_log_short(&mut self, out: &mut impl Sink<Self>) {
         let long = self.log.bytes_since_checkpoint >= self.config.checkpoint_after_bytes;
         let worth_it = self.log.compact_wanted && self.log.last_append > self.log.checkpointed;
-        if self.log.pending.is_some() || !(long || worth_it) {
+        // A checkpoint would release the logged parts of a repair that has not committed yet.
+        if self.log.pending.is_some() || self.streams.source().is_some() || !(long || worth_it) {
             return;
         }
         assert!(self.log.last_append >= self.log.checkpointed, "a checkpoint covers what was written");
@@ -307,9 +344,12 @@ impl<L: Replicated> Gossip<L> {
     }
 
     fn meta(&self) -> Bytes {
-        assert!(self.held.back().is_none_or(|held| held.index == self.index), "what is held comes last");
-        let mut state = Vec::new();
-        self.state.encode(&mut state);
+        let (mut state, mut held) = (Vec::new(), Vec::new());
+        if !L::STREAMED {
+            assert!(self.held.back().is_none_or(|held| held.index == self.index), "what is held comes last");
+            self.state.encode(&mut state);
+            held.extend(self.held.iter().map(|held| held.change.clone()));
+        }
         let meta = Meta {
             folder: self.folder,
             view: self.view.clone(),
@@ -317,7 +357,7 @@ impl<L: Replicated> Gossip<L> {
             serving: self.serving,
             stamp: self.clock.last(),
             index: self.index,
-            held: self.held.iter().map(|held| held.change.clone()).collect(),
+            held,
             state: Bytes::from(state),
         };
         let mut out = Vec::new();

@@ -13,7 +13,7 @@ use super::membership::Spent;
 use super::recent::Recent;
 use super::record::{Meta, Record};
 use super::round::Pace;
-use super::{Config, Counters, Gossip, Log, View};
+use super::{Config, Counters, Gossip, Log, Progress, Streams, View};
 
 /// A replica on its way back.
 #[derive(Debug)]
@@ -41,7 +41,9 @@ impl<L: Replicated> Recovering<L> {
         if let Some(meta) = checkpoint {
             let bad = |_| error("a checkpoint that is no gossip replica's", Lsn::ZERO);
             let meta = Meta::decode(meta).map_err(bad)?;
-            replica.state = L::decode(meta.state).map_err(bad)?;
+            if !L::STREAMED {
+                replica.state = L::decode(meta.state).map_err(bad)?;
+            }
             replica.version = replica.state.version();
             replica.folder = meta.folder;
             replica.view = meta.view;
@@ -58,7 +60,20 @@ impl<L: Replicated> Recovering<L> {
         Ok(Recovering { replica, parts: Vec::new() })
     }
 
+    /// Installs the state that the parent stored with the checkpoint ([`Replicated::STREAMED`]).
+    ///
+    /// # Panics
+    /// If a record was already replayed.
+    pub fn restore(&mut self, state: L) {
+        assert!(self.replica.log.last_append == Lsn::ZERO, "the checkpoint is loaded before the log");
+        self.replica.version = state.version();
+        self.replica.state = state;
+    }
+
     fn give_again(&mut self, index: u64, change: &Change) {
+        if L::STREAMED {
+            return;
+        }
         let mut bytes = Vec::new();
         change.encode(&mut bytes);
         let delivery = self.replica.delivery(index, Bytes::from(bytes), None);
@@ -71,7 +86,8 @@ impl<L: Replicated> Recovering<L> {
         delta: Bytes,
         lsn: Lsn,
     ) -> Result<(), RecoveryError> {
-        let mut before = core::mem::take(&mut self.parts);
+        // Other deltas are logged between the parts of a streamed repair.
+        let mut before = if parts > 0 { core::mem::take(&mut self.parts) } else { Vec::new() };
         if index <= self.replica.index {
             // The checkpoint has it.
             return Ok(());
@@ -90,6 +106,9 @@ impl<L: Replicated> Recovering<L> {
             let delta = L::Delta::decode(bytes.clone()).map_err(bad)?;
             let events = delta.events();
             self.replica.state.apply(delta);
+            if L::STREAMED {
+                self.replica.log.bytes_since_checkpoint += bytes.len();
+            }
             if may_be_given_on {
                 self.replica.recent.insert(&events, bytes.clone());
             }
@@ -135,6 +154,8 @@ fn blank<L: Replicated>(config: Config, seed: u64) -> Gossip<L> {
         fresh: Vec::new(),
         incoming: None,
         outgoing: BTreeMap::new(),
+        streams: Streams::default(),
+        progress: Progress::default(),
         // Two lives of a replica must not number their transfers alike.
         transfers_begun: seed >> 16,
         target: None,
@@ -188,6 +209,7 @@ impl<L: Replicated> Recover<Gossip<L>> for Recovering<L> {
     fn finish(self) -> Gossip<L> {
         let Recovering { mut replica, .. } = self;
         replica.version = replica.state.version();
+        replica.progress = Progress::new(&replica.version);
         assert!(!replica.serving || replica.row().is_some(), "who serves is in its view");
         assert!(replica.again.len() as u64 <= replica.index, "what is given again has an index");
         replica

@@ -165,6 +165,30 @@ impl Roster {
         true
     }
 
+    /// Removes a member without draining it, because its node is gone. Writes that only it had are lost. Returns whether the view changed.
+    pub fn evict(&mut self, node: NodeId) -> bool {
+        if let Some(known) = self.nodes.get_mut(&node) {
+            known.wanted = false;
+        }
+        let is_member = self.view.row(node).is_some();
+        if is_member {
+            self.remove(node);
+        }
+        is_member
+    }
+
+    /// Whether a member has reported that it holds a full copy.
+    #[must_use]
+    pub fn is_serving(&self, node: NodeId) -> bool {
+        self.heard.get(&node).is_some_and(|heard| heard.serving)
+    }
+
+    /// Changes [`RosterConfig::acks`] and [`RosterConfig::serving_min`].
+    pub fn set_copies(&mut self, acks: usize, serving_min: usize) {
+        self.config.acks = acks;
+        self.config.serving_min = serving_min;
+    }
+
     /// Takes a report. Whether there is a new view.
     pub fn hear(&mut self, from: NodeId, message: &Message, now_ns: u64) -> bool {
         let Body::Report { folder, replica, serving, version, spent } = &message.body else { return false };

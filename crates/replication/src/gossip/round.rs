@@ -64,15 +64,23 @@ impl<L: Replicated> Gossip<L> {
             return;
         }
         self.counters.rounds += 1;
+        if L::STREAMED && idle && self.peers_are_current() {
+            self.recent.clear();
+        }
         let ask = if self.serving && !self.wants_acknowledgement() { Ask::Back } else { Ask::Always };
-        let peers = match &self.incoming {
+        let peers = match self.incoming.as_ref().map(|incoming| incoming.from).or(self.streams.source()) {
             // Whoever is sending goes on; another would begin the same again.
-            Some(incoming) => Vec::from([incoming.from]),
+            Some(source) => Vec::from([source]),
             None => self.pick_peers(self.config.fan_out),
         };
         for peer in peers {
             self.send_digest(peer, ask, out);
         }
+    }
+
+    fn peers_are_current(&self) -> bool {
+        let mut peers = self.view.members.iter().filter(|row| row.node != self.config.id);
+        peers.all(|row| self.progress.peer(row.node).is_some_and(|known| known.contains_all(&self.version)))
     }
 
     /// Says what was applied here, once that is durable: who lost it in a crash must not have claimed it.
@@ -121,7 +129,14 @@ impl<L: Replicated> Gossip<L> {
             self.target = Some(version.clone());
             self.serve_if_caught_up(out);
         }
-        let they_lack = self.version.difference(version);
+        let they_lack = if L::STREAMED {
+            self.progress.record(from, version);
+            self.progress
+                .overdue(&self.version, context.now_ns, ns(self.config.interval_ms))
+                .difference(version)
+        } else {
+            self.version.difference(version)
+        };
         let we_lack = !self.version.contains_all(version);
         if !they_lack.is_empty() || we_lack {
             self.pace.news();
@@ -186,6 +201,7 @@ impl<L: Replicated> Gossip<L> {
                 self.counters.redundant += 1;
                 continue;
             }
+            self.streams.mirror(&delta);
             self.state.apply(delta);
             self.version = self.state.version();
             self.recent.insert(&events, bytes.clone());

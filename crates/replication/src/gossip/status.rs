@@ -1,6 +1,7 @@
 //! What others may see of a replica.
 
 use keypact_ordering::clock::{DotContext, ReplicaId};
+use keypact_protocol::NodeId;
 
 use super::change::Replicated;
 use super::{Config, Gossip, View};
@@ -128,6 +129,12 @@ impl<L: Replicated> Gossip<L> {
             || (self.serving && self.view.has_forgotten(&token.difference(&self.version)))
     }
 
+    /// The events that a peer has reported as durable in the current view. Tracked only for [`Replicated::STREAMED`] states.
+    #[must_use]
+    pub fn peer_version(&self, peer: NodeId) -> Option<&DotContext> {
+        self.progress.peer(peer)
+    }
+
     /// The last change that was written.
     #[must_use]
     pub fn index(&self) -> u64 {
@@ -143,7 +150,7 @@ impl<L: Replicated> Gossip<L> {
     /// Transfers under way, in and out.
     #[must_use]
     pub fn transfers_len(&self) -> usize {
-        self.outgoing.len() + usize::from(self.incoming.is_some())
+        self.streams.len() + self.outgoing.len() + usize::from(self.incoming.is_some())
     }
 
     /// What happened since the start.

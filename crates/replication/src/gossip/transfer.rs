@@ -66,6 +66,9 @@ impl<L: Replicated> Gossip<L> {
         now_ns: u64,
         out: &mut impl Sink<Self>,
     ) {
+        if L::STREAMED {
+            return self.send_stream(to, version, now_ns, out);
+        }
         if !self.outgoing.contains_key(&to) {
             if self.outgoing.len() >= self.config.transfers_max {
                 self.counters.refused_full += 1;
@@ -139,6 +142,7 @@ impl<L: Replicated> Gossip<L> {
 
     /// A peer that has what it was sent needs no more of it.
     pub(super) fn close_transfer(&mut self, peer: NodeId, version: &DotContext) {
+        self.close_stream(peer, version);
         if self.outgoing.get(&peer).is_some_and(|outgoing| version.contains_all(&outgoing.claims)) {
             self.outgoing.remove(&peer);
             self.counters.transfers_ended += 1;
@@ -153,7 +157,8 @@ impl<L: Replicated> Gossip<L> {
         self.incoming.take_if(|incoming| stale(incoming.touched_ns));
         let after = self.outgoing.len() + usize::from(self.incoming.is_some());
         assert!(after <= before, "giving up begins nothing");
-        self.counters.transfers_given_up += (before - after) as u64;
+        let streams = self.streams.abort(&mut self.state, |_, active_ns| stale(active_ns));
+        self.counters.transfers_given_up += (before - after + streams) as u64;
     }
 
     pub(super) fn on_part(

@@ -13,6 +13,10 @@ use super::change::{Change, Replicated, Writer};
 use super::config::{DELTAS_MAX, ns};
 use super::{Body, Gossip, Member, Record, Timer};
 
+/// A write that needs acknowledgements is pushed to this many more peers than must acknowledge it. If it reached only dead peers, it and
+/// all writes behind it would wait for a round that happens to pick a live one.
+const SPARE_PEERS: usize = 4;
+
 /// A change that the parent was not yet given.
 #[derive(Debug)]
 pub(super) struct Held {
@@ -44,33 +48,69 @@ impl<L: Replicated> Gossip<L> {
         context: Context,
         out: &mut impl Sink<Self>,
     ) {
-        let row = self.row().copied().filter(|row| self.serving && !row.draining);
-        let Some(row) = row else {
-            let why = self.elsewhere();
-            return refuse(id, why, out);
-        };
-        let refusal = if command.command_len() > self.config.max_command_bytes {
-            Some(Refusal::TooLarge)
-        } else {
-            // The other half is for what peers wrote. Were replicas full of own writes, each would wait for the others to take them.
-            (self.held.len() >= self.config.held_max.div_ceil(2)).then_some(Refusal::Overloaded)
-        };
-        if let Some(why) = refusal {
-            return refuse(id, why, out);
+        let executed = self
+            .admit(command.command_len(), context)
+            .and_then(|writer| self.state.carry_out(Bytes::copy_from_slice(command.command()), writer));
+        match executed {
+            Ok(delta) => self.publish(Some(id), &delta, context, out),
+            Err(why) => refuse(id, why, out),
         }
-        let stamp = self.clock.now(context.wall_ms);
-        let writer = Writer { replica: row.replica, stamp, seed: self.pace.draw() };
-        let delta = match self.state.carry_out(Bytes::copy_from_slice(command.command()), writer) {
-            Ok(delta) => delta,
-            Err(why) => return refuse(id, why, out),
-        };
+    }
+
+    /// Runs a command directly on the state and returns its reply. `command` must return the delta of everything it changed.
+    ///
+    /// The flag tells whether anything changed. If so, and `id` is given, a delivery acknowledges the write later, or
+    /// [`Reply::Uncertain`] reports a timeout. Otherwise nothing follows. The reply may depend on writes that are not durable yet.
+    ///
+    /// # Errors
+    /// This replica does not accept writes, or too many await acknowledgements. `command` was not run.
+    pub fn execute<R>(
+        &mut self,
+        id: Option<RequestId>,
+        context: Context,
+        out: &mut impl Sink<Self>,
+        command: impl FnOnce(&mut L, Writer) -> (R, L::Delta),
+    ) -> Result<(R, bool), Refusal> {
+        let writer = self.admit(0, context)?;
+        let (reply, delta) = command(&mut self.state, writer);
+        if !delta.is_empty() {
+            self.publish(id, &delta, context, out);
+        }
+        Ok((reply, !delta.is_empty()))
+    }
+
+    fn admit(&mut self, command_bytes: usize, context: Context) -> Result<Writer, Refusal> {
+        let row = self.row().copied().filter(|row| self.serving && !row.draining);
+        let Some(row) = row else { return Err(self.elsewhere()) };
+        if command_bytes > self.config.max_command_bytes {
+            return Err(Refusal::TooLarge);
+        }
+        // Half of the queue is reserved for peers' writes. Otherwise replicas full of their own would wait for each other.
+        if self.held.len() >= self.config.held_max.div_ceil(2) {
+            return Err(Refusal::Overloaded);
+        }
         assert!(self.replica == Some(row.replica), "a replica counts under its own identity");
+        Ok(Writer { replica: row.replica, stamp: self.clock.now(context.wall_ms), seed: self.pace.draw() })
+    }
+
+    /// Logs a local mutation and queues it for the peers.
+    fn publish(
+        &mut self,
+        id: Option<RequestId>,
+        delta: &L::Delta,
+        context: Context,
+        out: &mut impl Sink<Self>,
+    ) {
+        self.streams.mirror(delta);
         self.counters.writes += 1;
         self.pace.news();
         let mut bytes = Vec::with_capacity(delta.encoded_len());
         delta.encode(&mut bytes);
         let (events, bytes) = (delta.events(), Bytes::from(bytes));
-        assert!(events.spans().all(|span| span.replica == row.replica), "a command is one replica's event");
+        assert!(
+            events.spans().all(|span| Some(span.replica) == self.replica),
+            "a command is one replica's event"
+        );
         assert!(
             events.is_empty() == delta.is_empty(),
             "what changes something is an event: else nobody would lack it"
@@ -84,11 +124,11 @@ impl<L: Replicated> Gossip<L> {
         }
         self.write_applied(bytes.clone(), 0, out);
         let acks = if events.is_empty() { 0 } else { self.config.acks };
-        let wait = (acks > 0).then(|| {
+        let wait = id.filter(|_| acks > 0).map(|id| {
             let until_ns = context.now_ns.saturating_add(ns(self.config.ack_timeout_ms));
             Wait { id, events, confirmed: Vec::new(), until_ns }
         });
-        let request = if wait.is_some() { None } else { Some(id) };
+        let request = if wait.is_some() { None } else { id };
         self.give(self.index, Change::Join(bytes), request, wait, out);
     }
 
@@ -111,7 +151,11 @@ impl<L: Replicated> Gossip<L> {
         out: &mut impl Sink<Self>,
     ) {
         let mut bytes = Vec::new();
-        change.encode(&mut bytes);
+        if !L::STREAMED {
+            change.encode(&mut bytes);
+        } else if request.is_none() && wait.is_none() {
+            return;
+        }
         let change = Bytes::from(bytes);
         if self.held.is_empty() && wait.is_none() {
             return self.deliver(index, change, request, out);
@@ -122,7 +166,10 @@ impl<L: Replicated> Gossip<L> {
             Some(Wait { id, events: DotContext::new(), confirmed: Vec::new(), until_ns: u64::MAX })
         });
         let first = self.held.is_empty();
-        assert!(self.held.back().is_none_or(|last| last.index + 1 == index), "indices have no gaps");
+        assert!(
+            L::STREAMED || self.held.back().is_none_or(|last| last.index + 1 == index),
+            "indices have no gaps"
+        );
         assert!(!first || wait.is_some(), "nothing waits for nothing");
         self.held.push_back(Held { index, change, wait });
         if first {
@@ -234,27 +281,30 @@ impl<L: Replicated> Gossip<L> {
         if self.fresh.is_empty() {
             return;
         }
-        let mut deltas = core::mem::take(&mut self.fresh);
-        let mut bytes = 0;
-        let fits = deltas.iter().take_while(|delta| {
-            bytes += delta.len();
-            bytes <= self.config.budget_bytes
-        });
-        // The first goes in any case. The rest is found by the digests.
-        let count = fits.count().clamp(1, DELTAS_MAX);
-        deltas.truncate(count);
-        assert!(!deltas.is_empty() && self.row().is_some(), "members write");
+        assert!(self.row().is_some(), "members write");
         let mut count = self.config.push_to;
         if self.config.acks > 0 {
-            // Who drains acknowledges nothing, so as many more are told.
-            count = count.max(self.config.acks + self.view.members.iter().filter(|row| row.draining).count());
+            // Draining members do not acknowledge.
+            let draining = self.view.members.iter().filter(|row| row.draining).count();
+            count = count.max(self.config.acks + draining + SPARE_PEERS);
         }
         let peers = self.pick_peers(count);
         let (stamp, answer) = (self.clock.last(), self.wants_acknowledgement());
-        for peer in peers {
-            self.counters.pushed += 1;
-            let body = Body::Deltas { stamp, deltas: deltas.clone(), answer };
-            out.send(peer, self.message(body));
+        let fresh = core::mem::take(&mut self.fresh);
+        let mut rest = fresh.as_slice();
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fits = rest.iter().take_while(|delta| {
+                bytes += delta.len();
+                bytes <= self.config.budget_bytes
+            });
+            let (deltas, later) = rest.split_at(fits.count().clamp(1, DELTAS_MAX));
+            // Digests find what exceeds the budget. A streamed replica delays such repairs, so it pushes everything.
+            rest = if L::STREAMED { later } else { &[] };
+            for &peer in &peers {
+                self.counters.pushed += 1;
+                out.send(peer, self.message(Body::Deltas { stamp, deltas: deltas.to_vec(), answer }));
+            }
         }
     }
 }
