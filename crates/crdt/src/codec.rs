@@ -118,6 +118,28 @@ impl Codec for i64 {
     }
 }
 
+/// Encodes narrower integers like the 64-bit integer of the same sign.
+macro_rules! widened_codec {
+    ($wide:ty: $($narrow:ty),+) => {$(
+        impl Codec for $narrow {
+            fn put(&self, out: &mut Vec<u8>) {
+                <$wide>::from(*self).put(out);
+            }
+
+            fn take(input: &mut Reader) -> Result<$narrow, DecodeError> {
+                <$wide>::take(input)?.try_into().map_err(|_| DecodeError::new("an integer in its type's range"))
+            }
+
+            fn encoded_len(&self) -> usize {
+                <$wide>::from(*self).encoded_len()
+            }
+        }
+    )+};
+}
+
+widened_codec!(u64: u8, u16, u32);
+widened_codec!(i64: i8, i16, i32);
+
 const fn zigzag(value: i64) -> u64 {
     (value << 1 ^ value >> 63) as u64
 }

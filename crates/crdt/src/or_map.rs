@@ -84,6 +84,20 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> OrMap<K, S> {
 }
 
 impl<E: Ord + Clone + Debug + Codec> OrSet<E> {
+    /// The elements, in order.
+    ///
+    /// ```
+    /// use keypact_crdt::{OrSet, ReplicaId};
+    ///
+    /// let mut set = OrSet::new();
+    /// set.add(7_u32, ReplicaId(1));
+    /// set.add(3, ReplicaId(1));
+    /// assert!(set.iter().eq(&[3, 7]));
+    /// ```
+    pub fn iter(&self) -> impl Iterator<Item = &E> {
+        self.keys()
+    }
+
     /// Adds an element. Also if it is there already: whoever removed it meanwhile shall not have seen this.
     pub fn add(&mut self, element: E, replica: ReplicaId) -> CausalDelta<DotMap<E, DotSet>> {
         let delta = self.update(element, replica, DotSet::renew);

@@ -52,6 +52,12 @@ pub struct Causal<S> {
 }
 
 impl<S: DotStore> Causal<S> {
+    /// An empty state.
+    #[must_use]
+    pub fn new() -> Causal<S> {
+        Causal::default()
+    }
+
     /// What lives.
     #[must_use]
     pub fn store(&self) -> &S {

@@ -2,7 +2,6 @@
 //!
 //! `n1 event e1 [wall=10]` is an event with its stamps by all clocks; `n1 hears e1 e2 [wall=10]` the event e2 of n1 hearing of e1;
 //! `compare e1 e2` what the clocks say of two events; `sees n1 3.2` puts a dot into n1's context, `context n1` shows it.
-#![cfg(feature = "clock")]
 
 use std::collections::BTreeMap;
 

@@ -1,0 +1,4 @@
+//! Interaction scripts, and a comparison with the `crdts` crate.
+
+mod oracle;
+mod scripts;
