@@ -21,6 +21,7 @@ impl<O: Order> Broadcast<O> {
         // Some may wait for what only left members have; the others come again.
         self.held_back.clear();
         self.asked.clear();
+        self.dropped.clear();
         self.gone.clear();
         let view = &self.view;
         // Who comes back says anew what it holds: in between it could have become another.

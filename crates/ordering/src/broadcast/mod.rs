@@ -110,6 +110,8 @@ pub struct Broadcast<O: Order> {
     fresh: Vec<Envelope>,
     /// When a stream's missing messages were last asked for, nanoseconds.
     asked: BTreeMap<ReplicaId, u64>,
+    /// For each stream whose next message did not fit into `held_back`: that message without its body.
+    dropped: BTreeMap<ReplicaId, Envelope>,
     /// Of a stream's first missing message: which members hold it no more.
     gone: BTreeMap<ReplicaId, (u64, Vec<NodeId>)>,
     log: Log,

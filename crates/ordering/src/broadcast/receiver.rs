@@ -2,9 +2,10 @@
 
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use keypact_protocol::{Context, NodeId, Plant, Sink, planted};
 
-use super::{Broadcast, Order, is_next};
+use super::{Broadcast, Order, STREAMS_MAX, is_next};
 use crate::clock::{Dot, ReplicaId};
 use crate::envelope::Envelope;
 
@@ -56,6 +57,9 @@ impl<O: Order> Broadcast<O> {
         } else if self.held_back.len() >= self.config.held_back_max {
             // Whoever sent it has it still.
             self.counters.dropped_full += 1;
+            if self.delivered.is_next(dot) && self.dropped.len() < STREAMS_MAX {
+                self.dropped.insert(dot.replica, Envelope { body: Bytes::new(), ..envelope });
+            }
             if planted(Plant::DroppedCountsAsDelivered) {
                 self.delivered.observe(dot);
             }
@@ -79,6 +83,13 @@ impl<O: Order> Broadcast<O> {
                 changed |= self.release_stream(replica, context, out);
             }
         }
+        // A dropped message is requested again as soon as it could be delivered. Otherwise a member that catches up would wait one
+        // resend timeout for every dependency between streams.
+        let ready = self.dropped.iter().filter(|(_, envelope)| self.is_ready(envelope));
+        for replica in ready.map(|(replica, _)| *replica).collect::<Vec<_>>() {
+            self.dropped.remove(&replica);
+            self.pace.news |= self.asked.remove(&replica).is_some();
+        }
     }
 
     fn release_stream(&mut self, replica: ReplicaId, context: Context, out: &mut impl Sink<Self>) -> bool {
@@ -98,6 +109,7 @@ impl<O: Order> Broadcast<O> {
             }
             let envelope = self.held_back.remove(&dot).expect("it was just seen");
             self.counters.released += 1;
+            self.pace.news |= self.asked.remove(&replica).is_some();
             self.deliver(envelope, None, context.wall_ms, out);
             changed = true;
         }

@@ -58,6 +58,7 @@ impl<O: Order> Recovering<O> {
             peers: BTreeMap::new(),
             fresh: Vec::new(),
             asked: BTreeMap::new(),
+            dropped: BTreeMap::new(),
             gone: BTreeMap::new(),
             log,
             again: Vec::new(),
