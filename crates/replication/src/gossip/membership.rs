@@ -148,6 +148,14 @@ impl<L: Replicated> Gossip<L> {
         self.append(Record::Serving { replica }, 8, out);
     }
 
+    /// Makes a joining replica serve with what it has. For a group in which every full copy was lost.
+    pub fn serve_without_copy(&mut self, out: &mut impl Sink<Self>) {
+        if !self.serving && self.row().is_some() {
+            self.target = Some(DotContext::new());
+            self.serve_if_caught_up(out);
+        }
+    }
+
     pub(super) fn on_report_timer(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         out.set_timer(Timer::Report, now_ns.saturating_add(ns(self.config.report_ms)));
         let replica = self.row().map(|row| row.replica);

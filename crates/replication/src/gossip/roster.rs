@@ -165,6 +165,17 @@ impl Roster {
         true
     }
 
+    /// Lets a draining member take writes again. Returns whether the view changed.
+    pub fn cancel_drain(&mut self, node: NodeId) -> bool {
+        let is_draining = self.view.row(node).is_some_and(|row| row.draining);
+        if is_draining {
+            self.join(node);
+            let resumed = |row: &Member| Member { draining: row.draining && row.node != node, ..*row };
+            self.next_view(self.view.members.iter().map(resumed).collect());
+        }
+        is_draining
+    }
+
     /// Removes a member without draining it, because its node is gone. Writes that only it had are lost. Returns whether the view changed.
     pub fn evict(&mut self, node: NodeId) -> bool {
         if let Some(known) = self.nodes.get_mut(&node) {
@@ -183,10 +194,9 @@ impl Roster {
         self.heard.get(&node).is_some_and(|heard| heard.serving)
     }
 
-    /// Changes [`RosterConfig::acks`] and [`RosterConfig::serving_min`].
-    pub fn set_copies(&mut self, acks: usize, serving_min: usize) {
+    /// Changes [`RosterConfig::acks`].
+    pub fn set_acks(&mut self, acks: usize) {
         self.config.acks = acks;
-        self.config.serving_min = serving_min;
     }
 
     /// Takes a report. Whether there is a new view.
