@@ -1,0 +1,192 @@
+"""Mixed keyspaces on real nodes that are killed, paused and partitioned. Each is judged by its contract."""
+
+import itertools
+import json
+import os
+import random
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from harness import Error, keypact, wait_for
+
+ROUNDS = int(os.environ.get("KEYPACT_CHAOS_ROUNDS", 1))
+SEED = int(os.environ.get("KEYPACT_CHAOS_SEED", 1))
+
+
+def fields(reply):
+    return {name.decode(): value for name, value in zip(reply[::2], reply[1::2], strict=True)}
+
+
+class Client:
+    """Sends each command once, and changes to a random node after an error."""
+
+    def __init__(self, cluster):
+        self.nodes, self.connection = cluster.nodes, None
+
+    def __call__(self, *args):
+        """The outcome (ok, fail or unknown) and the reply."""
+        try:
+            self.connection = self.connection or random.choice(self.nodes).connect()
+        except OSError:
+            return "fail", None
+        try:
+            reply = self.connection(*args)
+        except ConnectionError:  # A timeout is not caught: every command must get an answer.
+            reply = Error("UNCERTAIN")
+        if not isinstance(reply, Error):
+            return "ok", reply
+        assert reply.startswith(("UNCERTAIN", "CLUSTERDOWN", "TRYAGAIN")), (args, reply)
+        self.connection.close()
+        self.connection = None
+        return "unknown" if reply.startswith("UNCERTAIN") else "fail", None
+
+
+class Workload:
+    def __init__(self, name, policy):
+        self.name, self.policy = name, policy.split()
+        self.numbers, self.outcomes = itertools.count(), {"ok": set(), "fail": set(), "unknown": set()}
+
+    def run(self, client, stop):
+        while not stop.wait(0.01):
+            number = next(self.numbers)
+            self.outcomes[self.step(client, number)].add(number)
+
+
+class Linearizable(Workload):
+    def __init__(self, *args):
+        super().__init__(*args)
+        self.events, self.keys = [], set()
+
+    def step(self, client, number):
+        key = f"{self.name}:{number // 100}-{random.randrange(4)}"
+        self.keys.add(key)
+        op = random.choice(["get", "get", "append", "append", "set"])
+        return self.record(client, number, op, key, *([] if op == "get" else [f"{number:0100}"]))
+
+    def record(self, client, process, op, key, *value):
+        written = {"value": value[0]} if value else {}
+        self.events.append({"process": process, "type": "invoke", "op": op, "key": key} | written)
+        outcome, reply = client(op, key, *value)
+        answer = {"value": reply.decode() if isinstance(reply, bytes) else reply}
+        self.events.append({"process": process, "type": outcome} | (answer if outcome == "ok" and op != "set" else {}))
+        return outcome
+
+    def judge(self, cluster):
+        client = Client(cluster)
+        for key in self.keys:
+            wait_for(lambda key=key: self.record(client, next(self.numbers), "get", key) == "ok", key)
+        history = cluster.directory / f"{self.name}.jsonl"
+        history.write_text("\n".join(map(json.dumps, self.events)))
+        keypact("check", "--model", "kv", history)
+        return "linearizable"
+
+
+class GrowingSet(Workload):
+    def step(self, client, number):
+        return client("SADD", f"{self.name}:set", number)[0]
+
+    def members(self, node):
+        found = set(map(int, node.client().smembers(f"{self.name}:set")))
+        assert not found & self.outcomes["fail"], "a write that was refused has taken effect"
+        return found
+
+
+class Asynchronous(GrowingSet):
+    def judge(self, cluster):
+        node = cluster.nodes[0]
+        lost = self.outcomes["ok"] - wait_for(lambda: self.members(node))
+        reported = sum(fields(loss)["entries"] for loss in node("KEYSPACE", "LOSSES", self.name))
+        assert len(lost) <= reported
+        return f"{len(lost)} lost, {reported} reported"
+
+
+class Convergent(GrowingSet):
+    def judge(self, cluster):
+        def converged():
+            first, *others = map(self.members, cluster.nodes)
+            return first >= self.outcomes["ok"] and all(other == first for other in others)
+
+        wait_for(converged, "every replica to hold every acknowledged write")
+        return "converged"
+
+
+def administer(cluster, workloads, stop):
+    """Creates and drops keyspaces, and adds and removes replicas. Returns the subcommands that succeeded."""
+    succeeded = set()
+    for turn, workload in enumerate(itertools.cycle(workloads)):
+        for command in (
+            ("CREATE", f"scratch{turn}", *workload.policy),
+            ("ALTER", workload.name, "REPLICAS", 4 - turn // len(workloads) % 2),
+            ("DROP", f"scratch{turn}"),
+        ):
+            if stop.wait(0.3):
+                return succeeded
+            try:
+                if random.choice(cluster.nodes)("KEYSPACE", *command) == "OK":
+                    succeeded.add(command[0])
+            except OSError:
+                continue
+
+
+def inject(fault, target, cluster, network):
+    if fault == "pause":
+        target.pause()
+        time.sleep(3)
+        target.resume()
+    elif fault == "isolate":
+        network.partition([target], [node for node in cluster.nodes if node is not target])
+        time.sleep(11)
+        network.heal()
+    else:
+        for node in cluster.nodes if fault == "kill all" else [target]:
+            node.kill()
+        time.sleep(2)
+        cluster.start()
+
+
+def wait_for_progress(workloads, tasks):
+    for workload, goal in [(workload, len(workload.outcomes["ok"]) + 200) for workload in workloads]:
+        for task in tasks:
+            assert not task.done(), task.result()
+        wait_for(lambda w=workload, goal=goal: len(w.outcomes["ok"]) >= goal, f"{workload.name} to serve")
+
+
+def test_every_keyspace_keeps_its_contract(network, make_cluster):
+    cluster, rng, stop = (
+        make_cluster(5, network=network, checkpoint_after_bytes=65536),
+        random.Random(SEED),
+        threading.Event(),
+    )
+    workloads = [
+        Linearizable("hashed", "PARTITIONS 4"),
+        Linearizable("ranged", "PARTITIONING range SPLITSIZE 16384"),
+        Linearizable("chained", "REPLICATION chain PARTITIONING ring PARTITIONS 3"),
+        Linearizable("followed", "REPLICATION leader-follower ACKS 1 PARTITIONS 3"),
+        Asynchronous("lossy", "REPLICATION leader-follower ACKS 0"),
+        Convergent("gossiped", "REPLICATION gossip"),
+    ]
+    for workload in workloads:
+        assert cluster.nodes[0]("KEYSPACE", "CREATE", workload.name, *workload.policy) == "OK"
+    with ThreadPoolExecutor(3 * len(workloads) + 1) as pool:
+        tasks = [pool.submit(workload.run, Client(cluster), stop) for workload in 3 * workloads]
+        administrator = pool.submit(administer, cluster, workloads, stop)
+        try:
+            wait_for_progress(workloads, tasks)
+            for _ in range(ROUNDS):
+                for fault in rng.sample(["kill", "pause", "isolate", "kill all"], 4):
+                    target = rng.choice(cluster.nodes)
+                    print(fault, "" if fault == "kill all" else target, flush=True)
+                    inject(fault, target, cluster, network)
+                    wait_for_progress(workloads, tasks)
+                    assert all(node.running for node in cluster.nodes)
+        finally:
+            stop.set()
+    for task in tasks:
+        task.result()
+    for workload in workloads:
+        counts = {outcome: len(numbers) for outcome, numbers in workload.outcomes.items()}
+        print(workload.name, counts, workload.judge(cluster))
+    assert administrator.result() == {"CREATE", "ALTER", "DROP"}
+    assert len(fields(cluster.nodes[0]("KEYSPACE", "INFO", "ranged"))["partitions"]) > 1, "no split happened"
+    cluster.nodes[0].cli("verify")
