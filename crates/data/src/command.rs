@@ -14,6 +14,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use keypact_resp::{Arguments, ErrorReply, Span};
 use smallvec::SmallVec;
 
+use crate::commands::parse::wrong_arity;
 use crate::table::keys::{Movable, has_sort_pattern};
 use crate::table::{self, CommandId, Flags, Spec};
 
@@ -40,14 +41,14 @@ impl Command {
         let name = arguments.get(0).unwrap_or_default();
         let Some(mut spec) = table::find(name) else { return Err(unknown(name, &arguments)) };
         if !spec.takes(arguments.len()) {
-            return Err(wrong_arity(spec));
+            return Err(wrong_arity(spec.name));
         }
         if let Some(sub) = arguments.get(1)
             && spec.flags.contains(Flags::CONTAINER)
         {
             spec = table::find_subcommand(spec.name, sub).ok_or_else(|| unknown_sub(spec, sub))?;
             if !spec.takes(arguments.len()) {
-                return Err(wrong_arity(spec));
+                return Err(wrong_arity(spec.name));
             }
         }
         Ok(Command { spec, arguments, resp3: false })
@@ -68,13 +69,46 @@ impl Command {
         self.resp3 = resp3 && self.spec.min_cluster_version() > 1;
     }
 
-    pub(crate) fn is_resp3(&self) -> bool {
+    /// A command of the internal family. `parts` does not include a name.
+    pub(crate) fn internal(id: CommandId, parts: &[&[u8]]) -> Command {
+        let spec =
+            table::by_id(id).filter(|spec| spec.takes(parts.len() + 1)).expect("a row with this arity");
+        Command { spec, arguments: Arguments::from_parts(&[&[&[][..]], parts].concat()), resp3: false }
+    }
+
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        self.encode(&mut out);
+        out.freeze()
+    }
+
+    /// Whether [`Command::set_resp3`] has asked for the RESP3 shape.
+    #[inline]
+    pub fn is_resp3(&self) -> bool {
         self.resp3
     }
 
     /// Whether the command reads keys that [`Command::keys`] cannot list: `SORT` with a `BY` or `GET` pattern.
     pub fn reads_undeclared_keys(&self) -> bool {
-        matches!(self.spec.name, "sort" | "sort_ro") && has_sort_pattern(&self.arguments)
+        self.any_part(|part| {
+            matches!(part.spec.name, "sort" | "sort_ro") && has_sort_pattern(&part.arguments)
+        })
+    }
+
+    /// Whether the command, or one inside its batch, concerns every partition of the keyspace.
+    #[inline]
+    pub fn covers_keyspace(&self) -> bool {
+        self.any_part(|part| part.spec.is_keyspace_wide())
+    }
+
+    #[inline]
+    fn any_part(&self, test: fn(&Command) -> bool) -> bool {
+        match self.spec.family {
+            table::Family::Internal => {
+                crate::entry::unpack_batch(self).is_some_and(|(_, parts)| parts.iter().any(test))
+            }
+            _ => test(self),
+        }
     }
 
     /// The argument indices of its keys. A malformed `numkeys` or `STREAMS` list contributes none.
@@ -276,13 +310,8 @@ fn unknown_sub(spec: &Spec, sub: &[u8]) -> ErrorReply {
     ErrorReply::err(format!("unknown subcommand '{}'. Try {container} HELP.", printed(sub, MAX_ECHO_BYTES)))
 }
 
-#[cold]
-fn wrong_arity(spec: &Spec) -> ErrorReply {
-    ErrorReply::err(format!("wrong number of arguments for '{}' command", spec.name))
-}
-
 /// At most `limit` bytes of client text, up to a zero byte, where C strings end.
-fn printed(text: &[u8], limit: usize) -> String {
+pub(crate) fn printed(text: &[u8], limit: usize) -> String {
     let end = text.iter().take(limit).position(|&byte| byte == 0).unwrap_or(text.len().min(limit));
     String::from_utf8_lossy(&text[..end]).into_owned()
 }

@@ -62,10 +62,10 @@ pub fn list(arguments: &Arguments) -> Value {
         Value::Array(TABLE.iter().filter(wanted).map(|spec| Value::bulk(spec.name)).collect())
     };
     let (Some(filter), Some(value)) = (arguments.get(3), arguments.get(4)) else {
-        return if arguments.len() == 2 { names(&|_| true) } else { Value::Error(crate::strings::SYNTAX) };
+        return if arguments.len() == 2 { names(&|_| true) } else { Value::Error(crate::commands::SYNTAX) };
     };
     if !arguments.get(2).unwrap_or_default().eq_ignore_ascii_case(b"filterby") || arguments.len() != 5 {
-        return Value::Error(crate::strings::SYNTAX);
+        return Value::Error(crate::commands::SYNTAX);
     }
     if filter.eq_ignore_ascii_case(b"pattern") {
         let pattern = value.to_ascii_lowercase();
@@ -75,7 +75,7 @@ pub fn list(arguments: &Arguments) -> Value {
     } else if filter.eq_ignore_ascii_case(b"module") {
         names(&|_| false)
     } else {
-        Value::Error(crate::strings::SYNTAX)
+        Value::Error(crate::commands::SYNTAX)
     }
 }
 

@@ -12,27 +12,33 @@
 //! Invariant: nothing here reads a clock, draws a random number of its own, or depends on the order in which a hash
 //! table happens to keep things.
 
+pub mod blocking;
 mod command;
 mod commands;
 pub mod convergent;
 pub mod describe;
-mod expire;
+pub mod entry;
+mod events;
 mod extended;
-mod generic;
+mod float;
 pub mod glob;
 mod integer;
-mod numbers;
 mod partition;
-mod scan;
 pub mod script;
+mod snapshot;
 mod store;
-mod strings;
 pub mod table;
+mod types;
 
 pub use command::{Command, DecodeError};
+pub use commands::key_range::KeyRangeQuery;
+pub use commands::scan::CURSOR_BITS;
+pub use events::{EventClasses, KeyEvent};
+pub use partition::evaluation::Savepoint;
+pub use partition::services::Statistics;
 pub use partition::{Limits, Partition, is_listing};
-pub use scan::CURSOR_BITS;
+pub use snapshot::load::{LoadError, Loader};
+pub use snapshot::{MAX_CHUNK_BYTES, SnapshotMeta};
+pub use store::eviction::EvictionPolicy;
 pub use store::listing::ListingId;
-pub use store::load::{LoadError, Loader};
-pub use store::snapshot::{MAX_CHUNK_BYTES, SnapshotMeta};
 pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};

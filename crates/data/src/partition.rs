@@ -1,15 +1,18 @@
 //! One partition: the state that replicas agree on, and the two ways in.
 
-use core::cell::Cell;
+pub(crate) mod context;
+pub(crate) mod evaluation;
+pub(crate) mod services;
 
 use bytes::Bytes;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use crate::command::Command;
+use crate::snapshot::{Snapshot, SnapshotMeta, records};
 use crate::store::Store;
 use crate::store::listing::ListingId;
-use crate::store::snapshot::SnapshotMeta;
-use crate::table::{self, Flags, Handler};
+use crate::table::Flags;
+pub(crate) use context::{View, Write};
 
 /// What handlers return. An error changes nothing.
 pub(crate) type Reply = Result<Value, ErrorReply>;
@@ -20,8 +23,6 @@ const EXPIRED_PER_APPLY: usize = 16;
 const EXPIRED_PER_SKIP: usize = 256;
 /// Entries of a flushed keyspace that one applied command frees.
 const FREED_PER_APPLY: usize = 64;
-/// Expired keys that `DBSIZE` is willing to leave out; beyond, they are counted until they are removed.
-const MAX_EXPIRED_COUNTED: usize = 65_536;
 
 /// What commands may make a partition hold. Part of its state, as it decides which commands fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,8 +51,8 @@ pub struct Partition {
     pub(crate) store: Store,
     pub(crate) applied_index: u64,
     pub(crate) applied_stamp_ms: u64,
-    /// How many random choices reads have made. No part of the state.
-    draws: Cell<u64>,
+    evaluation: Option<evaluation::Evaluation>,
+    finished_hash: Option<(u64, u64)>,
     /// What the snapshot before the last one said it had applied, for a planted bug.
     #[cfg(feature = "plant")]
     pub(crate) earlier_snapshot_index: u64,
@@ -78,7 +79,8 @@ impl Partition {
             store,
             applied_index,
             applied_stamp_ms,
-            draws: Cell::new(0),
+            evaluation: None,
+            finished_hash: None,
             #[cfg(feature = "plant")]
             earlier_snapshot_index: 0,
         }
@@ -91,22 +93,34 @@ impl Partition {
     /// # Panics
     /// If the index does not rise or the stamp falls: the log would be broken. If the command is the node's own.
     pub fn apply(&mut self, index: u64, stamp_ms: u64, seed: u64, command: &Command) -> Value {
-        self.advance(index, stamp_ms, EXPIRED_PER_APPLY);
-        self.store.free(FREED_PER_APPLY);
-        match command.spec().handler {
-            Handler::Mutate(handler) => {
-                let mut write = Write { store: &mut self.store, stamp_ms, seed };
-                table::reply(handler(&mut write, command.arguments()))
-            }
-            Handler::Read(_) => self.read(stamp_ms, command),
-            Handler::Node => panic!("{:?} belongs to the node, not to a log", command.spec()),
+        if command.spec().min_cluster_version() > 1 {
+            self.store.changed_index.get_or_insert(self.applied_index);
         }
+        // Script effects must find the state that they were evaluated against, so their expiry pass comes afterwards.
+        let is_effects = command.id() == crate::commands::internal::EFFECTS;
+        self.advance(index, stamp_ms);
+        if !is_effects {
+            self.store.remove_expired(stamp_ms, EXPIRED_PER_APPLY);
+        }
+        let reply = Write::new(&mut self.store, index, stamp_ms, seed).execute(command);
+        if is_effects {
+            self.store.remove_expired(stamp_ms, EXPIRED_PER_SKIP);
+        }
+        self.finish_entry();
+        reply
+    }
+
+    /// Executes an internal entry such as [`crate::entry::set_range`] without a log index. Every replica must do the
+    /// same before its first entry.
+    pub fn initialize(&mut self, command: &Command) -> Value {
+        self.store.changed_index = Some(self.applied_index);
+        Write::new(&mut self.store, self.applied_index, self.applied_stamp_ms, 0).execute(command)
     }
 
     /// Looks at what the next few commands will change, given their first keys: together this waits for memory once where one after the other would
     /// each time. It changes nothing, and nobody has to call it. With two million keys a node's work for a `SET` is a tenth less.
     pub fn look_ahead<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        self.store.look_ahead(keys);
+        self.store.prefetch(keys);
     }
 
     /// Takes note of an entry without a command: a no-op, or a tick that moves time on.
@@ -114,8 +128,9 @@ impl Partition {
     /// # Panics
     /// As [`Partition::apply`].
     pub fn skip(&mut self, index: u64, stamp_ms: u64) {
-        self.advance(index, stamp_ms, EXPIRED_PER_SKIP);
-        self.store.free(FREED_PER_APPLY);
+        self.advance(index, stamp_ms);
+        self.store.remove_expired(stamp_ms, EXPIRED_PER_SKIP);
+        self.finish_entry();
     }
 
     /// Answers a read from all that is applied. Which keys are there the last stamp decides, so that no later reader with another clock sees
@@ -126,39 +141,39 @@ impl Partition {
     /// If the command is not a read.
     #[inline]
     pub fn read(&self, wall_ms: u64, command: &Command) -> Value {
-        self.read_as_of(self.applied_stamp_ms, wall_ms, command)
+        self.store.local.observe_time(wall_ms);
+        self.store.local.reply_bytes.set(0);
+        self.view(wall_ms).execute(command)
     }
 
     #[inline]
-    fn read_as_of(&self, at_ms: u64, wall_ms: u64, command: &Command) -> Value {
-        let Handler::Read(handler) = command.spec().handler else {
-            panic!("{:?} is not a read", command.spec());
-        };
-        let now_ms = wall_ms.max(at_ms);
-        let (store, draws) = (&self.store, &self.draws);
-        let view = View { store, at_ms, now_ms, applied_index: self.applied_index, draws };
-        table::reply(handler(&view, command.arguments()))
+    pub(crate) fn view(&self, wall_ms: u64) -> View<'_> {
+        let at_ms = self.applied_stamp_ms;
+        View { store: &self.store, at_ms, now_ms: wall_ms.max(at_ms), resp3: false, counted: false }
     }
 
     /// Begins to answer a `KEYS` as of `at_ms` and of this moment, in slices ([`Partition::go_on_listing`]), whatever is
-    /// written meanwhile. `None` if four are under way: each keeps what writes change.
+    /// written meanwhile. `None` during a split, or if four are under way: each keeps what writes change.
     ///
     /// # Panics
     /// If the command is another one ([`is_listing`]).
     pub fn begin_listing(&mut self, at_ms: u64, command: &Command) -> Option<ListingId> {
         assert!(is_listing(command), "{:?} lists no keys", command.spec());
-        self.store.begin_listing(argument(command.arguments(), 1), at_ms)
+        if self.store.scope.splitting {
+            return None;
+        }
+        self.store.listings.begin(argument(command.arguments(), 1), at_ms)
     }
 
     /// Goes on with the oldest listing, until it has looked at so many `entries` and the rest of a bucket; its answer if
-    /// it has all. `FLUSHALL` makes listings read what is left in one go.
+    /// it has all.
     pub fn go_on_listing(&mut self, entries: usize) -> Option<(ListingId, Value)> {
-        self.store.go_on_listing(entries)
+        self.store.listings.advance(entries, &self.store.contents, &mut self.store.garbage)
     }
 
     /// Whether a listing is under way. O(1).
     pub fn is_listing(&self) -> bool {
-        self.store.is_listing()
+        !self.store.listings.is_empty()
     }
 
     /// Whether a deadline of a key that this read touches lies after the applied stamp, at or before `wall_ms`. A strong
@@ -166,15 +181,18 @@ impl Partition {
     /// O(log n) if nothing expires up to `wall_ms`, which is nearly always.
     pub fn read_meets_deadline(&self, command: &Command, wall_ms: u64) -> bool {
         let Some(after) = self.applied_stamp_ms.checked_add(1) else { return false };
-        if after > wall_ms || !self.store.deadlines.any_in(after, wall_ms) {
+        if after > wall_ms || !self.store.contents.deadlines.any_in(after, wall_ms) {
             return false;
         }
-        if command.spec().flags.contains(Flags::KEYSPACE) {
+        if command.spec().flags.contains(Flags::KEYSPACE) || command.reads_undeclared_keys() {
             return true;
         }
-        command
-            .keys()
-            .any(|key| self.store.deadline_of(key).is_some_and(|at| (after..=wall_ms).contains(&at)))
+        command.keys().any(|key| {
+            self.store
+                .find(key)
+                .and_then(|slot| slot.deadline())
+                .is_some_and(|at| (after..=wall_ms).contains(&at))
+        })
     }
 
     /// Whether some key, removed or not, has a deadline at or before `at_ms`. O(1) in practice.
@@ -185,7 +203,7 @@ impl Partition {
     /// The earliest deadline among keys that are not yet removed. The node commits a tick when it has passed and nothing
     /// else is proposed; each tick removes up to 256 expired keys.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.store.deadlines.first()
+        self.store.contents.deadlines.first()
     }
 
     /// Index of the last applied entry; 0 before the first.
@@ -202,39 +220,39 @@ impl Partition {
 
     /// Number of keys, with those that have expired but are not yet removed.
     pub fn len(&self) -> usize {
-        self.store.len()
+        self.store.contents.len()
     }
 
     /// Whether there is no key.
     pub fn is_empty(&self) -> bool {
-        self.store.len() == 0
+        self.store.contents.len() == 0
     }
 
     /// Roughly what keys, values and their tables take, in bytes. O(1). The same on all replicas.
     pub fn memory_bytes(&self) -> u64 {
-        self.store.memory_bytes()
+        self.store.contents.memory_bytes()
     }
 
     /// A hash of all keys, values and deadlines, whatever their order. O(n) in bytes. Index and stamp are not in it.
     pub fn state_hash(&self) -> u64 {
-        self.store.state_hash()
+        self.store.contents.iter().map(records::entry_hash).fold(0, u64::wrapping_add)
     }
 
     /// Takes the place of another state: that one's memory is freed bit by bit, as after `FLUSHALL`. At once it would stop
-    /// the world for about a second with two million keys.
+    /// the world for about a second with two million keys. Local settings and statistics carry over.
     pub fn replace(&mut self, old: Partition) {
-        self.store.replace(old.store);
+        self.store.inherit(old.store);
     }
 
     /// Frees up to `entries` entries of what `FLUSHALL` has thrown away; whether there are more. `apply` does this too;
     /// an idle node may call it.
     pub fn reclaim(&mut self, entries: usize) -> bool {
-        self.store.free(entries)
+        self.store.garbage.free(entries)
     }
 
     /// Whether [`Partition::reclaim`] has something to free. O(1).
     pub fn has_discarded(&self) -> bool {
-        self.store.has_discarded()
+        !self.store.garbage.is_empty()
     }
 
     /// Starts a snapshot of the state as it is now. Reads and writes go on; what they change is kept aside until it has
@@ -249,14 +267,19 @@ impl Partition {
             hash_key: self.store.hash_key,
             limits: self.store.limits,
         };
-        self.store.begin_snapshot(meta);
+        assert!(self.store.snapshot.is_none(), "one snapshot at a time");
+        self.store.snapshot = Some(Box::new(Snapshot::new(meta, &self.store)));
         meta
     }
 
     /// The next chunk of the snapshot, at most `max_bytes` (and at most [`crate::MAX_CHUNK_BYTES`]) long; `None` after
-    /// the last one, or if there is no snapshot. Encodes whole buckets, one at a time, until there is enough.
+    /// the last one, or if there is no snapshot.
     pub fn next_chunk(&mut self, max_bytes: usize) -> Option<Bytes> {
-        self.store.next_chunk(max_bytes)
+        assert!(self.evaluation.is_none(), "a snapshot must not see evaluated writes");
+        let store = &mut self.store;
+        let chunk = store.snapshot.as_mut()?.next_chunk(max_bytes, &store.contents, &mut store.garbage);
+        store.snapshot.take_if(|snapshot| snapshot.is_finished());
+        Some(chunk)
     }
 
     /// Gives the snapshot up.
@@ -266,7 +289,7 @@ impl Partition {
 
     /// How many entries of the snapshot under way are encoded, and how many it will have; `None` if there is none. O(1).
     pub fn snapshot_progress(&self) -> Option<(u64, u64)> {
-        self.store.snapshot_progress()
+        self.store.snapshot.as_ref().map(|snapshot| snapshot.progress())
     }
 
     /// Checks what must hold between the parts of the state. O(n): for tests and simulators.
@@ -292,7 +315,8 @@ impl Partition {
         }
     }
 
-    fn advance(&mut self, index: u64, stamp_ms: u64, expired: usize) {
+    fn advance(&mut self, index: u64, stamp_ms: u64) {
+        assert!(self.evaluation.is_none(), "nothing is applied during an evaluation");
         assert!(index > self.applied_index, "an entry is applied once: {index} after {}", self.applied_index);
         assert!(
             stamp_ms >= self.applied_stamp_ms,
@@ -301,57 +325,23 @@ impl Partition {
         );
         self.applied_index = index;
         self.applied_stamp_ms = stamp_ms;
-        self.store.remove_expired(stamp_ms, expired);
+        self.store.changed = false;
+    }
+
+    #[inline]
+    fn finish_entry(&mut self) {
+        if let (true, Some(index)) = (self.store.changed, &mut self.store.changed_index) {
+            *index = self.applied_index;
+        }
+        if self.has_discarded() {
+            self.reclaim(FREED_PER_APPLY);
+        }
     }
 }
 
 /// Whether this is the command that [`Partition::begin_listing`] answers.
 pub fn is_listing(command: &Command) -> bool {
     command.spec().name == "keys"
-}
-
-/// What a read sees.
-pub(crate) struct View<'a> {
-    pub(crate) store: &'a Store,
-    pub(crate) at_ms: u64,
-    /// What is left of a key's time is counted from here; not before `at_ms`.
-    pub(crate) now_ms: u64,
-    applied_index: u64,
-    draws: &'a Cell<u64>,
-}
-
-impl View<'_> {
-    /// The value of a key that is there.
-    #[inline]
-    pub(crate) fn value(&self, key: &[u8]) -> Option<Bytes> {
-        self.store.visible(self.store.locate(key), key, self.at_ms).map(|slot| slot.value())
-    }
-
-    /// A number that the state, the time and the count of such draws decide.
-    pub(crate) fn draw(&self) -> u64 {
-        let count = self.draws.get();
-        self.draws.set(count.wrapping_add(1));
-        let mut seed = [0; 24];
-        seed[..8].copy_from_slice(&self.at_ms.to_le_bytes());
-        seed[8..16].copy_from_slice(&self.applied_index.to_le_bytes());
-        seed[16..].copy_from_slice(&count.to_le_bytes());
-        self.store.hash(&seed)
-    }
-
-    /// Keys that are there, as `DBSIZE` counts them.
-    pub(crate) fn count(&self) -> usize {
-        let expired = self.store.deadlines.count_until(self.at_ms, MAX_EXPIRED_COUNTED);
-        self.store.len() - expired
-    }
-}
-
-/// What a write works on.
-pub(crate) struct Write<'a> {
-    pub(crate) store: &'a mut Store,
-    pub(crate) stamp_ms: u64,
-    /// For commands that choose at random; none of today's does.
-    #[expect(dead_code, reason = "the entry's seed has its place before the first command that uses it")]
-    pub(crate) seed: u64,
 }
 
 /// A reply's arguments by index: [`Command`] has checked how many there are.

@@ -1,48 +1,52 @@
-//! Keys in buckets, their deadlines, and what the two weigh.
+//! A partition's keys, and the one path by which they change.
 //!
-//! A key's place is decided by a keyed stable hash: [`BUCKETS`] buckets, and within one a 32-bit tag. Each bucket is a
-//! hash table that grows alone, so that growth stops the world for one bucket's length at most. Key and value lie in
-//! one allocation behind a 48-byte slot.
+//! A keyed hash places each key in one of [`BUCKETS`] buckets and gives it a 32-bit tag. Each bucket is a hash table
+//! that grows alone, so a resize pauses for one bucket at most.
 //!
-//! Memory with 16-byte keys and 64-byte values, in an allocator with 16-byte steps: 96 bytes for key and value, 56 to 112
-//! for the slot at a load between 7/8 and 7/16, and 32 more once the value has been read (the shared count that lets a
-//! reply hold the value without a copy): 170 bytes a key on average, 200 after a read. A deadline adds about 30.
+//! Every write is a [`Store::replace`], a [`Store::modify`] or a [`Store::clear`]. These keep the indexes and memory
+//! totals, save the old entry for walks or the undo log, invalidate watches and report ready keys.
 
-mod before;
+mod bucket;
+pub(crate) mod contents;
 mod deadlines;
+pub(crate) mod eviction;
+pub(crate) mod garbage;
+mod journal;
 pub(crate) mod listing;
-pub(crate) mod load;
+pub(crate) mod local;
+pub(crate) mod scope;
 pub(crate) mod slot;
-pub(crate) mod snapshot;
+pub(crate) mod walk;
+pub(crate) mod watches;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
-use hashbrown::HashTable;
-use hashbrown::hash_table::Entry;
-use keypact_resp::Value;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use smallvec::SmallVec;
-use xxhash_rust::xxh3::{xxh3_64_with_secret, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64_with_secret;
 
+use crate::events::{Class, KeyEvent};
 use crate::partition::Limits;
-use deadlines::Deadlines;
-use listing::{ListingId, Listings};
+use crate::snapshot::Snapshot;
+use crate::snapshot::records::Records;
+use crate::types::Kind;
+use contents::Contents;
+use garbage::Garbage;
+use listing::Listings;
+use local::Local;
+use scope::Scope;
 use slot::Slot;
-use snapshot::Snapshot;
+use walk::{Saved, Walk};
+use watches::Watches;
 
-/// Buckets of a partition. With ten million keys a bucket has ten thousand, and grows in about a tenth of a millisecond.
+/// With ten million keys, a bucket has ten thousand.
 pub(crate) const BUCKETS: usize = 1024;
-/// What a slot takes in its table at average load, what an allocation takes beside its bytes, and what rounding adds.
-const ENTRY_BYTES: u64 = 96;
-/// What a deadline takes in its index.
-const DEADLINE_BYTES: u64 = 32;
-/// XXH3 wants at least 136 bytes of secret.
+/// XXH3 needs at least 136 bytes of secret.
 const SECRET_BYTES: usize = 192;
-
-/// So many entries are looked at together, before each by itself.
-pub(crate) const TOGETHER: usize = 16;
-
-pub(crate) type Bucket = HashTable<Slot>;
+/// The number of entries whose cache misses are overlapped.
+pub(crate) const PREFETCH: usize = 16;
 
 /// Where a key belongs. Orders keys the same way on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -64,317 +68,295 @@ impl Location {
     }
 }
 
-pub(crate) struct Store {
-    pub(crate) hash_key: [u8; 16],
-    pub(crate) limits: Limits,
-    secret: Box<[u8; SECRET_BYTES]>,
-    buckets: Box<[Bucket]>,
-    pub(crate) deadlines: Deadlines,
-    len: usize,
-    /// Bytes of keys and values.
-    payload_bytes: u64,
-    snapshot: Option<Box<Snapshot>>,
-    listings: Listings,
-    /// Flushed, waiting to be freed bit by bit.
-    discarded: Vec<Bucket>,
-    freeing: Option<hashbrown::hash_table::IntoIter<Slot>>,
-}
+/// The keyed hash function that places keys.
+#[derive(Clone)]
+pub(crate) struct KeyHasher(Arc<[u8; SECRET_BYTES]>);
 
-impl Store {
-    pub(crate) fn new(hash_key: [u8; 16], limits: Limits) -> Store {
-        let mut seed = [0; 32];
+impl KeyHasher {
+    pub(crate) fn new(hash_key: [u8; 16]) -> KeyHasher {
+        let (mut seed, mut secret) = ([0; 32], [0; SECRET_BYTES]);
         seed[..16].copy_from_slice(&hash_key);
-        let mut secret = Box::new([0; SECRET_BYTES]);
-        ChaCha8Rng::from_seed(seed).fill_bytes(secret.as_mut_slice());
-        Store {
-            hash_key,
-            limits,
-            secret,
-            buckets: empty_buckets().into_boxed_slice(),
-            deadlines: Deadlines::default(),
-            len: 0,
-            payload_bytes: 0,
-            snapshot: None,
-            listings: Listings::default(),
-            discarded: Vec::new(),
-            freeing: None,
-        }
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.len
-    }
-
-    pub(crate) fn memory_bytes(&self) -> u64 {
-        self.payload_bytes + self.len as u64 * ENTRY_BYTES + self.deadlines.len() as u64 * DEADLINE_BYTES
-    }
-
-    /// The keyed hash of these bytes.
-    #[inline]
-    pub(crate) fn hash(&self, bytes: &[u8]) -> u64 {
-        xxh3_64_with_secret(bytes, self.secret.as_slice())
+        ChaCha8Rng::from_seed(seed).fill_bytes(&mut secret);
+        KeyHasher(Arc::new(secret))
     }
 
     #[inline]
     pub(crate) fn locate(&self, key: &[u8]) -> Location {
-        let hash = self.hash(key);
+        let hash = xxh3_64_with_secret(key, self.0.as_slice());
         Location { bucket: (hash >> 32) as u16 % BUCKETS as u16, tag: hash as u32 }
+    }
+}
+
+pub(crate) struct Store {
+    pub(crate) hash_key: [u8; 16],
+    pub(crate) limits: Limits,
+    hasher: KeyHasher,
+    pub(crate) contents: Contents,
+    pub(crate) scope: Scope,
+    pub(crate) watches: Watches,
+    /// Stamp time minus Unix time. Deadlines are in stamp time.
+    pub(crate) clock_offset_ms: u64,
+    /// The index of the last entry that changed anything. `None` until the first version 2 entry, since version 1
+    /// snapshots do not have it.
+    pub(crate) changed_index: Option<u64>,
+    /// Whether anything has changed since this was last reset.
+    pub(crate) changed: bool,
+    /// The time of the write in progress.
+    pub(crate) now_ms: u64,
+    pub(crate) snapshot: Option<Box<Snapshot>>,
+    /// A state hash in progress, with its index.
+    pub(crate) hashing: Option<Box<(u64, Records)>>,
+    pub(crate) listings: Listings,
+    journal: Vec<journal::Frame>,
+    pub(crate) garbage: Garbage,
+    pub(crate) local: Local,
+}
+
+impl Store {
+    pub(crate) fn new(hash_key: [u8; 16], limits: Limits) -> Store {
+        Store {
+            hash_key,
+            limits,
+            hasher: KeyHasher::new(hash_key),
+            contents: Contents::default(),
+            scope: Scope::default(),
+            watches: Watches::default(),
+            clock_offset_ms: 0,
+            changed_index: None,
+            changed: false,
+            now_ms: 0,
+            snapshot: None,
+            hashing: None,
+            listings: Listings::default(),
+            journal: Vec::new(),
+            garbage: Garbage::default(),
+            local: Local::default(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn locate(&self, key: &[u8]) -> Location {
+        self.hasher.locate(key)
     }
 
     /// The entry of `key`, expired or not.
-    #[inline]
-    fn find(&self, at: Location, key: &[u8]) -> Option<&Slot> {
-        self.buckets[usize::from(at.bucket)].find(spread(at.tag), |slot| slot.is(at.tag, key))
+    pub(crate) fn find(&self, key: &[u8]) -> Option<&Slot> {
+        self.contents.find(self.locate(key), key)
     }
 
-    /// The entry of `key` for whoever asks at `at_ms`.
+    /// The entry of `key`, unless it has expired at `at_ms`.
     #[inline]
     pub(crate) fn visible(&self, at: Location, key: &[u8], at_ms: u64) -> Option<&Slot> {
-        self.find(at, key).filter(|slot| slot.is_visible(at_ms))
+        self.contents.find(at, key).filter(|slot| slot.is_visible(at_ms))
     }
 
-    pub(crate) fn deadline_of(&self, key: &[u8]) -> Option<u64> {
-        self.find(self.locate(key), key)?.deadline()
-    }
-
-    /// Looks at the entries of these keys, so that whoever needs them next finds them in the processor's caches. One by one each would be
-    /// waited for four times, a hundred nanoseconds each; here each step waits for all at once.
-    pub(crate) fn look_ahead<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        let places: SmallVec<[Location; TOGETHER]> = keys.map(|key| self.locate(key)).collect();
-        let buckets = places.iter().map(|at| &self.buckets[usize::from(at.bucket)]);
-        core::hint::black_box(buckets.clone().map(Bucket::len).sum::<usize>());
-        let slots: SmallVec<[&Slot; TOGETHER]> = buckets
-            .zip(&places)
-            .filter_map(|(bucket, at)| bucket.find(spread(at.tag), |slot| slot.tag() == at.tag))
+    /// Loads these keys' entries into the processor's cache, one level at a time, so that the misses overlap.
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        let places: SmallVec<[Location; PREFETCH]> = keys.map(|key| self.locate(key)).collect();
+        let buckets = places.iter().map(|at| (self.contents.bucket(at.bucket.into()), at.tag));
+        core::hint::black_box(buckets.clone().fold(0, |sum, (bucket, tag)| sum ^ bucket.prefetch(tag)));
+        let slots: SmallVec<[&Slot; PREFETCH]> = buckets
+            .filter_map(|(bucket, tag)| bucket.iter_from(tag).next().filter(|slot| slot.tag() == tag))
             .collect();
-        slot::look_at(&slots);
+        slot::prefetch(&slots);
     }
 
-    /// Sets a key's value and deadline, whatever was there. Mostly a value is followed by one of the same length: then no memory changes hands.
+    /// Sets a key to a string. A value of the old length is written in place.
     pub(crate) fn set(&mut self, at: Location, key: &[u8], value: &[u8], deadline: Option<u64>) {
-        // Snapshots and listings under way keep what was there.
-        let table = &mut self.buckets[usize::from(at.bucket)];
-        if self.snapshot.as_ref().is_none_or(|snapshot| snapshot.has_passed(at))
-            && self.listings.is_empty()
-            && let Some(slot) = table.find_mut(spread(at.tag), |slot| slot.is(at.tag, key))
-            && slot.overwrite(value)
-        {
-            self.deadlines.replace(slot.deadline(), deadline, at);
-            return slot.set_deadline(deadline);
-        }
-        self.put(at, Slot::new(at.tag, key, value, deadline));
-    }
-
-    /// Puts an entry at its key, in the place of any before it.
-    pub(crate) fn put(&mut self, at: Location, slot: Slot) {
-        assert!(slot.tag() == at.tag, "the slot is of this location");
-        self.payload_bytes += slot.payload_bytes();
-        if let Some(deadline) = slot.deadline() {
-            self.deadlines.insert(deadline, at);
-        }
-        let table = &mut self.buckets[usize::from(at.bucket)];
-        let old = match table.entry(spread(at.tag), |other| other.is(at.tag, slot.key()), Slot::table_hash) {
-            Entry::Occupied(mut entry) => Some(core::mem::replace(entry.get_mut(), slot)),
-            Entry::Vacant(entry) => {
-                if let Some(snapshot) = &mut self.snapshot {
-                    snapshot.preserve_absence(at, slot.key_bytes());
-                }
-                self.listings.preserve_absence(at, &slot);
-                entry.insert(slot);
-                self.len += 1;
-                None
+        let now_ms = self.now_ms;
+        let overwrite = |slot: &mut Slot| {
+            let fits = slot.kind() == Kind::String
+                && slot.paged().is_none()
+                && slot.inline_value().len() == value.len()
+                && slot.is_visible(now_ms);
+            if fits {
+                slot.overwrite(0, value);
+                slot.set_deadline(deadline);
             }
+            fits
         };
-        if let Some(old) = old {
-            self.retire(at, old);
+        if self.must_save(at, key) || !self.modify(at, key, overwrite) {
+            self.replace(at, key, Some(Slot::inline(key, Kind::String, &[value]).with_deadline(deadline)));
         }
     }
 
-    /// Takes the entry of `key` out; whether there was one, expired or not.
-    pub(crate) fn remove(&mut self, at: Location, key: &[u8]) -> bool {
-        let table = &mut self.buckets[usize::from(at.bucket)];
-        let Ok(entry) = table.find_entry(spread(at.tag), |slot| slot.is(at.tag, key)) else { return false };
-        let (old, _) = entry.remove();
-        self.len -= 1;
-        self.retire(at, old);
-        true
-    }
-
-    /// Changes only the deadline of an entry that is there.
-    ///
-    /// # Panics
-    /// If there is none.
     pub(crate) fn set_deadline(&mut self, at: Location, key: &[u8], deadline: Option<u64>) {
-        let table = &mut self.buckets[usize::from(at.bucket)];
-        let slot = table
-            .find_mut(spread(at.tag), |slot| slot.is(at.tag, key))
-            .expect("the caller has just seen the entry");
-        self.listings.preserve(at, slot);
-        if let Some(snapshot) = &mut self.snapshot {
-            snapshot.preserve(at, slot.clone());
-        }
-        self.deadlines.replace(slot.deadline(), deadline, at);
-        slot.set_deadline(deadline);
+        self.modify(at, key, |slot| {
+            slot.set_deadline(deadline);
+            true
+        });
     }
 
-    /// Accounts for an entry that has just left its bucket.
-    fn retire(&mut self, at: Location, old: Slot) {
-        self.payload_bytes -= old.payload_bytes();
-        if let Some(deadline) = old.deadline() {
-            self.deadlines.remove(deadline, at);
+    /// Inserts, replaces or removes an entry. Returns whether the key existed and had not expired.
+    pub(crate) fn replace(&mut self, at: Location, key: &[u8], new: Option<Slot>) -> bool {
+        if let Some(slot) = &new {
+            let previous = if self.local.policy.is_lfu() { self.contents.find(at, key) } else { None };
+            self.local.touch(slot, previous);
         }
-        self.listings.preserve(at, &old);
-        if let Some(snapshot) = &mut self.snapshot {
-            snapshot.preserve(at, old);
+        let kind = new.as_ref().map(Slot::kind);
+        let old = self.contents.swap(at, key, new, self.scope.order);
+        if old.is_none() && kind.is_none() {
+            return false;
         }
+        let existed = old.as_ref().is_some_and(|old| old.is_visible(self.now_ms));
+        if old.is_some() && !existed {
+            self.local.expired += u64::from(!self.is_evaluating());
+            self.notify(Class::Expired, "expired", key);
+        }
+        if kind.is_some() && !existed {
+            self.notify(Class::New, "new", key);
+        }
+        // Clients blocked in `XREADGROUP` must learn that their stream is gone.
+        self.mark_changed(key, old.as_ref().map(Slot::kind).filter(|old| *old == Kind::Stream).or(kind));
+        self.save(at, key, old);
+        existed
     }
 
-    /// Removes up to `limit` entries that have expired at `stamp_ms`, earliest deadline first, ties by location: an order
-    /// that only the contents decide.
-    pub(crate) fn remove_expired(&mut self, stamp_ms: u64, limit: usize) {
-        for _ in 0..limit {
-            let Some((deadline, at)) = self.deadlines.first_until(stamp_ms) else { return };
-            let table = &mut self.buckets[usize::from(at.bucket)];
-            let key = table
-                .iter_hash(spread(at.tag))
-                .filter(|slot| slot.tag() == at.tag && slot.deadline() == Some(deadline))
-                .map(Slot::key_bytes)
-                // Equal tags and deadlines are rare, but then the key decides.
-                .min()
-                .expect("the index names an entry");
-            let removed = self.remove(at, &key);
-            assert!(removed, "the index names an entry");
+    /// Edits an entry in place. `change` returns whether it changed anything, and so does this.
+    #[inline]
+    pub(crate) fn modify(
+        &mut self,
+        at: Location,
+        key: &[u8],
+        change: impl FnOnce(&mut Slot) -> bool,
+    ) -> bool {
+        if self.must_save(at, key) {
+            self.save(at, key, self.contents.find(at, key).cloned());
         }
-    }
-
-    /// Removes everything. O(buckets): the memory is freed later, by [`Store::free`]. If listings are under way they read
-    /// the rest at once.
-    pub(crate) fn clear(&mut self) {
-        self.listings.read_all(&self.buckets);
-        let flushed = core::mem::replace(&mut self.buckets, empty_buckets().into_boxed_slice());
-        let rest = match &mut self.snapshot {
-            Some(snapshot) => snapshot.take_over(flushed.into_vec()),
-            None => flushed.into_vec(),
-        };
-        self.discarded.extend(rest.into_iter().filter(|bucket| !bucket.is_empty()));
-        self.deadlines.clear();
-        self.len = 0;
-        self.payload_bytes = 0;
-    }
-
-    /// Takes over the memory of the store that this one replaces, to be freed later, by [`Store::free`]. O(buckets).
-    pub(crate) fn replace(&mut self, mut old: Store) {
-        old.abort_snapshot();
-        old.deadlines.clear();
-        self.deadlines.take_discarded(&mut old.deadlines);
-        self.discarded.extend(old.buckets.into_vec().into_iter().filter(|bucket| !bucket.is_empty()));
-        self.discarded.append(&mut old.discarded);
-        if self.freeing.is_none() {
-            self.freeing = old.freeing;
-        }
-    }
-
-    /// Frees up to `limit` discarded entries; whether there are more.
-    pub(crate) fn free(&mut self, limit: usize) -> bool {
-        let more_deadlines = self.deadlines.free(limit);
-        if self.freeing.is_none() && self.discarded.is_empty() {
-            return more_deadlines;
-        }
-        for _ in 0..limit {
-            if self.freeing.as_mut().is_some_and(|entries| entries.next().is_some()) {
-                continue;
-            }
-            self.freeing = self.discarded.pop().map(HashTable::into_iter);
-            if self.freeing.is_none() {
-                return more_deadlines;
-            }
-        }
+        let changed = self.contents.modify(at, key, |slot| {
+            change(slot).then(|| {
+                self.local.touch(slot, Some(slot));
+                slot.kind()
+            })
+        });
+        let Some(kind @ Some(_)) = changed else { return false };
+        self.mark_changed(key, kind);
         true
     }
 
-    pub(crate) fn has_discarded(&self) -> bool {
-        self.freeing.is_some() || !self.discarded.is_empty() || self.deadlines.has_discarded()
-    }
-
-    pub(crate) fn bucket(&self, index: usize) -> &Bucket {
-        &self.buckets[index]
-    }
-
-    pub(crate) fn state_hash(&self) -> u64 {
-        let entries = self.buckets.iter().flat_map(Bucket::iter);
-        entries.fold(0, |sum, slot| sum.wrapping_add(slot.content_hash()))
-    }
-
-    pub(crate) fn begin_listing(&mut self, pattern: &[u8], at_ms: u64) -> Option<ListingId> {
-        self.listings.begin(pattern, at_ms)
-    }
-
-    pub(crate) fn go_on_listing(&mut self, entries: usize) -> Option<(ListingId, Value)> {
-        self.listings.go_on(entries, &self.buckets)
-    }
-
-    pub(crate) fn is_listing(&self) -> bool {
-        !self.listings.is_empty()
-    }
-
-    pub(crate) fn begin_snapshot(&mut self, meta: snapshot::SnapshotMeta) {
-        assert!(self.snapshot.is_none(), "one snapshot at a time");
-        self.snapshot = Some(Box::new(Snapshot::new(meta, self.len)));
-    }
-
-    pub(crate) fn next_chunk(&mut self, max_bytes: usize) -> Option<Bytes> {
-        let snapshot = self.snapshot.as_mut()?;
-        let chunk = snapshot.next_chunk(max_bytes, &self.buckets, &mut self.discarded);
-        if snapshot.is_finished() {
-            self.snapshot = None;
+    /// Removes everything. O(buckets): the memory is freed later.
+    pub(crate) fn clear(&mut self) {
+        let flushed = core::mem::take(&mut self.contents);
+        self.watches.invalidate_where(&|key| flushed.find(self.hasher.locate(key), key).is_some());
+        self.changed = true;
+        if self.is_evaluating() {
+            self.push_frame(Some(Box::new(flushed)));
+            return;
         }
-        Some(chunk)
+        self.local.all_ready = self.local.tracks_ready;
+        let flushed = Arc::new(flushed);
+        self.walks().for_each(|walk| walk.keep_flushed(&flushed));
+        self.garbage.add_contents(flushed);
+    }
+
+    /// Call after the partition has given up keys: their watches and blocked clients cannot stay.
+    pub(crate) fn scope_narrowed(&mut self) {
+        self.watches.invalidate_where(&|key| !self.scope.owns(key));
+        self.local.all_ready = self.local.tracks_ready;
+        self.changed = true;
+    }
+
+    #[inline]
+    fn mark_changed(&mut self, key: &[u8], kind: Option<Kind>) {
+        self.changed = true;
+        if !self.watches.0.is_empty() {
+            self.watches.invalidate(key);
+        }
+        if self.local.tracks_ready
+            && matches!(kind, Some(Kind::List | Kind::SortedSet | Kind::Stream))
+            && !self.is_evaluating()
+            && self.local.ready.last().is_none_or(|last| last != key)
+        {
+            self.local.ready.push(Bytes::copy_from_slice(key));
+        }
+    }
+
+    /// Reports a keyspace event, if its class is wanted.
+    #[inline]
+    pub(crate) fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
+        if self.local.classes.has(class) && !self.is_evaluating() {
+            self.local.events.push(KeyEvent { name, key: Bytes::copy_from_slice(key) });
+        }
+    }
+
+    fn walks(&mut self) -> impl Iterator<Item = &mut Walk> {
+        let snapshot = self.snapshot.iter_mut().map(|snapshot| &mut snapshot.records.walk);
+        snapshot
+            .chain(self.hashing.iter_mut().map(|hashing| &mut hashing.1.walk))
+            .chain(self.listings.walks())
+    }
+
+    /// The undo frame, or the walks, that still need the current entry of `key`.
+    fn savers(&mut self, at: Location, key: &[u8]) -> SmallVec<[&mut Saved; 2]> {
+        if !self.is_evaluating() {
+            return self.walks().filter_map(|walk| walk.wants(at, key)).collect();
+        }
+        let saved = self.journal.last_mut().map(|frame| &mut frame.saved);
+        saved.into_iter().filter(|saved| !saved.contains(at.tag, key)).collect()
+    }
+
+    #[inline]
+    fn has_savers(&self) -> bool {
+        self.snapshot.is_some() || self.hashing.is_some() || !self.listings.is_empty() || self.is_evaluating()
+    }
+
+    #[inline]
+    fn must_save(&mut self, at: Location, key: &[u8]) -> bool {
+        self.has_savers() && !self.savers(at, key).is_empty()
+    }
+
+    fn save(&mut self, at: Location, key: &[u8], old: Option<Slot>) {
+        if self.has_savers()
+            && let Some((last, others)) = self.savers(at, key).split_last_mut()
+        {
+            others.iter_mut().for_each(|saved| saved.insert(at.tag, key, old.clone()));
+            last.insert(at.tag, key, old);
+        } else if let Some(old) = old {
+            self.garbage.add_slot(old);
+        }
+    }
+
+    /// Removes up to `limit` entries that have expired at `stamp_ms`, by deadline, location and key.
+    pub(crate) fn remove_expired(&mut self, stamp_ms: u64, limit: usize) {
+        self.now_ms = stamp_ms;
+        self.changed |= self.watches.remove_one_expired(stamp_ms);
+        for _ in 0..limit {
+            let Some((deadline, at)) = self.contents.deadlines.first_until(stamp_ms) else { return };
+            let key = crate::types::join(&[self.contents.expiring(deadline, at).key()]);
+            self.replace(at, &key, None);
+        }
+    }
+
+    /// Takes over the local settings of the store that this one replaces, and its memory, to be freed later.
+    pub(crate) fn inherit(&mut self, mut old: Store) {
+        old.walks().for_each(|walk| walk.release(&mut self.garbage));
+        self.garbage.add_contents(Arc::new(old.contents));
+        self.garbage.append(old.garbage);
+        old.local.observe_time(self.local.access_ms.get());
+        self.local = Local { all_ready: old.local.tracks_ready, ..old.local };
     }
 
     pub(crate) fn abort_snapshot(&mut self) {
-        if let Some(snapshot) = self.snapshot.take() {
-            self.discarded.extend(snapshot.into_buckets());
+        if let Some(mut snapshot) = self.snapshot.take() {
+            snapshot.records.walk.release(&mut self.garbage);
         }
     }
 
-    pub(crate) fn snapshot_progress(&self) -> Option<(u64, u64)> {
-        self.snapshot.as_ref().map(|snapshot| snapshot.progress())
+    pub(crate) fn begin_hashing(&mut self, index: u64) {
+        if let Some(mut old) = self.hashing.replace(Box::new((index, Records::default()))) {
+            old.1.walk.release(&mut self.garbage);
+        }
     }
 
     pub(crate) fn assert_invariants(&self) {
-        let (mut len, mut payload_bytes, mut with_deadline) = (0, 0, 0);
-        for (index, bucket) in self.buckets.iter().enumerate() {
-            for slot in bucket {
-                let at = self.locate(slot.key());
-                assert!(usize::from(at.bucket) == index, "an entry is in its key's bucket");
-                assert!(slot.tag() == at.tag, "an entry has its key's tag");
-                assert!(self.find(at, slot.key()).is_some(), "an entry can be found");
-                if let Some(deadline) = slot.deadline() {
-                    assert!(self.deadlines.contains(deadline, at), "a deadline is in the index");
-                    with_deadline += 1;
-                }
-                len += 1;
-                payload_bytes += slot.payload_bytes();
-            }
+        for (at, slot) in self.contents.iter_from(Location::of_rank(0)) {
+            assert!(self.locate(slot.key()) == at, "an entry is at its key's location");
+            assert!(self.contents.find(at, slot.key()).is_some(), "an entry can be found");
+            let indexed = |deadline| self.contents.deadlines.contains(deadline, at);
+            assert!(slot.deadline().is_none_or(indexed), "a deadline is in the index");
         }
-        assert!(len == self.len, "len is the number of entries");
-        assert!(payload_bytes == self.payload_bytes, "payload_bytes is the sum over entries");
-        assert!(with_deadline == self.deadlines.len(), "the index has no deadline of a missing entry");
+        let ordered = self.scope.order.map_or(0, |_| self.contents.len());
+        assert!(self.contents.ordered.len() == ordered, "a range partition indexes every key");
+        self.contents.assert_totals();
     }
-}
-
-fn empty_buckets() -> Vec<Bucket> {
-    (0..BUCKETS).map(|_| HashTable::new()).collect()
-}
-
-/// A tag as the 64-bit hash that tables want: they take the place from the low bits and a 7-bit mark from the high ones.
-#[inline]
-fn spread(tag: u32) -> u64 {
-    u64::from(tag) << 32 | u64::from(tag)
-}
-
-/// Spreads a key's, value's and deadline's hash; summed up by [`Store::state_hash`].
-fn content_hash(key: &[u8], value: &[u8], deadline: Option<u64>) -> u64 {
-    let seed = xxh3_64_with_seed(key, deadline.map_or(0, |at| at.wrapping_add(1)));
-    xxh3_64_with_seed(value, seed)
 }

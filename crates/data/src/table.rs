@@ -16,7 +16,8 @@ pub use family::{Family, Support};
 use keys::Movable;
 
 /// Every command that a client can name.
-pub static TABLE: &[Spec] = &all_rows();
+pub static TABLE: &[Spec] = ROWS.split_at(all_rows().1).0;
+static ROWS: [Spec; row_count()] = all_rows().0;
 
 /// The highest id of a partition command at cluster version 1.
 const LAST_VERSION_1_ID: u16 = 59;
@@ -297,19 +298,25 @@ const fn row_count() -> usize {
     count
 }
 
-const fn all_rows() -> [Spec; row_count()] {
+/// All rows with the internal ones last, and the number of the others.
+const fn all_rows() -> ([Spec; row_count()], usize) {
     let mut rows = [const { Spec { ..FAMILIES[0][0] } }; row_count()];
-    let (mut next, mut family) = (0, 0);
+    let (mut front, mut back, mut family) = (0, rows.len(), 0);
     while family < FAMILIES.len() {
-        let mut row = 0;
-        while row < FAMILIES[family].len() {
-            rows[next] = Spec { ..FAMILIES[family][row] };
-            next += 1;
-            row += 1;
+        let mut rest = FAMILIES[family];
+        while let [row, others @ ..] = rest {
+            if matches!(row.family, Family::Internal) {
+                back -= 1;
+                rows[back] = Spec { ..*row };
+            } else {
+                rows[front] = Spec { ..*row };
+                front += 1;
+            }
+            rest = others;
         }
         family += 1;
     }
-    rows
+    (rows, front)
 }
 
 const fn index_by_name() -> [u16; NAME_SLOTS] {
@@ -330,8 +337,8 @@ const fn index_by_name() -> [u16; NAME_SLOTS] {
 const fn index_by_id() -> [u16; MAX_IDS] {
     let mut slots = [EMPTY; MAX_IDS];
     let mut row = 0;
-    while row < TABLE.len() {
-        let id = TABLE[row].id.0 as usize;
+    while row < ROWS.len() {
+        let id = ROWS[row].id.0 as usize;
         assert!(slots[id] == EMPTY, "a number is given once");
         slots[id] = row as u16;
         row += 1;
@@ -356,7 +363,7 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
 /// The row of this number.
 #[inline]
 pub fn by_id(id: CommandId) -> Option<&'static Spec> {
-    TABLE.get(usize::from(*BY_ID.get(usize::from(id.0))?))
+    ROWS.get(usize::from(*BY_ID.get(usize::from(id.0))?))
 }
 
 /// The row `container|name`, whatever the case. O(rows).

@@ -2,15 +2,19 @@
 //!
 //! Ids 1 to 255 and 1024 to 2047 are partition commands; those in between are answered by the node or server.
 
-use keypact_resp::ErrorReply;
+use keypact_resp::{Arguments, ErrorReply, Value};
 
+use crate::events::Class;
+use crate::integer::{integer, integer_or_error};
+use crate::partition::{Reply, View, Write, argument};
+use crate::store::slot::Slot;
 use crate::table::Handler::{Mutate, Node, Read};
 use crate::table::keys::Movable;
 use crate::table::{CommandId, Family, Flags, Spec, Support};
-
-pub(crate) use crate::strings::SYNTAX;
-pub(crate) const WRONG_TYPE: ErrorReply =
-    ErrorReply::fixed("WRONGTYPE", "Operation against a key holding the wrong kind of value");
+use crate::types::Kind;
+use crate::types::collection::Collection;
+pub(crate) use parse::*;
+use reply::*;
 
 /// Key positions: first, last, step, and the keys that have no fixed position.
 type Keys = (i16, i16, i16, Movable);
@@ -75,11 +79,18 @@ macro_rules! row {
 }
 
 mod cluster;
+pub(crate) mod expire;
+pub(crate) mod internal;
+pub(crate) mod key_range;
 mod keys;
+pub(crate) mod parse;
+pub(crate) mod reply;
+pub(crate) mod scan;
 mod server;
 mod session;
-mod string;
+pub(crate) mod stream;
+pub(crate) mod string;
 
-/// The rows that clients can name, by family.
+/// All rows, by family.
 pub(crate) const FAMILIES: &[&[Spec]] =
-    &[string::ROWS, keys::ROWS, server::ROWS, session::ROWS, cluster::ROWS];
+    &[string::ROWS, keys::ROWS, key_range::ROWS, internal::ROWS, server::ROWS, session::ROWS, cluster::ROWS];

@@ -1,34 +1,40 @@
 //! String commands.
 
+mod numbers;
+pub(crate) mod options;
+
+use bytes::Bytes;
+
 use super::*;
-use crate::{numbers, strings};
+use expire::{Clock, Expiry};
+use options::{Accepts, Condition, Options};
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(1 "get" 2, READ_FAST, ONE LOOK, String "1.0.0" "O(1)",
-        "Answers a key's value.", "key", &[], Read(strings::get)),
+        "Returns a key's value.", "key", &[], Read(get)),
     row!(2 "set" -3, GROW, ONE &["RW", "access", "update", "variable_flags"], String "1.0.0" "O(1)",
         "Sets a key's value, whatever the key held before.",
         "key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
-        &[], Mutate(strings::set)),
+        &[], Mutate(set)),
     row!(3 "mget" -2, READ_FAST, REST LOOK, String "1.0.0" "O(N) in keys",
-        "Answers the values of several keys.", "key ...", &[MULTI], Read(strings::mget)),
+        "Returns the values of several keys.", "key ...", &[MULTI], Read(mget)),
     row!(4 "mset" -3, GROW, PAIRS &["OW", "update"], String "1.0.1" "O(N) in keys",
-        "Sets several keys at once.", "key value ...", &[MULTI, ALL_OK], Mutate(strings::mset)),
+        "Sets several keys at once.", "key value ...", &[MULTI, ALL_OK], Mutate(mset)),
     row!(5 "msetnx" -3, GROW, PAIRS &["OW", "insert"], String "1.0.1" "O(N) in keys",
         "Sets several keys at once if none of them exists.", "key value ...",
-        &[MULTI, "response_policy:agg_min"], Mutate(strings::msetnx)),
-    row!(6 "append" 3, GROW_FAST, ONE &["RW", "insert"], String "2.0.0" "O(N) in the new length",
-        "Adds to the end of a value; creates the key if there is none.", "key value", &[], Mutate(strings::append)),
+        &[MULTI, "response_policy:agg_min"], Mutate(msetnx)),
+    row!(6 "append" 3, GROW_FAST, ONE &["RW", "insert"], String "2.0.0" "O(N) in the bytes written",
+        "Adds to the end of a value; creates the key if there is none.", "key value", &[], Mutate(append)),
     row!(7 "strlen" 2, READ_FAST, ONE META, String "2.2.0" "O(1)",
-        "Answers the length of a value in bytes.", "key", &[], Read(strings::strlen)),
+        "Returns the length of a value in bytes.", "key", &[], Read(strlen)),
     row!(8 "getrange" 4, Flags::READONLY, ONE LOOK, String "2.4.0" "O(1)",
-        "Answers a part of a value.", "key start end", &[], Read(strings::getrange)),
+        "Returns a part of a value.", "key start end", &[], Read(getrange)),
     row!(9 "substr" 4, Flags::READONLY, ONE LOOK, String "1.0.0" "O(1)",
-        "The old name of GETRANGE.", "key start end", &[], Read(strings::getrange)),
-    row!(10 "setrange" 4, GROW, ONE CHANGE, String "2.2.0" "O(N) in the new length",
+        "The old name of GETRANGE.", "key start end", &[], Read(getrange)),
+    row!(10 "setrange" 4, GROW, ONE CHANGE, String "2.2.0" "O(N) in the bytes written",
         "Overwrites a part of a value, padded with zero bytes up to the offset.", "key offset value",
-        &[], Mutate(strings::setrange)),
+        &[], Mutate(setrange)),
     row!(11 "incr" 2, GROW_FAST, ONE STEP, String "1.0.0" "O(1)",
         "Adds 1 to a whole number; a missing key counts as 0.", "key", &[], Mutate(numbers::incr)),
     row!(12 "decr" 2, GROW_FAST, ONE STEP, String "1.0.0" "O(1)",
@@ -40,17 +46,209 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(15 "incrbyfloat" 3, GROW_FAST, ONE STEP, String "2.6.0" "O(1)",
         "Adds to a decimal number; a missing key counts as 0.", "key increment", &[], Mutate(numbers::incrbyfloat)),
     row!(16 "getdel" 2, WRITE_FAST, ONE &["RW", "access", "delete"], String "6.2.0" "O(1)",
-        "Answers a key's value and deletes the key.", "key", &[], Mutate(strings::getdel)),
+        "Returns a key's value and deletes the key.", "key", &[], Mutate(getdel)),
     row!(17 "getex" -2, WRITE_FAST, ONE STEP, String "6.2.0" "O(1)",
-        "Answers a key's value and changes when the key expires.",
+        "Returns a key's value and changes when the key expires.",
         "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST]",
-        &[], Mutate(strings::getex)),
+        &[], Mutate(getex)),
     row!(18 "getset" 3, GROW_FAST, ONE STEP, String "1.0.0" "O(1)",
-        "Sets a key's value and answers the one before.", "key value", &[], Mutate(strings::getset)),
+        "Sets a key's value and answers the one before.", "key value", &[], Mutate(getset)),
     row!(19 "setnx" 3, GROW_FAST, ONE &["OW", "insert"], String "1.0.0" "O(1)",
-        "Sets a key's value if the key does not exist.", "key value", &[], Mutate(strings::setnx)),
+        "Sets a key's value if the key does not exist.", "key value", &[], Mutate(setnx)),
     row!(20 "setex" 4, GROW, ONE &["OW", "update"], String "2.0.0" "O(1)",
-        "Sets a key's value, and its expiry in seconds.", "key seconds value", &[], Mutate(strings::setex)),
+        "Sets a key's value, and its expiry in seconds.", "key seconds value", &[], Mutate(setex)),
     row!(21 "psetex" 4, GROW, ONE &["OW", "update"], String "2.6.0" "O(1)",
-        "Sets a key's value, and its expiry in milliseconds.", "key milliseconds value", &[], Mutate(strings::psetex)),
+        "Sets a key's value, and its expiry in milliseconds.", "key milliseconds value", &[], Mutate(psetex)),
 ];
+
+impl Write<'_> {
+    /// Sets the key at argument `key` to argument `value`, whose length the caller has checked. A past deadline deletes it.
+    fn set_argument(&mut self, arguments: &Arguments, key: usize, value: usize, deadline: Option<u64>) {
+        let (key, value) = (argument(arguments, key), argument(arguments, value));
+        if deadline.is_some_and(|deadline| deadline <= self.stamp_ms) {
+            self.delete(key);
+            return;
+        }
+        self.store.set(self.store.locate(key), key, value, deadline);
+        self.store.notify(Class::String, "set", key);
+    }
+
+    fn value(&self, key: &[u8]) -> Result<Option<Bytes>, ErrorReply> {
+        Ok(self.view().string(key)?.map(Slot::value))
+    }
+
+    pub(super) fn exists(&self, key: &[u8]) -> bool {
+        self.view().peek(key).is_some()
+    }
+}
+
+fn bulk_or_null(value: Option<Bytes>) -> Value {
+    value.map_or(Value::Null, Value::Bulk)
+}
+
+fn get(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(view.value(view.string(argument(arguments, 1))?))
+}
+
+fn mget(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(array(arguments.iter().skip(1).map(|key| view.value(view.string(key).unwrap_or(None)))))
+}
+
+fn strlen(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(number(view.text(argument(arguments, 1))?.len()))
+}
+
+/// Like [`rank_range`], except that an end before the string stands for its first position.
+pub(crate) fn clamped_range(start: i64, end: i64, len: usize) -> core::ops::Range<usize> {
+    rank_range(start, end.max(-(len as i64)), len)
+}
+
+fn getrange(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let (start, end) = (integer_at(arguments, 2)?, integer_at(arguments, 3)?);
+    let slot = view.string(argument(arguments, 1))?.filter(|_| start >= 0 || start <= end);
+    let Some(slot) = slot else { return Ok(Value::bulk("")) };
+    let range = clamped_range(start, end, slot.text().len());
+    Ok(match slot.paged() {
+        None => Value::Bulk(slot.value().slice(range)),
+        Some(_) => view.bulk(&slot.text().read(range)),
+    })
+}
+
+fn set(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    // The plain form is nearly all of the traffic.
+    if arguments.len() == 3 {
+        write.check_length(argument(arguments, 2).len())?;
+        write.set_argument(arguments, 1, 2, None);
+        return Ok(Value::ok());
+    }
+    let options = Options::parse(arguments, 3, Accepts::Set)?;
+    let deadline = match options.expiry {
+        Expiry::At(clock, index) => Some(write.deadline(clock, argument(arguments, index), "set")?),
+        Expiry::Untouched | Expiry::Persist => None,
+    };
+    write.check_length(argument(arguments, 2).len())?;
+    let key = argument(arguments, 1);
+    let at = write.store.locate(key);
+    let before = write.store.visible(at, key, write.stamp_ms);
+    let answer = if options.get { Some(bulk_or_null(write.value(key)?)) } else { None };
+    let refused = match options.condition {
+        Condition::Always => false,
+        Condition::Missing => before.is_some(),
+        Condition::Present => before.is_none(),
+    };
+    if refused {
+        return Ok(answer.unwrap_or(Value::Null));
+    }
+    let kept = if options.keep_ttl { before.and_then(Slot::deadline) } else { None };
+    write.set_argument(arguments, 1, 2, deadline.or(kept));
+    if deadline > Some(write.stamp_ms) {
+        write.store.notify(Class::Generic, "expire", key);
+    }
+    Ok(answer.unwrap_or(Value::ok()))
+}
+
+fn setnx(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.check_length(argument(arguments, 2).len())?;
+    if write.exists(argument(arguments, 1)) {
+        return Ok(Value::Integer(0));
+    }
+    write.set_argument(arguments, 1, 2, None);
+    Ok(Value::Integer(1))
+}
+
+fn setex(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    set_with_expiry(write, arguments, Clock::SECONDS, "setex")
+}
+
+fn psetex(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    set_with_expiry(write, arguments, Clock::MILLISECONDS, "psetex")
+}
+
+fn set_with_expiry(write: &mut Write<'_>, arguments: &Arguments, clock: Clock, name: &str) -> Reply {
+    let deadline = write.deadline(clock, argument(arguments, 2), name)?;
+    write.check_length(argument(arguments, 3).len())?;
+    write.set_argument(arguments, 1, 3, Some(deadline));
+    write.store.notify(Class::Generic, "expire", argument(arguments, 1));
+    Ok(Value::ok())
+}
+
+fn getset(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.check_length(argument(arguments, 2).len())?;
+    let before = write.value(argument(arguments, 1))?;
+    write.set_argument(arguments, 1, 2, None);
+    Ok(bulk_or_null(before))
+}
+
+fn getdel(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let key = argument(arguments, 1);
+    let before = write.value(key)?;
+    if before.is_some() {
+        write.delete(key);
+    }
+    Ok(bulk_or_null(before))
+}
+
+fn getex(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let options = Options::parse(arguments, 2, Accepts::GetEx)?;
+    let key = argument(arguments, 1);
+    let at = write.store.locate(key);
+    let Some(value) = write.value(key)? else {
+        return Ok(Value::Null);
+    };
+    match options.expiry {
+        Expiry::Untouched => {}
+        Expiry::Persist => _ = write.persist(key),
+        Expiry::At(clock, index) => {
+            let deadline = write.deadline(clock, argument(arguments, index), "getex")?;
+            write.expire_at(at, key, deadline.into());
+        }
+    }
+    Ok(Value::Bulk(value))
+}
+
+/// Key and value pairs; the name counts, so their number with it is odd.
+fn check_pairs(write: &Write<'_>, arguments: &Arguments, name: &str) -> Result<(), ErrorReply> {
+    if arguments.len().is_multiple_of(2) {
+        return Err(wrong_arity(name));
+    }
+    arguments.iter().skip(2).step_by(2).try_for_each(|value| write.check_length(value.len()))
+}
+
+fn set_pairs(write: &mut Write<'_>, arguments: &Arguments) {
+    for key in (1..arguments.len()).step_by(2) {
+        write.set_argument(arguments, key, key + 1, None);
+    }
+}
+
+fn mset(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    check_pairs(write, arguments, "mset")?;
+    set_pairs(write, arguments);
+    Ok(Value::ok())
+}
+
+fn msetnx(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    check_pairs(write, arguments, "msetnx")?;
+    if arguments.iter().skip(1).step_by(2).any(|key| write.exists(key)) {
+        return Ok(Value::Integer(0));
+    }
+    set_pairs(write, arguments);
+    Ok(Value::Integer(1))
+}
+
+fn append(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let key = argument(arguments, 1);
+    let len = write.patch(key, write.view().text(key)?.len(), argument(arguments, 2))?;
+    write.store.notify(Class::String, "append", key);
+    Ok(number(len))
+}
+
+fn setrange(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let offset = usize::try_from(integer_at(arguments, 2)?).map_err(|_| error("offset is out of range"))?;
+    let (key, patch) = (argument(arguments, 1), argument(arguments, 3));
+    if patch.is_empty() {
+        return strlen(&write.view(), arguments);
+    }
+    let len = write.patch(key, offset, patch)?;
+    write.store.notify(Class::String, "setrange", key);
+    Ok(number(len))
+}

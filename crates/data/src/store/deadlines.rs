@@ -10,8 +10,7 @@ use super::Location;
 pub(crate) struct Deadlines {
     entries: BTreeMap<(u64, u64), u32>,
     len: usize,
-    /// Flushed, waiting to be freed bit by bit.
-    discarded: Vec<btree_map::IntoIter<(u64, u64), u32>>,
+    sum: u128,
 }
 
 impl Deadlines {
@@ -22,6 +21,7 @@ impl Deadlines {
     pub(crate) fn insert(&mut self, deadline: u64, at: Location) {
         *self.entries.entry((deadline, at.rank())).or_insert(0) += 1;
         self.len += 1;
+        self.sum += u128::from(deadline);
     }
 
     pub(crate) fn remove(&mut self, deadline: u64, at: Location) {
@@ -32,9 +32,11 @@ impl Deadlines {
             self.entries.remove(&key);
         }
         self.len -= 1;
+        self.sum -= u128::from(deadline);
     }
 
     /// An entry has another deadline than before.
+    #[inline]
     pub(crate) fn replace(&mut self, before: Option<u64>, after: Option<u64>, at: Location) {
         if before == after {
             return;
@@ -47,31 +49,17 @@ impl Deadlines {
         }
     }
 
-    pub(crate) fn clear(&mut self) {
-        let flushed = core::mem::take(&mut self.entries);
-        if !flushed.is_empty() {
-            self.discarded.push(flushed.into_iter());
-        }
-        self.len = 0;
+    pub(crate) fn mean(&self) -> u64 {
+        (self.sum / self.len.max(1) as u128) as u64
     }
 
-    /// Takes over what another has flushed.
-    pub(crate) fn take_discarded(&mut self, other: &mut Deadlines) {
-        self.discarded.append(&mut other.discarded);
+    /// Earliest first.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, Location)> {
+        self.entries.keys().map(|&(deadline, rank)| (deadline, Location::of_rank(rank)))
     }
 
-    /// Frees up to `limit` flushed deadlines; whether there are more.
-    pub(crate) fn free(&mut self, limit: usize) -> bool {
-        let Some(flushed) = self.discarded.last_mut() else { return false };
-        if flushed.by_ref().take(limit).count() < limit {
-            self.discarded.pop();
-        }
-        true
-    }
-
-    /// Whether flushed deadlines wait to be freed.
-    pub(crate) fn has_discarded(&self) -> bool {
-        !self.discarded.is_empty()
+    pub(super) fn into_entries(self) -> btree_map::IntoIter<(u64, u64), u32> {
+        self.entries.into_iter()
     }
 
     /// The earliest deadline.

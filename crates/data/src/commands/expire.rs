@@ -1,11 +1,7 @@
 //! Commands on expiry, and how their numbers become deadlines.
 
-use keypact_resp::{Arguments, ErrorReply, Value};
-
-use crate::integer::integer_or_error;
-use crate::partition::{Reply, View, Write, argument};
+use super::*;
 use crate::store::Location;
-use crate::store::slot::Slot;
 
 /// What `SET` and `GETEX` are to do with a key's deadline.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,8 +22,8 @@ pub(crate) struct Clock {
 impl Clock {
     pub(crate) const SECONDS: Clock = Clock { seconds: true, relative: true };
     pub(crate) const MILLISECONDS: Clock = Clock { seconds: false, relative: true };
-    const UNIX_SECONDS: Clock = Clock { seconds: true, relative: false };
-    const UNIX_MILLISECONDS: Clock = Clock { seconds: false, relative: false };
+    pub(crate) const UNIX_SECONDS: Clock = Clock { seconds: true, relative: false };
+    pub(crate) const UNIX_MILLISECONDS: Clock = Clock { seconds: false, relative: false };
 
     /// The clock of `EX`, `PX`, `EXAT` or `PXAT`.
     pub(crate) fn of_option(option: &[u8]) -> Option<Clock> {
@@ -41,7 +37,7 @@ impl Clock {
     }
 
     /// The Unix time in milliseconds that `number` means at `stamp_ms`, unless it leaves 64 bits.
-    fn milliseconds(self, number: i64, stamp_ms: u64) -> Option<i64> {
+    pub(crate) fn milliseconds(self, number: i64, stamp_ms: u64) -> Option<i64> {
         let number = if self.seconds { number.checked_mul(1000)? } else { number };
         if self.relative { number.checked_add(i64::try_from(stamp_ms).ok()?) } else { Some(number) }
     }
@@ -55,25 +51,45 @@ impl Clock {
 }
 
 #[cold]
-fn invalid_time(name: &str) -> ErrorReply {
+pub(crate) fn invalid_time(name: &str) -> ErrorReply {
     ErrorReply::err(format!("invalid expire time in '{name}' command"))
 }
 
 impl Write<'_> {
-    /// Gives an entry that is there a deadline; one that has passed deletes it.
-    pub(crate) fn expire_at(&mut self, at: Location, key: &[u8], deadline: i64) {
-        match u64::try_from(deadline) {
-            Ok(deadline) if deadline > self.stamp_ms => self.store.set_deadline(at, key, Some(deadline)),
-            _ => {
-                self.store.remove(at, key);
-            }
+    /// What to add to a time read with `clock` to get stamp time.
+    fn offset_ms(&self, clock: Clock) -> u64 {
+        if clock.relative { 0 } else { self.store.clock_offset_ms }
+    }
+
+    /// [`Clock::positive_deadline`] in stamp time.
+    pub(super) fn deadline(&self, clock: Clock, text: &[u8], name: &str) -> Result<u64, ErrorReply> {
+        Ok(clock.positive_deadline(text, self.stamp_ms, name)?.saturating_add(self.offset_ms(clock)))
+    }
+
+    /// Sets the deadline of an existing key. A past deadline deletes it.
+    pub(super) fn expire_at(&mut self, at: Location, key: &[u8], deadline: i128) {
+        if deadline <= self.stamp_ms.into() {
+            self.delete(key);
+            return;
         }
+        self.store.set_deadline(at, key, Some(u64::try_from(deadline).unwrap_or(u64::MAX)));
+        self.store.notify(Class::Generic, "expire", key);
+    }
+
+    /// Removes a key's deadline; returns whether it had one.
+    pub(super) fn persist(&mut self, key: &[u8]) -> bool {
+        let expires = self.view().peek(key).and_then(Slot::deadline).is_some();
+        if expires {
+            self.store.set_deadline(self.store.locate(key), key, None);
+            self.store.notify(Class::Generic, "persist", key);
+        }
+        expires
     }
 }
 
 /// The conditions after `EXPIRE key seconds`.
 #[derive(Default)]
-struct Conditions {
+pub(crate) struct Conditions {
     missing: bool,
     present: bool,
     greater: bool,
@@ -81,7 +97,7 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn parse(arguments: &Arguments) -> Result<Conditions, ErrorReply> {
+    pub(crate) fn parse(arguments: &Arguments) -> Result<Conditions, ErrorReply> {
         let mut conditions = Conditions::default();
         for option in arguments.iter().skip(3) {
             let known = [
@@ -106,9 +122,10 @@ impl Conditions {
     }
 
     /// Whether a key with deadline `before` may get `after`. A key that lives on counts as one with an infinite deadline.
-    fn allow(&self, before: Option<u64>, after: i64) -> bool {
-        let greater = before.is_some_and(|before| i128::from(after) > i128::from(before));
-        let less = before.is_none_or(|before| i128::from(after) < i128::from(before));
+    pub(crate) fn allow(&self, before: Option<u64>, after: impl Into<i128>) -> bool {
+        let after = after.into();
+        let greater = before.is_some_and(|before| after > i128::from(before));
+        let less = before.is_none_or(|before| after < i128::from(before));
         (!self.missing || before.is_none())
             && (!self.present || before.is_some())
             && (!self.greater || greater)
@@ -142,6 +159,7 @@ fn change(write: &mut Write<'_>, arguments: &Arguments, clock: Clock, name: &str
     let conditions = Conditions::parse(arguments)?;
     let number = integer_or_error(argument(arguments, 2))?;
     let deadline = clock.milliseconds(number, write.stamp_ms).ok_or_else(|| invalid_time(name))?;
+    let deadline = i128::from(deadline) + i128::from(write.offset_ms(clock));
     let key = argument(arguments, 1);
     let at = write.store.locate(key);
     let Some(before) = write.store.visible(at, key, write.stamp_ms).map(Slot::deadline) else {
@@ -155,18 +173,12 @@ fn change(write: &mut Write<'_>, arguments: &Arguments, clock: Clock, name: &str
 }
 
 pub(crate) fn persist(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let key = argument(arguments, 1);
-    let at = write.store.locate(key);
-    if write.store.visible(at, key, write.stamp_ms).and_then(Slot::deadline).is_none() {
-        return Ok(Value::Integer(0));
-    }
-    write.store.set_deadline(at, key, None);
-    Ok(Value::Integer(1))
+    Ok(number(write.persist(argument(arguments, 1))))
 }
 
 pub(crate) fn ttl(view: &View<'_>, arguments: &Arguments) -> Reply {
     // Rounded to the nearest second.
-    Ok(remaining(view, arguments, |deadline| (deadline.saturating_sub(view.now_ms) + 500) / 1000))
+    Ok(remaining(view, arguments, |deadline| deadline.saturating_sub(view.now_ms).saturating_add(500) / 1000))
 }
 
 pub(crate) fn pttl(view: &View<'_>, arguments: &Arguments) -> Reply {
@@ -174,17 +186,17 @@ pub(crate) fn pttl(view: &View<'_>, arguments: &Arguments) -> Reply {
 }
 
 pub(crate) fn expiretime(view: &View<'_>, arguments: &Arguments) -> Reply {
-    Ok(remaining(view, arguments, |deadline| (deadline + 500) / 1000))
+    Ok(remaining(view, arguments, |deadline| view.unix_ms(deadline).saturating_add(500) / 1000))
 }
 
 pub(crate) fn pexpiretime(view: &View<'_>, arguments: &Arguments) -> Reply {
-    Ok(remaining(view, arguments, |deadline| deadline))
+    Ok(remaining(view, arguments, |deadline| view.unix_ms(deadline)))
 }
 
 /// -2: no such key; -1: it lives on.
 fn remaining(view: &View<'_>, arguments: &Arguments, show: impl Fn(u64) -> u64) -> Value {
     let key = argument(arguments, 1);
-    let slot = view.store.visible(view.store.locate(key), key, view.at_ms);
+    let slot = view.peek(key);
     Value::Integer(match slot.map(Slot::deadline) {
         None => -2,
         Some(None) => -1,

@@ -1,16 +1,10 @@
 //! Commands that count. They keep the key's deadline.
 
-use keypact_resp::{Arguments, ErrorReply, Value};
-
+use crate::commands::*;
 use crate::extended::Extended;
-use crate::integer::{NOT_AN_INTEGER, integer, integer_or_error};
-use crate::partition::{Reply, Write, argument};
-use crate::store::slot::Slot;
+use crate::partition::context::typed;
 
-const OVERFLOW: ErrorReply = ErrorReply::fixed("ERR", "increment or decrement would overflow");
-const DECREMENT_OVERFLOW: ErrorReply = ErrorReply::fixed("ERR", "decrement would overflow");
-const NOT_A_FLOAT: ErrorReply = ErrorReply::fixed("ERR", "value is not a valid float");
-const NOT_FINITE: ErrorReply = ErrorReply::fixed("ERR", "increment would produce NaN or Infinity");
+const DECREMENT_OVERFLOW: ErrorReply = error("decrement would overflow");
 
 pub(crate) fn incr(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     add(write, arguments, 1)
@@ -33,15 +27,16 @@ pub(crate) fn decrby(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 fn add(write: &mut Write<'_>, arguments: &Arguments, increment: i64) -> Reply {
     let key = argument(arguments, 1);
     let at = write.store.locate(key);
-    let before = write.store.visible(at, key, write.stamp_ms);
+    let before = typed(write.store.visible(at, key, write.stamp_ms), Kind::String)?;
     let number = match before {
-        Some(slot) => integer(slot.value_slice()).ok_or(NOT_AN_INTEGER)?,
+        Some(slot) => integer_or_error(&slot.text().whole())?,
         None => 0,
     };
     let sum = number.checked_add(increment).ok_or(OVERFLOW)?;
     let mut text = itoa::Buffer::new();
     let deadline = before.and_then(Slot::deadline);
     write.store.set(at, key, text.format(sum).as_bytes(), deadline);
+    write.store.notify(Class::String, "incrby", key);
     Ok(Value::Integer(sum))
 }
 
@@ -49,9 +44,9 @@ fn add(write: &mut Write<'_>, arguments: &Arguments, increment: i64) -> Reply {
 pub(crate) fn incrbyfloat(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let key = argument(arguments, 1);
     let at = write.store.locate(key);
-    let before = write.store.visible(at, key, write.stamp_ms);
+    let before = typed(write.store.visible(at, key, write.stamp_ms), Kind::String)?;
     let number = match before {
-        Some(slot) => Extended::parse(slot.value_slice()).ok_or(NOT_A_FLOAT)?,
+        Some(slot) => Extended::parse(&slot.text().whole()).ok_or(NOT_A_FLOAT)?,
         None => Extended::ZERO,
     };
     let increment = Extended::parse(argument(arguments, 2)).ok_or(NOT_A_FLOAT)?;
@@ -59,5 +54,6 @@ pub(crate) fn incrbyfloat(write: &mut Write<'_>, arguments: &Arguments) -> Reply
     let text = sum.to_text();
     let deadline = before.and_then(Slot::deadline);
     write.store.set(at, key, text.as_bytes(), deadline);
+    write.store.notify(Class::String, "incrbyfloat", key);
     Ok(Value::bulk(text))
 }

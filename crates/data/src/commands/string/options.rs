@@ -2,36 +2,35 @@
 
 use keypact_resp::{Arguments, ErrorReply};
 
-use crate::expire::{Clock, Expiry};
+use crate::commands::SYNTAX;
+use crate::commands::expire::{Clock, Expiry};
 use crate::partition::argument;
-
-pub(crate) const SYNTAX: ErrorReply = ErrorReply::fixed("ERR", "syntax error");
 
 /// Whose options.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Accepts {
+pub(crate) enum Accepts {
     Set,
     GetEx,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(crate) enum Condition {
     Always,
     Missing,
     Present,
 }
 
-pub(super) struct Options {
-    pub(super) condition: Condition,
-    pub(super) get: bool,
-    pub(super) keep_ttl: bool,
-    pub(super) expiry: Expiry,
+pub(crate) struct Options {
+    pub(crate) condition: Condition,
+    pub(crate) get: bool,
+    pub(crate) keep_ttl: bool,
+    pub(crate) expiry: Expiry,
 }
 
 impl Options {
     /// Reads the arguments from `from` on. Options that exclude each other are a syntax error; the same one twice is
     /// not, and the last counts.
-    pub(super) fn parse(arguments: &Arguments, from: usize, accepts: Accepts) -> Result<Options, ErrorReply> {
+    pub(crate) fn parse(arguments: &Arguments, from: usize, accepts: Accepts) -> Result<Options, ErrorReply> {
         let mut options =
             Options { condition: Condition::Always, get: false, keep_ttl: false, expiry: Expiry::Untouched };
         let mut index = from;

@@ -5,13 +5,13 @@ use core::fmt;
 use bytes::{Buf, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Store;
-use super::slot::Slot;
-use super::snapshot::{
-    CHECKSUM_BYTES, CHUNK_HEADER_BYTES, END, ENTRY_HEADER_BYTES, MAGIC, MAX_CHUNK_BYTES, META_BYTES, STRING,
-    SnapshotMeta,
+use super::records::{HEADER_BYTES, Record, SECTION, STRING};
+use super::{
+    CHECKSUM_BYTES, CHUNK_HEADER_BYTES, END, MAGIC_1, MAGIC_2, MAX_CHUNK_BYTES, META_BYTES, SnapshotMeta,
+    sections,
 };
 use crate::partition::{Limits, Partition};
+use crate::store::Store;
 
 /// Type byte and hash.
 const END_BYTES: usize = 9;
@@ -137,7 +137,7 @@ impl Loader {
         if header.get_u64_le() != xxh3_64(&chunk[CHECKSUM_BYTES..]) {
             return Err(LoadError::Checksum);
         }
-        if header.get_u32_le() != MAGIC {
+        if !matches!(header.get_u32_le(), MAGIC_1 | MAGIC_2) {
             return Err(LoadError::Version);
         }
         if header.get_u32_le() != self.sequence {
@@ -164,24 +164,12 @@ impl Loader {
         while let State::Entries { meta, store, expected, hash_sum } = &mut self.state {
             match self.rest.first() {
                 None => return Ok(()),
-                Some(&STRING) => {
-                    let Some(length) = entry_bytes(&self.rest, meta.limits)? else { return Ok(()) };
-                    if self.rest.len() < length {
-                        return Ok(());
-                    }
-                    if store.len() as u64 == *expected {
-                        return Err(LoadError::Contents);
-                    }
-                    let hash = insert(store, &self.rest[..length])?;
-                    *hash_sum = hash_sum.wrapping_add(hash);
-                    self.rest.advance(length);
-                }
                 Some(&END) => {
                     if self.rest.len() < END_BYTES {
                         return Ok(());
                     }
                     let said = self.rest.split_to(END_BYTES).freeze().slice(1..).get_u64_le();
-                    if said != *hash_sum || store.len() as u64 != *expected {
+                    if said != *hash_sum || store.contents.len() as u64 != *expected {
                         return Err(LoadError::Contents);
                     }
                     let State::Entries { meta, store, .. } =
@@ -191,7 +179,21 @@ impl Loader {
                     };
                     self.state = State::Ended { meta, store };
                 }
-                Some(_) => return Err(LoadError::Entry),
+                Some(_) => {
+                    check_lengths(&self.rest, meta.limits)?;
+                    let Some(record) = Record::parse(&self.rest) else { return Ok(()) };
+                    if record.tag == SECTION {
+                        sections::load(store, record).ok_or(LoadError::Version)?;
+                    } else if (record.tag == STRING || store.changed_index.is_some()) && record.load(store) {
+                        *hash_sum = hash_sum.wrapping_add(record.hash());
+                    } else {
+                        return Err(LoadError::Entry);
+                    }
+                    if store.contents.len() as u64 > *expected {
+                        return Err(LoadError::Contents);
+                    }
+                    self.rest.advance(record.encoded_len());
+                }
             }
         }
         if self.rest.is_empty() { Ok(()) } else { Err(LoadError::AfterEnd) }
@@ -208,33 +210,16 @@ fn head(mut bytes: Bytes) -> Result<State, LoadError> {
     }
     let meta = SnapshotMeta { applied_index, applied_stamp_ms, hash_key, limits };
     let expected = bytes.get_u64_le();
-    Ok(State::Entries { meta, store: Store::new(hash_key, limits), expected, hash_sum: 0 })
+    let store = Store::new(hash_key, limits);
+    store.local.observe_time(applied_stamp_ms);
+    Ok(State::Entries { meta, store, expected, hash_sum: 0 })
 }
 
-/// Length of the entry at the start of `bytes`, header and all; `None` if not even the header is whole.
-fn entry_bytes(bytes: &[u8], limits: Limits) -> Result<Option<usize>, LoadError> {
-    let Some(mut header) = bytes.get(1..ENTRY_HEADER_BYTES) else { return Ok(None) };
-    let (key_bytes, value_bytes) = (header.get_u32_le(), header.get_u32_le());
-    if key_bytes > Limits::MAX_VALUE_BYTES || value_bytes > limits.max_value_bytes {
-        return Err(LoadError::Entry);
-    }
-    Ok(Some(ENTRY_HEADER_BYTES + key_bytes as usize + value_bytes as usize))
-}
-
-/// Puts a whole entry in; its hash.
-fn insert(store: &mut Store, entry: &[u8]) -> Result<u64, LoadError> {
-    let (mut header, data) = entry[1..].split_at(ENTRY_HEADER_BYTES - 1);
-    let key_bytes = header.get_u32_le() as usize;
-    header.advance(4);
-    let deadline = match header.get_u64_le() {
-        0 => None,
-        deadline => Some(deadline),
-    };
-    let (key, value) = data.split_at(key_bytes);
-    let at = store.locate(key);
-    let slot = Slot::new(at.tag, key, value, deadline);
-    let hash = slot.content_hash();
-    let before = store.len();
-    store.put(at, slot);
-    if store.len() == before { Err(LoadError::Entry) } else { Ok(hash) }
+/// Refuses an oversize record by its header, before the rest is buffered.
+fn check_lengths(bytes: &[u8], limits: Limits) -> Result<(), LoadError> {
+    let Some(mut header) = bytes.get(..HEADER_BYTES) else { return Ok(()) };
+    let max_value_bytes =
+        if header.get_u8() == STRING { limits.max_value_bytes } else { 2 * Limits::MAX_VALUE_BYTES };
+    let fits = header.get_u32_le() <= Limits::MAX_VALUE_BYTES && header.get_u32_le() <= max_value_bytes;
+    if fits { Ok(()) } else { Err(LoadError::Entry) }
 }

@@ -1,0 +1,76 @@
+//! Support for blocking commands. A partition never waits: executing one is a single attempt, whose reply is null if
+//! the client would block. The node keeps the waiting clients.
+
+use bytes::Bytes;
+use keypact_resp::ErrorReply;
+
+use crate::commands::parse::{error, require};
+use crate::commands::stream::parse::{ReadOptions, strict_id};
+use crate::partition::argument;
+use crate::types::Kind;
+use crate::{Command, Family, Flags, Partition, float};
+
+/// Parses a timeout in seconds into milliseconds, rounding up.
+pub(crate) fn parse_timeout(text: &[u8]) -> Result<u64, ErrorReply> {
+    let seconds = float::parse(text).ok_or(error("timeout is not a float or out of range"))?;
+    let milliseconds = (seconds * 1000.0).ceil();
+    require(milliseconds >= 0.0, "timeout is negative")?;
+    require(milliseconds < i64::MAX as f64, "timeout is out of range")?;
+    Ok(milliseconds as u64)
+}
+
+fn read_options(command: &Command) -> Result<ReadOptions<'_>, ErrorReply> {
+    ReadOptions::parse(command.arguments(), command.spec().is_write())
+}
+
+/// How long a command may wait: `None` if it does not block, 0 for no limit.
+///
+/// # Errors
+/// If the timeout, or an option of a stream read, is malformed.
+pub fn timeout_ms(command: &Command) -> Result<Option<u64>, ErrorReply> {
+    let (spec, arguments) = (command.spec(), command.arguments());
+    if !spec.flags.contains(Flags::BLOCKING) || !spec.has_keys() {
+        return Ok(None);
+    }
+    if spec.family() == Family::Stream {
+        return Ok(read_options(command)?.block_ms);
+    }
+    parse_timeout(argument(arguments, if spec.first_key == 0 { 1 } else { arguments.len() - 1 })).map(Some)
+}
+
+/// The keys that a blocking command waits for.
+pub fn wait_keys(command: &Command) -> Vec<Bytes> {
+    sources(command).map(Bytes::copy_from_slice).collect()
+}
+
+fn sources(command: &Command) -> impl Iterator<Item = &[u8]> {
+    command.keys().take(if matches!(command.spec().name, "blmove" | "brpoplpush") { 1 } else { usize::MAX })
+}
+
+impl Partition {
+    /// Whether a blocked client should make another attempt: data of the right type is there, its consumer group is
+    /// gone, or a key has moved to another partition.
+    pub fn can_serve(&self, command: &Command) -> bool {
+        let view = self.view(0);
+        let holds = |kind| sources(command).any(|key| view.peek(key).is_some_and(|slot| slot.kind() == kind));
+        match command.spec().family() {
+            _ if !view.owns(command) => true,
+            Family::List => holds(Kind::List),
+            Family::SortedSet => holds(Kind::SortedSet),
+            _ => read_options(command).ok().is_none_or(|options| {
+                options.streams.iter().any(|&(key, id)| {
+                    let Ok(stream) = view.collection(key, Kind::Stream) else {
+                        return options.group.is_some();
+                    };
+                    let has_after = |id| !stream.ranks_after(id).is_empty();
+                    match options.group {
+                        Some((name, _)) => {
+                            id != b">" || stream.group(name).is_none_or(|group| has_after(group.last))
+                        }
+                        None => strict_id(id).is_ok_and(has_after),
+                    }
+                })
+            }),
+        }
+    }
+}

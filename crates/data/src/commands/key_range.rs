@@ -1,0 +1,98 @@
+//! `KEYRANGE`: the keys of a range keyspace in order.
+
+use keypact_partitioning::range::{KeyOrder, RangeKey};
+
+use super::*;
+use crate::command::Command;
+use crate::store::scope::{key_at, position_of};
+use crate::types::{Joined, join};
+
+#[rustfmt::skip]
+pub(crate) const ROWS: &[Spec] = &[
+    row!(255 "keyrange" -4, Flags::READONLY.and(WHOLE), NONE &[], Generic "0.1.0" "O(log N + M)",
+        "Lists the keys of a range keyspace between two bounds.", "keyspace min max [COUNT count] [REV]", &[], Read(keyrange)),
+];
+
+/// Greater than every position.
+const END: &[u8] = &[2];
+
+/// The parsed arguments of `KEYRANGE`.
+#[derive(Clone, Debug)]
+pub struct KeyRangeQuery {
+    /// Positions; `start` is included and `end` is not.
+    start: Joined,
+    end: Joined,
+    count: usize,
+    reverse: bool,
+}
+
+impl KeyRangeQuery {
+    /// Parses a `KEYRANGE` for a keyspace with this order. In integer order a bound may be a number, which stands for
+    /// all keys with that number.
+    ///
+    /// # Errors
+    /// If a bound or an option is malformed.
+    pub fn parse(command: &Command, order: KeyOrder) -> Result<KeyRangeQuery, ErrorReply> {
+        KeyRangeQuery::of_arguments(command.arguments(), order)
+    }
+
+    fn of_arguments(arguments: &Arguments, order: KeyOrder) -> Result<KeyRangeQuery, ErrorReply> {
+        let mut words = Words::new(arguments, 2);
+        let (start, end) = (bound(words.value()?, order, b'(')?, bound(words.value()?, order, b'[')?);
+        let mut query = KeyRangeQuery { start, end, count: usize::MAX, reverse: false };
+        while !words.is_empty() {
+            if words.flag("rev") {
+                query.reverse = true;
+            } else {
+                query.count = non_negative(words.option("count").ok_or(SYNTAX)?)?;
+            }
+        }
+        Ok(query)
+    }
+
+    /// The most keys to return; `usize::MAX` without `COUNT`.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Whether keys come in descending order.
+    pub fn is_reverse(&self) -> bool {
+        self.reverse
+    }
+
+    /// Whether a partition that owns `start..end` may hold matching keys.
+    pub fn overlaps(&self, start: Option<&RangeKey>, end: Option<&RangeKey>) -> bool {
+        start.is_none_or(|start| position_of(start) < self.end)
+            && end.is_none_or(|end| self.start < position_of(end))
+    }
+}
+
+/// The position of a bound, or the one just past it if the bound starts with the bracket `past`.
+fn bound(text: &[u8], order: KeyOrder, past: u8) -> Result<Joined, ErrorReply> {
+    let (bracket, point) = match text {
+        b"-" => return Ok(join(&[])),
+        b"+" => return Ok(join(&[END])),
+        [bracket @ (b'[' | b'('), rest @ ..] => (*bracket, order.split_point(rest)),
+        _ => return Err(BAD_LEX_RANGE),
+    };
+    Ok(match point.number().filter(|_| point.bytes().is_empty()) {
+        _ if bracket != past => position_of(&point),
+        None => join(&[&position_of(&point), &[0]]),
+        Some(i64::MAX) => join(&[END]),
+        Some(number) => position_of(&order.split_point((number + 1).to_string().as_bytes())),
+    })
+}
+
+fn keyrange(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let order = view
+        .store
+        .scope
+        .order
+        .ok_or(ErrorReply::fixed("UNSUPPORTED", "KEYRANGE needs range partitioning"))?;
+    let (query, ordered) = (KeyRangeQuery::of_arguments(arguments, order)?, &view.store.contents.ordered);
+    let mut positions = ordered.range(ordered.search(&query.start).0..ordered.search(&query.end).0);
+    let keys = core::iter::from_fn(|| if query.reverse { positions.next_back() } else { positions.next() })
+        .map(|(position, _)| key_at(position))
+        .filter(|key| view.store.find(key).is_some_and(|slot| slot.is_visible(view.at_ms)));
+    Ok(array(keys.take(query.count).map(|key| view.bulk(key))))
+}

@@ -1,0 +1,149 @@
+//! Commands over all keys of a partition. Their order is that of buckets, tags and keys: the contents decide it, so
+//! replicas agree, and a cursor stays good whatever is written in between.
+
+use super::*;
+use crate::store::listing::is_listed;
+use crate::store::{BUCKETS, Location};
+
+/// A cursor of one partition is below 2 to the power of this; the bits above are the node's, for the partition.
+pub const CURSOR_BITS: u32 = 42;
+
+const DEFAULT_COUNT: usize = 10;
+/// The greatest effective `COUNT`.
+const MAX_COUNT: usize = 65_536;
+/// Random picks that may hit an expired key before the first visible one is taken.
+const MAX_DRAWS: usize = 100;
+
+const INVALID_CURSOR: ErrorReply = ErrorReply::fixed("ERR", "invalid cursor");
+
+pub(super) fn keys(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let listed =
+        view.store.contents.iter().filter(|slot| is_listed(slot, view.at_ms, argument(arguments, 1)));
+    Ok(array(listed.map(|slot| view.bulk(slot.key()))))
+}
+
+pub(crate) struct ScanOptions<'a> {
+    pub(crate) pattern: &'a [u8],
+    pub(crate) count: usize,
+    pub(crate) kind: Option<&'a [u8]>,
+}
+
+impl<'a> ScanOptions<'a> {
+    /// Options start at 2 for `SCAN`, which alone takes `TYPE`, and at 3 for the scans of one key.
+    pub(crate) fn parse(arguments: &'a Arguments, from: usize) -> Result<ScanOptions<'a>, ErrorReply> {
+        let mut options = ScanOptions { pattern: b"*", count: DEFAULT_COUNT, kind: None };
+        let mut words = Words::new(arguments, from);
+        while !words.is_empty() {
+            if words.keyword("count", 1) {
+                options.count = usize::try_from(words.integer()?)
+                    .ok()
+                    .filter(|count| *count > 0)
+                    .ok_or(SYNTAX)?
+                    .min(MAX_COUNT);
+            } else if let Some(pattern) = words.option("match") {
+                options.pattern = pattern;
+            } else {
+                options.kind = Some(words.option("type").filter(|_| from == 2).ok_or(SYNTAX)?);
+            }
+        }
+        Ok(options)
+    }
+
+    pub(crate) fn matches(&self, text: &[u8]) -> bool {
+        self.pattern == b"*" || crate::glob::matches(self.pattern, text)
+    }
+}
+
+fn page(next: u64, found: Value) -> Value {
+    array([Value::bulk(next.to_string()), found])
+}
+
+/// Visits `COUNT` entries from the cursor on. A key that exists throughout the scan is listed exactly once.
+pub(super) fn scan(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let (cursor, options) = (cursor(argument(arguments, 1))?, ScanOptions::parse(arguments, 2)?);
+    if cursor >= 1 << CURSOR_BITS {
+        return Ok(page(0, array([])));
+    }
+    let (mut found, mut previous) = (Vec::new(), None);
+    for (visited, (at, slot)) in view.store.contents.iter_from(Location::of_rank(cursor)).enumerate() {
+        // Entries at one location stay together, since a cursor cannot tell them apart.
+        if previous.replace(at) != Some(at) && visited >= options.count {
+            return Ok(page(at.rank(), array(found)));
+        }
+        if options.kind.is_none_or(|kind| is(kind, slot.kind().name()))
+            && is_listed(slot, view.at_ms, options.pattern)
+        {
+            found.push(view.bulk(slot.key()));
+        }
+    }
+    Ok(page(0, array(found)))
+}
+
+/// `HSCAN`, `SSCAN` and `ZSCAN`.
+pub(super) fn scan_collection(view: &View<'_>, arguments: &Arguments, kind: Kind) -> Reply {
+    let (cursor, collection) =
+        (cursor(argument(arguments, 2))?, view.collection(argument(arguments, 1), kind)?);
+    if collection.is_empty() {
+        return Ok(page(0, array([])));
+    }
+    let options = ScanOptions::parse(arguments, 3)?;
+    if kind == Kind::SortedSet {
+        let (members, next) = collection.scan_members(cursor, options.count);
+        let found = members.into_iter().filter(|(member, _)| options.matches(member));
+        return Ok(page(
+            next,
+            pairs(false, found.map(|(member, score)| [view.bulk(member), double(false, score)])),
+        ));
+    }
+    let (fields, next) = collection.scan_fields(cursor, options.count);
+    let width = if kind == Kind::Hash { 2 } else { 1 };
+    let found = fields.into_iter().filter(|(field, _)| options.matches(field));
+    Ok(page(
+        next,
+        array(
+            found
+                .flat_map(|(field, value)| [field, value].into_iter().take(width))
+                .map(|part| view.bulk(part)),
+        ),
+    ))
+}
+
+pub(crate) fn cursor(text: &[u8]) -> Result<u64, ErrorReply> {
+    unsigned(text).ok_or(INVALID_CURSOR)
+}
+
+/// A cursor as `strtoul` reads it, without leading space.
+fn unsigned(text: &[u8]) -> Option<u64> {
+    let text = core::str::from_utf8(text).ok()?;
+    let (negative, digits) = match text.strip_prefix('-') {
+        Some(digits) => (true, digits),
+        None => (false, text.strip_prefix('+').unwrap_or(text)),
+    };
+    if digits.starts_with('+') {
+        return None;
+    }
+    // `strtoul` of nothing at all is 0.
+    if text.is_empty() {
+        return Some(0);
+    }
+    let number: u64 = digits.parse().ok()?;
+    Some(if negative { number.wrapping_neg() } else { number })
+}
+
+pub(super) fn randomkey(view: &View<'_>, _: &Arguments) -> Reply {
+    let contents = &view.store.contents;
+    let picks = (0..MAX_DRAWS).map_while(|_| at_rank(view, view.draw(contents.len())));
+    let found = picks.chain(contents.iter()).find(|slot| slot.is_visible(view.at_ms));
+    Ok(found.map_or(Value::Null, |slot| Value::Bulk(slot.key_bytes())))
+}
+
+/// The entry with `rank` others before it. O(buckets + entries of its bucket).
+fn at_rank<'a>(view: &View<'a>, mut rank: usize) -> Option<&'a Slot> {
+    for bucket in (0..BUCKETS).map(|index| view.store.contents.bucket(index)) {
+        if rank < bucket.len() {
+            return bucket.iter_from(0).nth(rank);
+        }
+        rank -= bucket.len();
+    }
+    None
+}

@@ -1,0 +1,3 @@
+//! Stream commands.
+
+pub(crate) mod parse;

@@ -1,0 +1,251 @@
+//! Internal log entries. Each is a [`Command`] under an id that no client can name, so it is routed, forwarded and
+//! proposed like any other. All need cluster version 2.
+
+pub(crate) mod range;
+
+use bytes::Bytes;
+use keypact_resp::{Arguments, ErrorReply, Value};
+
+pub use range::{export, import, set_range, split_point, trim};
+
+use crate::command::Command;
+use crate::commands::internal::*;
+use crate::events::Class;
+use crate::partition::context::WRONG_PARTITION;
+use crate::partition::{Reply, Write, argument};
+use crate::store::scope::{encode_slots, parse_slots, prefix_of};
+use crate::store::watches::MAX_WATCH_BYTES;
+use crate::table::keys::Movable;
+use crate::table::{CommandId, Family, Flags, Place};
+use crate::types::{join, u64_at, u128_at};
+
+const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "malformed internal entry");
+const STALE: ErrorReply = ErrorReply::fixed("STALE", "data changed after the script was evaluated");
+
+/// Whether a reply says that the partition does not own a key. Nothing was executed; route the command again.
+pub fn is_wrong_partition(reply: &Value) -> bool {
+    matches!(reply, Value::Error(error) if *error == WRONG_PARTITION)
+}
+
+/// Whether a reply says that script effects were rejected. Nothing was applied; evaluate again.
+pub fn is_stale(reply: &Value) -> bool {
+    matches!(reply, Value::Error(error) if *error == STALE)
+}
+
+/// Whether [`crate::Partition::evaluate`] accepts a command. Other internal entries cannot be undone.
+pub fn can_evaluate(command: &Command) -> bool {
+    is_client_command(command) || matches!(command.id(), BATCH | GROWING_BATCH | WATCH | UNWATCH)
+}
+
+fn is_client_command(command: &Command) -> bool {
+    command.spec().place() == Place::Partition && command.spec().family() != Family::Internal
+}
+
+/// Arguments: a header, the number of keys, the keys, encoded commands.
+fn envelope(id: CommandId, header: &[u8], keys: &[&[u8]], commands: &[Bytes]) -> Command {
+    let mut count = itoa::Buffer::new();
+    let mut parts = vec![header, count.format(keys.len()).as_bytes()];
+    parts.extend(keys);
+    parts.extend(commands.iter().map(|command| &command[..]));
+    Command::internal(id, &parts)
+}
+
+fn inner_commands(arguments: &Arguments, allowed: fn(&Command) -> bool) -> Result<Vec<Command>, ErrorReply> {
+    let decode = |index| Command::decode(arguments.slice(index)).ok().filter(allowed).ok_or(MALFORMED);
+    (Movable::Counted(2).indices(arguments).end..arguments.len()).map(decode).collect()
+}
+
+/// `EXEC`: runs partition commands atomically and replies with an array of their replies. With a `watch`, it ends that
+/// registration, and replies with a null array instead if the registration was no longer valid.
+pub fn batch(watch: Option<u128>, commands: &[Command]) -> Command {
+    let grows = commands.iter().any(|command| command.spec().flags.contains(Flags::DENYOOM));
+    let mut keys: Vec<&[u8]> = commands.iter().flat_map(Command::keys).collect();
+    keys.dedup();
+    let encoded: Vec<Bytes> = commands.iter().map(Command::to_bytes).collect();
+    let id = if grows { GROWING_BATCH } else { BATCH };
+    envelope(id, watch.map(u128::to_be_bytes).as_slice().as_flattened(), &keys, &encoded)
+}
+
+/// The inverse of [`batch`]; `None` for any other command.
+pub fn unpack_batch(command: &Command) -> Option<(Option<u128>, Vec<Command>)> {
+    matches!(command.id(), BATCH | GROWING_BATCH).then(|| parse_batch(command.arguments()).ok())?
+}
+
+fn parse_batch(arguments: &Arguments) -> Result<(Option<u128>, Vec<Command>), ErrorReply> {
+    let watch = argument(arguments, 1).first_chunk().map(|id| u128::from_be_bytes(*id));
+    Ok((watch, inner_commands(arguments, is_client_command)?))
+}
+
+pub(crate) fn apply_batch(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (watch, commands) = parse_batch(arguments)?;
+    if !commands.iter().all(|command| write.view().owns(command)) {
+        return Err(WRONG_PARTITION);
+    }
+    if let Some(id) = watch {
+        let valid = write.store.watches.is_valid(id, write.stamp_ms);
+        write.store.changed |= write.store.watches.remove(id);
+        if !valid {
+            return Ok(Value::NullArray);
+        }
+    }
+    Ok(Value::Array(commands.iter().map(|command| write.execute(command)).collect()))
+}
+
+/// `WATCH`: registers `keys` under `id` for `ttl_ms`. Unless it is the `first` for this id, it only extends and renews
+/// a registration that is still valid.
+pub fn watch(id: u128, first: bool, ttl_ms: u64, keys: &[&[u8]]) -> Command {
+    envelope(WATCH, &join(&[&id.to_be_bytes(), &ttl_ms.to_be_bytes(), &[first.into()]]), keys, &[])
+}
+
+pub(crate) fn apply_watch(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (header, keys) = (argument(arguments, 1), arguments.iter().skip(3).collect::<Vec<_>>());
+    let (id, store) = (u128_at(header, 0), &mut *write.store);
+    if header.last() != Some(&1) && !store.watches.is_valid(id, write.stamp_ms) {
+        return Ok(Value::ok());
+    }
+    let needed: usize = keys.iter().map(|key| 3 * key.len() + 160).sum();
+    if needed > 0 && store.watches.0.memory_bytes() + needed > MAX_WATCH_BYTES {
+        // A client that ignores the error must not run its transaction with some keys unwatched.
+        store.changed |= store.watches.remove(id);
+        return Err(ErrorReply::err("watched keys exceed the limit of 16 MiB per partition"));
+    }
+    let mut keys_deadline = u64::MAX;
+    for key in &keys {
+        let at = store.locate(key);
+        match store.visible(at, key, write.stamp_ms) {
+            Some(slot) => keys_deadline = keys_deadline.min(slot.deadline().unwrap_or(u64::MAX)),
+            // Removing an already expired key later would look like a change.
+            None => _ = store.replace(at, key, None),
+        }
+    }
+    store.watches.register(id, write.stamp_ms.saturating_add(u64_at(header, 16)), &keys, keys_deadline);
+    store.changed = true;
+    Ok(Value::ok())
+}
+
+/// `UNWATCH`: ends a registration.
+pub fn unwatch(id: u128) -> Command {
+    Command::internal(UNWATCH, &[&id.to_be_bytes()])
+}
+
+pub(crate) fn apply_unwatch(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.store.changed |= write.store.watches.remove(u128_at(argument(arguments, 1), 0));
+    Ok(Value::ok())
+}
+
+/// The writes of an evaluation that began at `base_index`.
+pub(crate) fn effects(base_index: u64, stamp_ms: u64, seed: u64, writes: &[Bytes]) -> Command {
+    envelope(EFFECTS, [base_index, stamp_ms, seed].map(u64::to_be_bytes).as_flattened(), &[], writes)
+}
+
+pub(crate) fn apply_effects(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let [base_index, stamp_ms, seed] = [0, 8, 16].map(|offset| u64_at(argument(arguments, 1), offset));
+    if base_index >= write.index || write.store.changed_index > Some(base_index) {
+        return Err(STALE);
+    }
+    for (command, number) in inner_commands(arguments, can_evaluate)?.iter().zip(0..) {
+        Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)).execute(command);
+    }
+    Ok(Value::ok())
+}
+
+/// Gives up the keys that start with `prefix`, which ends with its only colon. Fails with `NOTEMPTY` if there are any.
+/// Fails with `STALE` after a fence or unfence with a higher controller `epoch`.
+pub fn fence(prefix: &[u8], epoch: u64) -> Command {
+    Command::internal(FENCE, &[prefix, &epoch.to_be_bytes()])
+}
+
+pub(crate) fn apply_fence(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    raise_epoch(write, arguments)?;
+    let (prefix, store) = (argument(arguments, 1), &mut *write.store);
+    if prefix_of(prefix) != Some(prefix) {
+        return Err(MALFORMED);
+    }
+    if !store.scope.fences.contains(prefix) {
+        if store.contents.has_prefix(prefix, write.stamp_ms) {
+            return Err(ErrorReply::new(
+                "NOTEMPTY",
+                format!("keys with the prefix '{}' exist", prefix.escape_ascii()),
+            ));
+        }
+        store.scope.fences.insert(prefix.to_vec());
+        store.scope_narrowed();
+    }
+    Ok(Value::ok())
+}
+
+/// Reverts a [`fence`].
+pub fn unfence(prefix: &[u8], epoch: u64) -> Command {
+    Command::internal(UNFENCE, &[prefix, &epoch.to_be_bytes()])
+}
+
+pub(crate) fn apply_unfence(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    raise_epoch(write, arguments)?;
+    write.store.changed |= write.store.scope.fences.remove(argument(arguments, 1));
+    Ok(Value::ok())
+}
+
+fn raise_epoch(write: &mut Write<'_>, arguments: &Arguments) -> Result<(), ErrorReply> {
+    let epoch = u64_at(argument(arguments, 2), 0);
+    if epoch < write.store.scope.fence_epoch {
+        return Err(ErrorReply::fixed("STALE", "a later controller has changed the fences"));
+    }
+    write.store.scope.fence_epoch = epoch;
+    Ok(())
+}
+
+/// Makes a new partition own the hash slots `start..end`.
+pub fn set_slots(start: u16, end: u16) -> Command {
+    Command::internal(SET_SLOTS, &[&encode_slots(&(start..end))])
+}
+
+pub(crate) fn apply_set_slots(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.store.scope.slots = Some(parse_slots(argument(arguments, 1)).ok_or(MALFORMED)?);
+    write.store.scope_narrowed();
+    Ok(Value::ok())
+}
+
+pub(crate) fn evict(target_bytes: u64, only_volatile: bool, victims: &[&[u8]]) -> Command {
+    envelope(EVICT, &join(&[&target_bytes.to_be_bytes(), &[only_volatile.into()]]), victims, &[])
+}
+
+pub(crate) fn apply_evict(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (header, store) = (argument(arguments, 1), &mut *write.store);
+    let mut evicted = 0;
+    for key in arguments.iter().skip(3) {
+        if store.contents.memory_bytes() <= u64_at(header, 0) {
+            break;
+        }
+        // The key may have lost its expiry since the leader chose it.
+        let spared =
+            header.last() == Some(&1) && store.find(key).is_some_and(|slot| slot.deadline().is_none());
+        if !spared && store.scope.owns(key) && store.replace(store.locate(key), key, None) {
+            store.notify(Class::Evicted, "evicted", key);
+            evicted += 1;
+        }
+    }
+    store.local.evicted += evicted;
+    Ok(Value::Integer(evicted as i64))
+}
+
+/// Declares that this entry's stamp corresponds to the Unix time `wall_ms`, after a clock that ran ahead was corrected.
+/// Keys keep their remaining time. See [`crate::Partition::clock_offset_ms`].
+pub fn rebase_clock(wall_ms: u64) -> Command {
+    Command::internal(REBASE_CLOCK, &[&wall_ms.to_be_bytes()])
+}
+
+pub(crate) fn apply_rebase_clock(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.store.clock_offset_ms = write.stamp_ms.saturating_sub(u64_at(argument(arguments, 1), 0));
+    write.store.changed = true;
+    Ok(Value::ok())
+}
+
+/// Makes every replica hash its state at this entry's index, which is the reply. See [`crate::Partition::finished_hash`].
+pub fn state_hash() -> Command {
+    Command::internal(STATE_HASH, &[])
+}
+
+pub(crate) fn apply_state_hash(write: &mut Write<'_>, _: &Arguments) -> Reply {
+    write.store.begin_hashing(write.index);
+    Ok(Value::Integer(write.index as i64))
+}

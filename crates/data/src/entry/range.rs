@@ -1,0 +1,166 @@
+//! Splitting a range partition: the source narrows its range, the keys past the new end are copied to a new partition
+//! page by page, and the source deletes them. Each step is bounded and may be repeated.
+
+use core::ops::Range;
+
+use bytes::{Bytes, BytesMut};
+use keypact_partitioning::range::{KeyOrder, RangeKey};
+use keypact_resp::{Arguments, ErrorReply, Value};
+
+use super::MALFORMED;
+use crate::command::Command;
+use crate::commands::internal::*;
+use crate::partition::{Reply, View, Write, argument};
+use crate::snapshot::records::{Record, emit_record};
+use crate::store::Store;
+use crate::store::scope::{key_at, order_name, parse_order, position, position_of};
+use crate::types::{join, packed, tail, u64_at};
+
+const PAGE_BYTES: usize = 256 * 1024;
+const TRIMMED_PER_ENTRY: usize = 2048;
+
+/// Makes an empty partition own `start..end` and index its keys in `order`. Later calls may only lower `end`, which
+/// starts a split: until [`trim`] is done, commands on the whole keyspace are refused like keys past the end.
+pub fn set_range(order: KeyOrder, start: Option<&RangeKey>, end: Option<&RangeKey>) -> Command {
+    let [start, end] = [start, end].map(|bound| bound.map(position_of).unwrap_or_default());
+    Command::internal(SET_RANGE, &[order_name(order), &start, &end])
+}
+
+pub(crate) fn apply_set_range(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let order = Some(parse_order(argument(arguments, 1)).ok_or(MALFORMED)?);
+    let (start, end, scope) = (argument(arguments, 2), argument(arguments, 3), &mut write.store.scope);
+    if scope.order.is_none() && write.store.contents.len() == 0 {
+        (scope.order, scope.start) = (order, start.to_vec());
+    } else if scope.order != order || scope.start != start || (!end.is_empty() && end <= start) {
+        return Err(ErrorReply::err("only the end of a partition's range can change"));
+    } else if end.is_empty() || (!scope.end.is_empty() && *end >= *scope.end) {
+        return Ok(Value::ok());
+    }
+    scope.end = end.to_vec();
+    write.store.scope.splitting = !leaving(write.store).is_empty();
+    write.store.scope_narrowed();
+    Ok(Value::ok())
+}
+
+fn check_end(store: &Store, end: &[u8]) -> Result<(), ErrorReply> {
+    crate::commands::require(store.scope.end == end, "the partition's range ends elsewhere")
+}
+
+/// The ranks, in the ordered index, of the keys past the end of the range.
+fn leaving(store: &Store) -> Range<usize> {
+    let (ordered, end) = (&store.contents.ordered, &store.scope.end);
+    (if end.is_empty() { ordered.len() } else { ordered.search(end).0 })..ordered.len()
+}
+
+/// Reads a page of the keys past the end of the range, for [`import`]. The first cursor is empty.
+/// Fails unless the range ends at `end`.
+pub fn export(end: &RangeKey, cursor: &[u8]) -> Command {
+    Command::internal(EXPORT, &[cursor, &position_of(end)])
+}
+
+/// A cursor is a record offset and a position. A page is two packed items followed by records: its own cursor with
+/// the next (empty at the end), and the clock offset with the position of a partly sent key that has since expired.
+pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
+    check_end(view.store, argument(arguments, 2))?;
+    let (cursor, ordered) = (argument(arguments, 1), &view.store.contents.ordered);
+    let (rank, found) = ordered.search(tail(cursor, 8));
+    let (mut offset, expired) = match found {
+        Some(_) => (u64_at(cursor, 0) as usize, &[][..]),
+        None => (0, tail(cursor, 8)),
+    };
+    let (mut records, mut next) = (BytesMut::new(), join(&[]));
+    'page: for (position, _) in ordered.range(rank.max(leaving(view.store).start)..ordered.len()) {
+        let slot = view.store.find(key_at(position)).expect("the index names an entry");
+        loop {
+            let before = records.len();
+            let following = emit_record(slot, offset, &mut |record| record.encode(&mut records));
+            if before > 0 && records.len() > PAGE_BYTES {
+                records.truncate(before);
+                next = join(&[&(offset as u64).to_be_bytes(), position]);
+                break 'page;
+            }
+            offset = following.unwrap_or(0);
+            if following.is_none() {
+                break;
+            }
+        }
+    }
+    let mut page = Vec::new();
+    packed::push(&mut page, (cursor, &next));
+    packed::push(&mut page, (&view.store.clock_offset_ms.to_be_bytes(), expired));
+    page.extend_from_slice(&records);
+    Ok(Value::bulk(page))
+}
+
+/// Adds a page from [`export`] if it is the next one. Replies with the cursor to export next, or null when complete.
+pub fn import(page: &[u8]) -> Command {
+    Command::internal(IMPORT, &[page])
+}
+
+pub(crate) fn apply_import(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (mut page, store) = (packed::Reader(argument(arguments, 1)), &mut *write.store);
+    let ((cursor, next), (clock, expired)) = page.next().zip(page.next()).ok_or(MALFORMED)?;
+    if !store.scope.imported && cursor == store.scope.import_cursor {
+        // To subscribers the keys are not new.
+        let classes = core::mem::take(&mut store.local.classes);
+        let loaded = load_page(store, expired, page.0);
+        store.local.classes = classes;
+        loaded?;
+        store.clock_offset_ms = u64_at(clock, 0);
+        (store.scope.import_cursor, store.scope.imported) = (next.to_vec(), next.is_empty());
+        store.changed = true;
+    }
+    Ok(if store.scope.imported { Value::Null } else { Value::bulk(store.scope.import_cursor.clone()) })
+}
+
+fn load_page(store: &mut Store, expired: &[u8], mut records: &[u8]) -> Result<(), ErrorReply> {
+    if !expired.is_empty() {
+        store.replace(store.locate(key_at(expired)), key_at(expired), None);
+    }
+    while !records.is_empty() {
+        let record = Record::parse(records).ok_or(MALFORMED)?;
+        let expired_here = record.is_continuation() && store.find(record.key).is_none();
+        if !expired_here && !record.load(store) {
+            return Err(MALFORMED);
+        }
+        records = &records[record.encoded_len()..];
+    }
+    Ok(())
+}
+
+/// Deletes up to 2,048 keys past the end of the range, and replies with the number left.
+/// Fails unless the range ends at `end`, so that a delayed copy cannot harm a later split.
+pub fn trim(end: &RangeKey) -> Command {
+    Command::internal(TRIM, &[&position_of(end)])
+}
+
+pub(crate) fn apply_trim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let store = &mut *write.store;
+    check_end(store, argument(arguments, 1))?;
+    let positions = store.contents.ordered.range(leaving(store)).rev().take(TRIMMED_PER_ENTRY);
+    for key in positions.map(|(position, _)| Bytes::copy_from_slice(key_at(position))).collect::<Vec<_>>() {
+        store.replace(store.locate(&key), &key, None);
+    }
+    let left = leaving(store).len();
+    (store.scope.splitting, store.changed) = (left > 0, true);
+    Ok(Value::Integer(left as i64))
+}
+
+/// Reads [`crate::Partition::split_key`]; the reply is null if there is none.
+pub fn split_point() -> Command {
+    Command::internal(SPLIT_POINT, &[])
+}
+
+pub(crate) fn read_split_point(view: &View<'_>, _: &Arguments) -> Reply {
+    Ok(median(view.store).map_or(Value::Null, Value::bulk))
+}
+
+pub(crate) fn median(store: &Store) -> Option<Vec<u8>> {
+    let (order, middle) = (store.scope.order?, leaving(store).start / 2);
+    let mut key = key_at(store.contents.ordered.at(middle).filter(|_| middle > 0)?.0).to_vec();
+    // In integer order, a key of digits alone would be read as a number. Its successor is not.
+    if position_of(&order.split_point(&key)) != position(order, &key) {
+        key.push(0);
+    }
+    store.scope.owns(&key).then_some(key)
+}

@@ -1,0 +1,52 @@
+//! Doubles in text, as Redis 7.0 reads and writes them.
+
+/// A score or coordinate. Refuses spaces, NaN, and numbers that overflow or underflow to zero.
+pub(crate) fn parse(text: &[u8]) -> Option<f64> {
+    let value = literal(text)?;
+    let exponent_mark = if text.iter().any(|byte| byte | 0x20 == b'x') { b'p' } else { b'e' };
+    let mut mantissa = text.iter().take_while(|byte| *byte | 0x20 != exponent_mark);
+    let out_of_range =
+        (value == 0.0 || value.is_infinite()) && mantissa.any(|byte| matches!(byte, b'1'..=b'9'));
+    (!out_of_range).then_some(value)
+}
+
+/// A range bound or sort weight, as bare `strtod` reads it: leading spaces are skipped and empty text is zero.
+pub(crate) fn parse_lenient(text: &[u8]) -> Option<f64> {
+    let text = text.split(|byte| *byte == 0).next()?;
+    if text.is_empty() { Some(0.0) } else { literal(text.trim_ascii_start()) }
+}
+
+fn literal(text: &[u8]) -> Option<f64> {
+    let text = core::str::from_utf8(text).ok()?;
+    text.parse().ok().or_else(|| hexadecimal(text)).filter(|value: &f64| !value.is_nan())
+}
+
+fn hexadecimal(text: &str) -> Option<f64> {
+    let digits = text.strip_prefix(['+', '-']).unwrap_or(text).strip_prefix('0')?.strip_prefix(['x', 'X'])?;
+    let (mantissa, exponent) = digits.split_once(['p', 'P']).unwrap_or((digits, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let value =
+        u128::from_str_radix(&[whole, fraction].concat(), 16).ok().filter(|_| !mantissa.contains('+'))?;
+    let exponent = i64::from(exponent.parse::<i32>().ok()?) - 4 * fraction.len() as i64;
+    let power = |exponent: i64| f64::from_bits(((exponent.clamp(-1022, 1023) + 1023) as u64) << 52);
+    let value = value as f64 * power(exponent / 2) * power(exponent - exponent / 2);
+    Some(if text.starts_with('-') { -value } else { value })
+}
+
+/// C's `%.17g`.
+pub(crate) fn format(value: f64) -> String {
+    if value.abs() < 1e17 && value == (value as i64) as f64 && value.to_bits() != (-0.0f64).to_bits() {
+        return itoa::Buffer::new().format(value as i64).to_owned();
+    }
+    let scientific = format!("{value:.16e}");
+    let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
+    match exponent.parse::<i32>().expect("an exponent is a number") {
+        exponent @ -4..16 => trim_zeros(&format!("{value:.*}", (16 - exponent) as usize)).to_owned(),
+        exponent => format!("{}e{exponent:+03}", trim_zeros(digits)),
+    }
+}
+
+/// Shortens a number that has a decimal point.
+pub(crate) fn trim_zeros(text: &str) -> &str {
+    text.trim_end_matches('0').trim_end_matches('.')
+}

@@ -1,0 +1,278 @@
+//! What command handlers work with: [`View`] for reads, [`Write`] for writes.
+
+use bytes::Bytes;
+use keypact_resp::{ErrorReply, Value};
+
+use crate::command::Command;
+use crate::commands::WRONG_TYPE;
+use crate::events::Class;
+use crate::store::Store;
+use crate::store::slot::{Paged, Slot};
+use crate::table::{self, Handler};
+use crate::types::Kind;
+use crate::types::collection::Collection;
+use crate::types::text::{PAGE_BYTES, PagedText, Text};
+
+/// The most that one reply may copy out of the store, counting [`ELEMENT_BYTES`] more per element.
+pub(crate) const MAX_REPLY_BYTES: u64 = 512 * 1024 * 1024;
+pub(crate) const ELEMENT_BYTES: u64 = 48;
+
+pub(crate) const REPLY_TOO_LARGE: ErrorReply =
+    ErrorReply::fixed("ERR", "the result would exceed the limit of 512 MiB");
+pub(crate) const WRONG_PARTITION: ErrorReply =
+    ErrorReply::fixed("WRONGPARTITION", "the key has moved to another partition; nothing was executed");
+pub(crate) const TOO_LONG: ErrorReply =
+    ErrorReply::fixed("ERR", "string exceeds maximum allowed size (proto-max-bulk-len)");
+
+#[derive(Clone, Copy)]
+pub(crate) struct View<'a> {
+    pub(crate) store: &'a Store,
+    /// Decides which keys have expired.
+    pub(crate) at_ms: u64,
+    /// Remaining and idle times count from here; not before `at_ms`.
+    pub(crate) now_ms: u64,
+    pub(crate) resp3: bool,
+    /// Whether lookups count as keyspace hits and misses.
+    pub(super) counted: bool,
+}
+
+#[inline]
+pub(crate) fn typed(slot: Option<&Slot>, kind: Kind) -> Result<Option<&Slot>, ErrorReply> {
+    if slot.is_some_and(|slot| slot.kind() != kind) { Err(WRONG_TYPE) } else { Ok(slot) }
+}
+
+impl<'a> View<'a> {
+    /// Whether the partition owns everything that `command` touches.
+    #[inline]
+    pub(crate) fn owns(&self, command: &Command) -> bool {
+        let scope = &self.store.scope;
+        scope.owns_everything()
+            || (!(scope.splitting && command.spec().is_keyspace_wide())
+                && command.keys().all(|key| scope.owns(key)))
+    }
+
+    #[inline]
+    pub(super) fn execute(&self, command: &Command) -> Value {
+        let Handler::Read(handler) = command.spec().handler else {
+            panic!("{:?} is not a read", command.spec());
+        };
+        if !self.owns(command) {
+            return WRONG_PARTITION.into();
+        }
+        let reply = handler(&View { resp3: command.is_resp3(), counted: true, ..*self }, command.arguments());
+        if self.has_room(0) { table::reply(reply) } else { REPLY_TOO_LARGE.into() }
+    }
+
+    /// Looks a key up without marking it as used.
+    #[inline]
+    pub(crate) fn peek(&self, key: &[u8]) -> Option<&'a Slot> {
+        let (slot, local) = (self.store.visible(self.store.locate(key), key, self.at_ms), &self.store.local);
+        if slot.is_some() { &local.hits } else { &local.misses }.add(self.counted.into());
+        slot
+    }
+
+    #[inline]
+    pub(crate) fn slot(&self, key: &[u8]) -> Option<&'a Slot> {
+        self.peek(key).inspect(|slot| self.store.local.touch(slot, Some(slot)))
+    }
+
+    #[inline]
+    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<&'a Slot>, ErrorReply> {
+        typed(self.slot(key), Kind::String)
+    }
+
+    /// A string; empty if the key is missing.
+    pub(crate) fn text(&self, key: &[u8]) -> Result<Text<'a>, ErrorReply> {
+        Ok(self.string(key)?.map(Slot::text).unwrap_or_default())
+    }
+
+    /// A collection; empty if the key is missing.
+    pub(crate) fn collection(&self, key: &[u8], kind: Kind) -> Result<Collection<'a>, ErrorReply> {
+        Ok(typed(self.slot(key), kind)?.map_or_else(|| Collection::new(kind), Slot::collection))
+    }
+
+    /// A random number below `bound`. Within an entry, it depends only on the entry's seed.
+    pub(crate) fn draw(&self, bound: usize) -> usize {
+        self.store.local.random.draw(bound)
+    }
+
+    /// Whether the reply can grow by `bytes`.
+    #[inline]
+    pub(crate) fn has_room(&self, bytes: u64) -> bool {
+        self.store.local.reply_bytes.get().saturating_add(bytes) <= MAX_REPLY_BYTES
+    }
+
+    /// Counts one element towards the reply limit. Past the limit, a read's reply is replaced by an error.
+    pub(crate) fn charge(&self, bytes: usize) -> bool {
+        self.store.local.reply_bytes.add(bytes as u64 + ELEMENT_BYTES) <= MAX_REPLY_BYTES
+    }
+
+    /// Copies an element into a read's reply.
+    pub(crate) fn bulk(&self, bytes: &[u8]) -> Value {
+        if self.charge(bytes.len()) { Value::Bulk(Bytes::copy_from_slice(bytes)) } else { Value::Null }
+    }
+
+    /// A whole string in a read's reply.
+    #[inline]
+    pub(crate) fn value(&self, slot: Option<&Slot>) -> Value {
+        let slot = slot.filter(|slot| slot.paged().is_none() || self.charge(slot.text().len()));
+        slot.map_or(Value::Null, |slot| Value::Bulk(slot.value()))
+    }
+
+    pub(crate) fn unix_ms(&self, stamp_ms: u64) -> u64 {
+        stamp_ms.saturating_sub(self.store.clock_offset_ms)
+    }
+}
+
+pub(crate) struct Write<'a> {
+    pub(crate) store: &'a mut Store,
+    pub(crate) stamp_ms: u64,
+    /// The log index of the entry.
+    pub(crate) index: u64,
+    pub(crate) resp3: bool,
+}
+
+impl<'a> Write<'a> {
+    #[inline]
+    pub(crate) fn new(store: &'a mut Store, index: u64, stamp_ms: u64, seed: u64) -> Write<'a> {
+        store.now_ms = stamp_ms;
+        store.local.observe_time(stamp_ms);
+        store.local.random.set(seed);
+        store.local.reply_bytes.set(0);
+        Write { store, stamp_ms, index, resp3: false }
+    }
+
+    /// Executes a read or a write. Entries, batches and scripts all come through here.
+    #[inline]
+    pub(crate) fn execute(&mut self, command: &Command) -> Value {
+        match command.spec().handler {
+            Handler::Mutate(_) if !self.view().owns(command) => WRONG_PARTITION.into(),
+            Handler::Mutate(handler) => {
+                self.resp3 = command.is_resp3();
+                table::reply(handler(self, command.arguments()))
+            }
+            Handler::Read(_) => self.view().execute(command),
+            Handler::Node => panic!("{:?} belongs to the node, not to a log", command.spec()),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn view(&self) -> View<'_> {
+        View {
+            store: self.store,
+            at_ms: self.stamp_ms,
+            now_ms: self.stamp_ms,
+            resp3: self.resp3,
+            counted: false,
+        }
+    }
+
+    /// Refuses a string over the limit.
+    pub(crate) fn check_length(&self, bytes: usize) -> Result<(), ErrorReply> {
+        if bytes > self.store.limits.max_value_bytes as usize { Err(TOO_LONG) } else { Ok(()) }
+    }
+
+    /// Returns whether the key existed.
+    pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
+        let existed = self.store.replace(self.store.locate(key), key, None);
+        if existed {
+            self.store.notify(Class::Generic, "del", key);
+        }
+        existed
+    }
+
+    /// Edits the collection at `key`, which starts empty if the key is missing and is deleted if it ends empty.
+    /// If anything changed, `event` is reported, unless it is empty. `change` must fail before it changes anything.
+    pub(crate) fn edit<T>(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        event: &'static str,
+        change: impl FnOnce(&mut Collection<'_>) -> Result<T, ErrorReply>,
+    ) -> Result<T, ErrorReply> {
+        let (mut change, mut result) = (Some(change), None);
+        self.edit_with(key, kind, event, &mut |collection| {
+            result = change.take().map(|change| change(collection))
+        })?;
+        result.expect("the change runs exactly once")
+    }
+
+    fn edit_with(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        event: &'static str,
+        change: &mut dyn FnMut(&mut Collection<'_>),
+    ) -> Result<(), ErrorReply> {
+        let at = self.store.locate(key);
+        let slot = typed(self.store.visible(at, key, self.stamp_ms), kind)?;
+        let (changed, mut exists);
+        if slot.is_some_and(|slot| slot.paged().is_some()) {
+            exists = true;
+            changed = self.store.modify(at, key, |slot| {
+                let Some(Paged::Collection(collection)) = slot.paged_mut() else { return false };
+                change(collection);
+                exists = collection.exists();
+                collection.take_changed()
+            });
+        } else {
+            let mut collection = slot.map_or_else(|| Collection::new(kind), Slot::collection);
+            change(&mut collection);
+            (changed, exists) = (collection.take_changed(), collection.exists());
+            if changed && exists {
+                let new = Slot::of_collection(key, collection).with_deadline(slot.and_then(Slot::deadline));
+                self.store.replace(at, key, Some(new));
+            }
+        }
+        if changed && !event.is_empty() {
+            self.store.notify(kind.into(), event, key);
+        }
+        if changed && !exists {
+            self.delete(key);
+        }
+        Ok(())
+    }
+
+    /// Replaces `key` with a command's result, or deletes it if that is empty. Returns the result's length.
+    pub(crate) fn store_result(&mut self, key: &[u8], event: &'static str, result: Collection<'_>) -> Value {
+        let (len, kind) = (result.len(), result.kind());
+        if len == 0 {
+            self.delete(key);
+        } else {
+            self.store.replace(self.store.locate(key), key, Some(Slot::of_collection(key, result)));
+            self.store.notify(kind.into(), event, key);
+        }
+        Value::Integer(len as i64)
+    }
+
+    /// Overwrites part of a string, creating it or padding it with zero bytes as needed. Returns the new length.
+    pub(crate) fn patch(&mut self, key: &[u8], offset: usize, bytes: &[u8]) -> Result<usize, ErrorReply> {
+        let at = self.store.locate(key);
+        let slot = typed(self.store.visible(at, key, self.stamp_ms), Kind::String)?;
+        let (old_len, end) = (slot.map_or(0, |slot| slot.text().len()), offset.saturating_add(bytes.len()));
+        self.check_length(end)?;
+        let len = old_len.max(end);
+        if slot.is_some_and(|slot| slot.paged().is_some() || (len == old_len && len <= PAGE_BYTES)) {
+            self.store.modify(at, key, |slot| {
+                match slot.paged_mut() {
+                    Some(Paged::Text(text)) => text.write(offset, bytes),
+                    _ => slot.overwrite(offset, bytes),
+                }
+                true
+            });
+            return Ok(len);
+        }
+        let old = slot.map_or(&[][..], Slot::inline_value);
+        let new = if len <= PAGE_BYTES {
+            let kept = offset.min(old_len);
+            Slot::inline(key, Kind::String, &[&old[..kept], &vec![0; offset - kept], bytes])
+        } else {
+            let mut text = PagedText::default();
+            text.write(0, old);
+            text.write(offset, bytes);
+            Slot::of_paged(key, Paged::Text(text))
+        };
+        self.store.replace(at, key, Some(new.with_deadline(slot.and_then(Slot::deadline))));
+        Ok(len)
+    }
+}

@@ -1,0 +1,101 @@
+//! Trial execution for scripts. The leader runs commands against its own state, undoes them, and proposes the writes
+//! as one entry, which replays them with the same time and seeds.
+
+use bytes::Bytes;
+use keypact_resp::Value;
+
+use super::{Partition, Write};
+use crate::command::Command;
+use crate::entry;
+
+pub(super) struct Evaluation {
+    stamp_ms: u64,
+    seed: u64,
+    /// The encoded commands that changed something.
+    writes: Vec<Bytes>,
+    bytes: usize,
+    /// A key was seen as expired ahead of the log, so even a read-only evaluation needs an entry.
+    met_deadline: bool,
+}
+
+/// A point in an evaluation to which it can return.
+#[derive(Clone, Copy, Debug)]
+pub struct Savepoint {
+    depth: usize,
+    writes: usize,
+    bytes: usize,
+}
+
+const NOT_BEGUN: &str = "an evaluation has begun";
+
+impl Partition {
+    /// Starts an evaluation at `stamp_ms`, or at the applied stamp if that is later. Until it ends, nothing may be
+    /// applied and no snapshot, listing or hash may advance.
+    ///
+    /// # Panics
+    /// If one is open. The other evaluation methods panic if none is.
+    pub fn begin_evaluation(&mut self, stamp_ms: u64, seed: u64) {
+        assert!(self.evaluation.is_none(), "one evaluation at a time");
+        let stamp_ms = stamp_ms.max(self.applied_stamp_ms);
+        self.evaluation =
+            Some(Evaluation { stamp_ms, seed, writes: Vec::new(), bytes: 0, met_deadline: false });
+        self.store.push_frame(None);
+    }
+
+    /// Executes a client's partition command, a batch, a watch or an unwatch on top of the earlier ones.
+    pub fn evaluate(&mut self, command: &Command) -> Value {
+        if !entry::can_evaluate(command) {
+            return Value::error("ERR", "This Redis command is not allowed from script");
+        }
+        let met_deadline =
+            self.read_meets_deadline(command, self.evaluation.as_ref().expect(NOT_BEGUN).stamp_ms);
+        let evaluation = self.evaluation.as_mut().expect(NOT_BEGUN);
+        evaluation.met_deadline |= met_deadline;
+        // Reads are not replayed. They continue the sequence, so that two of them make different random choices.
+        let seed = match command.spec().is_write() {
+            true => evaluation.seed.wrapping_add(evaluation.writes.len() as u64),
+            false => self.store.local.random.get(),
+        };
+        self.store.changed = false;
+        let reply =
+            Write::new(&mut self.store, self.applied_index, evaluation.stamp_ms, seed).execute(command);
+        if self.store.changed {
+            evaluation.bytes += command.encoded_len() + 4;
+            evaluation.writes.push(command.to_bytes());
+        }
+        reply
+    }
+
+    /// Marks the current state of the evaluation. O(1).
+    pub fn savepoint(&mut self) -> Savepoint {
+        let evaluation = self.evaluation.as_ref().expect(NOT_BEGUN);
+        Savepoint {
+            depth: self.store.push_frame(None),
+            writes: evaluation.writes.len(),
+            bytes: evaluation.bytes,
+        }
+    }
+
+    /// Discards what was evaluated since `savepoint`, and all later savepoints.
+    pub fn roll_back_to(&mut self, savepoint: Savepoint) {
+        let evaluation = self.evaluation.as_mut().expect(NOT_BEGUN);
+        evaluation.writes.truncate(savepoint.writes);
+        evaluation.bytes = savepoint.bytes;
+        self.store.undo(savepoint.depth);
+        self.store.push_frame(None);
+    }
+
+    /// The encoded size of the writes evaluated so far. The caller must keep it below 4 GiB.
+    pub fn effects_bytes(&self) -> usize {
+        self.evaluation.as_ref().expect(NOT_BEGUN).bytes
+    }
+
+    /// Undoes the evaluation and returns the entry that repeats it; `None` if there is nothing to log.
+    pub fn end_evaluation(&mut self) -> Option<Command> {
+        let Evaluation { stamp_ms, seed, writes, met_deadline, .. } =
+            self.evaluation.take().expect(NOT_BEGUN);
+        self.store.undo(0);
+        (met_deadline || !writes.is_empty())
+            .then(|| entry::effects(self.applied_index, stamp_ms, seed, &writes))
+    }
+}

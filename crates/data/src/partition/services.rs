@@ -1,0 +1,156 @@
+//! What a node asks of a partition besides commands: statistics, events, eviction, hashing and splitting.
+
+use bytes::Bytes;
+use keypact_partitioning::range::RangeKey;
+
+use super::Partition;
+use crate::{Command, EventClasses, EvictionPolicy, KeyEvent, entry};
+
+/// Figures for `INFO`. The counters are those of this replica since it started or they were reset.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Statistics {
+    /// Keys, including expired ones that are not yet removed.
+    pub keys: u64,
+    /// Keys with an expiry.
+    pub expires: u64,
+    /// Their mean remaining time at the last command.
+    pub average_ttl_ms: u64,
+    /// Lookups by reads that found the key.
+    pub hits: u64,
+    /// Lookups by reads that did not.
+    pub misses: u64,
+    /// Keys removed because they expired.
+    pub expired: u64,
+    /// Keys removed by eviction.
+    pub evicted: u64,
+}
+
+impl Partition {
+    /// The current figures. O(1).
+    pub fn statistics(&self) -> Statistics {
+        let (local, deadlines) = (&self.store.local, &self.store.contents.deadlines);
+        Statistics {
+            keys: self.len() as u64,
+            expires: deadlines.len() as u64,
+            average_ttl_ms: deadlines.mean().saturating_sub(local.access_ms.get()),
+            hits: local.hits.get(),
+            misses: local.misses.get(),
+            expired: local.expired,
+            evicted: local.evicted,
+        }
+    }
+
+    /// Sets the counters of [`Statistics`] to zero.
+    pub fn reset_statistics(&mut self) {
+        let local = &mut self.store.local;
+        (local.hits, local.misses, local.expired, local.evicted) = Default::default();
+    }
+
+    /// What to add to the wall clock to get stamp time, which every method of a partition uses. It is zero until an
+    /// [`entry::rebase_clock`].
+    #[inline]
+    pub fn clock_offset_ms(&self) -> u64 {
+        self.store.clock_offset_ms
+    }
+
+    /// Whether `key` is inside the partition's range and under no fenced prefix.
+    pub fn owns(&self, key: &[u8]) -> bool {
+        self.store.scope.owns(key)
+    }
+
+    /// Whether a split is in progress, during which commands on the whole keyspace get `WRONGPARTITION`.
+    pub fn is_splitting(&self) -> bool {
+        self.store.scope.splitting
+    }
+
+    /// Chooses the keyspace events that this replica collects. The caller must drain [`Partition::take_events`].
+    pub fn set_notifications(&mut self, classes: EventClasses) {
+        let published = classes.keyspace() || classes.keyevent();
+        self.store.local.classes = if published { classes } else { EventClasses::default() };
+    }
+
+    /// Whether [`Partition::take_events`] has any.
+    #[inline]
+    pub fn has_events(&self) -> bool {
+        !self.store.local.events.is_empty()
+    }
+
+    /// The events since the last call, in order.
+    pub fn take_events(&mut self) -> Vec<KeyEvent> {
+        core::mem::take(&mut self.store.local.events)
+    }
+
+    /// Turns the collection of ready keys on or off.
+    pub fn track_ready_keys(&mut self, on: bool) {
+        let local = &mut self.store.local;
+        local.tracks_ready = on;
+        if !on {
+            (local.ready, local.all_ready) = Default::default();
+        }
+    }
+
+    /// Whether [`Partition::take_ready_keys`] or [`Partition::take_all_ready`] has anything to report.
+    #[inline]
+    pub fn has_ready_keys(&self) -> bool {
+        self.store.local.all_ready || !self.store.local.ready.is_empty()
+    }
+
+    /// The lists, sorted sets and streams changed since the last call, in order. A key may repeat.
+    pub fn take_ready_keys(&mut self) -> Vec<Bytes> {
+        core::mem::take(&mut self.store.local.ready)
+    }
+
+    /// Whether a flush, split, fence or snapshot since the last call may have affected any blocked client.
+    pub fn take_all_ready(&mut self) -> bool {
+        core::mem::take(&mut self.store.local.all_ready)
+    }
+
+    /// Sets how this replica tracks accesses and chooses victims.
+    pub fn set_eviction_policy(&mut self, policy: EvictionPolicy) {
+        self.store.local.policy = policy;
+    }
+
+    /// An entry that evicts up to 1,024 keys, stopping once [`Partition::memory_bytes`] is at most `target_bytes`.
+    /// `None` if it is already, or if the policy allows no eviction.
+    pub fn plan_eviction(&self, target_bytes: u64) -> Option<Command> {
+        let excess = self.memory_bytes().checked_sub(target_bytes).filter(|excess| *excess > 0)?;
+        let victims = self.store.victims(excess);
+        (!victims.is_empty())
+            .then(|| entry::evict(target_bytes, self.store.local.policy.is_volatile(), &victims))
+    }
+
+    /// Whether an [`entry::state_hash`] is waiting for [`Partition::continue_hashing`].
+    pub fn is_hashing(&self) -> bool {
+        self.store.hashing.is_some()
+    }
+
+    /// Hashes about `bytes` more of the state as it was at the entry.
+    pub fn continue_hashing(&mut self, bytes: usize) {
+        let store = &mut self.store;
+        let Some((index, records)) = store.hashing.as_deref_mut() else { return };
+        let mut done = 0;
+        while done < bytes && !records.is_finished() {
+            records.step(&store.contents, &mut store.garbage, &mut |record, _| done += record.encoded_len());
+        }
+        if records.is_finished() {
+            self.finished_hash = Some((*index, records.hash_sum));
+            store.hashing = None;
+        }
+    }
+
+    /// The index of the last [`entry::state_hash`] to finish, and [`Partition::state_hash`] at that index.
+    pub fn finished_hash(&self) -> Option<(u64, u64)> {
+        self.finished_hash
+    }
+
+    /// The median key of a range partition with at least two keys, as text for `KeyOrder::split_point`. O(log n).
+    pub fn split_key(&self) -> Option<Vec<u8>> {
+        entry::range::median(&self.store)
+    }
+
+    /// [`Partition::split_key`] as a position.
+    pub fn split_point(&self) -> Option<RangeKey> {
+        Some(self.store.scope.order?.split_point(&self.split_key()?))
+    }
+}

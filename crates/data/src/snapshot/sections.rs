@@ -1,0 +1,68 @@
+//! The replicated state other than keys, as tagged sections of packed items. An unknown section or field is an error.
+
+use bytes::BytesMut;
+
+use super::records::{Record, SECTION};
+use crate::store::Store;
+use crate::store::scope::{encode_slots, order_name, parse_order, parse_slots};
+use crate::types::{Item, packed, u64_at};
+
+/// Named fields: the clock, and which keys the partition owns.
+const DESCRIPTOR: u64 = 1;
+const WATCHES: u64 = 2;
+
+pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
+    let mut section = |number, items: &mut dyn Iterator<Item = Item<'_>>| {
+        let mut value = Vec::new();
+        items.for_each(|item| packed::push(&mut value, item));
+        Record { tag: SECTION, key: &[], value: &value, number }.encode(out);
+    };
+    let scope = &store.scope;
+    let fields: [Item<'_>; 9] = [
+        (b"changed", &changed_index.to_be_bytes()),
+        (b"clock", &store.clock_offset_ms.to_be_bytes()),
+        (b"epoch", &scope.fence_epoch.to_be_bytes()),
+        (b"slots", &scope.slots.as_ref().map(encode_slots).unwrap_or_default()),
+        (b"start", &scope.start),
+        (b"end", &scope.end),
+        (b"splitting", &[scope.splitting.into()]),
+        (b"cursor", &scope.import_cursor),
+        (b"imported", &[scope.imported.into()]),
+    ];
+    let order = scope.order.map(|order| (&b"order"[..], order_name(order)));
+    let fences = scope.fences.iter().map(|prefix| (&b"fence"[..], &prefix[..]));
+    section(DESCRIPTOR, &mut fields.into_iter().chain(order).chain(fences));
+    section(WATCHES, &mut store.watches.0.iter());
+}
+
+/// `None` if the section is malformed or unknown.
+pub(super) fn load(store: &mut Store, section: Record<'_>) -> Option<()> {
+    packed::count(section.value)?;
+    let mut items = packed::Reader(section.value);
+    match section.number {
+        // The descriptor decides how keys are indexed, so it comes before them.
+        DESCRIPTOR if store.contents.len() == 0 => items.try_for_each(|field| load_field(store, field))?,
+        WATCHES => store.watches.0 = items.collect(),
+        _ => return None,
+    }
+    Some(())
+}
+
+fn load_field(store: &mut Store, (name, value): Item<'_>) -> Option<()> {
+    let scope = &mut store.scope;
+    match name {
+        b"changed" => store.changed_index = Some(u64_at(value, 0)),
+        b"clock" => store.clock_offset_ms = u64_at(value, 0),
+        b"epoch" => scope.fence_epoch = u64_at(value, 0),
+        b"slots" => scope.slots = parse_slots(value),
+        b"start" => scope.start = value.to_vec(),
+        b"end" => scope.end = value.to_vec(),
+        b"splitting" => scope.splitting = value == [1],
+        b"cursor" => scope.import_cursor = value.to_vec(),
+        b"imported" => scope.imported = value == [1],
+        b"order" => scope.order = Some(parse_order(value)?),
+        b"fence" => scope.fences.extend([value.to_vec()]),
+        _ => return None,
+    }
+    Some(())
+}

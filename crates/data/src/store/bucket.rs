@@ -1,0 +1,135 @@
+//! An ordered hash table with linear probing.
+//!
+//! A tag's home position rises with the tag, and collisions are kept sorted by tag and key. The table is therefore
+//! in `SCAN` order, and its size need not be a power of two, which keeps it between 2/3 and 5/6 full as it grows.
+
+use super::slot::Slot;
+
+/// Smaller tables double; larger ones grow by a quarter.
+const DOUBLE_BELOW: usize = 32;
+const MIN_HOMES: usize = 5;
+
+#[derive(Default)]
+pub(crate) struct Bucket {
+    /// There is no vacancy between an entry and its home. Collisions at the end extend the vector.
+    slots: Vec<Slot>,
+    homes: u32,
+    len: u32,
+}
+
+pub(super) static EMPTY: Bucket = Bucket { slots: Vec::new(), homes: 0, len: 0 };
+
+impl Bucket {
+    pub(crate) fn len(&self) -> usize {
+        self.len as usize
+    }
+
+    #[inline]
+    fn home(&self, tag: u32) -> usize {
+        ((u64::from(tag) * u64::from(self.homes)) >> 32) as usize
+    }
+
+    /// The first position from the home of `tag` that does not hold a lower tag.
+    #[inline]
+    fn probe(&self, tag: u32) -> usize {
+        let mut index = self.home(tag);
+        while self.slots.get(index).is_some_and(|slot| slot.tag() < tag) {
+            index += 1;
+        }
+        index
+    }
+
+    /// The position of a key, or where it would be inserted.
+    #[inline]
+    fn search(&self, tag: u32, key: &[u8]) -> Result<usize, usize> {
+        let mut index = self.probe(tag);
+        while let Some(slot) = self.slots.get(index).filter(|slot| slot.tag() == tag && !slot.is_vacant()) {
+            match slot.key().cmp(key) {
+                core::cmp::Ordering::Less => index += 1,
+                core::cmp::Ordering::Equal => return Ok(index),
+                core::cmp::Ordering::Greater => break,
+            }
+        }
+        Err(index)
+    }
+
+    #[inline]
+    pub(super) fn find(&self, tag: u32, key: &[u8]) -> Option<&Slot> {
+        self.search(tag, key).ok().map(|index| &self.slots[index])
+    }
+
+    #[inline]
+    pub(super) fn find_mut(&mut self, tag: u32, key: &[u8]) -> Option<&mut Slot> {
+        self.search(tag, key).ok().map(|index| &mut self.slots[index])
+    }
+
+    /// Reads the first slots of a probe without branching on them, so that several cache misses overlap.
+    pub(super) fn prefetch(&self, tag: u32) -> u32 {
+        self.slots.iter().skip(self.home(tag)).take(3).fold(0, |sum, slot| sum ^ slot.tag())
+    }
+
+    /// The entries from `tag` on, by tag and key.
+    pub(crate) fn iter_from(&self, tag: u32) -> impl Iterator<Item = &Slot> {
+        self.slots[self.probe(tag)..].iter().filter(|slot| !slot.is_vacant())
+    }
+
+    /// Returns the entry that the key had.
+    pub(super) fn insert(&mut self, slot: Slot) -> Option<Slot> {
+        let index = match self.search(slot.tag(), slot.key()) {
+            Ok(index) => return Some(core::mem::replace(&mut self.slots[index], slot)),
+            Err(index) => index,
+        };
+        let homes = self.homes as usize;
+        if (self.len() + 1) * 6 > homes * 5 {
+            self.resize(if homes < DOUBLE_BELOW { MIN_HOMES.max(homes * 2) } else { homes + homes / 4 });
+            return self.insert(slot);
+        }
+        let vacancy =
+            self.slots[index..].iter().position(Slot::is_vacant).map_or(self.slots.len(), |run| index + run);
+        self.place(vacancy, slot);
+        self.slots[index..=vacancy].rotate_right(1);
+        self.len += 1;
+        None
+    }
+
+    pub(super) fn remove(&mut self, tag: u32, key: &[u8]) -> Option<Slot> {
+        let index = self.search(tag, key).ok()?;
+        let old = core::mem::replace(&mut self.slots[index], Slot::vacant());
+        let mut end = index + 1;
+        while self.slots.get(end).is_some_and(|slot| !slot.is_vacant() && self.home(slot.tag()) < end) {
+            end += 1;
+        }
+        self.slots[index..end].rotate_left(1);
+        self.len -= 1;
+        if self.homes as usize > MIN_HOMES.max(self.len() * 4) {
+            self.resize(MIN_HOMES.max(self.len() * 2));
+        }
+        Some(old)
+    }
+
+    fn place(&mut self, index: usize, slot: Slot) {
+        if index < self.slots.len() {
+            self.slots[index] = slot;
+            return;
+        }
+        if self.slots.len() == self.slots.capacity() {
+            self.slots.reserve_exact(8);
+        }
+        self.slots.push(slot);
+    }
+
+    fn resize(&mut self, homes: usize) {
+        let old = core::mem::replace(&mut self.slots, Vec::with_capacity(homes + (homes * 3 / 5).min(12)));
+        self.homes = u32::try_from(homes).expect("a bucket has fewer than 2^32 slots");
+        for slot in old.into_iter().filter(|slot| !slot.is_vacant()) {
+            self.slots.resize_with(self.slots.len().max(self.home(slot.tag())), Slot::vacant);
+            self.place(self.slots.len(), slot);
+        }
+        self.slots.resize_with(self.slots.len().max(homes), Slot::vacant);
+    }
+
+    /// All slots, vacant ones included.
+    pub(super) fn into_slots(self) -> Vec<Slot> {
+        self.slots
+    }
+}

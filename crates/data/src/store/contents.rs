@@ -1,0 +1,150 @@
+//! The key table with the indexes and totals derived from it.
+
+use keypact_partitioning::range::KeyOrder;
+
+use super::bucket::{self, Bucket};
+use super::deadlines::Deadlines;
+use super::scope::{position, prefix_of};
+use super::slot::Slot;
+use super::{BUCKETS, Location};
+use crate::types::tree::Tree;
+
+/// What a slot takes in its table at average load, with the rounding and reference count of its allocation.
+const ENTRY_BYTES: u64 = 96;
+/// What a deadline takes in its index.
+const DEADLINE_BYTES: u64 = 32;
+const PREFIX_CLASSES: usize = 256;
+
+#[derive(Default)]
+pub(crate) struct Contents {
+    /// Empty until the first key, so that an unused partition is small.
+    pub(super) buckets: Vec<Bucket>,
+    pub(crate) deadlines: Deadlines,
+    /// In a range partition, the position of every key.
+    pub(crate) ordered: Tree,
+    /// Key counts by a hash of the keyspace prefix. They let a fence skip the scan for nearly every unused prefix.
+    prefix_counts: Vec<u64>,
+    len: usize,
+    payload_bytes: u64,
+}
+
+/// What one entry adds to [`Contents::memory_bytes`], apart from the ordered index.
+pub(crate) fn entry_bytes(slot: &Slot) -> u64 {
+    slot.payload_bytes() + ENTRY_BYTES + slot.deadline().map_or(0, |_| DEADLINE_BYTES)
+}
+
+fn prefix_class(key: &[u8]) -> Option<usize> {
+    prefix_of(key).map(|prefix| xxhash_rust::xxh3::xxh3_64(prefix) as usize % PREFIX_CLASSES)
+}
+
+impl Contents {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let indexes = self.deadlines.len() as u64 * DEADLINE_BYTES + self.ordered.memory_bytes() as u64;
+        self.payload_bytes + self.len as u64 * ENTRY_BYTES + indexes
+    }
+
+    #[inline]
+    pub(crate) fn bucket(&self, index: usize) -> &Bucket {
+        self.buckets.get(index).unwrap_or(&bucket::EMPTY)
+    }
+
+    /// The entry of `key`, expired or not.
+    #[inline]
+    pub(crate) fn find(&self, at: Location, key: &[u8]) -> Option<&Slot> {
+        self.buckets.get(usize::from(at.bucket))?.find(at.tag, key)
+    }
+
+    /// The entries from `start` on, by location and key.
+    pub(crate) fn iter_from(&self, start: Location) -> impl Iterator<Item = (Location, &Slot)> {
+        (start.bucket..self.buckets.len() as u16).flat_map(move |bucket| {
+            let slots =
+                self.bucket(bucket.into()).iter_from(if bucket == start.bucket { start.tag } else { 0 });
+            slots.map(move |slot| (Location { bucket, tag: slot.tag() }, slot))
+        })
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Slot> {
+        self.buckets.iter().flat_map(|bucket| bucket.iter_from(0))
+    }
+
+    /// The entry that the deadline index names; the least key if several match.
+    pub(super) fn expiring(&self, deadline: u64, at: Location) -> &Slot {
+        let mut slots = self.bucket(at.bucket.into()).iter_from(at.tag);
+        slots.find(|slot| slot.deadline() == Some(deadline)).expect("the index names an entry")
+    }
+
+    pub(crate) fn has_prefix(&self, prefix: &[u8], at_ms: u64) -> bool {
+        prefix_class(prefix).is_none_or(|class| self.prefix_counts.get(class).is_some_and(|count| *count > 0))
+            && self.iter().any(|slot| slot.key().starts_with(prefix) && slot.is_visible(at_ms))
+    }
+
+    /// Inserts, replaces or removes the entry of `key`, and returns the old one.
+    pub(super) fn swap(
+        &mut self,
+        at: Location,
+        key: &[u8],
+        new: Option<Slot>,
+        order: Option<KeyOrder>,
+    ) -> Option<Slot> {
+        let (exists, deadline) = (new.is_some(), new.as_ref().and_then(Slot::deadline));
+        let old = match new {
+            None => Some(self.buckets.get_mut(usize::from(at.bucket))?.remove(at.tag, key)?),
+            Some(slot) => {
+                if self.buckets.is_empty() {
+                    self.buckets.resize_with(BUCKETS, Bucket::default);
+                    self.prefix_counts.resize(PREFIX_CLASSES, 0);
+                }
+                self.payload_bytes += slot.payload_bytes();
+                self.buckets[usize::from(at.bucket)].insert(slot.with_tag(at.tag))
+            }
+        };
+        self.payload_bytes -= old.as_ref().map_or(0, Slot::payload_bytes);
+        self.deadlines.replace(old.as_ref().and_then(Slot::deadline), deadline, at);
+        if exists != old.is_some() {
+            self.len = if exists { self.len + 1 } else { self.len - 1 };
+            if let Some(count) = prefix_class(key).map(|class| &mut self.prefix_counts[class]) {
+                *count = if exists { *count + 1 } else { *count - 1 };
+            }
+            match order {
+                Some(order) if exists => self.ordered.put(&position(order, key), &[]),
+                Some(order) => assert!(self.ordered.delete(&position(order, key)), "every key is indexed"),
+                None => {}
+            }
+        }
+        old
+    }
+
+    /// Changes an entry in place; `None` if there is none.
+    #[inline]
+    pub(super) fn modify<T>(
+        &mut self,
+        at: Location,
+        key: &[u8],
+        change: impl FnOnce(&mut Slot) -> T,
+    ) -> Option<T> {
+        let slot = self.buckets.get_mut(usize::from(at.bucket))?.find_mut(at.tag, key)?;
+        let (bytes, deadline) = (slot.payload_bytes(), slot.deadline());
+        let result = change(slot);
+        self.payload_bytes = self.payload_bytes - bytes + slot.payload_bytes();
+        self.deadlines.replace(deadline, slot.deadline(), at);
+        Some(result)
+    }
+
+    pub(super) fn assert_totals(&self) {
+        assert!(self.iter().count() == self.len, "len is the number of entries");
+        assert!(
+            self.iter().map(Slot::payload_bytes).sum::<u64>() == self.payload_bytes,
+            "payload_bytes is the sum"
+        );
+        assert!(
+            self.iter().filter_map(Slot::deadline).count() == self.deadlines.len(),
+            "no deadline is left over"
+        );
+        let prefixed = self.iter().filter_map(|slot| prefix_of(slot.key())).count();
+        assert!(self.prefix_counts.iter().sum::<u64>() == prefixed as u64, "every prefix is counted");
+    }
+}

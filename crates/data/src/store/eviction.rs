@@ -1,0 +1,159 @@
+//! Choosing keys to evict. Access information is local, so the leader chooses and logs the keys.
+
+use super::contents::entry_bytes;
+use super::local::Local;
+use super::slot::{ACCESS_BITS, Slot};
+use super::{BUCKETS, Location, Store};
+
+const MAX_VICTIMS: usize = 1024;
+/// The total length of the keys after which an eviction entry takes no more.
+const MAX_VICTIM_KEY_BYTES: usize = 256 * 1024;
+const SAMPLES_PER_VICTIM: usize = 10;
+const ACCESS_MASK: u32 = (1 << ACCESS_BITS) - 1;
+/// The logarithmic access counter of a new key, and its growth factor: Redis's defaults.
+const INITIAL_FREQUENCY: u32 = 5;
+const FREQUENCY_FACTOR: u32 = 10;
+
+/// Which keys a full keyspace evicts, as Redis's `maxmemory-policy`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum EvictionPolicy {
+    /// None: writes that need memory are refused.
+    #[default]
+    NoEviction,
+    /// The least recently used.
+    AllKeysLru,
+    /// The least frequently used.
+    AllKeysLfu,
+    /// Any.
+    AllKeysRandom,
+    /// The least recently used with an expiry.
+    VolatileLru,
+    /// The least frequently used with an expiry.
+    VolatileLfu,
+    /// Any with an expiry.
+    VolatileRandom,
+    /// Those that expire first.
+    VolatileTtl,
+}
+
+use EvictionPolicy::*;
+
+/// In the order of the variants, followed by aliases.
+const NAMES: [(&str, EvictionPolicy); 11] = [
+    ("noeviction", NoEviction),
+    ("allkeys-lru", AllKeysLru),
+    ("allkeys-lfu", AllKeysLfu),
+    ("allkeys-random", AllKeysRandom),
+    ("volatile-lru", VolatileLru),
+    ("volatile-lfu", VolatileLfu),
+    ("volatile-random", VolatileRandom),
+    ("volatile-ttl", VolatileTtl),
+    ("lru", AllKeysLru),
+    ("lfu", AllKeysLfu),
+    ("ttl", VolatileTtl),
+];
+
+impl EvictionPolicy {
+    /// Reads Redis's name of a policy, or `lru`, `lfu` or `ttl`, in any case.
+    pub fn parse(name: &[u8]) -> Option<EvictionPolicy> {
+        NAMES.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())).map(|(_, policy)| *policy)
+    }
+
+    /// Redis's name of the policy.
+    pub fn name(self) -> &'static str {
+        NAMES[self as usize].0
+    }
+
+    pub(crate) fn is_volatile(self) -> bool {
+        matches!(self, VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl)
+    }
+
+    #[inline]
+    pub(crate) fn is_lfu(self) -> bool {
+        matches!(self, AllKeysLfu | VolatileLfu)
+    }
+}
+
+/// Seconds since the last access, modulo 48 days.
+pub(crate) fn idle_seconds(slot: &Slot, now_ms: u64) -> u32 {
+    ((now_ms / 1000) as u32).wrapping_sub(slot.access()) & ACCESS_MASK
+}
+
+/// Under LFU the access information is a minute and an 8-bit counter, which loses one for every idle minute.
+pub(crate) fn frequency(slot: &Slot, now_ms: u64) -> u32 {
+    let idle_minutes = ((now_ms / 60_000) as u32).wrapping_sub(slot.access() >> 8) & (ACCESS_MASK >> 8);
+    (slot.access() & 0xff).saturating_sub(idle_minutes)
+}
+
+impl Local {
+    /// Records an access to `slot`, which continues the history of `previous`.
+    #[inline]
+    pub(crate) fn touch(&self, slot: &Slot, previous: Option<&Slot>) {
+        let now_ms = self.access_ms.get();
+        if !self.policy.is_lfu() {
+            return slot.set_access((now_ms / 1000) as u32);
+        }
+        let count = previous.map_or(INITIAL_FREQUENCY, |previous| {
+            let count = frequency(previous, now_ms);
+            let odds = count.saturating_sub(INITIAL_FREQUENCY) * FREQUENCY_FACTOR + 1;
+            count + u32::from(count < 0xff && self.sampling.draw(odds as usize) == 0)
+        });
+        slot.set_access(((now_ms / 60_000) as u32) << 8 | count);
+    }
+
+    /// Moves the access clock forward. It never goes back, or a recent access would look 48 days old.
+    #[inline]
+    pub(crate) fn observe_time(&self, now_ms: u64) {
+        self.access_ms.set(self.access_ms.get().max(now_ms));
+    }
+}
+
+impl Store {
+    /// The best candidates for freeing `excess` bytes, the very best first.
+    pub(crate) fn victims(&self, excess: u64) -> Vec<&[u8]> {
+        let average = self.contents.memory_bytes() / self.contents.len().max(1) as u64;
+        // A few spare victims cover the writes that are applied before the entry.
+        let wanted = MAX_VICTIMS.min((excess / average.max(1)) as usize + 4);
+        let mut sample = self.sample(wanted * SAMPLES_PER_VICTIM);
+        let now_ms = self.local.access_ms.get();
+        match self.local.policy {
+            AllKeysLru | VolatileLru => sample.sort_by_key(|slot| !idle_seconds(slot, now_ms)),
+            AllKeysLfu | VolatileLfu => {
+                sample.sort_by_key(|slot| (frequency(slot, now_ms), !entry_bytes(slot)))
+            }
+            _ => {}
+        }
+        let mut key_bytes = 0;
+        let fits = |key: &&[u8]| {
+            key_bytes += key.len();
+            key_bytes == key.len() || key_bytes <= MAX_VICTIM_KEY_BYTES
+        };
+        sample
+            .into_iter()
+            .map(Slot::key)
+            .filter(|key| self.scope.owns(key))
+            .take(wanted)
+            .take_while(fits)
+            .collect()
+    }
+
+    fn sample(&self, count: usize) -> Vec<&Slot> {
+        let contents = &self.contents;
+        // Keys are in hash order, so a run from a random location is a random sample.
+        let start = Location::of_rank(self.local.sampling.draw(BUCKETS << 32) as u64);
+        let run = contents.iter_from(start).map(|(_, slot)| slot).chain(contents.iter()).take(contents.len());
+        match self.local.policy {
+            NoEviction => Vec::new(),
+            AllKeysLru | AllKeysLfu | AllKeysRandom => run.take(count).collect(),
+            // Where few keys expire, the run would be long; those that expire first are the sample.
+            policy if policy == VolatileTtl || contents.deadlines.len() * 32 < contents.len() => contents
+                .deadlines
+                .iter()
+                .take(count)
+                .map(|(deadline, at)| contents.expiring(deadline, at))
+                .collect(),
+            _ => run.filter(|slot| slot.deadline().is_some()).take(count).collect(),
+        }
+    }
+}

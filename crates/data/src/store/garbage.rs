@@ -1,0 +1,68 @@
+//! Deleted data that is freed a little at a time.
+
+use std::collections::btree_map;
+use std::sync::Arc;
+
+use super::contents::Contents;
+use super::slot::{Paged, Slot};
+use crate::types::tree::Tree;
+
+/// Smaller collections are freed at once.
+const MIN_DEFERRED_BYTES: usize = 64 * 1024;
+
+#[derive(Default)]
+pub(crate) struct Garbage {
+    trees: Vec<Tree>,
+    slots: Vec<Vec<Slot>>,
+    deadlines: Vec<btree_map::IntoIter<(u64, u64), u32>>,
+}
+
+impl Garbage {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.trees.is_empty() && self.slots.is_empty() && self.deadlines.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn add_slot(&mut self, slot: Slot) {
+        if let Some(Paged::Collection(mut collection)) = slot.into_paged()
+            && collection.memory_bytes() >= MIN_DEFERRED_BYTES
+        {
+            self.trees.extend(collection.trees_mut().into_iter().flatten().map(core::mem::take));
+        }
+    }
+
+    /// Takes flushed contents, unless a walk still reads them: the last walk hands them in.
+    pub(super) fn add_contents(&mut self, contents: Arc<Contents>) {
+        let Some(contents) = Arc::into_inner(contents).filter(|contents| contents.len() > 0) else { return };
+        let used = contents.buckets.into_iter().filter(|bucket| bucket.len() > 0);
+        self.slots.extend(used.map(super::bucket::Bucket::into_slots));
+        self.deadlines.push(contents.deadlines.into_entries());
+        self.trees.push(contents.ordered);
+    }
+
+    pub(super) fn append(&mut self, mut other: Garbage) {
+        self.trees.append(&mut other.trees);
+        self.slots.append(&mut other.slots);
+        self.deadlines.append(&mut other.deadlines);
+    }
+
+    /// Frees up to `limit` entries or pages; returns whether more are left.
+    pub(crate) fn free(&mut self, limit: usize) -> bool {
+        for _ in 0..limit {
+            if let Some(tree) = self.trees.pop() {
+                tree.free_root(&mut self.trees);
+            } else if let Some(slots) = self.slots.last_mut() {
+                match core::iter::from_fn(|| slots.pop()).find(|slot| !slot.is_vacant()) {
+                    Some(slot) => self.add_slot(slot),
+                    None => drop(self.slots.pop()),
+                }
+            } else if self.deadlines.is_empty() {
+                break;
+            } else {
+                self.deadlines.pop_if(|deadlines| deadlines.nth(3).is_none());
+            }
+        }
+        !self.is_empty()
+    }
+}

@@ -1,0 +1,47 @@
+//! The undo log of an evaluation. While one is open, writes reach neither walks nor subscribers.
+
+use std::sync::Arc;
+
+use super::Store;
+use super::contents::Contents;
+use super::walk::Saved;
+use super::watches::Watches;
+
+/// The changes since a savepoint or a flush.
+pub(super) struct Frame {
+    pub(super) saved: Saved,
+    watches: Watches,
+    /// What a flush removed just before this frame began.
+    flushed: Option<Box<Contents>>,
+}
+
+impl Store {
+    #[inline]
+    pub(crate) fn is_evaluating(&self) -> bool {
+        !self.journal.is_empty()
+    }
+
+    /// Starts a frame and returns the depth to which [`Store::undo`] must go to revert it.
+    pub(crate) fn push_frame(&mut self, flushed: Option<Box<Contents>>) -> usize {
+        self.journal.push(Frame { saved: Saved::default(), watches: self.watches.clone(), flushed });
+        self.journal.len() - 1
+    }
+
+    pub(crate) fn undo(&mut self, depth: usize) {
+        for frame in self.journal.split_off(depth).into_iter().rev() {
+            self.watches = frame.watches;
+            if let Some(flushed) = frame.flushed {
+                self.garbage.add_contents(Arc::new(core::mem::replace(&mut self.contents, *flushed)));
+                continue;
+            }
+            for (slot, existed) in frame.saved.into_entries() {
+                let key = crate::types::join(&[slot.key()]);
+                let at = self.locate(&key);
+                if let Some(undone) = self.contents.swap(at, &key, existed.then_some(slot), self.scope.order)
+                {
+                    self.garbage.add_slot(undone);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Per-replica settings, counters and outboxes. None of this is replicated or part of a snapshot.
+
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
+
+use super::eviction::EvictionPolicy;
+use crate::events::{EventClasses, KeyEvent};
+
+/// A number that reads update. One thread uses it; it is atomic only so that [`crate::Loader`] is `Sync`.
+#[derive(Default)]
+pub(crate) struct Counter(AtomicU64);
+
+impl Counter {
+    #[inline]
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn set(&self, value: u64) {
+        self.0.store(value, Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn add(&self, amount: u64) -> u64 {
+        let sum = self.get().wrapping_add(amount);
+        self.set(sum);
+        sum
+    }
+
+    /// The next number below `bound` of the pseudo-random sequence at whose position the counter stands.
+    pub(crate) fn draw(&self, bound: usize) -> usize {
+        let random = xxhash_rust::xxh3::xxh3_64(&self.add(0x9e37_79b9_7f4a_7c15).to_le_bytes());
+        ((u128::from(random) * bound as u128) >> 64) as usize
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Local {
+    pub(crate) hits: Counter,
+    pub(crate) misses: Counter,
+    pub(crate) expired: u64,
+    pub(crate) evicted: u64,
+    /// The random source of commands, reseeded by every entry.
+    pub(crate) random: Counter,
+    /// The random source of eviction, which must not disturb the other.
+    pub(super) sampling: Counter,
+    /// The latest time of any read or write.
+    pub(crate) access_ms: Counter,
+    /// Bytes in the reply being built.
+    pub(crate) reply_bytes: Counter,
+    pub(crate) policy: EvictionPolicy,
+    pub(crate) classes: EventClasses,
+    pub(crate) events: Vec<KeyEvent>,
+    pub(crate) tracks_ready: bool,
+    pub(crate) ready: Vec<Bytes>,
+    pub(crate) all_ready: bool,
+}

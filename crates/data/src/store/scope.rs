@@ -1,0 +1,89 @@
+//! Which keys a partition owns. Routing may be stale, so every command is checked again when it executes.
+
+use core::ops::Range;
+use std::collections::BTreeSet;
+
+use keypact_partitioning::hash::Slot;
+use keypact_partitioning::range::{KeyOrder, RangeKey};
+
+use crate::types::{Joined, join, tail};
+
+#[derive(Default)]
+pub(crate) struct Scope {
+    /// Prefixes, each with its colon, that belong to other keyspaces.
+    pub(crate) fences: BTreeSet<Vec<u8>>,
+    /// The highest controller epoch that has changed the fences.
+    pub(crate) fence_epoch: u64,
+    /// Set in one of several hash partitions.
+    pub(crate) slots: Option<Range<u16>>,
+    /// Set in a range partition.
+    pub(crate) order: Option<KeyOrder>,
+    /// The first position owned; empty if unbounded.
+    pub(crate) start: Vec<u8>,
+    /// The first position no longer owned; empty if unbounded.
+    pub(crate) end: Vec<u8>,
+    /// Keys past `end` are being handed to another partition.
+    pub(crate) splitting: bool,
+    /// The export cursor of the page to import next.
+    pub(crate) import_cursor: Vec<u8>,
+    pub(crate) imported: bool,
+}
+
+impl Scope {
+    #[inline]
+    pub(crate) fn owns_everything(&self) -> bool {
+        self.order.is_none() && self.slots.is_none() && self.fences.is_empty()
+    }
+
+    pub(crate) fn owns(&self, key: &[u8]) -> bool {
+        let in_range =
+            |position: Joined| *position >= *self.start && (self.end.is_empty() || *position < *self.end);
+        (self.fences.is_empty() || prefix_of(key).is_none_or(|prefix| !self.fences.contains(prefix)))
+            && self.slots.as_ref().is_none_or(|slots| slots.contains(&Slot::of(key).number()))
+            && self.order.is_none_or(|order| in_range(position(order, key)))
+    }
+}
+
+/// A key up to and including its first colon.
+pub(crate) fn prefix_of(key: &[u8]) -> Option<&[u8]> {
+    key.iter().position(|byte| *byte == b':').map(|colon| &key[..=colon])
+}
+
+/// Encodes a key so that byte order is `order`. Never empty.
+pub(crate) fn position(order: KeyOrder, key: &[u8]) -> Joined {
+    match order {
+        KeyOrder::Bytes => join(&[&[0], key]),
+        KeyOrder::Integer => position_of(&order.position(key)),
+    }
+}
+
+pub(crate) fn position_of(point: &RangeKey) -> Joined {
+    match point.number() {
+        None => join(&[&[0], point.bytes()]),
+        Some(number) => join(&[&[1], &(number ^ i64::MIN).to_be_bytes(), point.bytes()]),
+    }
+}
+
+pub(crate) fn key_at(position: &[u8]) -> &[u8] {
+    tail(position, if position.first() == Some(&0) { 1 } else { 9 })
+}
+
+pub(crate) fn encode_slots(slots: &Range<u16>) -> Joined {
+    join(&[&slots.start.to_be_bytes(), &slots.end.to_be_bytes()])
+}
+
+pub(crate) fn parse_slots(bytes: &[u8]) -> Option<Range<u16>> {
+    Some(u16::from_be_bytes(*bytes.first_chunk()?)..u16::from_be_bytes(*bytes.last_chunk()?))
+}
+
+/// An order as it appears in entries and snapshots.
+pub(crate) fn order_name(order: KeyOrder) -> &'static [u8] {
+    match order {
+        KeyOrder::Bytes => b"bytes",
+        KeyOrder::Integer => b"integer",
+    }
+}
+
+pub(crate) fn parse_order(name: &[u8]) -> Option<KeyOrder> {
+    [KeyOrder::Bytes, KeyOrder::Integer].into_iter().find(|order| order_name(*order) == name)
+}

@@ -1,0 +1,268 @@
+//! Streams. The items are the entries. The index holds the rest, under these keys:
+//!
+//! ```text
+//! h                        last id, greatest deleted id, entries added
+//! g name                   a group: last delivered id, entries read
+//! c <group> name           a consumer: when it was last seen
+//! p <group> id             a pending entry: delivery time, delivery count, consumer number
+//! o <group> <consumer> id  the same entry, listed under its consumer
+//! n <group> <consumer>     a consumer's name
+//! s                        the last number given to a group or consumer
+//! ```
+//! `<group>` and `<consumer>` are numbers, so that a long name is not repeated for every pending entry.
+
+use core::ops::Range;
+
+use super::collection::Collection;
+use super::{Joined, join, tail, u64_at, u128_at};
+
+/// Milliseconds in the high half, the sequence number in the low half.
+pub(crate) type Id = u128;
+
+pub(crate) fn id_text(id: Id) -> String {
+    [itoa::Buffer::new().format((id >> 64) as u64), "-", itoa::Buffer::new().format(id as u64)].concat()
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Header {
+    pub(crate) last: Id,
+    pub(crate) max_deleted: Id,
+    pub(crate) added: u64,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Group {
+    pub(crate) number: u64,
+    pub(crate) last: Id,
+    /// Entries read since the stream was created, if known.
+    pub(crate) read: Option<u64>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Consumer {
+    pub(crate) number: u64,
+    pub(crate) seen_ms: u64,
+}
+
+/// An entry that was delivered and is not yet acknowledged.
+#[derive(Clone, Copy)]
+pub(crate) struct Pending {
+    pub(crate) id: Id,
+    pub(crate) delivered_ms: u64,
+    pub(crate) deliveries: u64,
+    pub(crate) consumer: u64,
+}
+
+impl Group {
+    fn decode(value: &[u8]) -> Group {
+        Group { number: u64_at(value, 0), last: u128_at(value, 8), read: u64_at(value, 24).checked_sub(1) }
+    }
+
+    fn key(self, tag: u8, rest: &[u8]) -> Joined {
+        join(&[&[tag], &self.number.to_be_bytes(), rest])
+    }
+
+    /// The key of a pending entry in the group's list, or in a consumer's.
+    fn pending_key(self, consumer: Option<u64>, id: Id) -> Joined {
+        match consumer {
+            None => self.key(b'p', &id.to_be_bytes()),
+            Some(consumer) => self.key(b'o', &join(&[&consumer.to_be_bytes(), &id.to_be_bytes()])),
+        }
+    }
+}
+
+impl Consumer {
+    fn decode(value: &[u8]) -> Consumer {
+        Consumer { number: u64_at(value, 0), seen_ms: u64_at(value, 8) }
+    }
+}
+
+impl Collection<'_> {
+    fn put_metadata(&mut self, key: &[u8], parts: &[&[u8]]) {
+        self.changed = true;
+        self.index.put(key, &join(parts));
+    }
+
+    pub(crate) fn header(&self) -> Header {
+        let value = self.index.get(b"h").unwrap_or_default();
+        Header { last: u128_at(value, 0), max_deleted: u128_at(value, 16), added: u64_at(value, 32) }
+    }
+
+    pub(crate) fn set_header(&mut self, Header { last, max_deleted, added }: Header) {
+        self.put_metadata(b"h", &[&last.to_be_bytes(), &max_deleted.to_be_bytes(), &added.to_be_bytes()]);
+    }
+
+    /// The ranks of the entries from `first` to `last`, both included.
+    pub(crate) fn entry_ranks(&self, first: Id, last: Id) -> Range<usize> {
+        self.trees().map_or(0..0, |[entries, _]| entries.between(&first.to_be_bytes(), &last.to_be_bytes()))
+    }
+
+    pub(crate) fn ranks_after(&self, id: Id) -> Range<usize> {
+        id.checked_add(1).map_or(0..0, |first| self.rank_of(&first.to_be_bytes())..self.len())
+    }
+
+    /// Ids with their packed fields.
+    pub(crate) fn entries(&self, ranks: Range<usize>, reverse: bool) -> impl Iterator<Item = (Id, &[u8])> {
+        self.range(ranks, reverse).map(|(id, fields)| (u128_at(id, 0), fields))
+    }
+
+    pub(crate) fn entry(&self, id: Id) -> Option<&[u8]> {
+        self.trees()?[0].get(&id.to_be_bytes())
+    }
+
+    /// The id of the first entry; 0 if there is none.
+    pub(crate) fn first_id(&self) -> Id {
+        self.at(0).map_or(0, |(id, _)| u128_at(id, 0))
+    }
+
+    /// A number that no group or consumer of this stream has had.
+    pub(crate) fn next_number(&mut self) -> u64 {
+        let number = u64_at(self.index.get(b"s").unwrap_or_default(), 0).wrapping_add(1);
+        self.put_metadata(b"s", &[&number.to_be_bytes()]);
+        number
+    }
+
+    pub(crate) fn group(&self, name: &[u8]) -> Option<Group> {
+        self.index.get(&join(&[b"g", name])).map(Group::decode)
+    }
+
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (&[u8], Group)> {
+        self.index
+            .range(self.index.with_prefix(b"g"))
+            .map(|(key, value)| (tail(key, 1), Group::decode(value)))
+    }
+
+    pub(crate) fn set_group(&mut self, name: &[u8], Group { number, last, read }: Group) {
+        let read = read.map_or(0, |read| read.saturating_add(1));
+        self.put_metadata(
+            &join(&[b"g", name]),
+            &[&number.to_be_bytes(), &last.to_be_bytes(), &read.to_be_bytes()],
+        );
+    }
+
+    pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
+        let Some(group) = self.group(name) else { return false };
+        for tag in *b"cpon" {
+            self.index.remove(self.index.with_prefix(&group.key(tag, &[])));
+        }
+        self.changed = true;
+        self.index.delete(&join(&[b"g", name]))
+    }
+
+    pub(crate) fn consumer(&self, group: Group, name: &[u8]) -> Option<Consumer> {
+        self.index.get(&group.key(b'c', name)).map(Consumer::decode)
+    }
+
+    pub(crate) fn consumers(&self, group: Group) -> impl Iterator<Item = (&[u8], Consumer)> {
+        let ranks = self.index.with_prefix(&group.key(b'c', &[]));
+        self.index.range(ranks).map(|(key, value)| (tail(key, 9), Consumer::decode(value)))
+    }
+
+    pub(crate) fn consumer_name(&self, group: Group, consumer: u64) -> &[u8] {
+        self.index.get(&group.key(b'n', &consumer.to_be_bytes())).unwrap_or_default()
+    }
+
+    /// Marks a consumer as seen, creating it if needed. Returns its number.
+    pub(crate) fn see_consumer(&mut self, group: Group, name: &[u8], now_ms: u64) -> u64 {
+        let number = self.consumer(group, name).map(|consumer| consumer.number).unwrap_or_else(|| {
+            let number = self.next_number();
+            self.put_metadata(&group.key(b'n', &number.to_be_bytes()), &[name]);
+            number
+        });
+        self.put_metadata(&group.key(b'c', name), &[&number.to_be_bytes(), &now_ms.to_be_bytes()]);
+        number
+    }
+
+    /// Returns the number of pending entries that the consumer had.
+    pub(crate) fn remove_consumer(&mut self, group: Group, name: &[u8]) -> usize {
+        let Some(Consumer { number, .. }) = self.consumer(group, name) else { return 0 };
+        let ids: Vec<Id> =
+            self.pending_between(group, Some(number), 0, Id::MAX).map(|pending| pending.id).collect();
+        self.index.delete(&group.key(b'c', name));
+        self.index.delete(&group.key(b'n', &number.to_be_bytes()));
+        self.changed = true;
+        ids.into_iter().filter(|id| self.acknowledge(group, *id)).count()
+    }
+
+    pub(crate) fn pending(&self, group: Group, id: Id) -> Option<Pending> {
+        let value = self.index.get(&group.pending_key(None, id))?;
+        Some(Pending {
+            id,
+            delivered_ms: u64_at(value, 0),
+            deliveries: u64_at(value, 8),
+            consumer: u64_at(value, 16),
+        })
+    }
+
+    pub(crate) fn pending_count(&self, group: Group, consumer: Option<u64>) -> usize {
+        self.index.between(&group.pending_key(consumer, 0), &group.pending_key(consumer, Id::MAX)).len()
+    }
+
+    /// The pending entries of a group, or of one consumer, from `first` to `last`.
+    pub(crate) fn pending_between(
+        &self,
+        group: Group,
+        consumer: Option<u64>,
+        first: Id,
+        last: Id,
+    ) -> impl DoubleEndedIterator<Item = Pending> {
+        let ranks =
+            self.index.between(&group.pending_key(consumer, first), &group.pending_key(consumer, last));
+        self.index
+            .range(ranks)
+            .filter_map(move |(key, _)| self.pending(group, Id::from_be_bytes(*key.last_chunk()?)))
+    }
+
+    pub(crate) fn set_pending(
+        &mut self,
+        group: Group,
+        Pending { id, delivered_ms, deliveries, consumer }: Pending,
+    ) {
+        if let Some(old) = self.pending(group, id) {
+            self.index.delete(&group.pending_key(Some(old.consumer), id));
+        }
+        let value = [delivered_ms, deliveries, consumer].map(u64::to_be_bytes);
+        self.put_metadata(&group.pending_key(None, id), &[value.as_flattened()]);
+        self.put_metadata(&group.pending_key(Some(consumer), id), &[]);
+    }
+
+    /// Returns whether the entry was pending.
+    pub(crate) fn acknowledge(&mut self, group: Group, id: Id) -> bool {
+        let Some(old) = self.pending(group, id) else { return false };
+        self.changed = true;
+        self.index.delete(&group.pending_key(Some(old.consumer), id));
+        self.index.delete(&group.pending_key(None, id))
+    }
+
+    /// Whether `XDEL` may have left a gap at or after `id`.
+    fn has_gap_from(&self, id: Id) -> bool {
+        let deleted = self.header().max_deleted;
+        !self.is_empty() && deleted != 0 && deleted >= id.max(self.first_id())
+    }
+
+    /// How many entries were ever added up to `id`, where the header is enough to tell.
+    fn added_until(&self, id: Id) -> Option<u64> {
+        let (header, first) = (self.header(), self.first_id());
+        if header.added == 0 || id == header.last || (self.is_empty() && id < header.last) {
+            return Some(header.added);
+        }
+        let trimmed = header.added.saturating_sub(self.len() as u64);
+        (id <= first && !self.has_gap_from(0)).then(|| trimmed + u64::from(id == first))
+    }
+
+    /// Moves a group past the entry `id`.
+    pub(crate) fn advance_group(&self, group: &mut Group, id: Id) {
+        group.read = match group.read {
+            Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),
+            _ => self.added_until(id),
+        };
+        group.last = id;
+    }
+
+    /// The number of entries that a group has yet to read, if known.
+    pub(crate) fn lag(&self, group: Group) -> Option<i64> {
+        let added = self.header().added;
+        let counted = group.read.filter(|_| added > 0 && !self.has_gap_from(group.last));
+        counted.or_else(|| self.added_until(group.last)).map(|read| added.wrapping_sub(read) as i64)
+    }
+}

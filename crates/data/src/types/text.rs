@@ -1,0 +1,79 @@
+//! Strings. A string that is set whole stays contiguous, so `GET` shares it. A long string that is edited in part
+//! moves to copy-on-write pages. The form is not observable and snapshots do not keep it.
+
+use core::ops::Range;
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// Also the longest string that is edited without paging it; a dense HyperLogLog fits.
+pub(crate) const PAGE_BYTES: usize = 16 * 1024;
+
+/// Bytes past the end of a page's buffer are zero.
+#[derive(Clone, Default)]
+pub(crate) struct PagedText {
+    pages: Vec<Arc<Vec<u8>>>,
+    len: usize,
+}
+
+impl PagedText {
+    /// Overwrites from `offset` on, padding with zero bytes up to it.
+    pub(crate) fn write(&mut self, mut offset: usize, mut bytes: &[u8]) {
+        self.len = self.len.max(offset + bytes.len());
+        self.pages.resize_with(self.len.div_ceil(PAGE_BYTES), Arc::default);
+        while !bytes.is_empty() {
+            let (page, start) = (Arc::make_mut(&mut self.pages[offset / PAGE_BYTES]), offset % PAGE_BYTES);
+            let (part, rest) = bytes.split_at(bytes.len().min(PAGE_BYTES - start));
+            let end = start + part.len();
+            if page.len() < end {
+                page.reserve_exact(end.next_power_of_two() - page.len());
+                page.resize(end, 0);
+            }
+            page[start..end].copy_from_slice(part);
+            (offset, bytes) = (offset + part.len(), rest);
+        }
+    }
+}
+
+/// A borrowed string in either form.
+#[derive(Clone, Copy)]
+pub(crate) enum Text<'a> {
+    Flat(&'a [u8]),
+    Paged(&'a PagedText),
+}
+
+impl Default for Text<'_> {
+    fn default() -> Self {
+        Text::Flat(&[])
+    }
+}
+
+impl<'a> Text<'a> {
+    pub(crate) fn len(self) -> usize {
+        match self {
+            Text::Flat(bytes) => bytes.len(),
+            Text::Paged(text) => text.len,
+        }
+    }
+
+    pub(crate) fn whole(self) -> Cow<'a, [u8]> {
+        self.read(0..self.len())
+    }
+
+    /// The part of `range` that lies inside the string.
+    pub(crate) fn read(self, range: Range<usize>) -> Cow<'a, [u8]> {
+        let range = range.start.min(self.len())..range.end.min(self.len());
+        let text = match self {
+            Text::Flat(bytes) => return Cow::Borrowed(&bytes[range]),
+            Text::Paged(text) => text,
+        };
+        let mut out = Vec::with_capacity(range.len());
+        while out.len() < range.len() {
+            let (done, offset) = (out.len(), range.start + out.len());
+            let count = (range.len() - done).min(PAGE_BYTES - offset % PAGE_BYTES);
+            let stored = super::tail(&text.pages[offset / PAGE_BYTES], offset % PAGE_BYTES);
+            out.extend_from_slice(&stored[..count.min(stored.len())]);
+            out.resize(done + count, 0);
+        }
+        Cow::Owned(out)
+    }
+}

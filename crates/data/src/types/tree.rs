@@ -1,0 +1,411 @@
+//! A counted, copy-on-write B+ tree of byte pairs.
+//!
+//! Items are addressed by rank. A caller that keeps them sorted by key can also search. Cloning is O(1), and a write
+//! to a shared tree copies one path. Page boundaries depend on history, so nothing here reveals them.
+
+use core::ops::Range;
+use std::sync::Arc;
+
+use super::Item;
+use super::packed::{self, Reader};
+
+/// A leaf holds at most this many bytes, or exactly one larger item.
+const PAGE_BYTES: usize = 2048;
+const MAX_CHILDREN: usize = 32;
+/// A leaf's buffer grows in steps of this size, which bounds its unused space.
+const GROWTH_BYTES: usize = 256;
+
+#[derive(Clone, Default)]
+pub(crate) struct Tree {
+    root: Option<Subtree>,
+}
+
+/// A non-empty node, with the totals that its parent searches by.
+#[derive(Clone)]
+struct Subtree {
+    /// The start of the first key, which decides most comparisons without a visit to the leaf.
+    prefix: [u8; 16],
+    len: usize,
+    bytes: usize,
+    node: Arc<Node>,
+}
+
+#[derive(Clone)]
+enum Node {
+    Leaf(Leaf),
+    Branch(Vec<Subtree>),
+}
+
+#[derive(Clone, Default)]
+struct Leaf {
+    data: Vec<u8>,
+    starts: Vec<u16>,
+}
+
+impl Tree {
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.root.as_ref().map_or(0, |root| root.len)
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.root.is_none()
+    }
+
+    /// Estimated memory use, from the contents alone.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.root.as_ref().map_or(0, |root| root.bytes + root.bytes / 4 + 2 * root.len)
+    }
+
+    pub(crate) fn at(&self, rank: usize) -> Option<Item<'_>> {
+        let (leaf, first) = self.root.as_ref().filter(|root| rank < root.len)?.leaf_at(rank);
+        Some(leaf.item(rank - first))
+    }
+
+    pub(crate) fn range(&self, ranks: Range<usize>) -> Iter<'_> {
+        Iter { tree: self, ranks: ranks.start..ranks.end.min(self.len()), leaf: None }
+    }
+
+    pub(crate) fn iter(&self) -> Iter<'_> {
+        self.range(0..self.len())
+    }
+
+    /// In a sorted tree: the rank that `key` has or would have, and its value.
+    pub(crate) fn search(&self, key: &[u8]) -> (usize, Option<&[u8]>) {
+        let Some(mut subtree) = self.root.as_ref() else { return (0, None) };
+        let (wanted, mut rank) = (u128::from_be_bytes(prefix(key)), 0);
+        loop {
+            match &*subtree.node {
+                Node::Branch(children) => {
+                    let index = children[1..].partition_point(|child| {
+                        let first = u128::from_be_bytes(child.prefix);
+                        first < wanted || (first == wanted && child.leaf_at(0).0.item(0).0 <= key)
+                    });
+                    rank += children[..index].iter().map(|child| child.len).sum::<usize>();
+                    subtree = &children[index];
+                }
+                Node::Leaf(leaf) => {
+                    return match leaf.starts.binary_search_by(|&start| leaf.read(start).0.cmp(key)) {
+                        Ok(index) => (rank + index, Some(leaf.item(index).1)),
+                        Err(index) => (rank + index, None),
+                    };
+                }
+            }
+        }
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        self.search(key).1
+    }
+
+    /// In a sorted tree: the ranks of the keys from `first` to `last`, both included.
+    pub(crate) fn between(&self, first: &[u8], last: &[u8]) -> Range<usize> {
+        let (start, (end, found)) = (self.search(first).0, self.search(last));
+        start..start.max(end + usize::from(found.is_some()))
+    }
+
+    /// In a sorted tree: the ranks of the keys that start with `prefix`.
+    pub(crate) fn with_prefix(&self, prefix: &[u8]) -> Range<usize> {
+        let end = prefix
+            .iter()
+            .rposition(|byte| *byte != u8::MAX)
+            .map_or(self.len(), |last| self.search(&super::join(&[&prefix[..last], &[prefix[last] + 1]])).0);
+        self.search(prefix).0..end
+    }
+
+    /// In a sorted tree: inserts or overwrites.
+    pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) {
+        match self.search(key) {
+            (rank, Some(_)) => self.replace(rank, (key, value)),
+            (rank, None) => self.insert(rank, (key, value)),
+        }
+    }
+
+    /// In a sorted tree: removes a key and returns whether it was there.
+    pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
+        let (rank, Some(_)) = self.search(key) else { return false };
+        self.remove(rank..rank + 1);
+        true
+    }
+
+    pub(crate) fn push(&mut self, item: Item<'_>) {
+        self.insert(self.len(), item);
+    }
+
+    pub(crate) fn insert(&mut self, rank: usize, item: Item<'_>) {
+        self.write(rank..rank, item);
+    }
+
+    pub(crate) fn replace(&mut self, rank: usize, item: Item<'_>) {
+        self.write(rank..rank + 1, item);
+    }
+
+    fn write(&mut self, ranks: Range<usize>, item: Item<'_>) {
+        assert!(ranks.end <= self.len(), "the rank is inside the tree");
+        let Some(root) = &mut self.root else {
+            self.root = Some(Subtree::of_item(item));
+            return;
+        };
+        let at_edge = ranks.start == 0 || ranks.start == root.len;
+        let mut siblings = root.write(ranks, item, at_edge);
+        if !siblings.is_empty() {
+            siblings.insert(0, root.clone());
+            *root = Subtree::new(Node::Branch(siblings));
+        }
+    }
+
+    /// O(log n), plus freeing the pages that are removed whole.
+    pub(crate) fn remove(&mut self, ranks: Range<usize>) {
+        assert!(ranks.end <= self.len(), "the ranks are inside the tree");
+        match &mut self.root {
+            Some(_) if ranks.is_empty() => {}
+            Some(root) if ranks.len() < root.len => {
+                root.remove(ranks);
+                while let Node::Branch(children) = &*root.node
+                    && let [only] = &children[..]
+                {
+                    *root = only.clone();
+                }
+            }
+            _ => self.root = None,
+        }
+    }
+
+    /// Frees the root page only, and adds its subtrees to `rest`.
+    pub(crate) fn free_root(self, rest: &mut Vec<Tree>) {
+        if let Some(Node::Branch(children)) = self.root.and_then(|root| Arc::into_inner(root.node)) {
+            rest.extend(children.into_iter().map(|child| Tree { root: Some(child) }));
+        }
+    }
+}
+
+impl<'a> FromIterator<Item<'a>> for Tree {
+    fn from_iter<I: IntoIterator<Item = Item<'a>>>(items: I) -> Tree {
+        let mut tree = Tree::default();
+        items.into_iter().for_each(|item| tree.push(item));
+        tree
+    }
+}
+
+impl Subtree {
+    fn new(node: Node) -> Subtree {
+        let mut subtree = Subtree { prefix: [0; 16], len: 0, bytes: 0, node: Arc::new(node) };
+        subtree.recount();
+        subtree
+    }
+
+    fn of_item(item: Item<'_>) -> Subtree {
+        let mut leaf = Leaf::default();
+        leaf.push(item);
+        Subtree::new(Node::Leaf(leaf))
+    }
+
+    fn recount(&mut self) {
+        (self.prefix, (self.len, self.bytes)) = match &*self.node {
+            Node::Leaf(leaf) => (prefix(leaf.item(0).0), (leaf.starts.len(), leaf.data.len())),
+            Node::Branch(children) => (
+                children[0].prefix,
+                children.iter().fold((0, 0), |(len, bytes), child| (len + child.len, bytes + child.bytes)),
+            ),
+        };
+    }
+
+    /// The leaf that holds `rank`, and the rank of its first item.
+    fn leaf_at(&self, rank: usize) -> (&Leaf, usize) {
+        let (mut subtree, mut within) = (self, rank);
+        loop {
+            match &*subtree.node {
+                Node::Leaf(leaf) => return (leaf, rank - within),
+                Node::Branch(children) => {
+                    let (index, rest) = child_at(children, within);
+                    (subtree, within) = (&children[index], rest);
+                }
+            }
+        }
+    }
+
+    /// Replaces at most one item with `item`. Returns the new right siblings if the node had to split.
+    fn write(&mut self, ranks: Range<usize>, item: Item<'_>, at_edge: bool) -> Vec<Subtree> {
+        if let Node::Leaf(leaf) = &*self.node
+            && self.bytes.max(self.bytes - leaf.span(&ranks).len() + packed::size(item)) > PAGE_BYTES
+        {
+            // Starting a new page keeps a queue's pages full, and never copies an oversize item.
+            let mut pages = match ranks.is_empty() && (at_edge || self.len == 1) {
+                true if ranks.start == 0 => vec![Subtree::of_item(item), self.clone()],
+                true => return vec![Subtree::of_item(item)],
+                false => leaf.split(ranks, item),
+            };
+            *self = pages.remove(0);
+            return pages;
+        }
+        let mut siblings = Vec::new();
+        match Arc::make_mut(&mut self.node) {
+            Node::Leaf(leaf) => leaf.splice(ranks, Some(item)),
+            Node::Branch(children) => {
+                let (index, within) = child_at(children, ranks.start);
+                let added = children[index].write(within..within + ranks.len(), item, at_edge);
+                if !added.is_empty() {
+                    children.splice(index + 1..index + 1, added);
+                    merge_around(children, index);
+                }
+                if children.len() > MAX_CHILDREN {
+                    siblings.push(Subtree::new(Node::Branch(children.split_off(children.len() / 2))));
+                }
+            }
+        }
+        self.recount();
+        siblings
+    }
+
+    /// Removes some items, but not all.
+    fn remove(&mut self, ranks: Range<usize>) {
+        match Arc::make_mut(&mut self.node) {
+            Node::Leaf(leaf) => leaf.splice(ranks, None),
+            Node::Branch(children) => {
+                let (first, mut within) = child_at(children, ranks.start);
+                let (mut index, mut left) = (first, ranks.len());
+                while left > 0 {
+                    let count = left.min(children[index].len - within);
+                    if count == children[index].len {
+                        children.remove(index);
+                    } else {
+                        children[index].remove(within..within + count);
+                        index += 1;
+                    }
+                    (left, within) = (left - count, 0);
+                }
+                merge_around(children, first);
+            }
+        }
+        self.recount();
+    }
+}
+
+/// The child that holds `rank` (the last one for a rank at the end), and the rank within it.
+fn child_at(children: &[Subtree], mut rank: usize) -> (usize, usize) {
+    let mut index = 0;
+    while index + 1 < children.len() && rank >= children[index].len {
+        rank -= children[index].len;
+        index += 1;
+    }
+    (index, rank)
+}
+
+/// Merges the child at `index` with each neighbour with which it would fill at most three quarters of a node.
+fn merge_around(children: &mut Vec<Subtree>, index: usize) {
+    for right in [index + 1, index] {
+        let Some([a, b]) = right.checked_sub(1).and_then(|left| children.get_mut(left..=right)) else {
+            continue;
+        };
+        let merged = match (&*a.node, &*b.node) {
+            (Node::Leaf(first), Node::Leaf(second)) if a.bytes + b.bytes <= PAGE_BYTES * 3 / 4 => {
+                let mut leaf = first.clone();
+                Reader(&second.data).for_each(|item| leaf.push(item));
+                Node::Leaf(leaf)
+            }
+            (Node::Branch(first), Node::Branch(second))
+                if first.len() + second.len() <= MAX_CHILDREN * 3 / 4 =>
+            {
+                Node::Branch([&first[..], second].concat())
+            }
+            _ => continue,
+        };
+        *a = Subtree::new(merged);
+        children.remove(right);
+    }
+}
+
+fn prefix(key: &[u8]) -> [u8; 16] {
+    let (mut prefix, len) = ([0; 16], key.len().min(16));
+    prefix[..len].copy_from_slice(&key[..len]);
+    prefix
+}
+
+impl Leaf {
+    #[inline]
+    fn read(&self, start: u16) -> Item<'_> {
+        Reader(&self.data[usize::from(start)..]).next().expect("an item starts at every offset")
+    }
+
+    #[inline]
+    fn item(&self, index: usize) -> Item<'_> {
+        self.read(self.starts[index])
+    }
+
+    fn span(&self, ranks: &Range<usize>) -> Range<usize> {
+        let start =
+            |index: usize| self.starts.get(index).map_or(self.data.len(), |&start| usize::from(start));
+        start(ranks.start)..start(ranks.end)
+    }
+
+    fn push(&mut self, item: Item<'_>) {
+        self.splice(self.starts.len()..self.starts.len(), Some(item));
+    }
+
+    fn splice(&mut self, ranks: Range<usize>, item: Option<Item<'_>>) {
+        let (span, added) = (self.span(&ranks), item.map_or(0, packed::size));
+        let new_len = self.data.len() - span.len() + added;
+        assert!(new_len <= PAGE_BYTES || self.starts.is_empty(), "an oversize item has its own page");
+        if new_len > self.data.capacity() {
+            self.data.reserve_exact(new_len.next_multiple_of(GROWTH_BYTES) - self.data.len());
+        }
+        let shift = added.wrapping_sub(span.len()) as u16;
+        self.starts[ranks.end..].iter_mut().for_each(|start| *start = start.wrapping_add(shift));
+        match item {
+            Some(_) if ranks.is_empty() => self.starts.insert(ranks.start, span.start as u16),
+            Some(_) => {}
+            None => drop(self.starts.drain(ranks)),
+        }
+        packed::splice(&mut self.data, span, item);
+    }
+
+    /// This leaf with `ranks` replaced by `item`, as pages a little over half full.
+    fn split(&self, ranks: Range<usize>, item: Item<'_>) -> Vec<Subtree> {
+        let span = self.span(&ranks);
+        let (mut pages, mut page) = (Vec::new(), Leaf::default());
+        for item in Reader(&self.data[..span.start]).chain([item]).chain(Reader(&self.data[span.end..])) {
+            if !page.data.is_empty() && page.data.len() + packed::size(item) > PAGE_BYTES * 5 / 8 {
+                pages.push(Subtree::new(Node::Leaf(core::mem::take(&mut page))));
+            }
+            page.push(item);
+        }
+        pages.push(Subtree::new(Node::Leaf(page)));
+        pages
+    }
+}
+
+/// Iterates over a range of ranks, descending once per leaf.
+pub(crate) struct Iter<'a> {
+    tree: &'a Tree,
+    ranks: Range<usize>,
+    leaf: Option<(&'a Leaf, usize)>,
+}
+
+impl<'a> Iter<'a> {
+    fn item(&mut self, rank: usize) -> Option<Item<'a>> {
+        let (leaf, first) = match self.leaf {
+            Some((leaf, first)) if rank.wrapping_sub(first) < leaf.starts.len() => (leaf, first),
+            _ => *self.leaf.insert(self.tree.root.as_ref()?.leaf_at(rank)),
+        };
+        Some(leaf.item(rank - first))
+    }
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = Item<'a>;
+
+    fn next(&mut self) -> Option<Item<'a>> {
+        self.ranks.next().and_then(|rank| self.item(rank))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.ranks.size_hint()
+    }
+}
+
+impl DoubleEndedIterator for Iter<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.ranks.next_back().and_then(|rank| self.item(rank))
+    }
+}
