@@ -1,1 +1,30 @@
 //! The state of a gossip keyspace: Redis commands over conflict-free replicated data types.
+//!
+//! A [`Store`] is one observed-remove set of immutable items, each named by a dot. A command removes the items it replaces and adds new
+//! ones; its [`Delta`] lists both. A key's value is a function of its live items, so replicas that have applied the same deltas agree.
+//!
+//! | item | written by | concurrent items |
+//! |---|---|---|
+//! | register | `SET`, `HSET` | the latest hybrid stamp wins |
+//! | count | `INCRBY`, `HINCRBY` | are added to each other and to an integer register |
+//! | member | `SADD` | any of them keeps the member |
+//! | deadline | `EXPIRE`, `PERSIST` | the latest time wins |
+//! | reset | deleting another replica's count | is subtracted if that count continues |
+//!
+//! See Almeida, Shoker and Baquero, "Delta State Replicated Data Types" (2018), section 7. Unlike `keypact_crdt::OrMap`, the store is also
+//! indexed by dot and is copy-on-write, so repairs and checkpoints proceed in bounded steps.
+
+mod checkpoint;
+mod commands;
+mod delta;
+mod edit;
+mod index;
+mod item;
+mod items;
+mod store;
+
+pub use checkpoint::{CheckpointLoader, CheckpointWriter};
+pub use commands::{KeyListing, support};
+pub use delta::Delta;
+pub use edit::Origin;
+pub use store::Store;

@@ -1,0 +1,153 @@
+//! Command execution in a gossip keyspace.
+
+mod collections;
+mod keys;
+mod scratch;
+mod strings;
+mod table;
+
+use std::borrow::Cow;
+
+use keypact_resp::{ErrorReply, Value};
+
+use super::edit::Edit;
+use super::item::{Cell, Section};
+use super::{Delta, Origin, Store};
+use crate::commands::{SYNTAX, WRONG_TYPE};
+use crate::{Command, entry};
+
+pub use keys::KeyListing;
+pub use table::support;
+
+type Reply = Result<Value, ErrorReply>;
+
+/// The most bytes that one command or transaction may copy out of the store.
+const READ_BYTES_MAX: usize = 512 << 20;
+
+/// One command being executed.
+struct Call<'a, 's> {
+    edit: &'a mut Edit<'s>,
+    command: &'a Command,
+    read_bytes: &'a std::cell::Cell<usize>,
+}
+
+impl<'a> Call<'a, '_> {
+    fn argument(&self, index: usize) -> &'a [u8] {
+        self.command.argument(index).expect("the arity was checked")
+    }
+
+    fn arguments(&self, from: usize) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.command.arguments().iter().skip(from)
+    }
+
+    fn pairs(&self, from: usize) -> Result<impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a>, ErrorReply> {
+        if !(self.command.arguments().len() - from).is_multiple_of(2) {
+            return Err(ErrorReply::err(format!("wrong number of arguments for '{}' command", self.name())));
+        }
+        Ok(self.arguments(from).zip(self.arguments(from + 1)).step_by(2))
+    }
+
+    fn name(&self) -> &'static str {
+        self.command.spec().name
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.edit.origin.now_ms
+    }
+
+    /// The first argument, if it is absent or has this type.
+    fn typed_key(&self, section: Section) -> Result<&'a [u8], ErrorReply> {
+        let key = self.argument(1);
+        if self.edit.items().kind(key).is_none_or(|kind| kind == section) { Ok(key) } else { Err(WRONG_TYPE) }
+    }
+
+    fn charge(&self, bytes: usize) -> Result<(), ErrorReply> {
+        self.read_bytes.set(self.read_bytes.get() + bytes + size_of::<Value>());
+        if self.read_bytes.get() > READ_BYTES_MAX {
+            return Err(ErrorReply::fixed("ERR", "the command would read more than 512 MiB"));
+        }
+        Ok(())
+    }
+
+    fn bulk<'t>(&self, text: impl Into<Cow<'t, [u8]>>) -> Reply {
+        let text = text.into();
+        self.charge(text.len())?;
+        Ok(Value::bulk(text.into_owned()))
+    }
+
+    fn value(&self, cell: Cell<'_>) -> Reply {
+        self.edit.items().value(cell).map_or(Ok(Value::Null), |text| self.bulk(text))
+    }
+
+    fn random_below(&mut self, bound: usize) -> usize {
+        let seed = &mut self.edit.origin.seed;
+        *seed = xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes());
+        ((u128::from(*seed) * bound as u128) >> 64) as usize
+    }
+}
+
+fn count(number: usize) -> Reply {
+    Ok(Value::Integer(number as i64))
+}
+
+fn unsupported(what: &str, reason: &str) -> ErrorReply {
+    ErrorReply::new(
+        "UNSUPPORTED",
+        format!("{} is not available in a gossip keyspace. {reason}", what.to_uppercase()),
+    )
+}
+
+impl Store {
+    /// Executes a command, or a batch from [`entry::batch`], and returns the reply and the delta for the other replicas.
+    ///
+    /// A read returns an empty delta. Commands that [`support`] rejects get `-UNSUPPORTED`.
+    pub fn execute(&mut self, command: &Command, origin: Origin) -> (Value, Delta) {
+        let mut edit = Edit::new(self, origin);
+        let reply = run(&mut Call { edit: &mut edit, command, read_bytes: &0.into() });
+        (reply.unwrap_or_else(Value::Error), edit.finish())
+    }
+}
+
+fn run(call: &mut Call<'_, '_>) -> Reply {
+    let spec = call.command.spec();
+    let Some(handler) = table::handler(spec) else { return Err(unsupported(spec.name, table::reason(spec))) };
+    let has_expired = |key| call.edit.items().passed_deadline(key, call.now_ms()).is_some();
+    if spec.family() == crate::Family::Internal || !call.command.keys().any(has_expired) {
+        return handler(call);
+    }
+    if spec.is_write() {
+        expire_keys(call)?;
+        return handler(call);
+    }
+    // Another replica may have extended the deadline, so a read hides expired values without deleting them.
+    let mut copy = call.edit.store().clone();
+    let mut edit = Edit::new(&mut copy, call.edit.origin);
+    let mut call = Call { edit: &mut edit, command: call.command, read_bytes: call.read_bytes };
+    expire_keys(&mut call)?;
+    handler(&mut call)
+}
+
+fn expire_keys(call: &mut Call<'_, '_>) -> Result<(), ErrorReply> {
+    for key in call.command.keys() {
+        if let Some(deadline) = call.edit.items().passed_deadline(key, call.now_ms()) {
+            call.edit.check_room(call.edit.removal_bytes(key))?;
+            call.edit.expire(key, &deadline);
+        }
+    }
+    Ok(())
+}
+
+/// `EXEC`. All writes share one delta, so every replica sees all of them or none.
+fn batch(call: &mut Call<'_, '_>) -> Reply {
+    let (watch, commands) = entry::unpack_batch(call.command).ok_or(SYNTAX)?;
+    if watch.is_some() {
+        return Err(unsupported("watch", table::CONDITIONAL));
+    }
+    if let Some(refused) = commands.iter().map(Command::spec).find(|spec| table::handler(spec).is_none()) {
+        return Err(unsupported(refused.name, table::reason(refused)));
+    }
+    let replies = commands.iter().map(|command| {
+        run(&mut Call { edit: call.edit, command, read_bytes: call.read_bytes }).unwrap_or_else(Value::Error)
+    });
+    Ok(Value::Array(replies.collect()))
+}

@@ -1,0 +1,129 @@
+//! Strings and counters.
+
+use keypact_resp::{ErrorReply, Value};
+
+use super::super::edit::ITEM_BYTES;
+use super::super::item::{Cell, Section};
+use super::{Call, Reply, count, keys, table, unsupported};
+use crate::commands::expire::{Clock, Expiry};
+use crate::commands::string::options::{Accepts, Condition, Options};
+use crate::integer::{NOT_AN_INTEGER, integer, integer_or_error};
+
+pub(super) fn get(call: &mut Call<'_, '_>) -> Reply {
+    // A string hides every other type, so only a miss needs the type check.
+    let value = call.value(Cell::string(call.argument(1)))?;
+    if value.is_null() {
+        call.typed_key(Section::String)?;
+    }
+    Ok(value)
+}
+
+pub(super) fn mget(call: &mut Call<'_, '_>) -> Reply {
+    call.arguments(1).map(|key| call.value(Cell::string(key))).collect::<Result<_, _>>().map(Value::Array)
+}
+
+pub(super) fn strlen(call: &mut Call<'_, '_>) -> Reply {
+    count(
+        call.edit.items().value(Cell::string(call.typed_key(Section::String)?)).map_or(0, |text| text.len()),
+    )
+}
+
+fn replacement_bytes(call: &Call<'_, '_>, key: &[u8], value: &[u8]) -> usize {
+    call.edit.removal_bytes(key) + key.len() + value.len() + ITEM_BYTES
+}
+
+fn replace(call: &mut Call<'_, '_>, value: &[u8], deadline: Option<u64>) -> Reply {
+    let key = call.argument(1);
+    call.edit.check_room(replacement_bytes(call, key, value) + deadline.map_or(0, |_| key.len()))?;
+    call.edit.delete_key(key);
+    if deadline.is_none_or(|at_ms| at_ms >= call.now_ms()) {
+        call.edit.put(Cell::string(key), value);
+        if let Some(at_ms) = deadline {
+            call.edit.set_deadline(key, at_ms);
+        }
+    }
+    Ok(Value::ok())
+}
+
+fn requested_deadline(call: &Call<'_, '_>, expiry: Expiry) -> Result<Option<u64>, ErrorReply> {
+    let Expiry::At(clock, index) = expiry else { return Ok(None) };
+    clock.positive_deadline(call.argument(index), call.now_ms(), call.name()).map(Some)
+}
+
+pub(super) fn set(call: &mut Call<'_, '_>) -> Reply {
+    let options = Options::parse(call.command.arguments(), 3, Accepts::Set)?;
+    let mut deadline = requested_deadline(call, options.expiry)?;
+    if options.condition != Condition::Always {
+        return Err(unsupported("set nx|xx", table::CONDITIONAL));
+    }
+    if options.keep_ttl {
+        deadline = call.edit.items().expires_at(call.argument(1));
+    }
+    let reply = if options.get { get(call)? } else { Value::ok() };
+    replace(call, call.argument(2), deadline).map(|_| reply)
+}
+
+pub(super) fn setex(call: &mut Call<'_, '_>, clock: Clock) -> Reply {
+    replace(call, call.argument(3), requested_deadline(call, Expiry::At(clock, 2))?)
+}
+
+pub(super) fn mset(call: &mut Call<'_, '_>) -> Reply {
+    call.edit.check_room(call.pairs(1)?.map(|(key, value)| replacement_bytes(call, key, value)).sum())?;
+    for (key, value) in call.pairs(1)? {
+        call.edit.delete_key(key);
+        call.edit.put(Cell::string(key), value);
+    }
+    Ok(Value::ok())
+}
+
+pub(super) fn getset(call: &mut Call<'_, '_>) -> Reply {
+    let old = get(call)?;
+    replace(call, call.argument(2), None).map(|_| old)
+}
+
+pub(super) fn getdel(call: &mut Call<'_, '_>) -> Reply {
+    let old = get(call)?;
+    keys::del(call).map(|_| old)
+}
+
+pub(super) fn getex(call: &mut Call<'_, '_>) -> Reply {
+    let options = Options::parse(call.command.arguments(), 2, Accepts::GetEx)?;
+    let value = get(call)?;
+    if value.is_null() {
+        return Ok(value);
+    }
+    if let Some(at_ms) = requested_deadline(call, options.expiry)? {
+        keys::expire_at(call, at_ms)?;
+    } else if options.expiry == Expiry::Persist {
+        keys::persist(call)?;
+    }
+    Ok(value)
+}
+
+pub(super) fn incrby(call: &mut Call<'_, '_>) -> Reply {
+    add(call, integer_or_error(call.argument(2))?)
+}
+
+pub(super) fn decrby(call: &mut Call<'_, '_>) -> Reply {
+    let by = integer_or_error(call.argument(2))?.checked_neg();
+    add(call, by.ok_or(ErrorReply::fixed("ERR", "decrement would overflow"))?)
+}
+
+pub(super) fn add(call: &mut Call<'_, '_>, by: i64) -> Reply {
+    increment(call, Cell::string(call.typed_key(Section::String)?), by, NOT_AN_INTEGER)
+}
+
+pub(super) fn increment(
+    call: &mut Call<'_, '_>,
+    cell: Cell<'_>,
+    by: i64,
+    not_an_integer: ErrorReply,
+) -> Reply {
+    let before =
+        call.edit.items().value(cell).map_or(Some(0), |text| integer(&text)).ok_or(not_an_integer)?;
+    let after =
+        before.checked_add(by).ok_or(ErrorReply::fixed("ERR", "increment or decrement would overflow"))?;
+    call.edit.check_room(2 * cell.key.len() + cell.field.len() + ITEM_BYTES)?;
+    call.edit.update(cell.key, cell.section, |edit| edit.increment(cell, by));
+    Ok(Value::Integer(after))
+}

@@ -1,0 +1,126 @@
+//! Which commands a gossip keyspace serves. Dispatch and the published support table both come from here.
+
+use keypact_resp::Value;
+
+use super::super::item::Section::{Hash, Set};
+use super::{Call, Reply, collections, keys, scratch, strings};
+use crate::commands::expire::Clock;
+use crate::{Family, Place, Spec, Support};
+
+pub(super) const CONDITIONAL: &str = "A condition checked at one replica may be false at another.";
+
+/// How a gossip keyspace serves a command. `Same` means Redis's reply on the local replica's copy of the data.
+#[must_use]
+pub fn support(spec: &Spec) -> Support {
+    let served = match spec.place() {
+        Place::Partition => handler(spec).is_some(),
+        _ => !matches!(
+            spec.name,
+            "watch" | "eval" | "evalsha" | "eval_ro" | "evalsha_ro" | "fcall" | "fcall_ro"
+        ),
+    };
+    if served {
+        difference(spec.name).map_or(spec.support(), Support::Different)
+    } else {
+        Support::Unsupported(reason(spec))
+    }
+}
+
+pub(super) fn handler(spec: &Spec) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
+    Some(match spec.name {
+        "get" => strings::get,
+        "set" => strings::set,
+        "mget" => strings::mget,
+        "mset" => strings::mset,
+        "setex" => |call| strings::setex(call, Clock::SECONDS),
+        "psetex" => |call| strings::setex(call, Clock::MILLISECONDS),
+        "getset" => strings::getset,
+        "getdel" => strings::getdel,
+        "getex" => strings::getex,
+        "strlen" => strings::strlen,
+        "incr" => |call| strings::add(call, 1),
+        "decr" => |call| strings::add(call, -1),
+        "incrby" => strings::incrby,
+        "decrby" => strings::decrby,
+        "del" | "unlink" => keys::del,
+        "exists" | "touch" => keys::exists,
+        "type" => keys::kind,
+        "expire" => |call| keys::expire(call, Clock::SECONDS),
+        "pexpire" => |call| keys::expire(call, Clock::MILLISECONDS),
+        "expireat" => |call| keys::expire(call, Clock::UNIX_SECONDS),
+        "pexpireat" => |call| keys::expire(call, Clock::UNIX_MILLISECONDS),
+        "persist" => keys::persist,
+        "ttl" => |call| keys::deadline(call, call.now_ms(), 1000),
+        "pttl" => |call| keys::deadline(call, call.now_ms(), 1),
+        "expiretime" => |call| keys::deadline(call, 0, 1000),
+        "pexpiretime" => |call| keys::deadline(call, 0, 1),
+        "scan" => keys::scan,
+        "keys" => keys::keys,
+        "randomkey" => keys::randomkey,
+        "dbsize" => keys::dbsize,
+        "flushdb" | "flushall" => keys::flush,
+        "hset" => collections::hset,
+        "hmset" => |call| collections::hset(call).map(|_| Value::ok()),
+        "hget" => collections::hget,
+        "hmget" => collections::hmget,
+        "hgetall" => collections::hgetall,
+        "hkeys" => |call| collections::names(call, Hash).map(Value::Array),
+        "hvals" => collections::hvals,
+        "hstrlen" => collections::hstrlen,
+        "hincrby" => collections::hincrby,
+        "hdel" => |call| collections::remove(call, Hash),
+        "hlen" => |call| collections::len(call, Hash),
+        "hexists" => |call| collections::contains(call, Hash),
+        "hscan" => |call| collections::scan(call, Hash),
+        "hrandfield" => |call| collections::random(call, Hash),
+        "sadd" => collections::sadd,
+        "spop" => collections::spop,
+        "smembers" => |call| collections::names(call, Set).map(Value::Set),
+        "smismember" => collections::smismember,
+        "srem" => |call| collections::remove(call, Set),
+        "scard" => |call| collections::len(call, Set),
+        "sismember" => |call| collections::contains(call, Set),
+        "sscan" => |call| collections::scan(call, Set),
+        "srandmember" => |call| collections::random(call, Set),
+        "getrange" | "substr" | "lcs" | "getbit" | "bitcount" | "bitpos" | "bitfield_ro" => scratch::read,
+        "sinter" | "sintercard" | "sunion" | "sdiff" => scratch::read,
+        "batch" => super::batch,
+        "fence" => keys::check_prefix,
+        "unfence" | "unwatch" => |_| Ok(Value::ok()),
+        _ => return None,
+    })
+}
+
+fn difference(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "set" => "The last of concurrent writes wins. NX and XX are refused.",
+        "mset" | "setex" | "psetex" | "hset" | "hmset" => "The last of concurrent writes wins.",
+        "getset" | "getdel" | "spop" => "Clients of different replicas may receive the same value.",
+        "incr" | "decr" | "incrby" | "decrby" | "hincrby" => {
+            "Concurrent increments add up, but replies are not unique."
+        }
+        "sadd" => "Wins against a concurrent removal.",
+        "del" | "unlink" | "hdel" | "srem" | "flushdb" | "flushall" => "Concurrent writes survive.",
+        "expire" | "pexpire" | "expireat" | "pexpireat" => {
+            "Concurrent writes do not expire. NX, XX, GT and LT are refused."
+        }
+        "getex" | "persist" => "Of concurrent deadlines the latest wins; none is the latest.",
+        "exec" => "Atomic, but not isolated from writes at other replicas.",
+        _ => return None,
+    })
+}
+
+/// Why a command without a handler is refused.
+pub(super) fn reason(spec: &Spec) -> &'static str {
+    match (spec.name, spec.family()) {
+        ("setnx" | "msetnx" | "hsetnx" | "renamenx" | "watch", _) => CONDITIONAL,
+        ("incrbyfloat" | "hincrbyfloat", _) => "Only integer counters are merged.",
+        ("keyrange", _) => "It needs range partitioning.",
+        (_, Family::Scripting) => "A script needs a single order of writes.",
+        (_, Family::List | Family::SortedSet | Family::Stream | Family::Geo | Family::HyperLogLog) => {
+            "Only strings, counters, sets and hashes are merged."
+        }
+        _ if spec.is_write() => "It derives a value from the local copy, which would lose concurrent writes.",
+        _ => "It depends on the storage of the other replications.",
+    }
+}

@@ -1,0 +1,151 @@
+//! Deltas and their encoding, shared by the log, peer messages and checkpoints.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keypact_crdt::protocol::{DecodeError, Wire};
+use keypact_ordering::clock::{Dot, DotContext, HybridStamp, VectorClock, varint};
+
+use super::item::{Cell, Count, Deadline, Item, Payload, Section};
+
+/// The effect of one command, or one part of a repair. Applying deltas is commutative and idempotent.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Delta {
+    /// Includes the dots of `items`. A removal that writes nothing has a dot too, so that digests reveal it.
+    pub(super) events: DotContext,
+    pub(super) removed: DotContext,
+    /// In dot order; none is in `removed`.
+    pub(super) items: Vec<Arc<Item>>,
+}
+
+impl keypact_crdt::Delta for Delta {
+    fn join(&mut self, other: Delta) {
+        self.events.merge(&other.events);
+        self.removed.merge(&other.removed);
+        self.items.extend(other.items);
+        self.items.retain(|item| !self.removed.contains(item.dot));
+        self.items.sort_by_key(|item| item.dot);
+        self.items.dedup_by_key(|item| item.dot);
+    }
+
+    fn is_empty(&self) -> bool {
+        self.events.is_empty() && self.removed.is_empty()
+    }
+
+    fn events(&self) -> DotContext {
+        self.events.clone()
+    }
+
+    fn encoded_len(&self) -> usize {
+        let items: usize = self.items.iter().map(|item| item_len(item)).sum();
+        self.events.encoded_len() + self.removed.encoded_len() + items
+    }
+}
+
+impl Wire for Delta {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.events.encode(out);
+        self.removed.encode(out);
+        for item in &self.items {
+            header(item, &mut |number| varint::put(number, out));
+            out.extend_from_slice(&item.bytes);
+        }
+    }
+
+    fn decode(mut bytes: Bytes) -> Result<Delta, DecodeError> {
+        let (events, removed) = (DotContext::take(&mut bytes)?, DotContext::take(&mut bytes)?);
+        let mut items: Vec<Arc<Item>> = Vec::new();
+        while !bytes.is_empty() {
+            let item = take_item(&mut bytes)?;
+            let ordered = items.last().is_none_or(|last| last.dot < item.dot);
+            if !ordered || !events.contains(item.dot) || removed.contains(item.dot) {
+                return Err(DecodeError::new("ordered items that are live events of their delta"));
+            }
+            items.push(item);
+        }
+        Ok(Delta { events, removed, items })
+    }
+}
+
+pub(super) fn item_len(item: &Item) -> usize {
+    let mut len = item.bytes.len();
+    header(item, &mut |number| len += varint::len(number));
+    len
+}
+
+/// Everything in an item but its bytes, as a sequence of integers.
+pub(super) fn header(item: &Item, put: &mut impl FnMut(u64)) {
+    put(item.dot.replica.0);
+    put(item.dot.counter);
+    put((item.section as u64) << 1 | u64::from(matches!(item.payload, Payload::Count(_))));
+    match &item.payload {
+        Payload::Register(stamp) => {
+            put(stamp.wall_ms);
+            put(stamp.count.into());
+        }
+        Payload::Member => {}
+        Payload::Count(count) | Payload::Reset(count) => put_count(count, put),
+        Payload::Deadline(deadline) => {
+            put(deadline.at_ms);
+            put(deadline.observed.len() as u64);
+            for (replica, counter) in deadline.observed.iter() {
+                put(replica.0);
+                put(counter);
+            }
+            put(deadline.counts.len() as u64);
+            deadline.counts.iter().for_each(|count| put_count(count, put));
+        }
+    }
+    for part in [item.key(), item.field(), item.value()] {
+        put(part.len() as u64);
+    }
+}
+
+fn put_count(count: &Count, put: &mut impl FnMut(u64)) {
+    let zigzag = (count.total << 1 ^ count.total >> 127) as u128;
+    for number in [count.dot.replica.0, count.dot.counter, count.run, zigzag as u64, (zigzag >> 64) as u64] {
+        put(number);
+    }
+}
+
+fn take_count(bytes: &mut Bytes) -> Result<Count, DecodeError> {
+    let (dot, run) = (Dot::take(bytes)?, varint::take(bytes)?);
+    let zigzag = u128::from(varint::take(bytes)?) | u128::from(varint::take(bytes)?) << 64;
+    Ok(Count { dot, run, total: (zigzag >> 1) as i128 ^ -((zigzag & 1) as i128) })
+}
+
+fn take_deadline(bytes: &mut Bytes) -> Result<Deadline, DecodeError> {
+    let (at_ms, mut observed) = (varint::take(bytes)?, VectorClock::new());
+    for _ in 0..varint::take_count(bytes, 2)? {
+        observed.observe(Dot::take(bytes)?);
+    }
+    let counts = (0..varint::take_count(bytes, 5)?).map(|_| take_count(bytes)).collect::<Result<_, _>>()?;
+    Ok(Deadline { at_ms, observed, counts })
+}
+
+fn take_item(bytes: &mut Bytes) -> Result<Arc<Item>, DecodeError> {
+    let (dot, tag) = (Dot::take(bytes)?, varint::take(bytes)?);
+    let unknown = DecodeError::new("a known kind of item");
+    let section = Section::ALL.into_iter().find(|section| *section as u64 == tag >> 1).ok_or(unknown)?;
+    let payload = match (section, tag & 1 == 1) {
+        (Section::String | Section::Hash, true) => Payload::Count(Box::new(take_count(bytes)?)),
+        (Section::String | Section::Hash, false) => Payload::Register(HybridStamp::take(bytes)?),
+        (_, true) => return Err(unknown),
+        (Section::Set, _) => Payload::Member,
+        (Section::StringResets | Section::HashResets, _) => Payload::Reset(Box::new(take_count(bytes)?)),
+        (Section::Deadline, _) => Payload::Deadline(Box::new(take_deadline(bytes)?)),
+    };
+    let mut length = || varint::take_count(bytes, 1);
+    let (key, field, value) = (length()?, length()?, length()?);
+    let has_fields = matches!(section, Section::Hash | Section::Set | Section::HashResets);
+    if key + field + value > bytes.len().min(u32::MAX as usize) || (field > 0 && !has_fields) {
+        return Err(DecodeError::new("an item's key, field and value"));
+    }
+    let text = bytes.split_to(key + field + value);
+    Ok(Item::new(
+        dot,
+        Cell::new(&text[..key], section, &text[key..key + field]),
+        payload,
+        &text[key + field..],
+    ))
+}
