@@ -1,1 +1,27 @@
-//! Lua scripts and functions.
+//! Lua scripts and functions, replicated by their effects.
+//!
+//! The node that receives `EVAL` or `FCALL` resolves the source and builds a [`Call`]. The partition's leader runs
+//! queued calls with [`Engine::evaluate`], which leaves the partition unchanged and returns the writes as one
+//! log entry. Replicas never run Lua, so the interpreter need not be deterministic.
+
+mod bit;
+mod call;
+mod concat;
+mod convert;
+mod engine;
+mod host;
+mod json;
+mod limits;
+mod msgpack;
+mod source;
+mod structs;
+mod vm;
+
+pub use call::{Call, is_call, key_count, transaction};
+pub use engine::{Engine, Evaluation};
+pub use host::Environment;
+pub use limits::Limits;
+pub use source::{Digest, FunctionInfo, Library, digest};
+
+#[cfg(test)]
+mod tests;

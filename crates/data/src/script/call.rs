@@ -1,0 +1,124 @@
+//! The internal command that carries a script to the partition's leader.
+//!
+//! ```text
+//! numkeys key... "rw"|"ro" digest source function argument...    a script (function is empty) or a function
+//! numkeys key... "multi"   watch  command...                     a transaction; watch is empty or 16 bytes
+//! ```
+
+use bytes::{Bytes, BytesMut};
+use keypact_resp::ErrorReply;
+
+use super::source::Digest;
+use crate::integer::{integer, integer_or_error};
+use crate::{Command, CommandId};
+
+const SCRIPT_CALL: CommandId = CommandId(639);
+
+/// Whether the command must be evaluated by an [`Engine`](super::Engine) instead of being logged.
+#[inline]
+pub fn is_call(command: &Command) -> bool {
+    command.id() == SCRIPT_CALL
+}
+
+/// The `numkeys` argument of `EVAL`, `FCALL` and their variants.
+///
+/// # Errors
+/// Redis's error if it is not a number, negative, or too large.
+pub fn key_count(request: &Command) -> Result<usize, ErrorReply> {
+    let text = request.argument(2).unwrap_or_default();
+    let count = match request.spec().name {
+        "fcall" | "fcall_ro" => integer(text).ok_or(ErrorReply::err("Bad number of keys provided"))?,
+        _ => integer_or_error(text)?,
+    };
+    let count = usize::try_from(count).map_err(|_| ErrorReply::err("Number of keys can't be negative"))?;
+    if count > request.arguments().len() - 3 {
+        return Err(ErrorReply::err("Number of keys can't be greater than number of args"));
+    }
+    Ok(count)
+}
+
+/// One run of a script or function.
+#[derive(Debug)]
+pub struct Call<'a> {
+    pub(super) digest: &'a Digest,
+    pub(super) source: &'a [u8],
+    /// Empty for a script.
+    pub(super) function: &'a [u8],
+    pub(super) read_only: bool,
+    pub(super) keys: Vec<&'a [u8]>,
+    pub(super) arguments: Vec<&'a [u8]>,
+}
+
+impl<'a> Call<'a> {
+    /// The call that `request` (`EVAL`, `FCALL` or a variant) asks for, given the script or library it names.
+    ///
+    /// # Errors
+    /// As [`key_count`].
+    pub fn new(request: &'a Command, digest: &'a Digest, source: &'a [u8]) -> Result<Call<'a>, ErrorReply> {
+        let name = request.spec().name;
+        let mut rest = request.arguments().iter().skip(3);
+        Ok(Call {
+            digest,
+            source,
+            function: request.argument(1).filter(|_| name.starts_with("fcall")).unwrap_or_default(),
+            read_only: name.ends_with("_ro"),
+            keys: rest.by_ref().take(key_count(request)?).collect(),
+            arguments: rest.collect(),
+        })
+    }
+
+    /// The command to route. Its keys are the declared keys.
+    pub fn to_command(&self) -> Command {
+        let header =
+            [if self.read_only { &b"ro"[..] } else { b"rw" }, self.digest, self.source, self.function];
+        build(&self.keys, &header, &self.arguments)
+    }
+}
+
+/// A transaction in which some commands are calls. It answers as [`crate::entry::batch`] does.
+pub fn transaction(watch: Option<u128>, commands: &[Command]) -> Command {
+    let encode = |command: &Command| {
+        let mut bytes = BytesMut::new();
+        command.encode(&mut bytes);
+        bytes.freeze()
+    };
+    let encoded: Vec<Bytes> = commands.iter().map(encode).collect();
+    let keys: Vec<&[u8]> = commands.iter().flat_map(Command::keys).collect();
+    let watch = watch.map_or(Vec::new(), |id| id.to_le_bytes().to_vec());
+    build(&keys, &[b"multi", &watch], &encoded.iter().map(|bytes| &bytes[..]).collect::<Vec<_>>())
+}
+
+fn build(keys: &[&[u8]], header: &[&[u8]], rest: &[&[u8]]) -> Command {
+    let mut digits = itoa::Buffer::new();
+    let count = [digits.format(keys.len()).as_bytes()];
+    Command::internal(SCRIPT_CALL, &[&count[..], keys, header, rest].concat())
+}
+
+/// A decoded `script-call`.
+pub(super) enum Request<'a> {
+    Call(Call<'a>),
+    Transaction { watch: Option<u128>, commands: Vec<Command> },
+}
+
+impl Request<'_> {
+    pub(super) fn parse(command: &Command) -> Option<Request<'_>> {
+        let all = command.arguments();
+        let mut rest = all.iter().skip(1);
+        let count = usize::try_from(integer(rest.next()?)?).ok()?;
+        let keys = rest.by_ref().take(count).collect();
+        let mode = rest.next()?;
+        if mode == b"multi" {
+            let watch = rest.next()?.try_into().ok().map(u128::from_le_bytes);
+            let commands = (count + 4..all.len()).map(|at| Command::decode(all.slice(at)).ok());
+            return Some(Request::Transaction { watch, commands: commands.collect::<Option<_>>()? });
+        }
+        Some(Request::Call(Call {
+            digest: rest.next()?.try_into().ok()?,
+            source: rest.next()?,
+            function: rest.next()?,
+            read_only: mode == b"ro",
+            keys,
+            arguments: rest.collect(),
+        }))
+    }
+}

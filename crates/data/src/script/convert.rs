@@ -1,0 +1,229 @@
+//! Conversions between replies and Lua values, by Redis's rules.
+
+use bytes::Bytes;
+use keypact_resp::{Arguments, Bulks, DoubleText, ErrorReply, MAX_DEPTH, Value as Reply};
+use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
+
+use super::limits::Budget;
+use crate::integer::integer;
+
+/// Leaves room for the array of `EXEC` within what a forwarding node decodes.
+const MAX_REPLY_DEPTH: usize = MAX_DEPTH - 2;
+
+pub(super) fn as_number(value: &Value) -> Option<f64> {
+    match *value {
+        Value::Integer(number) => Some(number as f64),
+        Value::Number(number) => Some(number),
+        _ => None,
+    }
+}
+
+/// Appends a number as C's `%.{precision}g` prints it.
+pub(super) fn format_number(number: f64, precision: usize, out: &mut Vec<u8>) {
+    if number.fract() == 0.0 && number.abs() < 10f64.powi(precision as i32) {
+        return out.extend_from_slice(itoa::Buffer::new().format(number as i64).as_bytes());
+    }
+    let trim = |text: &str| {
+        if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }.to_owned()
+    };
+    let scientific = format!("{number:.*e}", precision - 1);
+    let text = match scientific.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>())) {
+        Some((_, Ok(exponent))) if (-4..precision as i32).contains(&exponent) => {
+            trim(&format!("{number:.*}", (precision as i32 - 1 - exponent) as usize))
+        }
+        Some((digits, Ok(exponent))) => format!("{}e{exponent:+03}", trim(digits)),
+        _ => scientific.to_lowercase(),
+    };
+    out.extend_from_slice(text.as_bytes());
+}
+
+/// The arguments of `redis.call`; `None` if one is neither a string nor a number.
+pub(super) fn to_arguments(values: &MultiValue, budget: &Budget) -> Result<Option<Arguments>> {
+    let mut buffer = Vec::with_capacity(128);
+    let mut spans = smallvec::SmallVec::new();
+    for value in values {
+        let start = buffer.len();
+        match (value, as_number(value)) {
+            (Value::String(text), _) => buffer.extend_from_slice(&text.as_bytes()),
+            (_, Some(number)) => format_number(number, 17, &mut buffer),
+            _ => return Ok(None),
+        }
+        budget.check_output(buffer.len())?;
+        spans.push((start as u32, (buffer.len() - start) as u32));
+    }
+    Ok(Some(Arguments { buffer: buffer.into(), spans }))
+}
+
+/// Splits `CODE message`.
+pub(super) fn to_error(text: &[u8]) -> ErrorReply {
+    let text = String::from_utf8_lossy(text).replace(['\r', '\n'], " ");
+    let (code, message) = text.split_once(' ').unwrap_or((&text, ""));
+    let error = ErrorReply::new(code.to_owned(), message.to_owned());
+    // The router would take this code for a refusal and run the script again.
+    if code == "WRONGPARTITION" { ErrorReply::err(text) } else { error }
+}
+
+/// Gives a script the reply of a command.
+pub(super) struct ToLua<'a> {
+    pub(super) lua: &'a Lua,
+    pub(super) budget: &'a Budget,
+    /// The script called `redis.setresp(3)`.
+    pub(super) resp3: bool,
+}
+
+impl ToLua<'_> {
+    pub(super) fn value(&self, reply: &Reply) -> Result<Value> {
+        match reply {
+            Reply::Null | Reply::NullArray if self.resp3 => Ok(Value::Nil),
+            Reply::Boolean(truth) if self.resp3 => Ok(Value::Boolean(*truth)),
+            Reply::Double(number) if self.resp3 => self.tagged("double", Value::Number(*number)),
+            Reply::Map(pairs) if self.resp3 => {
+                self.map("map", &mut pairs.iter().map(|(key, value)| (key, value)))
+            }
+            Reply::Set(items) if self.resp3 => {
+                let present = Reply::Boolean(true);
+                self.map("set", &mut items.iter().map(|item| (item, &present)))
+            }
+            Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
+            Reply::Boolean(truth) => Ok(Value::Integer((*truth).into())),
+            Reply::Double(number) => self.string(DoubleText::new(*number).as_bytes()),
+            Reply::Integer(number) => Ok(Value::Number(*number as f64)),
+            Reply::Bulk(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => self.string(text),
+            Reply::Simple(text) => self.tagged("ok", self.string(text.as_bytes())?),
+            Reply::Status(text) => self.tagged("ok", self.string(text)?),
+            Reply::Error(error) => self.tagged("err", self.string(error.to_string().as_bytes())?),
+            Reply::Map(pairs) => self
+                .list(&mut pairs.iter().flat_map(|(key, value)| [key, value]).map(|item| self.value(item))),
+            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+                self.list(&mut items.iter().map(|item| self.value(item)))
+            }
+            Reply::Bulks(bulks) => self.list(&mut strings_of(bulks).map(|text| self.string(text))),
+        }
+    }
+
+    pub(super) fn strings(&self, texts: &[&[u8]]) -> Result<Value> {
+        self.list(&mut texts.iter().map(|text| self.string(text)))
+    }
+
+    fn string(&self, text: &[u8]) -> Result<Value> {
+        self.lua.create_string(text).map(Value::String)
+    }
+
+    fn tagged(&self, tag: &str, value: Value) -> Result<Value> {
+        self.lua.create_table_from([(tag, value)]).map(Value::Table)
+    }
+
+    fn list(&self, items: &mut dyn Iterator<Item = Result<Value>>) -> Result<Value> {
+        let table = self.lua.create_table_with_capacity(items.size_hint().0, 0)?;
+        for (index, item) in items.enumerate() {
+            self.budget.check()?;
+            table.raw_seti(index + 1, item?)?;
+        }
+        Ok(Value::Table(table))
+    }
+
+    fn map(&self, tag: &str, pairs: &mut dyn Iterator<Item = (&Reply, &Reply)>) -> Result<Value> {
+        let table = self.lua.create_table()?;
+        for (key, value) in pairs {
+            self.budget.check()?;
+            table.raw_set(self.value(key)?, self.value(value)?)?;
+        }
+        self.tagged(tag, Value::Table(table))
+    }
+}
+
+fn strings_of(bulks: &Bulks) -> impl Iterator<Item = &[u8]> {
+    let mut rest = bulks.text();
+    core::iter::from_fn(move || {
+        let line = rest.iter().position(|&byte| byte == b'\r')?;
+        let length = usize::try_from(integer(&rest[1..line])?).ok()?;
+        Some(&rest.split_off(..line + length + 4)?[line + 2..][..length])
+    })
+}
+
+/// Gives the client what a script returned. Tables may share parts or form cycles, so the size is counted.
+pub(super) struct ToReply<'a> {
+    pub(super) budget: &'a Budget,
+    /// The script called `redis.setresp(3)`.
+    pub(super) resp3: bool,
+    pub(super) bytes: usize,
+}
+
+impl ToReply<'_> {
+    pub(super) fn value(&mut self, value: &Value, depth: usize) -> Result<Reply> {
+        self.charge(size_of::<Reply>())?;
+        Ok(match value {
+            Value::String(text) => Reply::Bulk(self.string(text)?),
+            Value::Boolean(truth) if self.resp3 => Reply::Boolean(*truth),
+            Value::Boolean(true) => Reply::Integer(1),
+            Value::Table(_) if depth >= MAX_REPLY_DEPTH => Reply::error("ERR", "reached lua stack limit"),
+            Value::Table(table) => self.table(table, depth + 1)?,
+            other => as_number(other).map_or(Reply::Null, |number| Reply::Integer(number as i64)),
+        })
+    }
+
+    fn charge(&mut self, bytes: usize) -> Result<()> {
+        self.bytes += bytes;
+        self.budget.check_output(self.bytes)
+    }
+
+    fn string(&mut self, text: &LuaString) -> Result<Bytes> {
+        let text = text.as_bytes();
+        self.charge(text.len())?;
+        Ok(Bytes::copy_from_slice(&text))
+    }
+
+    fn line(&mut self, text: &LuaString) -> Result<Bytes> {
+        Ok(self
+            .string(text)?
+            .iter()
+            .map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte })
+            .collect())
+    }
+
+    fn table(&mut self, table: &Table, depth: usize) -> Result<Reply> {
+        for tag in ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"] {
+            if let Some(reply) = self.tagged(tag, &table.raw_get(tag)?, depth)? {
+                return Ok(reply);
+            }
+        }
+        table.sequence_values().map(|item| self.value(&item?, depth)).collect::<Result<_>>().map(Reply::Array)
+    }
+
+    fn tagged(&mut self, tag: &str, value: &Value, depth: usize) -> Result<Option<Reply>> {
+        Ok(Some(match (tag, value) {
+            ("err", Value::String(text)) => to_error(&self.string(text)?).into(),
+            ("ok", Value::String(text)) => Reply::Status(self.line(text)?),
+            ("double", _) => return Ok(as_number(value).map(Reply::Double)),
+            ("big_number", Value::String(text)) => {
+                let text = self.line(text)?;
+                let digits = text.strip_prefix(b"-").unwrap_or(&text);
+                let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
+                if is_number { Reply::BigNumber(text) } else { Reply::Bulk(text) }
+            }
+            ("verbatim_string", Value::Table(fields)) => {
+                match (fields.raw_get("format")?, fields.raw_get("string")?) {
+                    (Value::String(format), Value::String(text)) => {
+                        let format = self.line(&format)?;
+                        let format = core::array::from_fn(|at| format.get(at).copied().unwrap_or(b' '));
+                        Reply::Verbatim { format, text: self.string(&text)? }
+                    }
+                    _ => return Ok(None),
+                }
+            }
+            ("map", Value::Table(map)) => {
+                let mut pairs = Vec::new();
+                for pair in map.pairs() {
+                    let (key, value) = pair?;
+                    pairs.push((self.value(&key, depth)?, self.value(&value, depth)?));
+                }
+                Reply::Map(pairs)
+            }
+            ("set", Value::Table(set)) => {
+                let members = set.pairs::<Value, Value>().map(|pair| self.value(&pair?.0, depth));
+                Reply::Set(members.collect::<Result<_>>()?)
+            }
+            _ => return Ok(None),
+        }))
+    }
+}

@@ -1,0 +1,170 @@
+//! Evaluation of a batch of scripts, and of the writes queued between them.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use keypact_resp::{ErrorReply, Value};
+
+use super::call::{Request, is_call};
+use super::host::{Environment, Host};
+use super::limits::{Budget, Limits};
+use super::source::{Digest, Library};
+use super::vm::Vm;
+use crate::{Command, Partition, entry};
+
+/// A batch takes no further request after this much time or output.
+const BATCH_NS: u64 = 5_000_000;
+const BATCH_BYTES: usize = 256 << 10;
+const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "malformed script call");
+
+/// Runs scripts. The interpreter is created on first use.
+pub struct Engine {
+    /// Only a cache: it is taken out while it runs, so a panic leaves `None`.
+    vm: AssertUnwindSafe<Option<Box<Vm>>>,
+    budget: Arc<Budget>,
+    busy_ns: u64,
+}
+
+/// The result of [`Engine::evaluate`]. It holds only once the entry is applied, or, without an entry, once a read
+/// barrier has passed.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Evaluation {
+    /// One for each request that was taken.
+    pub replies: Vec<Value>,
+    /// The writes, if there are any.
+    pub entry: Option<Command>,
+    /// The `PUBLISH` and `SPUBLISH` commands of the scripts.
+    pub messages: Vec<Command>,
+    /// Lines from `redis.log`, escaped.
+    pub log: Vec<String>,
+}
+
+impl Engine {
+    /// An engine without an interpreter yet.
+    pub fn new(limits: Limits) -> Engine {
+        Engine { vm: AssertUnwindSafe(None), budget: Arc::new(Budget::new(limits)), busy_ns: 0 }
+    }
+
+    /// The time spent compiling and running since the last call of this method.
+    pub fn take_busy_ns(&mut self) -> u64 {
+        core::mem::take(&mut self.busy_ns)
+    }
+
+    /// Compiles a script.
+    ///
+    /// # Errors
+    /// A bad `#!` line, a syntax error, or a source that is too long.
+    pub fn load_script(&mut self, digest: &Digest, source: &[u8]) -> Result<(), ErrorReply> {
+        self.limited(|vm| vm.load_script(digest, source))
+    }
+
+    /// Runs a library's top level and returns what it registers.
+    ///
+    /// # Errors
+    /// As [`Engine::load_script`]; also if the library fails, exceeds a limit or registers nothing.
+    pub fn load_library(&mut self, digest: &Digest, source: &[u8]) -> Result<Library, ErrorReply> {
+        self.limited(|vm| vm.load_library(digest, source))
+    }
+
+    /// Evaluates the first request and as many more as fit a batch. Each sees the writes of those before it.
+    /// The partition is unchanged afterwards.
+    pub fn evaluate(
+        &mut self,
+        partition: &mut Partition,
+        environment: &dyn Environment,
+        stamp_ms: u64,
+        seed: u64,
+        requests: &mut dyn Iterator<Item = &Command>,
+    ) -> Evaluation {
+        let stamp_ms = stamp_ms.max(partition.applied_stamp_ms());
+        let wall_ms = stamp_ms.saturating_sub(partition.clock_offset_ms());
+        partition.begin_evaluation(stamp_ms, seed);
+        let mut host = Host {
+            partition,
+            environment,
+            wall_ms,
+            seed,
+            messages: Vec::new(),
+            output_bytes: 0,
+            violation: None,
+        };
+        let ends_ns = self.budget.now_ns() + BATCH_NS;
+        let mut replies = Vec::new();
+        for request in requests {
+            // The partition itself refuses a call whose declared keys have moved away.
+            let runs = is_call(request) && request.keys().all(|key| host.partition.owns(key));
+            replies.push(if runs {
+                self.atomically(request, &mut host)
+            } else {
+                host.partition.evaluate(request)
+            });
+            if host.bytes() >= BATCH_BYTES || self.budget.now_ns() >= ends_ns {
+                break;
+            }
+        }
+        let log = self.vm.as_deref().map(Vm::take_log).unwrap_or_default();
+        Evaluation { replies, entry: host.partition.end_evaluation(), messages: host.messages, log }
+    }
+
+    /// An error in a script keeps its earlier writes, as in Redis. Exceeding a limit or leaving the partition
+    /// discards the whole request.
+    fn atomically(&mut self, request: &Command, host: &mut Host<'_>) -> Value {
+        let (savepoint, messages) = (host.partition.savepoint(), host.messages.len());
+        let budget = Arc::clone(&self.budget);
+        let result = self.limited(|vm| match Request::parse(request).ok_or(MALFORMED)? {
+            Request::Call(call) => vm.call(&call, host),
+            Request::Transaction { watch, commands } => run_transaction(vm, host, &budget, watch, &commands),
+        });
+        host.violation.take().map_or(result, Err).unwrap_or_else(|error| {
+            host.partition.roll_back_to(savepoint);
+            host.messages.truncate(messages);
+            error.into()
+        })
+    }
+
+    /// An interpreter that was stopped at a limit is dropped, which frees what the script allocated.
+    fn limited<T>(&mut self, work: impl FnOnce(&mut Vm) -> Result<T, ErrorReply>) -> Result<T, ErrorReply> {
+        let mut vm = match self.vm.take().filter(|vm| !vm.is_full()) {
+            Some(vm) => vm,
+            None => Box::new(
+                Vm::new(&self.budget)
+                    .map_err(|error| ErrorReply::err(format!("cannot start Lua: {error}")))?,
+            ),
+        };
+        self.budget.restart();
+        let started_ns = self.budget.now_ns();
+        let result = work(&mut vm);
+        self.busy_ns += self.budget.now_ns().saturating_sub(started_ns);
+        if let Some(failure) = self.budget.failure() {
+            return Err(failure);
+        }
+        *self.vm = Some(vm);
+        result
+    }
+}
+
+fn run_transaction(
+    vm: &mut Vm,
+    host: &mut Host<'_>,
+    budget: &Budget,
+    watch: Option<u128>,
+    commands: &[Command],
+) -> Result<Value, ErrorReply> {
+    if watch.is_some() && host.partition.evaluate(&entry::batch(watch, &[])).is_null() {
+        return Ok(Value::NullArray);
+    }
+    let mut replies = Vec::with_capacity(commands.len());
+    for command in commands {
+        replies.push(if is_call(command) {
+            let Some(Request::Call(call)) = Request::parse(command) else { return Err(MALFORMED) };
+            vm.call(&call, host).unwrap_or_else(Value::Error)
+        } else {
+            host.evaluate(command)
+        });
+        if budget.check_output(host.bytes()).is_err() {
+            break;
+        }
+    }
+    Ok(Value::Array(replies))
+}

@@ -1,0 +1,119 @@
+//! Limits, isolation and effects. `tests/e2e/test_scripting.py` compares the language and libraries with Redis.
+
+use keypact_resp::Value;
+
+use super::*;
+use crate::{Command, Partition};
+
+struct OnePartition;
+
+impl Environment for OnePartition {
+    fn is_local(&self, command: &Command) -> bool {
+        command.keys().all(|key| key != b"elsewhere")
+    }
+
+    fn database(&self) -> u8 {
+        0
+    }
+
+    fn is_out_of_memory(&self) -> bool {
+        false
+    }
+
+    fn receivers(&self, _: &Command) -> usize {
+        0
+    }
+}
+
+fn call(source: &str) -> Command {
+    let request = Command::from_parts(&[b"eval", source.as_bytes(), b"0"]).unwrap();
+    Call::new(&request, &digest(source.as_bytes()), source.as_bytes()).unwrap().to_command()
+}
+
+fn evaluate(partition: &mut Partition, requests: &[Command]) -> Evaluation {
+    Engine::new(Limits::default().with_time_ms(2)).evaluate(
+        partition,
+        &OnePartition,
+        1,
+        7,
+        &mut requests.iter(),
+    )
+}
+
+fn assert_error(reply: &Value, expected: &str, source: &str) {
+    let matches = matches!(reply, Value::Error(error) if error.to_string().contains(expected));
+    assert!(matches, "{source:.80}: expected {expected:?}, got {reply:?}");
+}
+
+#[test]
+fn a_batch_changes_the_partition_only_when_its_entry_is_applied() {
+    let mut partition = Partition::new([1; 16]);
+    let requests = [
+        call("return redis.call('incr', 'n')"),
+        Command::from_parts(&[b"incr", b"n"]).unwrap(),
+        call("redis.call('incr', 'n') error('keeps its write')"),
+        transaction(None, &[call("redis.call('incr', 'n')"), call("while true do end")]),
+        call("return redis.call('incr', 'n')"),
+    ];
+    let evaluation = evaluate(&mut partition, &requests);
+    assert_eq!(evaluation.replies[4], Value::Integer(4));
+    assert!(partition.is_empty());
+    assert!(partition.apply(1, 5, 9, &evaluation.entry.unwrap()).is_ok());
+    assert_eq!(partition.read(5, &Command::from_parts(&[b"get", b"n"]).unwrap()), Value::bulk("4"));
+}
+
+#[test]
+fn a_script_that_exceeds_a_limit_leaves_nothing() {
+    let shared = "local t = {} for i = 1, 15 do t = {t, t, t, t, t, t} end";
+    for (source, expected) in [
+        ("while true do end", "time limit"),
+        ("while true do pcall(function() while true do end end) end", "time limit"),
+        ("local function f() while true do end end while true do xpcall(f, f) end", "time limit"),
+        ("coroutine.resume(coroutine.create(function() while true do end end))", "time limit"),
+        ("pcall(string.find, ('a'):rep(99), ('a*'):rep(20) .. 'b')", "time limit"),
+        ("local t = {} for i = 1, 5000 do t[i] = -i end table.sort(t)", "time limit"),
+        (&format!("{shared} return t"), "time limit"),
+        (&format!("{shared} pcall(cjson.encode, t)"), "time limit"),
+        (&format!("{shared} pcall(cmsgpack.pack, t)"), "time limit"),
+        ("string.rep('x', 2^29)", "memory limit"),
+        ("pcall(string.rep, 'x', 2^29)", "memory limit"),
+        ("xpcall(function() string.rep('x', 2^29) end, function() end)", "memory limit"),
+        ("local s, t = ('x'):rep(2^20), {} for i = 1, 99 do t[i] = s end return t", "output limit"),
+        ("redis.pcall('get', 'elsewhere')", "CROSSSLOT"),
+    ] {
+        let script = call(&format!("redis.call('set', 'k', 1) redis.call('publish', 'c', 1) {source}"));
+        let evaluation = evaluate(&mut Partition::new([1; 16]), &[script]);
+        assert_error(&evaluation.replies[0], expected, source);
+        assert!(evaluation.entry.is_none() && evaluation.messages.is_empty(), "{source}");
+    }
+}
+
+#[test]
+fn bad_scripts_get_errors() {
+    let hidden =
+        ["os", "io", "require", "dofile", "loadfile", "debug", "getfenv", "setfenv", "print", "buffer"];
+    let hidden = hidden.map(|name| (format!("return {name}"), "nonexistent global"));
+    let others = [
+        ("redis.call = nil", "readonly"),
+        ("rawset(_G, 'x', 1)", "readonly"),
+        ("getmetatable('').__index.rep = nil", "readonly"),
+        ("getmetatable(_G).__index = {}", "readonly"),
+        ("\x06\x03\x00", "Error compiling"),
+        ("loadstring('\\6\\3\\0')()", "nil value"),
+        ("error({})", "unknown error"),
+        ("unpack({}, 1, 1e6)", "too many results"),
+        ("cjson.decode(('['):rep(5000))", "nested"),
+        ("local t = {} t.t = t cjson.encode(t)", "nesting"),
+        ("cmsgpack.unpack(('\\145'):rep(5000))", "nested"),
+        ("struct.unpack('bc0', '\\99')", "too short"),
+        ("('a'):rep(2^20):find(('a'):rep(2^19) .. 'b', 1, true)", "pattern is too long"),
+        ("local function f() string.gsub('a', 'a', f) end f()", "stack overflow"),
+        ("return {err = 'WRONGPARTITION x'}", "ERR WRONGPARTITION"),
+    ];
+    let deep = ["(", "{", "1+", "a.", "(a)", "a or ", "a..", "-  ", "function() return "];
+    let deep = deep.map(|part| (format!("return {}a", part.repeat(20_000)), "Error compiling"));
+    let others = others.map(|(source, expected)| (source.to_owned(), expected));
+    for (source, expected) in hidden.into_iter().chain(others).chain(deep) {
+        assert_error(&evaluate(&mut Partition::new([1; 16]), &[call(&source)]).replies[0], expected, &source);
+    }
+}

@@ -1,0 +1,239 @@
+//! The Luau interpreter with its sandbox and its cache of compiled code.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keypact_resp::{ErrorReply, Value as Reply};
+use mlua::chunk::{ChunkMode, Compiler};
+use mlua::{Error, Function, Lua, LuaString, MultiValue, Table, Value, VmState};
+
+use super::call::Call;
+use super::convert::{ToLua, ToReply, to_arguments, to_error};
+use super::host::{Host, Permissions};
+use super::limits::{Budget, Exceeded, MAX_HEAP_BYTES, MAX_SOURCE_BYTES};
+use super::source::{self, Digest, FunctionInfo, Library, ScriptFlags};
+use super::{bit, concat, json, msgpack, structs};
+
+/// Compiled scripts and functions that are kept. Every call carries its source, so the cache can be dropped.
+const MAX_COMPILED: usize = 10_000;
+/// Lines of `redis.log` per batch, and bytes per line.
+const MAX_LOG_LINES: usize = 16;
+const MAX_LOG_BYTES: usize = 1024;
+
+#[derive(Default)]
+struct Log(Vec<String>);
+
+type Compiled = (Function, Option<ScriptFlags>);
+
+pub(super) struct Vm {
+    /// By the source's digest and the function's lower-case name, which is empty for a script.
+    compiled: BTreeMap<(Digest, Vec<u8>), Compiled>,
+    script_globals: Table,
+    library_globals: Table,
+    run: Function,
+    register: Function,
+    budget: Arc<Budget>,
+    lua: Lua,
+}
+
+impl Vm {
+    pub(super) fn new(budget: &Arc<Budget>) -> mlua::Result<Vm> {
+        let lua = Lua::new();
+        let sandbox = compile(&lua, include_bytes!("sandbox.lua"), "=sandbox", &lua.globals())?;
+        let (script_globals, library_globals, run, register) = sandbox.call(natives(&lua, budget)?)?;
+        lua.set_memory_limit(MAX_HEAP_BYTES)?;
+        let shared = Arc::clone(budget);
+        lua.set_interrupt(move |_| shared.check().map(|()| VmState::Continue));
+        let budget = Arc::clone(budget);
+        Ok(Vm { compiled: BTreeMap::new(), script_globals, library_globals, run, register, budget, lua })
+    }
+
+    /// Whether earlier scripts left so much behind that the next one should get a new interpreter.
+    pub(super) fn is_full(&self) -> bool {
+        self.compiled.len() > MAX_COMPILED || self.lua.used_memory() > MAX_HEAP_BYTES / 2
+    }
+
+    pub(super) fn take_log(&self) -> Vec<String> {
+        self.lua.remove_app_data::<Log>().unwrap_or_default().0
+    }
+
+    pub(super) fn load_script(&mut self, digest: &Digest, source: &[u8]) -> Result<(), ErrorReply> {
+        let (flags, code) = source::parse_script(source)?;
+        let function = compile(&self.lua, code, "=user_script", &self.script_globals)
+            .map_err(|error| self.error("Error compiling script (new function): user_script:", &error))?;
+        self.compiled.insert((*digest, Vec::new()), (function, flags));
+        Ok(())
+    }
+
+    pub(super) fn load_library(&mut self, digest: &Digest, source: &[u8]) -> Result<Library, ErrorReply> {
+        let (name, code) = source::parse_library(source)?;
+        let body = compile(&self.lua, code, "=user_function", &self.library_globals)
+            .map_err(|error| self.error("Error compiling function: user_function:", &error))?;
+        let registered = self.register_functions(digest, body);
+        let mut functions =
+            registered.map_err(|error| self.error("Error registering functions: ", &error))?;
+        if functions.is_empty() {
+            return Err(ErrorReply::err("No functions registered"));
+        }
+        functions.sort_by_key(|function| function.name.to_ascii_lowercase());
+        Ok(Library { name, functions })
+    }
+
+    fn register_functions(&mut self, digest: &Digest, body: Function) -> mlua::Result<Vec<FunctionInfo>> {
+        let (entries, problem): (Table, Option<LuaString>) = self.register.call(body)?;
+        if let Some(problem) = problem {
+            return Err(Error::runtime(problem.to_string_lossy()));
+        }
+        let (mut functions, mut bytes) = (Vec::new(), 0);
+        for pair in entries.pairs::<String, Table>() {
+            let (key, entry) = pair?;
+            let flags = ScriptFlags(entry.get("flags")?);
+            let description: Option<LuaString> = entry.get("description")?;
+            let description = description.map(|text| Bytes::copy_from_slice(&text.as_bytes()));
+            bytes += key.len() + description.as_ref().map_or(0, Bytes::len);
+            self.budget.check_output(bytes)?;
+            functions.push(FunctionInfo {
+                name: entry.get("function_name")?,
+                description,
+                flags: flags.names(),
+            });
+            self.compiled.insert((*digest, key.into_bytes()), (entry.get("callback")?, Some(flags)));
+        }
+        Ok(functions)
+    }
+
+    pub(super) fn call(&mut self, call: &Call<'_>, host: &mut Host<'_>) -> Result<Reply, ErrorReply> {
+        let key = (*call.digest, call.function.to_ascii_lowercase());
+        if !self.compiled.contains_key(&key) {
+            match call.function {
+                [] => self.load_script(call.digest, call.source)?,
+                _ => drop(self.load_library(call.digest, call.source)?),
+            }
+        }
+        let (body, flags) = self.compiled.get(&key).ok_or(ErrorReply::err("Function not found"))?;
+        let permissions = host.admit(*flags, call.read_only)?;
+        self.lua.remove_app_data::<json::Settings>();
+        self.execute(body, call, host, permissions).map_err(|error| self.error("", &error))
+    }
+
+    fn execute(
+        &self,
+        body: &Function,
+        call: &Call<'_>,
+        host: &mut Host<'_>,
+        mut permissions: Permissions,
+    ) -> mlua::Result<Reply> {
+        let (lua, budget) = (&self.lua, &*self.budget);
+        let inputs = ToLua { lua, budget, resp3: false };
+        let (keys, arguments) = (inputs.strings(&call.keys)?, inputs.strings(&call.arguments)?);
+        host.seed = host.seed.wrapping_add(1);
+        let (seed, is_function) = (host.seed as i32, !call.function.is_empty());
+        let (ok, result, line, protocol): (bool, Value, i32, u8) = lua.scope(|scope| {
+            let redis_call = scope.create_function_mut(|lua, (protocol, values): (u8, MultiValue)| {
+                let resp3 = protocol == 3;
+                let reply = host.call(to_arguments(&values, budget)?, resp3, &mut permissions);
+                let reply = reply.unwrap_or_else(Reply::Error);
+                budget.check_output(host.bytes())?;
+                Ok((ToLua { lua, budget, resp3 }.value(&reply)?, matches!(reply, Reply::Error(_))))
+            })?;
+            self.run.call((body, redis_call, keys, arguments, is_function, seed))
+        })?;
+        let mut converter = ToReply { budget, resp3: protocol == 3, bytes: host.output_bytes };
+        let reply = converter.value(&result, 0)?;
+        host.output_bytes = converter.bytes;
+        if ok {
+            return Ok(reply);
+        }
+        let (name, kind) =
+            if is_function { (call.function, "function") } else { (&call.digest[..], "script") };
+        let place = format!(" script: {}, on @user_{kind}:{line}.", name.escape_ascii());
+        Ok(to_error(&[reply.as_bytes().unwrap_or(b"ERR unknown error"), place.as_bytes()].concat()).into())
+    }
+
+    fn error(&self, context: &str, error: &Error) -> ErrorReply {
+        ErrorReply::err(format!("{context}{}", describe(error, &self.budget)))
+    }
+}
+
+/// The only way code enters the interpreter. Its input is always compiled, so clients cannot supply bytecode.
+fn compile(lua: &Lua, source: &[u8], name: &str, globals: &Table) -> mlua::Result<Function> {
+    if source.len() > MAX_SOURCE_BYTES {
+        return Err(Error::runtime(format!("1: the source is longer than {MAX_SOURCE_BYTES} bytes")));
+    }
+    let source =
+        concat::rewrite(source).ok_or_else(|| Error::runtime("1: `..=` and backticks are not Lua 5.1"))?;
+    // Level 0 folds no constants and calls no built-in directly, which would bypass the sandbox's versions.
+    let bytecode = Compiler::new().set_optimization_level(0).compile(source)?;
+    lua.load(bytecode)
+        .set_mode(ChunkMode::Binary)
+        .set_name(name)
+        .set_environment(globals.clone())
+        .into_function()
+}
+
+/// The message without a traceback. A failed allocation also stops the script.
+fn describe(error: &Error, budget: &Budget) -> String {
+    match error {
+        Error::CallbackError { cause, .. } => describe(cause, budget),
+        Error::RuntimeError(message) | Error::SyntaxError { message, .. } => {
+            message.lines().next().unwrap_or_default().to_owned()
+        }
+        Error::MemoryError(_) => budget.exceed(Exceeded::Memory).to_string(),
+        other => other.to_string(),
+    }
+}
+
+/// The functions that `sandbox.lua` builds on.
+fn natives(lua: &Lua, budget: &Arc<Budget>) -> mlua::Result<Table> {
+    let native = lua.create_table()?;
+    native.set("bit", bit::library(lua)?)?;
+    native.set("cjson", json::library(lua, budget)?)?;
+    native.set("cmsgpack", msgpack::library(lua, budget)?)?;
+    native.set("struct", structs::library(lua, budget)?)?;
+    let shared = Arc::clone(budget);
+    let describe_value =
+        move |_: &Lua, value: Value| Ok(value.as_error().map(|error| describe(error, &shared)));
+    native.set("describe", lua.create_function(describe_value)?)?;
+    let shared = Arc::clone(budget);
+    let out_of_memory = move |_: &Lua, ()| Err::<(), _>(shared.exceed(Exceeded::Memory));
+    native.set("out_of_memory", lua.create_function(out_of_memory)?)?;
+    let shared = Arc::clone(budget);
+    let load = move |lua: &Lua, (source, globals): (LuaString, Table)| match compile(
+        lua,
+        &source.as_bytes(),
+        "=loadstring",
+        &globals,
+    ) {
+        Ok(function) => lua.pack_multi(function),
+        Err(error) => lua.pack_multi((Value::Nil, describe(&error, &shared))),
+    };
+    native.set("compile", lua.create_function(load)?)?;
+    let seal = |_: &Lua, table: Table| {
+        table.set_readonly(true);
+        Ok(table)
+    };
+    native.set("seal", lua.create_function(seal)?)?;
+    let sha1hex = |lua: &Lua, text: LuaString| lua.create_string(&source::digest(&text.as_bytes())[..]);
+    native.set("sha1hex", lua.create_function(sha1hex)?)?;
+    let is_command = |_: &Lua, name: LuaString| Ok(crate::table::find(&name.as_bytes()).is_some());
+    native.set("is_command", lua.create_function(is_command)?)?;
+    let flags = |_: &Lua, names: Table| {
+        let mut names = names.sequence_values::<LuaString>();
+        let flags = names.try_fold(ScriptFlags::default(), |flags, name| flags.with(&name.ok()?.as_bytes()));
+        Ok(flags.map(|flags| flags.0))
+    };
+    native.set("flags", lua.create_function(flags)?)?;
+    native.set("log", lua.create_function(log)?)?;
+    Ok(native)
+}
+
+fn log(lua: &Lua, text: LuaString) -> mlua::Result<()> {
+    let mut log = lua.remove_app_data::<Log>().unwrap_or_default();
+    if log.0.len() < MAX_LOG_LINES {
+        let text = text.as_bytes();
+        log.0.push(text[..text.len().min(MAX_LOG_BYTES)].escape_ascii().to_string());
+    }
+    lua.set_app_data(log);
+    Ok(())
+}
