@@ -26,8 +26,12 @@ impl Chain {
         {
             self.gap = true;
             self.counters.gaps += 1;
-            if !entries.is_empty() && self.early.len() < self.config.max_early_frames {
+            if !entries.is_empty() {
                 self.early.insert(prev.index, entries);
+            }
+            if self.early.len() > self.config.max_early_frames {
+                // Keep the frames that are needed next. With a buffer full of distant ones, every reordered frame costs a round trip.
+                self.early.pop_last();
             }
             return;
         }

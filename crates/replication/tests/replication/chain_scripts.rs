@@ -77,7 +77,9 @@ impl Story for ChainStory {
             match key {
                 "chunk_bytes" | "timers" => {}
                 "checkpoint_bytes" => config.checkpoint_after_bytes = number?.unwrap_or(0) as usize,
+                "early_frames" => config.max_early_frames = number?.unwrap_or(0) as usize,
                 "sync_lag" => config.sync_lag_entries = number?.unwrap_or(0),
+                "append_bytes" => config.max_append_bytes = number?.unwrap_or(0) as usize,
                 other => return Err(format!("no setting {other}")),
             }
         }
