@@ -28,6 +28,8 @@ extern crate alloc;
 
 #[cfg(feature = "chain")]
 pub mod chain;
+#[cfg(any(feature = "chain", feature = "leader-follower"))]
+pub mod control;
 #[cfg(feature = "gossip")]
 pub mod gossip;
 #[cfg(feature = "leader-follower")]

@@ -244,33 +244,31 @@ pub struct LeaderFollowerClients {
     first_epoch: u64,
 }
 
-impl LeaderFollowerClients {
-    /// What holds even where a promotion may lose what was acknowledged.
-    fn judge_lossy(&self, machine: &Kv) -> Result<(), Violation> {
-        let mut refused = BTreeSet::new();
-        let mut asked = BTreeSet::new();
-        for operation in self.inner.history() {
-            if let KvWork::Write(KvCommand::Append { element, .. }) = operation.work {
-                asked.insert(element);
-                if operation.outcome == KvOutcome::Failed {
-                    refused.insert(element);
-                }
+/// What holds even where a promotion may lose what was acknowledged.
+pub(super) fn judge_lossy(clients: &KvClients, machine: &Kv) -> Result<(), Violation> {
+    let mut refused = BTreeSet::new();
+    let mut asked = BTreeSet::new();
+    for operation in clients.history() {
+        if let KvWork::Write(KvCommand::Append { element, .. }) = operation.work {
+            asked.insert(element);
+            if operation.outcome == KvOutcome::Failed {
+                refused.insert(element);
             }
         }
-        for key in 0..self.inner.workload().lists {
-            let mut seen = BTreeSet::new();
-            for element in machine.list(key) {
-                if !seen.insert(*element) {
-                    return Err(Violation::new("applied-once", format!("list {key} has {element} twice")));
-                }
-                if refused.contains(element) || !asked.contains(element) {
-                    let detail = format!("list {key} has {element}, which nobody was let to append");
-                    return Err(Violation::new("refused-is-not-applied", detail));
-                }
-            }
-        }
-        Ok(())
     }
+    for key in 0..clients.workload().lists {
+        let mut seen = BTreeSet::new();
+        for element in machine.list(key) {
+            if !seen.insert(*element) {
+                return Err(Violation::new("applied-once", format!("list {key} has {element} twice")));
+            }
+            if refused.contains(element) || !asked.contains(element) {
+                let detail = format!("list {key} has {element}, which nobody was let to append");
+                return Err(Violation::new("refused-is-not-applied", detail));
+            }
+        }
+    }
+    Ok(())
 }
 
 type Out = ClientEffects<Process>;
@@ -352,6 +350,6 @@ impl Clients<Process> for LeaderFollowerClients {
         if self.keeps_all || never_promoted {
             return self.inner.judge(processes);
         }
-        self.judge_lossy(process.machine())
+        judge_lossy(&self.inner, process.machine())
     }
 }

@@ -15,6 +15,7 @@ mod hash;
 mod idempotency;
 mod judge;
 mod leader_follower;
+mod moves;
 mod node;
 mod pace;
 pub(crate) mod partitioning;
@@ -104,6 +105,14 @@ pub(crate) static ENTRIES: &[Entry] = &[
     ),
     entry("chain", "chain replication alone, with a small catalog that resplices it", |seeds, options| {
         run_scenario(&ChainScenario, seeds, options)
+    }),
+    entry(
+        "leader-follower-moves",
+        "leader-follower while members, acks and the leader are changed",
+        |seeds, options| run_scenario(&moves::LEADER_FOLLOWER_MOVES, seeds, options),
+    ),
+    entry("chain-moves", "a chain while members and the head are changed", |seeds, options| {
+        run_scenario(&moves::CHAIN_MOVES, seeds, options)
     }),
     entry(
         "gossip",

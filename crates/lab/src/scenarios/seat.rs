@@ -7,6 +7,7 @@ use keypact_protocol::{
     Context, DecodeError, Delivery, Input, Lsn, NodeId, Protocol, Recover, RecoveryError, Reply, Sink,
     SnapshotChunk, SnapshotRead, Wire,
 };
+use keypact_replication::control::Decisions;
 
 type Message<C> = <<C as Catalog>::Member as Protocol>::Message;
 type Record<C> = <<C as Catalog>::Member as Protocol>::Record;
@@ -66,6 +67,16 @@ pub enum Way {
 pub struct Wishes<C: Catalog> {
     pub(super) record: Option<C::Kept>,
     pub(super) messages: Vec<(NodeId, Message<C>)>,
+}
+
+impl<C: Catalog> Wishes<C> {
+    /// A controller's decisions for a fixed group, whose members exchange plain messages.
+    pub(super) fn unframed(decisions: &Decisions<Message<C>>, state: impl FnOnce() -> C::Kept) -> Self {
+        let orders = decisions.orders.iter();
+        let messages =
+            orders.map(|(to, frame)| (*to, frame.message().expect("a fixed group gets no signals").clone()));
+        Wishes { record: decisions.save.then(state), messages: messages.collect() }
+    }
 }
 
 impl<C: Catalog> Default for Wishes<C> {

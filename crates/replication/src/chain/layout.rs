@@ -21,9 +21,10 @@
 
 use alloc::vec::Vec;
 
-use keypact_protocol::{NodeId, Plant, planted};
+use bytes::Bytes;
+use keypact_protocol::{DecodeError, GroupId, NodeId, Plant, Wire, planted};
 
-use super::MEMBERS_MAX;
+use super::{Body, MEMBERS_MAX, Message};
 
 /// A member's place, as the catalog has it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -156,6 +157,21 @@ pub struct Layout {
     pub members: Vec<Member>,
 }
 
+/// Encoded as the assignment that announces it.
+impl Wire for Layout {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let body = Body::Assign { members: self.members.clone() };
+        Message { group: GroupId(0), epoch: self.epoch, body }.encode(out);
+    }
+
+    fn decode(bytes: Bytes) -> Result<Layout, DecodeError> {
+        match Message::decode(bytes)? {
+            Message { epoch, body: Body::Assign { members }, .. } => Ok(Layout { epoch, members }),
+            _ => Err(DecodeError::new("a chain layout")),
+        }
+    }
+}
+
 impl Layout {
     /// A group that has never lived: all have the same empty log, so any may start first.
     ///
@@ -239,6 +255,40 @@ impl Layout {
         let changed = next != member.state;
         member.state = next;
         self.settle(changed)
+    }
+
+    /// Adds a member, which syncs once it is heard. Returns false if it is a member already or the chain is full.
+    pub fn add(&mut self, node: NodeId) -> bool {
+        let added = self.member(node).is_none() && self.members.len() < MEMBERS_MAX;
+        if added {
+            self.members.push(Member { node, life: Life::default(), state: MemberState::Offline });
+        }
+        self.settle(added)
+    }
+
+    /// Removes a member. Returns false if it serves or is a last server: it may then hold a lease or the only copy.
+    pub fn remove(&mut self, node: NodeId) -> bool {
+        let before = self.members.len();
+        self.members.retain(|member| {
+            member.node != node || matches!(member.state, MemberState::Serving | MemberState::LastServer)
+        });
+        self.settle(self.members.len() < before)
+    }
+
+    /// Whether no member has ever been heard, so that all logs are empty.
+    pub(super) fn is_new(&self) -> bool {
+        self.members.iter().all(|member| member.life.copy == 0)
+    }
+
+    /// Starts a new chain with every member whose life is known. Empty logs need no sync.
+    pub(super) fn start(&mut self, life_of: impl Fn(NodeId) -> Option<Life>) {
+        assert!(self.is_new(), "only empty members serve without syncing");
+        for member in &mut self.members {
+            if let Some(life) = life_of(member.node) {
+                (member.life, member.state) = (life, MemberState::Serving);
+            }
+        }
+        self.settle(true);
     }
 
     /// What a change gives rise to; the members take their places, and the epoch rises.

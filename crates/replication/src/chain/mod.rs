@@ -24,12 +24,15 @@
 //!
 //! *Reading order.* `layout` (the catalog's part), `config`, `message`, `record`; here the dispatch; `adopt` (a new epoch), `head`, `predecessor` (what goes
 //! down), `successor` (what came down), `tail` (commit), `read`, `snapshot`, `recovery`; `status` is what others may see.
+//! `controller` and `managed` add failure detection and membership changes.
 
 mod adopt;
 mod config;
+mod controller;
 mod head;
 pub mod invariants;
 mod layout;
+mod managed;
 mod message;
 mod predecessor;
 mod read;
@@ -60,8 +63,10 @@ use snapshot::Incoming;
 use unapplied::Unapplied;
 
 pub use config::{Config, ConfigError, KeysOf, MEMBERS_MAX};
+pub use controller::Controller;
 pub use invariants::{ChainInvariants, Violation};
 pub use layout::{Event, Layout, Life, Member, MemberState, transition};
+pub use managed::{Managed, ManagedConfig};
 pub use message::{Body, CHUNK_BYTES_MAX, META_BYTES_MAX, Message, SnapshotOutcome};
 pub use record::Record;
 pub use recovery::Recovering;
@@ -122,6 +127,8 @@ pub struct Chain {
     checkpoint_pending: bool,
     /// A shorter log, or a checkpoint to send, is wanted.
     compact_wanted: bool,
+    /// The size of the parent's state, as last reported.
+    state_bytes: usize,
     /// From this the entries' seeds are made.
     seed: u64,
     counters: Counters,
@@ -245,6 +252,7 @@ impl Chain {
             incoming: None,
             checkpoint_pending: false,
             compact_wanted: false,
+            state_bytes: 0,
             counters: Counters::default(),
             config,
             life,
@@ -343,11 +351,15 @@ impl Chain {
         self.members.iter().filter(serves).map(|member| member.node)
     }
 
-    fn head_node(&self) -> Option<NodeId> {
+    /// The head of the newest epoch that this member knows.
+    #[must_use]
+    pub fn head_node(&self) -> Option<NodeId> {
         self.serving().next()
     }
 
-    fn tail_node(&self) -> Option<NodeId> {
+    /// The tail of the newest epoch that this member knows.
+    #[must_use]
+    pub fn tail_node(&self) -> Option<NodeId> {
         self.serving().next_back()
     }
 

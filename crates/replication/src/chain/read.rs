@@ -24,7 +24,7 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.asked.len() + self.next.len()
     }
 

@@ -20,7 +20,9 @@ impl Chain {
             assert!(syncing.state == MemberState::Syncing, "behind the tail nobody serves");
             // From here to the end of the epoch: the catalog may make it the tail at any moment, and then it must have all.
             let near = syncing.durable + self.config.sync_lag_entries >= settled;
-            if !syncing.counted && syncing.was_heard() && near {
+            // A few entries may stand for a large snapshot, and commits must not wait for that.
+            let needs_snapshot = syncing.received() < self.tail.base().index;
+            if !syncing.counted && syncing.was_heard() && near && !needs_snapshot {
                 syncing.counted = true;
                 self.counters.counted += 1;
                 self.counters.counted_under_way += u64::from(self.commit < self.tail.last().index);

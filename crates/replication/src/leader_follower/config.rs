@@ -16,7 +16,7 @@ pub struct Config {
     /// Whether its folder is the one with which this member began. One that took the place of a lost folder has no part in any epoch until the catalog
     /// lets it in.
     pub founder: bool,
-    /// All members, this one too. Fixed for now.
+    /// All members, including this one.
     pub members: Vec<NodeId>,
     /// How many followers must have an entry on disk before it is visible; 0: the leader's disk is enough.
     pub acks: usize,
@@ -44,6 +44,18 @@ pub struct Config {
     pub checkpoint_after_bytes: usize,
     /// The longest command, bytes.
     pub max_command_bytes: usize,
+}
+
+/// When a member's copy of an entry counts towards a commit. Epochs are always synced first.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Durability {
+    /// Once it is synced.
+    Synced,
+    /// At once. It is appended to the log, and the driver syncs it later.
+    Deferred,
+    /// At once. It is not logged, so a restart returns to the last checkpoint.
+    Unlogged,
 }
 
 /// A configuration that can't work.

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use keypact_log::{Entry, Position};
 use keypact_protocol::{NodeId, Plant, Sink, planted};
 
-use super::{AppendOutcome, Body, CATALOG, Incoming, LeaderFollower, Record};
+use super::{AppendOutcome, Body, CATALOG, Durability, Incoming, LeaderFollower};
 
 /// What an append says.
 pub(super) struct Append {
@@ -39,7 +39,12 @@ impl LeaderFollower {
             AppendOutcome::Conflict { .. } => {}
             AppendOutcome::Diverged { .. } => self.has_diverged(),
         }
-        out.send(from, self.message(Body::AppendReply { outcome, sent_ns: now_ns }));
+        let reply = self.message(Body::AppendReply { outcome, sent_ns: now_ns });
+        if self.durability == Durability::Deferred && self.disk.hard <= self.disk.durable {
+            // Early: the policy counts unsynced copies, and the epoch is durable.
+            return out.send_early(from, reply);
+        }
+        out.send(from, reply);
     }
 
     /// What was acknowledged before `echo_ns` is visible up to `commit`. A time of an earlier life says nothing: the clock may have begun anew.
@@ -180,8 +185,7 @@ impl LeaderFollower {
                 self.compact_wanted = true;
                 break;
             }
-            let lsn = self.append(Record::Entry(entry.clone()), out);
-            self.tail.append(entry, lsn, None);
+            self.append_entry(entry, None, out);
             matched = index;
         }
         assert!(matched <= self.tail.last().index, "only what is held can match");

@@ -114,11 +114,20 @@ impl Wire for Succession {
         };
         let buffer = core::mem::take(out);
         *out = postcard::to_extend(&kept, buffer).expect("a vector takes any record");
+        // An optional suffix, so that records of groups that were never reconfigured keep their format.
+        if self.floor != Position::default() {
+            *out = postcard::to_extend(&pair(self.floor), core::mem::take(out)).expect("a vector can grow");
+        }
     }
 
     fn decode(bytes: Bytes) -> Result<Succession, DecodeError> {
-        let kept: Kept =
-            postcard::from_bytes(&bytes).map_err(|_| DecodeError::new("what a catalog keeps of a group"))?;
+        let malformed = |_| DecodeError::new("what a catalog keeps of a group");
+        let (kept, suffix): (Kept, _) = postcard::take_from_bytes(&bytes).map_err(malformed)?;
+        let floor = if suffix.is_empty() {
+            Position::default()
+        } else {
+            place(postcard::from_bytes(suffix).map_err(malformed)?)
+        };
         let members: Vec<NodeId> = kept.members.into_iter().map(NodeId).collect();
         let (acks, (epoch, leader)) = (kept.acks as usize, kept.first);
         let (history_max, losses_max) = (kept.limits.0 as usize, kept.limits.1 as usize);
@@ -150,7 +159,16 @@ impl Wire for Succession {
         let replaced = replaced.map(|(node, token, epoch)| Replaced { node: NodeId(node), token, epoch });
         let replaced = replaced.collect();
         let losses_forgotten = kept.losses_forgotten;
-        let group = Succession { config, history, sealing, replaced, losses, losses_forgotten };
+        let group = Succession {
+            config,
+            history,
+            sealing,
+            replaced,
+            losses,
+            losses_forgotten,
+            floor,
+            volatile_logs: false,
+        };
         group.assert_invariants();
         assert!(
             group.sealing.as_ref().is_none_or(|sealing| sealing.heard() == 0),

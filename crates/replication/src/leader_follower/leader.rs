@@ -8,7 +8,7 @@ use keypact_protocol::{
     Context, Draft, HEADROOM_BYTES, NodeId, Plant, Refusal, Reply, RequestId, Sink, SnapshotRead, planted,
 };
 
-use super::{AppendOutcome, Body, Counters, HardState, LeaderFollower, Message, Record, Timer};
+use super::{AppendOutcome, Body, Counters, Durability, HardState, LeaderFollower, Message, Timer};
 
 /// How many appends one flush sends to one follower; the rest follows when it is heard of.
 const FRAMES_PER_FLUSH: usize = 4;
@@ -39,6 +39,8 @@ pub(super) struct Peer {
     /// Whether it is not yet known where the logs agree; then one append is out at a time.
     probing: bool,
     probe_sent: bool,
+    /// The commit index last sent with entries or announced.
+    told_commit: u64,
     /// When it was last heard, by its own clock; 0: not yet.
     heard_ns: u64,
     /// And by this member's clock.
@@ -84,6 +86,11 @@ impl Leader {
 
     pub(super) fn lease_until_ns(&self) -> u64 {
         self.lease_until_ns
+    }
+
+    #[inline]
+    pub(super) fn may_append(&self, last_index: u64, now_ns: u64) -> bool {
+        now_ns < self.lease_until_ns && last_index < self.allowed
     }
 
     pub(super) fn peers_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
@@ -172,6 +179,7 @@ impl LeaderFollower {
                 next: start,
                 probing: true,
                 probe_sent: false,
+                told_commit: 0,
                 heard_ns: 0,
                 spoke_ns: 0,
                 outgoing: None,
@@ -289,9 +297,7 @@ impl LeaderFollower {
             kind,
         };
         assert!(header.index > self.commit, "a new entry is not yet visible");
-        let entry = Entry::seal(command, header);
-        let lsn = self.append(Record::Entry(entry.clone()), out);
-        self.tail.append(entry, lsn, request);
+        self.append_entry(Entry::seal(command, header), request, out);
     }
 
     /// SplitMix64 (Steele, Lea & Flood, 2014).
@@ -307,7 +313,12 @@ impl LeaderFollower {
         let Some(leader) = &self.leading else { return };
         let Some(epoch_start) = leader.epoch_start else { return };
         let acks = if planted(Plant::UnacknowledgedVisible) { 0 } else { self.config.acks };
-        let index = self.tail.durable_index().min(leader.acknowledged(acks));
+        let own = if self.durability == Durability::Synced {
+            self.tail.durable_index()
+        } else {
+            self.tail.last().index
+        };
+        let index = own.min(leader.acknowledged(acks));
         assert!(index <= self.tail.last().index, "only what is held is counted");
         if index <= self.commit || index < epoch_start {
             return;
@@ -378,6 +389,10 @@ impl LeaderFollower {
                 }
             }
             AppendOutcome::Conflict { prev_index, next } => {
+                if self.durability != Durability::Synced && next <= peer.matched {
+                    // The follower restarted and lost entries that it had acknowledged.
+                    peer.matched = 0;
+                }
                 // What it has matched it does not contradict; but its checkpoint may reach further than is known here.
                 let stale = peer.outgoing.is_some()
                     || (prev_index <= peer.matched && next <= peer.matched + 1)
@@ -425,6 +440,54 @@ impl LeaderFollower {
         }
     }
 
+    /// When no later append will carry the commit index, sends it now, so that follower reads do not lag by a heartbeat.
+    pub(super) fn announce_commit(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
+        let (prev, commit, epoch) = (self.tail.last(), self.commit, self.hard.epoch);
+        let Some(leader) = self.leading.as_mut().filter(|_| commit == prev.index) else { return };
+        let knows_all = leader.knows_all(commit, now_ns);
+        for peer in &mut leader.peers {
+            if peer.told_commit < commit && !peer.probing && peer.next > commit {
+                peer.told_commit = commit;
+                let echo_ns = if knows_all { peer.heard_ns } else { 0 };
+                // Early: as for a heartbeat.
+                out.send_early(
+                    peer.id,
+                    Message { epoch, body: Body::Append { prev, entries: Vec::new(), commit, echo_ns } },
+                );
+            }
+        }
+    }
+
+    /// Each follower and the index up to which it has acknowledged the log. Empty unless this member leads.
+    pub fn matched(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.peers().map(|peer| (peer.id, peer.matched))
+    }
+
+    fn peers(&self) -> impl Iterator<Item = &Peer> {
+        self.leading.iter().flat_map(|leader| &leader.peers)
+    }
+
+    /// The leader and the followers that keep up with it and answered within `silence_ns`. Empty until the epoch's first entry is committed.
+    pub(super) fn synced_members(&self, now_ns: u64, silence_ns: u64) -> impl Iterator<Item = NodeId> {
+        let start = self.epoch_start().unwrap_or(u64::MAX);
+        let needed =
+            start.max(self.commit.saturating_sub(self.config.max_inflight_entries.saturating_mul(4)));
+        let keeps_up = move |peer: &&Peer| {
+            peer.matched >= needed && !peer.probing && now_ns < peer.spoke_ns + silence_ns
+        };
+        let members =
+            core::iter::once(self.config.id).chain(self.peers().filter(keeps_up).map(|peer| peer.id));
+        members.filter(move |_| self.commit >= start)
+    }
+
+    /// Whether this member leads, and everything is committed and on every follower that answered within `silence_ns`.
+    pub(super) fn is_idle(&self, now_ns: u64, silence_ns: u64) -> bool {
+        let rests = |peer: &Peer| {
+            (peer.matched == self.commit && !peer.probing) || now_ns >= peer.spoke_ns + silence_ns
+        };
+        now_ns < self.lease_until_ns() && self.commit == self.tail.last().index && self.peers().all(rests)
+    }
+
     /// Sends each follower what is new to it, in few frames.
     pub(super) fn flush_appends(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let Some(leader) = &mut self.leading else { return };
@@ -458,6 +521,7 @@ impl LeaderFollower {
                 // Early: the followers' disks may be faster than ours. A leader that loses these entries in a crash never leads this
                 // epoch again; its own copy was not counted, and theirs are as good as anybody's.
                 out.send_early(peer.id, Message { epoch, body });
+                peer.told_commit = self.commit;
                 if peer.probing {
                     peer.probe_sent = true;
                 } else {

@@ -21,14 +21,17 @@
 //! would make other entries in their places. A folder that took the place of a lost one has no part in any epoch until the catalog begins another.
 //!
 //! *Reading order.* `config`, `message`, `record`; here the dispatch; then `leader`, `follower`, `snapshot`, `recovery`; `session` and `epochs` are
-//! reads by token; `succession` is the catalog's part, `kept` how that is written down; `status` is what others may see. Members are fixed.
+//! reads by token; `succession` is the catalog's part, `kept` how that is written down; `status` is what others may see.
+//! `controller` and `managed` add failure detection, membership changes and relaxed [`Durability`].
 
 mod config;
+mod controller;
 mod epochs;
 mod follower;
 pub mod invariants;
 mod kept;
 mod leader;
+mod managed;
 mod message;
 mod record;
 mod recovery;
@@ -43,7 +46,7 @@ mod tests;
 use alloc::boxed::Box;
 
 use bytes::Bytes;
-use keypact_log::{Position, Tail};
+use keypact_log::{Entry, Position, Tail};
 use keypact_protocol::{
     Context, Delivery, Input, Lsn, NodeId, Plant, Protocol, ReadLevel, RecoveryError, Refusal, Reply,
     Request, RequestId, Sink, planted,
@@ -54,8 +57,10 @@ use follower::Append;
 use leader::Leader;
 use snapshot::Incoming;
 
-pub use config::{Config, ConfigError, MEMBERS_MAX};
+pub use config::{Config, ConfigError, Durability, MEMBERS_MAX};
+pub use controller::{Controller, ControllerCounters};
 pub use invariants::{LeaderFollowerInvariants, Violation};
+pub use managed::{Managed, ManagedConfig};
 pub use message::{AppendOutcome, Body, CHUNK_BYTES_MAX, META_BYTES_MAX, Message, SnapshotOutcome};
 pub use record::{HardState, Record};
 pub use recovery::Recovering;
@@ -81,6 +86,7 @@ pub enum Timer {
 #[derive(Debug)]
 pub struct LeaderFollower {
     config: Config,
+    durability: Durability,
     hard: HardState,
     tail: Tail,
     disk: Disk,
@@ -110,6 +116,8 @@ pub struct LeaderFollower {
     compact_wanted: bool,
     /// There is a checkpoint, this member's or one that it was sent.
     has_checkpoint: bool,
+    /// The size of the parent's state, as last reported.
+    state_bytes: usize,
     /// From this the entries' seeds are made.
     seed: u64,
     /// Names this life to the catalog while it has no part in any epoch.
@@ -160,6 +168,12 @@ impl Protocol for LeaderFollower {
     fn flush(&mut self, context: Context, out: &mut impl Sink<Self>) {
         if planted(Plant::LeadsBeforeDurable) {
             self.begin_to_lead_if_durable(context, out);
+        }
+        if self.durability != Durability::Synced {
+            // No `Input::Durable` will follow soon to do this.
+            self.tail.durable(self.disk.durable);
+            self.advance_commit(out);
+            self.deliver(out);
         }
         self.flush_appends(context.now_ns, out);
         self.flush_checkpoint(context.now_ns, out);
@@ -448,6 +462,14 @@ impl LeaderFollower {
         assert!(lsn > self.disk.last_append, "log sequence numbers rise");
         self.disk.last_append = lsn;
         lsn
+    }
+
+    fn append_entry(&mut self, entry: Entry, request: Option<RequestId>, out: &mut impl Sink<Self>) {
+        let lsn = match self.durability {
+            Durability::Unlogged => self.disk.last_append,
+            Durability::Synced | Durability::Deferred => self.append(Record::Entry(entry.clone()), out),
+        };
+        self.tail.append(entry, lsn, request);
     }
 
     fn write_hard(&mut self, hard: HardState, out: &mut impl Sink<Self>) {

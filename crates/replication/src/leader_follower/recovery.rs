@@ -8,7 +8,7 @@ use keypact_log::{CheckpointMeta, Entry, Position, Tail};
 use keypact_protocol::{Lsn, Plant, Recover, RecoveryError, planted};
 
 use super::epochs::Epochs;
-use super::{Config, Counters, Disk, HardState, LeaderFollower, Record};
+use super::{Config, Counters, Disk, Durability, HardState, LeaderFollower, Record};
 
 /// A member on its way back.
 #[derive(Debug)]
@@ -149,6 +149,8 @@ impl Recover<LeaderFollower> for Recovering {
             incoming: None,
             checkpoint_pending: false,
             compact_wanted: false,
+            state_bytes: 0,
+            durability: Durability::Synced,
             has_checkpoint: self.has_checkpoint,
             seed: self.seed,
             token: self.seed,

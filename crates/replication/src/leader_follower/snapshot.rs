@@ -56,9 +56,21 @@ fn end_of(meta: &[u8]) -> Option<Position> {
 }
 
 impl LeaderFollower {
+    /// Sets the size of the parent's state. A checkpoint is then due when the log is as large as the state, but not before
+    /// `checkpoint_after_bytes`, and at a quarter of `tail_limit_bytes` at the latest.
+    pub fn weigh_state(&mut self, bytes: u64) {
+        self.state_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+    }
+
+    /// The log size at which the next checkpoint is due.
+    #[must_use]
+    pub fn checkpoint_due_bytes(&self) -> usize {
+        self.config.checkpoint_after_bytes.max(self.state_bytes.min(self.config.tail_limit_bytes / 4))
+    }
+
     /// Whether the tail has grown, or one is wanted, and none is on its way.
     pub(super) fn wants_checkpoint(&self) -> bool {
-        let grown = self.tail.len_bytes() > self.config.checkpoint_after_bytes;
+        let grown = self.tail.len_bytes() > self.checkpoint_due_bytes();
         let busy = self.checkpoint_pending || self.incoming.is_some() || self.diverged;
         (grown || self.compact_wanted) && !busy
     }

@@ -3,7 +3,7 @@
 use keypact_log::{Position, Tail};
 use keypact_protocol::NodeId;
 
-use super::{Config, HardState, LeaderFollower};
+use super::{Config, Durability, HardState, LeaderFollower};
 
 /// What happened since the start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -131,6 +131,25 @@ impl LeaderFollower {
     pub fn token(&self, index: u64) -> Option<(u64, u64)> {
         assert!(index <= self.delivered, "only what was delivered is named");
         self.epoch_at(index).map(|epoch| (epoch, index))
+    }
+
+    /// Whether this log has the write with this token. `None` if the log no longer records which epoch that index belongs to.
+    pub(super) fn contains(&self, epoch: u64, index: u64) -> Option<bool> {
+        if index > self.tail.last().index {
+            return Some(false);
+        }
+        self.epoch_at(index).map(|found| found == epoch)
+    }
+
+    /// Whether the protocol is waiting for a sync. With [`Durability::Deferred`] the driver may delay the sync while this is false and its
+    /// gate holds nothing.
+    #[must_use]
+    pub fn needs_sync(&self) -> bool {
+        let urgent = self.durability != Durability::Deferred
+            || self.disk.hard > self.disk.durable
+            || self.incoming.is_some()
+            || self.wants_checkpoint();
+        urgent && self.disk.last_append > self.disk.durable
     }
 
     /// The index with which its leadership began, if it leads.

@@ -78,10 +78,21 @@ pub struct Leadership {
 
 /// Where a member's log ended when it was sealed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Report {
-    node: NodeId,
-    last: Position,
-    visible: u64,
+pub(super) struct Report {
+    pub(super) node: NodeId,
+    pub(super) last: Position,
+    pub(super) visible: u64,
+    /// False if the member restarted and has not caught up since.
+    pub(super) intact: bool,
+}
+
+/// The intended leader and configuration of the next epoch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Plan {
+    /// Wins among equally advanced members. The configuration changes only if this member is promoted.
+    pub(super) leader: NodeId,
+    pub(super) members: Vec<NodeId>,
+    pub(super) acks: usize,
 }
 
 /// A change of leaders under way.
@@ -89,7 +100,7 @@ struct Report {
 pub struct Sealing {
     /// The epoch to come.
     pub epoch: u64,
-    reports: Vec<Report>,
+    pub(super) reports: Vec<Report>,
 }
 
 impl Sealing {
@@ -253,6 +264,11 @@ pub struct Succession {
     pub(super) replaced: Vec<Replaced>,
     pub(super) losses: Vec<Loss>,
     pub(super) losses_forgotten: u64,
+    /// Where the log ended when members were last removed or `acks` was raised. Earlier writes may have fewer copies than the configuration
+    /// promises, so a safe promotion needs a log at least this advanced.
+    pub(super) floor: Position,
+    /// Members acknowledge before they sync, so a restart may shorten a log. The controller sets it; it is not saved.
+    pub(super) volatile_logs: bool,
 }
 
 impl Succession {
@@ -270,6 +286,26 @@ impl Succession {
             replaced: Vec::new(),
             losses: Vec::new(),
             losses_forgotten: 0,
+            floor: Position::default(),
+            volatile_logs: false,
+        }
+    }
+
+    /// The current members, `acks` and limits.
+    #[must_use]
+    pub fn config(&self) -> &SuccessionConfig {
+        &self.config
+    }
+
+    pub(super) fn trim_listed(&mut self, max_bytes: usize) {
+        let mut total = 0;
+        for loss in self.losses.iter_mut().rev() {
+            if let Extent::Known { listed, .. } = &mut loss.extent {
+                listed.retain(|entry| {
+                    total += entry.len_bytes();
+                    total <= max_bytes
+                });
+            }
         }
     }
 
@@ -327,14 +363,27 @@ impl Succession {
         }
         // Leaders of earlier epochs may still count what the lost disk had.
         let epoch = self.begin_sealing();
-        self.replaced.push(Replaced { node, token, epoch });
+        self.remember(Replaced { node, token, epoch });
+        Some((epoch, true))
+    }
+
+    /// Records the token of a member that has had none, so that admitting it does not count as a lost disk. Returns whether it had none.
+    pub(super) fn register_first(&mut self, node: NodeId, token: u64) -> bool {
+        let is_first = self.replaced.iter().all(|replaced| replaced.node != node);
+        if is_first {
+            self.remember(Replaced { node, token, epoch: 0 });
+        }
+        is_first
+    }
+
+    fn remember(&mut self, replaced: Replaced) {
+        self.replaced.push(replaced);
         if self.replaced.len() > REPLACED_MAX {
             let has_newer =
                 |at: &usize| self.replaced[at + 1..].iter().any(|l| l.node == self.replaced[*at].node);
             let oldest = (0..REPLACED_MAX).find(has_newer).expect("there are fewer members than places");
             self.replaced.remove(oldest);
         }
-        Some((epoch, true))
     }
 
     /// The epoch that began when the member's disk was lost; 0 if it never was.
@@ -344,6 +393,11 @@ impl Succession {
 
     /// Whether it has all that was visible when its disk was lost, and since then forgot nothing.
     fn is_whole(&self, report: &Report) -> bool {
+        self.has_its_storage(report) && (report.intact || !self.volatile_logs)
+    }
+
+    /// Whether it never lost its disk, or has caught up since.
+    pub(super) fn has_its_storage(&self, report: &Report) -> bool {
         report.last.term >= self.replaced_in(report.node)
     }
 
@@ -367,6 +421,11 @@ impl Succession {
     /// A member is sealed in `epoch`, and its log ends with `last`. Said in the present epoch, it tells what of that log is lost. Returns whether
     /// anything durable has changed.
     pub fn sealed(&mut self, node: NodeId, epoch: u64, last: Position, visible: u64) -> bool {
+        self.record_seal(epoch, Report { node, last, visible, intact: true })
+    }
+
+    pub(super) fn record_seal(&mut self, epoch: u64, report: Report) -> bool {
+        let Report { node, last, .. } = report;
         if !self.config.members.contains(&node) {
             return false;
         }
@@ -374,7 +433,7 @@ impl Succession {
         match &mut self.sealing {
             Some(sealing) if sealing.epoch == epoch => {
                 sealing.reports.retain(|report| report.node != node);
-                sealing.reports.push(Report { node, last, visible });
+                sealing.reports.push(report);
                 assert!(sealing.reports.len() <= self.config.members.len(), "one report a member");
                 false
             }
@@ -409,6 +468,15 @@ impl Succession {
     /// # Errors
     /// [`Blocked`] says why nobody can be promoted so. Nothing changed.
     pub fn choose(&mut self, choice: Choice) -> Result<Leadership, Blocked> {
+        self.choose_planned(choice, None)
+    }
+
+    /// Chooses by the old configuration's quorum, then switches to the plan's configuration.
+    pub(super) fn choose_planned(
+        &mut self,
+        choice: Choice,
+        plan: Option<&Plan>,
+    ) -> Result<Leadership, Blocked> {
         let sealing = self.sealing.as_ref().ok_or(Blocked::NotSealing)?;
         if planted(Plant::PromotesUnsealed) {
             return Ok(self.promote_unsealed());
@@ -419,12 +487,14 @@ impl Succession {
         let sealed = whole.len();
         // Nothing is visible that the leader's own disk does not have.
         let enough = sealed >= needed || whole.contains(&self.current().leader);
-        let order = |position: &Position| (position.term, position.index);
         let claims: Vec<(Report, Position)> =
             sealing.reports.iter().map(|report| (*report, self.claim(report.last))).collect();
-        let floor = claims.iter().map(|(_, claim)| order(claim)).max().unwrap_or_default();
+        let floor = claims.iter().map(|(_, claim)| order(claim)).fold(order(&self.floor), Ord::max);
+        let planned = |node| plan.is_some_and(|plan| plan.leader == node);
         let whole = claims.iter().filter(|(report, claim)| report.visible <= claim.index);
-        let best = whole.max_by_key(|(report, claim)| (order(claim), core::cmp::Reverse(report.node)));
+        let best = whole.max_by_key(|(report, claim)| {
+            (order(claim), planned(report.node), core::cmp::Reverse(report.node))
+        });
         let safe = enough && best.is_some_and(|(_, claim)| order(claim) == floor);
         let chosen = match (choice, best) {
             (_, Some((report, claim))) if safe || choice == Choice::Forced => (report.node, *claim),
@@ -439,7 +509,26 @@ impl Succession {
         };
         let reports: Vec<Report> = sealing.reports.clone();
         let epoch = sealing.epoch;
-        Ok(self.activate(epoch, chosen, !safe, &reports))
+        let new = self.activate(epoch, chosen, !safe, &reports);
+        self.floor = core::cmp::min_by_key(self.floor, new.after, order);
+        if let Some(plan) = plan.filter(|plan| plan.leader == new.leader) {
+            self.reconfigure(plan, new.after);
+        }
+        Ok(new)
+    }
+
+    fn reconfigure(&mut self, plan: &Plan, after: Position) {
+        assert!(plan.members.contains(&plan.leader), "the leader is a member");
+        assert!(
+            plan.acks < plan.members.len() && plan.members.len() <= MEMBERS_MAX,
+            "the configuration is valid"
+        );
+        if plan.acks > self.config.acks || self.config.members.iter().any(|node| !plan.members.contains(node))
+        {
+            self.floor = after;
+        }
+        self.replaced.retain(|replaced| plan.members.contains(&replaced.node));
+        (self.config.members, self.config.acks) = (plan.members.clone(), plan.acks);
     }
 
     /// Planted: the next in the row, whatever its log has.
@@ -515,7 +604,7 @@ impl Succession {
         let before = self.losses.len();
         let replaced_in = self.replaced_in(node);
         self.losses.retain(|loss| match loss.extent {
-            Extent::Unknown { led, .. } => loss.member != node || led < replaced_in,
+            Extent::Unknown { led, .. } => loss.member != node || led < replaced_in || self.volatile_logs,
             Extent::Known { .. } => true,
         });
         let mut news = before != self.losses.len();
@@ -581,6 +670,11 @@ impl Succession {
             "an epoch to come is newer"
         );
     }
+}
+
+/// Orders logs by how advanced they are.
+fn order(last: &Position) -> (u64, u64) {
+    (last.term, last.index)
 }
 
 /// What an epoch's log begins with.

@@ -1,13 +1,9 @@
-//! A catalog in small: keeps the layout of one chain, renews leases, and resplices under the lease rule.
-//!
-//! It is one process with a disk, where the real catalog is a Raft group; what it may do is the same. A member loses its place only once its lease
-//! is over by the catalog's clock, drift included, or once it was heard in another life, which no old lease survives.
-
-use std::collections::BTreeMap;
+//! Runs the chain [`Controller`] as one process with a disk, in place of the replicated catalog.
 
 use bytes::Bytes;
 use keypact_protocol::{DecodeError, GroupId, NodeId, Wire};
-use keypact_replication::chain::{Body, CATALOG, Chain, Config, Layout, MemberState, Message};
+use keypact_replication::chain::{Body, CATALOG, Chain, Config, Controller, Layout, MemberState, Message};
+use keypact_replication::control::{Decisions, Lease};
 
 use crate::scenarios::seat::{Catalog, Way, Wishes};
 
@@ -27,9 +23,8 @@ pub struct CatalogConfig {
 }
 
 impl CatalogConfig {
-    /// For how long after it was last heard a member may still serve, by this clock.
-    fn lease_over_ns(&self) -> u64 {
-        self.lease_ns + self.lease_ns / 1_000_000 * self.drift_bound_ppm + 1
+    fn controller(&self, layout: Layout, now_ns: u64) -> Controller {
+        Controller::new(self.group, layout, Lease::new(self.lease_ns, self.drift_bound_ppm), now_ns)
     }
 }
 
@@ -39,17 +34,11 @@ pub struct CatalogRecord(pub Layout);
 
 impl Wire for CatalogRecord {
     fn encode(&self, out: &mut Vec<u8>) {
-        let body = Body::Assign { members: self.0.members.clone() };
-        Message { group: GroupId(0), epoch: self.0.epoch, body }.encode(out);
+        self.0.encode(out);
     }
 
     fn decode(bytes: Bytes) -> Result<CatalogRecord, DecodeError> {
-        match Message::decode(bytes)? {
-            Message { epoch, body: Body::Assign { members }, .. } => {
-                Ok(CatalogRecord(Layout { epoch, members }))
-            }
-            _ => Err(DecodeError::new("a catalog's record")),
-        }
+        Layout::decode(bytes).map(CatalogRecord)
     }
 }
 
@@ -65,16 +54,13 @@ pub(super) struct Reached {
     pub(super) all_gone: u64,
     pub(super) began_again: u64,
     pub(super) restarted: u64,
-    pub(super) promoted: u64,
 }
 
 /// See the module's documentation.
 #[derive(Clone, Debug)]
 pub struct ChainCatalog {
     config: CatalogConfig,
-    layout: Layout,
-    /// When each member was last heard in the life that the layout has.
-    heard_ns: BTreeMap<NodeId, u64>,
+    controller: Controller,
     pub(super) reached: Reached,
 }
 
@@ -86,8 +72,8 @@ impl Catalog for ChainCatalog {
     const NODE: NodeId = CATALOG;
 
     fn new(config: CatalogConfig) -> ChainCatalog {
-        let layout = Layout::new(&config.members);
-        ChainCatalog { config, layout, heard_ns: BTreeMap::new(), reached: Reached::default() }
+        let controller = config.controller(Layout::new(&config.members), 0);
+        ChainCatalog { config, controller, reached: Reached::default() }
     }
 
     fn tick_ns(config: &CatalogConfig) -> u64 {
@@ -107,66 +93,33 @@ impl Catalog for ChainCatalog {
     }
 
     fn replay(&mut self, CatalogRecord(layout): CatalogRecord) {
-        self.layout = layout;
+        self.controller = self.config.controller(layout, 0);
     }
 
-    /// It does not remember when it last renewed a lease: as if just now.
     fn start(&mut self, now_ns: u64) {
-        self.heard_ns = self.config.members.iter().map(|member| (*member, now_ns)).collect();
+        self.controller = self.config.controller(self.layout().clone(), now_ns);
     }
 
     fn tick(&mut self, now_ns: u64) -> Wishes<ChainCatalog> {
-        let over_ns = self.config.lease_over_ns();
-        let gone: Vec<NodeId> = self
-            .layout
-            .members
-            .iter()
-            .filter(|member| member.state <= MemberState::Waiting)
-            .map(|member| member.node)
-            .filter(|node| now_ns.saturating_sub(self.heard_ns[node]) >= over_ns)
-            .collect();
-        let before = self.layout.clone();
-        let mut wishes = Wishes::default();
-        if self.layout.missed(&gone) {
-            self.count_removed(&before, &gone);
-            self.tell(now_ns, &before, &mut wishes);
-        } else {
-            self.say_to_all(&mut wishes);
+        let mut wishes = self.step(|controller| controller.tick(now_ns));
+        if self.config.of_nodes && wishes.record.is_none() {
+            wishes
+                .messages
+                .extend(self.config.members.iter().map(|node| (*node, self.controller.assignment())));
         }
         wishes
     }
 
     fn hear(&mut self, from: NodeId, message: &Message, now_ns: u64) -> Wishes<ChainCatalog> {
-        let mut wishes = Wishes::default();
-        let before = self.layout.clone();
-        match message.body {
-            Body::Renew { life, sent_ns } => {
-                let was = before.member(from).map(|member| member.state);
-                if self.layout.heard(from, life) {
-                    self.reached.restarted += u64::from(was == Some(MemberState::Serving));
-                    self.reached.began_again += u64::from(was == Some(MemberState::LastServer));
-                    self.tell(now_ns, &before, &mut wishes);
-                }
-                if self.layout.member(from).is_none_or(|member| member.life != life) {
-                    return wishes;
-                }
-                self.heard_ns.insert(from, now_ns);
-                let knows = message.epoch == self.layout.epoch;
-                if knows || self.config.of_nodes {
-                    let lease_ns = self.config.lease_ns;
-                    wishes.messages.push((from, self.message(Body::Grant { life, sent_ns, lease_ns })));
-                } else if wishes.record.is_none() {
-                    wishes.messages.push((from, self.assignment()));
-                }
-            }
-            Body::Synced { node, life } => {
-                let promoted = self.layout.synced(from, message.epoch, node, life);
-                self.reached.promoted += u64::from(promoted);
-                if promoted {
-                    self.tell(now_ns, &before, &mut wishes);
-                }
-            }
-            _ => {}
+        let mut wishes = self.step(|controller| controller.report(from, &message.clone().into(), now_ns));
+        if self.config.of_nodes
+            && let Body::Renew { life, sent_ns } = message.body
+        {
+            // Members must not take a grant of an epoch that they do not know as a lease for their own.
+            let body = Body::Grant { life, sent_ns, lease_ns: self.config.lease_ns };
+            let grant = Message { group: self.config.group, epoch: self.layout().epoch, body };
+            let is_current = self.layout().member(from).is_some_and(|member| member.life == life);
+            wishes.messages = is_current.then_some((from, grant)).into_iter().collect();
         }
         wishes
     }
@@ -174,7 +127,34 @@ impl Catalog for ChainCatalog {
 
 impl ChainCatalog {
     pub(super) fn layout(&self) -> &Layout {
-        &self.layout
+        self.controller.layout()
+    }
+
+    fn step(&mut self, act: impl FnOnce(&mut Controller) -> Decisions<Message>) -> Wishes<ChainCatalog> {
+        let before = self.layout().clone();
+        let decisions = act(&mut self.controller);
+        if decisions.save {
+            self.count(&before);
+        }
+        let mut wishes = Wishes::unframed(&decisions, || CatalogRecord(self.layout().clone()));
+        if self.config.of_nodes {
+            wishes.messages.clear();
+        }
+        wishes
+    }
+
+    fn count(&mut self, before: &Layout) {
+        let mut gone = Vec::new();
+        for old in &before.members {
+            let new = *self.layout().member(old.node).expect("the membership is fixed");
+            let resumed = old.state == MemberState::LastServer && new.state == MemberState::Serving;
+            self.reached.began_again += u64::from(resumed && old.life.copy > 0);
+            self.reached.restarted += u64::from(old.state == MemberState::Serving && old.life != new.life);
+            if old.state <= MemberState::Waiting && new.state > MemberState::Waiting {
+                gone.push(old.node);
+            }
+        }
+        self.count_removed(before, &gone);
     }
 
     fn count_removed(&mut self, before: &Layout, gone: &[NodeId]) {
@@ -186,8 +166,7 @@ impl ChainCatalog {
             reached.all_gone += u64::from(removed > 0);
         } else {
             reached.several_removed += u64::from(removed > 1);
-            for (at, node) in serving.iter().enumerate().filter(|(_, node)| gone.contains(node)) {
-                assert!(self.layout.member(*node).is_some(), "members stay members");
+            for (at, _) in serving.iter().enumerate().filter(|(_, node)| gone.contains(node)) {
                 match at {
                     0 => reached.head_removed += 1,
                     at if at + 1 == serving.len() => reached.tail_removed += 1,
@@ -197,32 +176,5 @@ impl ChainCatalog {
         }
         let syncs = |node: &&NodeId| before.member(**node).is_some_and(|m| m.state == MemberState::Syncing);
         reached.syncing_removed += gone.iter().filter(syncs).count() as u64;
-    }
-
-    /// There is a new epoch: it is written down, then told. Who has got a place had its lease begin now.
-    fn tell(&mut self, now_ns: u64, before: &Layout, wishes: &mut Wishes<ChainCatalog>) {
-        assert!(self.layout.epoch > before.epoch, "every change is a new epoch");
-        for member in self.layout.serving() {
-            let served = before.member(member.node).is_some_and(|was| was.state == MemberState::Serving);
-            if !served {
-                self.heard_ns.insert(member.node, now_ns);
-            }
-        }
-        wishes.record = Some(CatalogRecord(self.layout.clone()));
-        if !self.config.of_nodes {
-            self.say_to_all(wishes);
-        }
-    }
-
-    fn say_to_all(&self, wishes: &mut Wishes<ChainCatalog>) {
-        wishes.messages.extend(self.config.members.iter().map(|member| (*member, self.assignment())));
-    }
-
-    fn assignment(&self) -> Message {
-        self.message(Body::Assign { members: self.layout.members.clone() })
-    }
-
-    fn message(&self, body: Body) -> Message {
-        Message { group: self.config.group, epoch: self.layout.epoch, body }
     }
 }

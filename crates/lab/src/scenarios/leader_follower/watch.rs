@@ -274,7 +274,7 @@ impl Observer<Process> for LeaderFollowerWatch {
         self.reach("staleness-known", u64::from(member.fresh_as_of_ns().is_some()));
         self.reach("served-by-follower", u64::from(!member.leads() && member.delivered_index() > 0));
         let Some(assigner) = seat.catalog() else { return };
-        let reached = assigner.reached;
+        let reached = assigner.counters();
         for (name, count) in [
             ("promoted", reached.promotions),
             ("forced-promotion", reached.forced),

@@ -12,6 +12,7 @@ use super::{
     Body, CATALOG, Chain, Config, ConfigError, Life, Member, MemberState, Message, Record, SnapshotOutcome,
 };
 
+mod controller;
 mod layout;
 
 const GROUP: GroupId = GroupId(7);

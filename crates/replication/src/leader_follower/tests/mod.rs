@@ -12,6 +12,7 @@ use super::{
     SnapshotOutcome,
 };
 
+mod controller;
 mod laws;
 mod rebuild;
 mod succession;

@@ -1,0 +1,491 @@
+//! The controller of one group: grants the leader's lease, fails over, and changes the membership.
+//!
+//! [`Succession`] decides who may lead and what is lost; this module adds the clock and the messages. Two members never serve at once: a new
+//! epoch is activated only after the old leader is sealed or its lease has expired.
+
+use alloc::vec::Vec;
+
+use keypact_protocol::NodeId;
+
+use super::succession::{Plan, Report};
+use super::{Body, Choice, Durability, MEMBERS_MAX, Message, Sealing, Succession};
+use crate::control::{Content, FailoverError, Frame, Lease, Phase, Placement, Signal};
+
+type Decisions = crate::control::Decisions<Message>;
+
+/// How many leases an asynchronous failover waits for more members when all that answered have restarted or missed the last epoch.
+const STALE_WAIT_LEASES: u64 = 5;
+
+/// Events counted since the controller was created.
+#[derive(Clone, Copy, Default, Debug)]
+#[non_exhaustive]
+pub struct ControllerCounters {
+    /// Epochs activated.
+    pub promotions: u64,
+    /// Promotions that may have lost acknowledged writes.
+    pub forced: u64,
+    /// Promotions that waited for the old leader's lease to expire.
+    pub leases_waited_out: u64,
+    /// Leaders that reported their own restart.
+    pub resigned: u64,
+    /// Members that lost their storage.
+    pub replaced: u64,
+    /// Promotions postponed because too few members were sealed.
+    pub waited_for_members: u64,
+    /// Log suffixes recorded as lost.
+    pub tails_noted: u64,
+    /// Increases of the leader's index allowance.
+    pub allowed_more: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Target {
+    replicas: Vec<Placement>,
+    acks: usize,
+}
+
+/// See the module's documentation. [`Controller::succession`] is the state to save.
+#[derive(Clone, Debug)]
+pub struct Controller {
+    group: Succession,
+    lease: Lease,
+    /// `None` for a fixed group of plain [`LeaderFollower`](super::LeaderFollower) members.
+    target: Option<Target>,
+    force_after_ns: Option<u64>,
+    /// An operator has accepted losses for the leader change in progress.
+    forced: bool,
+    granted_ns: u64,
+    /// While sealing: when the old leader's lease expires.
+    lease_over_ns: u64,
+    /// When the current sealing or epoch began.
+    since_ns: u64,
+    next_resend_ns: u64,
+    /// No membership change starts before this, so that one that keeps failing cannot starve writes.
+    next_change_ns: u64,
+    /// Members heard from in the current epoch.
+    known: Vec<NodeId>,
+    /// Members that the current leader reports as caught up.
+    synced: Vec<NodeId>,
+    /// A planned change, from the drain to the promotion.
+    plan: Option<Plan>,
+    drain_until_ns: u64,
+    counters: ControllerCounters,
+}
+
+impl Controller {
+    /// Takes over a new or saved group. A previous controller may have granted a lease just before `now_ns`.
+    #[must_use]
+    pub fn new(group: Succession, lease: Lease, now_ns: u64) -> Controller {
+        Controller {
+            group,
+            lease,
+            target: None,
+            force_after_ns: None,
+            forced: false,
+            granted_ns: now_ns,
+            lease_over_ns: lease.expiry_ns(now_ns),
+            since_ns: now_ns,
+            next_resend_ns: 0,
+            next_change_ns: 0,
+            known: Vec::new(),
+            synced: Vec::new(),
+            plan: None,
+            drain_until_ns: 0,
+            counters: ControllerCounters::default(),
+        }
+    }
+
+    /// Forces every promotion that has been blocked for `after_ns`, even if that loses acknowledged writes.
+    pub fn force_after(&mut self, after_ns: Option<u64>) {
+        self.force_after_ns = after_ns;
+    }
+
+    /// Sets the desired membership of a group of [`Managed`](super::Managed) replicas. Call it before the first step and on every change.
+    /// `durability` is that of the replicas and never changes. `acks` is capped at the number of followers.
+    pub fn set_target(
+        &mut self,
+        replicas: Vec<Placement>,
+        acks: usize,
+        durability: Durability,
+        now_ns: u64,
+    ) -> Decisions {
+        let mut out = Decisions::default();
+        self.group.volatile_logs = durability != Durability::Synced;
+        let staying = replicas.iter().filter(|replica| replica.stays()).count();
+        self.target = Some(Target { replicas, acks: acks.min(staying.saturating_sub(1)) });
+        self.register_generations(now_ns, &mut out);
+        out
+    }
+
+    /// The durable state.
+    #[must_use]
+    pub fn succession(&self) -> &Succession {
+        &self.group
+    }
+
+    /// Shortens the lists of lost entries to `max_bytes` in total, keeping the newest losses' entries. Counts are unaffected.
+    pub fn trim_listed(&mut self, max_bytes: usize) {
+        self.group.trim_listed(max_bytes);
+    }
+
+    /// Events counted so far.
+    #[must_use]
+    pub fn counters(&self) -> &ControllerCounters {
+        &self.counters
+    }
+
+    /// The leader, unless a change of leaders is in progress.
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeId> {
+        self.group.sealing().is_none().then(|| self.group.current().leader)
+    }
+
+    /// Whether the group has the desired members and `acks`, and has committed an entry with them.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let config = &self.group.config;
+        self.target.as_ref().is_some_and(|target| target.acks == config.acks)
+            && self.staying().count() == config.members.len()
+            && self.staying().all(|node| config.members.contains(&node))
+            && !self.synced.is_empty()
+            && self.joiners_are_synced()
+    }
+
+    /// Starts moving leadership to `to`, or to any follower that has caught up. If the group has no leader, `force` promotes the most advanced
+    /// reachable member instead.
+    ///
+    /// # Errors
+    /// [`FailoverError`] if there is no such member.
+    pub fn failover(
+        &mut self,
+        to: Option<NodeId>,
+        force: bool,
+        now_ns: u64,
+    ) -> Result<Decisions, FailoverError> {
+        let mut out = Decisions::default();
+        if let Some(sealing) = self.group.sealing() {
+            if !force {
+                return Err(FailoverError::WouldLoseWrites);
+            }
+            if sealing.heard() == 0 {
+                return Err(FailoverError::NoCandidate);
+            }
+            (self.forced, self.plan) = (true, to.map(|to| self.transfer_plan(to)));
+            self.choose(now_ns, &mut out);
+        } else if to != self.leader() {
+            let successor = self.candidates().find(|node| to.is_none_or(|to| to == *node));
+            let successor =
+                successor.ok_or(to.map_or(FailoverError::NoCandidate, FailoverError::NotInSync))?;
+            self.forced = force;
+            self.drain(self.transfer_plan(successor), now_ns, &mut out);
+        }
+        Ok(out)
+    }
+
+    /// Advances time. Call it at least five times per lease.
+    pub fn tick(&mut self, now_ns: u64) -> Decisions {
+        let mut out = Decisions::default();
+        // Missed renewals are the failure detector.
+        let silent = now_ns.saturating_sub(self.granted_ns) > self.lease.duration_ns;
+        if self.group.sealing().is_some() {
+            self.resend(now_ns, &mut out);
+            self.choose(now_ns, &mut out);
+        } else if silent || (self.plan.is_some() && now_ns >= self.drain_until_ns) {
+            self.seal(now_ns, &mut out);
+        } else if self.resend(now_ns, &mut out) {
+            self.reconfigure(now_ns, &mut out);
+        }
+        out
+    }
+
+    /// Handles a frame that a member sent to [`CATALOG`](super::CATALOG).
+    pub fn report(&mut self, from: NodeId, frame: &Frame<Message>, now_ns: u64) -> Decisions {
+        let mut out = Decisions::default();
+        match &frame.0 {
+            _ if !self.group.config.members.contains(&from) => {}
+            Content::Message { message, intact } => self.on_message(from, message, *intact, now_ns, &mut out),
+            Content::Signal { signal: Signal::Hello, .. } => self.instruct(from, &mut out),
+            Content::Signal { epoch, signal } if self.leads(from, *epoch) => match signal {
+                Signal::Progress { synced } => {
+                    self.synced = synced.iter().copied().map(NodeId).collect();
+                    self.reconfigure(now_ns, &mut out);
+                }
+                Signal::Drained if self.plan.is_some() => self.seal(now_ns, &mut out),
+                Signal::Stopping if self.plan.is_none() => {
+                    return self.failover(None, false, now_ns).unwrap_or_default();
+                }
+                _ => {}
+            },
+            Content::Signal { .. } => {}
+        }
+        out
+    }
+
+    fn on_message(
+        &mut self,
+        from: NodeId,
+        message: &Message,
+        intact: bool,
+        now_ns: u64,
+        out: &mut Decisions,
+    ) {
+        let epoch = message.epoch;
+        match message.body {
+            Body::Renew { sent_ns, last } => {
+                let Some((allowed, raised)) = self.group.renewed(from, epoch, last) else { return };
+                self.granted_ns = now_ns;
+                self.mark_known(from);
+                self.counters.allowed_more += u64::from(raised);
+                out.save |= raised;
+                let lease_ns = self.lease.duration_ns;
+                out.send(from, Message { epoch, body: Body::Grant { sent_ns, lease_ns, allowed } });
+            }
+            Body::Sealed { last, visible } if last.term <= epoch => {
+                out.save |= self.group.record_seal(epoch, Report { node: from, last, visible, intact });
+                if self.group.sealing().is_some() {
+                    self.choose(now_ns, out);
+                } else if epoch == self.group.current().epoch {
+                    self.mark_known(from);
+                }
+            }
+            Body::Tail { last, ref entries, .. } => {
+                let Some(changed) = self.group.tail(from, epoch, last, entries) else { return };
+                out.save |= changed;
+                self.counters.tails_noted += 1;
+                out.send(from, Message { epoch, body: Body::Noted { last, kept: self.group.kept(last) } });
+            }
+            Body::Resigned if self.leads(from, epoch) => {
+                self.counters.resigned += 1;
+                self.seal(now_ns, out);
+                // The process that held the lease has ended.
+                self.lease_over_ns = now_ns;
+            }
+            Body::Replaced { token } => {
+                let placed = |replica: &Placement| (replica.node, replica.generation) == (from, token);
+                if self.target.is_some() && !self.replicas().iter().any(placed) {
+                    return;
+                }
+                let epoch = self.replace(from, token, now_ns, out);
+                out.send(from, Message { epoch, body: Body::Admit { token } });
+                if self.leader().is_some() && self.target.is_some() {
+                    self.assign(from, out);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn leads(&self, node: NodeId, epoch: u64) -> bool {
+        self.leader() == Some(node) && self.group.current().epoch == epoch
+    }
+
+    fn mark_known(&mut self, node: NodeId) {
+        if !self.known.contains(&node) {
+            self.known.push(node);
+        }
+    }
+
+    fn replicas(&self) -> &[Placement] {
+        self.target.as_ref().map_or(&[], |target| &target.replicas)
+    }
+
+    fn staying(&self) -> impl Iterator<Item = NodeId> {
+        self.replicas().iter().filter(|replica| replica.stays()).map(|replica| replica.node)
+    }
+
+    /// Followers that can take over without delay.
+    fn candidates(&self) -> impl Iterator<Item = NodeId> {
+        self.staying().filter(|node| self.synced.contains(node) && Some(*node) != self.leader())
+    }
+
+    fn joiners_are_synced(&self) -> bool {
+        self.replicas()
+            .iter()
+            .all(|replica| replica.phase != Phase::Joining || self.synced.contains(&replica.node))
+    }
+
+    /// A member's first generation has forgotten nothing. Any later one replaces lost storage.
+    fn register_generations(&mut self, now_ns: u64, out: &mut Decisions) {
+        for at in 0..self.replicas().len() {
+            let Placement { node, generation, .. } = self.replicas()[at];
+            if self.group.config.members.contains(&node) {
+                out.save |= self.group.register_first(node, generation);
+                self.replace(node, generation, now_ns, out);
+            }
+        }
+    }
+
+    /// Returns the epoch in which the member with this token is admitted.
+    fn replace(&mut self, node: NodeId, token: u64, now_ns: u64, out: &mut Decisions) -> u64 {
+        let (epoch, is_new) = self.group.replaced(node, token).expect("the caller checked the membership");
+        if is_new {
+            self.counters.replaced += 1;
+            self.plan = None;
+            // If the member led, its lease must still expire: the token may come from a delayed message.
+            self.announce_seal(now_ns, out);
+        }
+        epoch
+    }
+
+    /// Repeats unanswered orders. Returns whether that was due.
+    fn resend(&mut self, now_ns: u64, out: &mut Decisions) -> bool {
+        if self.target.is_some() && now_ns < self.next_resend_ns {
+            return false;
+        }
+        self.next_resend_ns = now_ns + self.lease.duration_ns / 4;
+        // An assignment also makes the leader repeat its progress report.
+        let polled = self
+            .leader()
+            .filter(|_| !self.is_settled() || self.synced.len() < self.group.config.members.len());
+        for &member in &self.group.config.members {
+            if self.target.is_none() || !self.known.contains(&member) || polled == Some(member) {
+                self.instruct(member, out);
+            }
+        }
+        true
+    }
+
+    fn instruct(&self, member: NodeId, out: &mut Decisions) {
+        match self.group.sealing() {
+            Some(sealing) if sealing.has(member) => {}
+            Some(sealing) => out.send(member, Message { epoch: sealing.epoch, body: Body::Seal }),
+            None => {
+                self.assign(member, out);
+                // A member that missed the sealing still reports its log position, which may reveal a loss.
+                let epoch = self.group.current().epoch;
+                if !self.known.contains(&member) && (self.target.is_some() || epoch > self.group.config.epoch)
+                {
+                    out.send(member, Message { epoch, body: Body::Seal });
+                }
+            }
+        }
+    }
+
+    fn assign(&self, member: NodeId, out: &mut Decisions) {
+        let (current, config) = (self.group.current(), &self.group.config);
+        let (epoch, leader, after) = (current.epoch, current.leader, current.after);
+        if self.target.is_none() {
+            return out.send(member, Message { epoch, body: Body::Assign { leader, after } });
+        }
+        let members = config.members.iter().map(|member| member.0).collect();
+        let after = (after.index, after.term);
+        out.signal(member, epoch, Signal::Configure { leader: leader.0, after, members, acks: config.acks });
+    }
+
+    fn transfer_plan(&self, leader: NodeId) -> Plan {
+        Plan { leader, members: self.group.config.members.clone(), acks: self.group.config.acks }
+    }
+
+    /// Adding members and lowering `acks` come first. Removing members and raising `acks` wait until enough replicas have caught up.
+    fn next_plan(&self) -> Option<Plan> {
+        let (target, config, leader) = (self.target.as_ref()?, &self.group.config, self.leader()?);
+        let missing = self.staying().filter(|node| !config.members.contains(node));
+        let members: Vec<NodeId> = config.members.iter().copied().chain(missing).take(MEMBERS_MAX).collect();
+        if members.len() > config.members.len() || target.acks < config.acks {
+            return Some(Plan { leader, members, acks: config.acks.min(target.acks) });
+        }
+        let members: Vec<NodeId> = self.staying().filter(|node| config.members.contains(node)).collect();
+        let differs = members.len() < config.members.len() || target.acks > config.acks;
+        let copies = members.iter().filter(|node| self.synced.contains(node)).count();
+        if !differs || copies <= target.acks || !self.joiners_are_synced() {
+            return None;
+        }
+        let leader = if members.contains(&leader) { leader } else { self.candidates().next()? };
+        Some(Plan { leader, members, acks: target.acks })
+    }
+
+    fn reconfigure(&mut self, now_ns: u64, out: &mut Decisions) {
+        if self.plan.is_none()
+            && now_ns >= self.next_change_ns
+            && !self.is_settled()
+            && let Some(plan) = self.next_plan()
+        {
+            self.drain(plan, now_ns, out);
+        }
+    }
+
+    fn drain(&mut self, plan: Plan, now_ns: u64, out: &mut Decisions) {
+        let current = self.group.current();
+        out.signal(current.leader, current.epoch, Signal::Drain { successor: Some(plan.leader.0) });
+        self.drain_until_ns = now_ns + self.lease.duration_ns / 2;
+        self.plan = Some(plan);
+    }
+
+    fn seal(&mut self, now_ns: u64, out: &mut Decisions) {
+        self.group.begin_sealing();
+        self.announce_seal(now_ns, out);
+    }
+
+    fn announce_seal(&mut self, now_ns: u64, out: &mut Decisions) {
+        (self.lease_over_ns, self.since_ns) = (self.lease.expiry_ns(self.granted_ns), now_ns);
+        self.known.clear();
+        self.synced.clear();
+        out.save = true;
+        for &member in &self.group.config.members {
+            self.instruct(member, out);
+        }
+    }
+
+    /// Whether to promote although acknowledged writes may be lost.
+    fn accepts_loss(&self, sealing: &Sealing, waited_ns: u64) -> bool {
+        let (config, current) = (&self.group.config, self.group.current());
+        let had_time = waited_ns > self.lease.duration_ns / 5;
+        if (self.forced && had_time) || self.force_after_ns.is_some_and(|after_ns| waited_ns > after_ns) {
+            return true;
+        }
+        if self.target.is_none() || (config.acks > 0 && !self.group.volatile_logs) {
+            return false;
+        }
+        // The policy allows losing recent writes. It does not allow an empty or outdated replica to win merely by answering first.
+        if sealing.heard() == config.members.len() {
+            return true;
+        }
+        let joins = |node| {
+            self.replicas().iter().any(|replica| replica.node == node && replica.phase == Phase::Joining)
+        };
+        let overdue = waited_ns > STALE_WAIT_LEASES * self.lease.duration_ns;
+        let eligible = |report: &Report| {
+            let recent = report.intact && report.last.term == current.epoch;
+            (recent && had_time) || (overdue && !joins(report.node) && self.group.has_its_storage(report))
+        };
+        let quorum = config.acks == 0 || sealing.heard() >= config.members.len() - config.acks;
+        quorum && sealing.reports.iter().any(eligible)
+    }
+
+    /// Promotes the most advanced member once enough are sealed and the old leader cannot serve.
+    fn choose(&mut self, now_ns: u64, out: &mut Decisions) {
+        let Some(sealing) = self.group.sealing() else { return };
+        let old_leader = self.group.current().leader;
+        // A replaced replica's answer says nothing about the process that holds the lease.
+        let silenced = sealing
+            .reports
+            .iter()
+            .any(|report| report.node == old_leader && self.group.has_its_storage(report));
+        let waited_ns = now_ns.saturating_sub(self.since_ns);
+        let awaits_successor = self.plan.as_ref().is_some_and(|plan| !sealing.has(plan.leader))
+            && waited_ns < self.lease.duration_ns / 2;
+        if awaits_successor || (!silenced && now_ns < self.lease_over_ns) {
+            return;
+        }
+        let choice = if self.accepts_loss(sealing, waited_ns) { Choice::Forced } else { Choice::Safe };
+        let heard = sealing.reports.iter().map(|report| report.node).collect();
+        // Without a plan, the placement order breaks ties, which keeps leaders spread.
+        let fallback = self.staying().find(|node| sealing.has(*node)).map(|node| self.transfer_plan(node));
+        let Ok(chosen) = self.group.choose_planned(choice, self.plan.as_ref().or(fallback.as_ref())) else {
+            self.counters.waited_for_members += 1;
+            return;
+        };
+        self.counters.promotions += 1;
+        self.counters.forced += u64::from(chosen.forced);
+        self.counters.leases_waited_out += u64::from(!silenced);
+        if self.plan.take().is_some_and(|plan| plan.leader != chosen.leader) {
+            self.next_change_ns = now_ns + 2 * self.lease.duration_ns;
+        }
+        (self.known, self.granted_ns, self.since_ns, self.forced) = (heard, now_ns, now_ns, false);
+        out.save = true;
+        self.register_generations(now_ns, out);
+        for &member in &self.group.config.members {
+            self.assign(member, out);
+        }
+    }
+}

@@ -1,0 +1,327 @@
+//! A replica run by a [`Controller`](super::Controller): its members and `acks` change with the epoch, it drains before a planned leader
+//! change, it can acknowledge before syncing, and it is quiet when idle.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use keypact_log::Position;
+use keypact_protocol::{
+    Context, Input, NodeId, Protocol, ReadLevel, RecoveryError, Refusal, Reply, Request, Sink,
+};
+
+use super::{Body, CATALOG, Config, Durability, LeaderFollower, Message, Record, Timer};
+use crate::control::{Content, Frame, Framing, Recovering, Signal, aligned};
+
+/// Heartbeats sent at the normal interval after the last write, so that followers learn the commit index and their staleness.
+const BEATS_BEFORE_IDLE: u32 = 3;
+/// An idle leader's heartbeat interval, and the longest drain or handover, in lease renewal intervals.
+const SLOW_RENEWALS: u64 = 4;
+/// After this many renewal intervals without progress of its disk, a leader lets its lease expire.
+const DISK_HANG_RENEWALS: u32 = 20;
+
+/// The configuration of a [`Managed`] replica.
+#[derive(Clone, Debug)]
+pub struct ManagedConfig {
+    member: Config,
+    generation: u64,
+    durability: Durability,
+}
+
+impl ManagedConfig {
+    /// Takes the node ID, times and limits from `member`; members, `acks` and the leader come from the controller. `generation` is that of
+    /// the replica's [`Placement`](crate::control::Placement).
+    #[must_use]
+    pub fn new(member: Config, generation: u64, durability: Durability) -> ManagedConfig {
+        // No epoch reaches `u64::MAX`, so the replica never assumes an initial leader.
+        let (members, leader) = (Vec::from([member.id]), member.id);
+        let member = Config { founder: false, epoch: u64::MAX, members, leader, acks: 0, ..member };
+        ManagedConfig { member, generation, durability }
+    }
+
+    /// The node that holds the replica.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.member.id
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Drain {
+    successor: Option<NodeId>,
+    until_ns: u64,
+    reported: bool,
+}
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub struct Managed {
+    member: LeaderFollower,
+    /// The epoch whose members and `acks` are in the member's configuration.
+    configured_epoch: u64,
+    next_hello_ns: u64,
+    /// The replica started empty in this process, so no restart has cost it an entry.
+    started_empty: bool,
+    caught_up: bool,
+    drain: Option<Drain>,
+    /// When the node began to shut down.
+    stopping_ns: Option<u64>,
+    /// The members last reported as caught up. Cleared to force a report.
+    reported_synced: Vec<u64>,
+    idle_beats: u32,
+    stalled_renewals: u32,
+}
+
+impl Protocol for Managed {
+    type Config = ManagedConfig;
+    type Message = Frame<Message>;
+    type Record = Record;
+    type Timer = Timer;
+    type Recovery = Recovering<LeaderFollower, (u64, Durability), Managed>;
+
+    fn begin(
+        config: ManagedConfig,
+        checkpoint: Option<Bytes>,
+        seed: u64,
+    ) -> Result<Self::Recovery, RecoveryError> {
+        let inner = LeaderFollower::begin(config.member, checkpoint, seed)?;
+        Ok(Recovering { inner, settings: (config.generation, config.durability), wrap: Managed::recovered })
+    }
+
+    fn handle(&mut self, input: Input<Self>, context: Context, out: &mut impl Sink<Self>) {
+        let input = match input {
+            Input::Request(Request::Propose { id, .. }) if self.drain.is_some() => {
+                // Early: nothing was written.
+                return out.reply_early(Reply::Refused { id, why: Refusal::NotLeader { leader: None } });
+            }
+            // No other replica can answer better than the leader, so it never says "not yet".
+            Input::Request(Request::Read { id, level: ReadLevel::Session { epoch, index } })
+                if self.member.leads() =>
+            {
+                if self.has_lost(epoch, index) {
+                    // Early: nothing was read.
+                    return out.reply_early(Reply::Refused { id, why: Refusal::Lost });
+                }
+                Input::Request(Request::Read { id, level: ReadLevel::Lease })
+            }
+            Input::Request(request) => Input::Request(request),
+            Input::Message { from, message } => match message.0 {
+                Content::Message { message, .. } => Input::Message { from, message },
+                Content::Signal { epoch, signal } if from == CATALOG => {
+                    return self.on_signal(epoch, signal, context, out);
+                }
+                Content::Signal { .. } => return self.member.counters.refused_contradictions += 1,
+            },
+            Input::Timer(Timer::Heartbeat) => return self.on_heartbeat_timer(context, out),
+            Input::Timer(Timer::Renew) => return self.on_renew_timer(context, out),
+            Input::Durable(lsn) => {
+                if lsn > self.member.disk.durable {
+                    self.stalled_renewals = 0;
+                }
+                Input::Durable(lsn)
+            }
+            Input::Start => Input::Start,
+            Input::Unreachable(node) => Input::Unreachable(node),
+            Input::Snapshot(input) => Input::Snapshot(input),
+            Input::Compact => Input::Compact,
+        };
+        self.step(input, context, out);
+    }
+
+    fn flush(&mut self, context: Context, out: &mut impl Sink<Self>) {
+        let now_ns = context.now_ns;
+        let mut framing = Framing::<Self, _>::new(out, self.is_intact());
+        self.member.flush(context, &mut framing);
+        self.member.announce_commit(now_ns, &mut framing);
+        self.caught_up = self.caught_up || self.member.staleness_ns(now_ns).is_some();
+        if self.member.leading.is_none() {
+            self.drain = None;
+            return self.request_assignment(now_ns, out);
+        }
+        if self.idle_beats > 0 && !self.member.is_idle(now_ns, self.slow_ns()) {
+            if self.idle_beats >= BEATS_BEFORE_IDLE {
+                out.set_timer(Timer::Heartbeat, now_ns + self.member.config.heartbeat_ns());
+            }
+            self.idle_beats = 0;
+        }
+        self.continue_drain(now_ns, out);
+    }
+
+    fn assert_invariants(&self) {
+        self.member.assert_invariants();
+        assert!(
+            self.member.leading.is_none() || self.configured_epoch == self.member.epoch(),
+            "a leader uses its own epoch's configuration"
+        );
+    }
+}
+
+impl Managed {
+    fn recovered(mut member: LeaderFollower, (generation, durability): (u64, Durability)) -> Managed {
+        member.token = generation;
+        member.durability = durability;
+        Managed {
+            started_empty: member.is_outside(),
+            member,
+            configured_epoch: 0,
+            next_hello_ns: 0,
+            caught_up: false,
+            drain: None,
+            stopping_ns: None,
+            reported_synced: Vec::new(),
+            idle_beats: 0,
+            stalled_renewals: 0,
+        }
+    }
+
+    /// The protocol state.
+    #[must_use]
+    pub fn member(&self) -> &LeaderFollower {
+        &self.member
+    }
+
+    /// See [`LeaderFollower::weigh_state`].
+    pub fn weigh_state(&mut self, bytes: u64) {
+        self.member.weigh_state(bytes);
+    }
+
+    /// Whether a proposal would enter the log now, given room in the tail.
+    #[must_use]
+    #[inline]
+    pub fn accepts_writes(&self, now_ns: u64) -> bool {
+        let last_index = self.member.tail.last().index;
+        self.drain.is_none()
+            && self.member.leading.as_ref().is_some_and(|leader| leader.may_append(last_index, now_ns))
+    }
+
+    /// Whether the replica has caught up since it started, and has applied nothing known to be lost.
+    #[must_use]
+    pub fn serves_stale_reads(&self) -> bool {
+        self.caught_up && !self.member.diverged
+    }
+
+    /// Before a shutdown, asks the controller to move leadership away, and checkpoints unlogged entries. Call it until it returns false.
+    pub fn prepare_stop(&mut self, now_ns: u64, out: &mut impl Sink<Self>) -> bool {
+        let unlogged = self.member.durability == Durability::Unlogged;
+        if self.stopping_ns.is_none() {
+            self.member.compact_wanted |= unlogged;
+            self.report(Signal::Stopping, out);
+        }
+        let member = &self.member;
+        // With no leader known, the controller still needs this replica's log position.
+        let transfers = now_ns < *self.stopping_ns.get_or_insert(now_ns) + self.slow_ns()
+            && self.reported_synced.len() > 1
+            && member.leader.is_none_or(|leader| leader == member.config.id);
+        transfers || (unlogged && (member.wants_checkpoint() || member.checkpoint_pending))
+    }
+
+    /// Whether this replica leads and a failover discarded the write with this token.
+    #[must_use]
+    pub fn has_lost(&self, epoch: u64, index: u64) -> bool {
+        self.member.leads()
+            && epoch < self.member.epoch()
+            && self.member.contains(epoch, index) == Some(false)
+    }
+
+    fn is_intact(&self) -> bool {
+        self.started_empty || self.caught_up
+    }
+
+    fn slow_ns(&self) -> u64 {
+        self.member.config.renew_ns() * SLOW_RENEWALS
+    }
+
+    fn step(&mut self, input: Input<LeaderFollower>, context: Context, out: &mut impl Sink<Self>) {
+        let intact = self.is_intact();
+        self.member.handle(input, context, &mut Framing::<Self, _>::new(out, intact));
+    }
+
+    fn report(&self, signal: Signal, out: &mut impl Sink<Self>) {
+        // Early: these signals only affect when the controller seals. It chooses a leader from durable log positions.
+        out.send_early(CATALOG, Frame::signal(self.member.epoch(), signal));
+    }
+
+    fn on_signal(&mut self, epoch: u64, signal: Signal, context: Context, out: &mut impl Sink<Self>) {
+        match signal {
+            Signal::Configure { leader, after: (index, term), members, acks }
+                if epoch >= self.member.epoch() =>
+            {
+                let (leader, members) = (NodeId(leader), members.into_iter().map(NodeId).collect());
+                let config = Config { members, acks, leader, ..self.member.config.clone() };
+                if config.validate().is_err() {
+                    return self.member.counters.refused_contradictions += 1;
+                }
+                if epoch != self.configured_epoch {
+                    (self.member.config, self.configured_epoch, self.drain) = (config, epoch, None);
+                }
+                let message =
+                    Message { epoch, body: Body::Assign { leader, after: Position { index, term } } };
+                self.step(Input::Message { from: CATALOG, message }, context, out);
+                self.reported_synced.clear();
+                self.report_progress(context.now_ns, out);
+            }
+            Signal::Drain { successor } if epoch == self.member.epoch() && self.member.leads() => {
+                let until_ns = context.now_ns + self.slow_ns();
+                self.drain = Some(Drain { successor: successor.map(NodeId), until_ns, reported: false });
+            }
+            _ => self.member.counters.refused_stale += 1,
+        }
+    }
+
+    fn on_heartbeat_timer(&mut self, context: Context, out: &mut impl Sink<Self>) {
+        self.report_progress(context.now_ns, out);
+        self.step(Input::Timer(Timer::Heartbeat), context, out);
+        if self.member.is_idle(context.now_ns, self.slow_ns()) {
+            self.idle_beats = (self.idle_beats + 1).min(BEATS_BEFORE_IDLE);
+            if self.idle_beats == BEATS_BEFORE_IDLE {
+                out.set_timer(Timer::Heartbeat, aligned(context.now_ns, self.slow_ns()));
+            }
+        }
+    }
+
+    fn on_renew_timer(&mut self, context: Context, out: &mut impl Sink<Self>) {
+        if !self.member.leads() {
+            return;
+        }
+        self.stalled_renewals = if self.member.needs_sync() { self.stalled_renewals + 1 } else { 0 };
+        if self.stalled_renewals < DISK_HANG_RENEWALS || self.member.config.members.len() == 1 {
+            self.step(Input::Timer(Timer::Renew), context, out);
+        }
+        if self.stopping_ns.is_some() {
+            self.report(Signal::Stopping, out);
+        }
+        out.set_timer(Timer::Renew, aligned(context.now_ns, self.member.config.renew_ns()));
+    }
+
+    fn report_progress(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
+        let synced = || self.member.synced_members(now_ns, self.slow_ns() * 2).map(|node| node.0);
+        if self.member.leads() && !synced().eq(self.reported_synced.iter().copied()) {
+            self.reported_synced = synced().collect();
+            self.report(Signal::Progress { synced: self.reported_synced.clone() }, out);
+        }
+    }
+
+    /// The controller does not repeat assignments to members it has heard from, so a member that needs one asks.
+    fn request_assignment(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
+        let member = &self.member;
+        if member.leader.is_some() && !member.diverged && self.configured_epoch == member.epoch() {
+            return;
+        }
+        if now_ns >= self.next_hello_ns {
+            self.next_hello_ns = aligned(now_ns, member.config.renew_ns());
+            self.report(Signal::Hello, out);
+        }
+        out.set_timer(Timer::Renew, self.next_hello_ns);
+    }
+
+    fn continue_drain(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
+        self.drain.take_if(|drain| now_ns >= drain.until_ns);
+        let Some(drain) = self.drain.as_mut().filter(|drain| !drain.reported) else { return };
+        let last_index = self.member.tail.last().index;
+        let lags =
+            self.member.matched().any(|(node, index)| Some(node) == drain.successor && index < last_index);
+        if self.member.delivered == last_index && !lags {
+            drain.reported = true;
+            self.report(Signal::Drained, out);
+        }
+    }
+}
