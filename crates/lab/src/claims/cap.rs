@@ -6,13 +6,16 @@
 
 use std::collections::BTreeSet;
 
+use keypact_coordination::raft::Raft;
 use keypact_protocol::{NodeId, ReadLevel};
+use keypact_replication::gossip::Gossip;
 use keypact_simulator::{Kv, KvAnswer, MILLISECOND_NS, SECOND_NS, StateMachine};
 use serde::Serialize;
 
 use super::load::{Aim, Load, Role, Sample, Task};
 use super::peers::{Peer, peers};
 use super::world::{chain, expect, leader_follower, nodes, priced, raft};
+use crate::scenarios::{ChainSeat, LeaderFollowerSeat};
 
 /// Which side of the cut.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -146,13 +149,54 @@ fn row_of(replication: &'static str, side: Side, operation: &'static str, done_n
     }
 }
 
+/// A replica's role, read from its running protocol.
+trait TakesWrites {
+    fn takes_writes(&self) -> bool;
+}
+
+impl TakesWrites for Raft {
+    fn takes_writes(&self) -> bool {
+        self.term_start().is_some()
+    }
+}
+
+impl TakesWrites for ChainSeat {
+    fn takes_writes(&self) -> bool {
+        self.member().orders()
+    }
+}
+
+impl TakesWrites for LeaderFollowerSeat {
+    fn takes_writes(&self) -> bool {
+        self.member().leads()
+    }
+}
+
+impl TakesWrites for Gossip<Peer> {
+    fn takes_writes(&self) -> bool {
+        true
+    }
+}
+
+/// Isolates node 1 until the healing. Panics unless it was the leader or head, and the other side then chose its own.
+macro_rules! isolate_leader {
+    ($world:ident) => {{
+        let isolated = $world.process(NodeId(1)).expect("nobody dies here");
+        assert!(isolated.protocol().takes_writes(), "the cut isolates the leader or head");
+        $world.cut_between(&nodes(1), &nodes(3)[1..]);
+        expect($world.run_until(HEAL_AT_NS));
+        let mut others = (2..=3).filter_map(|node| $world.process(NodeId(node)));
+        assert!(others.any(|process| process.protocol().takes_writes()), "the majority side takes over");
+    }};
+}
+
 /// Cuts unless it is the control, heals, and lets the clients go on for a while; what they saw.
 macro_rules! cut_and_heal {
     ($world:expr, $cut:expr) => {{
         let mut world = $world;
         expect(world.run_until(CUT_AT_NS));
         if $cut {
-            world.cut_between(&nodes(1), &nodes(3)[1..]);
+            isolate_leader!(world);
         } else {
             // Each client may ask on the other side, as it could in any whole cluster.
             world.clients_mut().heal();
@@ -184,7 +228,7 @@ macro_rules! cut_and_rest {
         let mut world = $world;
         expect(world.run_until(CUT_AT_NS));
         if $cut {
-            world.cut_between(&nodes(1), &nodes(3)[1..]);
+            isolate_leader!(world);
         }
         expect(world.run_until(HEAL_AT_NS));
         world.clients_mut().stop();

@@ -173,6 +173,15 @@ impl Load {
         }
     }
 
+    /// Gives each client with a fixed node another one, from its next operation on.
+    pub(super) fn retarget(&mut self, replace: impl Fn(NodeId) -> NodeId) {
+        for client in &mut self.clients {
+            if let Aim::At(node) = &mut client.role.aim {
+                *node = replace(*node);
+            }
+        }
+    }
+
     /// No client begins anything more.
     pub(super) fn stop(&mut self) {
         self.stopped = true;

@@ -90,7 +90,34 @@ pub(super) fn leader_follower(
     begun(World::new(setup, seed))
 }
 
-/// A chain, node 1 its head and the last node its tail, with a small catalog on node `catalog_at`.
+/// The serving members, head first, as the running members see them. Panics unless those agree and all of them serve.
+pub(super) fn chain_order<O: Observer<ProtocolProcess<ChainSeat, Kv>>>(
+    world: &World<ProtocolProcess<ChainSeat, Kv>, Load, O>,
+) -> Vec<NodeId> {
+    let running = nodes(world.swarm().nodes).into_iter().filter_map(|node| world.process(node));
+    let orders: Vec<Vec<NodeId>> = running
+        .map(|process| {
+            let members = process.protocol().member().members().iter();
+            members
+                .filter(|member| member.state == chain::MemberState::Serving)
+                .map(|member| member.node)
+                .collect()
+        })
+        .collect();
+    let is_stable = orders.iter().all(|order| *order == orders[0] && order.len() == orders.len());
+    assert!(is_stable, "the chain is not stable: {orders:?}");
+    orders[0].clone()
+}
+
+/// Runs until the chain has formed, then points clients of node n at the chain's n-th member. Returns the order.
+pub(super) fn aim_by_position(world: &mut ChainWorld) -> Vec<NodeId> {
+    expect(world.run_until(WARM_NS / 2));
+    let order = chain_order(world);
+    world.clients_mut().retarget(|position| order[position.0 as usize - 1]);
+    order
+}
+
+/// A chain with a small catalog on node `catalog_at`. [`chain_order`] tells the roles.
 pub(super) fn chain(swarm: Swarm, catalog_at: NodeId, load: Load, seed: u64) -> ChainWorld {
     chain_watched(swarm, catalog_at, load, (), seed)
 }

@@ -5,7 +5,7 @@ use keypact_simulator::{KvAnswer, MICROSECOND_NS, MILLISECOND_NS};
 
 use crate::claims::finding::{Control, Figure, Finding, Verdict};
 use crate::claims::load::{Aim, Ended, Load, Role, Sample, Task};
-use crate::claims::world::{COUNT_NS, WARM_NS, chain, expect, priced};
+use crate::claims::world::{COUNT_NS, WARM_NS, aim_by_position, chain, chain_order, expect, priced};
 use crate::claims::{Claim, Effort};
 use crate::scenarios::ChainScenario;
 
@@ -36,7 +36,9 @@ fn stale_reads(level: ReadLevel, seed: u64) -> (u64, u64) {
     let writer = Role::new(Aim::Leader, Task::Increment(1)).every(MILLISECOND_NS);
     let readers = [[reader(1); READERS], [reader(2); READERS]].concat();
     let mut world = chain(priced(3), NodeId(1), Load::new([writer].into_iter().chain(readers)), seed);
+    let order = aim_by_position(&mut world);
     expect(world.run_until(WARM_NS + 5 * COUNT_NS));
+    assert_eq!(chain_order(&world), order, "the roles did not change during the measurement");
     let samples = world.clients().samples();
     // The highest value that anybody had been told by then, at the end of each operation; in the order of ends.
     let mut highest = 0;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use keypact_protocol::NodeId;
-use keypact_replication::chain::{Body, MemberState, Message};
+use keypact_replication::chain::{Body, Message};
 use keypact_simulator::{Kv, Loss, MILLISECOND_NS, Observer, ProtocolProcess, SECOND_NS, Violation};
 
 use crate::claims::finding::{Control, Figure, Finding, Verdict, median};
 use crate::claims::load::{Aim, Load, Role, Sample, Task};
-use crate::claims::world::{chain_watched, expect, priced};
+use crate::claims::world::{chain_order, chain_watched, expect, priced};
 use crate::claims::{Claim, Effort};
 use crate::scenarios::ChainSeat;
 
@@ -69,19 +69,22 @@ struct Change {
 }
 
 fn change(at_rest: bool, seed: u64) -> Change {
-    let head = NodeId(1);
+    let catalog_at = NodeId(3);
     let writer = Role::new(Aim::Leader, Task::Append).every(2 * MILLISECOND_NS).timeout(50 * MILLISECOND_NS);
-    let mut world = chain_watched(priced(MEMBERS), NodeId(3), Load::new([writer; 5]), Tap::default(), seed);
+    let mut world = chain_watched(priced(MEMBERS), catalog_at, Load::new([writer; 5]), Tap::default(), seed);
     expect(world.run_until(CHANGE_AT_NS - SECOND_NS / 2));
     if at_rest {
         world.clients_mut().stop();
     }
     expect(world.run_until(CHANGE_AT_NS));
+    let mut order = chain_order(&world);
+    let head = order[0];
+    assert_ne!(head, catalog_at, "the catalog survives");
     expect(world.kill(head, Loss::Nothing));
     expect(world.revive(head));
     expect(world.run_until(END_NS));
-    let back = world.process(head).map(|process| process.protocol().member().state());
-    assert!(back == Some(MemberState::Serving), "the old head serves again, seed {seed}: {back:?}");
+    order.rotate_left(1);
+    assert_eq!(chain_order(&world), order, "the old head is now the tail, seed {seed}");
     let tap = world.observer();
     let sum = |bytes: &BTreeMap<NodeId, u64>, counts: &dyn Fn(NodeId) -> bool| {
         bytes.iter().filter(|(node, _)| counts(**node)).map(|(_, bytes)| *bytes).sum::<u64>() as f64

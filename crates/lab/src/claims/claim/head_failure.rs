@@ -5,7 +5,7 @@ use keypact_simulator::{Loss, MILLISECOND_NS, SECOND_NS};
 
 use crate::claims::finding::{Control, Figure, Finding, Verdict, median};
 use crate::claims::load::{Aim, Load, Role, Sample, Task};
-use crate::claims::world::{CHAIN_LEASE_NS, chain, expect, priced};
+use crate::claims::world::{CHAIN_LEASE_NS, chain, chain_order, expect, priced};
 use crate::claims::{Claim, Effort};
 
 pub(in crate::claims) const CLAIM: Claim = Claim {
@@ -34,22 +34,28 @@ fn longest_gap_ms(samples: &[Sample]) -> f64 {
     longest_ns as f64 / 1e6
 }
 
-fn gap_ms(killed: Option<u64>, seed: u64) -> f64 {
+/// `killed` is a position in the chain; the head is 0.
+fn gap_ms(killed: Option<usize>, seed: u64) -> f64 {
     let writer = Role::new(Aim::Leader, Task::Append).every(2 * MILLISECOND_NS).timeout(50 * MILLISECOND_NS);
     // The catalog lives on, as it would with a quorum of its own: it is never on the node that is killed.
-    let mut world = chain(priced(4), NodeId(3), Load::new([writer; 5]), seed);
+    let catalog_at = NodeId(3);
+    let mut world = chain(priced(4), catalog_at, Load::new([writer; 5]), seed);
     expect(world.run_until(KILLED_AT_NS));
-    if let Some(node) = killed {
-        expect(world.kill(NodeId(node), Loss::Nothing));
+    let mut order = chain_order(&world);
+    if let Some(position) = killed {
+        let victim = order.remove(position);
+        assert_ne!(victim, catalog_at, "the catalog survives");
+        expect(world.kill(victim, Loss::Nothing));
     }
     expect(world.run_until(END_NS));
+    assert_eq!(chain_order(&world), order, "exactly the member at that position left, seed {seed}");
     longest_gap_ms(world.clients().samples())
 }
 
 fn measure(effort: Effort) -> Finding {
     let gap =
-        |killed: Option<u64>| median(&effort.seeds().map(|seed| gap_ms(killed, seed)).collect::<Vec<_>>());
-    let (head, middle, tail, none) = (gap(Some(1)), gap(Some(2)), gap(Some(4)), gap(None));
+        |killed: Option<usize>| median(&effort.seeds().map(|seed| gap_ms(killed, seed)).collect::<Vec<_>>());
+    let (head, middle, tail, none) = (gap(Some(0)), gap(Some(1)), gap(Some(3)), gap(None));
     let waits = |gap_ms: f64| gap_ms > CHAIN_LEASE_NS as f64 / 1e6 / 2.0;
     Finding {
         verdict: Verdict::of(waits(head)),

@@ -4,7 +4,9 @@ use keypact_protocol::{NodeId, ReadLevel};
 
 use crate::claims::finding::{Control, Figure, Finding, Line, Plot, Verdict, median};
 use crate::claims::load::{Aim, Load, Role, Task};
-use crate::claims::world::{COUNT_NS, WARM_NS, chain, expect, per_second, priced};
+use crate::claims::world::{
+    COUNT_NS, WARM_NS, aim_by_position, chain, chain_order, expect, per_second, priced,
+};
 use crate::claims::{Claim, Effort};
 
 pub(in crate::claims) const CLAIM: Claim = Claim {
@@ -30,7 +32,9 @@ fn reads_per_s(length: usize, seed: u64, spread: bool, key: u16) -> f64 {
         roles.extend([Role::new(Aim::At(node), Task::Read(key, ReadLevel::Linearizable)); READERS]);
     }
     let mut world = chain(priced(length), NodeId(1), Load::new(roles), seed);
+    let order = aim_by_position(&mut world);
     expect(world.run_until(WARM_NS + COUNT_NS));
+    assert_eq!(chain_order(&world), order, "the roles did not change during the measurement");
     per_second(world.clients().samples(), |client| client >= WRITERS)
 }
 
