@@ -1,67 +1,67 @@
 //! One whole node: catalog, routing, replicas.
 //!
-//! A [`Node`] drives protocols and is driven by a server (sockets, disks) or by the simulator. It takes one [`NodeInput`] at a time and writes
-//! what shall happen to an [`Outside`]; it has no clock, socket, thread or file of its own (`clippy.toml` holds it to that).
+//! A [`Node`] is deterministic and has no clock, socket, thread or file (`clippy.toml` enforces that). A driver, either the server or the
+//! simulator, builds it with [`NodeRecovery`], gives it batches of [`Event`]s, and carries out its requests through [`NodeIo`].
 //!
-//! The way of a `SET`, in the order of the files:
+//! | module | job |
+//! |---|---|
+//! | `session` | connection state: `SELECT`, `MULTI`, blocking commands, scripts, subscriptions |
+//! | `router` | key to group to node; ordering, forwarding, fan-out, deadlines |
+//! | `replica` | one group's protocol and data |
+//! | `groups` | which replicas exist here, and their share of the log |
+//! | `catalog`, `controller` | which keyspaces exist and where; failover, moves, splits |
+//! | `wire`, `peers` | frames between nodes; liveness and versions |
 //!
-//! 1. [`Node::handle`] (`node.rs`) takes the command of a client's connection;
-//! 2. `session.rs` gives it its place in that connection's numbered stream, `routing.rs` decides: here, or forward to the leader;
-//! 3. `replica.rs` proposes it to the partition's group, whose messages and log records leave through its gate (`scope.rs`);
-//! 4. once the group commits, `replica.rs` applies it to the data, and `answers.rs` gives the reply to the connection, or to the node that
-//!    forwarded it.
-//!
-//! How nodes come and go is told in `members.rs`.
-//!
-//! Invariant: a reply "applied" leaves only after the command was delivered by its group; "not applied" only if it never entered a log.
+//! Invariant: a write is acknowledged only after its group committed it, and reported as not applied only if it had no effect. Every other
+//! outcome is `UNCERTAIN`.
 
-mod answers;
+mod api;
 mod catalog;
-mod checkpoint;
-mod clocks;
-mod config;
-mod idle;
-mod leaving;
-mod listing;
+mod compat;
+mod controller;
+mod data_plane;
+mod env;
+mod errors;
+mod groups;
 mod members;
 mod node;
-mod outside;
-mod peer;
-mod pending;
+mod peers;
 mod recovery;
-mod remote;
 mod replica;
 mod roster;
-mod routing;
-mod scope;
+mod router;
+mod services;
 mod session;
-mod status;
-mod sweep;
 mod timers;
-mod value;
+mod wire;
 
+pub use api::config::{ConfigError, Member, NodeConfig, Reads};
+pub use api::event::{Event, SessionId};
+pub use api::io::{LogEvent, LogLevel, NodeIo, Traffic};
+pub use api::options::{CLUSTER_VERSION, NodeOptions};
+pub use api::status::{
+    Counters, GoneStatus, GroupStatus, NodeStatus, PeerReport, ReplicaReport, Role, SeatStatus, Status,
+};
 pub use catalog::{
     CLUSTER_NODES_MAX, Catalog, CatalogCommand, Durability, Eviction, KeyOrdering, Keyspace, Location,
     Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
-pub use config::{ConfigError, Member, NodeConfig, Reads};
+pub use compat::{GROUPS, NodeInput, Outside};
 pub use members::{Order, OrderRefusal};
 pub use node::Node;
-pub use outside::{NodeInput, Outside, SessionId, Traffic};
-pub use peer::{Forward, ForwardReply, PeerMessage, Resolution};
 pub use recovery::{NodeRecovery, StartError};
-pub use replica::Counters;
 pub use roster::{GONE_MAX, NODES_MAX, Roster};
-pub use status::{GoneStatus, GroupStatus, NodeStatus, Role, SeatStatus, Status};
+pub use wire::PeerFrame;
+pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 
 use keypact_protocol::GroupId;
 
+/// The id under which the list of local replicas is stored as a checkpoint. It is not a group.
+pub const MANIFEST: GroupId = GroupId(0);
 /// The group that holds the catalog.
 pub const CATALOG: GroupId = GroupId(1);
-/// The group of keyspace `default`'s one partition.
+/// The group of keyspace `default`, unless the cluster was founded with another policy for it.
 pub const DEFAULT: GroupId = GroupId(2);
-/// All groups of a node, for now.
-pub const GROUPS: [GroupId; 2] = [CATALOG, DEFAULT];
 
 #[cfg(test)]
 mod tests;

@@ -1,21 +1,22 @@
-//! How a node comes to be: from its settings and what its disk kept.
+//! Builds a node from its settings, checkpoints and log.
 
-use bytes::Bytes;
 use core::fmt;
-
-use keypact_coordination::raft::{self, Raft};
-use keypact_data::{Loader, Partition};
-use keypact_log::Kind;
-use keypact_protocol::{
-    Gate, GroupId, Incarnation, Lsn, NodeId, Plant, Protocol, Recover, RecoveryError, Wire, planted,
-};
 use std::collections::BTreeMap;
 
-use crate::catalog::{Catalog, CatalogCommand};
-use crate::config::{ConfigError, NodeConfig};
-use crate::node::Node;
-use crate::replica::{Machine, Replica};
-use crate::{CATALOG, GROUPS, Member};
+use bytes::Bytes;
+use keypact_coordination::raft;
+use keypact_data::Partition;
+use keypact_log::Kind;
+use keypact_protocol::{GroupId, Incarnation, Lsn, Recover, RecoveryError, Wire};
+
+use crate::env::Shared;
+use crate::groups::Groups;
+use crate::groups::lifecycle::{Lifecycle, group_seed};
+use crate::groups::manifest::Manifest;
+use crate::replica::adapter::{Recovering, Setup};
+use crate::replica::snapshots::{Loaded, StateLoader};
+use crate::replica::{self, Replica};
+use crate::{CATALOG, Catalog, ConfigError, MANIFEST, Member, Node, NodeOptions, Roster, catalog};
 
 /// Why a node can't start. Nothing was written.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,220 +54,245 @@ impl fmt::Display for StartError {
 
 impl core::error::Error for StartError {}
 
-enum State {
-    Nothing,
-    Catalog(Option<Catalog>),
-    Loading(Box<Loader>),
-    Ready(Machine),
+const UNKNOWN_GROUP: &str =
+    "the group is not known to this version, or the manifest (the checkpoint of group 0) is missing";
+
+enum Protocol {
+    /// Group 1 or 2, configured by the node's settings.
+    Founding(Box<raft::Recovering>),
+    Described(Box<dyn Recovering>),
 }
 
+#[derive(Default)]
 struct GroupRecovery {
     meta: Option<Bytes>,
-    state: State,
-    raft: Option<<Raft as Protocol>::Recovery>,
+    loader: Option<StateLoader>,
+    partition: Option<Box<Partition>>,
+    protocol: Option<Protocol>,
 }
 
-/// Builds a node: for each group its checkpoint, if there is one; then all log records in order; then [`NodeRecovery::finish`].
+/// Builds a node. Give it each group's checkpoint in order of group id, then all log records in order, then call [`NodeRecovery::finish`].
 pub struct NodeRecovery {
-    config: NodeConfig,
+    options: NodeOptions,
     seed: u64,
+    manifest: Manifest,
+    /// The catalog stored with the manifest, which describes every listed group.
+    described: Catalog,
+    /// The catalog in the checkpoint of its own group.
+    checkpointed: Catalog,
     groups: BTreeMap<GroupId, GroupRecovery>,
-    /// Nodes that the catalog's log speaks of, whether or not its entries are known to be committed: where to find who can tell.
-    heard_of: BTreeMap<u64, Member>,
+    /// Dropped groups that still have a checkpoint.
+    orphans: Vec<GroupId>,
+    /// Nodes named in the catalog's log, committed or not. One of them may be the leader by now.
+    mentioned: BTreeMap<u64, Member>,
 }
+
+// Recovery owns its protocols and shares no state with its caller.
+impl core::panic::UnwindSafe for NodeRecovery {}
 
 impl fmt::Debug for NodeRecovery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "NodeRecovery of {}", self.config.id)
+        write!(f, "NodeRecovery of {}", self.options.config.id)
     }
 }
 
 impl NodeRecovery {
-    /// Begins. All randomness of this life comes from `seed`, which must differ in every life.
+    /// Begins recovery. All of the node's randomness comes from `seed`, which must differ in every boot.
     ///
     /// # Errors
-    /// [`StartError::Config`] if the settings don't fit together.
-    pub fn begin(config: NodeConfig, seed: u64) -> Result<NodeRecovery, StartError> {
-        config.validate().map_err(StartError::Config)?;
-        let groups = GROUPS
-            .into_iter()
-            .map(|group| (group, GroupRecovery { meta: None, state: State::Nothing, raft: None }))
-            .collect();
-        Ok(NodeRecovery { config, seed, groups, heard_of: BTreeMap::new() })
+    /// [`StartError::Config`] if the settings are inconsistent.
+    pub fn begin_with(options: NodeOptions, seed: u64) -> Result<NodeRecovery, StartError> {
+        options.validate().map_err(StartError::Config)?;
+        Ok(NodeRecovery {
+            manifest: Manifest::founding(options.config.incarnation),
+            options,
+            seed,
+            described: Catalog::default(),
+            checkpointed: Catalog::default(),
+            groups: BTreeMap::new(),
+            orphans: Vec::new(),
+            mentioned: BTreeMap::new(),
+        })
     }
 
-    /// A group's newest checkpoint, whose chunks follow. Checkpoints come before all records.
+    /// Begins a group's newest checkpoint, whose chunks follow.
     ///
     /// # Errors
-    /// [`StartError::Checkpoint`] for a group that this version does not know, or a second checkpoint.
+    /// [`StartError::Checkpoint`] for an unknown group, or a checkpoint out of order.
     pub fn checkpoint(&mut self, group: GroupId, meta: Bytes) -> Result<(), StartError> {
-        let recovery = self.group(group)?;
-        if recovery.meta.is_some() || recovery.raft.is_some() {
-            return Err(StartError::Checkpoint {
-                group,
-                what: String::from("it comes twice, or after records"),
-            });
+        let bad = |what: &str| StartError::Checkpoint { group, what: what.to_owned() };
+        if self.groups.contains_key(&group) || (group == MANIFEST && !self.groups.is_empty()) {
+            return Err(bad("it comes twice, or after records"));
         }
-        recovery.meta = Some(meta);
-        recovery.state =
-            if group == CATALOG { State::Catalog(None) } else { State::Loading(Box::new(Loader::new())) };
-        Ok(())
-    }
-
-    /// The next chunk of the group's checkpoint.
-    ///
-    /// # Errors
-    /// [`StartError::Checkpoint`] if it can't be understood.
-    pub fn checkpoint_chunk(&mut self, group: GroupId, chunk: Bytes) -> Result<(), StartError> {
-        let bad = |what: String| StartError::Checkpoint { group, what };
-        match &mut self.group(group)?.state {
-            State::Catalog(catalog) => {
-                *catalog = Some(Catalog::from_chunk(&chunk).map_err(|error| bad(error.to_string()))?);
-            }
-            State::Loading(loader) => loader.chunk(chunk).map_err(|error| bad(error.to_string()))?,
-            State::Nothing | State::Ready(_) => {
-                return Err(bad(String::from("a chunk comes outside a checkpoint")));
-            }
-        }
-        Ok(())
-    }
-
-    /// The group's checkpoint is complete.
-    ///
-    /// # Errors
-    /// [`StartError::Checkpoint`] if it is not.
-    pub fn checkpoint_end(&mut self, group: GroupId) -> Result<(), StartError> {
-        let bad = |what: String| StartError::Checkpoint { group, what };
-        let recovery = self.group(group)?;
-        recovery.state = match core::mem::replace(&mut recovery.state, State::Nothing) {
-            State::Catalog(Some(catalog)) => State::Ready(Machine::Catalog(catalog)),
-            State::Loading(loader) => {
-                let partition = loader.finish().map_err(|error| bad(error.to_string()))?;
-                State::Ready(Machine::Data(Box::new(partition)))
-            }
-            _ => return Err(bad(String::from("it ends before it is complete"))),
+        let loader = if group == MANIFEST && self.options.highest_version >= 2 {
+            self.manifest = Manifest::decode(&meta).ok_or_else(|| bad("the manifest cannot be decoded"))?;
+            Some(StateLoader::new(CATALOG))
+        } else if self.manifest.was_dropped(group) {
+            self.orphans.push(group);
+            return Ok(());
+        } else {
+            self.manifest.entry(group).ok_or_else(|| bad(UNKNOWN_GROUP))?;
+            (!self.keeps_own_state(group)).then(|| StateLoader::new(group))
         };
+        self.groups.insert(group, GroupRecovery { meta: Some(meta), loader, ..GroupRecovery::default() });
         Ok(())
     }
 
-    /// The next log record.
+    fn keeps_own_state(&self, group: GroupId) -> bool {
+        self.described.group(group).is_some_and(replica::keeps_own_state)
+    }
+
+    /// Takes the next chunk of the group's checkpoint.
     ///
     /// # Errors
-    /// [`StartError`] if it can't be understood or contradicts what came before.
+    /// [`StartError::Checkpoint`] if it cannot be decoded.
+    pub fn checkpoint_chunk(&mut self, group: GroupId, chunk: Bytes) -> Result<(), StartError> {
+        let result =
+            if let Some(loader) = self.groups.get_mut(&group).and_then(|recovery| recovery.loader.as_mut()) {
+                loader.chunk(chunk)
+            } else if self.manifest.was_dropped(group) {
+                Ok(())
+            } else if self.keeps_own_state(group)
+                && let Protocol::Described(protocol) = self.protocol(group)?
+            {
+                protocol.chunk(chunk)
+            } else {
+                Err(String::from("a chunk comes outside a checkpoint"))
+            };
+        result.map_err(|what| StartError::Checkpoint { group, what })
+    }
+
+    /// Ends the group's checkpoint.
+    ///
+    /// # Errors
+    /// [`StartError::Checkpoint`] if it is incomplete.
+    pub fn checkpoint_end(&mut self, group: GroupId) -> Result<(), StartError> {
+        if self.manifest.was_dropped(group) || self.keeps_own_state(group) {
+            return Ok(());
+        }
+        let bad = |what: String| StartError::Checkpoint { group, what };
+        let loader = self.groups.get_mut(&group).and_then(|recovery| recovery.loader.take());
+        match loader.ok_or_else(|| bad(String::from("it ends before it begins")))?.finish().map_err(bad)? {
+            Loaded::Catalog(catalog) if group == MANIFEST => self.described = *catalog,
+            Loaded::Catalog(catalog) => self.checkpointed = *catalog,
+            Loaded::Data(partition) => self.groups.entry(group).or_default().partition = Some(partition),
+        }
+        Ok(())
+    }
+
+    /// Takes the next log record.
+    ///
+    /// # Errors
+    /// [`StartError`] if it cannot be decoded or contradicts earlier ones.
     pub fn replay(&mut self, lsn: Lsn, group: GroupId, body: Bytes) -> Result<(), StartError> {
         let bad = |what: String| StartError::Record { lsn, what };
-        if !self.groups.contains_key(&group) {
-            return Err(bad(format!("group {group} is not known to this version")));
+        match self.manifest.entry(group) {
+            Some(entry) if entry.is_founding || lsn.0 > entry.start_lsn => {}
+            None if !self.manifest.was_dropped(group) => {
+                return Err(bad(format!("{group}: {UNKNOWN_GROUP}")));
+            }
+            // The record belongs to a replica that was dropped.
+            _ => return Ok(()),
         }
-        let record = raft::Record::decode(body).map_err(|error| bad(error.to_string()))?;
         if group == CATALOG
-            && let raft::Record::Entry(entry) = &record
+            && let Ok(raft::Record::Entry(entry)) = raft::Record::decode(body.clone())
             && entry.header().kind == Kind::Command
         {
-            self.hear_of_members(CatalogCommand::decode(&entry.command()).ok());
+            catalog::members_in_entry(&entry.command(), &mut self.mentioned);
         }
-        self.raft(group)?.replay(lsn, record).map_err(StartError::Recovery)
+        match self.protocol(group)? {
+            Protocol::Described(protocol) => protocol.replay(lsn, body).map_err(bad),
+            Protocol::Founding(raft) => {
+                let record = raft::Record::decode(body).map_err(|error| bad(error.to_string()))?;
+                Recover::replay(&mut **raft, lsn, record).map_err(StartError::Recovery)
+            }
+        }
     }
 
     /// Ends recovery. The log is durable up to `durable`.
     ///
     /// # Errors
-    /// [`StartError`] if a checkpoint is not complete.
+    /// [`StartError`] if a checkpoint is incomplete, or the log is shorter than the manifest says.
     pub fn finish(mut self, durable: Lsn) -> Result<Node, StartError> {
-        let mut replicas = Vec::new();
-        for group in GROUPS {
-            self.raft(group)?;
-            let recovery = self.groups.remove(&group).expect("all groups were there from the start");
-            let machine = match recovery.state {
-                State::Ready(machine) => machine,
-                State::Nothing if group == CATALOG => Machine::Catalog(Catalog::default()),
-                State::Nothing => Machine::Data(Box::new(Partition::new(self.config.hash_key))),
-                State::Catalog(_) | State::Loading(_) => {
-                    return Err(StartError::Checkpoint { group, what: String::from("it is not complete") });
-                }
+        if let Some((&group, _)) = self.groups.iter().find(|(_, recovery)| recovery.loader.is_some()) {
+            return Err(StartError::Checkpoint { group, what: String::from("it is not complete") });
+        }
+        let mut groups = Groups::new(durable, self.options.log_segment_bytes);
+        for (group, entry) in self.manifest.clone().entries() {
+            let start_lsn = Lsn(entry.start_lsn);
+            if start_lsn > durable {
+                return Err(StartError::Record {
+                    lsn: start_lsn,
+                    what: String::from("the log ends before this synced record"),
+                });
+            }
+            self.protocol(group)?;
+            let GroupRecovery { protocol, partition, .. } = self.groups.remove(&group).unwrap_or_default();
+            let protocol: Box<dyn Recovering> = match protocol.expect("it was just begun") {
+                Protocol::Founding(raft) => raft,
+                Protocol::Described(protocol) => protocol,
             };
-            let raft = recovery.raft.expect("just begun").finish();
-            replicas.push(Replica {
+            let adapter = protocol.finish(durable).map_err(|what| StartError::Checkpoint { group, what })?;
+            let config = &self.options.config;
+            let partition =
+                partition.or_else(|| replica::empty_partition(group, self.described.group(group), config));
+            groups.insert(Replica::new(
                 group,
-                had_index: raft.last().index,
-                raft,
-                gate: Gate::new(durable),
-                machine,
-                touched: false,
-                needs_from: Lsn::ZERO,
-                checkpoint: None,
-                install: None,
-                stale_first_chunks: 0,
+                Incarnation(entry.generation),
+                start_lsn,
+                adapter,
+                partition,
+                config,
+            ));
+        }
+        let lifecycle = Lifecycle::new(self.manifest, self.described.revision(), &self.orphans);
+        let mut catalog = self.described;
+        catalog.adopt(self.checkpointed);
+        let roster = initial_roster(&self.options, &catalog, self.mentioned);
+        Ok(Node::new(Shared::new(self.options, self.seed, catalog, roster), groups, lifecycle))
+    }
+
+    fn protocol(&mut self, group: GroupId) -> Result<&mut Protocol, StartError> {
+        let recovery = self.groups.entry(group).or_default();
+        if recovery.protocol.is_none() {
+            let bad = |what: String| StartError::Checkpoint { group, what };
+            let entry = self.manifest.entry(group).ok_or_else(|| bad(UNKNOWN_GROUP.to_owned()))?;
+            let (options, meta, seed) = (&self.options, recovery.meta.clone(), group_seed(self.seed, group));
+            recovery.protocol = Some(if entry.is_founding {
+                let raft = replica::raft::begin_founding(&options.config, meta, seed)
+                    .map_err(StartError::Recovery)?;
+                Protocol::Founding(Box::new(raft))
+            } else {
+                let descriptor = self
+                    .described
+                    .group(group)
+                    .ok_or_else(|| bad(String::from("the manifest does not describe the group")))?;
+                let setup = Setup {
+                    options,
+                    group,
+                    descriptor,
+                    generation: Incarnation(entry.generation),
+                    seed,
+                    is_new: false,
+                };
+                Protocol::Described(replica::begin(&setup, meta).map_err(bad)?)
             });
         }
-        let life = self.seed;
-        let mut node = Node::new(self.config, replicas, life, durable);
-        node.hear_of(self.heard_of.into_values());
-        Ok(node)
-    }
-
-    fn hear_of_members(&mut self, command: Option<CatalogCommand>) {
-        match command {
-            Some(CatalogCommand::Found { nodes, .. }) => {
-                self.heard_of.extend(nodes.into_iter().map(|member| (member.id, member)));
-            }
-            Some(CatalogCommand::Admit { member }) => {
-                self.heard_of.insert(member.id, member);
-            }
-            // Its removal may yet be replaced by another entry; but then others know where it is.
-            Some(CatalogCommand::Dismiss { node, .. }) => {
-                self.heard_of.remove(&node);
-            }
-            None => {}
-        }
-    }
-
-    fn group(&mut self, group: GroupId) -> Result<&mut GroupRecovery, StartError> {
-        let unknown =
-            StartError::Checkpoint { group, what: String::from("the group is not known to this version") };
-        self.groups.get_mut(&group).ok_or(unknown)
-    }
-
-    fn raft(&mut self, group: GroupId) -> Result<&mut <Raft as Protocol>::Recovery, StartError> {
-        // Each group draws from a seed of its own, or all would ask for votes at the same moments.
-        let seed = self.seed ^ group.0.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        let config = group_config(&self.config);
-        let recovery = self.group(group)?;
-        if recovery.raft.is_none() {
-            let begun = Raft::begin(config, recovery.meta.clone(), seed).map_err(StartError::Recovery)?;
-            recovery.raft = Some(begun);
-        }
-        Ok(recovery.raft.as_mut().expect("just begun"))
+        Ok(recovery.protocol.as_mut().expect("it was just begun"))
     }
 }
 
-/// Small appends wait so long for company while one is unanswered: `docs/decisions/0018-fewer-calls-for-many-clients.md`.
-const GATHER_US: u64 = 1_000;
-/// And so long for a peer whose answer no commit needs.
-const SPARE_US: u64 = 8_000;
-
-/// In a spare peer's eight milliseconds, values of a kilobyte grow to several hundred. Entries that wait are sent when they are half of this.
-const APPEND_BYTES: usize = 768 << 10;
-
-/// The settings of a node's Raft groups.
-pub(crate) fn group_config(node: &NodeConfig) -> raft::Config {
-    // Who joins learns from a leader who the members are, and has no vote before that.
-    let forgets_loss = planted(Plant::LostFolderFounds) && node.incarnation > Incarnation(1);
-    let founders = node.members.iter().filter(|_| node.founder || forgets_loss);
-    let life = |m: &Member| Incarnation(if forgets_loss { 1 } else { m.incarnation });
-    let members = founders.map(|m| (NodeId(m.id), life(m))).collect();
-    let mut config = raft::Config::new(node.id, members);
-    config.incarnation = if forgets_loss { Incarnation(1) } else { node.incarnation };
-    config.heartbeat_ms = node.heartbeat_ms;
-    config.election_timeout_ms = node.election_timeout_ms;
-    config.election_jitter_ms = node.election_jitter_ms;
-    config.drift_bound_ppm = node.drift_bound_ppm;
-    config.disk_hang_ms = node.disk_hang_ms;
-    config.tail_limit_bytes = node.tail_limit_bytes;
-    config.checkpoint_after_bytes = node.checkpoint_after_bytes;
-    config.max_append_bytes = APPEND_BYTES;
-    config.gather_us = GATHER_US;
-    config.spare_us = SPARE_US;
-    config.max_command_bytes = node.value_limit_bytes.saturating_add(64 * 1024);
-    config
+/// The members named by the settings, the catalog and its log. A joining node does not count itself until the catalog does.
+fn initial_roster(options: &NodeOptions, catalog: &Catalog, mentioned: BTreeMap<u64, Member>) -> Roster {
+    let config = &options.config;
+    let configured = config.members.iter().filter(|member| config.founder || member.node_id() != config.id);
+    let mut roster = Roster::of(configured.cloned().collect());
+    roster.merge(catalog.roster());
+    let nodes_max = if options.format >= 2 { catalog::CLUSTER_NODES_MAX } else { crate::NODES_MAX };
+    for member in mentioned.into_values().filter(|member| member.node_id() != config.id) {
+        if roster.nodes().len() < 2 * nodes_max {
+            roster.admit(&member);
+        }
+    }
+    roster
 }

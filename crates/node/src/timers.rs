@@ -2,25 +2,38 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keypact_coordination::raft;
+use keypact_protocol::GroupId;
+
+use crate::services::Module;
 
 /// Whose timer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum TimerKey {
-    /// A replica's, by its place in the node.
-    Replica(usize, raft::Timer),
-    /// The node's own look at what waits too long.
+    Replica(GroupId, ReplicaTimer),
+    /// A timer of the session module or the controller, with its tag.
+    Module(Module, u64),
+    /// Deadlines and retries of client commands.
     Sweep,
-    /// The node's own look at other nodes' streams.
-    SweepRemotes,
-    /// A key's deadline.
-    Expiry,
-    /// There is memory to be freed.
+    /// Removal of idle inbound streams.
+    SweepInbound,
+    /// Node-level heartbeats.
+    Ping,
+    /// Records of keyspaces with relaxed durability are due for a sync.
+    LazySync,
+    /// Freeing the data of dropped replicas.
     Free,
-    /// Keys are being listed.
-    List,
-    /// The look at who belongs to the cluster.
-    Members,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum ReplicaTimer {
+    /// The earliest of the protocol's timers.
+    Protocol,
+    /// The adapter's own timer.
+    Adapter,
+    /// A key's expiry time.
+    Expiry,
+    /// Incremental work: listing, hashing, freeing.
+    Background,
 }
 
 /// Timers that are set. Setting one replaces its earlier setting. O(log n) each.
@@ -45,9 +58,11 @@ impl Timers {
         self.at_ns.contains_key(&key)
     }
 
-    /// When it is due, if it is set.
-    pub(crate) fn at_ns(&self, key: TimerKey) -> Option<u64> {
-        self.at_ns.get(&key).copied()
+    /// Sets the timer unless it is already due sooner.
+    pub(crate) fn set_no_later(&mut self, key: TimerKey, at_ns: u64) {
+        if self.at_ns.get(&key).is_none_or(|due_ns| *due_ns > at_ns) {
+            self.set(key, at_ns);
+        }
     }
 
     pub(crate) fn cancel(&mut self, key: TimerKey) {

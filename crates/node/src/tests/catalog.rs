@@ -1,15 +1,10 @@
 //! Guards the catalog: written once, equal on all nodes, whatever leaders come and go.
 
 use super::cluster::{Cluster, Fate};
-use crate::node::CATALOG_AT;
-use crate::replica::Machine;
 use crate::{CATALOG, Catalog, CatalogCommand, Keyspace, Reads};
 
 fn catalog(cluster: &Cluster, id: u64) -> &Catalog {
-    match &cluster.nodes[&id].replicas[CATALOG_AT].machine {
-        Machine::Catalog(catalog) => catalog,
-        Machine::Data(_) => panic!("the catalog has the first place"),
-    }
+    cluster.nodes[&id].catalog()
 }
 
 #[test]
@@ -22,7 +17,11 @@ fn it_is_founded_once_and_equal_on_all() {
         assert_eq!(catalog(&cluster, id).keyspaces()[0].reads, "read-index");
     }
     let founded_at = catalog(&cluster, 1).applied_index();
-    let leader = cluster.nodes.keys().copied().find(|id| cluster.nodes[id].replicas[CATALOG_AT].leads());
+    let leader = cluster
+        .nodes
+        .keys()
+        .copied()
+        .find(|id| cluster.nodes[id].plane().groups.get(CATALOG).is_some_and(|replica| replica.leads()));
     let leader = leader.expect("someone leads the catalog");
     cluster.network(
         move |packet| {

@@ -167,7 +167,10 @@ fn a_bad_chunk_fails_the_install_and_no_more() {
         let before = state(&cluster, lagging);
         cluster.deliver(packet);
         assert_eq!(state(&cluster, lagging), before);
-        assert!(cluster.nodes[&lagging].replicas[1].install.is_none(), "given up");
+        assert!(
+            !cluster.nodes[&lagging].plane().groups.get(DEFAULT).expect("it is hosted").is_installing(),
+            "given up"
+        );
         cluster.waiting.clear();
         cluster.network_heals();
         cluster.until(|cluster| state(cluster, lagging) == state(cluster, leader));
@@ -220,7 +223,10 @@ fn a_late_answer_of_an_abandoned_snapshot_installs_nothing() {
     cluster.deliver(beginning_of_an_earlier(&second, 1));
     cluster.deliver(second);
     cluster.input(lagging, NodeInput::IncomingTaken { group: DEFAULT, chunk: 0 });
-    assert!(cluster.nodes[&lagging].replicas[1].install.is_some(), "the second is under way");
+    assert!(
+        cluster.nodes[&lagging].plane().groups.get(DEFAULT).expect("it is hosted").is_installing(),
+        "the second is under way"
+    );
     assert_eq!(cluster.nodes[&lagging].counters().snapshots_installed, 0, "the answer was about the first");
     cluster.input(lagging, NodeInput::IncomingTaken { group: DEFAULT, chunk: 0 });
     assert_eq!(cluster.nodes[&lagging].counters().snapshots_installed, 1);
@@ -243,7 +249,10 @@ fn snapshots_that_begin_anew_are_few_while_the_disk_hangs() {
     cluster.network_heals();
     cluster.until(|cluster| state(cluster, lagging) == state(cluster, leader));
     assert_eq!(cluster.nodes[&lagging].counters().snapshots_installed, 1);
-    assert_eq!(cluster.nodes[&lagging].replicas[1].stale_first_chunks, 0);
+    assert_eq!(
+        cluster.nodes[&lagging].plane().groups.get(DEFAULT).expect("it is hosted").abandoned_writes(),
+        0
+    );
 }
 
 /// Answers about groups and checkpoints that are not there are passed over.

@@ -4,8 +4,8 @@
 use keypact_protocol::NodeId;
 
 use super::cluster::{Asked, Cluster, Fate, Packet, command, is_forward, is_forward_reply};
-use crate::peer::{Forward, ForwardReply, PeerMessage, Resolution};
 use crate::{DEFAULT, NodeInput, Order, Reads, SessionId};
+use crate::{Forward, ForwardReply, PeerMessage, Resolution};
 
 const STRANGE_LIFE: u64 = 77;
 
@@ -428,7 +428,11 @@ fn a_stream_that_was_idle_for_long_goes_on() {
     let (leader, other) = cluster.pair();
     assert_eq!(cluster.run(other, 1, "INCR n"), ":1");
     cluster.advance(400_000);
-    assert_eq!(cluster.nodes[&leader].remotes.len(), 0, "idle streams are forgotten");
+    assert_eq!(
+        cluster.nodes[&leader].plane().inbound.streams_in_flight().len(),
+        0,
+        "idle streams are forgotten"
+    );
     assert_eq!(cluster.run(other, 1, "INCR n"), ":2");
     assert_eq!(cluster.nodes[&other].counters().uncertain, 0);
 }
@@ -462,7 +466,11 @@ fn a_late_copy_is_refused_in_whatever_order_streams_were_forgotten() {
     cluster.advance(1_000);
     replies_to(&mut cluster, vec![forward(1, term, 3, 1, "GET n")]);
     cluster.advance(400_000);
-    assert_eq!(cluster.nodes[&leader].remotes.len(), 0, "idle streams are forgotten");
+    assert_eq!(
+        cluster.nodes[&leader].plane().inbound.streams_in_flight().len(),
+        0,
+        "idle streams are forgotten"
+    );
     let replies = replies_to(&mut cluster, vec![newest()]);
     assert!(matches!(replies[0].resolution, Resolution::Forgotten), "{replies:?}");
     cluster.network_heals();
@@ -478,7 +486,7 @@ fn many_short_connections_are_served() {
         assert_eq!(cluster.run(other, session, "GET a"), "_");
         cluster.input(other, NodeInput::SessionClosed(SessionId(session)));
     }
-    assert!(cluster.nodes[&leader].remotes.len() <= 65_536);
+    assert!(cluster.nodes[&leader].plane().inbound.streams_in_flight().len() <= 65_536);
     assert_eq!(cluster.run(other, 0, "INCR n"), ":1");
 }
 
@@ -498,12 +506,11 @@ fn an_old_generations_read_frees_nothing_in_the_new_one() {
     ] {
         cluster.input(leader, NodeInput::Peer { from: NodeId(other), message });
     }
-    let key = (NodeId(other), STRANGE_LIFE, 1);
-    assert_eq!(cluster.nodes[&leader].remotes[&key].lane.unconfirmed.len(), 2);
+    assert_eq!(cluster.nodes[&leader].plane().inbound.streams_in_flight(), [2]);
     assert_eq!(cluster.raft(leader).last().index, last, "the write waits for both reads");
     cluster.network_heals();
     cluster.advance(100);
-    assert_eq!(cluster.nodes[&leader].remotes[&key].lane.unconfirmed.len(), 0);
-    assert_eq!(cluster.nodes[&leader].remotes[&key].lane.in_flight, 0);
+    assert_eq!(cluster.nodes[&leader].in_flight(), 0);
+    assert_eq!(cluster.nodes[&leader].plane().inbound.streams_in_flight(), [0]);
     assert_eq!(cluster.raft(leader).last().index, last + 1);
 }

@@ -52,7 +52,7 @@ fn a_full_log_holds_writes_and_then_refuses_them() {
     assert_eq!(cluster.run(1, 3, "GET n"), "_", "reads go on");
     cluster.advance(1_100);
     assert_eq!([held, late].map(|one| cluster.told(one)), ["-TRYAGAIN", "nothing"]);
-    assert_eq!(cluster.nodes[&1].counters().overloaded, 1, "counted once");
+    assert_eq!(cluster.nodes[&1].counters().overloaded, 2, "counted once, after the last filler");
     assert_eq!(cluster.nodes[&1].partition().state_hash(), before);
     cluster.worlds.get_mut(&1).expect("node 1").checkpoints_hang = false;
     assert_eq!(cluster.until_told(&[late]), [":1"], "a checkpoint came in time");
@@ -145,7 +145,6 @@ fn fill_tail(cluster: &mut Cluster, leader: u64) {
     }
     // The last one still waits.
     cluster.advance(3_100);
-    cluster.nodes.get_mut(&leader).expect("it is there").counters.overloaded = 0;
 }
 
 #[test]

@@ -4,7 +4,6 @@ use keypact_coordination::raft::{Body, ChangeRefusal, Message, OPERATOR, Seat};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 
 use super::cluster::{Asked, Cluster, Fate, World, members};
-use crate::node::CATALOG_AT;
 use crate::roster::NODES_MAX;
 use crate::{
     CATALOG, DEFAULT, GROUPS, Member, NodeConfig, NodeInput, Order, OrderRefusal, PeerMessage, Reads, Roster,
@@ -42,7 +41,8 @@ impl Cluster {
     }
 
     fn catalog_leader(&self) -> Option<u64> {
-        let leads = |id: &&u64| self.nodes[id].replicas[CATALOG_AT].leads();
+        let leads =
+            |id: &&u64| self.nodes[id].plane().groups.get(CATALOG).is_some_and(|replica| replica.leads());
         let leaders = self.nodes.keys().filter(leads);
         leaders.max_by_key(|id| self.nodes[id].raft(CATALOG).expect("it has the group").term()).copied()
     }

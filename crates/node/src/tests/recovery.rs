@@ -52,7 +52,9 @@ fn bad_checkpoints_are_refused() {
         assert!(is_about(begun().finish(Lsn::ZERO).expect_err("not ended"), group));
         assert!(is_about(begin().checkpoint_chunk(group, chunk.clone()).expect_err("no checkpoint"), group));
         let nonsense = Bytes::from_static(b"\xff\xff\xffnonsense");
-        assert!(is_about(begun().checkpoint_chunk(group, nonsense.clone()).expect_err("nonsense"), group));
+        let mut recovery = begun();
+        let loaded = recovery.checkpoint_chunk(group, nonsense.clone());
+        assert!(is_about(loaded.and_then(|()| recovery.checkpoint_end(group)).expect_err("nonsense"), group));
         let mut recovery = begin();
         recovery.checkpoint(group, nonsense).expect("it is read later");
         recovery.checkpoint_chunk(group, chunk.clone()).expect("its own chunk");

@@ -9,8 +9,8 @@ use keypact_resp::{Arguments, Value};
 use proptest::prelude::*;
 
 use super::cluster::{command, encoded};
-use crate::peer::{Forward, ForwardReply, PeerMessage, Resolution};
-use crate::value;
+use crate::wire::resp_value as value;
+use crate::{Forward, ForwardReply, PeerMessage, Resolution};
 
 fn values() -> impl Strategy<Value = Value> {
     let bytes = || prop::collection::vec(any::<u8>(), 0..40);

@@ -7,6 +7,9 @@
 //! clock of those heard. Why it is done so: `docs/decisions/0014-stamps-within-a-majority.md`.
 
 use keypact_protocol::{Context, NodeId, Plant, planted};
+use smallvec::SmallVec;
+
+use crate::peers::Peers;
 
 const NS_PER_MS: u64 = 1_000_000;
 
@@ -23,6 +26,8 @@ struct Heard {
 pub(crate) struct Clocks {
     own: NodeId,
     bound_ms: u64,
+    /// The revision of the peers' readings at the last refresh.
+    revision: Option<u64>,
     /// Whose clocks count: the voters of the configuration that the node knows, by the end of a change under way. Who leads got a majority of
     /// their votes, and heard their clocks with them. While too few clocks of new voters were heard those of the voters before count: else
     /// a leader whose group changes would be without a bound.
@@ -47,6 +52,7 @@ impl Clocks {
         Clocks {
             own,
             bound_ms,
+            revision: None,
             voters: Vec::new(),
             next: None,
             majority: 1,
@@ -63,7 +69,24 @@ impl Clocks {
             return;
         }
         self.next = Some(voters.collect());
+        self.revision = None;
         self.reckon();
+    }
+
+    /// Takes the latest readings of the clocks that count, unless nothing has changed since the last call.
+    #[inline]
+    pub(crate) fn refresh(&mut self, peers: &Peers) {
+        if self.revision.replace(peers.clock_revision()) == Some(peers.clock_revision()) {
+            return;
+        }
+        let counted: SmallVec<[NodeId; 8]> =
+            self.voters.iter().chain(self.next.iter().flatten()).copied().collect();
+        self.keep(|_| false);
+        for peer in counted {
+            if let Some(reading) = peers.clock(peer) {
+                self.hear(peer, true, reading.wall_ms, reading.now_ns);
+            }
+        }
     }
 
     /// Whether this node's clock counts, or shall.
@@ -103,7 +126,7 @@ impl Clocks {
         self.majority = self.voters.len() / 2 + 1;
         self.own_counts = self.voters.contains(&self.own);
         let voters = self.heard.iter().filter(|heard| self.voters.contains(&heard.peer));
-        let mut offsets_ms: Vec<i64> = voters.map(|heard| heard.offset_ms).collect();
+        let mut offsets_ms: SmallVec<[i64; 8]> = voters.map(|heard| heard.offset_ms).collect();
         offsets_ms.sort_unstable_by(|a, b| b.cmp(a));
         self.without_own_ms = offsets_ms.get(self.majority - 1).copied();
         let others = self.majority.checked_sub(2).filter(|_| self.own_counts);
@@ -152,6 +175,15 @@ impl Clocks {
         let (earliest, latest) =
             (majority_ms.saturating_sub(self.bound_ms), majority_ms.saturating_add(self.bound_ms));
         Context { wall_ms: context.wall_ms.clamp(earliest, latest), ..context }
+    }
+
+    /// Whether a majority of the clocks, including this node's, are within the bound of this node's.
+    pub(crate) fn majority_agrees(&self, context: Context) -> bool {
+        let own_ms = signed(context.wall_ms).saturating_sub(signed(context.now_ns / NS_PER_MS));
+        let agrees = |heard: &&Heard| {
+            self.voters.contains(&heard.peer) && heard.offset_ms.abs_diff(own_ms) <= self.bound_ms
+        };
+        self.heard.iter().filter(agrees).count() + usize::from(self.own_counts) >= self.majority
     }
 
     /// How far this node's wall clock is ahead of the majority's time, milliseconds; 0 before a majority was heard.

@@ -1,4 +1,4 @@
-//! What nodes say to each other.
+//! The peer messages of cluster version 1, which later versions keep.
 //!
 //! ```text
 //! kind u8 | ...
@@ -16,7 +16,8 @@ use keypact_protocol::{DecodeError, GroupId, NodeId, Wire};
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
-use crate::{Member, Roster, value};
+use super::resp_value;
+use crate::{Member, Roster};
 
 /// A message between nodes.
 #[derive(Clone, Debug)]
@@ -129,7 +130,7 @@ const GROUP: u8 = 0;
 const HEARTBEATS: u8 = 1;
 const FORWARD: u8 = 2;
 const REPLY: u8 = 3;
-const MEMBERS: u8 = 4;
+pub(super) const MEMBERS: u8 = 4;
 
 /// What is said of the members, at most, bytes.
 const MEMBERS_BYTES_MAX: usize = 64 * 1024;
@@ -146,8 +147,14 @@ impl Wire for PeerMessage {
                 message.encode(out);
             }
             PeerMessage::Heartbeats { wall_ms, lines } => encode_heartbeats(*wall_ms, lines, out),
-            PeerMessage::Forward(forward) => encode_forward(forward, out),
-            PeerMessage::ForwardReply(reply) => encode_reply(reply, out),
+            PeerMessage::Forward(forward) => {
+                out.push(FORWARD);
+                encode_forward(forward, out);
+            }
+            PeerMessage::ForwardReply(reply) => {
+                out.push(REPLY);
+                encode_reply(reply, resp_value::encode, out);
+            }
             PeerMessage::Members { roster, joins } => {
                 out.push(MEMBERS);
                 encode_head(&(roster, joins), out);
@@ -164,15 +171,15 @@ impl Wire for PeerMessage {
                 Ok(PeerMessage::Group { group, message: raft::Message::decode(bytes)? })
             }
             HEARTBEATS => decode_heartbeats(bytes),
-            FORWARD => decode_forward(bytes),
-            REPLY => decode_reply(bytes),
-            MEMBERS => decode_members(&bytes),
+            FORWARD => decode_forward(bytes).map(PeerMessage::Forward),
+            REPLY => decode_reply(bytes, resp_value::decode).map(PeerMessage::ForwardReply),
+            MEMBERS => decode_members(&bytes).map(|(message, _)| message),
             _ => Err(DecodeError::new("a known kind of peer message")),
         }
     }
 }
 
-fn take_u64(bytes: &mut Bytes) -> Result<u64, DecodeError> {
+pub(super) fn take_u64(bytes: &mut Bytes) -> Result<u64, DecodeError> {
     bytes.try_get_u64_le().map_err(|_| DecodeError::new("a number"))
 }
 
@@ -211,8 +218,7 @@ fn decode_heartbeats(mut bytes: Bytes) -> Result<PeerMessage, DecodeError> {
     Ok(PeerMessage::Heartbeats { wall_ms, lines })
 }
 
-fn encode_forward(forward: &Forward, out: &mut Vec<u8>) {
-    out.push(FORWARD);
+pub(super) fn encode_forward(forward: &Forward, out: &mut Vec<u8>) {
     let Forward { life, session, term, generation, place, .. } = *forward;
     let head = ForwardHead { life, session, term, generation, place };
     encode_head(&head, out);
@@ -221,18 +227,17 @@ fn encode_forward(forward: &Forward, out: &mut Vec<u8>) {
     out.extend_from_slice(&command);
 }
 
-fn decode_forward(mut bytes: Bytes) -> Result<PeerMessage, DecodeError> {
+pub(super) fn decode_forward(mut bytes: Bytes) -> Result<Forward, DecodeError> {
     let head: ForwardHead = take_head(&mut bytes)?;
     let command = Command::decode(bytes).map_err(|_| DecodeError::new("a forwarded command"))?;
     if command.spec().place() != keypact_data::Place::Partition {
         return Err(DecodeError::new("a command that a partition carries out"));
     }
     let ForwardHead { life, session, term, generation, place } = head;
-    Ok(PeerMessage::Forward(Forward { life, session, term, generation, place, command }))
+    Ok(Forward { life, session, term, generation, place, command })
 }
 
-fn encode_reply(reply: &ForwardReply, out: &mut Vec<u8>) {
-    out.push(REPLY);
+pub(super) fn encode_reply(reply: &ForwardReply, encode_value: fn(&Value, &mut Vec<u8>), out: &mut Vec<u8>) {
     let ForwardReply { life, session, generation, place, .. } = *reply;
     let head = ReplyHead { life, session, generation, place };
     encode_head(&head, out);
@@ -245,37 +250,42 @@ fn encode_reply(reply: &ForwardReply, out: &mut Vec<u8>) {
     };
     encode_head(&resolution, out);
     if let Resolution::Value(value) = &reply.resolution {
-        value::encode(value, out);
+        encode_value(value, out);
     }
 }
 
-fn decode_reply(mut bytes: Bytes) -> Result<PeerMessage, DecodeError> {
+pub(super) fn decode_reply(
+    mut bytes: Bytes,
+    decode_value: fn(Bytes) -> Result<Value, DecodeError>,
+) -> Result<ForwardReply, DecodeError> {
     let ReplyHead { life, session, generation, place } = take_head(&mut bytes)?;
     let resolution = match take_head(&mut bytes)? {
-        ResolutionHead::Value => Resolution::Value(value::decode(bytes)?),
+        ResolutionHead::Value => Resolution::Value(decode_value(bytes)?),
         ResolutionHead::Redirect(leader) => Resolution::Redirect { leader: leader.map(NodeId) },
         ResolutionHead::Forgotten => Resolution::Forgotten,
         ResolutionHead::Overloaded => Resolution::Overloaded,
         ResolutionHead::Uncertain => Resolution::Uncertain,
     };
-    Ok(PeerMessage::ForwardReply(ForwardReply { life, session, generation, place, resolution }))
+    Ok(ForwardReply { life, session, generation, place, resolution })
 }
 
-fn decode_members(bytes: &Bytes) -> Result<PeerMessage, DecodeError> {
+/// Also returns the bytes that follow the message.
+pub(super) fn decode_members(bytes: &[u8]) -> Result<(PeerMessage, &[u8]), DecodeError> {
     let error = DecodeError::new("what a peer knows of the members");
     if bytes.len() > MEMBERS_BYTES_MAX {
         return Err(error);
     }
-    let (roster, joins): (Roster, Option<Member>) = postcard::from_bytes(bytes).map_err(|_| error)?;
-    if roster.is_sound() { Ok(PeerMessage::Members { roster, joins }) } else { Err(error) }
+    let ((roster, joins), rest) =
+        postcard::take_from_bytes::<(Roster, Option<Member>)>(bytes).map_err(|_| error)?;
+    if roster.is_sound() { Ok((PeerMessage::Members { roster, joins }, rest)) } else { Err(error) }
 }
 
-fn encode_head<T: Serialize>(head: &T, out: &mut Vec<u8>) {
+pub(super) fn encode_head<T: Serialize>(head: &T, out: &mut Vec<u8>) {
     let taken = core::mem::take(out);
     *out = postcard::to_extend(head, taken).expect("a vector takes any length");
 }
 
-fn take_head<T: for<'de> Deserialize<'de>>(bytes: &mut Bytes) -> Result<T, DecodeError> {
+pub(super) fn take_head<T: for<'de> Deserialize<'de>>(bytes: &mut Bytes) -> Result<T, DecodeError> {
     let (head, rest) =
         postcard::take_from_bytes::<T>(bytes).map_err(|_| DecodeError::new("a peer message's head"))?;
     let used = bytes.len() - rest.len();

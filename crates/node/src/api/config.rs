@@ -141,6 +141,17 @@ impl NodeConfig {
     /// # Errors
     /// [`ConfigError`] names the first that does not.
     pub fn validate(&self) -> Result<(), ConfigError> {
+        if self.founder && self.members.len() > NODES_MAX {
+            return Err(ConfigError { what: "at most 7 members: each write waits for a majority of them" });
+        }
+        if self.members.len() > 2 * NODES_MAX {
+            return Err(ConfigError { what: "at most 14 nodes to ask" });
+        }
+        self.validate_any_size()
+    }
+
+    /// The checks that do not depend on the cluster version.
+    pub(super) fn validate_any_size(&self) -> Result<(), ConfigError> {
         let me = self.members.iter().filter(|m| m.id == self.id.0).count();
         let mut ids: Vec<u64> = self.members.iter().map(|m| m.id).collect();
         ids.sort_unstable();
@@ -163,11 +174,6 @@ impl NodeConfig {
                 mine == Some(self.incarnation.0),
                 "the node's incarnation must be the one that the members know",
             ),
-            (
-                self.members.len() <= NODES_MAX || !self.founder,
-                "at most 7 members: each write waits for a majority of them",
-            ),
-            (self.members.len() <= 2 * NODES_MAX, "at most 14 nodes to ask"),
             (times_ms.iter().all(|ms| *ms <= HOUR_MS), "no time may be longer than an hour"),
             (self.heartbeat_ms > 0, "heartbeat_ms must be at least 1"),
             (
@@ -206,7 +212,9 @@ impl NodeConfig {
         if let Some((_, what)) = checks.into_iter().find(|(holds, _)| !holds) {
             return Err(ConfigError { what });
         }
-        crate::recovery::group_config(self).validate().map_err(|error| ConfigError { what: error.what() })
+        crate::replica::raft::founding_config(self)
+            .validate()
+            .map_err(|error| ConfigError { what: error.what() })
     }
 }
 

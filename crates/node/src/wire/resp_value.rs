@@ -1,4 +1,4 @@
-//! Replies on their way between nodes: RESP3, with the one thing that it can't say (which null it was) in front.
+//! Forwarded replies at cluster version 1: RESP3, preceded by a tag that distinguishes the two nulls.
 
 use bytes::{Bytes, BytesMut};
 use keypact_protocol::DecodeError;
@@ -52,14 +52,12 @@ pub(crate) fn decode(bytes: Bytes) -> Result<Value, DecodeError> {
             }
             Ok(Value::Bulks(Bulks::of_text(count, text)))
         }
-        Some(&OTHER) => {
-            let mut text = BytesMut::from(&bytes[1..]);
-            let value = ValueParser::new(LIMITS).next(&mut text);
-            match value {
-                Ok(Some(value)) if text.is_empty() => Ok(value),
-                _ => Err(DecodeError::new("a forwarded reply")),
-            }
-        }
+        Some(&OTHER) => parse(BytesMut::from(&bytes[1..])).ok_or(DecodeError::new("a forwarded reply")),
         _ => Err(DecodeError::new("a forwarded reply")),
     }
+}
+
+/// Parses exactly one RESP value.
+pub(crate) fn parse(mut text: BytesMut) -> Option<Value> {
+    ValueParser::new(LIMITS).next(&mut text).ok()?.filter(|_| text.is_empty())
 }

@@ -1,0 +1,7 @@
+//! The types through which a driver (the server or the simulator) runs a node.
+
+pub(crate) mod config;
+pub(crate) mod event;
+pub(crate) mod io;
+pub(crate) mod options;
+pub(crate) mod status;

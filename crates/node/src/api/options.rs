@@ -1,0 +1,80 @@
+//! A node's settings.
+
+use crate::catalog::{CLUSTER_NODES_MAX, Location, Policy};
+use crate::{ConfigError, NodeConfig};
+
+/// The newest cluster version that this release supports.
+pub const CLUSTER_VERSION: u32 = 2;
+
+/// A node's settings. Start from [`NodeOptions::new`] and assign fields.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeOptions {
+    /// Identity, members, timeouts and limits.
+    pub config: NodeConfig,
+    /// The data directory's version. A cluster founded from version 2 directories starts at cluster version 2.
+    pub format: u32,
+    /// The highest cluster version that the node agrees to.
+    pub highest_version: u32,
+    /// Every non-blocking command is answered within this time.
+    pub command_timeout_ms: u64,
+    /// The memory limit for the data of all local replicas; 0 means none.
+    pub maxmemory_bytes: u64,
+    /// Whether `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` cover only the partitions that this node leads, as cluster clients expect.
+    pub local_scans: bool,
+    /// Above this size of the write-ahead log, the groups that hold its oldest records are checkpointed.
+    pub log_limit_bytes: u64,
+    /// The size of a log segment. Compaction is considered once per segment written.
+    pub log_segment_bytes: u64,
+    /// A Raft group stops its heartbeats after being idle for this long; 0 means never.
+    pub quiesce_after_ms: u64,
+    /// The node's zone and host, for replica placement.
+    pub location: Location,
+    /// The policy of keyspace `default`, used when the cluster is founded.
+    pub default_policy: Option<Policy>,
+}
+
+impl NodeOptions {
+    /// The defaults, for a new data directory.
+    #[must_use]
+    pub fn new(config: NodeConfig) -> NodeOptions {
+        NodeOptions {
+            command_timeout_ms: config.hold_ms.saturating_add(config.forward_timeout_ms).max(10_000),
+            config,
+            format: CLUSTER_VERSION,
+            highest_version: CLUSTER_VERSION,
+            maxmemory_bytes: 0,
+            local_scans: false,
+            log_limit_bytes: 1 << 30,
+            log_segment_bytes: 64 << 20,
+            quiesce_after_ms: 1_000,
+            location: Location::new("", ""),
+            default_policy: None,
+        }
+    }
+
+    /// Checks that the settings are consistent.
+    ///
+    /// # Errors
+    /// [`ConfigError`] names the first setting that is not.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        match self.format {
+            1 => self.config.validate()?,
+            _ => self.config.validate_any_size()?,
+        }
+        let checks = [
+            (self.config.members.len() <= CLUSTER_NODES_MAX, "a cluster has at most 128 nodes"),
+            (self.highest_version <= CLUSTER_VERSION, "highest_version must be 1 or 2"),
+            (
+                (1..=self.highest_version).contains(&self.format),
+                "the data directory's version is not supported",
+            ),
+            (
+                (1..=7_200_000).contains(&self.command_timeout_ms),
+                "the command timeout must be between 1 ms and two hours",
+            ),
+            (self.log_segment_bytes > 0, "log_segment_bytes must be at least 1"),
+        ];
+        checks.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, what)| Err(ConfigError { what }))
+    }
+}

@@ -1,0 +1,289 @@
+//! The replicas and the router, and the delivery of peer frames and results between them.
+
+use keypact_coordination::raft;
+use keypact_protocol::{GroupId, NodeId};
+
+use crate::env::{Env, MS, Resume};
+use crate::groups::Groups;
+use crate::groups::lifecycle::Lifecycle;
+use crate::replica::Replica;
+use crate::replica::adapter::Step;
+use crate::replica::requests::{Completion, Origin};
+use crate::router::inbound::Inbound;
+use crate::router::{Input, Router};
+use crate::services::{Module, Notice};
+use crate::timers::TimerKey;
+use crate::wire::{Frame, Signal, Token};
+use crate::{DEFAULT, ForwardReply, LogLevel, PeerMessage, SessionId, Traffic};
+
+/// A command or reply from this size on extends failure-detection timeouts,
+const LARGE_BYTES: usize = 1 << 20;
+/// for this long.
+const ALLOWANCE_LASTS_NS: u64 = 5_000 * MS;
+
+pub(crate) struct DataPlane {
+    pub(crate) groups: Groups,
+    pub(crate) lifecycle: Lifecycle,
+    pub(crate) router: Router,
+    pub(crate) inbound: Inbound,
+    next_ping_ns: u64,
+    /// The size and time of the large payload that was last allowed for.
+    allowance: (usize, u64),
+}
+
+impl DataPlane {
+    pub(crate) fn new(groups: Groups, lifecycle: Lifecycle) -> DataPlane {
+        DataPlane {
+            groups,
+            lifecycle,
+            router: Router::default(),
+            inbound: Inbound::default(),
+            next_ping_ns: 0,
+            allowance: (0, 0),
+        }
+    }
+
+    /// Delivers queued completions, and resumes streams only when there are none: a completion may hand back an earlier command.
+    #[inline]
+    pub(crate) fn settle(&mut self, env: &mut Env<'_>) {
+        if !env.shared.completions.is_empty() || !env.shared.resumes.is_empty() {
+            self.drain(env);
+        }
+    }
+
+    fn drain(&mut self, env: &mut Env<'_>) {
+        let DataPlane { groups, router, inbound, .. } = self;
+        loop {
+            while let Some(Completion { group, ticket, ending }) = env.shared.completions.pop_front() {
+                match ticket.origin {
+                    Origin::Local(session) => router.step(
+                        session,
+                        Input::Completed { group, number: ticket.number, ending },
+                        groups,
+                        env,
+                    ),
+                    Origin::Remote(id) => inbound.on_completed(id, ticket.number, ending, groups, env),
+                }
+            }
+            match env.shared.resumes.pop_front() {
+                Some(Resume::Stream(group, Origin::Local(session))) => {
+                    router.step(session, Input::ResumeStream(group), groups, env)
+                }
+                Some(Resume::Stream(_, Origin::Remote(id))) => inbound.resume(id, groups, env),
+                Some(Resume::Connection(session)) => router.step(session, Input::Resume, groups, env),
+                None => return,
+            }
+        }
+    }
+
+    /// Gives input to a replica. Input for a group that is not hosted here is dropped: the sender's catalog differs from this node's.
+    pub(crate) fn with_replica<R>(
+        &mut self,
+        group: GroupId,
+        env: &mut Env<'_>,
+        act: impl FnOnce(&mut Replica, &mut Env<'_>) -> R,
+    ) -> Option<R> {
+        self.groups.activate(group, env.shared).map(|replica| act(replica, env))
+    }
+
+    pub(crate) fn receive(&mut self, from: NodeId, frame: Frame, env: &mut Env<'_>) {
+        // Only this node may speak to its replicas as their operator.
+        if from == raft::OPERATOR {
+            return;
+        }
+        self.on_peer_heard(from, env);
+        match frame {
+            Frame::Message(message) => self.receive_message(from, message, env),
+            _ if env.shared.options.highest_version < 2 && !matches!(frame, Frame::Advertisement(..)) => {}
+            Frame::Advertisement(message, versions) => {
+                env.shared.peers.record_versions(from, versions);
+                self.receive_message(from, message, env);
+            }
+            Frame::Signal(signal) => self.receive_signal(from, signal, env),
+            Frame::Replica { group, bytes } => {
+                _ = self
+                    .with_replica(group, env, |replica, env| replica.step(Step::Message { from, bytes }, env))
+            }
+            Frame::Module { module, bytes } => env.notify(module, Notice::Message { from, bytes }),
+            Frame::Forward { .. } if !env.shared.peers.is_reachable(from) => {}
+            Frame::Forward { group, conditions, forward } => {
+                self.inbound.receive(from, group, forward, Some(conditions), &mut self.groups, env)
+            }
+            Frame::Reply { group, token, reply } => self.receive_reply(from, group, token, reply, env),
+            Frame::Part(part) => {
+                if let Some(frame) = env.shared.peers.assemble(from, &part, env.context.now_ns) {
+                    self.receive(from, frame, env);
+                }
+            }
+        }
+    }
+
+    fn receive_message(&mut self, from: NodeId, message: PeerMessage, env: &mut Env<'_>) {
+        match message {
+            PeerMessage::Group { group, message } => {
+                _ = self.with_replica(group, env, |replica, env| replica.receive_raft(from, message, env))
+            }
+            PeerMessage::Heartbeats { wall_ms, lines } => {
+                // First, because the votes that elect this node may come with the clocks that must bound its first stamp.
+                env.shared.peers.record_clock(from, wall_ms, env.context.now_ns);
+                for (group, message) in lines {
+                    self.receive_message(from, PeerMessage::Group { group, message }, env);
+                }
+            }
+            // Only members may forward commands.
+            PeerMessage::Forward(_) if !env.shared.peers.is_reachable(from) => {}
+            PeerMessage::Forward(forward) => {
+                self.inbound.receive(from, DEFAULT, forward, None, &mut self.groups, env)
+            }
+            PeerMessage::ForwardReply(reply) => self.receive_reply(from, DEFAULT, None, reply, env),
+            PeerMessage::Members { roster, joins } => {
+                env.notify(Module::Controller, Notice::Roster { from, roster, joins })
+            }
+        }
+    }
+
+    fn receive_reply(
+        &mut self,
+        from: NodeId,
+        group: GroupId,
+        token: Option<Token>,
+        reply: ForwardReply,
+        env: &mut Env<'_>,
+    ) {
+        if reply.life == env.shared.boot_id {
+            self.router.step(
+                SessionId(reply.session),
+                Input::Reply { from, group, token, reply },
+                &mut self.groups,
+                env,
+            );
+        }
+    }
+
+    fn receive_signal(&mut self, from: NodeId, signal: Signal, env: &mut Env<'_>) {
+        match signal {
+            Signal::Ping { boot_id, wall_ms, wants_frequent } => {
+                env.shared.peers.record_clock(from, wall_ms, env.context.now_ns);
+                let previous = env.shared.peers.record_ping(from, boot_id, wants_frequent);
+                if previous != Some(boot_id) {
+                    env.shared.peers.ping(from, env.context.wall_ms, env.io);
+                    env.shared.routes_changed = true;
+                    self.wake_quiesced(from, false, env);
+                }
+                if previous.is_some_and(|previous| previous != boot_id) {
+                    self.router.on_peer_lost(from, &mut self.groups, env);
+                    env.notify_all(Notice::Unreachable(from));
+                    env.notify_all(Notice::Reachable(from));
+                }
+            }
+            Signal::Busy { bytes } => _ = self.allow_for_bytes(bytes, env),
+            Signal::CountCopies { session, group, token } => {
+                let replica = self.groups.get(GroupId(group));
+                let answer = match replica.and_then(|replica| replica.copies(token, env.shared)) {
+                    Some(count) => Signal::Copies { session, group, token, count },
+                    None => Signal::NotLeader {
+                        group,
+                        leader: replica.and_then(|replica| replica.view().leader).map(|leader| leader.0),
+                    },
+                };
+                env.send(from, Traffic::Control, Frame::Signal(answer));
+            }
+            Signal::Copies { session, group, token, count } => {
+                self.router.step(
+                    SessionId(session),
+                    Input::Copies { group: GroupId(group), token, count },
+                    &mut self.groups,
+                    env,
+                );
+            }
+            Signal::NotLeader { group, leader } => {
+                self.router.redirected(GroupId(group), from, leader.map(NodeId), env.shared)
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn on_peer_heard(&mut self, peer: NodeId, env: &mut Env<'_>) {
+        let was_reachable = env.shared.peers.is_reachable(peer);
+        if !env.shared.peers.heard(peer, env.context.now_ns) {
+            return;
+        }
+        env.shared.routes_changed = true;
+        self.wake_quiesced(peer, true, env);
+        if !was_reachable {
+            env.shared.peers.send_roster(Some(peer), None, env.io);
+            if env.shared.catalog.version() >= 2 {
+                env.shared.peers.ping(peer, env.context.wall_ms, env.io);
+            }
+            env.notify_all(Notice::Reachable(peer));
+        }
+    }
+
+    pub(crate) fn on_peer_disconnected(&mut self, peer: NodeId, env: &mut Env<'_>) {
+        env.shared.peers.disconnected(peer, env.context.now_ns);
+        self.groups.for_each(env, &|replica| replica.involves(peer), &mut |replica, env| {
+            replica.step(Step::Unreachable(peer), env)
+        });
+        self.router.on_peer_lost(peer, &mut self.groups, env);
+        env.notify_all(Notice::Unreachable(peer));
+    }
+
+    /// A quiesced group has no timers, so it must be told when a member falls silent, returns or restarts.
+    fn wake_quiesced(&mut self, peer: NodeId, only_leaders: bool, env: &mut Env<'_>) {
+        let is_affected = |replica: &Replica| {
+            replica.raft().is_some_and(raft::Raft::is_quiesced)
+                && replica.involves(peer)
+                && (replica.leads() || !only_leaders)
+        };
+        self.groups
+            .for_each(env, &is_affected, &mut |replica, env| replica.step(Step::Unreachable(peer), env));
+    }
+
+    /// All groups share a thread and a disk, so a large payload in one must not cause elections in the others, here or at the peers.
+    pub(crate) fn announce_large_payload(&mut self, env: &mut Env<'_>) {
+        let bytes = core::mem::take(&mut env.shared.largest_payload);
+        if bytes >= LARGE_BYTES && self.allow_for_bytes(bytes, env) {
+            let peers = &env.shared.peers;
+            for peer in peers.others().filter(|peer| peers.boot_id(*peer).is_some()) {
+                env.io.send(peer, Traffic::Control, crate::PeerFrame(Frame::Signal(Signal::Busy { bytes })));
+            }
+        }
+    }
+
+    /// Returns `false` if a recent allowance already covers it.
+    fn allow_for_bytes(&mut self, bytes: usize, env: &Env<'_>) -> bool {
+        let ((allowed_bytes, since_ns), now_ns) = (self.allowance, env.now_ns());
+        if bytes / LARGE_BYTES <= allowed_bytes / LARGE_BYTES && now_ns < since_ns + ALLOWANCE_LASTS_NS / 5 {
+            return false;
+        }
+        self.allowance = (bytes, now_ns);
+        for group in self.groups.ids().collect::<Vec<_>>() {
+            self.groups.get_mut(group).expect("it was just listed").allow_for_bytes(bytes, now_ns);
+        }
+        true
+    }
+
+    pub(crate) fn ping_round(&mut self, env: &mut Env<'_>) {
+        let (now_ns, version) = (env.now_ns(), env.shared.catalog.version());
+        let timeout_ns = env.config().election_timeout_ms * MS;
+        // If this node was itself stalled, the peers' pings may still be unread.
+        let is_on_time = now_ns < self.next_ping_ns + timeout_ns / 3;
+        self.next_ping_ns = now_ns + timeout_ns / 3;
+        env.shared.timers.set(TimerKey::Ping, self.next_ping_ns);
+        env.shared.peers.ping_round(version, env.context.wall_ms, env.io);
+        if version < 2 || !is_on_time {
+            return;
+        }
+        let (bytes, since_ns) = self.allowance;
+        let extra_ns = if now_ns < since_ns + ALLOWANCE_LASTS_NS {
+            (bytes / LARGE_BYTES).min(30) as u64 * 100 * MS
+        } else {
+            0
+        };
+        for peer in env.shared.peers.detect_silence(now_ns, timeout_ns + timeout_ns / 3 + extra_ns) {
+            env.log(LogLevel::Warn, "peer", None, format!("node {} has stopped sending heartbeats", peer.0));
+            env.shared.routes_changed = true;
+            self.wake_quiesced(peer, false, env);
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The state that every module may use, and the queues through which modules reach each other.
+//!
+//! A replica never calls the router, and the data plane never calls the session module or the controller. They queue results here, and
+//! the node drains the queues after each event. So no module is entered while it is already running.
+
+use std::collections::VecDeque;
+
+use keypact_protocol::{Context, DraftArena, GroupId, NodeId};
+
+use crate::groups::budgets::Budgets;
+use crate::peers::Peers;
+use crate::replica::requests::{Completion, Origin};
+use crate::services::{Module, Notice};
+use crate::timers::Timers;
+use crate::wire::Frame;
+use crate::{
+    Catalog, Counters, LogEvent, LogLevel, NodeConfig, NodeIo, NodeOptions, PeerFrame, Roster, SessionId,
+    Traffic,
+};
+
+/// Nanoseconds per millisecond.
+pub(crate) const MS: u64 = 1_000_000;
+
+/// A hash table with a fixed seed: the same inputs give the same table.
+pub(crate) type Table<K, V> = hashbrown::HashMap<K, V, foldhash::fast::FixedState>;
+
+/// Commands that may be able to proceed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Resume {
+    Stream(GroupId, Origin),
+    Connection(SessionId),
+}
+
+/// A call into the session module or the controller.
+pub(crate) enum Call {
+    Notice(Module, Notice),
+    AdminCommand { session: SessionId, seq: u64, command: keypact_data::Command },
+    EnsureDatabase(u8),
+}
+
+pub(crate) struct Shared {
+    pub(crate) options: NodeOptions,
+    /// Differs in every boot.
+    pub(crate) boot_id: u64,
+    /// The newest known catalog. It can be ahead of the local catalog replica.
+    pub(crate) catalog: Catalog,
+    pub(crate) peers: Peers,
+    pub(crate) timers: Timers,
+    pub(crate) counters: Counters,
+    pub(crate) budgets: Budgets,
+    pub(crate) arena: DraftArena,
+    /// The memory used by all replicas' data, as of their last flush.
+    pub(crate) used_memory: u64,
+    pub(crate) completions: VecDeque<Completion>,
+    pub(crate) resumes: VecDeque<Resume>,
+    pub(crate) calls: VecDeque<Call>,
+    /// Something that routing depends on changed in this batch.
+    pub(crate) routes_changed: bool,
+    /// The size of the largest command or reply of this batch.
+    pub(crate) largest_payload: usize,
+    pub(crate) is_leaving: bool,
+    pub(crate) fatal: Option<String>,
+}
+
+impl Shared {
+    pub(crate) fn new(options: NodeOptions, boot_id: u64, catalog: Catalog, roster: Roster) -> Shared {
+        Shared {
+            peers: Peers::new(&options, boot_id, roster),
+            options,
+            boot_id,
+            catalog,
+            timers: Timers::default(),
+            counters: Counters::default(),
+            budgets: Budgets::default(),
+            arena: DraftArena::default(),
+            used_memory: 0,
+            completions: VecDeque::new(),
+            resumes: VecDeque::new(),
+            calls: VecDeque::new(),
+            routes_changed: false,
+            largest_payload: 0,
+            is_leaving: false,
+            fatal: None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn note_payload(&mut self, bytes: usize) {
+        self.largest_payload = self.largest_payload.max(bytes);
+    }
+
+    /// The name of the group's keyspace, or `catalog`.
+    pub(crate) fn keyspace_name(&self, group: GroupId) -> &str {
+        let keyspace = self.catalog.group(group).and_then(|group| self.catalog.keyspace(group.keyspace));
+        match (keyspace, group) {
+            (Some(keyspace), _) => &keyspace.name,
+            (None, crate::CATALOG) => "catalog",
+            (None, crate::DEFAULT) => "default",
+            (None, _) => "(dropped)",
+        }
+    }
+
+    /// Whether keys cannot be routed yet, because the node has not learned how the cluster was founded.
+    pub(crate) fn awaits_catalog(&self) -> bool {
+        self.options.format >= 2 && !self.catalog.is_founded()
+    }
+}
+
+/// The environment of one event.
+pub(crate) struct Env<'a> {
+    pub(crate) shared: &'a mut Shared,
+    pub(crate) io: &'a mut dyn NodeIo,
+    /// The node's own clocks, not bounded by any group's.
+    pub(crate) context: Context,
+}
+
+impl Env<'_> {
+    pub(crate) fn id(&self) -> NodeId {
+        self.shared.options.config.id
+    }
+
+    pub(crate) fn config(&self) -> &NodeConfig {
+        &self.shared.options.config
+    }
+
+    pub(crate) fn now_ns(&self) -> u64 {
+        self.context.now_ns
+    }
+
+    pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, frame: Frame) {
+        self.io.send(to, traffic, PeerFrame(frame));
+    }
+
+    pub(crate) fn notify(&mut self, module: Module, notice: Notice) {
+        self.shared.calls.push_back(Call::Notice(module, notice));
+    }
+
+    pub(crate) fn notify_all(&mut self, notice: Notice) {
+        self.notify(Module::Controller, notice.clone());
+        self.notify(Module::Session, notice);
+    }
+
+    pub(crate) fn log(
+        &mut self,
+        level: LogLevel,
+        kind: &'static str,
+        group: Option<GroupId>,
+        message: String,
+    ) {
+        self.io.log(LogEvent { level, kind, group, message });
+    }
+
+    /// Logs a message about a group, prefixed with its keyspace.
+    pub(crate) fn log_group(
+        &mut self,
+        kind: &'static str,
+        group: GroupId,
+        message: core::fmt::Arguments<'_>,
+    ) {
+        let message = format!("{}: {message}", self.shared.keyspace_name(group));
+        self.log(LogLevel::Info, kind, Some(group), message);
+    }
+}

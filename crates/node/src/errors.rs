@@ -1,0 +1,84 @@
+//! The errors with which the node itself answers commands. Each says whether anything was applied.
+
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use crate::env::Shared;
+
+pub(crate) fn uncertain(shared: &mut Shared) -> Value {
+    shared.counters.uncertain += 1;
+    Value::error(
+        "UNCERTAIN",
+        "the leader was lost after the command reached it; it may or may not have been applied; read before you try again",
+    )
+}
+
+pub(crate) fn write_timed_out(shared: &mut Shared) -> Value {
+    shared.counters.uncertain += 1;
+    Value::error(
+        "UNCERTAIN",
+        "the command did not commit in time; it may or may not have been applied; read before you try again",
+    )
+}
+
+pub(crate) fn no_leader(shared: &mut Shared, group: GroupId) -> Value {
+    shared.counters.no_quorum += 1;
+    let name = shared.keyspace_name(group);
+    let kind = if group == crate::CATALOG { "the" } else { "keyspace" };
+    Value::error(
+        "CLUSTERDOWN",
+        format!("NOQUORUM no leader for {kind} {name} in time; nothing was applied; try again"),
+    )
+}
+
+pub(crate) fn lost_read(shared: &mut Shared) -> Value {
+    shared.counters.no_quorum += 1;
+    Value::error(
+        "CLUSTERDOWN",
+        "NOQUORUM the leader was lost before this read was answered; nothing was read; try again",
+    )
+}
+
+pub(crate) fn overloaded(shared: &mut Shared) -> Value {
+    shared.counters.overloaded += 1;
+    Value::error("TRYAGAIN", "OVERLOADED too much is under way; nothing was applied; try again later")
+}
+
+pub(crate) fn repartitioning() -> Value {
+    Value::error("TRYAGAIN", "the key is moving to another partition; nothing was applied; try again")
+}
+
+/// Internal: makes the router resolve the keys again.
+pub(crate) fn wrong_partition() -> Value {
+    Value::error("WRONGPARTITION", "the partition map has changed; nothing was applied")
+}
+
+pub(crate) fn too_large() -> Value {
+    Value::error("ERR", "the command is larger than this keyspace takes; nothing was applied")
+}
+
+pub(crate) fn out_of_memory() -> Value {
+    Value::error("OOM", "command not allowed when used memory > 'maxmemory'.")
+}
+
+pub(crate) fn lost_write() -> Value {
+    Value::error("LOST", "this session's last write was lost in a failover; see KEYSPACE LOSSES")
+}
+
+pub(crate) fn cross_partition() -> Value {
+    Value::error(
+        "CROSSSLOT",
+        "Keys in request don't hash to the same slot; an atomic command must stay in one partition of one keyspace (use {tags}); nothing was applied",
+    )
+}
+
+pub(crate) fn needs_upgrade() -> Value {
+    Value::error(
+        "UNSUPPORTED",
+        "this command needs cluster version 2, which starts once every node is upgraded and connected; nothing was applied",
+    )
+}
+
+pub(crate) fn has_code(value: &Value, code: &str) -> bool {
+    matches!(value, Value::Error(error) if error.code == code)
+}

@@ -1,0 +1,75 @@
+//! Node-wide limits on checkpoints and snapshot transfers.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use keypact_protocol::{GroupId, NodeId};
+
+use crate::NodeIo;
+use crate::env::MS;
+
+/// Checkpoints written at once. The others are captured and wait.
+const CHECKPOINTS_MAX: usize = 4;
+/// Snapshots sent to one peer at once.
+const SNAPSHOTS_MAX: usize = 8;
+/// A transfer that read no chunk for this long no longer counts.
+const SNAPSHOT_IDLE_NS: u64 = 2_000 * MS;
+
+#[derive(Debug, Default)]
+pub(crate) struct Budgets {
+    writing: Vec<GroupId>,
+    queued: VecDeque<(GroupId, Bytes)>,
+    /// When each transfer last read a chunk.
+    transfers: BTreeMap<(NodeId, GroupId), u64>,
+    is_log_released: bool,
+}
+
+impl Budgets {
+    pub(crate) fn queue_checkpoint(&mut self, group: GroupId, meta: Bytes, io: &mut dyn NodeIo) {
+        assert!(!self.writing.contains(&group), "a group writes one checkpoint at a time");
+        self.queued.push_back((group, meta));
+        self.start_checkpoint(io);
+    }
+
+    /// The group's checkpoint is finished or abandoned.
+    pub(crate) fn end_checkpoint(&mut self, group: GroupId, io: &mut dyn NodeIo) {
+        self.writing.retain(|other| *other != group);
+        self.queued.retain(|(other, _)| *other != group);
+        self.start_checkpoint(io);
+    }
+
+    fn start_checkpoint(&mut self, io: &mut dyn NodeIo) {
+        if self.writing.len() < CHECKPOINTS_MAX
+            && let Some((group, meta)) = self.queued.pop_front()
+        {
+            self.writing.push(group);
+            io.checkpoint_begin(group, meta);
+        }
+        assert!(
+            self.queued.is_empty() || self.writing.len() == CHECKPOINTS_MAX,
+            "no checkpoint waits needlessly"
+        );
+    }
+
+    pub(crate) fn may_send_snapshot(&mut self, group: GroupId, to: NodeId, now_ns: u64) -> bool {
+        self.transfers.retain(|_, read_ns| now_ns.saturating_sub(*read_ns) < SNAPSHOT_IDLE_NS);
+        let others = self.transfers.keys().filter(|(peer, other)| *peer == to && *other != group).count();
+        if others < SNAPSHOTS_MAX {
+            self.transfers.insert((to, group), now_ns);
+        }
+        others < SNAPSHOTS_MAX
+    }
+
+    pub(crate) fn end_snapshot(&mut self, group: GroupId, to: NodeId) {
+        self.transfers.remove(&(to, group));
+    }
+
+    /// A group needs less of the write-ahead log than before.
+    pub(crate) fn note_log_released(&mut self) {
+        self.is_log_released = true;
+    }
+
+    pub(super) fn take_log_released(&mut self) -> bool {
+        core::mem::take(&mut self.is_log_released)
+    }
+}

@@ -1,0 +1,251 @@
+//! Creates and drops replicas so that they match the catalog.
+//!
+//! ```text
+//! create   previous generation fully gone -> manifest lists it, with the durable LSN -> protocol starts
+//! drop     protocol stops -> manifest omits it -> checkpoint deleted, log records released
+//! ```
+//! After a crash at any step, recovery finds either a complete replica or one that it ignores.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use keypact_data::Partition;
+use keypact_protocol::{GroupId, Incarnation, Lsn};
+
+use super::Groups;
+use super::manifest::{Entry, Manifest};
+use crate::env::{Env, MS};
+use crate::replica::adapter::{Setup, Step};
+use crate::replica::{self, Replica};
+use crate::services::Notice;
+use crate::timers::TimerKey;
+use crate::{CATALOG, MANIFEST};
+
+/// Checkpoint deletions in flight at once.
+const DELETIONS_MAX: usize = 16;
+/// Entries of dropped partitions freed per millisecond.
+const FREE_ENTRIES: usize = 4_096;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum DropStep {
+    /// The durable manifest may still list it, so recovery needs its records from this one on.
+    Stopped(Lsn),
+    Unlisted,
+    Deleting,
+    Deleted,
+}
+
+#[derive(Debug)]
+struct Dropped {
+    step: DropStep,
+    last_lsn: Lsn,
+}
+
+/// A manifest on its way to disk.
+struct Write {
+    manifest: Manifest,
+    revision: u64,
+    chunks: VecDeque<Bytes>,
+}
+
+pub(crate) struct Lifecycle {
+    /// What the next manifest will list.
+    manifest: Manifest,
+    is_dirty: bool,
+    write: Option<Write>,
+    /// The catalog revision that the replicas were last matched to; `None` forces another pass.
+    reconciled_revision: Option<u64>,
+    persisted_revision: u64,
+    dropped: BTreeMap<GroupId, Dropped>,
+    /// An empty partition that takes over dropped data and frees it in slices.
+    garbage: Partition,
+}
+
+/// Each group has its own seed, or all would time out together.
+pub(crate) fn group_seed(boot_id: u64, group: GroupId) -> u64 {
+    boot_id ^ group.0.wrapping_mul(0x9E37_79B9_7F4A_7C15)
+}
+
+impl Lifecycle {
+    /// `orphans` are dropped groups whose checkpoints still exist.
+    pub(crate) fn new(manifest: Manifest, persisted_revision: u64, orphans: &[GroupId]) -> Lifecycle {
+        let orphan = |group: &GroupId| (*group, Dropped { step: DropStep::Unlisted, last_lsn: Lsn::ZERO });
+        Lifecycle {
+            manifest,
+            is_dirty: false,
+            write: None,
+            reconciled_revision: None,
+            persisted_revision,
+            dropped: orphans.iter().map(orphan).collect(),
+            garbage: Partition::new([0; 16]),
+        }
+    }
+
+    /// The catalog revision of the durable manifest.
+    pub(crate) fn persisted_revision(&self) -> u64 {
+        self.persisted_revision
+    }
+
+    pub(crate) fn empty_partition(&self) -> &Partition {
+        &self.garbage
+    }
+
+    /// The oldest record needed by a replica that has stopped but could still be recovered.
+    pub(crate) fn oldest_needed_lsn(&self) -> Option<Lsn> {
+        let needed =
+            |dropped: &Dropped| if let DropStep::Stopped(lsn) = dropped.step { Some(lsn) } else { None };
+        self.dropped.values().filter_map(needed).min()
+    }
+
+    /// Takes the next steps. O(1) unless the catalog changed or replicas are being dropped.
+    pub(crate) fn advance(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
+        if !self.dropped.is_empty() {
+            self.advance_drops(groups.durable(), env);
+        }
+        let revision = env.shared.catalog.revision();
+        if revision == 0 {
+            return;
+        }
+        if self.reconciled_revision.replace(revision) != Some(revision) {
+            self.reconcile(groups, env);
+        }
+        if self.write.is_none()
+            && (core::mem::take(&mut self.is_dirty) || revision != self.persisted_revision)
+        {
+            let chunks = env.shared.catalog.to_chunks().into();
+            self.write = Some(Write { manifest: self.manifest.clone(), revision, chunks });
+            env.io.checkpoint_begin(MANIFEST, self.manifest.encode());
+        }
+    }
+
+    fn reconcile(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
+        if env.shared.options.highest_version < 2 {
+            env.shared.fatal =
+                Some(String::from("the cluster is at version 2, but this node is limited to version 1"));
+            return;
+        }
+        let (node, incarnation) = (env.id(), env.config().incarnation);
+        let entries: Vec<(GroupId, Entry)> =
+            self.manifest.entries().filter(|(group, _)| *group != CATALOG).collect();
+        for (group, entry) in entries {
+            if env.shared.catalog.is_retired(group, node, Incarnation(entry.generation)) {
+                self.stop(group, groups, env);
+            } else if let Some(replica) = groups.activate(group, env.shared) {
+                replica.reconfigure(env);
+            }
+        }
+        let catalog = &env.shared.catalog;
+        for (descriptor, placement) in catalog.placed_on(node, incarnation) {
+            if self.manifest.entry(descriptor.id).is_none() && !self.dropped.contains_key(&descriptor.id) {
+                self.manifest.add(descriptor.id, placement.generation, groups.durable());
+                self.is_dirty = true;
+            }
+        }
+        let members = catalog.placed_on(node, incarnation).flat_map(|(descriptor, _)| &descriptor.replicas);
+        let neighbors = members.map(|placement| placement.node).filter(|id| *id != node).collect();
+        env.shared.peers.set_neighbors(neighbors, env.context.now_ns);
+        env.shared.routes_changed = true;
+    }
+
+    fn stop(&mut self, group: GroupId, groups: &mut Groups, env: &mut Env<'_>) {
+        self.manifest.remove(group);
+        self.is_dirty = true;
+        let mut dropped = Dropped { step: DropStep::Stopped(groups.durable()), last_lsn: Lsn::ZERO };
+        if let Some(replica) = groups.remove(group) {
+            dropped = Dropped {
+                step: DropStep::Stopped(replica.oldest_needed_lsn()),
+                last_lsn: replica.last_lsn(),
+            };
+            if let Some(partition) = replica.stop(env) {
+                self.garbage.replace(*partition);
+                env.shared.timers.set_no_later(TimerKey::Free, env.context.now_ns + MS);
+            }
+            env.shared.budgets.end_checkpoint(group, env.io);
+            env.notify_all(Notice::Leadership { group });
+            env.log_group("replica", group, format_args!("dropped the local replica"));
+        }
+        assert!(
+            self.dropped.insert(group, dropped).is_none(),
+            "a generation starts after the previous one is gone"
+        );
+    }
+
+    fn advance_drops(&mut self, durable: Lsn, env: &mut Env<'_>) {
+        let count = self.dropped.len();
+        self.dropped.retain(|_, dropped| dropped.step != DropStep::Deleted || dropped.last_lsn > durable);
+        if self.dropped.len() < count {
+            // A new generation may have been waiting for this.
+            let (catalog, node) = (&env.shared.catalog, env.id());
+            if catalog
+                .placed_on(node, env.config().incarnation)
+                .any(|(group, _)| self.manifest.entry(group.id).is_none())
+            {
+                self.reconciled_revision = None;
+            }
+        }
+        let deleting = self.dropped.values().filter(|dropped| dropped.step == DropStep::Deleting).count();
+        let unlisted = self.dropped.iter_mut().filter(|(_, dropped)| dropped.step == DropStep::Unlisted);
+        for (group, dropped) in unlisted.take(DELETIONS_MAX - deleting) {
+            dropped.step = DropStep::Deleting;
+            env.io.checkpoint_delete(*group);
+        }
+    }
+
+    pub(crate) fn on_checkpoint_deleted(&mut self, group: GroupId) {
+        if let Some(dropped) = self.dropped.get_mut(&group) {
+            assert!(dropped.step == DropStep::Deleting, "a checkpoint is deleted only on request");
+            dropped.step = DropStep::Deleted;
+        }
+    }
+
+    pub(crate) fn write_manifest_chunk(&mut self, env: &mut Env<'_>) {
+        match self.write.as_mut().map(|write| write.chunks.pop_front()) {
+            Some(Some(chunk)) => env.io.checkpoint_chunk(MANIFEST, chunk),
+            Some(None) => env.io.checkpoint_finish(MANIFEST),
+            None => {}
+        }
+    }
+
+    pub(crate) fn on_manifest_durable(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
+        // The catalog may have retired a listed replica earlier in this batch.
+        self.advance(groups, env);
+        let Some(Write { manifest, revision, .. }) = self.write.take() else { return };
+        self.persisted_revision = revision;
+        for (group, dropped) in &mut self.dropped {
+            if matches!(dropped.step, DropStep::Stopped(_)) && manifest.entry(*group).is_none() {
+                dropped.step = DropStep::Unlisted;
+                env.shared.budgets.note_log_released();
+            }
+        }
+        for (group, entry) in manifest.entries() {
+            if groups.get(group).is_none()
+                && self.manifest.entry(group) == Some(entry)
+                && let Err(reason) = start(group, entry, groups, env)
+            {
+                env.shared.fatal = Some(format!("cannot create a replica of group {}: {reason}", group.0));
+            }
+        }
+    }
+
+    pub(crate) fn free_garbage(&mut self, env: &mut Env<'_>) {
+        if self.garbage.reclaim(FREE_ENTRIES) {
+            env.shared.timers.set(TimerKey::Free, env.context.now_ns + MS);
+        }
+    }
+}
+
+fn start(group: GroupId, entry: Entry, groups: &mut Groups, env: &mut Env<'_>) -> Result<(), String> {
+    let descriptor = env.shared.catalog.group(group).ok_or("the catalog does not describe it")?;
+    let (options, generation) = (&env.shared.options, Incarnation(entry.generation));
+    let seed = group_seed(env.shared.boot_id, group).wrapping_add(entry.generation);
+    let setup = Setup { options, group, descriptor, generation, seed, is_new: true };
+    let adapter = replica::begin(&setup, None)?.finish(groups.durable())?;
+    let partition = replica::empty_partition(group, Some(descriptor), &options.config);
+    groups.insert(Replica::new(group, generation, groups.durable(), adapter, partition, &options.config));
+    let replica = groups.activate(group, env.shared).expect("it was just inserted");
+    replica.step(Step::Start, env);
+    replica.reconfigure(env);
+    env.notify_all(Notice::Leadership { group });
+    env.log_group("replica", group, format_args!("created a local replica"));
+    Ok(())
+}

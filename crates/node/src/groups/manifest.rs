@@ -1,0 +1,74 @@
+//! The manifest: which replicas this data directory holds, and the catalog that describes them.
+//!
+//! Recovery needs it before it can read any other group, so it is stored as the checkpoint of group 0: the replica list is the metadata,
+//! and the catalog is the chunks. A directory without one holds groups 1 and 2.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use keypact_protocol::{GroupId, Incarnation, Lsn};
+use serde::{Deserialize, Serialize};
+
+use crate::{CATALOG, DEFAULT};
+
+const VERSION: u8 = 1;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) generation: u64,
+    /// The group's records up to here belong to earlier generations.
+    pub(crate) start_lsn: u64,
+    /// The replica came with the directory, and is configured by the node's settings rather than by a descriptor.
+    pub(crate) is_founding: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    entries: BTreeMap<u64, Entry>,
+    /// The highest group ever listed. An unlisted group up to here was dropped; one beyond it means that the manifest is out of date.
+    highest_group: u64,
+}
+
+impl Manifest {
+    pub(crate) fn founding(incarnation: Incarnation) -> Manifest {
+        let entry = Entry { generation: incarnation.0, start_lsn: 0, is_founding: true };
+        Manifest {
+            entries: BTreeMap::from([(CATALOG.0, entry), (DEFAULT.0, entry)]),
+            highest_group: DEFAULT.0,
+        }
+    }
+
+    pub(crate) fn entry(&self, group: GroupId) -> Option<Entry> {
+        self.entries.get(&group.0).copied()
+    }
+
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (GroupId, Entry)> {
+        self.entries.iter().map(|(group, entry)| (GroupId(*group), *entry))
+    }
+
+    pub(crate) fn was_dropped(&self, group: GroupId) -> bool {
+        (DEFAULT.0..=self.highest_group).contains(&group.0) && self.entry(group).is_none()
+    }
+
+    pub(super) fn add(&mut self, group: GroupId, generation: Incarnation, start_lsn: Lsn) {
+        let entry = Entry { generation: generation.0, start_lsn: start_lsn.0, is_founding: false };
+        assert!(self.entries.insert(group.0, entry).is_none(), "a node holds one replica of a group");
+        self.highest_group = self.highest_group.max(group.0);
+    }
+
+    pub(super) fn remove(&mut self, group: GroupId) {
+        assert!(group != CATALOG, "every node keeps a catalog replica");
+        self.entries.remove(&group.0);
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        postcard::to_allocvec(&(VERSION, self)).expect("a vector takes any length").into()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Manifest> {
+        match postcard::take_from_bytes::<(u8, Manifest)>(bytes) {
+            Ok(((VERSION, manifest), [])) if manifest.entry(CATALOG).is_some() => Some(manifest),
+            _ => None,
+        }
+    }
+}

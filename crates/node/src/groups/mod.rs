@@ -1,0 +1,265 @@
+//! The registry of local replicas, and their share of the write-ahead log.
+//!
+//! A batch costs time in proportion to its active groups: only replicas that had input are flushed, and only those with unsynced records
+//! hear of a sync.
+
+pub(crate) mod budgets;
+pub(crate) mod lifecycle;
+pub(crate) mod manifest;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use keypact_protocol::{GroupId, Incarnation, Lsn, NodeId};
+
+use crate::env::{Env, MS, Shared, Table};
+use crate::replica::Replica;
+use crate::replica::adapter::{Step, SyncNeed};
+use crate::timers::TimerKey;
+use crate::{CATALOG, Roster};
+
+/// Records that no reply depends on are synced after this long,
+const LAZY_SYNC_NS: u64 = 200 * MS;
+/// or once their logs have grown by this much.
+const LAZY_SYNC_BYTES: usize = 4 << 20;
+/// A group with less data than this, and an eighth of it in its log, is cheap to checkpoint.
+const SMALL_GROUP_BYTES: usize = 1 << 20;
+
+struct Slot {
+    replica: Replica,
+    is_active: bool,
+    awaits_sync: bool,
+    /// The following are as of the last flush.
+    leads: bool,
+    is_log_long: bool,
+    log_bytes: usize,
+}
+
+#[derive(Default)]
+pub(crate) struct Groups {
+    slots: Table<GroupId, Box<Slot>>,
+    ids: BTreeSet<GroupId>,
+    /// Groups that had input since their last flush.
+    active: VecDeque<GroupId>,
+    awaiting_sync: Vec<GroupId>,
+    durable: Lsn,
+    dropped_before: Lsn,
+    /// The log size at which compaction is next considered.
+    next_compaction_bytes: u64,
+    unsynced_bytes: usize,
+    /// Records up to here may no longer wait for a sync.
+    sync_due: Lsn,
+    last_lsn: Lsn,
+    leading: usize,
+    with_long_log: usize,
+}
+
+impl Groups {
+    pub(crate) fn new(durable: Lsn, segment_bytes: u64) -> Groups {
+        Groups { durable, next_compaction_bytes: segment_bytes, ..Groups::default() }
+    }
+
+    pub(crate) fn insert(&mut self, replica: Replica) {
+        let group = replica.group();
+        assert!(self.ids.insert(group), "a node holds one replica of a group");
+        let slot = Slot {
+            replica,
+            is_active: false,
+            awaits_sync: false,
+            leads: false,
+            is_log_long: false,
+            log_bytes: 0,
+        };
+        self.slots.insert(group, Box::new(slot));
+    }
+
+    fn remove(&mut self, group: GroupId) -> Option<Replica> {
+        let slot = self.slots.remove(&group)?;
+        self.ids.remove(&group);
+        self.awaiting_sync.retain(|other| *other != group);
+        self.leading -= usize::from(slot.leads);
+        self.with_long_log -= usize::from(slot.is_log_long);
+        self.sync_due = self.sync_due.max(slot.replica.last_lsn());
+        Some(slot.replica)
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, group: GroupId) -> Option<&Replica> {
+        self.slots.get(&group).map(|slot| &slot.replica)
+    }
+
+    /// Access that does not involve the protocol, and so needs no flush.
+    pub(crate) fn get_mut(&mut self, group: GroupId) -> Option<&mut Replica> {
+        self.slots.get_mut(&group).map(|slot| &mut slot.replica)
+    }
+
+    /// A replica that is about to get input. It is flushed at the end of the batch.
+    #[inline]
+    pub(crate) fn activate(&mut self, group: GroupId, shared: &Shared) -> Option<&mut Replica> {
+        let slot = self.slots.get_mut(&group)?;
+        if !core::mem::replace(&mut slot.is_active, true) {
+            self.active.push_back(group);
+        }
+        slot.replica.refresh_clocks(shared);
+        Some(&mut slot.replica)
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = GroupId> {
+        self.ids.iter().copied()
+    }
+
+    /// Members of local Raft groups that are not in the roster, with the incarnation of their directory.
+    pub(crate) fn removed_members(&self, roster: &Roster) -> Vec<(NodeId, Incarnation)> {
+        let mut removed = BTreeSet::new();
+        for (group, raft) in self.iter().filter_map(|replica| Some((replica.group(), replica.raft()?))) {
+            for member in raft.membership().members().iter().filter(|member| roster.node(member.id).is_none())
+            {
+                // Only in the founding groups is a member's generation its directory's incarnation.
+                removed.extend((group <= crate::DEFAULT).then_some((member.id, member.incarnation)));
+                let last = roster.gone().iter().find(|(id, _)| *id == member.id.0 && group != CATALOG);
+                removed.extend(last.map(|(_, incarnation)| (member.id, Incarnation(*incarnation))));
+            }
+        }
+        removed.into_iter().collect()
+    }
+
+    /// All replicas, by group id.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Replica> {
+        self.ids.iter().filter_map(|group| self.get(*group))
+    }
+
+    /// Gives input to each selected replica. O(groups).
+    pub(crate) fn for_each(
+        &mut self,
+        env: &mut Env<'_>,
+        select: &dyn Fn(&Replica) -> bool,
+        act: &mut dyn FnMut(&mut Replica, &mut Env<'_>),
+    ) {
+        let selected: Vec<GroupId> =
+            self.iter().filter(|replica| select(replica)).map(Replica::group).collect();
+        for group in selected {
+            act(self.activate(group, env.shared).expect("it was just listed"), env);
+        }
+    }
+
+    pub(crate) fn durable(&self) -> Lsn {
+        self.durable
+    }
+
+    pub(crate) fn has_active(&self) -> bool {
+        !self.active.is_empty()
+    }
+
+    pub(crate) fn leads_any(&self) -> bool {
+        self.leading > 0
+    }
+
+    pub(crate) fn has_long_log(&self) -> bool {
+        self.with_long_log > 0
+    }
+
+    /// Flushes each active replica once.
+    pub(crate) fn flush(&mut self, env: &mut Env<'_>) {
+        for _ in 0..self.active.len() {
+            let Some(slot) = self.active.pop_front().and_then(|group| self.slots.get_mut(&group)) else {
+                continue;
+            };
+            slot.is_active = slot.replica.flush(env);
+            let (group, log_bytes) = (slot.replica.group(), slot.replica.view().log_bytes);
+            if slot.is_active {
+                self.active.push_back(group);
+            }
+            if slot.replica.last_lsn() > self.durable {
+                self.last_lsn = self.last_lsn.max(slot.replica.last_lsn());
+                self.unsynced_bytes += log_bytes.saturating_sub(slot.log_bytes);
+                if !core::mem::replace(&mut slot.awaits_sync, true) {
+                    self.awaiting_sync.push(group);
+                }
+                if slot.replica.adapter().sync_need() == SyncNeed::Lazy {
+                    env.shared.timers.set_no_later(TimerKey::LazySync, env.context.now_ns + LAZY_SYNC_NS);
+                }
+            }
+            slot.log_bytes = log_bytes;
+            recount(&mut self.leading, &mut slot.leads, slot.replica.leads());
+            recount(
+                &mut self.with_long_log,
+                &mut slot.is_log_long,
+                log_bytes > env.config().tail_limit_bytes / 2,
+            );
+        }
+    }
+
+    pub(crate) fn on_durable(&mut self, lsn: Lsn, env: &mut Env<'_>) {
+        assert!(lsn >= self.durable, "the durable LSN never decreases");
+        let previous = core::mem::replace(&mut self.durable, lsn);
+        self.unsynced_bytes = 0;
+        // A driver may sync in the middle of a batch, before the flush that would list these.
+        let is_unlisted = |slot: &Slot| !slot.awaits_sync && slot.replica.last_lsn() > previous;
+        let mut groups = core::mem::take(&mut self.awaiting_sync);
+        groups.extend(
+            self.active.iter().filter(|group| self.slots.get(*group).is_some_and(|slot| is_unlisted(slot))),
+        );
+        for group in groups.drain(..) {
+            self.slots.get_mut(&group).expect("a dropped group awaits nothing").awaits_sync = false;
+            self.activate(group, env.shared).expect("it was just found").step(Step::Durable(lsn), env);
+        }
+        self.awaiting_sync = groups;
+    }
+
+    /// Whether every group with unsynced records agrees to delay the sync.
+    pub(crate) fn log_may_wait(&self) -> bool {
+        let agrees = |replica: &Replica| replica.adapter().sync_need() != SyncNeed::Now;
+        !self.awaiting_sync.is_empty()
+            && self.sync_due <= self.durable
+            && self.unsynced_bytes < LAZY_SYNC_BYTES
+            && self.awaiting_sync.iter().all(|group| self.get(*group).is_some_and(agrees))
+    }
+
+    pub(crate) fn on_lazy_sync_due(&mut self) {
+        self.sync_due = self.sync_due.max(self.last_lsn);
+    }
+
+    /// Lets the driver drop the records that no group needs. `pinned` is what stopped replicas need.
+    pub(crate) fn release_log(&mut self, pinned: impl FnOnce() -> Option<Lsn>, env: &mut Env<'_>) {
+        if !env.shared.budgets.take_log_released() {
+            return;
+        }
+        let needed = self.iter().map(Replica::oldest_needed_lsn).chain(pinned()).min().unwrap_or_default();
+        if needed > self.dropped_before {
+            self.dropped_before = needed;
+            env.io.drop_log_before(needed);
+        }
+    }
+
+    /// Once per segment written, compacts the groups that hold the older half of the log, oldest first. Below the log's limit only small
+    /// groups are compacted: they write too little to reach their own threshold, and would pin what the others write.
+    pub(crate) fn on_log_size(&mut self, bytes: u64, env: &mut Env<'_>) {
+        let next_bytes = bytes.saturating_add(env.shared.options.log_segment_bytes);
+        if bytes < self.next_compaction_bytes {
+            self.next_compaction_bytes = self.next_compaction_bytes.min(next_bytes);
+            return;
+        }
+        self.next_compaction_bytes = next_bytes;
+        let is_over_limit = bytes >= env.shared.options.log_limit_bytes;
+        let small_bytes = SMALL_GROUP_BYTES.min(env.shared.options.log_segment_bytes as usize);
+        let middle = Lsn(self.dropped_before.0.midpoint(self.durable.0));
+        let is_due = |replica: &&Replica| {
+            let is_small =
+                replica.memory_bytes() < small_bytes as u64 && replica.view().log_bytes < small_bytes / 8;
+            replica.group() == CATALOG || is_small || (is_over_limit && replica.oldest_needed_lsn() <= middle)
+        };
+        let mut due: Vec<(Lsn, GroupId)> = self
+            .iter()
+            .filter(is_due)
+            .map(|replica| (replica.oldest_needed_lsn(), replica.group()))
+            .collect();
+        due.sort_unstable();
+        for (_, group) in due {
+            self.activate(group, env.shared).expect("it was just listed").step(Step::Compact, env);
+        }
+    }
+}
+
+/// Keeps `count` equal to the number of flags that are set.
+fn recount(count: &mut usize, flag: &mut bool, value: bool) {
+    *count = *count + usize::from(value) - usize::from(core::mem::replace(flag, value));
+}

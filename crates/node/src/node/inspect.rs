@@ -1,0 +1,273 @@
+//! Read-only views of a node.
+
+use keypact_coordination::raft::{Raft, Seat};
+use keypact_data::Partition;
+use keypact_protocol::{Context, GroupId, Incarnation, NodeId};
+
+use super::Node;
+use crate::catalog::{DEFAULT_KEYSPACE, PlacementState};
+use crate::replica::Replica;
+use crate::{
+    CATALOG, Catalog, Counters, DEFAULT, GoneStatus, Member, NodeConfig, NodeOptions, NodeStatus,
+    ReplicaReport, Role, Roster, Status,
+};
+
+impl Node {
+    /// The node's id.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.config().id
+    }
+
+    /// The node's identity, timeouts and limits.
+    #[must_use]
+    pub fn config(&self) -> &NodeConfig {
+        &self.shared.options.config
+    }
+
+    /// All of the node's settings.
+    #[must_use]
+    pub fn options(&self) -> &NodeOptions {
+        &self.shared.options
+    }
+
+    /// Counts since the start.
+    #[must_use]
+    pub fn counters(&self) -> Counters {
+        self.shared.counters
+    }
+
+    /// Why the node has stopped, if it has: continuing would let its replicas diverge. It then ignores all events, and the driver must exit.
+    #[must_use]
+    pub fn fatal(&self) -> Option<&str> {
+        self.shared.fatal.as_deref()
+    }
+
+    /// The newest catalog known here.
+    #[must_use]
+    pub fn catalog(&self) -> &Catalog {
+        &self.shared.catalog
+    }
+
+    /// The cluster version, as far as known here.
+    #[must_use]
+    pub fn cluster_version(&self) -> u32 {
+        self.catalog().version()
+    }
+
+    /// The cluster's current and removed members, as far as known here.
+    #[must_use]
+    pub fn roster(&self) -> &Roster {
+        self.shared.peers.roster()
+    }
+
+    /// Nodes that ask to be admitted and that the catalog does not know. Only an operator can admit them.
+    #[must_use]
+    pub fn asking(&self) -> &[Member] {
+        self.controller().asking()
+    }
+
+    /// Whether this incarnation of the node was removed from the cluster.
+    #[must_use]
+    pub fn is_gone(&self) -> bool {
+        self.roster().is_gone(self.id(), self.config().incarnation)
+    }
+
+    /// Removed nodes that are still members of a Raft group, which may need their votes to remove them.
+    #[must_use]
+    pub fn needed(&self) -> Vec<(NodeId, Incarnation)> {
+        self.plane.groups.removed_members(self.roster())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn plane(&self) -> &crate::data_plane::DataPlane {
+        &self.plane
+    }
+
+    /// The protocol of a local Raft replica.
+    #[must_use]
+    pub fn raft(&self, group: GroupId) -> Option<&Raft> {
+        self.plane.groups.get(group)?.raft()
+    }
+
+    /// This node's seat in a Raft group.
+    #[must_use]
+    pub fn seat(&self, group: GroupId) -> Option<Seat> {
+        self.raft(group)?.seat()
+    }
+
+    /// Whether the node is a full member of every group that it is meant to be in, by configurations known to be committed.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let votes =
+            |raft: &Raft| raft.seat() == Some(Seat::Voter) && raft.commit_index() >= raft.membership_index();
+        let must_vote = |replica: &&Replica| replica.group() != CATALOG || self.catalog().is_voter(self.id());
+        let mut placed = self.catalog().placed_on(self.id(), self.config().incarnation);
+        (self.cluster_version() < 2 || self.is_admitted())
+            && placed.all(|(group, placement)| {
+                placement.state != PlacementState::Joining && self.plane.groups.get(group.id).is_some()
+            })
+            && self.plane.groups.iter().filter(must_vote).filter_map(Replica::raft).all(votes)
+    }
+
+    fn is_admitted(&self) -> bool {
+        self.catalog()
+            .roster()
+            .node(self.id())
+            .is_some_and(|own| own.incarnation == self.config().incarnation.0)
+    }
+
+    /// The data of group 2, which is keyspace `default` unless the cluster was founded with another policy. Empty if it is not hosted here.
+    #[must_use]
+    pub fn partition(&self) -> &Partition {
+        self.plane
+            .groups
+            .get(DEFAULT)
+            .and_then(Replica::partition)
+            .unwrap_or(self.plane.lifecycle.empty_partition())
+    }
+
+    /// The data of the local replicas, by group. Gossip replicas have no [`Partition`].
+    pub fn partitions(&self) -> impl Iterator<Item = (GroupId, &Partition)> {
+        self.plane.groups.iter().filter_map(|replica| Some((replica.group(), replica.partition()?)))
+    }
+
+    /// A hash of a local replica's data as applied now. O(data): for tests and simulations.
+    #[must_use]
+    pub fn state_hash(&self, group: GroupId) -> Option<u64> {
+        self.plane.groups.get(group)?.state_hash()
+    }
+
+    /// The memory used by the data of all local replicas.
+    #[must_use]
+    pub fn used_memory(&self) -> u64 {
+        self.shared.used_memory
+    }
+
+    /// Requests in flight at the local replicas.
+    #[must_use]
+    pub fn in_flight(&self) -> usize {
+        self.plane.groups.iter().map(Replica::in_flight).sum()
+    }
+
+    /// Whether the driver may delay the next write to the log until after a later batch. The node wakes up in time for it.
+    #[must_use]
+    pub fn log_may_wait(&self) -> bool {
+        self.plane.groups.log_may_wait()
+    }
+
+    /// Whether the node leads no group.
+    #[must_use]
+    pub fn only_follows(&self) -> bool {
+        !self.plane.groups.leads_any()
+    }
+
+    /// Whether a group's log has passed half of its limit, so that checkpoints should not be throttled.
+    #[must_use]
+    pub fn wants_checkpoint(&self) -> bool {
+        self.plane.groups.has_long_log()
+    }
+
+    /// How far this node's wall clock is ahead of the latest time that a majority of the catalog's voters have reached.
+    #[must_use]
+    pub fn clock_ahead_ms(&self, context: Context) -> i64 {
+        self.plane.groups.get(CATALOG).map_or(0, |replica| replica.clock_ahead_ms(context))
+    }
+
+    fn default_groups(&self) -> &[GroupId] {
+        self.catalog().keyspace(DEFAULT_KEYSPACE).map_or(&[DEFAULT], |keyspace| &keyspace.groups)
+    }
+
+    fn leader_of(&self, group: GroupId) -> Option<NodeId> {
+        self.plane.router.leader_of(group, &self.plane.groups, &self.shared)
+    }
+
+    /// Whether clients should be sent here: the node is a member, reaches keyspace `default`, and none of its replicas has stalled. Other
+    /// keyspaces need no leader, or one unavailable partition would take every node out of service.
+    ///
+    /// # Errors
+    /// The reason why the node is not ready.
+    pub fn readiness(&self, context: Context) -> Result<(), String> {
+        let is_served = |group: &GroupId| {
+            let is_current = self
+                .plane
+                .groups
+                .get(*group)
+                .is_none_or(|replica| !replica.tracks_leader() || replica.view().serves_stale);
+            is_current
+                && self
+                    .leader_of(*group)
+                    .is_some_and(|leader| leader == self.id() || self.shared.peers.is_alive(leader))
+        };
+        let is_upgrading = self.cluster_version() < 2 && self.shared.peers.all_support_upgrade();
+        let checks = [
+            (!self.is_gone(), "this node was removed from the cluster"),
+            (self.catalog().is_founded(), "the catalog has no leader yet"),
+            (self.is_admitted(), "this node has not been admitted to the cluster yet"),
+            (self.default_groups().iter().any(is_served), "keyspace default has no reachable leader"),
+            (!is_upgrading, "the cluster is moving to version 2"),
+        ];
+        let failed = self.fatal().or(checks.into_iter().find(|(holds, _)| !holds).map(|(_, reason)| reason));
+        let stalled = || {
+            self.plane.groups.iter().find_map(|replica| replica.unready_reason(&self.shared, context.now_ns))
+        };
+        failed.map(str::to_owned).or_else(stalled).map_or(Ok(()), Err)
+    }
+
+    /// The state of each local replica, by group.
+    #[must_use]
+    pub fn replica_reports(&self, context: Context) -> Vec<ReplicaReport> {
+        self.plane.groups.iter().map(|replica| replica.report(&self.shared, context.now_ns)).collect()
+    }
+
+    /// The node's view of itself and the cluster.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        Status {
+            cluster: self.config().cluster.clone(),
+            node: self.id().0,
+            incarnation: self.config().incarnation.0,
+            removed: self.is_gone(),
+            nodes: self.node_rows(),
+            gone: self
+                .roster()
+                .gone()
+                .iter()
+                .map(|&(node, incarnation)| GoneStatus { node, incarnation })
+                .collect(),
+            asking: self.asking().iter().map(|member| member.id).collect(),
+            groups: self.plane.groups.iter().map(|replica| replica.status(&self.shared)).collect(),
+            keys: self.plane.groups.iter().map(Replica::keys).sum(),
+            memory_bytes: self.plane.groups.iter().map(Replica::memory_bytes).sum(),
+        }
+    }
+
+    /// All members, and this node even if it is not one.
+    fn node_rows(&self) -> Vec<NodeStatus> {
+        let group = self.default_groups().first().copied().unwrap_or(DEFAULT);
+        let is_candidate =
+            self.plane.groups.get(group).is_some_and(|replica| replica.view().role == "candidate");
+        let own = self
+            .config()
+            .members
+            .iter()
+            .filter(|member| member.node_id() == self.id() && self.roster().node(self.id()).is_none());
+        let rows = self.roster().nodes().iter().chain(own).map(|member| NodeStatus {
+            id: member.id,
+            incarnation: member.incarnation,
+            resp: member.resp.clone(),
+            peer: member.peer.clone(),
+            http: member.http.clone(),
+            alive: member.node_id() == self.id() || self.shared.peers.is_alive(member.node_id()),
+            role: match member.node_id() {
+                id if Some(id) == self.leader_of(group) => Role::Leader,
+                id if id == self.id() && is_candidate => Role::Candidate,
+                _ => Role::Follower,
+            },
+        });
+        let mut rows: Vec<NodeStatus> = rows.collect();
+        rows.sort_by_key(|row| row.id);
+        assert!(rows.windows(2).all(|pair| pair[0].id < pair[1].id), "a node is listed once");
+        rows
+    }
+}

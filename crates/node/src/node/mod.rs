@@ -1,0 +1,329 @@
+//! [`Node`]: dispatches events to the modules.
+
+mod inspect;
+
+use keypact_protocol::{Context, NodeId};
+
+use crate::controller::Controller;
+use crate::data_plane::DataPlane;
+use crate::env::{Call, Env, MS, Shared};
+use crate::groups::Groups;
+use crate::groups::lifecycle::Lifecycle;
+use crate::replica::Replica;
+use crate::replica::adapter::Step;
+use crate::services::{Module, Notice, Services};
+use crate::session::Sessions;
+use crate::timers::TimerKey;
+use crate::{Event, LogLevel, MANIFEST, Member, NodeIo, Order, OrderRefusal};
+
+/// One node of a cluster. See the crate's documentation.
+pub struct Node {
+    shared: Shared,
+    plane: DataPlane,
+    sessions: Sessions,
+    controller: Controller,
+    /// The catalog's applied index and cluster version when the modules were last told of a change.
+    announced_catalog: (u64, u32),
+    /// The clocks at the end of the last batch.
+    last_context: Option<Context>,
+}
+
+// A node owns its protocols and shares no state with its caller.
+impl core::panic::UnwindSafe for Node {}
+
+impl core::fmt::Debug for Node {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "Node({}, {} in flight)", self.id(), self.in_flight())
+    }
+}
+
+impl Node {
+    pub(crate) fn new(shared: Shared, groups: Groups, lifecycle: Lifecycle) -> Node {
+        Node {
+            plane: DataPlane::new(groups, lifecycle),
+            sessions: Sessions::new(&shared.options, shared.boot_id),
+            controller: Controller::new(&shared.options, shared.boot_id),
+            announced_catalog: (0, shared.catalog.version()),
+            last_context: None,
+            shared,
+        }
+    }
+
+    /// Handles one event. Call [`Node::end_batch`] after each batch of events.
+    pub fn step(&mut self, event: Event, context: Context, io: &mut dyn NodeIo) {
+        match event {
+            _ if self.shared.fatal.is_some() => {}
+            Event::Command { session, seq, command } => {
+                self.with_sessions(context, io, |sessions, cx| sessions.command(cx, session, seq, command));
+            }
+            event => {
+                dispatch(event, &mut self.plane, &mut Env { shared: &mut self.shared, io, context });
+                self.settle(context, io);
+            }
+        }
+    }
+
+    /// Sends and writes what the events of a batch have gathered, and checks invariants.
+    pub fn end_batch(&mut self, context: Context, io: &mut dyn NodeIo) {
+        // A flush can release commands, whose proposals must not wait for the next batch.
+        while self.shared.fatal.is_none() {
+            self.follow_changes(context, io);
+            self.with_sessions(context, io, |sessions, cx| sessions.flush(cx));
+            self.with_controller(context, io, |controller, cx| controller.flush(cx));
+            let is_announced = self.announced_catalog.0 == self.shared.catalog.applied_index();
+            if !self.plane.groups.has_active() && !self.shared.routes_changed && is_announced {
+                return self.finish_batch(context, io);
+            }
+            self.plane.groups.flush(&mut Env { shared: &mut self.shared, io, context });
+            self.settle(context, io);
+        }
+    }
+
+    fn follow_changes(&mut self, context: Context, io: &mut dyn NodeIo) {
+        let DataPlane { groups, lifecycle, .. } = &mut self.plane;
+        let env = &mut Env { shared: &mut self.shared, io, context };
+        let (index, version) = (env.shared.catalog.applied_index(), env.shared.catalog.version());
+        env.shared.peers.raise_format_if_due(version, env.io);
+        lifecycle.advance(groups, env);
+        let (announced_index, announced_version) =
+            core::mem::replace(&mut self.announced_catalog, (index, version));
+        if version != announced_version {
+            env.log(LogLevel::Info, "version", None, format!("the cluster is at version {version}"));
+            env.shared.peers.ping_round(version, context.wall_ms, env.io);
+        }
+        if index != announced_index {
+            env.notify_all(Notice::CatalogChanged);
+            env.shared.routes_changed = true;
+        }
+        self.plane.settle(env);
+        if core::mem::take(&mut env.shared.routes_changed) {
+            self.plane.router.on_routes_changed(&mut self.plane.groups, env);
+        }
+        self.settle(context, io);
+    }
+
+    fn finish_batch(&mut self, context: Context, io: &mut dyn NodeIo) {
+        let env = &mut Env { shared: &mut self.shared, io, context };
+        assert!(
+            env.shared.completions.is_empty() && env.shared.calls.is_empty(),
+            "a batch leaves no work queued"
+        );
+        if let Some(before) = self.last_context.replace(context) {
+            let expected_ms =
+                before.wall_ms.saturating_add(context.now_ns.saturating_sub(before.now_ns) / MS);
+            let jump_ms = context.wall_ms.abs_diff(expected_ms);
+            if jump_ms > env.config().clock_skew_bound_ms.max(100) {
+                let direction = if context.wall_ms > expected_ms { "forward" } else { "back" };
+                env.log(
+                    LogLevel::Warn,
+                    "clock",
+                    None,
+                    format!("the wall clock jumped {direction} by {jump_ms} ms"),
+                );
+            }
+        }
+        self.plane.announce_large_payload(env);
+        self.plane.groups.release_log(|| self.plane.lifecycle.oldest_needed_lsn(), env);
+        env.shared.peers.send_heartbeats(context.wall_ms, env.io);
+        if let Some(at_ns) = env.shared.timers.next_wish() {
+            env.io.wake_at(at_ns);
+        }
+    }
+
+    /// Runs everything that was queued, and what that queues in turn.
+    #[inline]
+    fn settle(&mut self, context: Context, io: &mut dyn NodeIo) {
+        loop {
+            self.plane.settle(&mut Env { shared: &mut self.shared, io, context });
+            let Some(call) = self.shared.calls.pop_front() else { return };
+            self.call(call, context, io);
+        }
+    }
+
+    fn call(&mut self, call: Call, context: Context, io: &mut dyn NodeIo) {
+        let module = if let Call::Notice(module, _) = call { module } else { Module::Controller };
+        let cx = &mut Services::new(module, &mut self.plane, Env { shared: &mut self.shared, io, context });
+        match call {
+            Call::Notice(Module::Session, notice) => self.sessions.notice(cx, notice),
+            Call::Notice(Module::Controller, notice) => self.controller.notice(cx, notice),
+            Call::AdminCommand { session, seq, command } => {
+                self.controller.command(cx, session, seq, command)
+            }
+            Call::EnsureDatabase(database) => self.controller.ensure_database(cx, database),
+        }
+    }
+
+    pub(crate) fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    pub(crate) fn controller(&self) -> &Controller {
+        &self.controller
+    }
+
+    #[inline]
+    pub(crate) fn with_sessions<R>(
+        &mut self,
+        context: Context,
+        io: &mut dyn NodeIo,
+        act: impl FnOnce(&mut Sessions, &mut Services<'_>) -> R,
+    ) -> R {
+        let env = Env { shared: &mut self.shared, io, context };
+        let result = act(&mut self.sessions, &mut Services::new(Module::Session, &mut self.plane, env));
+        self.settle(context, io);
+        result
+    }
+
+    pub(crate) fn with_controller<R>(
+        &mut self,
+        context: Context,
+        io: &mut dyn NodeIo,
+        act: impl FnOnce(&mut Controller, &mut Services<'_>) -> R,
+    ) -> R {
+        let env = Env { shared: &mut self.shared, io, context };
+        let result = act(&mut self.controller, &mut Services::new(Module::Controller, &mut self.plane, env));
+        self.settle(context, io);
+        result
+    }
+
+    /// Starts an operator's order. `Ok` means that it was proposed, or that the next leader was told.
+    ///
+    /// # Errors
+    /// [`OrderRefusal`]; nothing has changed then.
+    pub fn execute_order(
+        &mut self,
+        order: &Order,
+        context: Context,
+        io: &mut dyn NodeIo,
+    ) -> Result<(), OrderRefusal> {
+        self.with_controller(context, io, |controller, cx| controller.execute_order(cx, order))
+    }
+
+    /// Hands every group that this node leads to another member, where the others can continue without it. Returns whether that is still
+    /// under way; call it again shortly then.
+    pub fn transfer_leadership(&mut self, context: Context, io: &mut dyn NodeIo) -> bool {
+        let members = self.roster().nodes().iter().map(Member::node_id);
+        let alive: Vec<NodeId> = members.filter(|id| self.shared.peers.is_alive(*id)).collect();
+        let mut is_under_way = false;
+        self.shared.is_leaving = true;
+        self.for_each_replica(context, io, &mut |replica, env| {
+            is_under_way |= replica.transfer_leadership(&alive, env)
+        });
+        is_under_way
+    }
+
+    /// Logs an entry in each group led here, at which every replica hashes its state. The results appear in [`Node::replica_reports`].
+    ///
+    /// # Errors
+    /// If the cluster is still at version 1.
+    pub fn begin_verify(&mut self, context: Context, io: &mut dyn NodeIo) -> Result<(), String> {
+        if self.cluster_version() < 2 {
+            return Err(String::from("verification needs cluster version 2; upgrade every node first"));
+        }
+        self.for_each_replica(context, io, &mut |replica, env| replica.begin_verify(env));
+        Ok(())
+    }
+
+    fn for_each_replica(
+        &mut self,
+        context: Context,
+        io: &mut dyn NodeIo,
+        act: &mut dyn FnMut(&mut Replica, &mut Env<'_>),
+    ) {
+        self.plane.groups.for_each(&mut Env { shared: &mut self.shared, io, context }, &|_| true, act);
+        self.settle(context, io);
+    }
+
+    /// Changes [`NodeOptions::maxmemory_bytes`](crate::NodeOptions::maxmemory_bytes). Evictions start with the next batch.
+    pub fn set_maxmemory(&mut self, bytes: u64) {
+        self.shared.options.maxmemory_bytes = bytes;
+        for group in self.plane.groups.ids().collect::<Vec<_>>() {
+            self.plane.groups.activate(group, &self.shared);
+        }
+    }
+
+    /// Changes [`NodeOptions::local_scans`](crate::NodeOptions::local_scans).
+    pub fn set_local_scans(&mut self, is_local: bool) {
+        self.shared.options.local_scans = is_local;
+    }
+
+    /// Resets the hit, miss, expiry and eviction counts of all local partitions.
+    pub fn reset_statistics(&mut self) {
+        for group in self.plane.groups.ids().collect::<Vec<_>>() {
+            if let Some(partition) = self.plane.groups.get_mut(group).and_then(Replica::partition_mut) {
+                partition.reset_statistics();
+            }
+        }
+    }
+}
+
+fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
+    match event {
+        Event::Command { .. } => unreachable!("commands go to the session module"),
+        Event::Peer { from, frame } => plane.receive(from, frame.0, env),
+        Event::Durable(lsn) => plane.groups.on_durable(lsn, env),
+        Event::Wake => fire_timers(plane, env),
+        Event::Start => {
+            plane.groups.for_each(env, &|_| true, &mut |replica, env| {
+                replica.step(Step::Start, env);
+                replica.reconfigure(env);
+            });
+            if env.shared.options.highest_version >= 2 {
+                plane.ping_round(env);
+            }
+            env.notify_all(Notice::Start);
+        }
+        Event::SessionClosed(session) => {
+            plane.router.close(session);
+            env.notify(Module::Session, Notice::Closed(session));
+        }
+        Event::Unreachable(peer) => plane.on_peer_disconnected(peer, env),
+        Event::Reachable(peer) => plane.on_peer_heard(peer, env),
+        Event::CheckpointChunkWanted(MANIFEST) => plane.lifecycle.write_manifest_chunk(env),
+        Event::Checkpointed(MANIFEST) => plane.lifecycle.on_manifest_durable(&mut plane.groups, env),
+        Event::CheckpointDeleted(group) => plane.lifecycle.on_checkpoint_deleted(group),
+        Event::CheckpointChunkWanted(group) => {
+            _ = plane.with_replica(group, env, Replica::write_checkpoint_chunk)
+        }
+        Event::Checkpointed(group) => _ = plane.with_replica(group, env, Replica::on_checkpointed),
+        Event::CheckpointRead { group, to, chunk } => {
+            plane.with_replica(group, env, |replica, env| replica.on_checkpoint_read(to, chunk, env));
+        }
+        Event::IncomingTaken { group, chunk } => {
+            plane.with_replica(group, env, |replica, env| replica.on_incoming_written(chunk, env));
+        }
+        Event::LogLong(group) => {
+            _ = plane.with_replica(group, env, |replica, env| replica.step(Step::Compact, env))
+        }
+        Event::LogSize { bytes } => plane.groups.on_log_size(bytes, env),
+        Event::FormatRaised(version) => {
+            env.log(
+                LogLevel::Info,
+                "version",
+                None,
+                format!("raised the data directory to version {version}"),
+            );
+            env.shared.peers.format_raised(version, env.io);
+        }
+    }
+}
+
+fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
+    env.shared.timers.woken();
+    // Bounded, so that a timer set for the past fires with the next wake-up.
+    for _ in 0..env.shared.timers.len() {
+        let Some(key) = env.shared.timers.pop_due(env.context.now_ns) else { break };
+        match key {
+            TimerKey::Replica(group, timer) => {
+                _ = plane.with_replica(group, env, |replica, env| replica.on_timer(timer, env))
+            }
+            TimerKey::Module(module, tag) => env.notify(module, Notice::Timer(tag)),
+            TimerKey::Sweep => plane.router.sweep(&mut plane.groups, env),
+            TimerKey::SweepInbound => plane.inbound.sweep(env),
+            TimerKey::Ping => plane.ping_round(env),
+            TimerKey::LazySync => plane.groups.on_lazy_sync_due(),
+            TimerKey::Free => plane.lifecycle.free_garbage(env),
+        }
+        plane.settle(env);
+    }
+}

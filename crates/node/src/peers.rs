@@ -1,0 +1,258 @@
+//! What this node knows about the other nodes: membership, liveness, clocks and versions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_coordination::raft;
+use keypact_protocol::{Context, GroupId, NodeId};
+
+use crate::env::MS;
+use crate::wire::message::HEARTBEATS_LIMIT;
+use crate::wire::parts::{Assembly, Part};
+use crate::wire::{Frame, Signal, Versions};
+use crate::{Member, NodeIo, NodeOptions, PeerFrame, PeerMessage, Roster, Traffic};
+
+/// Peers that share no group with this node get one ping in this many rounds.
+const RARE_PING_ROUNDS: u64 = 10;
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// Heard since its connections last closed.
+    is_reachable: bool,
+    /// Its pings are overdue.
+    is_silent: bool,
+    wants_frequent_pings: bool,
+    heard_ns: u64,
+    disconnected_ns: u64,
+    /// From its pings, so known only from cluster version 2 on.
+    boot_id: Option<u64>,
+    versions: Versions,
+    /// Its wall clock, and this node's monotonic clock when that arrived.
+    clock: Option<Context>,
+    assembly: Assembly,
+    part_received_ns: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Peers {
+    own: NodeId,
+    boot_id: u64,
+    versions: Versions,
+    is_raising_format: bool,
+    roster: Roster,
+    peers: BTreeMap<NodeId, Peer>,
+    /// The peers that share a data group with this node.
+    neighbors: BTreeSet<NodeId>,
+    clock_revision: u64,
+    ping_round: u64,
+    /// Raft heartbeats and votes of the current batch, sent as one message per peer.
+    heartbeats: BTreeMap<NodeId, Vec<(GroupId, raft::Message)>>,
+}
+
+impl Peers {
+    pub(crate) fn new(options: &NodeOptions, boot_id: u64, roster: Roster) -> Peers {
+        Peers {
+            own: options.config.id,
+            boot_id,
+            versions: Versions { supported: options.highest_version, directory: options.format },
+            is_raising_format: false,
+            roster,
+            peers: BTreeMap::new(),
+            neighbors: BTreeSet::new(),
+            clock_revision: 0,
+            ping_round: 0,
+            heartbeats: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    pub(crate) fn roster_mut(&mut self) -> &mut Roster {
+        &mut self.roster
+    }
+
+    pub(crate) fn others(&self) -> impl Iterator<Item = NodeId> {
+        self.roster.nodes().iter().map(Member::node_id).filter(|id| *id != self.own)
+    }
+
+    pub(crate) fn is_reachable(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.is_reachable)
+    }
+
+    /// Whether the peer is reachable and its pings are not overdue.
+    pub(crate) fn is_alive(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.is_reachable && !peer.is_silent)
+    }
+
+    pub(crate) fn boot_id(&self, id: NodeId) -> Option<u64> {
+        self.peers.get(&id)?.boot_id
+    }
+
+    pub(crate) fn disconnected_ns(&self, id: NodeId) -> u64 {
+        self.peers.get(&id).map_or(0, |peer| peer.disconnected_ns)
+    }
+
+    /// Records that a peer was heard. Returns whether a member thereby became alive.
+    pub(crate) fn heard(&mut self, id: NodeId, now_ns: u64) -> bool {
+        let peer = self.peers.entry(id).or_default();
+        peer.heard_ns = now_ns;
+        if (peer.is_reachable && !peer.is_silent) || id == self.own || self.roster.node(id).is_none() {
+            return false;
+        }
+        (peer.is_reachable, peer.is_silent) = (true, false);
+        true
+    }
+
+    /// The peer may come back as another process or release, so only its clock is remembered.
+    pub(crate) fn disconnected(&mut self, id: NodeId, now_ns: u64) {
+        let peer = self.peers.entry(id).or_default();
+        *peer = Peer { clock: peer.clock, disconnected_ns: now_ns, ..Peer::default() };
+    }
+
+    pub(crate) fn record_clock(&mut self, id: NodeId, wall_ms: u64, now_ns: u64) {
+        let offset = |reading: Context| reading.wall_ms.wrapping_sub(reading.now_ns / MS);
+        let reading = Context { now_ns, wall_ms };
+        let previous = self.peers.entry(id).or_default().clock.replace(reading);
+        self.clock_revision += u64::from(previous.map(offset) != Some(offset(reading)));
+    }
+
+    pub(crate) fn clock(&self, id: NodeId) -> Option<Context> {
+        self.peers.get(&id)?.clock
+    }
+
+    /// Changes whenever a peer's clock offset does.
+    pub(crate) fn clock_revision(&self) -> u64 {
+        self.clock_revision
+    }
+
+    /// Records a ping, and returns the peer's previous boot id.
+    pub(crate) fn record_ping(&mut self, id: NodeId, boot_id: u64, wants_frequent: bool) -> Option<u64> {
+        let peer = self.peers.entry(id).or_default();
+        peer.wants_frequent_pings = wants_frequent;
+        peer.boot_id.replace(boot_id)
+    }
+
+    pub(crate) fn set_neighbors(&mut self, neighbors: BTreeSet<NodeId>, now_ns: u64) {
+        // A new neighbor was pinging rarely until now.
+        for id in neighbors.difference(&self.neighbors) {
+            self.peers.entry(*id).or_default().heard_ns = now_ns;
+        }
+        self.neighbors = neighbors;
+    }
+
+    pub(crate) fn ping(&self, to: NodeId, wall_ms: u64, io: &mut dyn NodeIo) {
+        let ping =
+            Signal::Ping { boot_id: self.boot_id, wall_ms, wants_frequent: self.neighbors.contains(&to) };
+        io.send(to, Traffic::Control, PeerFrame(Frame::Signal(ping)));
+    }
+
+    /// Sends one round of pings, or of version advertisements while the cluster is at version 1.
+    pub(crate) fn ping_round(&mut self, cluster_version: u32, wall_ms: u64, io: &mut dyn NodeIo) {
+        self.ping_round += 1;
+        let is_full_round = self.ping_round.is_multiple_of(RARE_PING_ROUNDS);
+        if cluster_version < 2 && is_full_round {
+            self.send_roster(None, None, io);
+        }
+        for id in self.others() {
+            let peer = self.peers.get(&id);
+            let is_urgent = peer.is_some_and(|peer| {
+                peer.wants_frequent_pings || (peer.is_reachable && peer.boot_id.is_none())
+            });
+            let understands = cluster_version >= 2 || self.boot_id(id).is_some();
+            if understands && (is_full_round || is_urgent || self.neighbors.contains(&id)) {
+                self.ping(id, wall_ms, io);
+            }
+        }
+    }
+
+    /// Marks and returns the peers whose pings have just become overdue.
+    pub(crate) fn detect_silence(&mut self, now_ns: u64, timeout_ns: u64) -> Vec<NodeId> {
+        let mut silent = Vec::new();
+        for (id, peer) in &mut self.peers {
+            let limit_ns =
+                if self.neighbors.contains(id) { timeout_ns } else { RARE_PING_ROUNDS / 2 * timeout_ns };
+            if peer.is_reachable && !peer.is_silent && now_ns.saturating_sub(peer.heard_ns) > limit_ns {
+                peer.is_silent = true;
+                silent.push(*id);
+            }
+        }
+        silent
+    }
+
+    /// Sends the roster to one peer or to all. `joins` asks for this node to be admitted.
+    pub(crate) fn send_roster(&self, to: Option<NodeId>, joins: Option<&Member>, io: &mut dyn NodeIo) {
+        for peer in to.into_iter().chain(self.others().filter(|_| to.is_none())) {
+            let message = PeerMessage::Members { roster: self.roster.clone(), joins: joins.cloned() };
+            io.send(peer, Traffic::Control, PeerFrame(Frame::Advertisement(message, self.versions)));
+        }
+    }
+
+    /// Tells the driver and all peers of a changed roster, including removed peers that are still connected. Returns the latter.
+    pub(crate) fn announce_roster(&mut self, io: &mut dyn NodeIo) -> Vec<NodeId> {
+        io.roster_changed(&self.roster);
+        self.send_roster(None, None, io);
+        let strangers = self.peers.iter_mut().filter(|(id, _)| self.roster.node(**id).is_none());
+        let removed: Vec<NodeId> = strangers
+            .filter_map(|(id, peer)| core::mem::take(&mut peer.is_reachable).then_some(*id))
+            .collect();
+        removed.iter().for_each(|id| self.send_roster(Some(*id), None, io));
+        removed
+    }
+
+    pub(crate) fn record_versions(&mut self, id: NodeId, versions: Versions) {
+        self.peers.entry(id).or_default().versions = versions;
+    }
+
+    fn all_advertise(&self, holds: fn(Versions) -> bool) -> bool {
+        holds(self.versions)
+            && self.others().all(|id| self.peers.get(&id).is_some_and(|peer| holds(peer.versions)))
+    }
+
+    pub(crate) fn all_support_upgrade(&self) -> bool {
+        self.all_advertise(|versions| versions.supported >= 2)
+    }
+
+    pub(crate) fn all_directories_raised(&self) -> bool {
+        self.all_advertise(|versions| versions.directory >= 2)
+    }
+
+    /// Raises the directory's format once no member can still need version 1.
+    pub(crate) fn raise_format_if_due(&mut self, cluster_version: u32, io: &mut dyn NodeIo) {
+        let may_raise = self.versions.directory < self.versions.supported && !self.is_raising_format;
+        if may_raise && (cluster_version >= 2 || self.all_support_upgrade()) {
+            self.is_raising_format = true;
+            io.raise_format(self.versions.supported);
+        }
+    }
+
+    pub(crate) fn format_raised(&mut self, version: u32, io: &mut dyn NodeIo) {
+        assert!(version <= self.versions.supported, "the format is raised only on request");
+        self.versions.directory = version;
+        self.send_roster(None, None, io);
+    }
+
+    /// Adds a part of a large reply, and returns the reply once it is complete.
+    pub(crate) fn assemble(&mut self, from: NodeId, part: &Part, now_ns: u64) -> Option<Frame> {
+        let peer = self.peers.get_mut(&from)?;
+        peer.part_received_ns = now_ns;
+        peer.assembly.add(part)
+    }
+
+    pub(crate) fn part_received_ns(&self, id: NodeId) -> u64 {
+        self.peers.get(&id).map_or(0, |peer| peer.part_received_ns)
+    }
+
+    pub(crate) fn queue_heartbeat(&mut self, to: NodeId, group: GroupId, message: raft::Message) {
+        self.heartbeats.entry(to).or_default().push((group, message));
+    }
+
+    pub(crate) fn send_heartbeats(&mut self, wall_ms: u64, io: &mut dyn NodeIo) {
+        while let Some((to, mut lines)) = self.heartbeats.pop_first() {
+            if lines.len() > HEARTBEATS_LIMIT {
+                self.heartbeats.insert(to, lines.split_off(HEARTBEATS_LIMIT));
+            }
+            io.send(to, Traffic::Control, PeerMessage::Heartbeats { wall_ms, lines }.into());
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! The interface between a replica and its replication protocol.
+
+use core::any::Any;
+
+use bytes::Bytes;
+use keypact_data::Command;
+use keypact_protocol::{
+    Context, Delivery, GroupId, Incarnation, Lsn, NodeId, ReadLevel, Reply, Request, RequestId,
+    SnapshotChunk, SnapshotInput, SnapshotRead,
+};
+use keypact_resp::Value;
+
+use crate::catalog::GroupDescriptor;
+use crate::env::{Call, Shared};
+use crate::services::{Module, Notice};
+use crate::timers::{ReplicaTimer, TimerKey};
+use crate::wire::Frame;
+use crate::{LogEvent, LogLevel, NodeIo, NodeOptions, PeerFrame, Traffic};
+
+/// What a protocol is built from, both at recovery and when a replica is created.
+pub(crate) struct Setup<'a> {
+    pub(crate) options: &'a NodeOptions,
+    pub(crate) group: GroupId,
+    pub(crate) descriptor: &'a GroupDescriptor,
+    pub(crate) generation: Incarnation,
+    /// Differs for every group and boot.
+    pub(crate) seed: u64,
+    /// Whether the replica is being created rather than recovered.
+    pub(crate) is_new: bool,
+}
+
+/// A protocol that is reading its checkpoint and log records.
+pub(crate) trait Recovering: Send {
+    /// A checkpoint chunk, for protocols with [`OwnState`]. All chunks come before the first record.
+    fn chunk(&mut self, _chunk: Bytes) -> Result<(), String> {
+        Err(String::from("the protocol keeps no state of its own"))
+    }
+
+    fn replay(&mut self, lsn: Lsn, record: Bytes) -> Result<(), String>;
+
+    fn finish(self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String>;
+}
+
+/// An input to an [`Adapter`].
+#[derive(Debug)]
+pub(crate) enum Step {
+    Start,
+    Message {
+        from: NodeId,
+        bytes: Bytes,
+    },
+    Request(Request),
+    /// A timer may be due.
+    Timer,
+    /// Given only while the replica has records that were not yet durable.
+    Durable(Lsn),
+    Unreachable(NodeId),
+    Snapshot(SnapshotInput),
+    Compact,
+    /// A message from the group's controller.
+    Order(Bytes),
+}
+
+/// A protocol's state in terms common to all protocols.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct View {
+    pub(crate) role: &'static str,
+    /// The term or epoch.
+    pub(crate) term: u64,
+    /// The node that takes writes.
+    pub(crate) leader: Option<NodeId>,
+    /// The leader takes no proposals at the moment; writes wait.
+    pub(crate) paused: bool,
+    /// The node that serves strong reads; `None` means the leader.
+    pub(crate) reader: Option<NodeId>,
+    /// Whether the applied state may be read without asking the leader.
+    pub(crate) serves_stale: bool,
+    pub(crate) last: u64,
+    pub(crate) commit: u64,
+    /// Filled in by the replica if it holds a partition.
+    pub(crate) applied: u64,
+    /// The size of the log since the last checkpoint.
+    pub(crate) log_bytes: usize,
+    /// The log size at which a checkpoint is due; 0 disables backpressure.
+    pub(crate) checkpoint_due_bytes: usize,
+}
+
+/// Another member's progress, as the leader knows it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PeerProgress {
+    pub(crate) node: NodeId,
+    pub(crate) voter: bool,
+    pub(crate) matched: u64,
+}
+
+/// How soon a replica needs its records synced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SyncNeed {
+    Now,
+    /// More records are expected shortly; the protocol's own timer ends the wait.
+    Gathering,
+    /// No reply depends on the sync.
+    Lazy,
+}
+
+/// A replication protocol as the node drives it.
+pub(crate) trait Adapter: Any + Send {
+    fn step(&mut self, step: Step, fx: &mut Effects<'_>);
+
+    /// Called at the end of each batch in which the replica had an input.
+    fn flush(&mut self, fx: &mut Effects<'_>);
+
+    /// O(1); called after every step.
+    fn view(&self) -> View;
+
+    /// Called after [`Step::Start`] and whenever the descriptor changes.
+    fn reconfigure(&mut self, _descriptor: &GroupDescriptor, _fx: &mut Effects<'_>) {}
+
+    /// At the leader, the other members.
+    fn peers(&self) -> Vec<PeerProgress> {
+        Vec::new()
+    }
+
+    /// Whether the applied state satisfies `level` now, without a [`Request::Read`].
+    fn can_read_now(&self, _level: ReadLevel, _now_ns: u64) -> bool {
+        false
+    }
+
+    /// Whether the write at this position may have been discarded by a failover.
+    fn has_lost(&self, _term: u64, _index: u64) -> bool {
+        false
+    }
+
+    /// An upper bound on the age of a follower's data.
+    fn staleness_ns(&self, _now_ns: u64) -> Option<u64> {
+        None
+    }
+
+    fn sync_need(&self) -> SyncNeed {
+        SyncNeed::Now
+    }
+
+    /// Reports the size of the state, which a checkpoint would have to write.
+    fn weigh_state(&mut self, _bytes: u64) {}
+
+    /// Hands leadership over before a shutdown. Called repeatedly while it returns `true`.
+    fn transfer_leadership(&mut self, _reachable: &dyn Fn(NodeId) -> bool, _fx: &mut Effects<'_>) -> bool {
+        false
+    }
+
+    fn own_state(&self) -> Option<&dyn OwnState> {
+        None
+    }
+
+    fn own_state_mut(&mut self) -> Option<&mut dyn OwnState> {
+        None
+    }
+}
+
+/// A protocol that keeps the data itself instead of delivering a log.
+pub(crate) trait OwnState {
+    /// Commands take effect in call order. Each is answered, now or later, by [`Effects::answer`].
+    fn execute(&mut self, id: RequestId, command: &Command, fx: &mut Effects<'_>);
+
+    /// The next chunk of the checkpoint that the protocol requested.
+    fn next_chunk(&mut self, max_bytes: usize) -> Option<Bytes>;
+
+    fn keys(&self) -> u64;
+
+    fn bytes(&self) -> u64;
+
+    fn state_hash(&self) -> u64;
+}
+
+/// Storage requests of one step.
+#[derive(Debug)]
+pub(super) enum StorageRequest {
+    SnapshotOut(SnapshotRead),
+    SnapshotIn(SnapshotChunk),
+    DropLogBefore(Lsn),
+}
+
+/// What a step leaves for the replica to do.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    pub(super) deliveries: Vec<Delivery>,
+    pub(super) replies: Vec<Reply>,
+    pub(super) answers: Vec<(RequestId, Value)>,
+    pub(super) storage: Vec<StorageRequest>,
+    pub(super) checkpoint: Option<Bytes>,
+    /// The replica's last record; kept between steps.
+    pub(super) last_lsn: Lsn,
+}
+
+impl Output {
+    pub(super) fn is_empty(&self) -> bool {
+        self.deliveries.is_empty()
+            && self.replies.is_empty()
+            && self.answers.is_empty()
+            && self.storage.is_empty()
+            && self.checkpoint.is_none()
+    }
+}
+
+/// Where an adapter writes its effects.
+pub(crate) struct Effects<'a> {
+    pub(super) group: GroupId,
+    pub(super) context: Context,
+    pub(super) io: &'a mut dyn NodeIo,
+    pub(super) shared: &'a mut Shared,
+    pub(super) output: &'a mut Output,
+}
+
+impl Effects<'_> {
+    /// The clocks, with wall time bounded by the group's majority.
+    pub(crate) fn context(&self) -> Context {
+        self.context
+    }
+
+    /// Answers [`OwnState::execute`].
+    pub(crate) fn answer(&mut self, id: RequestId, value: Value) {
+        self.output.answers.push((id, value));
+    }
+
+    /// Sends a message to the group's controller. It may be lost.
+    pub(crate) fn report(&mut self, bytes: Bytes) {
+        let notice = Notice::Report { group: self.group, bytes };
+        self.shared.calls.push_back(Call::Notice(Module::Controller, notice));
+    }
+
+    /// Sends a message to the group's replica on another node, bypassing the gate.
+    pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, bytes: Bytes) {
+        self.io.send(to, traffic, PeerFrame(Frame::Replica { group: self.group, bytes }));
+    }
+
+    /// Asks for a [`Step::Timer`] besides the protocol's timers, replacing the previous request.
+    pub(crate) fn wake_at(&mut self, at_ns: u64) {
+        self.shared.timers.set(TimerKey::Replica(self.group, ReplicaTimer::Adapter), at_ns);
+    }
+
+    pub(crate) fn log(&mut self, level: LogLevel, kind: &'static str, mut message: String) {
+        message.insert_str(0, &format!("{}: ", self.shared.keyspace_name(self.group)));
+        self.io.log(LogEvent { level, kind, group: Some(self.group), message });
+    }
+
+    /// Stops the node.
+    pub(crate) fn fatal(&mut self, mut message: String) {
+        message
+            .insert_str(0, &format!("{} (group {}): ", self.shared.keyspace_name(self.group), self.group.0));
+        self.shared.fatal.get_or_insert(message);
+    }
+}

@@ -1,0 +1,412 @@
+//! Executes commands at a replica, and decides how each ends.
+//!
+//! Invariant: a write is reported as applied only after its entry was delivered, and as not applied only if it had no effect.
+
+use keypact_data::{Command, Partition, entry, is_listing};
+use keypact_protocol::{Bug, Draft, ReadLevel, Refusal, Reply, Request, RequestId};
+use keypact_resp::Value;
+
+use super::Replica;
+use super::adapter::Step;
+use super::requests::{Completion, Ending, Origin, Pending, Read, Ticket};
+use crate::catalog::ReadPolicy;
+use crate::env::{Env, MS, Resume};
+use crate::services::{Module, Notice, Outcome};
+use crate::wire::{Token, value};
+use crate::{errors, session};
+
+/// How often a read goes through the protocol although it need not, so that a group that is only read keeps its lease.
+const KEEP_AWAKE_NS: u64 = 100 * MS;
+
+/// What a read must see.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Freshness {
+    /// What the keyspace's policy promises.
+    Policy,
+    /// At least this write.
+    After(Token),
+    Stale,
+}
+
+/// Whether a command can start at a replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Admission {
+    Now,
+    /// This replica leads, but takes no entries at the moment.
+    Paused,
+    /// This replica leads, but its log must wait for a checkpoint.
+    Backpressured,
+    Elsewhere,
+}
+
+impl Replica {
+    pub(crate) fn admission(&self, command: &Command, freshness: Freshness, env: &Env<'_>) -> Admission {
+        let needs_entry = || command.spec().is_write() || self.needs_tick(command, freshness, env);
+        if !self.leads() {
+            let serves = self.view.reader == Some(self.node) || self.is_relaxed(freshness);
+            return if serves && !needs_entry() { Admission::Now } else { Admission::Elsewhere };
+        }
+        match (self.view.paused, self.is_backpressured(env.config().tail_limit_bytes)) {
+            (true, _) if needs_entry() => Admission::Paused,
+            (_, true) if needs_entry() => Admission::Backpressured,
+            _ => Admission::Now,
+        }
+    }
+
+    /// Whether a write of this stream may start. If not, the stream is resumed later.
+    pub(crate) fn admits_write(&mut self, origin: Origin) -> bool {
+        self.requests.admits_write(origin, self.held_writes > 0)
+    }
+
+    /// Whether this replica may answer the read without knowing that it is up to date.
+    pub(crate) fn is_relaxed(&self, freshness: Freshness) -> bool {
+        self.view.serves_stale && (freshness != Freshness::Policy || self.reads == ReadPolicy::Stale)
+    }
+
+    fn read_level(&self, freshness: Freshness) -> ReadLevel {
+        match (freshness, self.reads) {
+            (Freshness::After(Token { term, index }), _) => ReadLevel::Session { epoch: term, index },
+            _ if self.is_relaxed(freshness) => ReadLevel::Stale,
+            (_, ReadPolicy::ReadIndex | ReadPolicy::Stale) => ReadLevel::Linearizable,
+            _ => ReadLevel::Lease,
+        }
+    }
+
+    /// Whether the read touches a key whose expiry time has passed, but by no entry's stamp yet.
+    fn needs_tick(&self, command: &Command, freshness: Freshness, env: &Env<'_>) -> bool {
+        let is_strong = self.reads != ReadPolicy::Stale && (freshness == Freshness::Policy || self.leads());
+        let meets_deadline =
+            |partition: &Partition| partition.read_meets_deadline(command, self.context(env.context).wall_ms);
+        is_strong && self.partition().is_some_and(meets_deadline) && !Bug::ExpiredReadWithoutTick.is_planted()
+    }
+
+    /// Answers a read at once if nothing has to be waited for. Its stream must have nothing in flight.
+    #[inline]
+    pub(crate) fn read_directly(
+        &mut self,
+        command: &Command,
+        freshness: Freshness,
+        env: &mut Env<'_>,
+    ) -> Option<Value> {
+        let now_ns = env.now_ns();
+        let partition = self.partition.as_ref().filter(|_| now_ns < self.direct_reads_until_ns)?;
+        let wall_ms = self.context(env.context).wall_ms;
+        if !self.adapter.can_read_now(self.read_level(freshness), now_ns)
+            || is_listing(command)
+            || partition.read_meets_deadline(command, wall_ms)
+        {
+            return None;
+        }
+        let value = partition.read(wall_ms, command);
+        if entry::is_wrong_partition(&value) {
+            return None;
+        }
+        self.operations += 1;
+        env.shared.note_payload(value::size(&value));
+        env.shared.counters.reads_answered += 1;
+        Some(value)
+    }
+
+    /// Starts an admitted command. Its end is queued as a [`Completion`].
+    pub(crate) fn execute(
+        &mut self,
+        ticket: Ticket,
+        command: Command,
+        freshness: Freshness,
+        env: &mut Env<'_>,
+    ) {
+        self.operations += 1;
+        let has_log = self.partition.is_some();
+        if has_log && !command.spec().is_write() {
+            return self.begin_read(ticket, command, freshness, env);
+        }
+        if self.is_out_of_memory(env.shared) && command.spec().flags.contains(keypact_data::Flags::DENYOOM) {
+            let ending = Ending::Reply(errors::out_of_memory(), None);
+            return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
+        }
+        let is_held = has_log && (self.held_writes > 0 || session::intercepts(&command));
+        let (id, previous) = self.requests.begin_write(
+            ticket.origin,
+            Pending::Write { ticket, term: self.view.term, reads: Vec::new(), is_held },
+        );
+        if !has_log {
+            let counters = &mut env.shared.counters;
+            *if command.spec().is_write() {
+                &mut counters.writes_applied
+            } else {
+                &mut counters.reads_answered
+            } += 1;
+            self.drive(env, |adapter, fx| {
+                adapter
+                    .own_state_mut()
+                    .expect("commands are routed to data groups")
+                    .execute(id, &command, fx);
+            });
+        } else if is_held {
+            self.held_writes += 1;
+            env.notify(Module::Session, Notice::Intercepted { group: self.group, id, command });
+        } else {
+            self.propose_write(id, command, env);
+            if self.requests.at(id).is_none() {
+                self.requests.restore_last_write(ticket.origin, previous);
+            }
+        }
+    }
+
+    fn propose_write(&mut self, id: RequestId, command: Command, env: &mut Env<'_>) {
+        let request = Request::Propose { id, command: draft(&command, env) };
+        self.call(env, |adapter, fx| adapter.step(Step::Request(request), fx));
+        let is_redirect = |reply: &mut Reply| matches!(*reply, Reply::Refused { id: refused, why: Refusal::NotLeader { .. } | Refusal::NoQuorum } if refused == id);
+        if self.output.replies.pop_if(is_redirect).is_some() {
+            self.give_back(id, command, env);
+        }
+        self.absorb(env);
+    }
+
+    fn begin_read(&mut self, ticket: Ticket, command: Command, freshness: Freshness, env: &mut Env<'_>) {
+        self.direct_reads_until_ns = env.now_ns() + KEEP_AWAKE_NS;
+        // A read behind a write takes its time from that write's entry.
+        if self.requests.reads_behind_write(ticket.origin).is_none()
+            && self.needs_tick(&command, freshness, env)
+        {
+            env.shared.counters.ticks += 1;
+            let (id, previous) =
+                self.requests.begin_write(ticket.origin, Pending::Tick { reads: vec![(ticket, command)] });
+            self.step(Step::Request(Request::Propose { id, command: Draft::copy_of(&[]) }), env);
+            if self.requests.at(id).is_none() {
+                self.requests.restore_last_write(ticket.origin, previous);
+            }
+            return;
+        }
+        let id = self.requests.begin_read(ticket, command);
+        self.step(Step::Request(Request::Read { id, level: self.read_level(freshness) }), env);
+    }
+
+    /// Proposes an entry for another module, which gets [`Notice::Done`].
+    pub(crate) fn propose_for(&mut self, module: Module, tag: u64, command: Draft, env: &mut Env<'_>) {
+        let id = self.requests.insert(Pending::Module { module, tag });
+        self.step(Step::Request(Request::Propose { id, command }), env);
+    }
+
+    /// Confirms for another module that the applied state is current.
+    pub(crate) fn read_barrier_for(&mut self, module: Module, tag: u64, env: &mut Env<'_>) {
+        let id = self.requests.insert(Pending::Module { module, tag });
+        let level =
+            if self.reads == ReadPolicy::ReadIndex { ReadLevel::Linearizable } else { ReadLevel::Lease };
+        self.step(Step::Request(Request::Read { id, level }), env);
+    }
+
+    pub(crate) fn has_reads_behind(&mut self, id: RequestId) -> bool {
+        matches!(self.requests.at(id), Some(Pending::Write { reads, .. }) if !reads.is_empty())
+    }
+
+    /// Proposes an intercepted write after all.
+    pub(crate) fn resume(&mut self, id: RequestId, command: &Command, env: &mut Env<'_>) {
+        if let Some(Pending::Write { is_held: is_held @ true, .. }) = self.requests.at(id) {
+            *is_held = false;
+            self.held_writes -= 1;
+            self.step(Step::Request(Request::Propose { id, command: draft(command, env) }), env);
+        }
+    }
+
+    fn take(&mut self, id: RequestId) -> Option<Pending> {
+        let pending = self.requests.remove(id);
+        self.held_writes -= usize::from(matches!(pending, Some(Pending::Write { is_held: true, .. })));
+        pending
+    }
+
+    /// Answers a write that has no entry of its own.
+    pub(crate) fn finish(&mut self, id: RequestId, value: Value, env: &mut Env<'_>) {
+        if errors::has_code(&value, "UNCERTAIN") && self.partition.is_some() {
+            return self.fail(id, Some(Ending::Uncertain), env);
+        }
+        self.on_applied(id, value, None, env);
+    }
+
+    /// Returns a write that was not applied to its router.
+    pub(crate) fn give_back(&mut self, id: RequestId, command: Command, env: &mut Env<'_>) {
+        let is_owned = self.partition().is_none_or(|partition| command.keys().all(|key| partition.owns(key)));
+        let ending = if is_owned { Ending::Retry } else { Ending::WrongPartition };
+        self.fail(id, Some(ending(Box::new(command))), env);
+    }
+
+    pub(super) fn on_applied(
+        &mut self,
+        id: RequestId,
+        value: Value,
+        command: Option<Command>,
+        env: &mut Env<'_>,
+    ) {
+        let reads = match self.take(id) {
+            Some(Pending::Write { ticket, term, reads, .. }) => {
+                let token =
+                    self.partition().map(|partition| Token { term, index: partition.applied_index() });
+                env.shared.counters.writes_applied += u64::from(token.is_some());
+                let ending = match command {
+                    Some(command) if entry::is_wrong_partition(&value) => {
+                        Ending::WrongPartition(Box::new(command))
+                    }
+                    _ => Ending::Reply(value, token),
+                };
+                self.complete(ticket, ending, env);
+                reads
+            }
+            Some(Pending::Tick { reads }) => {
+                // The tick was proposed after the stream's earlier reads, so its commit confirms them too.
+                while let Some(read) = self.requests.pop_unconfirmed(reads[0].0.origin, id) {
+                    self.answer_read(read, env);
+                }
+                reads
+            }
+            Some(Pending::Module { module, tag }) => {
+                return env.notify(
+                    module,
+                    Notice::Done { group: self.group, tag, outcome: Outcome::Applied(value) },
+                );
+            }
+            Some(Pending::Maintenance) | None => return,
+            Some(Pending::Read(_)) => unreachable!("a read is never proposed"),
+        };
+        reads.into_iter().for_each(|read| self.answer_read(read, env));
+    }
+
+    pub(super) fn on_reply(&mut self, reply: Reply, env: &mut Env<'_>) {
+        match reply {
+            Reply::ReadFrom { id, index } if index <= self.applied_index() => self.confirm_read(id, env),
+            Reply::ReadFrom { id, index } => _ = self.read_queue.insert((index, id)),
+            Reply::Uncertain { id } => self.fail(id, Some(Ending::Uncertain), env),
+            Reply::Refused { id, why } => {
+                let ending = match why {
+                    Refusal::Overloaded => Some(Ending::Overloaded),
+                    Refusal::TooLarge => Some(Ending::Reply(errors::too_large(), None)),
+                    Refusal::Lost => Some(Ending::Reply(errors::lost_write(), None)),
+                    Refusal::NotLeader { .. } | Refusal::NoQuorum | Refusal::NotYet => None,
+                };
+                self.fail(id, ending, env);
+            }
+        }
+    }
+
+    pub(super) fn answer_queued_reads(&mut self, env: &mut Env<'_>) {
+        while let Some(&(_, id)) = self.read_queue.first().filter(|(index, _)| *index <= self.applied_index())
+        {
+            self.read_queue.pop_first();
+            self.confirm_read(id, env);
+        }
+    }
+
+    pub(super) fn retry_queued_reads(&mut self, env: &mut Env<'_>) {
+        while let Some((_, id)) = self.read_queue.pop_first() {
+            self.fail(id, None, env);
+        }
+    }
+
+    fn confirm_read(&mut self, id: RequestId, env: &mut Env<'_>) {
+        let Some(&mut Pending::Read((Ticket { origin, .. }, _))) = self.requests.at(id) else {
+            return self.on_applied(id, Value::ok(), None, env);
+        };
+        while let Some(read) = self.requests.pop_unconfirmed(origin, id) {
+            if let Some(reads) = self.requests.reads_behind_write(origin) {
+                env.shared.counters.reads_after_own_write += 1;
+                reads.push(read);
+            } else {
+                self.answer_read(read, env);
+            }
+        }
+        if self.requests.unblock(origin) {
+            self.resume_stream(origin, env);
+        }
+    }
+
+    fn answer_read(&mut self, (ticket, command): Read, env: &mut Env<'_>) {
+        let wall_ms = self.context(env.context).wall_ms;
+        let partition = self.partition.as_mut().expect("reads wait only at replicas with a partition");
+        if is_listing(&command) && partition.len() > env.config().keys_at_once && !partition.is_splitting() {
+            return match partition.begin_listing(partition.applied_stamp_ms(), &command) {
+                Some(id) => {
+                    assert!(self.listings.insert(id, ticket).is_none(), "each listing has its own id")
+                }
+                None => self.complete(ticket, Ending::Overloaded, env),
+            };
+        }
+        env.shared.counters.reads_answered += 1;
+        let ending = match partition.read(wall_ms, &command) {
+            value if entry::is_wrong_partition(&value) => Ending::WrongPartition(Box::new(command)),
+            value => {
+                env.shared.note_payload(value::size(&value));
+                Ending::Reply(value, None)
+            }
+        };
+        self.complete(ticket, ending, env);
+    }
+
+    /// Ends a request that will not be applied or confirmed here. Without an `ending`, a read is routed again.
+    fn fail(&mut self, id: RequestId, ending: Option<Ending>, env: &mut Env<'_>) {
+        let is_uncertain = matches!(ending, Some(Ending::Uncertain));
+        let ending_of_read = |ending: Option<Ending>| ending.filter(|_| !is_uncertain);
+        let reads = match self.take(id) {
+            Some(Pending::Read((ticket, command))) => {
+                let ending = ending_of_read(ending).unwrap_or_else(|| Ending::Retry(Box::new(command)));
+                return self.complete(ticket, ending, env);
+            }
+            Some(Pending::Write { ticket, reads, .. }) => {
+                self.complete(ticket, ending.unwrap_or(Ending::Overloaded), env);
+                reads
+            }
+            Some(Pending::Tick { mut reads }) => {
+                // A retry would be refused for the same reason.
+                if let Some(ending) = ending_of_read(ending) {
+                    self.complete(reads.remove(0).0, ending, env);
+                }
+                reads
+            }
+            Some(Pending::Module { module, tag }) => {
+                let outcome = if is_uncertain { Outcome::Uncertain } else { Outcome::NotApplied };
+                return env.notify(module, Notice::Done { group: self.group, tag, outcome });
+            }
+            Some(Pending::Maintenance) | None => return,
+        };
+        for (ticket, command) in reads {
+            // If a later write of the stream entered the log, a retry might see it, and a redirect would send it again.
+            let ending = match self.requests.last_write(ticket.origin) == Some(id) {
+                true => Ending::Retry(Box::new(command)),
+                false => Ending::Reply(errors::lost_read(env.shared), None),
+            };
+            self.complete(ticket, ending, env);
+        }
+    }
+
+    /// Ends everything in flight, because the replica is being dropped.
+    pub(super) fn fail_all(&mut self, env: &mut Env<'_>) {
+        for id in self.requests.ids() {
+            self.fail(id, Some(Ending::Uncertain), env);
+        }
+        self.abandon_listings(env);
+    }
+
+    pub(super) fn abandon_listings(&mut self, env: &mut Env<'_>) {
+        while let Some((_, ticket)) = self.listings.pop_first() {
+            self.complete(ticket, Ending::Reply(errors::lost_read(env.shared), None), env);
+        }
+    }
+
+    #[inline]
+    pub(super) fn complete(&mut self, ticket: Ticket, ending: Ending, env: &mut Env<'_>) {
+        env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
+        if self.requests.end(ticket.origin) {
+            self.resume_stream(ticket.origin, env);
+        }
+    }
+
+    fn resume_stream(&self, origin: Origin, env: &mut Env<'_>) {
+        env.shared.counters.writes_after_own_read += 1;
+        env.shared.resumes.push_back(Resume::Stream(self.group, origin));
+    }
+}
+
+#[inline]
+pub(crate) fn draft(command: &Command, env: &mut Env<'_>) -> Draft {
+    let bytes = command.encoded_len();
+    env.shared.note_payload(bytes);
+    env.shared.arena.draft(bytes, |buffer| command.encode(buffer))
+}

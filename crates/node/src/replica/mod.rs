@@ -1,0 +1,467 @@
+//! One group's replica on this node: its protocol, its state, and the requests in flight.
+//!
+//! This is the only module that distinguishes between protocols.
+
+pub(crate) mod adapter;
+mod clocks;
+mod execute;
+pub(crate) mod host;
+mod maintenance;
+pub(crate) mod raft;
+mod report;
+pub(crate) mod requests;
+pub(crate) mod snapshots;
+
+use core::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use keypact_coordination::raft::{Body, ChangeRefusal, Message, Raft};
+use keypact_data::{Command, ListingId, Partition, Place, entry};
+use keypact_protocol::{Context, Delivery, GroupId, Incarnation, Lsn, NodeId, RequestId};
+use keypact_resp::Value;
+
+use crate::catalog::{GroupDescriptor, PlacementState, ReadPolicy, Replication, Span};
+use crate::env::{Env, Shared};
+use crate::services::{Module, Notice};
+use crate::{CATALOG, DEFAULT, NodeConfig};
+use adapter::{Adapter, Effects, Output, Recovering, Setup, Step, View};
+use clocks::Clocks;
+pub(crate) use execute::{Admission, Freshness, draft};
+use maintenance::Maintenance;
+use raft::RaftAdapter;
+use requests::{Requests, Ticket};
+use snapshots::Snapshots;
+
+/// The keys of this many deliveries are prefetched together.
+const LOOK_AHEAD: usize = 16;
+
+/// Begins to build the protocol that the group's policy names.
+pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Recovering>, String> {
+    match setup.descriptor.policy.replication {
+        Replication::Raft => raft::begin(setup, meta),
+        other => Err(format!("this build does not serve {} replication", other.name())),
+    }
+}
+
+/// The state of a group before its first entry; `None` for the catalog and for gossip.
+pub(crate) fn empty_partition(
+    group: GroupId,
+    descriptor: Option<&GroupDescriptor>,
+    config: &NodeConfig,
+) -> Option<Box<Partition>> {
+    if group == CATALOG || descriptor.is_some_and(keeps_own_state) {
+        return None;
+    }
+    let mut partition = Box::new(Partition::new(config.hash_key));
+    // Only what never changes is taken from the descriptor, so replicas created at different times start out equal.
+    let span = descriptor.and_then(|descriptor| match &descriptor.span {
+        Span::Range { start, .. } => {
+            Some(entry::set_range(descriptor.policy.order.into(), Some(start), None))
+        }
+        Span::Slots { start, end } => {
+            (descriptor.policy.partitions > 1).then(|| entry::set_slots(*start, *end))
+        }
+    });
+    if let Some(span) = span {
+        let reply = partition.initialize(&span);
+        assert!(reply.is_ok(), "an empty partition accepts any span: {reply:?}");
+    }
+    Some(partition)
+}
+
+pub(crate) fn keeps_own_state(descriptor: &GroupDescriptor) -> bool {
+    descriptor.policy.replication == Replication::Gossip
+}
+
+pub(crate) struct Replica {
+    group: GroupId,
+    generation: Incarnation,
+    node: NodeId,
+    adapter: Box<dyn Adapter>,
+    /// `None` for the catalog and for protocols that keep their own state.
+    partition: Option<Box<Partition>>,
+    /// `None` for the catalog, and at cluster version 1.
+    descriptor: Option<GroupDescriptor>,
+    /// A catalog revision from which on the group's key range has been what it is now.
+    span_revision: u64,
+    reads: ReadPolicy,
+    /// The adapter's view after its last step.
+    view: View,
+    /// The view at the last flush.
+    flushed_view: View,
+    output: Output,
+    clocks: Clocks,
+    requests: Requests,
+    /// Confirmed reads, by the index that must be applied first.
+    read_queue: BTreeSet<(u64, RequestId)>,
+    listings: BTreeMap<ListingId, Ticket>,
+    /// Writes that the session module has intercepted and not yet ended.
+    held_writes: usize,
+    /// Until then, reads need not go through the protocol to keep it from going idle.
+    direct_reads_until_ns: u64,
+    snapshots: Snapshots,
+    maintenance: Maintenance,
+    /// The first term led in this boot.
+    first_led_term: Option<u64>,
+    /// Since when committed entries have been waiting with none applied.
+    behind_since_ns: Option<u64>,
+    operations: u64,
+    is_observed: bool,
+}
+
+impl Replica {
+    pub(crate) fn new(
+        group: GroupId,
+        generation: Incarnation,
+        start_lsn: Lsn,
+        adapter: Box<dyn Adapter>,
+        partition: Option<Box<Partition>>,
+        config: &NodeConfig,
+    ) -> Replica {
+        let view = adapter.view();
+        let mut replica = Replica {
+            group,
+            generation,
+            node: config.id,
+            adapter,
+            partition,
+            descriptor: None,
+            span_revision: 0,
+            reads: config.reads.into(),
+            view,
+            flushed_view: View::default(),
+            output: Output::default(),
+            clocks: Clocks::new(config.id, config.clock_skew_bound_ms),
+            requests: Requests::default(),
+            read_queue: BTreeSet::new(),
+            listings: BTreeMap::new(),
+            held_writes: 0,
+            direct_reads_until_ns: 0,
+            snapshots: Snapshots::new(start_lsn),
+            maintenance: Maintenance::default(),
+            first_led_term: None,
+            behind_since_ns: None,
+            operations: 0,
+            is_observed: false,
+        };
+        replica.follow_voters();
+        replica
+    }
+
+    pub(crate) fn group(&self) -> GroupId {
+        self.group
+    }
+
+    pub(crate) fn generation(&self) -> Incarnation {
+        self.generation
+    }
+
+    #[inline]
+    pub(crate) fn view(&self) -> View {
+        View { applied: self.applied_index(), ..self.view }
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.partition.as_ref().map_or(self.view.applied, |partition| partition.applied_index())
+    }
+
+    /// Whether this replica takes writes.
+    pub(crate) fn leads(&self) -> bool {
+        self.view.leader == Some(self.node)
+    }
+
+    /// Whether this replica can be relied on to learn of a leader. One that is joining or leaving cannot.
+    pub(crate) fn tracks_leader(&self) -> bool {
+        self.descriptor.as_ref().is_none_or(|descriptor| {
+            let is_active =
+                descriptor.placement(self.node).is_some_and(|own| own.state == PlacementState::Active);
+            is_active && !keeps_own_state(descriptor)
+        })
+    }
+
+    pub(crate) fn read_policy(&self) -> ReadPolicy {
+        self.reads
+    }
+
+    /// A command for the whole partition that was routed before this revision may miss keys that were split off.
+    pub(crate) fn span_revision(&self) -> u64 {
+        self.span_revision
+    }
+
+    pub(crate) fn first_led_term(&self) -> Option<u64> {
+        self.first_led_term
+    }
+
+    pub(crate) fn last_lsn(&self) -> Lsn {
+        self.output.last_lsn
+    }
+
+    pub(crate) fn in_flight(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub(crate) fn adapter(&self) -> &dyn Adapter {
+        &*self.adapter
+    }
+
+    pub(crate) fn raft(&self) -> Option<&Raft> {
+        raft_of(&*self.adapter)
+    }
+
+    pub(crate) fn partition(&self) -> Option<&Partition> {
+        self.partition.as_deref()
+    }
+
+    pub(crate) fn partition_mut(&mut self) -> Option<&mut Partition> {
+        self.partition.as_deref_mut()
+    }
+
+    pub(crate) fn observe(&mut self, is_observed: bool) {
+        self.is_observed = is_observed;
+    }
+
+    /// Whether the group may include this peer.
+    pub(crate) fn involves(&self, peer: NodeId) -> bool {
+        self.view.leader == Some(peer)
+            || self.descriptor.as_ref().is_none_or(|descriptor| descriptor.placement(peer).is_some())
+    }
+
+    /// The clocks as this group uses them: wall time is bounded by its majority, and shifted by its last clock rebase.
+    #[inline]
+    pub(crate) fn context(&self, own: Context) -> Context {
+        let bounded = self.clocks.bound(own);
+        let offset_ms = self.partition.as_ref().map_or(0, |partition| partition.clock_offset_ms());
+        Context { wall_ms: bounded.wall_ms.saturating_add(offset_ms), ..bounded }
+    }
+
+    pub(crate) fn clock_ahead_ms(&self, own: Context) -> i64 {
+        self.clocks.ahead_ms(own)
+    }
+
+    #[inline]
+    pub(crate) fn refresh_clocks(&mut self, shared: &Shared) {
+        self.clocks.refresh(&shared.peers);
+    }
+
+    fn follow_voters(&mut self) {
+        if let Some(raft) = raft_of(&*self.adapter) {
+            let members = raft.membership().members().iter();
+            self.clocks.follow(members.filter(|member| member.seat.votes()).map(|member| member.id));
+        } else if let Some(descriptor) = &self.descriptor {
+            self.clocks.follow(descriptor.replicas.iter().map(|placement| placement.node));
+        }
+    }
+
+    /// Follows the catalog's descriptor and policy.
+    pub(crate) fn reconfigure(&mut self, env: &mut Env<'_>) {
+        let catalog = &env.shared.catalog;
+        let Some(descriptor) = catalog.group(self.group) else { return };
+        self.reads = match self.group {
+            DEFAULT => catalog.default_reads().unwrap_or(env.config().reads.into()),
+            _ => descriptor.policy.reads,
+        };
+        let partitions = catalog.keyspace(descriptor.keyspace).map_or(1, |keyspace| keyspace.groups.len());
+        self.maintenance.set_memory_policy(&descriptor.policy, partitions, self.partition.as_deref_mut());
+        if matches!(descriptor.span, Span::Range { .. })
+            && self.descriptor.as_ref().is_none_or(|known| known.span != descriptor.span)
+        {
+            self.span_revision = catalog.revision();
+        }
+        if self.descriptor.as_ref() != Some(descriptor) {
+            let descriptor = descriptor.clone();
+            self.drive(env, |adapter, fx| adapter.reconfigure(&descriptor, fx));
+            self.descriptor = Some(descriptor);
+            self.follow_voters();
+        }
+    }
+
+    pub(crate) fn step(&mut self, step: Step, env: &mut Env<'_>) {
+        self.drive(env, |adapter, fx| adapter.step(step, fx));
+    }
+
+    pub(crate) fn receive_raft(&mut self, from: NodeId, message: Message, env: &mut Env<'_>) {
+        self.drive(env, |adapter, fx| as_raft(adapter).map(|raft| raft.receive(from, message, fx)));
+    }
+
+    /// `None` if the group does not use Raft.
+    pub(crate) fn ask_raft(&mut self, body: Body, env: &mut Env<'_>) -> Option<Result<(), ChangeRefusal>> {
+        self.drive(env, |adapter, fx| Some(as_raft(adapter)?.ask(body, fx)))
+    }
+
+    /// Extends Raft's failure-detection timeouts while the nodes handle a payload of this size.
+    pub(crate) fn allow_for_bytes(&mut self, bytes: usize, now_ns: u64) {
+        if let Some(raft) = as_raft(&mut *self.adapter) {
+            raft.allow_for_bytes(bytes, now_ns);
+        }
+    }
+
+    pub(crate) fn transfer_leadership(&mut self, alive: &[NodeId], env: &mut Env<'_>) -> bool {
+        self.drive(env, |adapter, fx| adapter.transfer_leadership(&|peer| alive.contains(&peer), fx))
+    }
+
+    /// Calls the adapter and carries out its effects.
+    #[inline]
+    fn drive<R>(
+        &mut self,
+        env: &mut Env<'_>,
+        call: impl FnOnce(&mut dyn Adapter, &mut Effects<'_>) -> R,
+    ) -> R {
+        let result = self.call(env, call);
+        self.absorb(env);
+        result
+    }
+
+    #[inline]
+    fn call<R>(
+        &mut self,
+        env: &mut Env<'_>,
+        call: impl FnOnce(&mut dyn Adapter, &mut Effects<'_>) -> R,
+    ) -> R {
+        let context = self.context(env.context);
+        let mut fx =
+            Effects { group: self.group, context, io: env.io, shared: env.shared, output: &mut self.output };
+        let result = call(&mut *self.adapter, &mut fx);
+        self.view = self.adapter.view();
+        result
+    }
+
+    fn absorb(&mut self, env: &mut Env<'_>) {
+        if self.output.is_empty() {
+            return;
+        }
+        if let Some(meta) = self.output.checkpoint.take() {
+            self.request_checkpoint(meta, env);
+        }
+        self.apply_deliveries(env);
+        let mut replies = core::mem::take(&mut self.output.replies);
+        replies.drain(..).for_each(|reply| self.on_reply(reply, env));
+        self.output.replies = replies;
+        let mut answers = core::mem::take(&mut self.output.answers);
+        answers.drain(..).for_each(|(id, value)| self.finish(id, value, env));
+        self.output.answers = answers;
+        for request in core::mem::take(&mut self.output.storage) {
+            self.on_storage_request(request, env);
+        }
+    }
+
+    fn apply_deliveries(&mut self, env: &mut Env<'_>) {
+        let mut deliveries = core::mem::take(&mut self.output.deliveries);
+        for together in deliveries.chunks(LOOK_AHEAD) {
+            if let Some(partition) = self.partition.as_ref().filter(|_| together.len() > 1) {
+                partition
+                    .look_ahead(together.iter().filter_map(|delivery| Command::first_key(&delivery.command)));
+            }
+            for delivery in together {
+                if let Err(reason) = self.apply(delivery, env) {
+                    let message = format!(
+                        "entry {} cannot be decoded ({reason}); it was probably written by a newer release: upgrade this node",
+                        delivery.index
+                    );
+                    self.output = Output::default();
+                    return self.call(env, |_, fx| fx.fatal(message));
+                }
+                self.capture_checkpoint_if_due(env);
+            }
+        }
+        deliveries.clear();
+        deliveries.shrink_to(4_096);
+        self.output.deliveries = deliveries;
+        self.answer_queued_reads(env);
+    }
+
+    #[inline]
+    fn apply(&mut self, delivery: &Delivery, env: &mut Env<'_>) -> Result<(), String> {
+        let Delivery { index, stamp_ms, seed, ref command, request } = *delivery;
+        let (value, command) = match &mut self.partition {
+            _ if env.shared.fatal.is_some() => return Ok(()),
+            Some(partition) if command.is_empty() => {
+                partition.skip(index, stamp_ms);
+                (Value::ok(), None)
+            }
+            Some(partition) => {
+                let command = Command::decode(command.clone()).map_err(|error| error.to_string())?;
+                if command.spec().place() != Place::Partition {
+                    return Err(format!("{} is not a data command", command.spec().name));
+                }
+                (partition.apply(index, stamp_ms, seed, &command), Some(command))
+            }
+            None if self.group == CATALOG => {
+                (env.shared.catalog.apply_entry(index, command).map_err(|error| error.to_string())?, None)
+            }
+            None => return Ok(()),
+        };
+        if let Some(id) = request {
+            self.on_applied(id, value, command, env);
+        }
+        Ok(())
+    }
+
+    /// Ends a batch in which the replica had input. Returns whether it must be flushed again.
+    pub(crate) fn flush(&mut self, env: &mut Env<'_>) -> bool {
+        if let Some(partition) = &self.partition {
+            self.adapter.weigh_state(partition.memory_bytes());
+        }
+        self.drive(env, |adapter, fx| adapter.flush(fx));
+        self.follow_voters();
+        self.refresh_clocks(env.shared);
+        self.publish_changes(env);
+        self.maintain(env)
+    }
+
+    /// Tells the other modules and the operator what changed since the last flush.
+    fn publish_changes(&mut self, env: &mut Env<'_>) {
+        let (view, group) = (self.view(), self.group);
+        let before = core::mem::replace(&mut self.flushed_view, view);
+        let routing = |view: View| (view.leader, view.term, view.paused, view.reader, view.serves_stale);
+        env.shared.routes_changed |= routing(view) != routing(before);
+        if (view.leader, view.term) != (before.leader, before.term) {
+            self.on_leadership_changed(before, env);
+        }
+        if view.applied != before.applied || view.applied >= view.commit {
+            self.behind_since_ns = None;
+        }
+        if view.applied < view.commit {
+            self.behind_since_ns.get_or_insert(env.now_ns());
+        }
+        let has_events = self.partition.as_ref().is_some_and(|partition| partition.has_events());
+        if view.applied != before.applied && (self.is_observed || has_events) {
+            env.notify(Module::Session, Notice::Applied { group });
+        }
+    }
+
+    fn on_leadership_changed(&mut self, before: View, env: &mut Env<'_>) {
+        let (group, term) = (self.group, self.view.term);
+        if self.leads() {
+            self.first_led_term.get_or_insert(term);
+            assert!(
+                self.raft().is_none() || self.clocks.knows_majority(),
+                "a Raft leader has heard a majority's clocks"
+            );
+        }
+        // The entries that they wait for may have been discarded.
+        self.retry_queued_reads(env);
+        env.notify_all(Notice::Leadership { group });
+        match (before.leader, self.view.leader) {
+            _ if self.adapter.own_state().is_some() => {}
+            (_, Some(_)) if self.leads() => {
+                env.log_group("election", group, format_args!("this node is the leader in term {term}"))
+            }
+            (_, Some(NodeId(new))) => {
+                env.log_group("election", group, format_args!("node {new} is the leader in term {term}"))
+            }
+            (Some(NodeId(old)), None) => {
+                env.log_group("election", group, format_args!("node {old} is no longer the leader"))
+            }
+            (None, None) => {}
+        }
+    }
+}
+
+fn raft_of(adapter: &dyn Adapter) -> Option<&Raft> {
+    (adapter as &dyn Any).downcast_ref().map(RaftAdapter::raft)
+}
+
+fn as_raft(adapter: &mut dyn Adapter) -> Option<&mut RaftAdapter> {
+    (adapter as &mut dyn Any).downcast_mut()
+}

@@ -1,0 +1,258 @@
+//! The adapter for Raft.
+
+use bytes::Bytes;
+use keypact_coordination::raft::{self, Body, ChangeRefusal, Message, Raft, Role, Seat};
+use keypact_protocol::{
+    Incarnation, Input, Lsn, NodeId, Plant, Protocol, ReadLevel, Recover, RecoveryError, Wire, planted,
+};
+
+use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, SyncNeed, View};
+use super::host::{Host, Hosted};
+use crate::catalog::{self, GroupDescriptor};
+use crate::{LogLevel, Member, NodeConfig, PeerMessage, Traffic};
+
+/// How long small appends wait to be batched: `docs/decisions/0018-fewer-calls-for-many-clients.md`.
+const GATHER_US: u64 = 1_000;
+/// The same for a peer whose acknowledgement no commit needs.
+const SPARE_US: u64 = 8_000;
+/// Waiting entries are sent when they reach half of this.
+const APPEND_BYTES: usize = 768 << 10;
+
+/// The settings of the two groups that exist from the cluster's founding.
+pub(crate) fn founding_config(node: &NodeConfig) -> raft::Config {
+    let forgets_loss = planted(Plant::LostFolderFounds) && node.incarnation > Incarnation(1);
+    let incarnation = |number: u64| Incarnation(if forgets_loss { 1 } else { number });
+    let founders = catalog::founders(&node.members);
+    let is_founder = (node.founder || forgets_loss) && founders.iter().any(|member| member.id == node.id.0);
+    let member = |member: &Member| (member.node_id(), incarnation(member.incarnation));
+    let members = founders.into_iter().filter(|_| is_founder).map(member).collect();
+    config(node, incarnation(node.incarnation.0), members)
+}
+
+/// A replica that joins has no `members`: it learns them from the leader and cannot vote before that.
+fn config(node: &NodeConfig, incarnation: Incarnation, members: Vec<(NodeId, Incarnation)>) -> raft::Config {
+    let mut config = raft::Config::new(node.id, members);
+    config.incarnation = incarnation;
+    config.heartbeat_ms = node.heartbeat_ms;
+    config.election_timeout_ms = node.election_timeout_ms;
+    config.election_jitter_ms = node.election_jitter_ms;
+    config.drift_bound_ppm = node.drift_bound_ppm;
+    config.disk_hang_ms = node.disk_hang_ms;
+    config.tail_limit_bytes = node.tail_limit_bytes;
+    config.checkpoint_after_bytes = node.checkpoint_after_bytes;
+    config.max_append_bytes = APPEND_BYTES;
+    config.gather_us = GATHER_US;
+    config.spare_us = SPARE_US;
+    config.max_command_bytes = node.value_limit_bytes.saturating_add(64 * 1024);
+    config
+}
+
+pub(crate) fn begin_founding(
+    node: &NodeConfig,
+    meta: Option<Bytes>,
+    seed: u64,
+) -> Result<raft::Recovering, RecoveryError> {
+    Raft::begin(founding_config(node), meta, seed)
+}
+
+pub(super) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Recovering>, String> {
+    let (node, founders) = (&setup.options.config, &setup.descriptor.founders);
+    // The founders of group 2 have had their replicas since the start, so one created from a descriptor always joins.
+    let is_founder = setup.group != crate::DEFAULT && founders.contains(&(node.id, setup.generation));
+    let config = config(node, setup.generation, if is_founder { founders.clone() } else { Vec::new() });
+    Ok(Box::new(Raft::begin(config, meta, setup.seed).map_err(|error| error.to_string())?))
+}
+
+impl Recovering for raft::Recovering {
+    fn replay(&mut self, lsn: Lsn, record: Bytes) -> Result<(), String> {
+        let record = raft::Record::decode(record).map_err(|error| error.to_string())?;
+        Recover::replay(self, lsn, record).map_err(|error| error.to_string())
+    }
+
+    fn finish(self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String> {
+        let raft = Recover::finish(*self);
+        Ok(Box::new(RaftAdapter {
+            recovered_index: raft.last().index,
+            logged_membership: raft.membership_index(),
+            is_leaving: false,
+            host: Host::new(raft, durable),
+        }))
+    }
+}
+
+impl Hosted for Raft {
+    fn traffic(message: &Message) -> Traffic {
+        match message.body {
+            Body::Append { .. } | Body::Snapshot { .. } => Traffic::Bulk,
+            _ => Traffic::Control,
+        }
+    }
+
+    fn append(record: &raft::Record, fx: &mut Effects<'_>) -> Lsn {
+        fx.io.append_raft(fx.group, record)
+    }
+
+    fn send(to: NodeId, message: Message, fx: &mut Effects<'_>) {
+        match message.body {
+            // Votes travel with the sender's clock too, so a new leader knows a majority's clocks.
+            Body::Heartbeat { .. }
+            | Body::HeartbeatReply { .. }
+            | Body::PreVote { .. }
+            | Body::PreVoteReply { .. }
+            | Body::Vote { .. }
+            | Body::VoteReply { .. } => fx.shared.peers.queue_heartbeat(to, fx.group, message),
+            _ => fx.io.send(
+                to,
+                Self::traffic(&message),
+                PeerMessage::Group { group: fx.group, message }.into(),
+            ),
+        }
+    }
+}
+
+pub(crate) fn seat_name(seat: Seat) -> &'static str {
+    match seat {
+        Seat::Voter => "voter",
+        Seat::Learner => "learner",
+        Seat::Joining => "joining",
+        Seat::Leaving => "leaving",
+    }
+}
+
+pub(crate) struct RaftAdapter {
+    host: Host<Raft>,
+    /// The last index in the log at startup. Stale reads wait until it is known to be committed.
+    recovered_index: u64,
+    logged_membership: u64,
+    /// This replica led when the node began to shut down.
+    is_leaving: bool,
+}
+
+impl RaftAdapter {
+    pub(super) fn raft(&self) -> &Raft {
+        self.host.protocol()
+    }
+
+    pub(super) fn allow_for_bytes(&mut self, bytes: usize, now_ns: u64) {
+        self.host.protocol_mut().allow_for_bytes(bytes, now_ns);
+    }
+
+    pub(super) fn receive(&mut self, from: NodeId, message: Message, fx: &mut Effects<'_>) {
+        self.host.input(Input::Message { from, message }, fx);
+    }
+
+    /// Requests a membership change or a leadership transfer.
+    pub(super) fn ask(&mut self, body: Body, fx: &mut Effects<'_>) -> Result<(), ChangeRefusal> {
+        match self.host.ask(Message { term: 0, incarnation: Incarnation(0), body }, fx) {
+            Some(Message { body: Body::Answer(answer), .. }) => answer,
+            // A replica that has diverged answers nothing.
+            _ => Err(ChangeRefusal::NotReady),
+        }
+    }
+
+    fn log_membership(&mut self, fx: &mut Effects<'_>) {
+        self.logged_membership = self.raft().membership_index();
+        let members = self.raft().membership().members().iter();
+        let members: Vec<String> =
+            members.map(|member| format!("node {} ({})", member.id.0, seat_name(member.seat))).collect();
+        fx.log(LogLevel::Info, "membership", format!("the members are now {}", members.join(", ")));
+    }
+}
+
+impl Adapter for RaftAdapter {
+    fn step(&mut self, step: Step, fx: &mut Effects<'_>) {
+        self.host.step(step, fx);
+    }
+
+    fn flush(&mut self, fx: &mut Effects<'_>) {
+        self.host.flush(fx);
+        if let Some(divergence) = self.raft().divergence() {
+            fx.fatal(divergence.to_string());
+        }
+        if self.raft().membership_index() != self.logged_membership {
+            self.log_membership(fx);
+        }
+    }
+
+    fn view(&self) -> View {
+        let raft = self.raft();
+        let last = raft.last().index;
+        View {
+            role: match raft.role() {
+                Role::Leader => "leader",
+                Role::Follower if raft.seat().is_some_and(Seat::votes) => "follower",
+                Role::Follower => "learner",
+                Role::PreCandidate | Role::Candidate => "candidate",
+            },
+            term: raft.term(),
+            leader: raft.leader(),
+            paused: raft.is_handing_over(),
+            reader: None,
+            serves_stale: raft.commit_index() >= self.recovered_index.clamp(1, last.max(1)),
+            last,
+            commit: raft.commit_index().max(raft.leader_commit_index()),
+            applied: raft.delivered_index(),
+            log_bytes: raft.log_bytes(),
+            checkpoint_due_bytes: raft.checkpoint_due_bytes(),
+        }
+    }
+
+    /// Descriptors exist only from cluster version 2 on, as do the pings that a quiesced group relies on.
+    fn reconfigure(&mut self, _: &GroupDescriptor, fx: &mut Effects<'_>) {
+        self.host.protocol_mut().quiesce_after(fx.shared.options.quiesce_after_ms);
+    }
+
+    fn peers(&self) -> Vec<PeerProgress> {
+        let progress = |peer: raft::PeerStatus| PeerProgress {
+            node: peer.id,
+            voter: peer.seat.votes(),
+            matched: peer.matched,
+        };
+        self.raft().peers().map(progress).collect()
+    }
+
+    fn can_read_now(&self, level: ReadLevel, now_ns: u64) -> bool {
+        let raft = self.raft();
+        let delivered = raft.delivered_index();
+        match level {
+            ReadLevel::Lease => {
+                raft.lease_holds(now_ns)
+                    && delivered == raft.commit_index()
+                    && raft.term_start().is_some_and(|start| delivered >= start)
+            }
+            ReadLevel::Session { index, .. } => delivered >= index,
+            ReadLevel::Stale => true,
+            ReadLevel::Linearizable => false,
+        }
+    }
+
+    fn sync_need(&self) -> SyncNeed {
+        if self.raft().log_may_wait() { SyncNeed::Gathering } else { SyncNeed::Now }
+    }
+
+    fn weigh_state(&mut self, bytes: u64) {
+        self.host.protocol_mut().weigh_state(bytes);
+    }
+
+    fn transfer_leadership(&mut self, reachable: &dyn Fn(NodeId) -> bool, fx: &mut Effects<'_>) -> bool {
+        let raft = self.raft();
+        let voters = raft.membership().members().iter().filter(|member| member.seat == Seat::Voter);
+        let mut successors: Vec<NodeId> =
+            voters.map(|member| member.id).filter(|id| reachable(*id)).collect();
+        if successors.len() <= raft.membership().voters() / 2 {
+            return false;
+        }
+        if raft.role() != Role::Leader {
+            // The successor may need this node's vote.
+            return self.is_leaving && raft.leader().is_none();
+        }
+        if !raft.is_handing_over() {
+            // Groups prefer different successors. One that lacks entries is refused, and is tried again by the next call.
+            let first = fx.group.0 as usize % successors.len();
+            successors.rotate_left(first);
+            let _ = successors.into_iter().any(|to| self.ask(Body::Transfer { to }, fx).is_ok());
+        }
+        self.is_leaving = true;
+        true
+    }
+}

@@ -1,0 +1,208 @@
+//! The requests in flight at one replica, and their order within each stream.
+//!
+//! The commands of a stream take effect in order. Writes follow each other in the log. A read waits for the stream's previous write, and
+//! still needs its own confirmation, because the acknowledgements that commit the write may predate the read. A write waits until earlier
+//! reads are confirmed. Confirming a read also confirms earlier ones, which could otherwise see a newer state than it does.
+
+use std::collections::VecDeque;
+
+use keypact_data::Command;
+use keypact_protocol::{GroupId, RequestId};
+use keypact_resp::Value;
+
+use crate::SessionId;
+use crate::env::Table;
+use crate::services::Module;
+use crate::wire::Token;
+
+/// The stream that a command belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Origin {
+    Local(SessionId),
+    /// One generation of a stream forwarded by another node.
+    Remote(u64),
+}
+
+/// Identifies a command to whoever submitted it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ticket {
+    pub(crate) origin: Origin,
+    pub(crate) number: u64,
+}
+
+/// How a command ended at a replica.
+#[derive(Debug)]
+pub(crate) enum Ending {
+    /// The reply, and the log position of a write.
+    Reply(Value, Option<Token>),
+    /// Not applied, and no later write of its stream was either: it may go to another node.
+    Retry(Box<Command>),
+    /// Not applied, because the partition does not own the keys.
+    WrongPartition(Box<Command>),
+    Overloaded,
+    Uncertain,
+}
+
+#[derive(Debug)]
+pub(crate) struct Completion {
+    pub(crate) group: GroupId,
+    pub(crate) ticket: Ticket,
+    pub(crate) ending: Ending,
+}
+
+pub(super) type Read = (Ticket, Command);
+
+#[derive(Debug)]
+pub(super) enum Pending {
+    /// `reads` are confirmed and follow it in its stream. `is_held`: intercepted by the session module and not proposed.
+    Write { ticket: Ticket, term: u64, reads: Vec<Read>, is_held: bool },
+    /// An empty entry that advances time, so that `reads` do not see an expired key.
+    Tick { reads: Vec<Read> },
+    /// Waits for confirmation.
+    Read(Read),
+    /// A proposal or read barrier of another module.
+    Module { module: Module, tag: u64 },
+    /// An entry that no client waits for: expiry, eviction, clock rebase, state hash.
+    Maintenance,
+}
+
+/// A stream's commands in flight at this replica.
+#[derive(Debug, Default)]
+struct Lane {
+    in_flight: usize,
+    /// The last accepted proposal, which may have completed since.
+    last_write: Option<RequestId>,
+    unconfirmed: VecDeque<RequestId>,
+    /// A write was not admitted, so the stream must be resumed.
+    is_blocked: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    /// Ids increase and most requests end in order, so they are kept in a sliding window that starts at `first_id`.
+    window: VecDeque<Option<Pending>>,
+    first_id: u64,
+    len: usize,
+    lanes: Table<Origin, Lane>,
+}
+
+impl Requests {
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = RequestId> + use<> {
+        (self.first_id..self.first_id + self.window.len() as u64).map(RequestId)
+    }
+
+    pub(super) fn insert(&mut self, pending: Pending) -> RequestId {
+        self.window.push_back(Some(pending));
+        self.len += 1;
+        RequestId(self.first_id + self.window.len() as u64 - 1)
+    }
+
+    fn slot(&mut self, id: RequestId) -> Option<&mut Option<Pending>> {
+        self.window.get_mut(usize::try_from(id.0.checked_sub(self.first_id)?).ok()?)
+    }
+
+    pub(super) fn at(&mut self, id: RequestId) -> Option<&mut Pending> {
+        self.slot(id)?.as_mut()
+    }
+
+    pub(super) fn remove(&mut self, id: RequestId) -> Option<Pending> {
+        let pending = self.slot(id)?.take()?;
+        self.len -= 1;
+        while self.window.front().is_some_and(Option::is_none) {
+            self.window.pop_front();
+            self.first_id += 1;
+        }
+        if let Pending::Read((ticket, _)) = &pending {
+            let unconfirmed = &mut self.lanes.get_mut(&ticket.origin).expect("a read has a lane").unconfirmed;
+            let at = unconfirmed.iter().position(|other| *other == id).expect("a read is confirmed once");
+            unconfirmed.remove(at);
+        }
+        Some(pending)
+    }
+
+    /// Registers a stream's proposal. Returns its id and the stream's previous proposal.
+    pub(super) fn begin_write(&mut self, origin: Origin, pending: Pending) -> (RequestId, Option<RequestId>) {
+        let is_tick = matches!(pending, Pending::Tick { .. });
+        let id = self.insert(pending);
+        let lane = self.lanes.entry(origin).or_default();
+        assert!(is_tick || lane.unconfirmed.is_empty(), "a write waits for the reads before it");
+        lane.in_flight += 1;
+        (id, lane.last_write.replace(id))
+    }
+
+    /// After a refused proposal, the next read must wait for the proposal before it.
+    pub(super) fn restore_last_write(&mut self, origin: Origin, previous: Option<RequestId>) {
+        if let Some(lane) = self.lanes.get_mut(&origin) {
+            lane.last_write = previous;
+        }
+    }
+
+    pub(super) fn begin_read(&mut self, ticket: Ticket, command: Command) -> RequestId {
+        let id = self.insert(Pending::Read((ticket, command)));
+        let lane = self.lanes.entry(ticket.origin).or_default();
+        lane.in_flight += 1;
+        lane.unconfirmed.push_back(id);
+        id
+    }
+
+    /// Removes the stream's first unconfirmed read, if its id is at most `up_to`.
+    pub(super) fn pop_unconfirmed(&mut self, origin: Origin, up_to: RequestId) -> Option<Read> {
+        let first = self.lanes.get(&origin)?.unconfirmed.front().copied().filter(|first| *first <= up_to)?;
+        match self.remove(first) {
+            Some(Pending::Read(read)) => Some(read),
+            _ => unreachable!("a read is pending until it is confirmed or refused"),
+        }
+    }
+
+    pub(super) fn last_write(&self, origin: Origin) -> Option<RequestId> {
+        self.lanes.get(&origin)?.last_write
+    }
+
+    /// The reads that wait for the stream's last proposal, if that is in flight.
+    pub(super) fn reads_behind_write(&mut self, origin: Origin) -> Option<&mut Vec<Read>> {
+        match self.at(self.last_write(origin)?)? {
+            Pending::Write { reads, .. } | Pending::Tick { reads } => Some(reads),
+            _ => None,
+        }
+    }
+
+    /// Whether the stream's next write may start. If not, the stream is resumed when that may have changed.
+    pub(super) fn admits_write(&mut self, origin: Origin, is_holding: bool) -> bool {
+        // Held writes may be merged into one entry, which would leave no state between them for a read to see.
+        let splits_entry =
+            is_holding && self.reads_behind_write(origin).is_some_and(|reads| !reads.is_empty());
+        let Some(lane) = self.lanes.get_mut(&origin) else { return true };
+        lane.is_blocked = splits_entry || !lane.unconfirmed.is_empty();
+        !lane.is_blocked
+    }
+
+    /// Whether a blocked stream should be resumed now.
+    pub(super) fn unblock(&mut self, origin: Origin) -> bool {
+        self.lanes.get_mut(&origin).is_some_and(Lane::unblock)
+    }
+
+    /// One of the stream's commands ended. Returns whether the stream should be resumed.
+    pub(super) fn end(&mut self, origin: Origin) -> bool {
+        let hashbrown::hash_map::Entry::Occupied(mut entry) = self.lanes.entry(origin) else {
+            unreachable!("each command ends once");
+        };
+        let lane = entry.get_mut();
+        lane.in_flight -= 1;
+        assert!(lane.unconfirmed.len() <= lane.in_flight, "an unconfirmed read is in flight");
+        let resumes = lane.unblock();
+        if lane.in_flight == 0 {
+            entry.remove();
+        }
+        resumes
+    }
+}
+
+impl Lane {
+    fn unblock(&mut self) -> bool {
+        self.unconfirmed.is_empty() && core::mem::take(&mut self.is_blocked)
+    }
+}

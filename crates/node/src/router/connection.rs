@@ -1,0 +1,381 @@
+//! Assigns a connection's commands to groups, in order.
+
+use keypact_data::{Command, Partition, Place};
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::consistency::{self, Wait};
+use super::fan_out::{FanOut, Progress};
+use super::queue::{Header, Queue, Queued, Recipient, Request};
+use super::stream::Stream;
+use super::{Input, SWEEP_NS, Scope};
+use crate::env::{Call, Env, Resume, Shared};
+use crate::services::{Module, Notice, Routing};
+use crate::{CATALOG, DEFAULT, SessionId, errors};
+
+/// The command ids that the controller answers.
+const ADMIN_COMMANDS: core::ops::Range<u16> = 640..768;
+
+/// What to do with a command.
+enum Plan {
+    Group(GroupId),
+    /// It runs alone: a fan-out, or a command of the node itself.
+    Barrier,
+    /// The database does not exist yet.
+    NoDatabase,
+    /// The catalog must change first.
+    Hold,
+    Refuse(fn() -> Value),
+}
+
+enum Barrier {
+    FanOut(FanOut),
+    Wait(Wait),
+    /// The controller has the command, and enforces its deadline.
+    Admin,
+}
+
+/// A connection's streams, ordered by group.
+#[derive(Default)]
+pub(super) struct Streams(Vec<Stream>);
+
+impl Streams {
+    #[inline]
+    pub(super) fn of(&mut self, group: GroupId) -> &mut Stream {
+        let at = self.0.binary_search_by_key(&group, Stream::group).unwrap_or_else(|at| {
+            self.0.insert(at, Stream::new(group));
+            at
+        });
+        &mut self.0[at]
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Stream> {
+        self.0.iter()
+    }
+
+    fn busy(&mut self) -> impl Iterator<Item = &mut Stream> {
+        self.0.iter_mut().filter(|stream| stream.len() > 0)
+    }
+}
+
+pub(super) struct Connection {
+    queue: Queue,
+    streams: Streams,
+    barrier: Option<Box<(Header, Barrier)>>,
+    next_order: u64,
+}
+
+impl Connection {
+    pub(super) fn new(session: SessionId) -> Connection {
+        Connection { queue: Queue::new(session), streams: Streams::default(), barrier: None, next_order: 0 }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.queue.routed == 0 && self.queue.unrouted.is_empty() && self.barrier.is_none()
+    }
+
+    pub(super) fn waiting_since_ns(&self) -> u64 {
+        self.streams.iter().filter_map(Stream::waiting_since_ns).min().unwrap_or(0)
+    }
+
+    pub(super) fn notify_when_idle(&mut self, env: &mut Env<'_>) {
+        self.queue.notifies_idle = true;
+        env.shared.resumes.push_back(Resume::Connection(self.queue.session));
+    }
+
+    pub(super) fn reset(&mut self) {
+        (self.queue.is_read_only, self.queue.has_session) = (false, false);
+        self.streams.0.iter_mut().for_each(|stream| stream.token = None);
+    }
+
+    fn take_order(&mut self) -> u64 {
+        self.next_order += 1;
+        self.next_order
+    }
+
+    #[inline]
+    pub(super) fn accept(
+        &mut self,
+        seq: u64,
+        command: Command,
+        routing: Routing,
+        recipient: Recipient,
+        scope: &mut Scope<'_, '_>,
+    ) {
+        let now_ns = scope.env.now_ns();
+        let header = Header {
+            order: self.take_order(),
+            seq,
+            arrived_ns: now_ns,
+            routed_ns: now_ns,
+            recipient,
+            database: routing.database,
+            is_pinned: routing.group.is_some(),
+            is_write: command.spec().is_write(),
+            needs_leader: false,
+        };
+        let is_client = !matches!(recipient, Recipient::Module(_));
+        let in_flight =
+            self.queue.unrouted.len() + if self.barrier.is_some() { 1 } else { self.queue.routed };
+        if is_client && in_flight >= scope.env.config().session_limit {
+            return self.queue.reply(&header, errors::overloaded(scope.env.shared), scope.env);
+        }
+        if !is_client {
+            // A module's commands are independent of the partition map, and of each other across groups.
+            self.queue.revision = scope.env.shared.catalog.revision();
+        }
+        let request = Request { header, command };
+        if self.queue.unrouted.is_empty()
+            && self.barrier.is_none()
+            && self.queue.revision == scope.env.shared.catalog.revision()
+            && let Plan::Group(group) = plan(&request, routing.group, scope.env.shared)
+        {
+            return self.streams.of(group).push(request, &mut self.queue, scope);
+        }
+        self.queue.unrouted.push_back(Queued {
+            request,
+            pinned_to: routing.group,
+            rejected_by: None,
+            is_overtaken: false,
+        });
+        if self.queue.unrouted.len() == 1 && self.barrier.is_none() {
+            self.advance(scope);
+        }
+        scope.sweep_within(SWEEP_NS);
+    }
+
+    #[inline]
+    pub(super) fn step(&mut self, input: Input, scope: &mut Scope<'_, '_>) {
+        let queue = &mut self.queue;
+        match input {
+            Input::Completed { group, number, ending } => {
+                self.streams.of(group).on_completed(number, ending, queue, scope)
+            }
+            Input::Reply { from, group, token, reply } => {
+                self.streams.of(group).on_reply(from, reply, token, queue, scope)
+            }
+            Input::ResumeStream(group) => self.streams.of(group).dispatch(queue, scope),
+            Input::Resume => self.advance(scope),
+            Input::Copies { group, token, count } => {
+                if let Some((_, Barrier::Wait(wait))) = self.barrier.as_deref_mut() {
+                    wait.record(group, token, count);
+                    self.advance(scope);
+                }
+            }
+        }
+    }
+
+    /// Continues the barrier, if there is one, and then routes what can be routed.
+    fn advance(&mut self, scope: &mut Scope<'_, '_>) {
+        while self.follow_catalog(scope.env.shared) && self.advance_barrier(scope) && self.route_next(scope) {
+        }
+        if self.is_idle() && core::mem::take(&mut self.queue.notifies_idle) {
+            scope.env.notify(Module::Session, Notice::Idle(self.queue.session));
+        }
+    }
+
+    /// Whether commands may be routed now. Those routed by an older partition map may still come back, and must keep their place.
+    fn follow_catalog(&mut self, shared: &Shared) -> bool {
+        let (queue, catalog) = (&mut self.queue, &shared.catalog);
+        if queue.revision != catalog.revision() && queue.routed == 0 {
+            (queue.revision, queue.is_stalled) = (catalog.revision(), false);
+            self.streams.0.retain(|stream| catalog.group(stream.group()).is_some());
+        }
+        queue.revision == catalog.revision() && !queue.is_stalled
+    }
+
+    /// Returns whether a command left the queue.
+    fn route_next(&mut self, scope: &mut Scope<'_, '_>) -> bool {
+        let Some(next) = self.queue.unrouted.front() else { return false };
+        let (plan, header) = (plan(&next.request, next.pinned_to, scope.env.shared), next.request.header);
+        let must_wait = match plan {
+            Plan::Group(group) => next.is_overtaken && next.rejected_by == Some(group),
+            Plan::Barrier => self.queue.routed > 0,
+            Plan::NoDatabase if header.is_write => {
+                scope.env.shared.calls.push_back(Call::EnsureDatabase(header.database));
+                true
+            }
+            Plan::Hold => true,
+            Plan::NoDatabase | Plan::Refuse(_) => false,
+        };
+        let Some(Queued { mut request, .. }) = self.queue.unrouted.pop_front_if(|_| !must_wait) else {
+            return false;
+        };
+        request.header.routed_ns = scope.env.now_ns();
+        match plan {
+            Plan::Group(group) => self.streams.of(group).push(request, &mut self.queue, scope),
+            Plan::Refuse(error) => self.queue.reply(&header, error(), scope.env),
+            Plan::Barrier => match self.begin_barrier(request, scope) {
+                Ok(barrier) => self.barrier = Some(Box::new((header, barrier))),
+                Err(reply) => self.queue.reply(&header, reply, scope.env),
+            },
+            Plan::NoDatabase | Plan::Hold => {
+                let reply = Partition::new([0; 16]).read(scope.env.context.wall_ms, &request.command);
+                self.queue.reply(&header, reply, scope.env);
+            }
+        }
+        true
+    }
+
+    /// `Err` is the reply of a command that needs no waiting.
+    fn begin_barrier(
+        &mut self,
+        Request { header, command }: Request,
+        scope: &mut Scope<'_, '_>,
+    ) -> Result<Barrier, Value> {
+        if command.spec().place() == Place::Partition {
+            return FanOut::new(command, header.database).map(Barrier::FanOut);
+        }
+        if ADMIN_COMMANDS.contains(&command.id().0) {
+            scope.env.shared.calls.push_back(Call::AdminCommand {
+                session: self.queue.session,
+                seq: header.seq,
+                command,
+            });
+            return Ok(Barrier::Admin);
+        }
+        match command.spec().name {
+            "wait" => Wait::new(&command, header.database, &self.streams, scope.env).map(Barrier::Wait),
+            _ => Err(consistency::answer(
+                &command,
+                &mut self.streams,
+                &mut self.queue,
+                &scope.env.shared.catalog,
+            )),
+        }
+    }
+
+    /// Returns whether the connection is free of barriers now.
+    fn advance_barrier(&mut self, scope: &mut Scope<'_, '_>) -> bool {
+        while let Some((header, barrier)) = self.barrier.as_deref_mut().filter(|_| self.queue.routed == 0) {
+            let header = *header;
+            let progress = match barrier {
+                Barrier::Admin => return false,
+                Barrier::Wait(wait) => match wait.poll(self.queue.session, scope) {
+                    Some(reply) => Progress::Done(reply),
+                    None => return false,
+                },
+                Barrier::FanOut(fan_out) => {
+                    fan_out.advance(core::mem::take(&mut self.queue.parts), header.arrived_ns, scope)
+                }
+            };
+            match progress {
+                Progress::Done(reply) => self.end_barrier(reply, scope.env),
+                Progress::Stalled => {
+                    self.queue.is_stalled = true;
+                    return false;
+                }
+                Progress::Send(parts) => {
+                    let header = Header {
+                        routed_ns: scope.env.now_ns(),
+                        recipient: Recipient::FanOut,
+                        is_pinned: true,
+                        ..header
+                    };
+                    for (seq, (group, command)) in (0..).zip(parts) {
+                        let header = Header { order: self.take_order(), seq, ..header };
+                        self.streams.of(group).push(Request { header, command }, &mut self.queue, scope);
+                    }
+                }
+            }
+        }
+        self.barrier.is_none()
+    }
+
+    fn end_barrier(&mut self, reply: Value, env: &mut Env<'_>) {
+        let (header, barrier) = *self.barrier.take().expect("a barrier ends once");
+        self.queue.reply(&header, reply, env);
+        if !matches!(barrier, Barrier::FanOut(_)) {
+            // Time spent behind a blocking command does not count against a deadline.
+            self.queue.unrouted.iter_mut().for_each(|queued| queued.request.header.arrived_ns = env.now_ns());
+        }
+    }
+
+    pub(super) fn admin_reply(&mut self, seq: u64, value: Value, env: &mut Env<'_>) {
+        if matches!(self.barrier.as_deref(), Some((header, Barrier::Admin)) if header.seq == seq) {
+            self.end_barrier(value, env);
+            env.shared.resumes.push_back(Resume::Connection(self.queue.session));
+        }
+    }
+
+    pub(super) fn sweep(&mut self, scope: &mut Scope<'_, '_>) {
+        assert!(
+            self.streams.iter().map(Stream::len).sum::<usize>() == self.queue.routed,
+            "routed commands are counted"
+        );
+        self.streams.busy().for_each(|stream| stream.sweep(&mut self.queue, scope));
+        let is_late = |queued: &mut Queued, scope: &Scope<'_, '_>| {
+            let arrived_ns = queued.request.header.arrived_ns;
+            scope.is_past_deadline(arrived_ns)
+                || (scope.env.shared.awaits_catalog()
+                    && scope.has_passed(arrived_ns, scope.env.config().hold_ms))
+        };
+        let is_blocked = matches!(self.barrier.as_deref(), Some((_, Barrier::Wait(_) | Barrier::Admin)));
+        while let Some(queued) =
+            self.queue.unrouted.pop_front_if(|queued| !is_blocked && is_late(queued, scope))
+        {
+            let error = match plan(&queued.request, queued.pinned_to, scope.env.shared) {
+                Plan::Hold | Plan::NoDatabase => errors::no_leader(scope.env.shared, CATALOG),
+                _ if queued.rejected_by.is_some() => errors::repartitioning(),
+                _ => errors::overloaded(scope.env.shared),
+            };
+            self.queue.reply(&queued.request.header, error, scope.env);
+        }
+        self.queue.is_stalled &= self.queue.routed > 0;
+        scope.env.shared.resumes.push_back(Resume::Connection(self.queue.session));
+    }
+
+    pub(super) fn on_routes_changed(&mut self, scope: &mut Scope<'_, '_>) {
+        self.streams.busy().for_each(|stream| stream.on_routes_changed(&self.queue, scope));
+        scope.env.shared.resumes.push_back(Resume::Connection(self.queue.session));
+    }
+
+    pub(super) fn on_peer_lost(&mut self, peer: NodeId, scope: &mut Scope<'_, '_>) {
+        self.streams.busy().for_each(|stream| stream.on_peer_lost(peer, &mut self.queue, scope));
+    }
+}
+
+#[inline]
+fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, shared: &Shared) -> Plan {
+    let (spec, catalog) = (command.spec(), &shared.catalog);
+    if shared.awaits_catalog() {
+        return Plan::Hold;
+    }
+    if spec.place() != Place::Partition {
+        return Plan::Barrier;
+    }
+    if catalog.version() < 2 {
+        return match spec.min_cluster_version() < 2 && header.database == 0 {
+            true => Plan::Group(DEFAULT),
+            false if shared.peers.all_support_upgrade() => Plan::Hold,
+            false => Plan::Refuse(errors::needs_upgrade),
+        };
+    }
+    if let Some(group) = pinned_to.filter(|_| matches!(header.recipient, Recipient::Module(_))) {
+        return Plan::Group(group);
+    }
+    if FanOut::is_needed(command, header.database, shared) {
+        return Plan::Barrier;
+    }
+    match catalog.sole_group(header.database) {
+        Some(group) => Plan::Group(pinned_to.unwrap_or(group)),
+        None => plan_by_keys(command, header.database, pinned_to, shared),
+    }
+}
+
+fn plan_by_keys(command: &Command, database: u8, pinned_to: Option<GroupId>, shared: &Shared) -> Plan {
+    let catalog = &shared.catalog;
+    let mut keys = command.keys();
+    let first_key = keys.next().unwrap_or_default();
+    let Some(group) = catalog.resolve(database, first_key) else { return Plan::NoDatabase };
+    if keys.any(|key| catalog.resolve(database, key) != Some(group)) {
+        let is_divisible = FanOut::may_go_key_by_key(command, database, catalog);
+        return if is_divisible { Plan::Barrier } else { Plan::Refuse(errors::cross_partition) };
+    }
+    let is_partitioned =
+        || catalog.keyspace_of(database, first_key).is_some_and(|keyspace| keyspace.groups.len() > 1);
+    if command.covers_keyspace() || (command.reads_undeclared_keys() && is_partitioned()) {
+        return Plan::Refuse(errors::cross_partition);
+    }
+    Plan::Group(pinned_to.unwrap_or(group))
+}

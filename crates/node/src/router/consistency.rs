@@ -1,0 +1,147 @@
+//! `READONLY`, `READWRITE`, `SESSION` and `WAIT`. They rest on the position of the connection's last write in each group.
+
+use keypact_data::Command;
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use super::connection::Streams;
+use super::queue::Queue;
+use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
+use crate::catalog::GROUPS_MAX;
+use crate::env::{Env, MS};
+use crate::replica::keeps_own_state;
+use crate::wire::{Frame, Signal, Token};
+use crate::{Catalog, SessionId, Traffic, errors};
+
+/// Begins every session token. Each written group adds `-group.term.index`.
+const TOKEN_PREFIX: &str = "s1";
+
+/// Answers a command that only concerns the connection.
+pub(super) fn answer(
+    command: &Command,
+    streams: &mut Streams,
+    queue: &mut Queue,
+    catalog: &Catalog,
+) -> Value {
+    match command.spec().name {
+        "readonly" => queue.is_read_only = true,
+        "readwrite" => queue.is_read_only = false,
+        "session|get" | "session|set" if catalog.version() < 2 => return errors::needs_upgrade(),
+        "session|get" => {
+            let parts =
+                tokens(streams).map(|(group, token)| format!("-{}.{}.{}", group.0, token.term, token.index));
+            return Value::bulk(parts.fold(String::from(TOKEN_PREFIX), |text, part| text + &part));
+        }
+        "session|set" => {
+            let tokens = command.argument(2).and_then(parse_token);
+            let Some(tokens) = tokens else {
+                return Value::error("ERR", "invalid session token; use the reply of SESSION GET");
+            };
+            queue.has_session = true;
+            for (group, token) in tokens.into_iter().filter(|(group, _)| catalog.group(*group).is_some()) {
+                let stream = streams.of(group);
+                stream.token = stream.token.max(Some(token));
+            }
+        }
+        name => return Value::error("ERR", format!("'{name}' is a command of the server, not of a node")),
+    }
+    Value::ok()
+}
+
+fn tokens(streams: &Streams) -> impl Iterator<Item = (GroupId, Token)> {
+    streams.iter().filter_map(|stream| Some((stream.group(), stream.token?)))
+}
+
+fn parse_token(text: &[u8]) -> Option<Vec<(GroupId, Token)>> {
+    let mut parts = str::from_utf8(text).ok()?.splitn(GROUPS_MAX + 1, '-');
+    parts.next().filter(|prefix| *prefix == TOKEN_PREFIX)?;
+    let parse = |part: &str| {
+        let mut numbers = part.splitn(3, '.').map(|number| number.parse().ok());
+        Some((GroupId(numbers.next()??), Token { term: numbers.next()??, index: numbers.next()?? }))
+    };
+    parts.map(parse).collect()
+}
+
+/// A `WAIT` in progress. Its reply is the lowest number of followers that have the connection's last write to a group.
+pub(super) struct Wait {
+    writes: Vec<(GroupId, Token, Option<u64>)>,
+    wanted: i64,
+    began_ns: u64,
+    deadline_ns: u64,
+    next_poll_ns: u64,
+}
+
+impl Wait {
+    pub(super) fn new(
+        command: &Command,
+        database: u8,
+        streams: &Streams,
+        env: &Env<'_>,
+    ) -> Result<Wait, Value> {
+        let integer = |at: usize| str::from_utf8(command.argument(at)?).ok()?.parse::<i64>().ok();
+        let wanted = integer(1).ok_or(Value::error("ERR", "value is not an integer or out of range"))?;
+        let timeout_ms =
+            integer(2).ok_or(Value::error("ERR", "timeout is not an integer or out of range"))?;
+        let timeout_ms = u64::try_from(timeout_ms).map_err(|_| Value::error("ERR", "timeout is negative"))?;
+        let catalog = &env.shared.catalog;
+        if catalog.version() < 2 {
+            return Err(errors::needs_upgrade());
+        }
+        let mut writes: Vec<_> = tokens(streams).map(|(group, token)| (group, token, None)).collect();
+        if writes.is_empty() {
+            // As in Redis, the connected followers count.
+            let group = catalog.resolve(database, b"").or_else(|| catalog.resolve(0, b""));
+            writes.extend(group.map(|group| (group, Token::default(), None)));
+        }
+        if writes.iter().any(|(group, ..)| catalog.group(*group).is_some_and(keeps_own_state)) {
+            return Err(Value::error(
+                "UNSUPPORTED",
+                "WAIT cannot count copies in a gossip keyspace; set its ACKS instead",
+            ));
+        }
+        let began_ns = env.now_ns();
+        let deadline_ns =
+            if timeout_ms == 0 { u64::MAX } else { began_ns.saturating_add(timeout_ms.saturating_mul(MS)) };
+        Ok(Wait { writes, wanted, began_ns, deadline_ns, next_poll_ns: began_ns })
+    }
+
+    pub(super) fn record(&mut self, group: GroupId, token: Token, count: u64) {
+        if let Some((.., copies)) = self.writes.iter_mut().find(|write| (write.0, write.1) == (group, token))
+        {
+            *copies = Some(count);
+        }
+    }
+
+    /// Asks the leaders if that is due, and returns the reply once there is one.
+    pub(super) fn poll(&mut self, session: SessionId, scope: &mut Scope<'_, '_>) -> Option<Value> {
+        let now_ns = scope.env.now_ns();
+        if now_ns >= self.next_poll_ns {
+            self.next_poll_ns = now_ns + ((now_ns - self.began_ns) / 2).clamp(FAST_SWEEP_NS / 5, SWEEP_NS);
+            self.writes.retain(|(group, ..)| scope.env.shared.catalog.group(*group).is_some());
+            for (group, token, copies) in &mut self.writes {
+                match scope.common.leaders.leader(*group, scope.groups, scope.env.shared) {
+                    Some((leader, _)) if leader == scope.env.id() => {
+                        *copies = scope
+                            .groups
+                            .get(*group)
+                            .and_then(|replica| replica.copies(*token, scope.env.shared));
+                    }
+                    Some((leader, _)) => {
+                        let question =
+                            Signal::CountCopies { session: session.0, group: group.0, token: *token };
+                        scope.env.send(leader, Traffic::Control, Frame::Signal(question));
+                    }
+                    None => {}
+                }
+            }
+        }
+        let lowest = self.writes.iter().map(|(.., copies)| copies.map(u64::cast_signed)).min().flatten();
+        let is_unanswerable =
+            self.writes.is_empty() || (self.wanted <= 0 && scope.is_past_deadline(self.began_ns));
+        if lowest >= Some(self.wanted) || now_ns >= self.deadline_ns || is_unanswerable {
+            return Some(Value::Integer(lowest.unwrap_or(0)));
+        }
+        scope.sweep_within(self.next_poll_ns.min(self.deadline_ns) - now_ns);
+        None
+    }
+}

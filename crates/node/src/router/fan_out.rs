@@ -1,0 +1,333 @@
+//! Commands that cover several partitions. They run in rounds of one part per group, and are not atomic across groups.
+
+use std::collections::BTreeMap;
+
+use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
+use keypact_protocol::GroupId;
+use keypact_resp::{Bulks, Value};
+
+use super::{Scope, scan_cursor};
+use crate::catalog::{DATABASES, KeyspaceState, Partitioning, Span};
+use crate::env::Shared;
+use crate::{Catalog, DEFAULT, errors};
+
+/// One `SCAN` call continues into further partitions until it has found this many keys,
+const SCAN_KEYS: usize = 10;
+/// or has visited this many.
+const SCAN_ROUNDS: usize = 16;
+
+pub(super) enum Progress {
+    Send(Vec<(GroupId, Command)>),
+    /// The partition map is changing; continue later.
+    Stalled,
+    Done(Value),
+}
+
+enum Kind {
+    /// `DBSIZE`, `KEYS`, `RANDOMKEY`, `FLUSHDB`, `FLUSHALL`: the same command to every group.
+    Broadcast,
+    Scan {
+        start: u64,
+        group: GroupId,
+        position: u64,
+        rounds: usize,
+    },
+    Range {
+        groups: Vec<GroupId>,
+        answered: usize,
+    },
+    /// `pending` and `sent` hold the positions of keys, the latter for each part of the round.
+    KeyByKey {
+        pending: Vec<usize>,
+        sent: Vec<Vec<usize>>,
+        total: i64,
+    },
+}
+
+pub(super) struct FanOut {
+    command: Command,
+    database: u8,
+    kind: Kind,
+    items: Vec<Value>,
+    /// A part has changed data, or may have.
+    has_written: bool,
+}
+
+impl FanOut {
+    /// Whether a command without keys must go through a fan-out.
+    #[inline]
+    pub(super) fn is_needed(command: &Command, database: u8, shared: &Shared) -> bool {
+        if !command.spec().flags.contains(Flags::KEYSPACE) {
+            return false;
+        }
+        let sole = shared.catalog.sole_group(database).filter(|_| !shared.options.local_scans);
+        match command.spec().name {
+            "dbsize" | "keys" | "randomkey" | "flushdb" => sole.is_none(),
+            "scan" => sole != Some(DEFAULT),
+            "flushall" => sole.is_none() || shared.catalog.groups().len() > 1,
+            name => name == "keyrange",
+        }
+    }
+
+    /// Whether the command may be divided by key: only where a keyspace's contract rules out atomicity across partitions anyway.
+    pub(super) fn may_go_key_by_key(command: &Command, database: u8, catalog: &Catalog) -> bool {
+        matches!(command.spec().name, "mget" | "del" | "unlink" | "exists" | "touch")
+            && command
+                .keys()
+                .filter_map(|key| catalog.keyspace_of(database, key))
+                .any(|keyspace| !keyspace.policy.is_synchronous())
+    }
+
+    pub(super) fn new(command: Command, database: u8) -> Result<FanOut, Value> {
+        let keys = command.keys().count();
+        let kind = match command.spec().name {
+            "scan" => {
+                // An empty partition checks the syntax.
+                if let error @ Value::Error(_) = Partition::new([0; 16]).read(0, &command) {
+                    return Err(error);
+                }
+                let text = command.argument(1).filter(|text| !text.is_empty());
+                let start = text.map_or(0, |text| number(text).unwrap_or(u64::MAX));
+                let (group, position) = scan_cursor::decode(start);
+                Kind::Scan { start, group, position, rounds: 0 }
+            }
+            "keyrange" => Kind::Range { groups: Vec::new(), answered: 0 },
+            _ if keys > 0 => Kind::KeyByKey { pending: (0..keys).collect(), sent: Vec::new(), total: 0 },
+            _ => Kind::Broadcast,
+        };
+        let items = vec![Value::Null; if command.spec().name == "mget" { keys } else { 0 }];
+        Ok(FanOut { command, database, kind, items, has_written: false })
+    }
+
+    /// Takes the replies of the last round, if there was one, and plans the next.
+    pub(super) fn advance(
+        &mut self,
+        mut replies: Vec<(u64, Value)>,
+        arrived_ns: u64,
+        scope: &mut Scope<'_, '_>,
+    ) -> Progress {
+        replies.sort_by_key(|(part, _)| *part);
+        let replies: Vec<Value> = replies.into_iter().map(|(_, reply)| reply).collect();
+        let is_error = |reply: &Value| matches!(reply, Value::Error(_));
+        let took_effect = |reply: &Value| !is_error(reply) || errors::has_code(reply, "UNCERTAIN");
+        self.has_written |= self.command.spec().is_write() && replies.iter().any(took_effect);
+        if let Some(error) = replies.iter().find(|reply| is_error(reply) && !entry::is_wrong_partition(reply))
+        {
+            return self.fail(error.clone());
+        }
+        let is_outdated = replies.iter().any(is_error);
+        if is_outdated && scope.is_past_deadline(arrived_ns) {
+            return self.fail(errors::repartitioning());
+        }
+        let catalog = &scope.env.shared.catalog;
+        match self.kind {
+            Kind::KeyByKey { .. } => self.advance_keys(replies, catalog),
+            _ if is_outdated => Progress::Stalled,
+            Kind::Broadcast => self.advance_broadcast(replies, scope),
+            Kind::Scan { .. } => self.advance_scan(replies, &self.groups(scope)),
+            Kind::Range { .. } => self.advance_range(replies, catalog),
+        }
+    }
+
+    fn fail(&self, error: Value) -> Progress {
+        let partly = "the command was applied in some partitions, and failed or timed out in others; repeat it to finish";
+        Progress::Done(if self.has_written { Value::error("UNCERTAIN", partly) } else { error })
+    }
+
+    /// The groups that the command covers, by id within each database.
+    fn groups(&self, scope: &Scope<'_, '_>) -> Vec<GroupId> {
+        let (shared, spec) = (&*scope.env.shared, self.command.spec());
+        let databases =
+            if spec.name == "flushall" { 0..DATABASES as u8 } else { self.database..self.database + 1 };
+        // Every gossip replica takes writes, so the first live one stands for the group.
+        let is_led_here = |group: &GroupId| match shared
+            .catalog
+            .group(*group)
+            .filter(|group| crate::replica::keeps_own_state(group))
+        {
+            Some(gossip) => {
+                let mut members = gossip.replicas.iter().map(|placement| placement.node);
+                members.find(|node| *node == scope.env.id() || shared.peers.is_alive(*node))
+                    == Some(scope.env.id())
+            }
+            None => scope.groups.get(*group).is_some_and(|replica| replica.leads()),
+        };
+        let groups = databases.flat_map(|database| shared.catalog.database_groups(database)).copied();
+        groups.filter(|group| spec.is_write() || !shared.options.local_scans || is_led_here(group)).collect()
+    }
+
+    fn advance_broadcast(&mut self, mut replies: Vec<Value>, scope: &Scope<'_, '_>) -> Progress {
+        if replies.is_empty() {
+            let parts: Vec<_> =
+                self.groups(scope).into_iter().map(|group| (group, self.command.clone())).collect();
+            return match parts.is_empty() {
+                true => Progress::Done(Partition::new([0; 16]).apply(1, 0, 0, &self.command)),
+                false => Progress::Send(parts),
+            };
+        }
+        Progress::Done(match self.command.spec().name {
+            "dbsize" => Value::Integer(replies.iter().map(integer).sum()),
+            "keys" => concatenate(replies),
+            "randomkey" => {
+                replies.retain(|reply| !reply.is_null());
+                let draw = scope.env.now_ns().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+                (draw as usize).checked_rem(replies.len()).map_or(Value::Null, |at| replies.swap_remove(at))
+            }
+            _ => Value::ok(),
+        })
+    }
+
+    fn advance_scan(&mut self, mut replies: Vec<Value>, groups: &[GroupId]) -> Progress {
+        let Kind::Scan { start, group, position, rounds } = &mut self.kind else {
+            unreachable!("matched by the caller")
+        };
+        if let Some(reply) = replies.pop() {
+            let mut fields = elements(reply).into_iter();
+            let next = fields
+                .next()
+                .and_then(|cursor| number(cursor.as_bytes()?))
+                .filter(|next| *next < 1 << CURSOR_BITS);
+            self.items.extend(fields.flat_map(elements));
+            *position = next.unwrap_or(0);
+            group.0 += u64::from(*position == 0);
+            *rounds += 1;
+        }
+        let next = groups.iter().find(|next| **next >= *group);
+        if let Some(next) = next.filter(|next| **next > *group) {
+            (*group, *position) = (*next, 0);
+        }
+        let cursor = next.map_or(0, |_| scan_cursor::encode(*group, *position));
+        let has_enough = *position > 0 || self.items.len() >= SCAN_KEYS || *rounds >= SCAN_ROUNDS;
+        // A rounded cursor may not have moved.
+        if next.is_none() || (*rounds > 0 && has_enough && cursor > *start) {
+            let keys = Value::Array(core::mem::take(&mut self.items));
+            return Progress::Done(Value::Array(vec![Value::bulk(cursor.to_string()), keys]));
+        }
+        let position = position.to_string();
+        let arguments = [position.as_bytes()].into_iter().chain(self.command.arguments().iter().skip(2));
+        Progress::Send(vec![(*group, with_arguments(&self.command, arguments))])
+    }
+
+    fn advance_range(&mut self, replies: Vec<Value>, catalog: &Catalog) -> Progress {
+        let Kind::Range { groups, answered } = &mut self.kind else { unreachable!("matched by the caller") };
+        let (planned, count) = match plan_range(&self.command, catalog) {
+            Ok(plan) => plan,
+            Err(error) => return Progress::Done(error),
+        };
+        *answered += replies.len();
+        self.items.extend(replies.into_iter().flat_map(elements));
+        self.items.truncate(count);
+        // After a split it starts over.
+        if planned != *groups {
+            (*groups, *answered) = (planned, 0);
+            self.items.clear();
+        }
+        match groups.get(*answered).copied().filter(|_| self.items.len() < count) {
+            Some(group) => Progress::Send(vec![(group, self.command.clone())]),
+            None => Progress::Done(Value::Array(core::mem::take(&mut self.items))),
+        }
+    }
+
+    fn advance_keys(&mut self, replies: Vec<Value>, catalog: &Catalog) -> Progress {
+        let Kind::KeyByKey { pending, sent, total } = &mut self.kind else {
+            unreachable!("matched by the caller")
+        };
+        assert!(replies.len() == sent.len(), "each part is answered once");
+        let had_round = !sent.is_empty();
+        for (positions, reply) in sent.drain(..).zip(replies) {
+            match reply {
+                Value::Error(_) => pending.extend(positions),
+                Value::Integer(count) => *total += count,
+                values => {
+                    positions.into_iter().zip(elements(values)).for_each(|(at, value)| self.items[at] = value)
+                }
+            }
+        }
+        if had_round && !pending.is_empty() {
+            return Progress::Stalled;
+        }
+        let key = |position: usize| self.command.argument(position + 1).unwrap_or_default();
+        let mut parts: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        for position in pending.drain(..) {
+            // Without a group the database was dropped, and the key with it.
+            if let Some(group) = catalog.resolve(self.database, key(position)) {
+                parts.entry(group).or_default().push(position);
+            }
+        }
+        if parts.is_empty() {
+            let values = core::mem::take(&mut self.items);
+            return Progress::Done(if values.is_empty() {
+                Value::Integer(*total)
+            } else {
+                Value::Array(values)
+            });
+        }
+        let commands = parts.iter().map(|(group, positions)| {
+            (*group, with_arguments(&self.command, positions.iter().copied().map(key)))
+        });
+        let commands = commands.collect();
+        sent.extend(parts.into_values());
+        Progress::Send(commands)
+    }
+}
+
+/// The partitions that a `KEYRANGE` touches, in the order of its reply, and the most keys that it returns.
+fn plan_range(command: &Command, catalog: &Catalog) -> Result<(Vec<GroupId>, usize), Value> {
+    let keyspace = catalog.keyspace_named(command.argument(1).unwrap_or_default());
+    let keyspace = keyspace
+        .filter(|keyspace| keyspace.state == KeyspaceState::Active)
+        .ok_or(Value::error("ERR", "no such keyspace"))?;
+    if keyspace.policy.partitioning != Partitioning::Range {
+        return Err(Value::error(
+            "UNSUPPORTED",
+            "KEYRANGE needs a keyspace with PARTITIONING range; use SCAN for others",
+        ));
+    }
+    let query = KeyRangeQuery::parse(command, keyspace.policy.order.into()).map_err(Value::Error)?;
+    let overlaps = |group: &GroupId| matches!(catalog.group(*group).map(|group| &group.span), Some(Span::Range { start, end }) if query.overlaps(Some(start), end.as_ref()));
+    let mut groups: Vec<GroupId> = keyspace.groups.iter().copied().filter(overlaps).collect();
+    if query.is_reverse() {
+        groups.reverse();
+    }
+    Ok((groups, query.count()))
+}
+
+fn with_arguments<'a>(command: &Command, arguments: impl Iterator<Item = &'a [u8]>) -> Command {
+    let parts: Vec<&[u8]> = [command.spec().name.as_bytes()].into_iter().chain(arguments).collect();
+    Command::from_parts(&parts).expect("a part keeps at least one key or the cursor")
+}
+
+fn number(text: &[u8]) -> Option<u64> {
+    str::from_utf8(text).ok()?.parse().ok()
+}
+
+fn integer(reply: &Value) -> i64 {
+    if let Value::Integer(number) = reply { *number } else { 0 }
+}
+
+fn elements(reply: Value) -> Vec<Value> {
+    match reply {
+        Value::Array(elements) => elements,
+        Value::Bulks(bulks) => {
+            crate::wire::resp_value::parse(bulks.into_reply()).map(elements).unwrap_or_default()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Joins lists of keys without decoding the long ones.
+fn concatenate(lists: Vec<Value>) -> Value {
+    let (mut count, mut text) = (0, bytes::BytesMut::new());
+    for list in lists {
+        if let Value::Bulks(bulks) = &list {
+            count += bulks.len();
+            text.extend_from_slice(bulks.text());
+            continue;
+        }
+        for key in elements(list) {
+            count += 1;
+            keypact_resp::encode_bulk(key.as_bytes().unwrap_or_default(), &mut text);
+        }
+    }
+    Value::Bulks(Bulks::of_text(count, &text))
+}

@@ -1,0 +1,310 @@
+//! Streams of commands that other nodes forward to this one.
+//!
+//! The network may lose, repeat and reorder frames. Each command is executed at most once, in the order of its stream. Once a command of
+//! a generation is refused, so is the rest, and the sender continues elsewhere with a new generation.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use keypact_data::Command;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use crate::env::{Env, MS, Resume, Table};
+use crate::groups::Groups;
+use crate::replica::requests::{Ending, Origin, Ticket};
+use crate::replica::{Admission, Freshness};
+use crate::timers::TimerKey;
+use crate::wire::parts::{self, PART_BYTES, REPLY_BYTES_MAX};
+use crate::wire::{Conditions, Frame, Token, value};
+use crate::{CATALOG, Forward, ForwardReply, PeerFrame, PeerMessage, Resolution, Traffic, errors};
+
+const STREAMS_MAX: usize = 65_536;
+/// Commands of one stream that wait for their turn. More are dropped, and time out at the sender.
+const PARKED_MAX: usize = 4_096;
+const IDLE_NS: u64 = 60_000 * MS;
+const SWEEP_NS: u64 = 10_000 * MS;
+/// Peer processes for which the highest forgotten generation is kept.
+const FORGOTTEN_MAX: usize = 1_024;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Key {
+    node: NodeId,
+    boot_id: u64,
+    session: u64,
+    group: GroupId,
+}
+
+/// Where replies go.
+#[derive(Clone, Copy, Debug)]
+struct Sender {
+    key: Key,
+    generation: u64,
+    is_version_1: bool,
+}
+
+impl Sender {
+    fn reply(self, place: u64, mut resolution: Resolution, token: Option<Token>, env: &mut Env<'_>) {
+        let Key { node, boot_id, session, group } = self.key;
+        let mut bytes = if let Resolution::Value(value) = &resolution { value::size(value) } else { 0 };
+        if bytes > REPLY_BYTES_MAX {
+            let error =
+                Value::error("ERR", "the command ran, but its reply exceeds the 1 GiB that can be forwarded");
+            (resolution, bytes) = (Resolution::Value(error), 0);
+        }
+        env.shared.counters.redirects +=
+            u64::from(matches!(resolution, Resolution::Redirect { .. } | Resolution::Forgotten));
+        let reply = ForwardReply { life: boot_id, session, generation: self.generation, place, resolution };
+        if self.is_version_1 {
+            env.send(node, Traffic::Bulk, Frame::Message(PeerMessage::ForwardReply(reply)));
+        } else if bytes <= PART_BYTES {
+            env.send(node, Traffic::Bulk, Frame::Reply { group, token, reply });
+        } else {
+            let id = boot_id ^ self.generation.rotate_left(32) ^ place;
+            let parts = parts::split(&PeerFrame(Frame::Reply { group, token, reply }), bytes, id);
+            parts.for_each(|part| env.send(node, Traffic::Bulk, part));
+        }
+    }
+
+    fn redirect(self, place: u64, groups: &Groups, env: &mut Env<'_>) {
+        let leader = groups.get(self.key.group).and_then(|replica| replica.view().leader);
+        self.reply(place, Resolution::Redirect { leader }, None, env);
+    }
+}
+
+/// The current generation of one forwarded stream.
+#[derive(Debug)]
+struct Stream {
+    sender: Sender,
+    next_place: u64,
+    is_refused: bool,
+    in_flight: usize,
+    parked: BTreeMap<u64, (Command, Conditions)>,
+    used_ns: u64,
+}
+
+impl Stream {
+    fn refuse(&mut self, groups: &Groups, env: &mut Env<'_>) {
+        self.is_refused = true;
+        core::mem::take(&mut self.parked)
+            .into_keys()
+            .for_each(|place| self.sender.redirect(place, groups, env));
+    }
+
+    /// Starts the command whose turn it is, or parks it. Returns whether it started.
+    fn start(
+        &mut self,
+        id: u64,
+        command: Command,
+        conditions: Conditions,
+        groups: &mut Groups,
+        env: &mut Env<'_>,
+    ) -> bool {
+        let (group, place, origin) = (self.sender.key.group, self.next_place, Origin::Remote(id));
+        let (is_write, freshness) =
+            (command.spec().is_write(), conditions.after.map_or(Freshness::Policy, Freshness::After));
+        let replica = groups.activate(group, env.shared).filter(|_| group != CATALOG && !self.is_refused);
+        let admission = replica.as_ref().map(|replica| replica.admission(&command, freshness, env));
+        let Some(replica) = replica.filter(|_| admission == Some(Admission::Now)) else {
+            env.shared.counters.waits_for_room += u64::from(admission == Some(Admission::Backpressured));
+            self.parked.insert(place, (command, conditions));
+            self.refuse(groups, env);
+            return false;
+        };
+        if is_write && !replica.admits_write(origin) {
+            self.parked.insert(place, (command, conditions));
+            return false;
+        }
+        self.next_place += 1;
+        if conditions.revision < replica.span_revision() && command.covers_keyspace() {
+            self.sender.reply(place, Resolution::Value(errors::wrong_partition()), None, env);
+        } else if !is_write
+            && self.in_flight == 0
+            && let Some(value) = replica.read_directly(&command, freshness, env)
+        {
+            self.sender.reply(place, Resolution::Value(value), None, env);
+        } else {
+            self.in_flight += 1;
+            replica.execute(Ticket { origin, number: place }, command, freshness, env);
+        }
+        true
+    }
+
+    fn resume(&mut self, id: u64, groups: &mut Groups, env: &mut Env<'_>) {
+        while let Some(entry) = self.parked.first_entry().filter(|entry| *entry.key() == self.next_place) {
+            if !env.shared.completions.is_empty() {
+                // One of them may refuse this generation.
+                return env
+                    .shared
+                    .resumes
+                    .push_back(Resume::Stream(self.sender.key.group, Origin::Remote(id)));
+            }
+            let (command, conditions) = entry.remove();
+            if !self.start(id, command, conditions, groups, env) {
+                return;
+            }
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Inbound {
+    ids: Table<Key, u64>,
+    streams: Table<u64, Stream>,
+    last_id: u64,
+    /// The highest generation forgotten of each peer process. An unknown stream up to there may have run in part.
+    forgotten: VecDeque<((NodeId, u64), u64)>,
+}
+
+impl Inbound {
+    #[cfg(test)]
+    pub(crate) fn streams_in_flight(&self) -> Vec<usize> {
+        self.streams.values().map(|stream| stream.in_flight).collect()
+    }
+
+    /// `conditions` is `None` for a command in the format of cluster version 1.
+    pub(crate) fn receive(
+        &mut self,
+        from: NodeId,
+        group: GroupId,
+        forward: Forward,
+        conditions: Option<Conditions>,
+        groups: &mut Groups,
+        env: &mut Env<'_>,
+    ) {
+        let Forward { life, session, term, generation, place, command } = forward;
+        let sender = Sender {
+            key: Key { node: from, boot_id: life, session, group },
+            generation,
+            is_version_1: conditions.is_none(),
+        };
+        env.shared.counters.forwards_taken += 1;
+        let replica = groups.get(group);
+        let is_for_this_boot = match conditions {
+            Some(_) => term == env.shared.boot_id,
+            None => replica.and_then(|replica| replica.first_led_term()).is_some_and(|first| term >= first),
+        };
+        if !is_for_this_boot {
+            // An earlier process may have executed it and those after it, so it must not be sent again.
+            return sender.reply(place, Resolution::Uncertain, None, env);
+        }
+        let is_outdated = sender.is_version_1
+            && replica.is_none_or(|replica| !replica.leads() || replica.view().term != term);
+        let id = match self.stream_id(sender, env) {
+            Ok(id) => id,
+            Err(refusal) => return sender.reply(place, refusal, None, env),
+        };
+        let stream = self.streams.get_mut(&id).expect("each id has a stream");
+        if generation < stream.sender.generation || place < stream.next_place {
+            return;
+        }
+        stream.used_ns = env.now_ns();
+        stream.is_refused |= is_outdated;
+        if place == stream.next_place && stream.parked.is_empty() {
+            stream.start(id, command, conditions.unwrap_or_default(), groups, env);
+        } else if stream.parked.len() < PARKED_MAX {
+            stream.parked.entry(place).or_insert((command, conditions.unwrap_or_default()));
+            if stream.is_refused { stream.refuse(groups, env) } else { stream.resume(id, groups, env) }
+        }
+    }
+
+    /// Finds the sender's stream, replacing it if the generation is new.
+    fn stream_id(&mut self, sender: Sender, env: &mut Env<'_>) -> Result<u64, Resolution> {
+        let process = (sender.key.node, sender.key.boot_id);
+        match self.ids.get(&sender.key) {
+            Some(id) if self.streams[id].sender.generation >= sender.generation => return Ok(*id),
+            Some(id) => _ = self.streams.remove(id),
+            None if self
+                .forgotten
+                .iter()
+                .any(|(of, highest)| *of == process && sender.generation <= *highest) =>
+            {
+                return Err(Resolution::Forgotten);
+            }
+            None if self.streams.len() >= STREAMS_MAX => self.forget_idle(u64::MAX, STREAMS_MAX / 2),
+            None => {}
+        }
+        if self.streams.len() >= STREAMS_MAX {
+            self.note_forgotten(sender);
+            return Err(Resolution::Redirect { leader: None });
+        }
+        self.last_id += 1;
+        self.ids.insert(sender.key, self.last_id);
+        let stream = Stream {
+            sender,
+            next_place: 0,
+            is_refused: false,
+            in_flight: 0,
+            parked: BTreeMap::new(),
+            used_ns: env.now_ns(),
+        };
+        self.streams.insert(self.last_id, stream);
+        assert!(self.ids.len() == self.streams.len(), "each stream has one key");
+        env.shared.timers.set_no_later(TimerKey::SweepInbound, env.context.now_ns + SWEEP_NS);
+        Ok(self.last_id)
+    }
+
+    pub(crate) fn resume(&mut self, id: u64, groups: &mut Groups, env: &mut Env<'_>) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.resume(id, groups, env);
+        }
+    }
+
+    pub(crate) fn on_completed(
+        &mut self,
+        id: u64,
+        place: u64,
+        ending: Ending,
+        groups: &Groups,
+        env: &mut Env<'_>,
+    ) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        stream.in_flight -= 1;
+        let (resolution, token) = match ending {
+            Ending::Reply(value, token) => (Resolution::Value(value), token),
+            Ending::WrongPartition(_) => (Resolution::Value(errors::wrong_partition()), None),
+            Ending::Overloaded => (Resolution::Overloaded, None),
+            Ending::Uncertain => (Resolution::Uncertain, None),
+            Ending::Retry(_) => {
+                stream.sender.redirect(place, groups, env);
+                return stream.refuse(groups, env);
+            }
+        };
+        stream.sender.reply(place, resolution, token, env);
+    }
+
+    pub(crate) fn sweep(&mut self, env: &mut Env<'_>) {
+        if let Some(unused_since_ns) = env.now_ns().checked_sub(IDLE_NS) {
+            self.forget_idle(unused_since_ns, usize::MAX);
+        }
+        if !self.streams.is_empty() {
+            env.shared.timers.set(TimerKey::SweepInbound, env.context.now_ns + SWEEP_NS);
+        }
+    }
+
+    /// Forgets up to `most` streams with nothing in flight, the longest idle first. O(streams).
+    fn forget_idle(&mut self, unused_since_ns: u64, most: usize) {
+        let idle = self
+            .streams
+            .iter()
+            .filter(|(_, stream)| stream.in_flight == 0 && stream.used_ns <= unused_since_ns);
+        let mut idle: Vec<(u64, u64)> = idle.map(|(id, stream)| (stream.used_ns, *id)).collect();
+        idle.sort_unstable();
+        for (_, id) in idle.into_iter().take(most) {
+            let sender = self.streams.remove(&id).expect("it was just listed").sender;
+            self.ids.remove(&sender.key);
+            self.note_forgotten(sender);
+        }
+    }
+
+    fn note_forgotten(&mut self, sender: Sender) {
+        let process = (sender.key.node, sender.key.boot_id);
+        if let Some((_, highest)) = self.forgotten.iter_mut().find(|(of, _)| *of == process) {
+            *highest = sender.generation.max(*highest);
+            return;
+        }
+        if self.forgotten.len() == FORGOTTEN_MAX {
+            self.forgotten.pop_front();
+        }
+        self.forgotten.push_back((process, sender.generation));
+    }
+}

@@ -1,0 +1,88 @@
+//! Finds the node that serves a group.
+//!
+//! A local replica knows its leader. For other groups the router guesses, starting from the descriptor, and learns from redirects.
+
+use keypact_protocol::{GroupId, NodeId};
+
+use crate::env::{Shared, Table};
+use crate::groups::Groups;
+use crate::{Catalog, DEFAULT};
+
+/// Where commands are forwarded.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Target {
+    pub(super) node: NodeId,
+    /// The group's term, or 0 if the leader is a guess.
+    pub(super) term: u64,
+    /// The process that is addressed; `None` at cluster version 1, where the term serves that purpose.
+    pub(super) boot_id: Option<u64>,
+}
+
+impl Target {
+    /// `None` if a command sent now would probably be lost, and end as uncertain for nothing.
+    pub(super) fn of(
+        node: NodeId,
+        term: u64,
+        group: GroupId,
+        groups: &Groups,
+        shared: &Shared,
+    ) -> Option<Target> {
+        let boot_id = shared.peers.boot_id(node);
+        // After a reconnect the peer may be a new process, so at version 1 it must first speak as the leader again.
+        let is_confirmed = || {
+            let raft =
+                groups.get(group).filter(|_| group == DEFAULT && shared.catalog.version() < 2)?.raft()?;
+            Some(raft.leader_heard_ns() > shared.peers.disconnected_ns(node))
+        };
+        (shared.peers.is_alive(node) && (boot_id.is_some() || is_confirmed() == Some(true)))
+            .then_some(Target { node, term, boot_id })
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Leaders {
+    /// The guess, and the leader that the descriptor named at the time.
+    guesses: Table<GroupId, (NodeId, Option<NodeId>)>,
+    revision: u64,
+}
+
+impl Leaders {
+    /// The leader and its term, or a guess and 0.
+    pub(super) fn leader(&self, group: GroupId, groups: &Groups, shared: &Shared) -> Option<(NodeId, u64)> {
+        if let Some(replica) = groups.get(group).filter(|replica| replica.tracks_leader() || replica.leads())
+        {
+            let view = replica.view();
+            return view.leader.map(|leader| (leader, view.term));
+        }
+        let descriptor = shared.catalog.group(group)?;
+        let guess =
+            self.guesses.get(&group).filter(|(_, named)| *named == descriptor.leader).map(|(node, _)| *node);
+        let members = descriptor.replicas.iter().map(|placement| placement.node);
+        let mut candidates = guess.into_iter().chain(descriptor.leader).chain(members);
+        candidates.find(|node| shared.peers.is_alive(*node)).map(|node| (node, 0))
+    }
+
+    /// `from` refused a command and named `leader`. If that is of no use, the next member is tried.
+    pub(super) fn redirected(
+        &mut self,
+        group: GroupId,
+        from: NodeId,
+        leader: Option<NodeId>,
+        shared: &Shared,
+    ) {
+        let Some(descriptor) = shared.catalog.group(group) else { return };
+        let members = descriptor.replicas.iter().map(|placement| placement.node);
+        let following = members.clone().skip_while(|node| *node != from).skip(1).chain(members);
+        if let Some(node) = leader.into_iter().chain(following).find(|node| shared.peers.is_alive(*node)) {
+            self.guesses.insert(group, (node, descriptor.leader));
+        }
+    }
+
+    pub(super) fn follow_catalog(&mut self, catalog: &Catalog) {
+        if core::mem::replace(&mut self.revision, catalog.revision()) != catalog.revision() {
+            self.guesses.retain(|group, (node, _)| {
+                catalog.group(*group).is_some_and(|group| group.placement(*node).is_some())
+            });
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Takes each client command to the replica that can execute it, and brings the reply back.
+//!
+//! ```text
+//! connection.rs   database and keys -> group; barriers          fan_out.rs      commands over several groups
+//! stream.rs       one connection's commands for one group       consistency.rs  READONLY, SESSION, WAIT
+//! leaders.rs      group -> node                                 inbound.rs      streams forwarded by other nodes
+//! ```
+//! A connection's commands take effect in order within a partition. Commands over several partitions are barriers: they wait for all
+//! earlier commands, and later ones wait for them.
+
+mod connection;
+mod consistency;
+mod fan_out;
+pub(crate) mod inbound;
+mod leaders;
+mod queue;
+mod scan_cursor;
+mod stream;
+
+use keypact_data::Command;
+use keypact_protocol::{GroupId, NodeId};
+
+use crate::env::{Env, MS, Shared, Table};
+use crate::groups::Groups;
+use crate::replica::requests::Ending;
+use crate::services::Routing;
+use crate::timers::TimerKey;
+use crate::wire::Token;
+use crate::{ForwardReply, SessionId};
+use connection::Connection;
+use leaders::Leaders;
+pub(crate) use queue::Recipient;
+
+/// How often waiting commands are retried and checked against their deadlines.
+const SWEEP_NS: u64 = 50 * MS;
+/// The same while commands wait for something that gives no notice when it ends.
+const FAST_SWEEP_NS: u64 = 5 * MS;
+
+/// What all connections share.
+#[derive(Default)]
+struct Common {
+    leaders: Leaders,
+    /// The last generation given to a forwarded stream.
+    generation: u64,
+    /// Groups whose writers wait for room. New writes queue behind them until the next sweep.
+    backpressured: Vec<GroupId>,
+    sweep_at_ns: Option<u64>,
+}
+
+/// The environment of a connection.
+struct Scope<'a, 'b> {
+    common: &'a mut Common,
+    groups: &'a mut Groups,
+    env: &'a mut Env<'b>,
+}
+
+impl Scope<'_, '_> {
+    #[inline]
+    fn sweep_within(&mut self, delay_ns: u64) {
+        let at_ns = self.env.now_ns() + delay_ns;
+        if self.common.sweep_at_ns.is_none_or(|due_ns| due_ns > at_ns) {
+            self.common.sweep_at_ns = Some(at_ns);
+            self.env.shared.timers.set(TimerKey::Sweep, at_ns);
+        }
+    }
+
+    fn has_passed(&self, since_ns: u64, limit_ms: u64) -> bool {
+        self.env.now_ns().saturating_sub(since_ns) > limit_ms * MS
+    }
+
+    fn is_past_deadline(&self, arrived_ns: u64) -> bool {
+        self.has_passed(arrived_ns, self.env.shared.options.command_timeout_ms)
+    }
+}
+
+/// An input to one connection, other than a command.
+pub(crate) enum Input {
+    /// Start what can start of the stream for this group.
+    ResumeStream(GroupId),
+    Resume,
+    Completed {
+        group: GroupId,
+        number: u64,
+        ending: Ending,
+    },
+    Reply {
+        from: NodeId,
+        group: GroupId,
+        token: Option<Token>,
+        reply: ForwardReply,
+    },
+    Copies {
+        group: GroupId,
+        token: Token,
+        count: u64,
+    },
+}
+
+#[derive(Default)]
+pub(crate) struct Router {
+    connections: Table<SessionId, Connection>,
+    common: Common,
+}
+
+impl Router {
+    #[inline]
+    pub(crate) fn execute(
+        &mut self,
+        (session, seq): (SessionId, u64),
+        command: Command,
+        routing: Routing,
+        recipient: Recipient,
+        groups: &mut Groups,
+        env: &mut Env<'_>,
+    ) {
+        let connection = self.connections.entry(session).or_insert_with(|| Connection::new(session));
+        connection.accept(
+            seq,
+            command,
+            routing,
+            recipient,
+            &mut Scope { common: &mut self.common, groups, env },
+        );
+    }
+
+    #[inline]
+    pub(crate) fn step(&mut self, session: SessionId, input: Input, groups: &mut Groups, env: &mut Env<'_>) {
+        if let Some(connection) = self.connections.get_mut(&session) {
+            connection.step(input, &mut Scope { common: &mut self.common, groups, env });
+        }
+    }
+
+    pub(crate) fn close(&mut self, session: SessionId) {
+        self.connections.remove(&session);
+    }
+
+    pub(crate) fn reset(&mut self, session: SessionId) {
+        if let Some(connection) = self.connections.get_mut(&session) {
+            connection.reset();
+        }
+    }
+
+    pub(crate) fn is_idle(&self, session: SessionId) -> bool {
+        self.connections.get(&session).is_none_or(Connection::is_idle)
+    }
+
+    pub(crate) fn notify_when_idle(&mut self, session: SessionId, env: &mut Env<'_>) {
+        self.connections.entry(session).or_insert_with(|| Connection::new(session)).notify_when_idle(env);
+    }
+
+    /// The controller answers the command that the connection is waiting for.
+    pub(crate) fn admin_reply(
+        &mut self,
+        session: SessionId,
+        seq: u64,
+        value: keypact_resp::Value,
+        env: &mut Env<'_>,
+    ) {
+        if let Some(connection) = self.connections.get_mut(&session) {
+            connection.admin_reply(seq, value, env);
+        }
+    }
+
+    /// The best guess at the node that takes the group's writes.
+    pub(crate) fn leader_of(&self, group: GroupId, groups: &Groups, shared: &Shared) -> Option<NodeId> {
+        self.common.leaders.leader(group, groups, shared).map(|(node, _)| node)
+    }
+
+    pub(crate) fn redirected(
+        &mut self,
+        group: GroupId,
+        from: NodeId,
+        leader: Option<NodeId>,
+        shared: &Shared,
+    ) {
+        self.common.leaders.redirected(group, from, leader, shared);
+    }
+
+    /// Retries waiting commands and enforces deadlines. O(connections), while any is busy.
+    pub(crate) fn sweep(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
+        self.common.sweep_at_ns = None;
+        self.common.backpressured.clear();
+        self.for_each_busy(groups, env, &|connection, scope| {
+            connection.sweep(scope);
+            scope.sweep_within(SWEEP_NS);
+        });
+    }
+
+    /// A leader, a peer or the partition map changed.
+    pub(crate) fn on_routes_changed(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
+        self.common.leaders.follow_catalog(&env.shared.catalog);
+        self.for_each_busy(groups, env, &|connection, scope| connection.on_routes_changed(scope));
+    }
+
+    /// What was forwarded to this peer will not be answered.
+    pub(crate) fn on_peer_lost(&mut self, peer: NodeId, groups: &mut Groups, env: &mut Env<'_>) {
+        self.for_each_busy(groups, env, &|connection, scope| connection.on_peer_lost(peer, scope));
+    }
+
+    /// Visits those that have waited longest first, since there may not be room for all.
+    fn for_each_busy(
+        &mut self,
+        groups: &mut Groups,
+        env: &mut Env<'_>,
+        visit: &dyn Fn(&mut Connection, &mut Scope<'_, '_>),
+    ) {
+        let busy = self.connections.iter().filter(|(_, connection)| !connection.is_idle());
+        let mut busy: Vec<(u64, SessionId)> =
+            busy.map(|(session, connection)| (connection.waiting_since_ns(), *session)).collect();
+        busy.sort_unstable();
+        let mut scope = Scope { common: &mut self.common, groups, env };
+        for (_, session) in busy {
+            visit(self.connections.get_mut(&session).expect("it was just listed"), &mut scope);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! A connection's commands that are not yet assigned to a group, and the way back for all replies.
+
+use std::collections::VecDeque;
+
+use keypact_data::Command;
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use crate::env::{Env, Resume};
+use crate::services::{Module, Notice};
+use crate::{SessionId, errors};
+
+/// Who gets a reply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Recipient {
+    Client,
+    /// The session module, on behalf of the client.
+    Session,
+    /// A module that submitted the command itself; `seq` is its tag.
+    Module(Module),
+    /// The connection's fan-out; `seq` numbers the part.
+    FanOut,
+}
+
+/// What the router remembers of a command until it is answered.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Header {
+    /// Its position among the connection's commands.
+    pub(super) order: u64,
+    pub(super) seq: u64,
+    pub(super) arrived_ns: u64,
+    /// When it was assigned to its current group.
+    pub(super) routed_ns: u64,
+    pub(super) recipient: Recipient,
+    pub(super) database: u8,
+    /// Its group was given, not derived from its keys.
+    pub(super) is_pinned: bool,
+    pub(super) is_write: bool,
+    /// A replica other than the leader could not answer it.
+    pub(super) needs_leader: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) header: Header,
+    pub(super) command: Command,
+}
+
+#[derive(Debug)]
+pub(super) struct Queued {
+    pub(super) request: Request,
+    pub(super) pinned_to: Option<GroupId>,
+    /// The group that said that it does not own the keys.
+    pub(super) rejected_by: Option<GroupId>,
+    /// That group has since executed a later command, so going back there would break the order.
+    pub(super) is_overtaken: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Queue {
+    pub(super) session: SessionId,
+    pub(super) unrouted: VecDeque<Queued>,
+    /// Commands in streams.
+    pub(super) routed: usize,
+    /// The catalog revision by which they were routed.
+    pub(super) revision: u64,
+    /// Replies to the parts of a fan-out.
+    pub(super) parts: Vec<(u64, Value)>,
+    /// The partition map was found to be out of date. Nothing is routed until it changes, or until the next sweep.
+    pub(super) is_stalled: bool,
+    pub(super) notifies_idle: bool,
+    pub(super) is_read_only: bool,
+    /// `SESSION SET` was used.
+    pub(super) has_session: bool,
+}
+
+impl Queue {
+    pub(super) fn new(session: SessionId) -> Queue {
+        Queue {
+            session,
+            unrouted: VecDeque::new(),
+            routed: 0,
+            revision: 0,
+            parts: Vec::new(),
+            is_stalled: false,
+            notifies_idle: false,
+            is_read_only: false,
+            has_session: false,
+        }
+    }
+
+    #[inline]
+    pub(super) fn reply(&mut self, header: &Header, value: Value, env: &mut Env<'_>) {
+        let (session, seq) = (self.session, header.seq);
+        match header.recipient {
+            Recipient::Client => env.io.reply(session, seq, value),
+            Recipient::Session => env.notify(Module::Session, Notice::ClientReply { session, seq, value }),
+            Recipient::Module(module) => env.notify(module, Notice::Reply { tag: seq, value }),
+            Recipient::FanOut => self.parts.push((seq, value)),
+        }
+    }
+
+    /// Answers a command that was routed to `group`.
+    #[inline]
+    pub(super) fn answer(&mut self, group: GroupId, header: &Header, value: Value, env: &mut Env<'_>) {
+        for earlier in
+            self.unrouted.iter_mut().take_while(|queued| queued.request.header.order < header.order)
+        {
+            earlier.is_overtaken |= earlier.rejected_by == Some(group);
+        }
+        self.reply(header, value, env);
+        self.leave_stream(env);
+    }
+
+    /// Takes back a command whose keys `group` does not own.
+    pub(super) fn reroute(
+        &mut self,
+        group: GroupId,
+        request: Request,
+        is_overtaken: bool,
+        env: &mut Env<'_>,
+    ) {
+        if request.header.is_pinned {
+            return self.answer(group, &request.header, errors::wrong_partition(), env);
+        }
+        let at = self.unrouted.partition_point(|queued| queued.request.header.order < request.header.order);
+        self.unrouted.insert(at, Queued { request, pinned_to: None, rejected_by: Some(group), is_overtaken });
+        self.is_stalled = true;
+        self.leave_stream(env);
+    }
+
+    #[inline]
+    fn leave_stream(&mut self, env: &mut Env<'_>) {
+        self.routed = self.routed.checked_sub(1).expect("each command leaves its stream once");
+        if self.routed == 0 && (!self.unrouted.is_empty() || !self.parts.is_empty() || self.notifies_idle) {
+            env.shared.resumes.push_back(Resume::Connection(self.session));
+        }
+    }
+}

@@ -1,0 +1,499 @@
+//! One connection's commands for one group: executed here, forwarded, or waiting.
+//!
+//! Invariant: a stream has commands in flight at one node only.
+//!
+//! Invariant: a write that may have entered a log is never sent again.
+
+use std::collections::VecDeque;
+
+use keypact_data::entry;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::leaders::Target;
+use super::queue::{Header, Queue, Request};
+use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
+use crate::catalog::ReadPolicy;
+use crate::env::{Env, MS, Resume};
+use crate::replica::requests::{Ending, Origin, Ticket};
+use crate::replica::{Admission, Freshness, Replica};
+use crate::wire::{Conditions, Frame, Token};
+use crate::{Forward, ForwardReply, PeerMessage, Resolution, Traffic, errors};
+
+/// The pause before a node that refused commands is asked again in the same term.
+const BACKOFF_NS: u64 = 20 * MS;
+/// How long a deposed leader may take to report on the commands that it was sent.
+const DEPOSED_GRACE_NS: u64 = 200 * MS;
+
+#[derive(Debug)]
+struct Sent {
+    request: Request,
+    place: u64,
+    sent_ns: u64,
+    /// A later command was answered first. If retried, a read might see that command's effects.
+    is_overtaken: bool,
+}
+
+/// One generation of forwarding. The receiver executes its commands in order of place, without gaps.
+#[derive(Clone, Copy, Debug)]
+struct Route {
+    target: Target,
+    generation: u64,
+    next_place: u64,
+    /// Further commands need a new generation.
+    is_closed: bool,
+    /// Another node leads now; when to stop waiting for this one.
+    give_up_at_ns: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Refusal {
+    node: NodeId,
+    term: u64,
+    at_ns: u64,
+    /// Another node had refused just before, so they may be naming each other.
+    is_repeated: bool,
+    /// The node says that it leads, so it is busy rather than deposed.
+    is_busy: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Stream {
+    group: GroupId,
+    waiting: VecDeque<Request>,
+    local: VecDeque<Header>,
+    sent: VecDeque<Sent>,
+    route: Option<Route>,
+    refusal: Option<Refusal>,
+    /// The connection's last write to this group.
+    pub(super) token: Option<Token>,
+}
+
+impl Stream {
+    pub(super) fn new(group: GroupId) -> Stream {
+        let (waiting, local, sent) = Default::default();
+        Stream { group, waiting, local, sent, route: None, refusal: None, token: None }
+    }
+
+    pub(super) fn group(&self) -> GroupId {
+        self.group
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len() + self.local.len() + self.sent.len()
+    }
+
+    pub(super) fn waiting_since_ns(&self) -> Option<u64> {
+        self.waiting.front().map(|request| request.header.routed_ns)
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, request: Request, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
+        queue.routed += 1;
+        let unstarted =
+            if self.waiting.is_empty() { self.start(request, queue, scope) } else { Some(request) };
+        if let Some(request) = unstarted {
+            self.waiting.push_back(request);
+            scope.env.shared.counters.waits_for_room +=
+                u64::from(scope.common.backpressured.contains(&self.group));
+        }
+        if queue.routed > 0 {
+            scope.sweep_within(SWEEP_NS);
+        }
+    }
+
+    /// Starts as many waiting commands as can start.
+    pub(super) fn dispatch(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
+        assert!(self.sent.is_empty() || self.local.is_empty(), "commands are in flight at one node only");
+        while let Some(request) = self.waiting.pop_front() {
+            if let Some(request) = self.start(request, queue, scope) {
+                return self.waiting.push_front(request);
+            }
+        }
+    }
+
+    fn resume(&self, queue: &Queue, env: &mut Env<'_>) {
+        env.shared.resumes.push_back(Resume::Stream(self.group, Origin::Local(queue.session)));
+    }
+
+    fn last_write(&self) -> Option<Token> {
+        self.token.filter(|token| token.index > 0)
+    }
+
+    fn freshness(&self, policy: ReadPolicy, queue: &Queue) -> Freshness {
+        let is_relaxed = queue.is_read_only || (queue.has_session && policy == ReadPolicy::Stale);
+        if is_relaxed {
+            self.last_write().map_or(Freshness::Stale, Freshness::After)
+        } else {
+            Freshness::Policy
+        }
+    }
+
+    /// Returns the request if it must wait.
+    #[inline]
+    fn start(&mut self, request: Request, queue: &mut Queue, scope: &mut Scope<'_, '_>) -> Option<Request> {
+        if !scope.env.shared.completions.is_empty() {
+            // One of them may hand back an earlier command.
+            self.resume(queue, scope.env);
+            return Some(request);
+        }
+        let Some(replica) = scope.groups.activate(self.group, scope.env.shared) else {
+            return self.forward(request, None, queue, scope);
+        };
+        let (header, freshness) = (request.header, self.freshness(replica.read_policy(), queue));
+        let leads = replica.leads();
+        let admission = match replica.admission(&request.command, freshness, scope.env) {
+            _ if header.needs_leader && !leads => Admission::Elsewhere,
+            // The leader can answer it without waiting for the replies to the commands before it.
+            Admission::Now if !leads && !self.sent.is_empty() && !replica.is_relaxed(freshness) => {
+                Admission::Elsewhere
+            }
+            Admission::Now if header.is_write && scope.common.backpressured.contains(&self.group) => {
+                return Some(request);
+            }
+            admission => admission,
+        };
+        // A chain's head leaves strong reads to the tail, unless they follow commands in flight here.
+        let reader = replica
+            .view()
+            .reader
+            .filter(|reader| *reader != scope.env.id() && !header.is_write && !header.needs_leader);
+        match admission {
+            Admission::Now if reader.is_none() || !self.local.is_empty() || replica.is_relaxed(freshness) => {
+                self.execute(request, freshness, replica, queue, scope.env)
+            }
+            Admission::Now | Admission::Elsewhere => self.forward(request, reader, queue, scope),
+            Admission::Paused => Some(request),
+            Admission::Backpressured => {
+                if !scope.common.backpressured.contains(&self.group) {
+                    scope.common.backpressured.push(self.group);
+                }
+                scope.sweep_within(FAST_SWEEP_NS);
+                Some(request)
+            }
+        }
+    }
+
+    #[inline]
+    fn execute(
+        &mut self,
+        request: Request,
+        freshness: Freshness,
+        replica: &mut Replica,
+        queue: &mut Queue,
+        env: &mut Env<'_>,
+    ) -> Option<Request> {
+        let (header, origin) = (request.header, Origin::Local(queue.session));
+        if !self.sent.is_empty()
+            || self.backs_off(env.id(), replica.view().term, env)
+            || (header.is_write && !replica.admits_write(origin))
+        {
+            return Some(request);
+        }
+        if queue.revision < replica.span_revision() && request.command.covers_keyspace() {
+            queue.reroute(self.group, request, false, env);
+            return None;
+        }
+        if !header.is_write
+            && self.local.is_empty()
+            && let Some(value) = replica.read_directly(&request.command, freshness, env)
+        {
+            queue.answer(self.group, &header, value, env);
+            return None;
+        }
+        self.local.push_back(header);
+        replica.execute(Ticket { origin, number: header.order }, request.command, freshness, env);
+        None
+    }
+
+    fn forward(
+        &mut self,
+        request: Request,
+        reader: Option<NodeId>,
+        queue: &mut Queue,
+        scope: &mut Scope<'_, '_>,
+    ) -> Option<Request> {
+        let (group, shared) = (self.group, &*scope.env.shared);
+        let descriptor = shared.catalog.group(group);
+        if descriptor.is_none() && shared.catalog.version() >= 2 {
+            queue.reroute(group, request, false, scope.env);
+            return None;
+        }
+        let target = scope.common.leaders.leader(group, scope.groups, shared).and_then(|(leader, term)| {
+            let is_at_leader =
+                !self.sent.is_empty() && self.route.is_some_and(|route| route.target.node == leader);
+            Target::of(reader.filter(|_| !is_at_leader).unwrap_or(leader), term, group, scope.groups, shared)
+        });
+        let Some(target) = target
+            .filter(|target| self.local.is_empty() && !self.backs_off(target.node, target.term, scope.env))
+        else {
+            return Some(request);
+        };
+        let is_relaxed = descriptor
+            .is_some_and(|descriptor| self.freshness(descriptor.policy.reads, queue) != Freshness::Policy);
+        let conditions =
+            Conditions { revision: queue.revision, after: self.last_write().filter(|_| is_relaxed) };
+        let route = match &mut self.route {
+            Some(route) if route.target == target && !route.is_closed => route,
+            _ if !self.sent.is_empty() => return Some(request),
+            route => {
+                scope.common.generation += 1;
+                route.insert(Route {
+                    target,
+                    generation: scope.common.generation,
+                    next_place: 0,
+                    is_closed: false,
+                    give_up_at_ns: None,
+                })
+            }
+        };
+        let forward = Forward {
+            life: shared.boot_id,
+            session: queue.session.0,
+            term: target.boot_id.unwrap_or(target.term),
+            generation: route.generation,
+            place: route.next_place,
+            command: request.command.clone(),
+        };
+        route.next_place += 1;
+        self.sent.push_back(Sent {
+            request,
+            place: forward.place,
+            sent_ns: scope.env.now_ns(),
+            is_overtaken: false,
+        });
+        scope.env.shared.counters.forwarded += 1;
+        let frame = match target.boot_id {
+            Some(_) => Frame::Forward { group, conditions, forward },
+            None => Frame::Message(PeerMessage::Forward(forward)),
+        };
+        scope.env.send(target.node, Traffic::Bulk, frame);
+        None
+    }
+
+    #[inline]
+    fn backs_off(&self, node: NodeId, term: u64, env: &Env<'_>) -> bool {
+        self.refusal.is_some_and(|refusal| {
+            (refusal.node == node || refusal.is_repeated)
+                && refusal.term == term
+                && env.now_ns() < refusal.at_ns + BACKOFF_NS
+        })
+    }
+
+    fn note_refusal(&mut self, node: NodeId, is_busy: bool, scope: &Scope<'_, '_>) {
+        let leader = scope.common.leaders.leader(self.group, scope.groups, scope.env.shared);
+        let (term, at_ns) = (leader.map_or(0, |(_, term)| term), scope.env.now_ns());
+        let is_repeated = self
+            .refusal
+            .is_some_and(|last| at_ns < last.at_ns + BACKOFF_NS && (last.node != node || last.is_repeated));
+        self.refusal = Some(Refusal { node, term, at_ns, is_repeated, is_busy });
+    }
+
+    fn put_back(&mut self, mut request: Request) {
+        request.header.needs_leader = true;
+        let at = self.waiting.partition_point(|other| other.header.order < request.header.order);
+        self.waiting.insert(at, request);
+    }
+
+    #[inline]
+    fn answer(
+        &mut self,
+        header: &Header,
+        value: Value,
+        token: Option<Token>,
+        queue: &mut Queue,
+        env: &mut Env<'_>,
+    ) {
+        // A loss is reported once; the session then continues from the surviving history.
+        self.token = if errors::has_code(&value, "LOST") { None } else { token.or(self.token) };
+        if header.is_write && self.token.is_none() {
+            // Gossip has no log positions, but `WAIT` must know of the write.
+            self.token = Some(Token::default());
+        }
+        queue.answer(self.group, header, value, env);
+    }
+
+    /// A command ended at the local replica.
+    #[inline]
+    pub(super) fn on_completed(
+        &mut self,
+        order: u64,
+        ending: Ending,
+        queue: &mut Queue,
+        scope: &mut Scope<'_, '_>,
+    ) {
+        // It is missing if its deadline has passed.
+        let header = match self.local.iter().position(|header| header.order == order) {
+            Some(0) => self.local.pop_front(),
+            at => at.and_then(|at| self.local.remove(at)),
+        };
+        let Some(header) = header else { return };
+        match ending {
+            Ending::Reply(value, token) => self.answer(&header, value, token, queue, scope.env),
+            Ending::Overloaded => {
+                queue.answer(self.group, &header, errors::overloaded(scope.env.shared), scope.env)
+            }
+            Ending::Uncertain => queue.answer(self.group, &header, unanswered(&header, scope.env), scope.env),
+            Ending::WrongPartition(command) => {
+                queue.reroute(self.group, Request { header, command: *command }, false, scope.env)
+            }
+            Ending::Retry(command) => {
+                if scope.groups.get(self.group).is_some_and(Replica::leads) {
+                    self.note_refusal(scope.env.id(), false, scope);
+                }
+                self.put_back(Request { header, command: *command });
+            }
+        }
+        if self.local.is_empty() && !self.waiting.is_empty() {
+            self.resume(queue, scope.env);
+        }
+    }
+
+    pub(super) fn on_reply(
+        &mut self,
+        from: NodeId,
+        reply: ForwardReply,
+        token: Option<Token>,
+        queue: &mut Queue,
+        scope: &mut Scope<'_, '_>,
+    ) {
+        let is_current =
+            |route: &&mut Route| route.target.node == from && route.generation == reply.generation;
+        let Some(route) = self.route.as_mut().filter(is_current) else { return };
+        let Some(at) = self.sent.iter().position(|sent| sent.place == reply.place) else { return };
+        if matches!(reply.resolution, Resolution::Redirect { .. } | Resolution::Forgotten) {
+            // Neither this command nor any later one was applied. Earlier ones will still be answered.
+            route.is_closed = true;
+            if let Resolution::Redirect { leader } = reply.resolution {
+                scope.common.leaders.redirected(self.group, from, leader, scope.env.shared);
+                self.note_refusal(from, leader == Some(from), scope);
+            }
+            self.sent.split_off(at).into_iter().rev().for_each(|sent| self.put_back(sent.request));
+        } else {
+            self.sent.range_mut(..at).for_each(|earlier| earlier.is_overtaken = true);
+            let Sent { request, is_overtaken, .. } =
+                self.sent.remove(at).expect("its position was just found");
+            let (header, env) = (request.header, &mut *scope.env);
+            match reply.resolution {
+                Resolution::Value(value) if entry::is_wrong_partition(&value) => {
+                    queue.reroute(self.group, request, is_overtaken, env)
+                }
+                Resolution::Value(value) => self.answer(&header, value, token, queue, env),
+                Resolution::Overloaded => {
+                    queue.answer(self.group, &header, errors::overloaded(env.shared), env)
+                }
+                _ => queue.answer(self.group, &header, unanswered(&header, env), env),
+            }
+        }
+        self.dispatch(queue, scope);
+    }
+
+    pub(super) fn on_routes_changed(&mut self, queue: &Queue, scope: &mut Scope<'_, '_>) {
+        if let Some(route) = self.route.as_mut().filter(|_| !self.sent.is_empty())
+            && let Some((leader, term)) =
+                scope.common.leaders.leader(self.group, scope.groups, scope.env.shared)
+        {
+            // Without a local replica, only silence shows that a leader is gone.
+            let is_deposed = term != route.target.term || !scope.env.shared.peers.is_alive(route.target.node);
+            let is_replaced = is_deposed && (leader != route.target.node || route.target.boot_id.is_none());
+            route.give_up_at_ns =
+                is_replaced.then(|| route.give_up_at_ns.unwrap_or(scope.env.now_ns() + DEPOSED_GRACE_NS));
+        }
+        if !self.waiting.is_empty() {
+            self.resume(queue, scope.env);
+        }
+    }
+
+    pub(super) fn on_peer_lost(&mut self, peer: NodeId, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
+        if self.route.take_if(|route| route.target.node == peer).is_some() {
+            self.note_refusal(peer, false, scope);
+            self.give_up(self.sent.len(), queue, scope);
+            self.resume(queue, scope.env);
+        }
+    }
+
+    /// Enforces the timeouts.
+    pub(super) fn sweep(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
+        let hold_ms = scope.env.config().hold_ms;
+        while let Some(request) = self.waiting.pop_front_if(|request| {
+            scope.has_passed(request.header.routed_ns, hold_ms)
+                || scope.is_past_deadline(request.header.arrived_ns)
+        }) {
+            let leader = scope.common.leaders.leader(self.group, scope.groups, scope.env.shared);
+            let is_busy = match scope.groups.get(self.group).filter(|replica| replica.leads()) {
+                Some(replica) => !replica.view().paused,
+                None => self
+                    .refusal
+                    .is_some_and(|refusal| refusal.is_busy && leader == Some((refusal.node, refusal.term))),
+            };
+            let error = if is_busy {
+                errors::overloaded(scope.env.shared)
+            } else {
+                errors::no_leader(scope.env.shared, self.group)
+            };
+            queue.answer(self.group, &request.header, error, scope.env);
+        }
+        while let Some(header) = self.local.pop_front_if(|header| scope.is_past_deadline(header.arrived_ns)) {
+            let error = if header.is_write {
+                errors::write_timed_out(scope.env.shared)
+            } else {
+                errors::lost_read(scope.env.shared)
+            };
+            queue.answer(self.group, &header, error, scope.env);
+        }
+        self.sweep_sent(queue, scope);
+        if !self.waiting.is_empty() {
+            self.resume(queue, scope.env);
+        }
+    }
+
+    fn sweep_sent(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
+        let Some(route) = &mut self.route else { return };
+        let is_given_up = route.give_up_at_ns.take_if(|at_ns| scope.env.now_ns() >= *at_ns).is_some();
+        // Replies may be queued behind a large one that is still arriving.
+        let progress_ns = scope.env.shared.peers.part_received_ns(route.target.node);
+        let is_late = |sent: &&Sent| {
+            is_given_up
+                || scope.has_passed(sent.sent_ns.max(progress_ns), scope.env.config().forward_timeout_ms)
+                || scope.is_past_deadline(sent.request.header.arrived_ns)
+        };
+        let late = self.sent.iter().take_while(is_late).count();
+        if late == 0 {
+            return;
+        }
+        // The receiver may wait forever for a lost command.
+        route.is_closed = true;
+        scope.common.leaders.redirected(self.group, route.target.node, None, scope.env.shared);
+        // If a read is retried, those after it must be too, or they would have seen less than it does.
+        let retries_read = self.last_sent_write().is_none_or(|last| last + 1 < late);
+        self.give_up(if retries_read { self.sent.len() } else { late }, queue, scope);
+    }
+
+    fn last_sent_write(&self) -> Option<usize> {
+        self.sent.iter().rposition(|sent| sent.request.header.is_write)
+    }
+
+    /// Stops waiting for the first `count` forwarded commands. Writes are uncertain. Reads are retried, unless a later command may have run.
+    fn give_up(&mut self, count: usize, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
+        let patience_ms = scope.env.config().hold_ms + scope.env.config().forward_timeout_ms;
+        let last_write = self.last_sent_write();
+        for at in 0..count {
+            let Sent { request, is_overtaken, .. } = self.sent.pop_front().expect("at most all are given up");
+            let header = request.header;
+            if is_overtaken || last_write.is_some_and(|last| at <= last) {
+                queue.answer(self.group, &header, unanswered(&header, scope.env), scope.env);
+            } else if scope.has_passed(header.routed_ns, patience_ms)
+                || scope.is_past_deadline(header.arrived_ns)
+            {
+                queue.answer(self.group, &header, errors::no_leader(scope.env.shared, self.group), scope.env);
+            } else {
+                self.put_back(request);
+            }
+        }
+    }
+}
+
+/// The reply to a command whose outcome is unknown.
+fn unanswered(header: &Header, env: &mut Env<'_>) -> Value {
+    if header.is_write { errors::uncertain(env.shared) } else { errors::lost_read(env.shared) }
+}

@@ -1,0 +1,200 @@
+//! Frames between nodes.
+//!
+//! The first byte is the kind. Kinds 0 to 4 are the messages of cluster version 1 (`message.rs`). Version 1 ignores bytes after a
+//! roster, so that is where a node advertises its versions. All other kinds are sent only from cluster version 2 on.
+
+pub(crate) mod message;
+pub(crate) mod parts;
+pub(crate) mod resp_value;
+pub(crate) mod value;
+
+use bytes::{Buf, Bytes};
+use keypact_protocol::{DecodeError, GroupId, Wire};
+use serde::{Deserialize, Serialize};
+
+use crate::services::Module;
+use message::{Forward, ForwardReply, PeerMessage, encode_head, take_head, take_u64};
+
+const SIGNAL: u8 = 5;
+const REPLICA: u8 = 6;
+const MODULE: u8 = 7;
+const FORWARD: u8 = 8;
+const REPLY: u8 = 9;
+const PART: u8 = 10;
+
+/// A message between nodes. Its first encoded byte is below 64.
+#[derive(Clone, Debug)]
+pub struct PeerFrame(pub(crate) Frame);
+
+/// The position of a write in its group's log.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Token {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+/// What a node advertises during an upgrade.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Versions {
+    pub(crate) supported: u32,
+    pub(crate) directory: u32,
+}
+
+/// Small node-level messages.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Signal {
+    /// The node-level heartbeat. `wants_frequent`: the sender's replicas depend on the receiver's heartbeats.
+    Ping {
+        boot_id: u64,
+        wall_ms: u64,
+        wants_frequent: bool,
+    },
+    /// The sender is handling a command or reply of this size, which may delay its heartbeats.
+    Busy {
+        bytes: usize,
+    },
+    /// For `WAIT`: how many followers have this write?
+    CountCopies {
+        session: u64,
+        group: u64,
+        token: Token,
+    },
+    Copies {
+        session: u64,
+        group: u64,
+        token: Token,
+        count: u64,
+    },
+    NotLeader {
+        group: u64,
+        leader: Option<u64>,
+    },
+}
+
+/// What accompanies a forwarded command from version 2 on.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Conditions {
+    /// The catalog revision by which the sender routed it.
+    pub(crate) revision: u64,
+    /// A write that this read must see.
+    pub(crate) after: Option<Token>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Frame {
+    Message(PeerMessage),
+    /// A [`PeerMessage::Members`] followed by the sender's versions.
+    Advertisement(PeerMessage, Versions),
+    Signal(Signal),
+    /// A message of a protocol other than Raft.
+    Replica {
+        group: GroupId,
+        bytes: Bytes,
+    },
+    Module {
+        module: Module,
+        bytes: Bytes,
+    },
+    /// `forward.term` holds the receiver's boot id.
+    Forward {
+        group: GroupId,
+        conditions: Conditions,
+        forward: Forward,
+    },
+    Reply {
+        group: GroupId,
+        token: Option<Token>,
+        reply: ForwardReply,
+    },
+    Part(parts::Part),
+}
+
+impl PeerFrame {
+    /// Whether it is a reply to a forwarded command, or a part of one. A driver should queue these rather than drop them.
+    #[must_use]
+    pub fn is_reply(&self) -> bool {
+        matches!(self.0, Frame::Reply { .. } | Frame::Part(_) | Frame::Message(PeerMessage::ForwardReply(_)))
+    }
+
+    /// The message as cluster version 1 reads it; `None` for a frame of a later version.
+    #[must_use]
+    pub fn into_message(self) -> Option<PeerMessage> {
+        match self.0 {
+            Frame::Message(message) | Frame::Advertisement(message, _) => Some(message),
+            _ => None,
+        }
+    }
+}
+
+impl From<PeerMessage> for PeerFrame {
+    fn from(message: PeerMessage) -> PeerFrame {
+        PeerFrame(Frame::Message(message))
+    }
+}
+
+impl Wire for PeerFrame {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match &self.0 {
+            Frame::Message(message) => message.encode(out),
+            Frame::Advertisement(message, versions) => {
+                message.encode(out);
+                encode_head(versions, out);
+            }
+            Frame::Signal(signal) => encode_head(&(SIGNAL, signal), out),
+            Frame::Replica { group, bytes } => {
+                out.push(REPLICA);
+                out.extend_from_slice(&group.0.to_le_bytes());
+                out.extend_from_slice(bytes);
+            }
+            Frame::Module { module, bytes } => {
+                encode_head(&(MODULE, module), out);
+                out.extend_from_slice(bytes);
+            }
+            Frame::Forward { group, conditions, forward } => {
+                encode_head(&(FORWARD, group.0, conditions), out);
+                message::encode_forward(forward, out);
+            }
+            Frame::Reply { group, token, reply } => {
+                encode_head(&(REPLY, group.0, token), out);
+                message::encode_reply(reply, value::encode, out);
+            }
+            Frame::Part(part) => {
+                encode_head(&(PART, part.id, part.offset, part.total), out);
+                out.extend_from_slice(&part.bytes);
+            }
+        }
+    }
+
+    fn decode(mut bytes: Bytes) -> Result<PeerFrame, DecodeError> {
+        let Some(&kind) = bytes.first().filter(|kind| **kind >= message::MEMBERS) else {
+            return PeerMessage::decode(bytes).map(PeerFrame::from);
+        };
+        bytes.advance(1);
+        Ok(PeerFrame(match kind {
+            message::MEMBERS => match message::decode_members(&bytes)? {
+                (message, []) => Frame::Message(message),
+                (message, rest) => Frame::Advertisement(message, take_head(&mut bytes.slice_ref(rest))?),
+            },
+            SIGNAL => Frame::Signal(take_head(&mut bytes)?),
+            REPLICA => Frame::Replica { group: GroupId(take_u64(&mut bytes)?), bytes },
+            MODULE => Frame::Module { module: take_head(&mut bytes)?, bytes },
+            FORWARD => {
+                let (group, conditions) = take_head(&mut bytes)?;
+                Frame::Forward { group: GroupId(group), conditions, forward: message::decode_forward(bytes)? }
+            }
+            REPLY => {
+                let (group, token) = take_head(&mut bytes)?;
+                Frame::Reply {
+                    group: GroupId(group),
+                    token,
+                    reply: message::decode_reply(bytes, value::decode)?,
+                }
+            }
+            PART => {
+                let (id, offset, total) = take_head(&mut bytes)?;
+                Frame::Part(parts::Part { id, offset, total, bytes })
+            }
+            _ => return Err(DecodeError::new("a known kind of peer frame")),
+        }))
+    }
+}
