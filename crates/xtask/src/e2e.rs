@@ -17,9 +17,7 @@ pub(crate) fn tool(repository: &Repository, name: &str) -> Result<Task, Failure>
 }
 
 fn pytest(repository: &Repository, path: &str) -> Result<Task, Failure> {
-    Ok(tool(repository, "pytest")?
-        .argument(path)
-        .variable("KEYPACT_BIN", repository.keypact(Build::Release)?))
+    Ok(tool(repository, "pytest")?.argument(path).variable("KEYPACT_BIN", repository.keypact(Build::Server)?))
 }
 
 /// pytest on all end-to-end tests, with the binaries that they need.

@@ -39,16 +39,16 @@ struct Metadata {
     target_directory: PathBuf,
 }
 
-/// The three ways in which the binary is built.
+/// The ways in which the binary is built.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Build {
-    /// Optimised, as the README's first command builds it.
-    Release,
+    /// The release profile, except for the lab: it takes half of the build time, and a serving node does not use it.
+    Server,
     /// As it is installed: profile `dist`.
     Dist,
     /// As developers run it, for comparing traces.
     Debug,
-    /// With planted bugs, in a target folder of its own so that they can't slip into the other two.
+    /// With planted bugs, each off unless it is asked for. It runs all optimized simulations, and refuses to serve.
     Plant,
 }
 
@@ -103,20 +103,17 @@ impl Repository {
     pub(crate) fn keypact(&self, build: Build) -> Result<PathBuf, Failure> {
         let task = Task::cargo(self, ["build", "--quiet", "--bin", "keypact"]);
         let (task, folder) = match build {
-            Build::Release => (task.argument("--release"), self.target.join("release")),
+            Build::Server => self.release_in(
+                "server",
+                task.arguments(["--config", "profile.release.package.keypact-lab.opt-level=0"]),
+            ),
             Build::Dist => (task.arguments(["--profile", "dist"]), self.target.join("dist")),
             // With the features that `cargo test` selects, so that nothing is compiled again.
             Build::Debug => (
                 Task::cargo(self, ["test", "--quiet", "--no-run", "--test", "cli"]),
                 self.target.join("debug"),
             ),
-            Build::Plant => {
-                // Dependencies are shared with the release build; only the binary has its own directory.
-                let target = self.target.join("plant");
-                let task =
-                    task.arguments(["--release", "--features", "plant", "--target-dir"]).argument(&target);
-                (task.variable("CARGO_BUILD_BUILD_DIR", &self.target), target.join("release"))
-            }
+            Build::Plant => self.release_in("plant", task.arguments(["--features", "plant"])),
         };
         task.run()?;
         let binary = folder.join(format!("keypact{}", std::env::consts::EXE_SUFFIX));
@@ -124,6 +121,13 @@ impl Repository {
             return Ok(binary);
         }
         Err(Failure::found(format!("keypact-cli was built, but there is no {}", binary.display())))
+    }
+
+    /// A release build that shares its dependencies with the others, and puts the binary into its own directory.
+    fn release_in(&self, directory: &str, task: Task) -> (Task, PathBuf) {
+        let target = self.target.join(directory);
+        let task = task.arguments(["--release", "--target-dir"]).argument(&target);
+        (task.variable("CARGO_BUILD_BUILD_DIR", &self.target), target.join("release"))
     }
 
     /// The package with this bare name.

@@ -87,11 +87,7 @@ const STEPS: &[Step] = &[
         run: patterns::examples,
     },
     Step { name: "programs", about: "tests that need redis, etcd and Python pass", run: programs::check },
-    Step {
-        name: "python",
-        about: "Python files pass ruff and mypy",
-        run: |c| e2e::lint(c.repository),
-    },
+    Step { name: "python", about: "Python files pass ruff and mypy", run: |c| e2e::lint(c.repository) },
     Step {
         name: "e2e",
         about: "real processes serve real clients through faults, upgrades and a short chaos run",
