@@ -2,7 +2,7 @@
 
 use keypact_protocol::NodeId;
 
-use crate::{ClientId, Process, Random, Violation};
+use crate::{ClientId, Counters, Process, Random, Violation};
 
 /// All clients of one world. Requests and replies travel with delays and may be lost; nothing is told when they are.
 pub trait Clients<P: Process> {
@@ -73,6 +73,11 @@ pub trait Clients<P: Process> {
     /// The property that does not hold.
     fn judge_answers(&self) -> Result<(), Violation> {
         Ok(())
+    }
+
+    /// Adds to the counters what the workload has reached. Called once, at the end.
+    fn count_reached(&self, counters: &mut Counters) {
+        let _ = counters;
     }
 }
 

@@ -158,6 +158,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             }
         }
         self.observer.count(&mut self.counters);
+        self.clients.count_reached(&mut self.counters);
         self.counters.add("batch-of-several", u64::from(self.largest_batch > 1));
         match result {
             Ok(result) => result,
