@@ -15,6 +15,7 @@
 mod allocate;
 mod lookup;
 mod preference;
+mod wire;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
