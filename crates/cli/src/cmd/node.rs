@@ -9,14 +9,17 @@ use clap::{Args, Subcommand};
 use keypact_client::Value;
 use keypact_node::Member;
 
+use super::keyspace::render::items;
+use super::rebalance::MoveArgs;
 use crate::cluster::{self, Furnished};
 use crate::config::PASSWORD_VARIABLE;
 use crate::failure::Failure;
 use crate::output::{note, say, say_json};
 use crate::ports;
-use crate::probe::Asking;
+use crate::probe::{Answer, Asking};
 use view::{GROUPS, Standing, View};
 
+mod call;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -26,6 +29,7 @@ Examples:
   keypact node list
   keypact node add --dir keypact-data        makes DIR/node-4; `keypact up` starts it by itself
   keypact node transfer 2                    node 2 shall lead
+  keypact node drain 4                       moves its replicas to other nodes
   keypact node remove 4                      `keypact up` stops it and puts its folder aside
 
 A node that comes gets everything as a learner first, and votes once it has caught up; `add` shows how far it is.
@@ -46,15 +50,24 @@ Examples:
   keypact node remove 3
   keypact node remove 2 --port 7601 --json
 
-The node may be down. The nodes that stay must have a majority alive among them. This life of its folder is over for good: the node \
+Drain a running node first. The node may also be down: its replicas are then rebuilt elsewhere. The nodes that stay must have a majority alive among them. This life of its folder is over for good: the node \
 can come back only with `keypact node add --id N`.";
+
+const DRAIN_AFTER: &str = "\
+Examples:
+  keypact node drain 3 --dry-run
+  keypact node drain 3 && keypact node remove 3
+  keypact node drain 3 --cancel && keypact rebalance
+
+A drained node still answers clients and keeps its vote in the catalog. The moves continue if this command is interrupted; run it again to \
+see the progress.";
 
 const TRANSFER_AFTER: &str = "\
 Examples:
   keypact node transfer 2
   keypact node transfer 1 --json
 
-Both groups, the catalog and `default`, are handed over. Writes wait for a moment meanwhile, and none is lost.";
+The catalog and `default` are handed over; for other keyspaces use `keypact keyspace failover`. Writes wait for a moment meanwhile, and none is lost.";
 
 const LIST_AFTER: &str = "\
 Examples:
@@ -82,6 +95,9 @@ enum Action {
     /// Make a folder for a new node and let it in: as a learner, then as a voter
     #[command(after_help = ADD_AFTER)]
     Add(Add),
+    /// Move all replicas off a node and keep new ones away
+    #[command(after_help = DRAIN_AFTER)]
+    Drain(Drain),
     /// Take a node out of the cluster
     #[command(after_help = REMOVE_AFTER)]
     Remove(Remove),
@@ -90,21 +106,21 @@ enum Action {
     Transfer(Transfer),
 }
 
-/// Which cluster, and how to speak.
+// Which cluster a command addresses, and how it prints.
 #[derive(Args)]
-struct Target {
+pub(super) struct Target {
     /// Clients' port of any node [default: 7001, or one beside it]
     #[arg(long)]
     port: Option<u16>,
     /// Its host
-    #[arg(long, default_value = "127.0.0.1")]
+    #[arg(long, default_value = "127.0.0.1", value_parser = crate::address::host)]
     host: String,
     /// What to say in AUTH (better: the variable, which other users of this machine can't see)
     #[arg(long, env = PASSWORD_VARIABLE, hide_env_values = true)]
     password: Option<String>,
     /// Print JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
     /// Where the cluster's nodes were when they were asked last
     #[arg(skip)]
     known: RefCell<Vec<String>>,
@@ -128,6 +144,17 @@ struct Add {
     /// How long to wait until it votes, seconds; 0: not at all
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     patience: u64,
+}
+
+#[derive(Args)]
+struct Drain {
+    /// Which node
+    node: u64,
+    #[command(flatten)]
+    moves: MoveArgs,
+    /// Let the node hold replicas again
+    #[arg(long, conflicts_with = "dry_run")]
+    cancel: bool,
 }
 
 #[derive(Args)]
@@ -157,6 +184,7 @@ impl Node {
         match self.action {
             Action::List(target) => target.view()?.tell(target.json),
             Action::Add(add) => add.run(),
+            Action::Drain(drain) => drain.run(),
             Action::Remove(remove) => remove.run(),
             Action::Transfer(transfer) => transfer.run(),
         }
@@ -210,9 +238,15 @@ impl Target {
         Asking { password: self.password.clone(), patience: ANSWER_PATIENCE }
     }
 
-    /// The cluster as it is now. Once a node has answered only nodes of its cluster are asked, and one that was named is asked itself: beside it may
-    /// be another cluster, of the same name, whose nodes would get the order.
+    /// The cluster as it is now.
     fn view(&self) -> Result<View, Failure> {
+        let first = self.first_answer()?;
+        Ok(View::new(&first, self.asking().ask_cluster(&first)))
+    }
+
+    /// The status of one node. Once a node has answered only nodes of its cluster are asked, and one that was named is asked itself: beside it may
+    /// be another cluster, of the same name, whose nodes would get the order.
+    fn first_answer(&self) -> Result<Answer, Failure> {
         let asking = self.asking();
         let known = self.known.take();
         let first = match self.port {
@@ -236,7 +270,7 @@ impl Target {
             None => asking.ask_near(&self.host, PORT)?,
         };
         self.known.replace(first.nodes.iter().map(|member| member.resp.clone()).collect());
-        Ok(View::new(&first, asking.ask_cluster(&first)))
+        Ok(first)
     }
 
     /// Tells the leader of a group; whoever that is by then, until `deadline`.
@@ -337,9 +371,9 @@ impl Add {
             return Ok(());
         }
         let standing = |view: &View| view.standing(id, member.incarnation);
-        let view = self.target.wait(
+        self.target.wait(
             patience,
-            |view| standing(view) == Standing::Votes,
+            |view| standing(view) == Standing::Votes || self.target.has_joined(view, id),
             |view| match standing(view) {
                 Standing::Unknown => format!("node {id} is let in, and has not been heard yet"),
                 Standing::Votes => format!("node {id} votes"),
@@ -349,7 +383,14 @@ impl Add {
                 Standing::Learns { missing: None } => format!("node {id} catches up"),
             },
         )?;
-        self.target.done(&view, &format!("node {id} votes in all groups"))
+        let view = self.target.view()?;
+        let is_everywhere = standing(&view) == Standing::Votes && view.has_default_only();
+        let state = if is_everywhere {
+            "votes in all groups"
+        } else {
+            "has joined; `keypact rebalance` moves replicas to it"
+        };
+        self.target.done(&view, &format!("node {id} {state}"))
     }
 
     /// A new folder; or one that was made before, whose node was not let in then.
@@ -466,6 +507,24 @@ impl Add {
     }
 }
 
+impl Drain {
+    fn run(self) -> Result<(), Failure> {
+        let node = self.node;
+        let command = ["DRAIN", &node.to_string()];
+        if self.cancel {
+            return self.moves.cancel(
+                &command,
+                &format!("node {node} may hold replicas again; `keypact rebalance` moves some to it"),
+            );
+        }
+        self.moves.run(
+            &command,
+            |row| items(&row["remove"]).contains(&node.into()),
+            &format!("node {node} holds no replicas"),
+        )
+    }
+}
+
 impl Remove {
     fn run(self) -> Result<(), Failure> {
         let (node, target) = (self.node, &self.target);
@@ -475,7 +534,7 @@ impl Remove {
             return Ok(());
         }
         let holds =
-            |view: &View| GROUPS.iter().all(|group| !view.needs(group, node) && view.leader(group).is_some());
+            |view: &View| view.groups().all(|group| !view.needs(group, node) && view.leader(group).is_some());
         let view =
             target.wait(Duration::from_secs(self.patience), holds, |_| format!("node {node} is leaving"))?;
         target.done(
@@ -516,10 +575,13 @@ impl Transfer {
         if !view.knows(node) {
             return Err(Failure::wrong(format!("refused: node {node} is no member")));
         }
-        if GROUPS.iter().all(|group| view.leads(group, node)) {
+        // A drained node has no replica of `default` that could lead.
+        let groups: Vec<&str> =
+            view.groups().filter(|group| *group == GROUPS[0] || view.needs(group, node)).collect();
+        if groups.iter().all(|group| view.leads(group, node)) {
             return Err(Failure::wrong(format!("refused: node {node} leads already")));
         }
-        for (before, group) in GROUPS.into_iter().enumerate() {
+        for (before, group) in groups.into_iter().enumerate() {
             self.hand_over(group, deadline).map_err(|failure| match before {
                 0 => failure,
                 _ => Failure::cannot(format!("{}; node {node} leads {} by now", failure.text, GROUPS[0])),
@@ -553,6 +615,16 @@ impl Transfer {
 }
 
 impl Target {
+    /// Whether a new node runs and has everything that the catalog assigns to it, which need not include a vote.
+    fn has_joined(&self, view: &View, id: u64) -> bool {
+        let (Ok(nodes), Ok(moves)) = (self.keyspace(&["NODES"]), self.keyspace(&["MOVES"])) else {
+            return false;
+        };
+        let running = items(&nodes).iter().find(|row| row["node"] == id && row["alive"] == true);
+        running.is_some_and(|row| row["catalog"] == "subscriber" || view.votes("catalog", id))
+            && !items(&moves).iter().any(|row| items(&row["add"]).contains(&id.into()))
+    }
+
     fn done(&self, view: &View, what: &str) -> Result<(), Failure> {
         if self.json {
             return say_json(view);
@@ -563,11 +635,7 @@ impl Target {
 }
 
 fn address(text: &str) -> Result<(String, u16), Failure> {
-    let parts = text.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-    let parsed = parts.and_then(|(host, port)| Some((host.to_owned(), port.parse::<u16>().ok()?)));
-    parsed
-        .filter(|(_, port)| *port > 0)
-        .ok_or_else(|| Failure::cannot(format!("--at: {text:?} is not of the form host:port")))
+    crate::address::parse(text).map_err(|cause| Failure::cannot(format!("--at: {cause}")))
 }
 
 /// On the host of all others, on the port after the last; elsewhere nobody but the operator knows where.

@@ -1,14 +1,139 @@
-//! `keypact rebalance`.
+//! `keypact rebalance`, and the plan and progress that it shares with `keypact node drain`.
 
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde_json::{Value as Json, json};
+
+use super::keyspace::render::{items, rows, size};
+use super::node::Target;
 use crate::failure::Failure;
+use crate::output::{note, say, say_json};
 
-/// Spread replicas evenly over the nodes
-#[derive(clap::Args)]
-#[command(after_help = "Example:\n  keypact rebalance")]
-pub(crate) struct Rebalance {}
+const AFTER: &str = "\
+Examples:
+  keypact rebalance --dry-run
+  keypact rebalance
+
+Clients are served while replicas move. The cluster carries out the plan: it continues if this command is interrupted or a node restarts. \
+Run the command again to see the progress.
+Exit codes: 0 done; 1 refused, nothing has changed; 2 the cluster could not be reached, or no move ended within --patience.";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Spread replicas and leaders evenly over the nodes
+#[derive(Args)]
+#[command(after_help = AFTER)]
+pub(crate) struct Rebalance {
+    #[command(flatten)]
+    moves: MoveArgs,
+    /// Discard the moves that have not started
+    #[arg(long, conflicts_with = "dry_run")]
+    cancel: bool,
+}
 
 impl Rebalance {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        Err(Failure::cannot("this command is not available in this build"))
+        if self.cancel {
+            return self.moves.cancel(&["REBALANCE"], "queued moves are discarded; running ones will finish");
+        }
+        self.moves.run(&["REBALANCE"], |_| true, "replicas and leaders are balanced")
+    }
+}
+
+#[derive(Args)]
+pub(super) struct MoveArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Show the plan and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// How long to wait for the next move to end, seconds; 0: do not wait at all
+    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
+    patience: u64,
+}
+
+impl MoveArgs {
+    pub(super) fn cancel(&self, command: &[&str], done: &str) -> Result<(), Failure> {
+        self.target.keyspace(&[command, &["CANCEL"]].concat())?;
+        self.finish("cancelled", &[], done)
+    }
+
+    /// Runs a `KEYSPACE` subcommand that plans moves, and follows those that are `relevant`.
+    pub(super) fn run(
+        &self,
+        command: &[&str],
+        relevant: impl Fn(&&Json) -> bool,
+        done: &str,
+    ) -> Result<(), Failure> {
+        let ask = |words: &[&str]| {
+            Ok(items(&self.target.keyspace(words)?).iter().filter(&relevant).cloned().collect::<Vec<_>>())
+        };
+        let plan = ask(&[command, self.dry_run.then_some("DRYRUN").as_slice()].concat())?;
+        if !self.target.json && !plan.is_empty() {
+            say(rows(&["keyspace", "partition", "add", "remove", "leader", "bytes"], &plan) + "\n");
+        }
+        if self.dry_run {
+            return self.finish("planned", &plan, &format!("{}; nothing has changed", summary(&plan)));
+        }
+        if self.patience == 0 && !plan.is_empty() {
+            return self.finish(
+                "started",
+                &plan,
+                &format!("{}; the cluster carries them out", summary(&plan)),
+            );
+        }
+        self.follow(&|| ask(&["MOVES"]))?;
+        self.finish("done", &plan, done)
+    }
+
+    fn follow(&self, remaining: &dyn Fn() -> Result<Vec<Json>, Failure>) -> Result<(), Failure> {
+        let (mut fewest, mut progressed, mut shown) = (usize::MAX, Instant::now(), String::new());
+        loop {
+            let state = match remaining() {
+                Ok(moves) if moves.is_empty() => return Ok(()),
+                Ok(moves) => {
+                    if moves.len() < fewest {
+                        (fewest, progressed) = (moves.len(), Instant::now());
+                    }
+                    format!("remaining: {}", summary(&moves))
+                }
+                // An election or a restart does not stop the moves.
+                Err(failure) => failure.text,
+            };
+            if state != shown {
+                note(format!("  {state}"));
+                shown = state;
+            }
+            if progressed.elapsed().as_secs() >= self.patience {
+                return Err(Failure::cannot(format!(
+                    "no move ended in {} s ({shown}); the cluster keeps trying",
+                    self.patience
+                )));
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn finish(&self, result: &str, plan: &[Json], text: &str) -> Result<(), Failure> {
+        if self.target.json {
+            return say_json(&json!({ "result": result, "moves": plan, "bytes": bytes(plan) }));
+        }
+        say(text);
+        Ok(())
+    }
+}
+
+fn bytes(moves: &[Json]) -> u64 {
+    moves.iter().filter_map(|row| row["bytes"].as_u64()).fold(0, u64::saturating_add)
+}
+
+fn summary(moves: &[Json]) -> String {
+    let plural = if moves.len() == 1 { "" } else { "s" };
+    let text = format!("{} move{plural}, {} to copy", moves.len(), size(bytes(moves)));
+    match moves.iter().filter(|row| row["state"] == "blocked").count() {
+        0 => text,
+        blocked => format!("{text}, {blocked} blocked by a node that is down"),
     }
 }

@@ -7,7 +7,7 @@ use keypact_protocol::{GroupId, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::options::quoted;
-use super::policy::{KeyOrdering, Partitioning, Policy, PolicyError};
+use super::policy::{KeyOrdering, Partitioning, Policy, PolicyError, SPLIT_POINT_BYTES_MAX};
 use super::repr;
 
 /// The failure domains of a node. Replicas of a partition are placed in distinct zones and on distinct hosts where possible.
@@ -87,26 +87,40 @@ pub(crate) enum Span {
 }
 
 impl Span {
-    /// The spans of a new keyspace. Split points may omit the keyspace's `prefix`.
+    /// A split point as an operator gives it: an integer, or a key with or without the keyspace's `prefix`.
+    pub(crate) fn split_point(
+        ordering: KeyOrdering,
+        prefix: &[u8],
+        point: &[u8],
+    ) -> Result<RangeKey, PolicyError> {
+        if !(1..=SPLIT_POINT_BYTES_MAX).contains(&point.len()) {
+            return Err(PolicyError(format!("a SPLIT point has 1 to {SPLIT_POINT_BYTES_MAX} bytes")));
+        }
+        let order = KeyOrder::from(ordering);
+        match ordering {
+            KeyOrdering::Bytes if point.starts_with(prefix) => Ok(order.split_point(point)),
+            KeyOrdering::Bytes => Ok(order.split_point(&[prefix, point].concat())),
+            KeyOrdering::Integer => {
+                Some(order.split_point(point)).filter(|key| key.number().is_some()).ok_or_else(|| {
+                    PolicyError(format!(
+                        "with ORDER integer, SPLIT point {} must be an integer",
+                        quoted(point)
+                    ))
+                })
+            }
+        }
+    }
+
+    /// The spans of a new keyspace.
     pub(super) fn initial(policy: &Policy, prefix: &[u8]) -> Result<Vec<Span>, PolicyError> {
         if policy.partitioning != Partitioning::Range {
             let bound = |index: u32| (index * u32::from(SLOTS)).div_ceil(policy.partitions) as u16;
             let span = |index| Span::Slots { start: bound(index), end: bound(index + 1) };
             return Ok((0..policy.partitions).map(span).collect());
         }
-        let order = KeyOrder::from(policy.order);
         let mut starts = vec![RangeKey::first()];
         for point in &policy.split_points {
-            let mut start = order.split_point(point);
-            if policy.order == KeyOrdering::Integer && start.number().is_none() {
-                return Err(PolicyError(format!(
-                    "with ORDER integer, SPLIT point {} must be an integer",
-                    quoted(point)
-                )));
-            }
-            if policy.order == KeyOrdering::Bytes && !point.starts_with(prefix) {
-                start = order.split_point(&[prefix, point].concat());
-            }
+            let start = Span::split_point(policy.order, prefix, point)?;
             match starts.binary_search(&start) {
                 Ok(_) => return Err(PolicyError(format!("SPLIT point {} is given twice", quoted(point)))),
                 Err(index) => starts.insert(index, start),

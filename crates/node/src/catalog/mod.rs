@@ -31,7 +31,7 @@ pub(crate) use options::{Options, number, quoted};
 pub use policy::{
     Durability, Eviction, KeyOrdering, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
-pub(crate) use policy::{PARTITIONS_MAX, SPLIT_POINT_BYTES_MAX};
+pub(crate) use policy::SPLIT_POINT_BYTES_MAX;
 pub(crate) use records::{RecordChange, Table};
 pub(crate) use snapshot::CatalogLoader;
 pub(crate) use update::{Change, ControllerState, Layout, Update};
@@ -292,6 +292,12 @@ impl Catalog {
     /// The keyspace that a database is; `default` for database 0.
     pub(crate) fn database(&self, database: u8) -> Option<&KeyspaceDescriptor> {
         self.keyspace_of(database, b"")
+    }
+
+    /// The name and policy of a database's keyspace. `None` before it is created, and at cluster version 1.
+    #[must_use]
+    pub fn database_policy(&self, database: u8) -> Option<(&str, &Policy)> {
+        self.database(database).map(|keyspace| (keyspace.name.as_str(), &keyspace.policy))
     }
 
     pub(crate) fn group(&self, id: GroupId) -> Option<&GroupDescriptor> {

@@ -7,7 +7,7 @@ use super::DATABASES;
 use super::descriptor::Span;
 use super::policy::{
     Durability, Eviction, KeyOrdering, PARTITIONS_MAX, Partitioning, Policy, PolicyError, REPLICAS_MAX,
-    ReadPolicy, Replication, SPLIT_POINT_BYTES_MAX,
+    ReadPolicy, Replication,
 };
 
 const FIXED: [&str; 7] =
@@ -134,10 +134,7 @@ fn set(policy: &mut Policy, option: &str, value: &[u8]) -> Result<(), PolicyErro
         "READS" => policy.reads = reads(policy.replication, value)?,
         "DURABILITY" => policy.durability = named(option, value, Durability::from_name, Durability::NAMES)?,
         "ORDER" => policy.order = named(option, value, KeyOrdering::from_name, KeyOrdering::NAMES)?,
-        "SPLIT" if (1..=SPLIT_POINT_BYTES_MAX).contains(&value.len()) => {
-            policy.split_points.push(value.to_vec())
-        }
-        "SPLIT" => return Err(PolicyError(format!("a SPLIT point has 1 to {SPLIT_POINT_BYTES_MAX} bytes"))),
+        "SPLIT" => policy.split_points.push(value.to_vec()),
         "SPLITSIZE" => {
             policy.split_bytes = size(option, value)?;
             if (1..SPLIT_BYTES_MIN).contains(&policy.split_bytes) {

@@ -210,9 +210,7 @@ impl Topology {
             Change::CancelPlan => self.plan.clear(),
             Change::StartMoves(groups) => groups.into_iter().for_each(|group| self.start_move(group, roster)),
             Change::FinishMove(group, version) => self.finish_move(group, version)?,
-            Change::BeginSplit(source, at) => {
-                self.begin_split(source, at, roster).ok_or("the split is out of date")?
-            }
+            Change::BeginSplit(source, at) => self.begin_split(source, at, roster)?,
             Change::SwitchSplit(target) => self.switch_split(target).ok_or("the split is out of date")?,
             Change::FinishSplit(target) => {
                 _ = self.split.take_if(|split| split.target == target && split.switched)
@@ -304,6 +302,10 @@ impl Topology {
 
     fn alter(&mut self, id: KeyspaceId, policy: Policy, sets_reads: bool) -> Result<(), String> {
         policy.validate()?;
+        let splitting = self.split.and_then(|split| self.group(split.source));
+        if !policy.is_synchronous() && splitting.is_some_and(|group| group.keyspace == id) {
+            return Err("a split is under way; try again".to_owned());
+        }
         let reads = policy.reads;
         self.advance(id, KeyspaceState::Active)?.policy = policy;
         if id == DEFAULT_KEYSPACE && sets_reads {
@@ -369,21 +371,42 @@ impl Topology {
         Ok(())
     }
 
-    fn begin_split(&mut self, source: GroupId, at: RangeKey, roster: &Roster) -> Option<()> {
-        let group = self.group(source).filter(|_| self.split.is_none() && self.groups.len() < GROUPS_MAX)?;
-        let Span::Range { start, end } = &group.span else { return None };
-        let is_inside = *start < at && end.as_ref().is_none_or(|end| at < *end);
-        if !is_inside || group.policy.partitions >= PARTITIONS_MAX {
-            return None;
+    /// The group, if it can be split now.
+    pub(crate) fn check_split(&self, id: GroupId) -> Result<&GroupDescriptor, String> {
+        let group = self.group(id).ok_or("the partition no longer exists")?;
+        // A new partition of `default` copies the fences of all keyspaces, so none may be changing.
+        let is_concerned = |keyspace: &&KeyspaceDescriptor| {
+            group.keyspace == keyspace.id || group.keyspace == DEFAULT_KEYSPACE
+        };
+        let is_busy =
+            self.keyspaces().filter(is_concerned).any(|keyspace| keyspace.state != KeyspaceState::Active);
+        if !group.policy.is_synchronous() {
+            Err("a split needs ACKS 1 or more and DURABILITY always, or a failover could undo the copy"
+                .to_owned())
+        } else if group.policy.partitions >= PARTITIONS_MAX || self.groups.len() >= GROUPS_MAX {
+            Err(format!("a keyspace has at most {PARTITIONS_MAX} partitions, and a cluster {GROUPS_MAX}"))
+        } else if is_busy || self.split.is_some() || group.is_moving() {
+            Err("another split, move, creation or drop is under way; try again".to_owned())
+        } else {
+            Ok(group)
         }
-        let mut members =
-            members(&group.staying().map(|placement| placement.node).collect::<Vec<_>>(), roster)?;
+    }
+
+    fn begin_split(&mut self, source: GroupId, at: RangeKey, roster: &Roster) -> Result<(), String> {
+        let group = self.check_split(source)?;
+        let span = match &group.span {
+            Span::Range { start, end } if *start < at && end.as_ref().is_none_or(|end| at < *end) => {
+                Span::Range { start: at, end: end.clone() }
+            }
+            _ => return Err("the split point is not inside a range partition".to_owned()),
+        };
+        let nodes: Vec<NodeId> = group.staying().map(|placement| placement.node).collect();
+        let mut members = members(&nodes, roster).ok_or("the partition has no replicas")?;
         // The two halves get different leaders.
         members.rotate_left(1);
-        let span = Span::Range { start: at, end: end.clone() };
         let target = self.add_group(group.keyspace, span, group.policy.clone(), &members);
         self.split = Some(Split { source, target, switched: false });
-        Some(())
+        Ok(())
     }
 
     fn switch_split(&mut self, target: GroupId) -> Option<()> {

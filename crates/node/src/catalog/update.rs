@@ -89,6 +89,14 @@ pub(crate) enum Change {
 }
 
 impl Update {
+    /// The changes of an encoded [`Update::Records`].
+    pub(crate) fn decode_records(bytes: &[u8]) -> Option<Vec<RecordChange>> {
+        match Entry::decode(bytes) {
+            Ok(Entry::Update(Update::Records(changes))) => Some(changes),
+            _ => None,
+        }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         Bytes::from(postcard::to_extend(self, vec![TAG]).expect("a vector takes any length"))
     }

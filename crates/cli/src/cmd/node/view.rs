@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::output::{grouped, note, say, say_json, table};
 use crate::probe::{Answer, DEFAULT_GROUP, Gone, best_view};
 
-/// The groups that every node belongs to.
+/// The groups that a cluster starts with, unless `default` has a policy of its own.
 pub(super) const GROUPS: [&str; 2] = ["catalog", DEFAULT_GROUP];
 
 /// A cluster's members.
@@ -25,6 +25,9 @@ pub(crate) struct View {
     /// Who has a seat in a group, under any life, also if the catalog has removed it: it may have to vote until the group has let it go.
     #[serde(skip)]
     seated: BTreeMap<&'static str, Vec<u64>>,
+    /// No node reports a group beyond [`GROUPS`].
+    #[serde(skip)]
+    has_default_only: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -103,7 +106,22 @@ impl View {
             (name, seats.map(|seat| seat.node).collect())
         });
         let (cluster, gone) = (newest.cluster.clone(), newest.gone.clone());
-        View { cluster, nodes: rows.collect(), gone, asking, seated: seated.into() }
+        let has_default_only =
+            told.iter().flat_map(|answer| &answer.groups).all(|group| GROUPS.contains(&group.name.as_str()));
+        View { cluster, nodes: rows.collect(), gone, asking, seated: seated.into(), has_default_only }
+    }
+
+    /// Those of [`GROUPS`] that exist.
+    pub(super) fn groups(&self) -> impl Iterator<Item = &'static str> {
+        GROUPS.into_iter().filter(|group| *group == GROUPS[0] || !self.seated[group].is_empty())
+    }
+
+    pub(super) fn has_default_only(&self) -> bool {
+        self.has_default_only
+    }
+
+    pub(super) fn votes(&self, group: &str, id: u64) -> bool {
+        self.row(id).is_some_and(|row| row.groups[group].seat.as_deref() == Some("voter"))
     }
 
     fn row(&self, id: u64) -> Option<&Row> {

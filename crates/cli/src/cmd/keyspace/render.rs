@@ -1,0 +1,152 @@
+//! Replies of `KEYSPACE` as JSON, and that JSON as text for people.
+
+use comfy_table::{ContentArrangement, Table, presets};
+use keypact_client::Value;
+use serde_json::Value as Json;
+
+use crate::output::{grouped, table};
+
+const POLICY_COLUMNS: [&str; 11] = [
+    "name",
+    "database",
+    "prefix",
+    "replication",
+    "partitioning",
+    "partitions",
+    "replicas",
+    "acks",
+    "reads",
+    "durability",
+    "state",
+];
+/// Prose is wrapped at this column.
+const WIDTH: u16 = 100;
+
+/// Bytes that are not UTF-8 are escaped.
+fn string(bytes: &[u8]) -> String {
+    str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+}
+
+pub(crate) fn to_json(value: &Value) -> Json {
+    match value {
+        Value::Integer(number) => Json::from(*number),
+        Value::Boolean(flag) => Json::from(*flag),
+        Value::Array(items) => items.iter().map(to_json).collect(),
+        Value::Map(fields) => fields
+            .iter()
+            .map(|(name, value)| (string(name.as_bytes().unwrap_or_default()), to_json(value)))
+            .collect(),
+        other => other.as_bytes().map(string).into(),
+    }
+}
+
+pub(crate) fn items(json: &Json) -> &[Json] {
+    json.as_array().map_or(&[], Vec::as_slice)
+}
+
+pub(crate) fn size(bytes: u64) -> String {
+    let unit = [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter().find(|(shift, _)| bytes >> shift > 0);
+    unit.map_or(format!("{bytes} B"), |(shift, unit)| {
+        format!("{:.1} {unit}", bytes as f64 / f64::from(1 << shift))
+    })
+}
+
+fn cell(name: &str, value: &Json) -> String {
+    match (name, value, value.as_u64()) {
+        ("bytes" | "maxmemory", _, Some(bytes)) => size(bytes),
+        ("keys" | "lag", _, Some(count)) => grouped(count),
+        (_, Json::Bool(flag), _) => if *flag { "yes" } else { "no" }.to_owned(),
+        // Keys come from users, and must not control the terminal.
+        (_, Json::String(text), _) if text.contains(char::is_control) => text.escape_debug().to_string(),
+        (_, Json::String(text), _) if !text.is_empty() => text.clone(),
+        (_, Json::Array(items), _) if !items.is_empty() => {
+            items.iter().map(|item| cell("", item)).collect::<Vec<_>>().join(", ")
+        }
+        (_, Json::Null | Json::String(_) | Json::Array(_), _) => "-".to_owned(),
+        (_, other, _) => other.to_string(),
+    }
+}
+
+/// A table of these fields of each row.
+pub(crate) fn rows(columns: &[&str], rows: &[Json]) -> String {
+    let numeric: Vec<&str> =
+        columns.iter().copied().filter(|column| rows.iter().any(|row| row[column].is_number())).collect();
+    let cells: Vec<Vec<String>> =
+        rows.iter().map(|row| columns.iter().map(|column| cell(column, &row[column])).collect()).collect();
+    table(columns, &numeric, &cells)
+}
+
+pub(super) fn keyspaces(list: &Json) -> String {
+    rows(&POLICY_COLUMNS, items(list))
+}
+
+pub(super) fn nodes(list: &Json) -> String {
+    rows(
+        &["node", "address", "zone", "host", "alive", "catalog", "drained", "replicas", "leaders"],
+        items(list),
+    )
+}
+
+pub(super) fn info(info: &Json) -> String {
+    let mut partitions = items(&info["layout"]).to_vec();
+    for replicas in partitions.iter_mut().filter_map(|partition| partition.get_mut("replicas")) {
+        *replicas = items(replicas).iter().map(replica).collect();
+    }
+    let field = |name| cell(name, &info[name]);
+    let limit = if info["maxmemory"] == 0 {
+        String::new()
+    } else {
+        format!(" of {} ({})", field("maxmemory"), field("eviction"))
+    };
+    format!(
+        "{}\n\n{}\n\n{} keys, {}{limit}",
+        rows(&POLICY_COLUMNS, std::slice::from_ref(info)),
+        rows(&["partition", "start", "end", "keys", "bytes", "replicas"], &partitions),
+        field("keys"),
+        field("bytes"),
+    )
+}
+
+fn replica(replica: &Json) -> String {
+    let field = |name| cell(name, &replica[name]);
+    let mut text = format!("{} {}", field("node"), field("role"));
+    if replica["state"] != "active" {
+        text += &format!(" ({})", field("state"));
+    }
+    if replica["lag"].as_u64().is_some_and(|lag| lag > 0) {
+        text += &format!(" (lag {})", field("lag"));
+    }
+    text
+}
+
+/// One field per line, with long values wrapped.
+pub(super) fn fields(object: &Json) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic).set_width(WIDTH);
+    for (name, value) in object.as_object().into_iter().flatten() {
+        table.add_row([name.replace('_', " "), cell(name, value)]);
+    }
+    table.trim_fmt()
+}
+
+pub(super) fn losses(list: &Json) -> String {
+    match items(list) {
+        [] => "no losses are recorded".to_owned(),
+        losses => losses.iter().map(fields).collect::<Vec<_>>().join("\n\n"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_shown_as_text_whatever_their_bytes() {
+        let row = Value::Map(vec![
+            (Value::bulk("start"), Value::bulk("a\x1b[2J\n")),
+            (Value::bulk("end"), Value::bulk(&b"\xff"[..])),
+        ]);
+        let text = rows(&["start", "end"], &[to_json(&row)]);
+        assert_eq!(text.split_whitespace().collect::<Vec<_>>(), ["start", "end", r"a\u{1b}[2J\n", r"\xff"]);
+    }
+}
