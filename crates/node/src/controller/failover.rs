@@ -1,0 +1,97 @@
+//! Runs the leader-follower and chain controllers of `keypact_replication` at the catalog's leader.
+
+mod chain;
+mod leader_follower;
+mod losses;
+
+use bytes::Bytes;
+use keypact_protocol::{DecodeError, NodeId, Wire};
+use keypact_replication::control::{Decisions, Lease, Phase, Placement};
+
+use super::group::{GroupContext, GroupController};
+use crate::catalog::{GroupDescriptor, PlacementState, Replication};
+use crate::replica::leader_follower::RENEW_MS;
+
+/// Not configurable: a new catalog leader must know how long its predecessor's leases last.
+const LEASE_NS: u64 = 4 * RENEW_MS * 1_000_000;
+/// A manual failover that has not finished by then is reported as failed.
+const TRANSFER_TIMEOUT_NS: u64 = 6 * LEASE_NS;
+
+/// The controller of a chain or leader-follower group, restored from `saved` if the group has run before.
+pub(crate) fn new(
+    cx: &mut GroupContext<'_>,
+    saved: Option<&Bytes>,
+) -> Result<Box<dyn GroupController>, DecodeError> {
+    let lease = Lease::new(LEASE_NS, cx.config.drift_bound_ppm);
+    if saved.is_none() && cx.descriptor.replicas.is_empty() {
+        return Err(DecodeError::new("a group with a replica"));
+    }
+    Ok(if cx.descriptor.policy.replication == Replication::Chain {
+        Box::new(chain::ChainController::new(lease, saved, cx)?)
+    } else {
+        Box::new(leader_follower::LeaderFollowerController::new(lease, saved, cx)?)
+    })
+}
+
+fn nodes(descriptor: &GroupDescriptor) -> Vec<NodeId> {
+    descriptor.replicas.iter().map(|replica| replica.node).collect()
+}
+
+fn placements(descriptor: &GroupDescriptor) -> Vec<Placement> {
+    let phase = |state| match state {
+        PlacementState::Joining => Phase::Joining,
+        PlacementState::Active => Phase::Active,
+        PlacementState::Leaving => Phase::Leaving,
+    };
+    descriptor
+        .replicas
+        .iter()
+        .map(|replica| Placement::new(replica.node, replica.generation.0, phase(replica.state)))
+        .collect()
+}
+
+fn encoded(value: &impl Wire) -> Bytes {
+    let mut bytes = Vec::with_capacity(48);
+    value.encode(&mut bytes);
+    bytes.into()
+}
+
+fn send_orders<M: Wire>(decisions: &Decisions<M>, cx: &mut GroupContext<'_>) {
+    for (to, order) in &decisions.orders {
+        cx.order(*to, encoded(order));
+    }
+}
+
+fn node_list(nodes: impl Iterator<Item = NodeId>) -> String {
+    nodes.map(|node| node.0.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// Tracks the outcome of a manual failover.
+#[derive(Debug)]
+struct Transfer {
+    from: Option<NodeId>,
+    to: Option<NodeId>,
+    deadline_ns: u64,
+    overdue: bool,
+}
+
+impl Transfer {
+    fn new(from: Option<NodeId>, to: Option<NodeId>, now_ns: u64) -> Transfer {
+        Transfer { from, to, deadline_ns: now_ns + TRANSFER_TIMEOUT_NS, overdue: false }
+    }
+
+    fn tick(&mut self, now_ns: u64) {
+        self.overdue = now_ns >= self.deadline_ns;
+    }
+
+    fn result(&self, leader: Option<NodeId>) -> Option<Result<NodeId, String>> {
+        match leader {
+            Some(node) if self.to.map_or(leader != self.from, |to| to == node) => Some(Ok(node)),
+            _ if !self.overdue => None,
+            Some(node) => {
+                Some(Err(format!("the new leader did not catch up in time; node {} leads", node.0)))
+            }
+            None => Some(Err(String::from("no replica took over in time"))),
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The [`GroupController`] of a chain.
+
+use bytes::Bytes;
+use keypact_protocol::{DecodeError, NodeId, Wire};
+use keypact_replication::chain::{Controller, Layout, MemberState, Message};
+use keypact_replication::control::{Decisions, FailoverError, Frame, Lease};
+
+use super::{Transfer, encoded, node_list, nodes, placements, send_orders};
+use crate::catalog::GroupDescriptor;
+use crate::controller::group::{GroupContext, GroupController};
+
+pub(super) struct ChainController {
+    controller: Controller,
+    /// The version of the descriptor that the controller follows.
+    version: Option<u64>,
+    transfer: Option<Transfer>,
+}
+
+impl ChainController {
+    pub(super) fn new(
+        lease: Lease,
+        saved: Option<&Bytes>,
+        cx: &mut GroupContext<'_>,
+    ) -> Result<Self, DecodeError> {
+        let layout = saved.cloned().map_or_else(|| Ok(Layout::new(&nodes(cx.descriptor))), Layout::decode)?;
+        let controller = Controller::new(cx.descriptor.id, layout, lease, cx.now_ns);
+        Ok(ChainController { controller, version: None, transfer: None })
+    }
+
+    fn follow(&mut self, descriptor: &GroupDescriptor) {
+        if self.version.replace(descriptor.version) != Some(descriptor.version) {
+            self.controller.set_target(placements(descriptor));
+        }
+    }
+
+    fn apply(&self, decisions: &Decisions<Message>, cx: &mut GroupContext<'_>) {
+        if decisions.save {
+            cx.save(encoded(self.controller.layout()));
+            cx.log(format!("epoch {}: {}", self.controller.layout().epoch, self.describe()));
+        }
+        send_orders(decisions, cx);
+    }
+
+    fn describe(&self) -> String {
+        let members = &self.controller.layout().members;
+        let list = |state| {
+            node_list(members.iter().filter(|member| member.state == state).map(|member| member.node))
+        };
+        match (list(MemberState::Serving), list(MemberState::Syncing)) {
+            (serving, _) if serving.is_empty() => {
+                format!(
+                    "the chain is down until one of its last members returns (node {})",
+                    list(MemberState::LastServer)
+                )
+            }
+            (serving, syncing) if syncing.is_empty() => format!("the chain is {serving}"),
+            (serving, syncing) => format!("the chain is {serving}; node {syncing} is syncing"),
+        }
+    }
+}
+
+impl GroupController for ChainController {
+    fn report(&mut self, from: NodeId, report: Bytes, cx: &mut GroupContext<'_>) {
+        self.follow(cx.descriptor);
+        match Frame::decode(report) {
+            Ok(frame) => {
+                let decisions = self.controller.report(from, &frame, cx.now_ns);
+                self.apply(&decisions, cx);
+            }
+            Err(error) => cx.log(format!("ignored a report from node {}: {error}", from.0)),
+        }
+    }
+
+    fn tick(&mut self, cx: &mut GroupContext<'_>) {
+        self.follow(cx.descriptor);
+        let decisions = self.controller.tick(cx.now_ns);
+        self.apply(&decisions, cx);
+        if let Some(transfer) = &mut self.transfer {
+            transfer.tick(cx.now_ns);
+        }
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        self.controller.head()
+    }
+
+    fn is_settled(&self, descriptor: &GroupDescriptor) -> bool {
+        self.version == Some(descriptor.version) && self.controller.is_settled()
+    }
+
+    fn failover(
+        &mut self,
+        to: Option<NodeId>,
+        _force: bool,
+        cx: &mut GroupContext<'_>,
+    ) -> Result<(), String> {
+        self.follow(cx.descriptor);
+        let transfer = Transfer::new(self.leader(), to, cx.now_ns);
+        let decisions = self.controller.failover(to, cx.now_ns).map_err(|error| match error {
+            FailoverError::WouldLoseWrites => format!("{}; a chain cannot be forced", self.describe()),
+            error => error.to_string(),
+        })?;
+        self.transfer = Some(transfer);
+        self.apply(&decisions, cx);
+        Ok(())
+    }
+
+    fn failover_result(&mut self) -> Option<Result<NodeId, String>> {
+        self.transfer.as_ref()?.result(self.leader())
+    }
+}

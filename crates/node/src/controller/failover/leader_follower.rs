@@ -1,0 +1,141 @@
+//! The [`GroupController`] of a leader-follower group.
+
+use bytes::Bytes;
+use keypact_protocol::{DecodeError, NodeId, Wire};
+use keypact_replication::control::{Decisions, FailoverError, Frame, Lease};
+use keypact_replication::leader_follower::{Controller, Message, Succession, SuccessionConfig};
+use keypact_resp::Value;
+
+use super::{Transfer, encoded, losses, node_list, nodes, placements, send_orders};
+use crate::catalog::GroupDescriptor;
+use crate::controller::group::{GroupContext, GroupController};
+use crate::replica::leader_follower::{LISTED_BYTES_MAX, durability};
+
+/// Epochs and losses kept per group. With the listed entries, the saved state stays below 64 KiB.
+const HISTORY_MAX: usize = 128;
+const LOSSES_MAX: usize = 128;
+
+pub(super) struct LeaderFollowerController {
+    controller: Controller,
+    /// The version of the descriptor that the controller follows.
+    version: Option<u64>,
+    /// The epoch and leader last logged.
+    logged: (u64, Option<NodeId>),
+    transfer: Option<Transfer>,
+}
+
+impl LeaderFollowerController {
+    pub(super) fn new(
+        lease: Lease,
+        saved: Option<&Bytes>,
+        cx: &mut GroupContext<'_>,
+    ) -> Result<Self, DecodeError> {
+        let group = match saved {
+            Some(saved) => Succession::decode(saved.clone())?,
+            None => {
+                let members = nodes(cx.descriptor);
+                let acks = usize::from(cx.descriptor.policy.acks).min(members.len() - 1);
+                let defaults = SuccessionConfig::new(members, acks);
+                Succession::new(SuccessionConfig {
+                    history_max: HISTORY_MAX,
+                    losses_max: LOSSES_MAX,
+                    ..defaults
+                })
+            }
+        };
+        let controller = Controller::new(group, lease, cx.now_ns);
+        let logged = (controller.succession().current().epoch, controller.leader());
+        Ok(LeaderFollowerController { controller, version: None, logged, transfer: None })
+    }
+
+    fn follow(&mut self, cx: &mut GroupContext<'_>) {
+        let GroupDescriptor { version, policy, .. } = cx.descriptor;
+        if self.version.replace(*version) != Some(*version) {
+            let (acks, durability) = (usize::from(policy.acks), durability(policy.durability));
+            let decisions =
+                self.controller.set_target(placements(cx.descriptor), acks, durability, cx.now_ns);
+            self.apply(&decisions, cx);
+        }
+    }
+
+    fn apply(&mut self, decisions: &Decisions<Message>, cx: &mut GroupContext<'_>) {
+        if decisions.save {
+            self.controller.trim_listed(LISTED_BYTES_MAX);
+            cx.save(encoded(self.controller.succession()));
+            self.log_change(cx);
+        }
+        send_orders(decisions, cx);
+    }
+
+    fn log_change(&mut self, cx: &mut GroupContext<'_>) {
+        let group = self.controller.succession();
+        let (current, config) = (group.current(), group.config());
+        let state = (current.epoch, self.controller.leader());
+        if core::mem::replace(&mut self.logged, state) == state {
+            return;
+        }
+        let (epoch, leader) = (current.epoch, current.leader.0);
+        if group.sealing().is_some() {
+            return cx.log(format!("epoch {epoch} of node {leader} ends; collecting log positions"));
+        }
+        let members = node_list(config.members.iter().copied());
+        let warning =
+            if current.forced { "; acknowledged writes may be lost, see KEYSPACE LOSSES" } else { "" };
+        cx.log(format!(
+            "epoch {epoch}: node {leader} leads (members {members}; acks {}){warning}",
+            config.acks
+        ));
+    }
+}
+
+impl GroupController for LeaderFollowerController {
+    fn report(&mut self, from: NodeId, report: Bytes, cx: &mut GroupContext<'_>) {
+        self.follow(cx);
+        match Frame::decode(report) {
+            Ok(frame) => {
+                let decisions = self.controller.report(from, &frame, cx.now_ns);
+                self.apply(&decisions, cx);
+            }
+            Err(error) => cx.log(format!("ignored a report from node {}: {error}", from.0)),
+        }
+    }
+
+    fn tick(&mut self, cx: &mut GroupContext<'_>) {
+        self.follow(cx);
+        let decisions = self.controller.tick(cx.now_ns);
+        self.apply(&decisions, cx);
+        if let Some(transfer) = &mut self.transfer {
+            transfer.tick(cx.now_ns);
+        }
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        self.controller.leader()
+    }
+
+    fn is_settled(&self, descriptor: &GroupDescriptor) -> bool {
+        self.version == Some(descriptor.version) && self.controller.is_settled()
+    }
+
+    fn failover(&mut self, to: Option<NodeId>, force: bool, cx: &mut GroupContext<'_>) -> Result<(), String> {
+        self.follow(cx);
+        let transfer = Transfer::new(self.leader(), to, cx.now_ns);
+        let decisions = self.controller.failover(to, force, cx.now_ns).map_err(|error| match error {
+            FailoverError::WouldLoseWrites => {
+                format!("{error}; wait for more replicas, or add FORCE to accept the loss")
+            }
+            error => error.to_string(),
+        })?;
+        self.transfer = Some(transfer);
+        self.apply(&decisions, cx);
+        Ok(())
+    }
+
+    fn failover_result(&mut self) -> Option<Result<NodeId, String>> {
+        self.transfer.as_ref()?.result(self.leader())
+    }
+
+    fn losses(&self) -> Vec<Value> {
+        losses::describe(self.controller.succession())
+    }
+}
