@@ -3,9 +3,11 @@
 //! This is the only module that distinguishes between protocols.
 
 pub(crate) mod adapter;
+mod chain;
 mod clocks;
 mod execute;
 pub(crate) mod host;
+pub(crate) mod leader_follower;
 mod maintenance;
 pub(crate) mod raft;
 mod report;
@@ -39,6 +41,8 @@ const LOOK_AHEAD: usize = 16;
 /// Begins to build the protocol that the group's policy names.
 pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Recovering>, String> {
     match setup.descriptor.policy.replication {
+        Replication::Chain => chain::begin(setup, meta),
+        Replication::LeaderFollower => leader_follower::begin(setup, meta),
         Replication::Raft => raft::begin(setup, meta),
         other => Err(format!("this build does not serve {} replication", other.name())),
     }

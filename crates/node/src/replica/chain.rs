@@ -1,0 +1,150 @@
+//! The adapter of chain replication.
+
+use bytes::Bytes;
+use keypact_protocol::{Lsn, NodeId, Protocol, ReadLevel, Recover, Wire};
+use keypact_replication::chain::{Body, Chain, Config, Managed, ManagedConfig, MemberState, Message, Record};
+use keypact_replication::control::Frame;
+
+use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, View};
+use super::host::{Host, Hosted};
+use super::leader_follower::RENEW_MS;
+use crate::Traffic;
+use crate::catalog::{GroupDescriptor, ReadPolicy};
+
+/// Reads that may wait for the tail's commit index at one member.
+const PENDING_READS_MAX: usize = 65_536;
+
+pub(crate) fn begin(setup: &Setup<'_>, checkpoint: Option<Bytes>) -> Result<Box<dyn Recovering>, String> {
+    let node = &setup.options.config;
+    let member = Config {
+        renew_ms: RENEW_MS,
+        drift_bound_ppm: node.drift_bound_ppm,
+        disk_hang_ms: node.disk_hang_ms,
+        max_pending_reads: PENDING_READS_MAX,
+        tail_limit_bytes: node.tail_limit_bytes,
+        checkpoint_after_bytes: node.checkpoint_after_bytes,
+        max_command_bytes: node.value_limit_bytes.saturating_add(64 * 1024),
+        ..Config::new(node.id, setup.group, vec![node.id])
+    };
+    let config = ManagedConfig::new(member, setup.generation.0);
+    Ok(Box::new(Recovery(Managed::begin(config, checkpoint, setup.seed).map_err(|error| error.to_string())?)))
+}
+
+struct Recovery(<Managed as Protocol>::Recovery);
+
+impl Recovering for Recovery {
+    fn replay(&mut self, lsn: Lsn, record: Bytes) -> Result<(), String> {
+        let record = Record::decode(record).map_err(|error| error.to_string())?;
+        self.0.replay(lsn, record).map_err(|error| error.to_string())
+    }
+
+    fn finish(self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String> {
+        Ok(Box::new(ChainAdapter {
+            host: Host::new(self.0.finish(), durable),
+            reads: ReadPolicy::Tail,
+            now_ns: 0,
+        }))
+    }
+}
+
+impl Hosted for Managed {
+    fn traffic(frame: &Frame<Message>) -> Traffic {
+        match frame.message().map(|message| &message.body) {
+            // Heartbeats too: one that overtook entries would look like a gap.
+            Some(Body::Forward { .. } | Body::Snapshot(_)) => Traffic::Bulk,
+            _ => Traffic::Control,
+        }
+    }
+}
+
+struct ChainAdapter {
+    host: Host<Managed>,
+    reads: ReadPolicy,
+    /// The time of the last step. The protocol checks its lease again on every request.
+    now_ns: u64,
+}
+
+impl ChainAdapter {
+    fn member(&self) -> &Chain {
+        self.host.protocol().member()
+    }
+}
+
+impl Adapter for ChainAdapter {
+    fn step(&mut self, step: Step, fx: &mut Effects<'_>) {
+        self.now_ns = fx.context().now_ns;
+        self.host.step(step, fx);
+    }
+
+    fn flush(&mut self, fx: &mut Effects<'_>) {
+        self.host.flush(fx);
+    }
+
+    fn view(&self) -> View {
+        let member = self.member();
+        let serves = member.state() == MemberState::Serving;
+        View {
+            role: match member.state() {
+                MemberState::Serving if member.orders() => "head",
+                MemberState::Serving if member.commits() => "tail",
+                MemberState::Serving => "middle",
+                MemberState::Syncing => "syncing",
+                MemberState::Waiting | MemberState::LastServer | MemberState::Offline => "waiting",
+            },
+            term: member.epoch(),
+            leader: member.head_node(),
+            paused: member.orders() && !self.host.protocol().accepts_writes(self.now_ns),
+            reader: if serves && self.reads != ReadPolicy::Tail {
+                Some(member.config().id)
+            } else {
+                member.tail_node()
+            },
+            serves_stale: serves,
+            last: member.last().index,
+            commit: member.commit_index(),
+            log_bytes: member.tail().len_bytes(),
+            checkpoint_due_bytes: member.checkpoint_due_bytes(),
+            ..View::default()
+        }
+    }
+
+    fn reconfigure(&mut self, descriptor: &GroupDescriptor, _fx: &mut Effects<'_>) {
+        self.reads = descriptor.policy.reads;
+    }
+
+    /// Every serving member has all that is committed. The head does not know how far the others are.
+    fn peers(&self) -> Vec<PeerProgress> {
+        let chain = self.member();
+        let others =
+            chain.members().iter().filter(|member| chain.orders() && member.node != chain.config().id);
+        others
+            .map(|member| {
+                let voter = member.state == MemberState::Serving;
+                PeerProgress {
+                    node: member.node,
+                    voter,
+                    matched: if voter { chain.commit_index() } else { 0 },
+                }
+            })
+            .collect()
+    }
+
+    fn can_read_now(&self, level: ReadLevel, now_ns: u64) -> bool {
+        let member = self.member();
+        match level {
+            ReadLevel::Stale => member.state() == MemberState::Serving,
+            ReadLevel::Session { index, .. } => index <= member.delivered_index(),
+            ReadLevel::Lease | ReadLevel::Linearizable => {
+                now_ns < member.lease_until_ns() && member.delivered_index() == member.last().index
+            }
+        }
+    }
+
+    fn weigh_state(&mut self, bytes: u64) {
+        self.host.protocol_mut().weigh_state(bytes);
+    }
+
+    fn transfer_leadership(&mut self, _reachable: &dyn Fn(NodeId) -> bool, fx: &mut Effects<'_>) -> bool {
+        self.host.with(fx, |managed, context, sink| managed.prepare_stop(context.now_ns, sink))
+    }
+}

@@ -1,0 +1,151 @@
+//! The adapter of leader-follower replication.
+
+use bytes::Bytes;
+use keypact_protocol::{Lsn, NodeId, Protocol, ReadLevel, Recover, Wire};
+use keypact_replication::control::Frame;
+use keypact_replication::leader_follower::{
+    self, Body, Config, LeaderFollower, Managed, ManagedConfig, Message, Record,
+};
+
+use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, SyncNeed, View};
+use super::host::{Host, Hosted};
+use crate::Traffic;
+use crate::catalog::Durability;
+
+/// How often a leader or chain member renews its lease.
+pub(crate) const RENEW_MS: u64 = 250;
+/// The most bytes of lost entries that the catalog keeps for one group.
+pub(crate) const LISTED_BYTES_MAX: usize = 48 * 1024;
+/// Enough for a follower to keep up with an asynchronous leader while its disk syncs.
+const INFLIGHT_ENTRIES_MAX: u64 = 16_384;
+
+pub(crate) fn durability(policy: Durability) -> leader_follower::Durability {
+    match policy {
+        Durability::Always => leader_follower::Durability::Synced,
+        Durability::EverySec => leader_follower::Durability::Deferred,
+        Durability::None => leader_follower::Durability::Unlogged,
+    }
+}
+
+pub(crate) fn begin(setup: &Setup<'_>, checkpoint: Option<Bytes>) -> Result<Box<dyn Recovering>, String> {
+    let node = &setup.options.config;
+    let member = Config {
+        heartbeat_ms: node.heartbeat_ms.min(RENEW_MS),
+        renew_ms: RENEW_MS,
+        drift_bound_ppm: node.drift_bound_ppm,
+        max_inflight_entries: INFLIGHT_ENTRIES_MAX,
+        loss_list_bytes: LISTED_BYTES_MAX,
+        tail_limit_bytes: node.tail_limit_bytes,
+        checkpoint_after_bytes: node.checkpoint_after_bytes,
+        max_command_bytes: node.value_limit_bytes.saturating_add(64 * 1024),
+        ..Config::new(node.id, vec![node.id], 0)
+    };
+    let config =
+        ManagedConfig::new(member, setup.generation.0, durability(setup.descriptor.policy.durability));
+    Ok(Box::new(Recovery(Managed::begin(config, checkpoint, setup.seed).map_err(|error| error.to_string())?)))
+}
+
+struct Recovery(<Managed as Protocol>::Recovery);
+
+impl Recovering for Recovery {
+    fn replay(&mut self, lsn: Lsn, record: Bytes) -> Result<(), String> {
+        let record = Record::decode(record).map_err(|error| error.to_string())?;
+        self.0.replay(lsn, record).map_err(|error| error.to_string())
+    }
+
+    fn finish(self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String> {
+        Ok(Box::new(LeaderFollowerAdapter { host: Host::new(self.0.finish(), durable), now_ns: 0 }))
+    }
+}
+
+impl Hosted for Managed {
+    fn traffic(frame: &Frame<Message>) -> Traffic {
+        match frame.message().map(|message| &message.body) {
+            // Heartbeats too: one that overtook entries would look like a gap.
+            Some(Body::Append { .. } | Body::Snapshot { .. }) => Traffic::Bulk,
+            _ => Traffic::Control,
+        }
+    }
+}
+
+struct LeaderFollowerAdapter {
+    host: Host<Managed>,
+    /// The time of the last step. The protocol checks its lease again on every request.
+    now_ns: u64,
+}
+
+impl LeaderFollowerAdapter {
+    fn member(&self) -> &LeaderFollower {
+        self.host.protocol().member()
+    }
+}
+
+impl Adapter for LeaderFollowerAdapter {
+    fn step(&mut self, step: Step, fx: &mut Effects<'_>) {
+        self.now_ns = fx.context().now_ns;
+        self.host.step(step, fx);
+    }
+
+    fn flush(&mut self, fx: &mut Effects<'_>) {
+        self.host.flush(fx);
+    }
+
+    fn view(&self) -> View {
+        let (managed, member) = (self.host.protocol(), self.member());
+        let leads = member.leader() == Some(member.config().id);
+        let serves_stale = managed.serves_stale_reads();
+        View {
+            role: match (leads, serves_stale) {
+                (true, _) => "leader",
+                (false, true) => "follower",
+                (false, false) => "syncing",
+            },
+            term: member.epoch(),
+            leader: member.leader(),
+            paused: leads && !managed.accepts_writes(self.now_ns),
+            serves_stale,
+            last: member.last().index,
+            commit: member.commit_index(),
+            log_bytes: member.tail().len_bytes(),
+            checkpoint_due_bytes: member.checkpoint_due_bytes(),
+            ..View::default()
+        }
+    }
+
+    fn peers(&self) -> Vec<PeerProgress> {
+        self.member().matched().map(|(node, matched)| PeerProgress { node, voter: true, matched }).collect()
+    }
+
+    fn can_read_now(&self, level: ReadLevel, now_ns: u64) -> bool {
+        let member = self.member();
+        match level {
+            ReadLevel::Stale => self.host.protocol().serves_stale_reads(),
+            ReadLevel::Session { .. } => false,
+            ReadLevel::Lease | ReadLevel::Linearizable => {
+                member.leads()
+                    && member.staleness_ns(now_ns) == Some(0)
+                    && member.delivered_index() == member.commit_index()
+            }
+        }
+    }
+
+    fn has_lost(&self, term: u64, index: u64) -> bool {
+        self.host.protocol().has_lost(term, index)
+    }
+
+    fn staleness_ns(&self, now_ns: u64) -> Option<u64> {
+        self.member().staleness_ns(now_ns)
+    }
+
+    fn sync_need(&self) -> SyncNeed {
+        if self.member().needs_sync() { SyncNeed::Now } else { SyncNeed::Lazy }
+    }
+
+    fn weigh_state(&mut self, bytes: u64) {
+        self.host.protocol_mut().weigh_state(bytes);
+    }
+
+    fn transfer_leadership(&mut self, _reachable: &dyn Fn(NodeId) -> bool, fx: &mut Effects<'_>) -> bool {
+        self.host.with(fx, |managed, context, sink| managed.prepare_stop(context.now_ns, sink))
+    }
+}
