@@ -26,6 +26,7 @@ mod groups;
 mod members;
 mod node;
 mod peers;
+mod pubsub;
 mod recovery;
 mod replica;
 mod roster;
@@ -51,6 +52,7 @@ pub use members::{Order, OrderRefusal};
 pub use node::Node;
 pub use recovery::{NodeRecovery, StartError};
 pub use roster::{GONE_MAX, NODES_MAX, Roster};
+pub use session::{ClientState, SessionStats};
 pub use wire::PeerFrame;
 pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 

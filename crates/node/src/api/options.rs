@@ -32,6 +32,8 @@ pub struct NodeOptions {
     pub location: Location,
     /// The policy of keyspace `default`, used when the cluster is founded.
     pub default_policy: Option<Policy>,
+    /// How long a script may run: half the election timeout by default.
+    pub script_limits: keypact_data::script::Limits,
 }
 
 impl NodeOptions {
@@ -40,6 +42,8 @@ impl NodeOptions {
     pub fn new(config: NodeConfig) -> NodeOptions {
         NodeOptions {
             command_timeout_ms: config.hold_ms.saturating_add(config.forward_timeout_ms).max(10_000),
+            script_limits: keypact_data::script::Limits::default()
+                .with_time_ms(config.election_timeout_ms / 2),
             config,
             format: CLUSTER_VERSION,
             highest_version: CLUSTER_VERSION,

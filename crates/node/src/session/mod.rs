@@ -1,27 +1,400 @@
-//! Connection state in front of the router.
+//! Client features in front of the router: `SELECT`, transactions, blocking commands, scripts and Pub/Sub.
+//!
+//! A connection gets a [`Client`] when it first uses one of them. While such a command is unanswered, the
+//! connection's later commands wait in its backlog. Two parts run at a partition's leader instead of the client's
+//! node: [`waiters`] and [`evaluator`].
 
-use keypact_data::Command;
+mod api;
+mod blocking;
+mod evaluator;
+mod functions;
+pub(crate) mod message;
+mod pacing;
+mod scripts;
+mod transaction;
+mod waiters;
+mod watch;
 
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+pub(crate) use keypact_data::script::is_call as intercepts;
+use keypact_data::{Command, Family, Flags, Place};
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::{ErrorReply, Value};
+
+pub use self::api::{ClientState, SessionStats};
+use self::blocking::Blocking;
+use self::evaluator::Evaluator;
+use self::message::Message;
+use self::scripts::Scripts;
+pub(crate) use self::scripts::put;
+use self::transaction::{Execution, Transaction};
+use self::waiters::Waiters;
+use self::watch::Watches;
+use crate::pubsub::{Notifications, PubSub};
 use crate::services::{Notice, Routing, Services};
-use crate::{NodeOptions, SessionId};
+use crate::{LogLevel, NodeOptions, SessionId};
 
-/// Whether the leader hands this write to the session module instead of proposing it.
-pub(crate) fn intercepts(_: &Command) -> bool {
-    false
+const DATABASES: i64 = 16;
+
+/// Tags of timers and requests. Those from `FIRST_FREE` on are allocated: timers by [`Blocking`], requests by
+/// [`Scripts`].
+pub(crate) mod tag {
+    pub(crate) const BLOCKING: u64 = 0;
+    pub(crate) const WAITERS: u64 = 1;
+    pub(crate) const WATCHES: u64 = 2;
+    pub(crate) const PUBSUB: u64 = 3;
+    pub(crate) const NOTIFICATIONS: u64 = 4;
+    pub(crate) const EVALUATOR: u64 = 5;
+    pub(crate) const FIRST_FREE: u64 = 16;
 }
 
-pub(crate) struct Sessions;
+/// A client's command that is owed a reply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caller {
+    pub(crate) session: SessionId,
+    pub(crate) seq: u64,
+}
+
+/// A reply to a command that was [`Started::Pending`].
+pub(crate) type Completion = (Caller, Value);
+
+/// What starting a command led to.
+pub(crate) enum Started {
+    Answered(Value),
+    /// The router answers the client.
+    Routed,
+    /// A [`Completion`] follows.
+    Pending,
+}
+
+#[derive(Default)]
+struct Client {
+    database: u8,
+    transaction: Option<Transaction>,
+    execution: Option<Execution>,
+    backlog: VecDeque<(u64, Command)>,
+    /// Commands that are [`Started::Pending`]. Only publishes overlap.
+    pending: usize,
+    is_publishing: bool,
+}
+
+impl Client {
+    fn admits(&self, cx: &mut Services<'_>, session: SessionId, command: &Command) -> bool {
+        if self.pending > 0 {
+            return self.is_publishing && is_publish(command);
+        }
+        let is_barrier = match (&self.transaction, command.spec().name) {
+            (_, "reset") => true,
+            (Some(transaction), "exec") => transaction.has_node_commands(),
+            (Some(_), _) => false,
+            (None, name) => name == "select" || command.spec().family() == Family::PubSub,
+        };
+        let waits = is_barrier && !cx.is_idle(session);
+        if waits {
+            cx.notify_when_idle(session);
+        }
+        !waits
+    }
+}
+
+fn may_compile(command: &Command) -> bool {
+    matches!(command.spec().name, "eval" | "eval_ro" | "script|load" | "function|load" | "exec")
+}
+
+fn is_publish(command: &Command) -> bool {
+    matches!(command.spec().name, "publish" | "spublish")
+}
+
+/// The state of all client features on one node.
+pub(crate) struct Sessions {
+    clients: BTreeMap<SessionId, Client>,
+    watches: Watches,
+    blocking: Blocking,
+    waiters: Waiters,
+    scripts: Scripts,
+    evaluator: Evaluator,
+    pubsub: PubSub,
+    notifications: Notifications,
+}
 
 impl Sessions {
-    pub(crate) fn new(_: &NodeOptions, _seed: u64) -> Sessions {
-        Sessions
+    pub(crate) fn new(options: &NodeOptions, seed: u64) -> Sessions {
+        Sessions {
+            clients: BTreeMap::new(),
+            watches: Watches::default(),
+            blocking: Blocking::default(),
+            waiters: Waiters::default(),
+            scripts: Scripts::new(options.script_limits),
+            evaluator: Evaluator::new(seed),
+            pubsub: PubSub::new(seed),
+            notifications: Notifications::default(),
+        }
     }
 
+    /// Every client command enters here.
+    #[inline]
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
-        cx.execute(session, seq, command, Routing::default());
+        let spec = command.spec();
+        if spec.place() == Place::Partition
+            && !spec.flags.contains(Flags::BLOCKING)
+            && !self.blocking.is_serving()
+        {
+            let client = self.clients.get(&session);
+            if client.is_none_or(|c| c.pending == 0 && c.backlog.is_empty() && c.transaction.is_none()) {
+                let database = client.map_or(0, |client| client.database);
+                return cx.execute(session, seq, command, Routing { database, ..Routing::default() });
+            }
+        }
+        self.enqueue(cx, Caller { session, seq }, command);
     }
 
-    pub(crate) fn notice(&mut self, _: &mut Services<'_>, _: Notice) {}
+    fn enqueue(&mut self, cx: &mut Services<'_>, caller: Caller, command: Command) {
+        let client = self.clients.entry(caller.session).or_default();
+        client.backlog.push_back((caller.seq, command));
+        if client.backlog.len() == 1 {
+            self.drain(cx, caller.session);
+        }
+    }
 
-    pub(crate) fn flush(&mut self, _: &mut Services<'_>) {}
+    /// Starts what may start of a connection's backlog. The driver bounds a connection's unanswered commands.
+    fn drain(&mut self, cx: &mut Services<'_>, session: SessionId) {
+        while let Some(client) = self.clients.get_mut(&session)
+            && client.backlog.front().is_some_and(|(_, command)| {
+                client.admits(cx, session, command)
+                    && (!may_compile(command) || self.scripts.lua().is_ready(cx))
+            })
+            && let Some((seq, command)) = client.backlog.pop_front()
+        {
+            client.is_publishing = is_publish(&command);
+            match self.start(cx, Caller { session, seq }, command, false) {
+                Ok(Started::Answered(value)) => cx.reply(session, seq, value),
+                Ok(Started::Routed) => {}
+                Ok(Started::Pending) => self.clients.entry(session).or_default().pending += 1,
+                Err(error) => cx.reply(session, seq, error.into()),
+            }
+        }
+    }
+
+    /// With `capture`, the result is never [`Started::Routed`].
+    fn start(
+        &mut self,
+        cx: &mut Services<'_>,
+        caller: Caller,
+        command: Command,
+        capture: bool,
+    ) -> Result<Started, ErrorReply> {
+        let client = self.clients.entry(caller.session).or_default();
+        let (spec, routing) = (command.spec(), Routing { database: client.database, group: None, capture });
+        match (spec.name, &mut client.transaction) {
+            ("reset", _) => {
+                (client.database, client.transaction) = (0, None);
+                self.watches.release(cx, caller.session);
+                self.pubsub.close(caller.session);
+                cx.reset_connection(caller.session);
+                return Ok(Started::Answered(Value::Simple("RESET")));
+            }
+            ("exec", _) => return self.exec(cx, caller),
+            ("multi", Some(_)) => return Err(ErrorReply::err("MULTI calls can not be nested")),
+            ("watch", Some(_)) => return Err(ErrorReply::err("WATCH inside MULTI is not allowed")),
+            ("discard", None) => return Err(ErrorReply::err("DISCARD without MULTI")),
+            ("discard", Some(_)) | ("unwatch", None) => {
+                client.transaction = None;
+                self.watches.release(cx, caller.session);
+            }
+            (_, Some(transaction)) => {
+                // Compiling now, where it is paced, spares EXEC from compiling everything at once.
+                if matches!(spec.name, "eval" | "eval_ro") {
+                    self.scripts.cache(command.argument(1).unwrap_or_default()).ok();
+                }
+                return transaction.queue(command).map(Started::Answered);
+            }
+            ("multi", None) => client.transaction = Some(Transaction::default()),
+            ("watch", None) => return self.watches.watch(cx, caller, client.database, &command),
+            ("select", None) => client.database = selected_database(cx, &command)?,
+            _ => return self.dispatch(cx, caller, command, routing),
+        }
+        Ok(Started::Answered(Value::ok()))
+    }
+
+    fn dispatch(
+        &mut self,
+        cx: &mut Services<'_>,
+        caller: Caller,
+        command: Command,
+        routing: Routing,
+    ) -> Result<Started, ErrorReply> {
+        let spec = command.spec();
+
+        match spec.family() {
+            Family::PubSub => self.pubsub.command(cx, caller, &command),
+            Family::Scripting if scripts::is_invocation(&command) => {
+                let call = self.scripts.resolve(cx, &command)?;
+                Ok(route(cx, caller, call, routing))
+            }
+            Family::Scripting => self.scripts.command(cx, caller, command),
+            _ => self.blocking.command(cx, caller, command, routing),
+        }
+    }
+
+    fn exec(&mut self, cx: &mut Services<'_>, caller: Caller) -> Result<Started, ErrorReply> {
+        let client = self.clients.entry(caller.session).or_default();
+        let transaction = client.transaction.take().ok_or(ErrorReply::err("EXEC without MULTI"))?;
+        let plan = transaction.plan(cx, &mut self.scripts, client.database, self.watches.get(caller.session));
+        let plan = match plan {
+            Ok(plan) => plan,
+            Err(reply) => {
+                self.watches.release(cx, caller.session);
+                return Ok(Started::Answered(reply));
+            }
+        };
+        self.watches.consumed(caller.session);
+        client.execution = plan.execution;
+        Ok(match plan.entry {
+            Some((entry, routing)) => route(cx, caller, entry, routing),
+            None => self
+                .continue_exec(cx, caller, Value::Array(Vec::new()))
+                .map_or(Started::Pending, Started::Answered),
+        })
+    }
+
+    /// Gives a reply to the connection's running `EXEC`, if any, and runs its remaining node commands.
+    /// Returns the reply for the client once it is complete.
+    fn continue_exec(&mut self, cx: &mut Services<'_>, caller: Caller, mut value: Value) -> Option<Value> {
+        let Some(mut execution) = self.clients.get_mut(&caller.session)?.execution.take() else {
+            return Some(value);
+        };
+        while let Some(command) = execution.advance(value) {
+            value = match self.start(cx, caller, command, true) {
+                Ok(Started::Answered(value)) => value,
+                Err(error) => error.into(),
+                Ok(Started::Pending | Started::Routed) => {
+                    self.clients.get_mut(&caller.session)?.execution = Some(execution);
+                    return None;
+                }
+            };
+        }
+        Some(execution.into_reply())
+    }
+
+    fn complete(&mut self, cx: &mut Services<'_>, completions: impl IntoIterator<Item = Completion>) {
+        for (caller, value) in completions {
+            if let Some(value) = self.continue_exec(cx, caller, value)
+                && let Some(client) = self.clients.get_mut(&caller.session)
+            {
+                client.pending = client.pending.checked_sub(1).expect("a command completes once");
+                cx.reply(caller.session, caller.seq, value);
+                self.drain(cx, caller.session);
+            }
+        }
+    }
+
+    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+        let mut done = Vec::new();
+        match notice {
+            Notice::Start | Notice::CatalogChanged => {
+                self.scripts.catalog_changed(cx);
+                self.notifications.catalog_changed(cx);
+            }
+            Notice::Timer(tag::BLOCKING) => self.blocking.tick(cx),
+            Notice::Timer(tag::WAITERS) => self.waiters.tick(cx),
+            Notice::Timer(tag::WATCHES) => self.watches.renew(cx),
+            Notice::Timer(tag::PUBSUB) => done = self.pubsub.tick(cx),
+            Notice::Timer(tag::NOTIFICATIONS) => self.notifications.save(cx),
+            Notice::Timer(tag::EVALUATOR) => {
+                let waiting = self.clients.iter().filter(|(_, client)| !client.backlog.is_empty());
+                for session in waiting.map(|(&session, _)| session).collect::<Vec<_>>() {
+                    self.drain(cx, session);
+                }
+            }
+            Notice::Timer(id @ tag::FIRST_FREE..) => done.extend(self.blocking.time_out(cx, id)),
+            Notice::Message { from, bytes } => done.extend(self.message(cx, from, &bytes)),
+            Notice::Unreachable(node) => {
+                self.waiters.remove_node(cx, node);
+                done = self.pubsub.stop_waiting_for(node);
+            }
+            Notice::Leadership { group } => {
+                self.notifications.configure(cx, group);
+                self.waiters.leadership(cx, group);
+            }
+            Notice::Applied { group } => {
+                self.notifications.publish(cx, group, &self.pubsub);
+                self.waiters.applied(cx, group);
+            }
+            Notice::Reply { tag: tag::NOTIFICATIONS, value } => self.notifications.saved(cx, &value),
+            Notice::Reply { tag, value } => done.extend(self.scripts.saved(cx, tag, value)),
+            Notice::Intercepted { group, id, command } => self.evaluator.push(group, id, command),
+            Notice::Done { group, outcome, .. } => self.evaluator.done(cx, group, outcome, &self.pubsub),
+            Notice::ClientReply { session, seq, value } => {
+                self.watches.replied(session, &value);
+                done.extend(self.blocking.replied(cx, Caller { session, seq }, value));
+            }
+            Notice::Idle(session) => self.drain(cx, session),
+            Notice::Closed(session) if self.clients.remove(&session).is_some() => {
+                self.watches.release(cx, session);
+                self.blocking.close(cx, session);
+                self.pubsub.close(session);
+            }
+            _ => {}
+        }
+        self.complete(cx, done);
+    }
+
+    fn message(&mut self, cx: &mut Services<'_>, from: NodeId, bytes: &Bytes) -> Option<Completion> {
+        match Message::decode(bytes) {
+            Some((Message::Wait { group, ticket }, Some(command))) => {
+                self.waiters.wait(cx, group, ticket, command)
+            }
+            Some((Message::Leave { group, ticket }, _)) => self.waiters.leave(cx, group, ticket),
+            Some((Message::Wake { ticket, key_is_gone }, _)) => self.blocking.wake(cx, ticket, key_is_gone),
+            Some((Message::NotLeader { ticket }, _)) => self.blocking.refused(ticket),
+            Some((Message::Ask { id }, Some(command))) => self.pubsub.asked(cx, from, id, &command),
+            Some((Message::Answer { id, tally }, _)) => return self.pubsub.answered(from, id, tally),
+            Some((Message::Notifications { classes }, _)) => self.notifications.adopt(cx, classes),
+            _ => cx.log(
+                LogLevel::Warn,
+                "peer",
+                None,
+                format!("ignored a malformed session message from node {}", from.0),
+            ),
+        }
+        None
+    }
+
+    pub(crate) fn flush(&mut self, cx: &mut Services<'_>) {
+        self.blocking.flush(cx);
+        self.evaluator.flush(cx, self.scripts.lua(), &self.pubsub);
+    }
+}
+
+fn route(cx: &mut Services<'_>, caller: Caller, command: Command, routing: Routing) -> Started {
+    cx.execute(caller.session, caller.seq, command, routing);
+    if routing.capture { Started::Pending } else { Started::Routed }
+}
+
+fn selected_database(cx: &Services<'_>, select: &Command) -> Result<u8, ErrorReply> {
+    let text = String::from_utf8_lossy(select.argument(1).unwrap_or_default());
+    match text.parse::<i64>().ok().filter(|index| index.to_string() == text) {
+        Some(0) => Ok(0),
+        Some(index @ 1..DATABASES) => require_upgrade(cx).map(|()| index as u8),
+        Some(_) => Err(ErrorReply::err("DB index is out of range")),
+        None => Err(ErrorReply::err("value is not an integer or out of range")),
+    }
+}
+
+/// Refuses a feature while the cluster may contain nodes that do not know it.
+pub(crate) fn require_upgrade(cx: &Services<'_>) -> Result<(), ErrorReply> {
+    if cx.cluster_version() < 2 && cx.options().format < 2 {
+        return Err(ErrorReply::fixed(
+            "UNSUPPORTED",
+            "this command needs cluster version 2: upgrade all nodes first",
+        ));
+    }
+    Ok(())
+}
+
+/// Whether this node takes the group's writes.
+pub(crate) fn leads(cx: &Services<'_>, group: GroupId) -> bool {
+    cx.view(group).is_some_and(|view| view.leader == Some(cx.id()))
 }

@@ -1,0 +1,136 @@
+//! The subscriptions of this node's clients, indexed by name and by connection.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use keypact_data::{Command, glob};
+use keypact_resp::{ErrorReply, Value};
+
+use crate::SessionId;
+
+/// What one connection's subscriptions may take, each counted as its name plus [`OVERHEAD_BYTES`].
+const MAX_BYTES: usize = 64 << 20;
+const OVERHEAD_BYTES: usize = 128;
+
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    Channel,
+    Pattern,
+    Shard,
+}
+
+type Index = BTreeMap<Bytes, BTreeSet<SessionId>>;
+
+#[derive(Default)]
+struct Subscriber {
+    names: [BTreeSet<Bytes>; 3],
+    bytes: usize,
+}
+
+impl Subscriber {
+    fn confirmation(&self, kind: Kind, verb: &'static str, name: Value) -> Value {
+        let [channels, patterns, shard_channels] = self.names.each_ref().map(BTreeSet::len);
+        let count = if matches!(kind, Kind::Shard) { shard_channels } else { channels + patterns };
+        Value::Push(vec![Value::bulk(verb), name, Value::Integer(count as i64)])
+    }
+}
+
+/// Arrays are indexed by [`Kind`].
+#[derive(Default)]
+pub(crate) struct Subscriptions {
+    by_name: [Index; 3],
+    by_session: BTreeMap<SessionId, Subscriber>,
+}
+
+impl Subscriptions {
+    /// Channels, patterns and shard channels that have a subscriber.
+    pub(crate) fn counts(&self) -> [usize; 3] {
+        self.by_name.each_ref().map(Index::len)
+    }
+
+    pub(crate) fn counts_of(&self, session: SessionId) -> [usize; 3] {
+        self.by_session
+            .get(&session)
+            .map_or([0; 3], |subscriber| subscriber.names.each_ref().map(BTreeSet::len))
+    }
+
+    pub(super) fn names(&self, kind: Kind) -> impl Iterator<Item = &[u8]> {
+        self.by_name[kind as usize].keys().map(|name| &name[..])
+    }
+
+    pub(super) fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
+        self.by_name[kind as usize].get(name).map_or(0, BTreeSet::len)
+    }
+
+    /// Who gets a `PUBLISH` or `SPUBLISH`, and through which pattern. O(receivers + patterns).
+    pub(crate) fn receivers<'a>(
+        &'a self,
+        publish: &'a Command,
+    ) -> impl Iterator<Item = (SessionId, Option<&'a Bytes>)> {
+        let (channel, is_shard) =
+            (publish.argument(1).unwrap_or_default(), publish.spec().name == "spublish");
+        let [channels, patterns, shard_channels] = &self.by_name;
+        let direct =
+            if is_shard { shard_channels } else { channels }.get(channel).map(|sessions| (None, sessions));
+        let matching = patterns
+            .iter()
+            .take_while(move |_| !is_shard)
+            .filter(|(pattern, _)| glob::matches(pattern, channel));
+        let all = direct.into_iter().chain(matching.map(|(pattern, sessions)| (Some(pattern), sessions)));
+        all.flat_map(|(pattern, sessions)| sessions.iter().map(move |&session| (session, pattern)))
+    }
+
+    /// Runs one of the six subscribe and unsubscribe commands. Returns at least one confirmation.
+    pub(super) fn change(&mut self, session: SessionId, command: &Command) -> Result<Vec<Value>, ErrorReply> {
+        let verb = command.spec().name;
+        let kind = match verb {
+            "psubscribe" | "punsubscribe" => Kind::Pattern,
+            "ssubscribe" | "sunsubscribe" => Kind::Shard,
+            _ => Kind::Channel,
+        };
+        let adds = !verb.ends_with("unsubscribe");
+        let (subscriber, index) =
+            (self.by_session.entry(session).or_default(), &mut self.by_name[kind as usize]);
+        let given = || command.arguments().iter().skip(1);
+        if adds && subscriber.bytes + given().map(weight).sum::<usize>() > MAX_BYTES {
+            return Err(ErrorReply::err("the subscriptions of one connection are limited to 64 MiB"));
+        }
+        let mut names: Vec<Bytes> = given().map(Bytes::copy_from_slice).collect();
+        if names.is_empty() {
+            names.extend(subscriber.names[kind as usize].iter().cloned());
+        }
+        if names.is_empty() {
+            return Ok(vec![subscriber.confirmation(kind, verb, Value::Null)]);
+        }
+        let confirmations = names.into_iter().map(|name| {
+            if adds && subscriber.names[kind as usize].insert(name.clone()) {
+                subscriber.bytes += weight(&name);
+                index.entry(name.clone()).or_default().insert(session);
+            } else if !adds && subscriber.names[kind as usize].remove(&name) {
+                subscriber.bytes -= weight(&name);
+                unlist(index, &name, session);
+            }
+            subscriber.confirmation(kind, verb, Value::Bulk(name))
+        });
+        Ok(confirmations.collect())
+    }
+
+    pub(super) fn close(&mut self, session: SessionId) {
+        let Some(subscriber) = self.by_session.remove(&session) else { return };
+        for (index, names) in self.by_name.iter_mut().zip(subscriber.names) {
+            names.iter().for_each(|name| unlist(index, name, session));
+        }
+    }
+}
+
+fn weight(name: &[u8]) -> usize {
+    name.len() + OVERHEAD_BYTES
+}
+
+fn unlist(index: &mut Index, name: &[u8], session: SessionId) {
+    let sessions = index.get_mut(name).expect("both indexes hold every subscription");
+    sessions.remove(&session);
+    if sessions.is_empty() {
+        index.remove(name);
+    }
+}

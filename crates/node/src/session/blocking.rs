@@ -1,0 +1,326 @@
+//! Blocking commands at the client's node.
+//!
+//! Executing a blocking command on a partition is one attempt that never waits. If it finds nothing, this node
+//! registers with the leader's [`Waiters`](super::waiters::Waiters) and tries again when woken. Only this node
+//! makes attempts, so a closed connection takes nothing, and a leader's death is harmless to an idle waiter.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_data::{Command, Flags, blocking};
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::{ErrorReply, Value};
+
+use super::message::{Message, Ticket};
+use super::{Caller, Completion, Started, route, tag};
+use crate::SessionId;
+use crate::services::{Routing, Services};
+
+/// How often waiters look for a new leader.
+const TICK_NS: u64 = 100_000_000;
+/// How often a registration is repeated. This also repairs lost messages.
+pub(super) const RENEW_NS: u64 = 1_000_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Reading the last id of the stream whose id argument, at this index, is `$`.
+    Resolving(usize),
+    Attempting {
+        since_ns: u64,
+    },
+    Waiting,
+}
+
+struct Blocked {
+    caller: Caller,
+    ticket: Ticket,
+    command: Command,
+    routing: Routing,
+    phase: Phase,
+    has_waited: bool,
+    registered: Option<(GroupId, NodeId)>,
+    renew_at_ns: u64,
+    key_is_gone: bool,
+    was_refused: bool,
+    /// The reply if the attempt in flight finds nothing.
+    cancelled: Option<Value>,
+}
+
+impl Blocked {
+    fn attempt(&mut self, cx: &mut Services<'_>) {
+        let command = match unresolved_stream(&self.command) {
+            Some((index, query)) => {
+                self.phase = Phase::Resolving(index);
+                query
+            }
+            None => {
+                self.phase = Phase::Attempting { since_ns: cx.now_ns() };
+                self.command.clone()
+            }
+        };
+        route(cx, self.caller, command, self.routing);
+    }
+
+    fn group(&self, cx: &Services<'_>) -> Option<GroupId> {
+        cx.locate(self.routing.database, self.command.keys().next()?)
+    }
+
+    fn register(&mut self, cx: &mut Services<'_>) {
+        let leader = self.group(cx).and_then(|group| Some((group, cx.leader_of(group)?)));
+        if leader != self.registered {
+            self.leave(cx);
+        } else if cx.now_ns() < self.renew_at_ns {
+            return;
+        }
+        (self.registered, self.renew_at_ns) = (leader, cx.now_ns() + RENEW_NS);
+        if let Some((group, node)) = leader {
+            Message::Wait { group, ticket: self.ticket }.send(cx, &[node], Some(&self.command));
+        }
+    }
+
+    fn leave(&mut self, cx: &mut Services<'_>) {
+        if let Some((group, node)) = self.registered.take() {
+            Message::Leave { group, ticket: self.ticket }.send(cx, &[node], None);
+        }
+    }
+
+    fn tick(&mut self, cx: &mut Services<'_>) {
+        let was_refused = std::mem::take(&mut self.was_refused);
+        let is_lost =
+            was_refused || self.registered.is_none_or(|(_, node)| node != cx.id() && !cx.is_reachable(node));
+        if is_lost && self.group(cx).is_some_and(|group| cx.view(group).is_none()) {
+            // A node without a replica learns of a new leader by sending a command.
+            return self.attempt(cx);
+        }
+        if was_refused {
+            self.renew_at_ns = 0;
+        }
+        self.register(cx);
+    }
+
+    /// Redis's errors for a consumer whose stream or group was removed while it waited.
+    fn translate(&self, reply: Value) -> Value {
+        match error_code(&reply).filter(|_| self.has_waited && self.command.spec().name == "xreadgroup") {
+            Some("NOGROUP" | "WRONGTYPE") if self.key_is_gone => {
+                Value::error("UNBLOCKED", "the stream key no longer exists")
+            }
+            Some("NOGROUP") => {
+                Value::error("NOGROUP", "the consumer group this client was blocked on no longer exists")
+            }
+            _ => reply,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Blocking {
+    blocked: BTreeMap<u64, Blocked>,
+    ids: BTreeMap<SessionId, u64>,
+    /// Woken waiters whose write is in flight.
+    serving: BTreeSet<u64>,
+    /// Reads of their keys. As in Redis, a client that pushes and then reads sees the element already taken.
+    delayed: Vec<(Caller, Command, Routing)>,
+    issued: u64,
+    has_timer: bool,
+}
+
+impl Blocking {
+    #[inline]
+    pub(super) fn is_serving(&self) -> bool {
+        !self.serving.is_empty()
+    }
+
+    pub(super) fn id_of(&self, session: SessionId) -> Option<u64> {
+        self.ids.get(&session).copied()
+    }
+
+    pub(super) fn blocked_count(&self) -> usize {
+        self.blocked.values().filter(|blocked| blocked.has_waited).count() - self.serving.len()
+    }
+
+    /// Routes any command, and keeps those that may block.
+    pub(super) fn command(
+        &mut self,
+        cx: &mut Services<'_>,
+        caller: Caller,
+        command: Command,
+        routing: Routing,
+    ) -> Result<Started, ErrorReply> {
+        let captured = Routing { capture: true, ..routing };
+        // The partition reports bad arguments, in Redis's order.
+        let timeout_ms =
+            command.spec().flags.contains(Flags::BLOCKING).then(|| blocking::timeout_ms(&command));
+        let Some(Ok(Some(timeout_ms))) = timeout_ms else {
+            if self.reads_served_key(&command, routing.database) {
+                self.delayed.push((caller, command, captured));
+                return Ok(Started::Pending);
+            }
+            return Ok(route(cx, caller, command, routing));
+        };
+        super::require_upgrade(cx)?;
+        let id = tag::FIRST_FREE + self.issued;
+        self.issued += 1;
+        if timeout_ms > 0 {
+            cx.set_timer(id, cx.now_ns().saturating_add(timeout_ms.saturating_mul(1_000_000)));
+        }
+        if !std::mem::replace(&mut self.has_timer, true) {
+            cx.set_timer(tag::BLOCKING, cx.now_ns() + TICK_NS);
+        }
+        let mut blocked = Blocked {
+            caller,
+            ticket: Ticket { since_ms: cx.wall_ms(), node: cx.id(), id },
+            command,
+            routing: captured,
+            phase: Phase::Waiting,
+            has_waited: false,
+            registered: None,
+            renew_at_ns: 0,
+            key_is_gone: false,
+            was_refused: false,
+            cancelled: None,
+        };
+        blocked.attempt(cx);
+        self.blocked.insert(id, blocked);
+        assert!(
+            self.ids.insert(caller.session, id).is_none(),
+            "a connection blocks on one command at a time"
+        );
+        Ok(Started::Pending)
+    }
+
+    fn reads_served_key(&self, command: &Command, database: u8) -> bool {
+        let Some(key) = command.keys().next().filter(|_| !command.spec().is_write()) else { return false };
+        let mut served = self.serving.iter().map(|id| &self.blocked[id]);
+        served.any(|blocked| {
+            blocked.routing.database == database && blocked.command.keys().any(|own| own == key)
+        })
+    }
+
+    /// Takes any captured reply. One that is not an attempt's is passed on.
+    pub(super) fn replied(
+        &mut self,
+        cx: &mut Services<'_>,
+        caller: Caller,
+        reply: Value,
+    ) -> Option<Completion> {
+        let Some(id) = self.id_of(caller.session) else { return Some((caller, reply)) };
+        self.serving.remove(&id);
+        let blocked = self.blocked.get_mut(&id)?;
+        let code = error_code(&reply);
+        if let (Phase::Resolving(index), None | Some("ERR" | "WRONGTYPE")) = (blocked.phase, code) {
+            blocked.command = with_argument(&blocked.command, index, last_stream_id(&reply));
+            blocked.attempt(cx);
+            return None;
+        }
+        let keeps_waiting =
+            reply.is_null() || (blocked.has_waited && matches!(code, Some("CLUSTERDOWN" | "TRYAGAIN")));
+        if let Some(reply) =
+            if keeps_waiting { blocked.cancelled.take() } else { Some(blocked.translate(reply)) }
+        {
+            return self.finish(cx, id, reply);
+        }
+        // Waking and failing within one batch could repeat for ever; the next tick registers instead.
+        let could_spin = blocked.has_waited && blocked.phase == Phase::Attempting { since_ns: cx.now_ns() };
+        (blocked.phase, blocked.has_waited, blocked.renew_at_ns) = (Phase::Waiting, true, 0);
+        if !could_spin {
+            blocked.register(cx);
+        }
+        None
+    }
+
+    pub(super) fn wake(&mut self, cx: &mut Services<'_>, ticket: Ticket, key_is_gone: bool) {
+        if let Some(blocked) = self.blocked.get_mut(&ticket.id)
+            && (blocked.ticket, blocked.phase) == (ticket, Phase::Waiting)
+        {
+            blocked.key_is_gone = key_is_gone;
+            blocked.attempt(cx);
+            if blocked.command.spec().is_write() {
+                self.serving.insert(ticket.id);
+            }
+        }
+    }
+
+    pub(super) fn refused(&mut self, ticket: Ticket) {
+        if let Some(blocked) = self.blocked.get_mut(&ticket.id) {
+            blocked.was_refused = true;
+        }
+    }
+
+    pub(super) fn time_out(&mut self, cx: &mut Services<'_>, id: u64) -> Option<Completion> {
+        self.cancel(cx, id, Value::NullArray)
+    }
+
+    /// Ends the wait. An attempt in flight is awaited, because it may have taken an element.
+    pub(super) fn cancel(&mut self, cx: &mut Services<'_>, id: u64, reply: Value) -> Option<Completion> {
+        let blocked = self.blocked.get_mut(&id)?;
+        if blocked.phase == Phase::Waiting {
+            return self.finish(cx, id, reply);
+        }
+        blocked.cancelled = Some(reply);
+        None
+    }
+
+    pub(super) fn close(&mut self, cx: &mut Services<'_>, session: SessionId) {
+        self.delayed.retain(|(caller, ..)| caller.session != session);
+        if let Some(id) = self.id_of(session) {
+            self.finish(cx, id, Value::NullArray);
+        }
+    }
+
+    fn finish(&mut self, cx: &mut Services<'_>, id: u64, reply: Value) -> Option<Completion> {
+        let mut blocked = self.blocked.remove(&id)?;
+        self.ids.remove(&blocked.caller.session);
+        self.serving.remove(&id);
+        cx.cancel_timer(id);
+        blocked.leave(cx);
+        Some((blocked.caller, reply))
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
+        for (caller, command, routing) in self.delayed.drain(..) {
+            route(cx, caller, command, routing);
+        }
+        for blocked in self.blocked.values_mut().filter(|blocked| blocked.phase == Phase::Waiting) {
+            blocked.tick(cx);
+        }
+        self.has_timer = !self.blocked.is_empty();
+        if self.has_timer {
+            cx.set_timer(tag::BLOCKING, cx.now_ns() + TICK_NS);
+        }
+    }
+
+    pub(super) fn flush(&mut self, cx: &mut Services<'_>) {
+        for (caller, command, routing) in std::mem::take(&mut self.delayed) {
+            if self.reads_served_key(&command, routing.database) {
+                self.delayed.push((caller, command, routing));
+            } else {
+                route(cx, caller, command, routing);
+            }
+        }
+    }
+}
+
+fn error_code(reply: &Value) -> Option<&str> {
+    if let Value::Error(error) = reply { Some(&error.code) } else { None }
+}
+
+/// The index of the first `$` of an `XREAD`, and the command that finds the id it stands for.
+fn unresolved_stream(command: &Command) -> Option<(usize, Command)> {
+    let streams = (command.spec().name == "xread").then(|| command.key_indices().count())?;
+    let key = command.key_indices().find(|key| command.argument(key + streams) == Some(b"$"))?;
+    Some((key + streams, Command::from_parts(&[b"xinfo", b"stream", command.argument(key)?]).ok()?))
+}
+
+fn last_stream_id(info: &Value) -> &[u8] {
+    let fields = if let Value::Map(fields) = info { &fields[..] } else { &[] };
+    let field = fields.iter().find(|(name, _)| name.as_bytes() == Some(b"last-generated-id"));
+    field.and_then(|(_, id)| id.as_bytes()).unwrap_or(b"0-0")
+}
+
+fn with_argument(command: &Command, index: usize, argument: &[u8]) -> Command {
+    let mut parts: Vec<&[u8]> = command.arguments().iter().collect();
+    (parts[0], parts[index]) = (command.spec().name.as_bytes(), argument);
+    let mut changed =
+        Command::from_parts(&parts).expect("the name and the number of arguments are unchanged");
+    changed.set_resp3(command.is_resp3());
+    changed
+}

@@ -1,0 +1,181 @@
+//! Scripts at a partition's leader.
+//!
+//! A script holds back the group's later writes. Once all earlier proposals are applied, the queue is evaluated
+//! and its effects are proposed as one entry. A group has one such batch in flight, and the next gathers meanwhile.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use keypact_data::script::{self, Engine, Environment, Evaluation};
+use keypact_data::{Command, entry};
+use keypact_protocol::{GroupId, RequestId};
+use keypact_resp::Value;
+
+use super::pacing::PacedEngine;
+use super::tag;
+use crate::LogLevel;
+use crate::catalog::Catalog;
+use crate::pubsub::PubSub;
+use crate::services::{Outcome, Services};
+
+const MAX_BATCH_REQUESTS: usize = 1024;
+
+#[derive(Default)]
+struct Queue {
+    requests: VecDeque<(RequestId, Command)>,
+    /// Covers the first `replies.len()` requests.
+    in_flight: Option<Evaluation>,
+}
+
+impl Queue {
+    fn give_back(&mut self, cx: &mut Services<'_>, group: GroupId) {
+        for (id, command) in self.requests.drain(..) {
+            cx.give_back(group, id, command);
+        }
+    }
+
+    /// Proposes the writes at the front that share no batch with a script. Returns the length of the next batch.
+    fn next_batch(&mut self, cx: &mut Services<'_>, group: GroupId) -> usize {
+        while !self.requests.is_empty() {
+            let (mut length, mut has_script) = (0, false);
+            for (id, command) in self
+                .requests
+                .iter()
+                .take(MAX_BATCH_REQUESTS)
+                .take_while(|(_, c)| script::is_call(c) || entry::can_evaluate(c))
+            {
+                length += 1;
+                has_script |= script::is_call(command);
+                // That read must not see a later write of its own connection.
+                if cx.has_reads_behind(group, *id) {
+                    break;
+                }
+            }
+            if has_script {
+                return length;
+            }
+            for (id, command) in self.requests.drain(..length.max(1)) {
+                cx.resume(group, id, &command);
+            }
+        }
+        0
+    }
+}
+
+fn is_settled(cx: &Services<'_>, group: GroupId) -> bool {
+    cx.view(group).is_some_and(|view| !view.paused && view.last == view.applied)
+}
+
+pub(super) struct Evaluator {
+    queues: BTreeMap<GroupId, Queue>,
+    seed: u64,
+}
+
+impl Evaluator {
+    pub(super) fn new(seed: u64) -> Evaluator {
+        Evaluator { queues: BTreeMap::new(), seed }
+    }
+
+    pub(super) fn push(&mut self, group: GroupId, id: RequestId, command: Command) {
+        self.queues.entry(group).or_default().requests.push_back((id, command));
+    }
+
+    pub(super) fn flush(&mut self, cx: &mut Services<'_>, lua: &mut PacedEngine, pubsub: &PubSub) {
+        for (&group, queue) in self.queues.iter_mut().filter(|(_, queue)| queue.in_flight.is_none()) {
+            if !super::leads(cx, group) {
+                queue.give_back(cx, group);
+            } else if is_settled(cx, group)
+                && let length @ 1.. = queue.next_batch(cx, group)
+                && is_settled(cx, group)
+                && lua.is_ready(cx)
+            {
+                self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+                let mut requests = queue.requests.iter().take(length).map(|(_, command)| command);
+                queue.in_flight = evaluate(cx, group, lua.engine(), pubsub, self.seed, &mut requests);
+            }
+        }
+        self.queues.retain(|_, queue| !queue.requests.is_empty());
+    }
+
+    pub(super) fn done(&mut self, cx: &mut Services<'_>, group: GroupId, outcome: Outcome, pubsub: &PubSub) {
+        let Some(queue) = self.queues.get_mut(&group) else { return };
+        let Some(mut batch) = queue.in_flight.take() else { return };
+        match outcome {
+            Outcome::Applied(reply) if entry::is_stale(&reply) => return,
+            Outcome::Applied(error @ Value::Error(_)) => batch.replies.fill(error),
+            Outcome::Applied(_) => batch.messages.iter().for_each(|message| pubsub.broadcast(cx, message)),
+            Outcome::Uncertain if batch.entry.is_some() => {
+                batch.replies.fill(Value::error(
+                    "UNCERTAIN",
+                    "the leader changed; the command may or may not have been applied",
+                ));
+            }
+            // Routed again, the batch would come straight back and be refused for the same reason.
+            Outcome::NotApplied if super::leads(cx, group) && is_settled(cx, group) => {
+                batch.replies.fill(Value::error("TRYAGAIN", "the log refused the entry; nothing was applied"))
+            }
+            Outcome::Uncertain | Outcome::NotApplied => return queue.give_back(cx, group),
+        }
+        for ((id, command), reply) in queue.requests.drain(..batch.replies.len()).zip(batch.replies) {
+            if entry::is_wrong_partition(&reply) {
+                cx.give_back(group, id, command);
+            } else {
+                cx.finish(group, id, reply);
+            }
+        }
+    }
+}
+
+fn evaluate(
+    cx: &mut Services<'_>,
+    group: GroupId,
+    engine: &mut Engine,
+    pubsub: &PubSub,
+    seed: u64,
+    requests: &mut dyn Iterator<Item = &Command>,
+) -> Option<Evaluation> {
+    let (stamp_ms, is_out_of_memory) = (cx.group_wall_ms(group), cx.is_out_of_memory(group));
+    let (partition, catalog) = cx.partition_and_catalog(group)?;
+    let keyspace = catalog.group(group).and_then(|descriptor| catalog.keyspace(descriptor.keyspace));
+    let (database, partitions) =
+        keyspace.map_or((0, 1), |keyspace| (keyspace.database, keyspace.groups.len()));
+    let leader = Leader { catalog, pubsub, group, database, partitions, is_out_of_memory };
+    let mut evaluation = engine.evaluate(partition, &leader, stamp_ms, seed, requests);
+    for line in evaluation.log.drain(..) {
+        cx.log(LogLevel::Info, "script", Some(group), line);
+    }
+    match &evaluation.entry {
+        Some(entry) => cx.propose(group, tag::EVALUATOR, entry),
+        None => cx.read_barrier(group, tag::EVALUATOR),
+    }
+    Some(evaluation)
+}
+
+struct Leader<'a> {
+    catalog: &'a Catalog,
+    pubsub: &'a PubSub,
+    group: GroupId,
+    database: u8,
+    /// Of the group's keyspace.
+    partitions: usize,
+    is_out_of_memory: bool,
+}
+
+impl Environment for Leader<'_> {
+    fn is_local(&self, command: &Command) -> bool {
+        let spans_keyspace = command.spec().is_keyspace_wide() || command.reads_undeclared_keys();
+        (self.partitions == 1 || !spans_keyspace)
+            && command.keys().all(|key| self.catalog.resolve(self.database, key) == Some(self.group))
+    }
+
+    fn database(&self) -> u8 {
+        self.database
+    }
+
+    fn is_out_of_memory(&self) -> bool {
+        self.is_out_of_memory
+    }
+
+    fn receivers(&self, publish: &Command) -> usize {
+        self.pubsub.subscriptions().receivers(publish).count()
+    }
+}

@@ -1,0 +1,233 @@
+//! Function libraries. The catalog stores each with the list of its functions, so nodes index them without
+//! running Lua.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_data::glob;
+use keypact_data::script::{self, Digest, Engine};
+use keypact_resp::{ErrorReply, Value};
+use serde::{Deserialize, Serialize};
+
+use super::scripts::{Change, is_flush_mode, put};
+use crate::catalog::{Catalog, RecordChange, Table};
+
+/// A dump is this, the libraries, and the digest of both.
+const DUMP_MAGIC: &[u8] = b"KPFN1";
+
+#[derive(Serialize, Deserialize)]
+struct Library {
+    name: String,
+    source: Vec<u8>,
+    functions: Vec<Function>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Function {
+    name: String,
+    description: Option<Vec<u8>>,
+    flags: Vec<String>,
+}
+
+impl Library {
+    fn load(engine: &mut Engine, source: &[u8]) -> Result<Library, ErrorReply> {
+        let loaded = engine.load_library(&script::digest(source), source)?;
+        let functions = loaded.functions.into_iter().map(|function| Function {
+            name: function.name,
+            description: function.description.map(Vec::from),
+            flags: function.flags.into_iter().map(String::from).collect(),
+        });
+        Ok(Library { name: loaded.name, source: source.to_vec(), functions: functions.collect() })
+    }
+
+    fn describe(&self, with_code: bool) -> Value {
+        let functions = self.functions.iter().map(|function| {
+            map(vec![
+                ("name", Value::bulk(function.name.clone())),
+                ("description", function.description.clone().map_or(Value::Null, Value::bulk)),
+                (
+                    "flags",
+                    Value::Set(
+                        function.flags.iter().map(|flag| Value::Status(flag.clone().into())).collect(),
+                    ),
+                ),
+            ])
+        });
+        let mut fields = vec![
+            ("library_name", Value::bulk(self.name.clone())),
+            ("engine", Value::bulk("LUA")),
+            ("functions", Value::Array(functions.collect())),
+        ];
+        fields.extend(with_code.then(|| ("library_code", Value::bulk(self.source.clone()))));
+        map(fields)
+    }
+}
+
+/// What happens to installed libraries when others are added.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Existing {
+    Keep,
+    Replace,
+    Flush,
+}
+
+#[derive(Default)]
+pub(super) struct Functions {
+    revision: u64,
+    libraries: Vec<Library>,
+    /// From a function's lower-case name to its library's digest and index.
+    by_name: BTreeMap<Vec<u8>, (Digest, usize)>,
+}
+
+impl Functions {
+    pub(super) fn refresh(&mut self, catalog: &Catalog) {
+        let revision = catalog.table_revision(Table::Functions);
+        if std::mem::replace(&mut self.revision, revision) == revision {
+            return;
+        }
+        let records = catalog.records(Table::Functions);
+        self.libraries = records.filter_map(|(_, record)| postcard::from_bytes(record).ok()).collect();
+        self.by_name.clear();
+        for (index, library) in self.libraries.iter().enumerate() {
+            let digest = script::digest(&library.source);
+            for function in &library.functions {
+                self.by_name.insert(function.name.as_bytes().to_ascii_lowercase(), (digest, index));
+            }
+        }
+    }
+
+    /// Libraries and functions.
+    pub(super) fn counts(&self) -> (usize, usize) {
+        (self.libraries.len(), self.by_name.len())
+    }
+
+    pub(super) fn find(&self, function: &[u8]) -> Option<(Digest, &[u8])> {
+        let &(digest, index) = self.by_name.get(&function.to_ascii_lowercase())?;
+        Some((digest, &self.libraries[index].source))
+    }
+
+    pub(super) fn plan(
+        &self,
+        engine: &mut Engine,
+        name: &str,
+        arguments: &[&[u8]],
+    ) -> Result<Change, ErrorReply> {
+        let table = Table::Functions;
+        match (name, arguments) {
+            ("function|load", [options @ .., source]) => {
+                if let Some(option) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"replace")) {
+                    return Err(ErrorReply::err(format!("Unknown option given: {}", option.escape_ascii())));
+                }
+                let library = Library::load(engine, source)?;
+                if options.is_empty() && self.contains(library.name.as_bytes()) {
+                    return Err(ErrorReply::err(format!("Library '{}' already exists", library.name)));
+                }
+                let reply = Value::bulk(library.name.clone());
+                Ok((self.install(&[library], Existing::Replace)?, reply))
+            }
+            ("function|delete", [name]) if self.contains(name) => {
+                Ok((vec![RecordChange::Delete { table, key: name.to_vec().into() }], Value::ok()))
+            }
+            ("function|delete", _) => Err(ErrorReply::err("Library not found")),
+            ("function|flush", _) if is_flush_mode(arguments) => {
+                Ok((vec![RecordChange::Clear { table }], Value::ok()))
+            }
+            ("function|flush", [_]) => Err(ErrorReply::err("FUNCTION FLUSH only supports SYNC|ASYNC option")),
+            ("function|restore", [payload]) => self.restore(payload, b"append"),
+            ("function|restore", [payload, policy]) => self.restore(payload, policy),
+            ("function|dump", _) => {
+                let mut dump = [DUMP_MAGIC, &encode(&self.libraries)].concat();
+                dump.extend(script::digest(&dump));
+                Ok((Vec::new(), Value::bulk(dump)))
+            }
+            ("function|list", _) => Ok((Vec::new(), self.list(arguments)?)),
+            ("function|stats", _) => {
+                let (libraries, functions) = self.counts();
+                let lua = map(vec![
+                    ("libraries_count", Value::Integer(libraries as i64)),
+                    ("functions_count", Value::Integer(functions as i64)),
+                ]);
+                Ok((
+                    Vec::new(),
+                    map(vec![("running_script", Value::Null), ("engines", map(vec![("LUA", lua)]))]),
+                ))
+            }
+            _ => Err(ErrorReply::err(format!(
+                "unknown subcommand or wrong number of arguments for '{}'. Try FUNCTION HELP.",
+                name.trim_start_matches("function|")
+            ))),
+        }
+    }
+
+    fn contains(&self, name: &[u8]) -> bool {
+        self.libraries.iter().any(|library| library.name.as_bytes() == name)
+    }
+
+    /// The changes apply only if the libraries are still those that were checked here.
+    fn install(&self, added: &[Library], existing: Existing) -> Result<Vec<RecordChange>, ErrorReply> {
+        let names: BTreeSet<&str> = added.iter().map(|library| &*library.name).collect();
+        let installed = self.libraries.iter().filter(|_| existing != Existing::Flush);
+        let (replaced, kept): (Vec<_>, Vec<_>) =
+            installed.partition(|library| names.contains(&*library.name));
+        if let Some(library) = replaced.first().filter(|_| existing == Existing::Keep) {
+            return Err(ErrorReply::err(format!("Library {} already exists", library.name)));
+        }
+        let mut seen = BTreeSet::new();
+        let mut functions = kept.into_iter().chain(added).flat_map(|library| &library.functions);
+        if let Some(function) = functions.find(|function| !seen.insert(function.name.to_ascii_lowercase())) {
+            return Err(ErrorReply::err(format!("Function {} already exists", function.name)));
+        }
+        let table = Table::Functions;
+        let mut changes = vec![RecordChange::Expect { table, revision: self.revision }];
+        changes.extend((existing == Existing::Flush).then_some(RecordChange::Clear { table }));
+        changes.extend(added.iter().map(|library| put(table, library.name.as_bytes(), &encode(library))));
+        Ok(changes)
+    }
+
+    fn restore(&self, payload: &[u8], policy: &[u8]) -> Result<Change, ErrorReply> {
+        let existing = match &policy.to_ascii_lowercase()[..] {
+            b"append" => Existing::Keep,
+            b"replace" => Existing::Replace,
+            b"flush" => Existing::Flush,
+            _ => {
+                return Err(ErrorReply::err(
+                    "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+                ));
+            }
+        };
+        let libraries: Vec<Library> = payload
+            .split_last_chunk()
+            .filter(|(body, digest)| script::digest(body) == **digest)
+            .and_then(|(body, _)| postcard::from_bytes(body.strip_prefix(DUMP_MAGIC)?).ok())
+            .ok_or(ErrorReply::err("DUMP payload version or checksum are wrong"))?;
+        Ok((self.install(&libraries, existing)?, Value::ok()))
+    }
+
+    fn list(&self, arguments: &[&[u8]]) -> Result<Value, ErrorReply> {
+        let (mut with_code, mut pattern) = (false, None);
+        let mut arguments = arguments.iter();
+        while let Some(argument) = arguments.next() {
+            if !with_code && argument.eq_ignore_ascii_case(b"withcode") {
+                with_code = true;
+            } else if pattern.is_none() && argument.eq_ignore_ascii_case(b"libraryname") {
+                pattern =
+                    Some(arguments.next().ok_or(ErrorReply::err("library name argument was not given"))?);
+            } else {
+                return Err(ErrorReply::err(format!("Unknown argument {}", argument.escape_ascii())));
+            }
+        }
+        let pattern = pattern.map_or(b"*".to_vec(), |pattern| pattern.to_ascii_lowercase());
+        let matches =
+            |library: &&Library| glob::matches(&pattern, library.name.to_ascii_lowercase().as_bytes());
+        Ok(Value::Array(
+            self.libraries.iter().filter(matches).map(|library| library.describe(with_code)).collect(),
+        ))
+    }
+}
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_allocvec(value).expect("encoding into memory cannot fail")
+}
+
+fn map(fields: Vec<(&'static str, Value)>) -> Value {
+    Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
+}

@@ -1,0 +1,40 @@
+//! Keeps slow scripts from adding up to an election timeout: after a slow batch, the node runs no Lua for a while.
+
+use keypact_data::script::{Engine, Limits};
+
+use super::tag;
+use crate::services::Services;
+
+/// Time in Lua after which a batch of events starts no further script.
+const SLICE_NS: u64 = 20_000_000;
+
+pub(super) struct PacedEngine {
+    engine: Engine,
+    /// The clock stands still during a batch, so it identifies the batch.
+    batch_ns: u64,
+    busy_ns: u64,
+    resumes_ns: u64,
+}
+
+impl PacedEngine {
+    pub(super) fn new(limits: Limits) -> PacedEngine {
+        PacedEngine { engine: Engine::new(limits), batch_ns: 0, busy_ns: 0, resumes_ns: 0 }
+    }
+
+    /// Whether Lua may run now. If not, timer [`tag::EVALUATOR`] fires when it may.
+    pub(super) fn is_ready(&mut self, cx: &mut Services<'_>) -> bool {
+        self.busy_ns += self.engine.take_busy_ns();
+        if self.busy_ns >= SLICE_NS {
+            self.resumes_ns = self.batch_ns + self.busy_ns + self.busy_ns / 2;
+            cx.set_timer(tag::EVALUATOR, self.resumes_ns);
+        }
+        if std::mem::replace(&mut self.batch_ns, cx.now_ns()) != cx.now_ns() {
+            self.busy_ns = 0;
+        }
+        cx.now_ns() >= self.resumes_ns
+    }
+
+    pub(super) fn engine(&mut self) -> &mut Engine {
+        &mut self.engine
+    }
+}

@@ -1,0 +1,182 @@
+//! The queues of blocked clients at a partition's leader.
+//!
+//! They only decide whom to wake, and are neither logged nor replicated: the clients' nodes renew their
+//! registrations, and repeat them at a new leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use keypact_data::{Command, Partition, blocking};
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::blocking::RENEW_NS;
+use super::message::{Message, Ticket};
+use super::tag;
+use crate::services::Services;
+
+/// A silent node holds up the waiters behind its own for at most this long, plus one tick.
+const EXPIRY_NS: u64 = 2 * RENEW_NS;
+
+struct Waiter {
+    command: Command,
+    renewed_ns: u64,
+    is_woken: bool,
+}
+
+#[derive(Default)]
+struct Queues {
+    waiters: BTreeMap<Ticket, Waiter>,
+    by_key: BTreeMap<Bytes, BTreeSet<Ticket>>,
+}
+
+impl Queues {
+    /// Returns the keys that it waited for.
+    fn remove(&mut self, ticket: Ticket) -> Vec<Bytes> {
+        let keys =
+            self.waiters.remove(&ticket).map_or(Vec::new(), |waiter| blocking::wait_keys(&waiter.command));
+        for key in &keys {
+            if self.by_key.get_mut(key).is_some_and(|queue| queue.remove(&ticket) && queue.is_empty()) {
+                self.by_key.remove(key);
+            }
+        }
+        keys
+    }
+
+    /// Wakes every reader that has something to read, and the oldest takers. Attempts from different nodes could
+    /// overtake each other, so the takers that are awake at one time all belong to one node.
+    fn serve(&mut self, cx: &mut Services<'_>, group: GroupId, key: &[u8]) {
+        let (Some(queue), Some(partition)) = (self.by_key.get(key), cx.partition(group)) else { return };
+        let (is_stream, mut elements) = inspect(partition, key);
+        let (mut turn, mut woken) = (None, Vec::new());
+        for &ticket in queue {
+            let waiter = self.waiters.get_mut(&ticket).expect("a queued ticket has a waiter");
+            let spec = waiter.command.spec();
+            let takes = spec.is_write() && (is_stream || spec.name != "xreadgroup");
+            if (takes && elements == 0) || !(waiter.is_woken || partition.can_serve(&waiter.command)) {
+                continue;
+            }
+            if takes && *turn.get_or_insert(ticket.node) != ticket.node {
+                elements = 0;
+                continue;
+            }
+            elements -= i64::from(takes);
+            if !std::mem::replace(&mut waiter.is_woken, true) {
+                woken.push(ticket);
+            }
+        }
+        for ticket in woken {
+            Message::Wake { ticket, key_is_gone: !is_stream }.send(cx, &[ticket.node], None);
+        }
+    }
+}
+
+/// Whether the key is a stream, and how many takers it can serve at once.
+fn inspect(partition: &Partition, key: &[u8]) -> (bool, i64) {
+    let read = |name: &[u8]| {
+        Command::from_parts(&[name, key]).map_or_else(Value::Error, |read| partition.read(0, &read))
+    };
+    let length = match read(b"type").as_bytes() {
+        Some(b"stream") => return (true, 1),
+        Some(b"list") => read(b"llen"),
+        Some(b"zset") => read(b"zcard"),
+        Some(_) => Value::Integer(0),
+        None => Value::Null,
+    };
+    (false, if let Value::Integer(length) = length { length } else { 1 })
+}
+
+#[derive(Default)]
+pub(super) struct Waiters {
+    groups: BTreeMap<GroupId, Queues>,
+}
+
+impl Waiters {
+    pub(super) fn wait(&mut self, cx: &mut Services<'_>, group: GroupId, ticket: Ticket, command: Command) {
+        if !super::leads(cx, group) {
+            return Message::NotLeader { ticket }.send(cx, &[ticket.node], None);
+        }
+        if self.groups.is_empty() {
+            cx.set_timer(tag::WAITERS, cx.now_ns() + RENEW_NS);
+        }
+        track(cx, group, true);
+        let queues = self.groups.entry(group).or_default();
+        let was_woken = queues.waiters.get(&ticket).is_some_and(|waiter| waiter.is_woken);
+        let is_ready = cx.partition(group).is_some_and(|partition| partition.can_serve(&command));
+        let keys = blocking::wait_keys(&command);
+        queues.remove(ticket);
+        queues.waiters.insert(ticket, Waiter { command, renewed_ns: cx.now_ns(), is_woken: false });
+        for key in keys {
+            queues.by_key.entry(key.clone()).or_default().insert(ticket);
+            if is_ready || was_woken {
+                queues.serve(cx, group, &key);
+            }
+        }
+    }
+
+    pub(super) fn leave(&mut self, cx: &mut Services<'_>, group: GroupId, ticket: Ticket) {
+        let Some(queues) = self.groups.get_mut(&group) else { return };
+        let was_woken = queues.waiters.get(&ticket).is_some_and(|waiter| waiter.is_woken);
+        for key in queues.remove(ticket).iter().filter(|_| was_woken) {
+            queues.serve(cx, group, key);
+        }
+    }
+
+    pub(super) fn applied(&mut self, cx: &mut Services<'_>, group: GroupId) {
+        let (Some(queues), Some(partition)) = (self.groups.get_mut(&group), cx.partition_mut(group)) else {
+            return;
+        };
+        let mut keys = partition.take_ready_keys();
+        if partition.take_all_ready() {
+            keys = queues.by_key.keys().cloned().collect();
+        }
+        let mut seen = BTreeSet::new();
+        for key in &keys {
+            if queues.by_key.contains_key(key) && seen.insert(key) {
+                queues.serve(cx, group, key);
+            }
+        }
+    }
+
+    pub(super) fn leadership(&mut self, cx: &mut Services<'_>, group: GroupId) {
+        if !super::leads(cx, group)
+            && let Some(queues) = self.groups.remove(&group)
+        {
+            track(cx, group, false);
+            for ticket in queues.waiters.into_keys() {
+                Message::NotLeader { ticket }.send(cx, &[ticket.node], None);
+            }
+        }
+    }
+
+    pub(super) fn remove_node(&mut self, cx: &mut Services<'_>, node: NodeId) {
+        self.remove_if(cx, &|ticket, _| ticket.node == node);
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
+        let now_ns = cx.now_ns();
+        self.remove_if(cx, &|_, waiter| now_ns >= waiter.renewed_ns + EXPIRY_NS);
+        if !self.groups.is_empty() {
+            cx.set_timer(tag::WAITERS, now_ns + RENEW_NS);
+        }
+    }
+
+    fn remove_if(&mut self, cx: &mut Services<'_>, is_gone: &dyn Fn(&Ticket, &Waiter) -> bool) {
+        self.groups.retain(|&group, queues| {
+            let gone = queues.waiters.iter().filter(|(ticket, waiter)| is_gone(ticket, waiter));
+            let gone: Vec<Ticket> = gone.map(|(&ticket, _)| ticket).collect();
+            for key in gone.into_iter().flat_map(|ticket| queues.remove(ticket)).collect::<BTreeSet<_>>() {
+                queues.serve(cx, group, &key);
+            }
+            track(cx, group, !queues.waiters.is_empty());
+            !queues.waiters.is_empty()
+        });
+    }
+}
+
+fn track(cx: &mut Services<'_>, group: GroupId, enabled: bool) {
+    if let Some(partition) = cx.partition_mut(group) {
+        partition.track_ready_keys(enabled);
+        cx.observe(group, enabled);
+    }
+}
