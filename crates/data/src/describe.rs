@@ -6,8 +6,11 @@ use bytes::Bytes;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use crate::command::Command;
+use crate::commands::reply::{array, copied, named as fields, number};
+use crate::commands::{error, require};
 use crate::glob;
-use crate::table::{self, Flags, Spec, TABLE};
+use crate::table::keys::Movable;
+use crate::table::{self, Family, Flags, Spec, TABLE};
 
 /// Answers `COMMAND` and its subcommands, and the `HELP` of every container. The arguments are those of a [`Command`] whose row is one of these.
 ///
@@ -22,6 +25,7 @@ pub fn answer(command: &Command) -> Value {
         "command|docs" => docs(arguments),
         "command|list" => list(arguments),
         "command|getkeys" => keys(arguments),
+        "command|getkeysandflags" => table::reply(find_keys(arguments, true)),
         other => match other.strip_suffix("|help") {
             Some(container) => help(container),
             None => panic!("{other} is not of the COMMAND family"),
@@ -81,19 +85,35 @@ pub fn list(arguments: &Arguments) -> Value {
 
 /// `COMMAND GETKEYS command [arg ...]`
 pub fn keys(arguments: &Arguments) -> Value {
-    let name = arguments.get(2).unwrap_or_default();
-    let inner = arguments.len() - 2;
-    let Some(spec) = table::find(name) else {
-        return Value::Error(ErrorReply::err("Invalid command specified"));
+    table::reply(find_keys(arguments, false))
+}
+
+fn find_keys(arguments: &Arguments, with_flags: bool) -> Result<Value, ErrorReply> {
+    let parts: Vec<&[u8]> = arguments.iter().skip(2).collect();
+    let spec = parts.first().and_then(|name| table::find(name)).and_then(|spec| match parts.get(1) {
+        Some(name) if spec.flags.contains(Flags::CONTAINER) => table::find_subcommand(spec.name, name),
+        _ => Some(spec),
+    });
+    let spec = spec.ok_or(error("Invalid command specified"))?;
+    require(spec.has_keys(), "The command has no key arguments")?;
+    let command = Command::from_parts(&parts)
+        .map_err(|_| error("Invalid number of arguments specified for command"))?;
+    require(
+        command.keys().next().is_some() || spec.flags.contains(Flags::NO_MANDATORY_KEYS),
+        "Invalid arguments specified for command",
+    )?;
+    let flags = |nth: usize| match spec.name {
+        "set" if parts[3..].iter().any(|part| part.eq_ignore_ascii_case(b"get")) => &spec.key_flags[..3],
+        "set" => &["OW", "update"],
+        _ if nth > 0 && !spec.other_key_flags.is_empty() => spec.other_key_flags,
+        _ => spec.key_flags,
     };
-    // No container has keys of its own, and no subcommand of today's has any.
-    if spec.first_key == 0 {
-        return Value::Error(ErrorReply::err("The command has no key arguments"));
-    }
-    if !spec.takes(inner) {
-        return Value::Error(ErrorReply::err("Invalid number of arguments specified for command"));
-    }
-    Value::Array(spec.key_indices(inner).map(|index| Value::Bulk(arguments.slice(index + 2))).collect())
+    let key = |(nth, key)| if with_flags { array([copied(key), flag_set(flags(nth))]) } else { copied(key) };
+    Ok(array(command.keys().enumerate().map(key)))
+}
+
+fn flag_set(flags: &[&'static str]) -> Value {
+    Value::Set(flags.iter().map(|flag| Value::Simple(flag)).collect())
 }
 
 /// `CLIENT HELP` and the like: the subcommands of a container, made of the table.
@@ -130,78 +150,126 @@ fn row(spec: &'static Spec) -> Value {
     Value::Array(vec![
         Value::bulk(spec.name),
         Value::Integer(spec.arity.into()),
-        statuses(flag_names(spec.flags)),
+        statuses(flag_names(spec)),
         Value::Integer(spec.first_key.into()),
         Value::Integer(spec.last_key.into()),
         Value::Integer(spec.key_step.into()),
         statuses(categories(spec).collect()),
         Value::Set(spec.tips.iter().map(|&tip| Value::bulk(tip)).collect()),
-        Value::Set(key_specification(spec).into_iter().collect()),
+        Value::Set(key_specifications(spec)),
         Value::Set(spec.subcommands().map(row).collect()),
     ])
 }
 
-fn flag_names(flags: Flags) -> Vec<&'static str> {
+fn flag_names(spec: &Spec) -> Vec<&'static str> {
     let names = [
         (Flags::WRITE, "write"),
         (Flags::READONLY, "readonly"),
         (Flags::DENYOOM, "denyoom"),
         (Flags::ADMIN, "admin"),
+        (Flags::PUBSUB, "pubsub"),
         (Flags::NOSCRIPT, "noscript"),
+        (Flags::BLOCKING, "blocking"),
         (Flags::LOADING, "loading"),
         (Flags::STALE, "stale"),
+        (Flags::SKIP_MONITOR, "skip_monitor"),
+        (Flags::SKIP_SLOWLOG, "skip_slowlog"),
         (Flags::FAST, "fast"),
         (Flags::NO_AUTH, "no_auth"),
+        (Flags::NO_MANDATORY_KEYS, "no_mandatory_keys"),
+        (Flags::NO_MULTI, "no_multi"),
         (Flags::ALLOW_BUSY, "allow_busy"),
     ];
-    names.into_iter().filter(|&(flag, _)| flags.contains(flag)).map(|(_, name)| name).collect()
+    let movable = (spec.movable != Movable::None || spec.name == "sort_ro").then_some("movablekeys");
+    names
+        .into_iter()
+        .filter(|&(flag, _)| spec.flags.contains(flag))
+        .map(|(_, name)| name)
+        .chain(movable)
+        .collect()
 }
 
-/// The ACL categories, which group and flags decide.
+/// The ACL categories, which family and flags decide.
 fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
     let has = |flag| spec.flags.contains(flag);
-    let keyed = spec.place() == table::Place::Partition;
-    let connection = spec.group == table::Group::Connection || spec.name.starts_with("command");
+    let runs = !has(Flags::CONTAINER) || spec.arity == -1;
+    let of = |family| runs && spec.family == family;
+    let sorts = spec.name.starts_with("sort");
     let all = [
-        (keyed && spec.group != table::Group::String, "@keyspace"),
-        (has(Flags::READONLY), "@read"),
+        ((of(Family::Generic) && !sorts) || spec.is_keyspace_wide(), "@keyspace"),
+        (has(Flags::READONLY) && !of(Family::Scripting), "@read"),
         (has(Flags::WRITE), "@write"),
-        (keyed && spec.group == table::Group::String, "@string"),
+        (of(Family::Set) || sorts, "@set"),
+        (of(Family::SortedSet) || sorts, "@sortedset"),
+        (of(Family::List) || sorts, "@list"),
+        (of(Family::Hash), "@hash"),
+        (of(Family::String), "@string"),
+        (of(Family::Bitmap), "@bitmap"),
+        (of(Family::HyperLogLog), "@hyperloglog"),
+        (of(Family::Geo), "@geo"),
+        (of(Family::Stream), "@stream"),
+        (has(Flags::PUBSUB), "@pubsub"),
         (has(Flags::ADMIN), "@admin"),
         (has(Flags::FAST), "@fast"),
         (!has(Flags::FAST), "@slow"),
+        (has(Flags::BLOCKING), "@blocking"),
         (has(Flags::DANGEROUS), "@dangerous"),
-        (connection && (!has(Flags::CONTAINER) || spec.arity == -1), "@connection"),
+        (of(Family::Connection) || spec.name.starts_with("command"), "@connection"),
+        (of(Family::Transactions), "@transaction"),
+        (of(Family::Scripting), "@scripting"),
     ];
     all.into_iter().filter(|&(given, _)| given).map(|(_, name)| name)
 }
 
-/// Where the keys are and what happens to them, if there are any.
-fn key_specification(spec: &Spec) -> Option<Value> {
-    let pair = |name: &'static str, value: Value| (Value::bulk(name), value);
-    let step = |kind: &'static str, inner: Vec<(Value, Value)>| {
-        Value::Map(vec![pair("type", Value::bulk(kind)), pair("spec", Value::Map(inner))])
+/// Where the keys are and what happens to them.
+fn key_specifications(spec: &Spec) -> Vec<Value> {
+    let step = |kind: &'static str, inner| fields([("type", Value::bulk(kind)), ("spec", inner)]);
+    let numbers = |pairs: &[(&'static str, i16)]| {
+        fields(pairs.iter().map(|&(name, value)| (name, Value::Integer(value.into()))))
     };
-    if spec.first_key == 0 {
-        return None;
+    let index = |at| step("index", numbers(&[("index", at)]));
+    let keyword = |word: &'static str, from: usize| {
+        step("keyword", fields([("keyword", Value::bulk(word)), ("startfrom", number(from))]))
+    };
+    let range = |last, limit| {
+        step("range", numbers(&[("lastkey", last), ("keystep", spec.key_step.max(1)), ("limit", limit)]))
+    };
+    // A range's end is counted from its first key, or from the last argument.
+    let fixed_from = |first| {
+        (index(first), range(if spec.last_key < 0 { spec.last_key } else { spec.last_key - first }, 0))
+    };
+    let unknown = || (step("unknown", fields([])), step("unknown", fields([])));
+    let other_flags = if spec.other_key_flags.is_empty() { spec.key_flags } else { spec.other_key_flags };
+    let mut all = Vec::new();
+    let mut add = |flags, (begin, find)| {
+        all.push(fields([("flags", flag_set(flags)), ("begin_search", begin), ("find_keys", find)]))
+    };
+    if spec.movable == Movable::None && !spec.other_key_flags.is_empty() {
+        add(spec.key_flags, (index(spec.first_key), range(0, 0)));
+        add(other_flags, fixed_from(spec.first_key + 1));
+    } else if spec.first_key != 0 {
+        add(spec.key_flags, fixed_from(spec.first_key));
     }
-    // A range's end is counted from the first key, or from the end.
-    let last = if spec.last_key < 0 { spec.last_key } else { spec.last_key - spec.first_key };
-    Some(Value::Map(vec![
-        pair("flags", Value::Set(spec.key_flags.iter().map(|&flag| Value::Simple(flag)).collect())),
-        pair("begin_search", step("index", vec![pair("index", Value::Integer(spec.first_key.into()))])),
-        pair(
-            "find_keys",
-            step(
-                "range",
-                vec![
-                    pair("lastkey", Value::Integer(last.into())),
-                    pair("keystep", Value::Integer(spec.key_step.into())),
-                    pair("limit", Value::Integer(0)),
-                ],
-            ),
+    if spec.name.starts_with("sort") {
+        add(spec.key_flags, unknown());
+    }
+    match spec.movable {
+        Movable::None => {}
+        Movable::Counted(at) => add(
+            other_flags,
+            (index(at as i16), step("keynum", numbers(&[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]))),
         ),
-    ]))
+        Movable::Streams => {
+            add(other_flags, (keyword("STREAMS", if spec.is_write() { 4 } else { 1 }), range(-1, 2)))
+        }
+        Movable::Store(from) if spec.family == Family::Geo => {
+            for word in ["STORE", "STOREDIST"] {
+                add(other_flags, (keyword(word, from), range(0, 0)));
+            }
+        }
+        Movable::Store(_) => add(other_flags, unknown()),
+    }
+    all
 }
 
 fn doc(spec: &'static Spec) -> Value {

@@ -24,6 +24,10 @@ const ONE: Keys = (1, 1, 1, Movable::None);
 const TWO: Keys = (1, 2, 1, Movable::None);
 const REST: Keys = (1, -1, 1, Movable::None);
 const PAIRS: Keys = (1, -1, 2, Movable::None);
+const SECOND: Keys = (2, 2, 1, Movable::None);
+const BEFORE_TIMEOUT: Keys = (1, -2, 1, Movable::None);
+const ONE_AND_COUNTED: Keys = (1, 1, 1, Movable::Counted(2));
+const STREAMS: Keys = (0, 0, 0, Movable::Streams);
 const COUNT_1: Keys = (0, 0, 0, Movable::Counted(1));
 const COUNT_2: Keys = (0, 0, 0, Movable::Counted(2));
 
@@ -49,6 +53,10 @@ const ORDER_VARIES: &str = "nondeterministic_output_order";
 const LOOK: &[&str] = &["RO", "access"];
 const META: &[&str] = &["RO"];
 const STEP: &[&str] = &["RW", "access", "update"];
+const TAKE: &[&str] = &["RW", "access", "delete"];
+const INSERT: &[&str] = &["RW", "insert"];
+const DELETE: &[&str] = &["RW", "delete"];
+const REPLACE: &[&str] = &["OW", "update"];
 const CHANGE: &[&str] = &["RW", "update"];
 
 macro_rules! row {
@@ -80,17 +88,35 @@ macro_rules! row {
 
 mod cluster;
 pub(crate) mod expire;
+mod hash;
 pub(crate) mod internal;
 pub(crate) mod key_range;
 mod keys;
+mod list;
 pub(crate) mod parse;
+mod pop;
+mod random;
 pub(crate) mod reply;
 pub(crate) mod scan;
 mod server;
 mod session;
+mod set;
+mod sorted_set;
 pub(crate) mod stream;
 pub(crate) mod string;
 
 /// All rows, by family.
-pub(crate) const FAMILIES: &[&[Spec]] =
-    &[string::ROWS, keys::ROWS, key_range::ROWS, internal::ROWS, server::ROWS, session::ROWS, cluster::ROWS];
+pub(crate) const FAMILIES: &[&[Spec]] = &[
+    string::ROWS,
+    keys::ROWS,
+    hash::ROWS,
+    list::ROWS,
+    set::ROWS,
+    sorted_set::ROWS,
+    stream::ROWS,
+    key_range::ROWS,
+    internal::ROWS,
+    server::ROWS,
+    session::ROWS,
+    cluster::ROWS,
+];

@@ -59,6 +59,11 @@ pub(crate) fn non_negative(text: &[u8]) -> Result<usize, ErrorReply> {
     at_least(text, 0, "value is out of range, must be positive")
 }
 
+/// A limit for which 0 means none.
+pub(crate) fn zero_is_all(limit: usize) -> usize {
+    if limit == 0 { usize::MAX } else { limit }
+}
+
 /// An integer that can be negated.
 pub(crate) fn symmetric(text: &[u8]) -> Result<i64, ErrorReply> {
     let number = integer_or_error(text)?;

@@ -11,6 +11,10 @@ pub(crate) fn number(count: impl Into<usize>) -> Value {
     Value::Integer(count.into() as i64)
 }
 
+pub(crate) fn unsigned(value: u64) -> Value {
+    Value::Integer(value as i64)
+}
+
 pub(crate) fn array(values: impl IntoIterator<Item = Value>) -> Value {
     Value::Array(values.into_iter().collect())
 }

@@ -109,11 +109,11 @@ pub(super) fn scan_collection(view: &View<'_>, arguments: &Arguments, kind: Kind
 }
 
 pub(crate) fn cursor(text: &[u8]) -> Result<u64, ErrorReply> {
-    unsigned(text).ok_or(INVALID_CURSOR)
+    parse_unsigned(text).ok_or(INVALID_CURSOR)
 }
 
 /// A cursor as `strtoul` reads it, without leading space.
-fn unsigned(text: &[u8]) -> Option<u64> {
+fn parse_unsigned(text: &[u8]) -> Option<u64> {
     let text = core::str::from_utf8(text).ok()?;
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),

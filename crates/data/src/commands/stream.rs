@@ -1,3 +1,220 @@
 //! Stream commands.
 
+mod add;
+mod claim;
+mod group;
+mod info;
 pub(crate) mod parse;
+mod read;
+
+use super::*;
+use crate::types::packed::Reader;
+use crate::types::stream::{Group, Header, Id, Pending, id_text};
+use parse::{any_id, end_id, start_id, strict_id};
+
+const APPROXIMATE: &str = "Trimming with `~` removes multiples of 100 entries.";
+
+#[rustfmt::skip]
+pub(crate) const ROWS: &[Spec] = &[
+    row!(170 "xadd" -5, GROW_FAST, ONE CHANGE, Stream "5.0.0" "O(log N)",
+        "Appends an entry.",
+        "key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field \
+         value ...]",
+        &[VARIES], Mutate(add::xadd))
+        .differs(APPROXIMATE),
+    row!(171 "xtrim" -4, Flags::WRITE, ONE DELETE, Stream "5.0.0" "O(log N + M)",
+        "Deletes the oldest entries.", "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]",
+        &[VARIES], Mutate(add::xtrim))
+        .differs(APPROXIMATE),
+    row!(172 "xlen" 2, READ_FAST, ONE META, Stream "5.0.0" "O(1)",
+        "Counts the entries.", "key", &[], Read(xlen)),
+    row!(173 "xrange" -4, Flags::READONLY, ONE LOOK, Stream "5.0.0" "O(log N + M)",
+        "Lists the entries between two ids.", "key start end [COUNT count]",
+        &[], Read(|view, arguments| range(view, arguments, false))),
+    row!(174 "xrevrange" -4, Flags::READONLY, ONE LOOK, Stream "5.0.0" "O(log N + M)",
+        "Lists the entries between two ids, newest first.", "key end start [COUNT count]",
+        &[], Read(|view, arguments| range(view, arguments, true))),
+    row!(175 "xdel" -3, WRITE_FAST, ONE DELETE, Stream "5.0.0" "O(log N) per id",
+        "Deletes entries.", "key id [id ...]", &[], Mutate(xdel)),
+    row!(176 "xsetid" -3, GROW_FAST, ONE CHANGE, Stream "5.0.0" "O(log N)",
+        "Sets the last id and the counters of a stream.",
+        "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-entry-id]", &[], Mutate(xsetid)),
+    row!(177 "xread" -4, Flags::READONLY.and(Flags::BLOCKING), STREAMS LOOK, Stream "5.0.0" "O(log N + M)",
+        "Lists the entries after an id, or waits for one.",
+        "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]", &[], Read(read::xread)),
+    row!(178 "xreadgroup" -7, Flags::WRITE.and(Flags::BLOCKING), STREAMS LOOK, Stream "5.0.0" "O(M log N)",
+        "Delivers entries to a consumer, or waits for one.",
+        "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
+        &[], Mutate(read::xreadgroup)),
+    row!(179 "xack" -4, WRITE_FAST, ONE CHANGE, Stream "5.0.0" "O(log N) per id",
+        "Acknowledges delivered entries.", "key group id [id ...]", &[], Mutate(group::xack)),
+    row!(180 "xpending" -3, Flags::READONLY, ONE LOOK, Stream "5.0.0" "O(M log N)",
+        "Lists or counts unacknowledged entries.",
+        "key group [[IDLE min-idle-time] start end count [consumer]]", &[VARIES], Read(group::xpending)),
+    row!(181 "xclaim" -6, WRITE_FAST, ONE CHANGE, Stream "5.0.0" "O(log N) per id",
+        "Hands unacknowledged entries to another consumer.",
+        "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT \
+         count] [FORCE] [JUSTID] [LASTID id]",
+        &[VARIES], Mutate(claim::xclaim)),
+    row!(182 "xautoclaim" -6, WRITE_FAST, ONE DELETE, Stream "6.2.0" "O(M log N)",
+        "Finds idle unacknowledged entries and claims them.",
+        "key group consumer min-idle-time start [COUNT count] [JUSTID]", &[VARIES], Mutate(claim::xautoclaim)),
+    row!(183 "xgroup" -2, Flags::CONTAINER, NONE &[], Stream "5.0.0" "as its subcommands",
+        "Manages consumer groups.", "", &[], Node),
+    row!(184 "xgroup|create" -5, GROW, SECOND INSERT, Stream "5.0.0" "O(log N)",
+        "Creates a group.", "key groupname <id | $> [MKSTREAM] [ENTRIESREAD entries-read]",
+        &[], Mutate(group::create)),
+    row!(185 "xgroup|setid" -5, Flags::WRITE, SECOND CHANGE, Stream "5.0.0" "O(log N)",
+        "Sets the id after which a group reads.", "key groupname <id | $> [ENTRIESREAD entries-read]",
+        &[], Mutate(group::setid)),
+    row!(186 "xgroup|destroy" 4, Flags::WRITE, SECOND DELETE, Stream "5.0.0" "O(N)",
+        "Deletes a group.", "key groupname", &[], Mutate(group::destroy)),
+    row!(187 "xgroup|createconsumer" 5, GROW, SECOND INSERT, Stream "6.2.0" "O(log N)",
+        "Adds a consumer to a group.", "key groupname consumername", &[], Mutate(group::create_consumer)),
+    row!(188 "xgroup|delconsumer" 5, Flags::WRITE, SECOND DELETE, Stream "5.0.0" "O(M log N)",
+        "Deletes a consumer and its unacknowledged deliveries.", "key groupname consumername",
+        &[], Mutate(group::delete_consumer)),
+    row!(189 "xgroup|help" 2, ALWAYS, NONE &[], Stream "5.0.0" "O(1)",
+        "Lists the subcommands of XGROUP.", "", &[], Node),
+    row!(190 "xinfo" -2, Flags::CONTAINER, NONE &[], Stream "5.0.0" "as its subcommands",
+        "Inspects streams.", "", &[], Node),
+    row!(191 "xinfo|stream" -3, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
+        "Describes a stream.", "key [FULL [COUNT count]]", &[], Read(info::stream_info))
+        .differs("`radix-tree-keys` and `radix-tree-nodes` are 0: there is no radix tree."),
+    row!(192 "xinfo|groups" 3, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
+        "Describes the groups of a stream.", "key", &[], Read(info::groups)),
+    row!(193 "xinfo|consumers" 4, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
+        "Describes the consumers of a group.", "key groupname", &[VARIES], Read(info::consumers)),
+    row!(194 "xinfo|help" 2, ALWAYS, NONE &[], Stream "5.0.0" "O(1)",
+        "Lists the subcommands of XINFO.", "", &[], Node),
+];
+
+fn id_reply(id: Id) -> Value {
+    Value::bulk(id_text(id))
+}
+
+fn entry_reply(view: &View<'_>, (id, fields): (Id, &[u8])) -> Value {
+    array([
+        id_reply(id),
+        pairs(false, Reader(fields).map(|(field, value)| [view.bulk(field), view.bulk(value)])),
+    ])
+}
+
+/// The lengths of the elements that entries add to a reply.
+fn reply_lengths<'a>(entries: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = usize> {
+    entries.flat_map(Reader).flat_map(|(field, value)| [field.len(), value.len()])
+}
+
+fn no_key_or_group(key: &[u8], group: &[u8], suffix: &str) -> ErrorReply {
+    ErrorReply::new(
+        "NOGROUP",
+        format!("No such key '{}' or consumer group '{}'{suffix}", quoted(key), quoted(group)),
+    )
+}
+
+/// The group of a command that starts with `key group`.
+fn named_group(view: &View<'_>, arguments: &Arguments) -> Result<Group, ErrorReply> {
+    let (key, name) = (argument(arguments, 1), argument(arguments, 2));
+    view.collection(key, Kind::Stream)?.group(name).ok_or_else(|| no_key_or_group(key, name, ""))
+}
+
+/// The group of a subcommand that starts with `key group`.
+fn subcommand_group(stream: &Collection<'_>, arguments: &Arguments) -> Result<Group, ErrorReply> {
+    let (key, name) = (argument(arguments, 2), argument(arguments, 3));
+    let message = || format!("No such consumer group '{}' for key name '{}'", quoted(name), quoted(key));
+    stream.group(name).ok_or_else(|| ErrorReply::new("NOGROUP", message()))
+}
+
+fn subcommand_syntax(arguments: &Arguments, container: &str) -> ErrorReply {
+    let name = quoted(argument(arguments, 1));
+    ErrorReply::err(format!(
+        "unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP."
+    ))
+}
+
+/// Marks a consumer as seen, creating it if needed. Returns its number.
+fn see_consumer(write: &mut Write<'_>, key: &[u8], group: Group, name: &[u8]) -> Result<u64, ErrorReply> {
+    let is_new = write.view().collection(key, Kind::Stream)?.consumer(group, name).is_none();
+    let (event, now_ms) = (if is_new { "xgroup-createconsumer" } else { "" }, write.stamp_ms);
+    write.edit(key, Kind::Stream, event, |stream| Ok(stream.see_consumer(group, name, now_ms)))
+}
+
+fn xlen(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(number(view.collection(argument(arguments, 1), Kind::Stream)?.len()))
+}
+
+fn range(view: &View<'_>, arguments: &Arguments, reverse: bool) -> Reply {
+    let [first, last] = if reverse { [3, 2] } else { [2, 3] }.map(|index| argument(arguments, index));
+    let (first, last) = (start_id(first)?, end_id(last)?);
+    let (mut words, mut count) = (Words::new(arguments, 4), usize::MAX);
+    while words.keyword("count", 1) {
+        count = words.integer()?.max(0) as usize;
+    }
+    words.finish()?;
+    let stream = view.collection(argument(arguments, 1), Kind::Stream)?;
+    if count == 0 && stream.exists() {
+        return Ok(Value::NullArray);
+    }
+    let entries = || stream.entries(stream.entry_ranks(first, last), reverse).take(count);
+    view.check_room(reply_lengths(entries().map(|(_, fields)| fields)))?;
+    Ok(array(entries().map(|entry| entry_reply(view, entry))))
+}
+
+fn xdel(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.edit(argument(arguments, 1), Kind::Stream, "xdel", |stream| {
+        if !stream.exists() {
+            return Ok(Value::Integer(0));
+        }
+        let before = stream.len();
+        for id in arguments.iter().skip(2).map(strict_id).collect::<Result<Vec<_>, _>>()? {
+            let (ranks, header) = (stream.entry_ranks(id, id), stream.header());
+            if !ranks.is_empty() {
+                stream.remove(ranks);
+                stream.set_header(Header { max_deleted: header.max_deleted.max(id), ..header });
+            }
+        }
+        Ok(number(before - stream.len()))
+    })
+}
+
+fn xsetid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let last = strict_id(argument(arguments, 2))?;
+    let (mut words, mut added, mut max_deleted) = (Words::new(arguments, 3), None, 0);
+    while !words.is_empty() {
+        if words.keyword("entriesadded", 1) {
+            added =
+                Some(u64::try_from(words.integer()?).map_err(|_| error("entries_added must be positive"))?);
+        } else {
+            max_deleted = strict_id(words.option("maxdeletedid").ok_or(SYNTAX)?)?;
+            require(
+                last >= max_deleted,
+                "The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+            )?;
+        }
+    }
+    write.edit(argument(arguments, 1), Kind::Stream, "xsetid", |stream| {
+        if !stream.exists() {
+            return Err(NO_SUCH_KEY);
+        }
+        let old = stream.header();
+        require(
+            last >= old.max_deleted,
+            "The ID specified in XSETID is smaller than current max_deleted_entry_id",
+        )?;
+        require(
+            stream.ranks_after(last).is_empty(),
+            "The ID specified in XSETID is smaller than the target stream top item",
+        )?;
+        let added = added.unwrap_or(old.added);
+        require(
+            added >= stream.len() as u64,
+            "The entries_added specified in XSETID is smaller than the target stream length",
+        )?;
+        stream.set_header(Header {
+            last,
+            added,
+            max_deleted: if max_deleted == 0 { old.max_deleted } else { max_deleted },
+        });
+        Ok(Value::ok())
+    })
+}

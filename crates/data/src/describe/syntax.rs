@@ -6,10 +6,10 @@ use keypact_resp::Value;
 ///
 /// ```text
 /// line    = choice            choice = run { "|" run }        run = { part [ "..." ] }
-/// part    = "[" choice "]" | WORD [ name .. ] | name
+/// part    = "[" choice "]" | "<" choice ">" | WORD [ name .. ] | name
 /// ```
 pub(super) fn arguments(line: &str) -> Vec<Value> {
-    let spaced = line.replace('[', " [ ").replace(']', " ] ");
+    let spaced = line.replace('[', " [ ").replace(']', " ] ").replace('<', " < ").replace('>', " ] ");
     let words: Vec<&str> = spaced.split_whitespace().collect();
     let mut rest = &words[..];
     let parts = choice(&mut rest);
@@ -55,10 +55,10 @@ fn run(rest: &mut &[&str]) -> Vec<Part> {
                 parts.push(Part { multiple: true, ..repeated });
                 *rest = behind;
             }
-            "[" => {
+            "[" | "<" => {
                 *rest = behind;
                 let inner = together(choice(rest), "block");
-                parts.push(Part { optional: true, ..inner });
+                parts.push(Part { optional: word == "[", ..inner });
                 *rest = rest.get(1..).unwrap_or_default();
             }
             word => {
@@ -72,13 +72,13 @@ fn run(rest: &mut &[&str]) -> Vec<Part> {
 
 /// A name, or a token with the name behind it.
 fn plain(word: &str, rest: &mut &[&str]) -> Part {
-    let is_token = |word: &str| word.chars().all(|c| c.is_ascii_uppercase() || c == '-');
+    let is_token = |word: &str| word.chars().all(|c| c.is_ascii_uppercase() || "-*=~$".contains(c));
     if !is_token(word) {
         return Part { name: word.to_owned(), ..Part::default() };
     }
     let token = Some(word.to_owned());
     match rest.first() {
-        Some(&name) if !is_token(name) && !["|", "[", "]", "..."].contains(&name) => {
+        Some(&name) if !is_token(name) && !["|", "<", "[", "]", "..."].contains(&name) => {
             *rest = &rest[1..];
             Part { name: name.to_owned(), token, ..Part::default() }
         }

@@ -1,5 +1,7 @@
 //! What command handlers work with: [`View`] for reads, [`Write`] for writes.
 
+use core::ops::Range;
+
 use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value};
 
@@ -102,12 +104,32 @@ impl<'a> View<'a> {
         self.store.local.reply_bytes.get().saturating_add(bytes) <= MAX_REPLY_BYTES
     }
 
+    /// Fails if elements of these lengths would not fit in the reply. Returns what they would add.
+    pub(crate) fn check_room(&self, mut lengths: impl Iterator<Item = usize>) -> Result<usize, ErrorReply> {
+        let add = |sum: usize, len| {
+            Some(sum + len + ELEMENT_BYTES as usize).filter(|sum| self.has_room(*sum as u64))
+        };
+        lengths.try_fold(0, add).ok_or(REPLY_TOO_LARGE)
+    }
+
+    /// The same for items of a collection. O(1) unless the whole collection is too large.
+    pub(crate) fn check_range(
+        &self,
+        collection: &Collection<'_>,
+        ranks: Range<usize>,
+    ) -> Result<(), ErrorReply> {
+        if !self.has_room(collection.memory_bytes() as u64 + ranks.len() as u64 * ELEMENT_BYTES) {
+            self.check_room(collection.range(ranks, false).map(|(key, value)| key.len() + value.len()))?;
+        }
+        Ok(())
+    }
+
     /// Counts one element towards the reply limit. Past the limit, a read's reply is replaced by an error.
     pub(crate) fn charge(&self, bytes: usize) -> bool {
         self.store.local.reply_bytes.add(bytes as u64 + ELEMENT_BYTES) <= MAX_REPLY_BYTES
     }
 
-    /// Copies an element into a read's reply.
+    /// Copies an element into the reply. A write must call [`View::check_room`] first.
     pub(crate) fn bulk(&self, bytes: &[u8]) -> Value {
         if self.charge(bytes.len()) { Value::Bulk(Bytes::copy_from_slice(bytes)) } else { Value::Null }
     }
@@ -170,6 +192,21 @@ impl<'a> Write<'a> {
     /// Refuses a string over the limit.
     pub(crate) fn check_length(&self, bytes: usize) -> Result<(), ErrorReply> {
         if bytes > self.store.limits.max_value_bytes as usize { Err(TOO_LONG) } else { Ok(()) }
+    }
+
+    /// Refuses to pop more elements than a reply can hold.
+    pub(crate) fn check_pop(
+        &self,
+        key: &[u8],
+        kind: Kind,
+        count: usize,
+        from_tail: bool,
+    ) -> Result<(), ErrorReply> {
+        if count <= 1 {
+            return Ok(());
+        }
+        let collection = self.view().collection(key, kind)?;
+        self.view().check_range(&collection, collection.end(count, from_tail))
     }
 
     /// Returns whether the key existed.

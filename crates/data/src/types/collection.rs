@@ -72,6 +72,19 @@ impl<'a> Collection<'a> {
         }
     }
 
+    pub(crate) fn into_owned(self) -> Collection<'static> {
+        let items = match self.items {
+            Items::Packed { len, data } => Items::Packed { len, data: data.into_owned().into() },
+            Items::Paged(tree) => Items::Paged(tree),
+        };
+        Collection { kind: self.kind, items, index: self.index, changed: false }
+    }
+
+    /// Counts as a write to an existing collection, for watches and events, although the contents stay the same.
+    pub(crate) fn mark_changed(&mut self) {
+        self.changed |= self.exists();
+    }
+
     pub(crate) fn kind(&self) -> Kind {
         self.kind
     }
@@ -233,6 +246,15 @@ impl<'a> Iterator for Iter<'a> {
             Iter::PackedReverse(items) => items.pop(),
             Iter::Paged(items) => items.next(),
             Iter::PagedReverse(items) => items.next(),
+        }
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        match self {
+            Iter::Packed(_) => (0, None),
+            Iter::PackedReverse(items) => items.iter().size_hint(),
+            Iter::Paged(items) => items.size_hint(),
+            Iter::PagedReverse(items) => items.size_hint(),
         }
     }
 }

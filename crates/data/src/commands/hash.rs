@@ -1,0 +1,155 @@
+//! Hash commands.
+
+use super::*;
+use crate::extended::Extended;
+
+#[rustfmt::skip]
+pub(crate) const ROWS: &[Spec] = &[
+    row!(60 "hset" -4, GROW_FAST, ONE CHANGE, Hash "2.0.0" "O(log N) per field",
+        "Sets fields and counts the new ones.", "key field value [field value ...]",
+        &[], Mutate(|write, arguments| set(write, arguments, "hset"))),
+    row!(61 "hmset" -4, GROW_FAST, ONE CHANGE, Hash "2.0.0" "O(log N) per field",
+        "Sets fields.", "key field value [field value ...]",
+        &[], Mutate(|write, arguments| set(write, arguments, "hmset").map(|_| Value::ok()))),
+    row!(62 "hsetnx" 4, GROW_FAST, ONE INSERT, Hash "2.0.0" "O(log N)",
+        "Sets a field unless it exists.", "key field value", &[], Mutate(hsetnx)),
+    row!(63 "hget" 3, READ_FAST, ONE LOOK, Hash "2.0.0" "O(log N)",
+        "Returns a field's value.", "key field", &[], Read(hget)),
+    row!(64 "hmget" -3, READ_FAST, ONE LOOK, Hash "2.0.0" "O(log N) per field",
+        "Returns the values of several fields.", "key field [field ...]", &[], Read(hmget)),
+    row!(65 "hdel" -3, WRITE_FAST, ONE DELETE, Hash "2.0.0" "O(log N) per field",
+        "Deletes fields.", "key field [field ...]", &[], Mutate(hdel)),
+    row!(66 "hlen" 2, READ_FAST, ONE META, Hash "2.0.0" "O(1)",
+        "Counts the fields.", "key", &[], Read(hlen)),
+    row!(67 "hstrlen" 3, READ_FAST, ONE META, Hash "3.2.0" "O(log N)",
+        "Returns the length of a field's value.", "key field", &[], Read(hstrlen)),
+    row!(68 "hexists" 3, READ_FAST, ONE META, Hash "2.0.0" "O(log N)",
+        "Tests whether a field exists.", "key field", &[], Read(hexists)),
+    row!(69 "hkeys" 2, Flags::READONLY, ONE LOOK, Hash "2.0.0" "O(N)",
+        "Lists the fields.", "key", &[ORDER_VARIES], Read(hkeys)),
+    row!(70 "hvals" 2, Flags::READONLY, ONE LOOK, Hash "2.0.0" "O(N)",
+        "Lists the values.", "key", &[ORDER_VARIES], Read(hvals)),
+    row!(71 "hgetall" 2, Flags::READONLY, ONE LOOK, Hash "2.0.0" "O(N)",
+        "Lists the fields with their values.", "key", &[ORDER_VARIES], Read(hgetall)),
+    row!(72 "hincrby" 4, GROW_FAST, ONE STEP, Hash "2.0.0" "O(log N)",
+        "Adds to an integer field.", "key field increment", &[], Mutate(hincrby)),
+    row!(73 "hincrbyfloat" 4, GROW_FAST, ONE STEP, Hash "2.6.0" "O(log N)",
+        "Adds to a decimal field.", "key field increment", &[], Mutate(hincrbyfloat)),
+    row!(74 "hrandfield" -2, Flags::READONLY, ONE LOOK, Hash "6.2.0" "O(M log N)",
+        "Picks fields at random.", "key [count [WITHVALUES]]", &[VARIES], Read(hrandfield)),
+    row!(75 "hscan" -3, Flags::READONLY, ONE LOOK, Hash "2.8.0" "O(log N + M)",
+        "Lists fields incrementally.", "key cursor [MATCH pattern] [COUNT count]",
+        &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::Hash))),
+];
+
+fn hash<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {
+    view.collection(argument(arguments, 1), Kind::Hash)
+}
+
+fn set(write: &mut Write<'_>, arguments: &Arguments, name: &str) -> Reply {
+    if !arguments.len().is_multiple_of(2) {
+        return Err(wrong_arity(name));
+    }
+    let mut words = Words::new(arguments, 2);
+    write.edit(argument(arguments, 1), Kind::Hash, "hset", |hash| {
+        Ok(number(
+            core::iter::from_fn(|| words.pair())
+                .filter(|(field, value)| hash.set_field(field, value))
+                .count(),
+        ))
+    })
+}
+
+fn hsetnx(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (field, value) = (argument(arguments, 2), argument(arguments, 3));
+    write.edit(argument(arguments, 1), Kind::Hash, "hset", |hash| {
+        Ok(number(hash.field(field).is_none() && hash.set_field(field, value)))
+    })
+}
+
+fn hget(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(hash(view, arguments)?.field(argument(arguments, 2)).map_or(Value::Null, |value| view.bulk(value)))
+}
+
+fn hmget(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let hash = hash(view, arguments)?;
+    let values: Vec<_> = arguments.iter().skip(2).map(|field| hash.field(field)).collect();
+    view.check_room(values.iter().flatten().map(|value| value.len()))?;
+    Ok(array(values.into_iter().map(|value| value.map_or(Value::Null, |value| view.bulk(value)))))
+}
+
+fn hdel(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.edit(argument(arguments, 1), Kind::Hash, "hdel", |hash| {
+        Ok(number(arguments.iter().skip(2).filter(|field| hash.remove_field(field)).count()))
+    })
+}
+
+fn hlen(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(number(hash(view, arguments)?.len()))
+}
+
+fn hstrlen(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(number(hash(view, arguments)?.field(argument(arguments, 2)).map_or(0, <[u8]>::len)))
+}
+
+fn hexists(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(number(hash(view, arguments)?.field(argument(arguments, 2)).is_some()))
+}
+
+fn hkeys(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(array(hash(view, arguments)?.fields().map(|(field, _)| view.bulk(field))))
+}
+
+fn hvals(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(array(hash(view, arguments)?.fields().map(|(_, value)| view.bulk(value))))
+}
+
+fn hgetall(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let hash = hash(view, arguments)?;
+    view.check_range(&hash, 0..hash.len())?;
+    Ok(Value::Map(hash.fields().map(|(field, value)| (view.bulk(field), view.bulk(value))).collect()))
+}
+
+fn hincrby(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (field, increment) = (argument(arguments, 2), integer_at(arguments, 3)?);
+    write.edit(argument(arguments, 1), Kind::Hash, "hincrby", |hash| {
+        let old = hash.field(field).map_or(Some(0), integer).ok_or(error("hash value is not an integer"))?;
+        let sum = old.checked_add(increment).ok_or(OVERFLOW)?;
+        hash.set_field(field, itoa::Buffer::new().format(sum).as_bytes());
+        Ok(Value::Integer(sum))
+    })
+}
+
+fn hincrbyfloat(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (field, increment) =
+        (argument(arguments, 2), Extended::parse(argument(arguments, 3)).ok_or(NOT_A_FLOAT)?);
+    require(increment.add(Extended::ZERO).is_some(), "value is NaN or Infinity")?;
+    write.edit(argument(arguments, 1), Kind::Hash, "hincrbyfloat", |hash| {
+        let old = hash.field(field).map_or(Some(Extended::ZERO), Extended::parse);
+        let sum = old.ok_or(error("hash value is not a float"))?.add(increment).ok_or(NOT_FINITE)?.to_text();
+        hash.set_field(field, sum.as_bytes());
+        Ok(Value::bulk(sum))
+    })
+}
+
+fn hrandfield(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let (count, with_values) = random::parse_count(arguments, "withvalues")?;
+    random_fields(view, &hash(view, arguments)?, count, with_values)
+}
+
+pub(super) fn random_fields(
+    view: &View<'_>,
+    map: &Collection<'_>,
+    count: Option<i64>,
+    with_values: bool,
+) -> Reply {
+    let mut picked =
+        random::ranks(view, map, count.unwrap_or(1))?.into_iter().filter_map(|rank| map.field_at(rank));
+    Ok(match count {
+        None => picked.next().map_or(Value::Null, |(field, _)| view.bulk(field)),
+        Some(_) if with_values => {
+            pairs(view.resp3, picked.map(|(field, value)| [view.bulk(field), view.bulk(value)]))
+        }
+        Some(_) => array(picked.map(|(field, _)| view.bulk(field))),
+    })
+}

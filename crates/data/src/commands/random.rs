@@ -1,0 +1,45 @@
+//! Random selection by rank, for `SPOP`, `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::partition::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
+
+/// Parses `[count [keyword]]` after the key. Returns the count and whether the keyword was given.
+pub(super) fn parse_count(arguments: &Arguments, keyword: &str) -> Result<(Option<i64>, bool), ErrorReply> {
+    let mut words = Words::new(arguments, 2);
+    let (count, paired) = (words.next().map(symmetric).transpose()?, words.flag(keyword));
+    words.finish()?;
+    require(!paired || count.is_some_and(|count| count.abs() <= i64::MAX / 2), "value is out of range")?;
+    Ok((count, paired))
+}
+
+/// Up to `count` different ranks below `len`, ascending (Floyd's sampling algorithm).
+pub(super) fn distinct(view: &View<'_>, len: usize, count: usize) -> Vec<usize> {
+    if count >= len {
+        return (0..len).collect();
+    }
+    let mut chosen = BTreeSet::new();
+    for last in len - count..len {
+        if !chosen.insert(view.draw(last + 1)) {
+            chosen.insert(last);
+        }
+    }
+    chosen.into_iter().collect()
+}
+
+/// Ranks for a client's count: different ones if it is positive, independent ones if it is negative.
+pub(super) fn ranks(
+    view: &View<'_>,
+    collection: &Collection<'_>,
+    count: i64,
+) -> Result<Vec<usize>, ErrorReply> {
+    let (len, wanted) = (collection.len(), count.unsigned_abs());
+    if count >= 0 || len == 0 {
+        return Ok(distinct(view, len, wanted as usize));
+    }
+    if !view.has_room(wanted.saturating_mul(2 * ELEMENT_BYTES + (collection.memory_bytes() / len) as u64)) {
+        return Err(REPLY_TOO_LARGE);
+    }
+    Ok((0..wanted).map(|_| view.draw(len)).collect())
+}

@@ -1,0 +1,188 @@
+//! Set commands.
+
+use super::*;
+use Operation::{Difference, Intersection, Union};
+
+#[rustfmt::skip]
+pub(crate) const ROWS: &[Spec] = &[
+    row!(110 "sadd" -3, GROW_FAST, ONE INSERT, Set "1.0.0" "O(log N) per member",
+        "Adds members and counts the new ones.", "key member [member ...]", &[], Mutate(sadd)),
+    row!(111 "srem" -3, WRITE_FAST, ONE DELETE, Set "1.0.0" "O(log N) per member",
+        "Deletes members.", "key member [member ...]", &[], Mutate(srem)),
+    row!(112 "scard" 2, READ_FAST, ONE META, Set "1.0.0" "O(1)",
+        "Counts the members.", "key", &[], Read(scard)),
+    row!(113 "sismember" 3, READ_FAST, ONE META, Set "1.0.0" "O(log N)",
+        "Tests for a member.", "key member", &[], Read(sismember)),
+    row!(114 "smismember" -3, READ_FAST, ONE LOOK, Set "6.2.0" "O(log N) per member",
+        "Tests for several members.", "key member [member ...]", &[], Read(smismember)),
+    row!(115 "smembers" 2, Flags::READONLY, ONE LOOK, Set "1.0.0" "O(N)",
+        "Lists the members.", "key", &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Union))),
+    row!(116 "smove" 4, WRITE_FAST, TWO TAKE, Set "1.0.0" "O(log N)",
+        "Moves a member to another set.", "source destination member", &[], Mutate(smove)).other_keys(INSERT),
+    row!(117 "spop" -2, WRITE_FAST, ONE TAKE, Set "1.0.0" "O(M log N)",
+        "Takes members at random.", "key [count]", &[VARIES], Mutate(spop)),
+    row!(118 "srandmember" -2, Flags::READONLY, ONE LOOK, Set "1.0.0" "O(M log N)",
+        "Picks members at random.", "key [count]", &[VARIES], Read(srandmember)),
+    row!(119 "sscan" -3, Flags::READONLY, ONE LOOK, Set "2.8.0" "O(log N + M)",
+        "Lists members incrementally.", "key cursor [MATCH pattern] [COUNT count]",
+        &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::Set))),
+    row!(120 "sinter" -2, Flags::READONLY, REST LOOK, Set "1.0.0" "O(N log N)",
+        "Lists the members that all sets have.", "key [key ...]",
+        &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Intersection))),
+    row!(121 "sunion" -2, Flags::READONLY, REST LOOK, Set "1.0.0" "O(N log N)",
+        "Lists the members that any set has.", "key [key ...]",
+        &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Union))),
+    row!(122 "sdiff" -2, Flags::READONLY, REST LOOK, Set "1.0.0" "O(N log N)",
+        "Lists the members that only the first set has.", "key [key ...]",
+        &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Difference))),
+    row!(123 "sinterstore" -3, GROW, REST CHANGE, Set "1.0.0" "O(N log N)",
+        "Stores the result of SINTER.", "destination key [key ...]",
+        &[], Mutate(|write, arguments| store(write, arguments, Intersection, "sinterstore"))).other_keys(LOOK),
+    row!(124 "sunionstore" -3, GROW, REST REPLACE, Set "1.0.0" "O(N log N)",
+        "Stores the result of SUNION.", "destination key [key ...]",
+        &[], Mutate(|write, arguments| store(write, arguments, Union, "sunionstore"))).other_keys(LOOK),
+    row!(125 "sdiffstore" -3, GROW, REST REPLACE, Set "1.0.0" "O(N log N)",
+        "Stores the result of SDIFF.", "destination key [key ...]",
+        &[], Mutate(|write, arguments| store(write, arguments, Difference, "sdiffstore"))).other_keys(LOOK),
+    row!(126 "sintercard" -3, Flags::READONLY, COUNT_1 LOOK, Set "7.0.0" "O(N log N)",
+        "Counts the members that all sets have.", "numkeys key [key ...] [LIMIT limit]",
+        &[], Read(sintercard)),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Operation {
+    Union,
+    Intersection,
+    Difference,
+}
+
+fn set<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {
+    view.collection(argument(arguments, 1), Kind::Set)
+}
+
+fn sadd(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.edit(argument(arguments, 1), Kind::Set, "sadd", |set| {
+        Ok(number(arguments.iter().skip(2).filter(|member| set.set_field(member, &[])).count()))
+    })
+}
+
+fn srem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.edit(argument(arguments, 1), Kind::Set, "srem", |set| {
+        Ok(number(arguments.iter().skip(2).filter(|member| set.remove_field(member)).count()))
+    })
+}
+
+fn scard(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(number(set(view, arguments)?.len()))
+}
+
+fn sismember(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(number(set(view, arguments)?.field(argument(arguments, 2)).is_some()))
+}
+
+fn smismember(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let set = set(view, arguments)?;
+    Ok(array(arguments.iter().skip(2).map(|member| number(set.field(member).is_some()))))
+}
+
+fn smove(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let [source, destination, member] = [1, 2, 3].map(|index| argument(arguments, index));
+    if write.exists(source) {
+        write.view().collection(destination, Kind::Set)?;
+    }
+    let found = set(&write.view(), arguments)?.field(member).is_some();
+    if found && source != destination {
+        write.edit(source, Kind::Set, "srem", |set| Ok(set.remove_field(member)))?;
+        write.edit(destination, Kind::Set, "sadd", |set| Ok(set.set_field(member, &[])))?;
+    }
+    Ok(number(found))
+}
+
+fn spop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    Words::new(arguments, 3).finish()?;
+    let (count, view) = (arguments.get(2).map(non_negative).transpose()?, write.view());
+    let source = set(&view, arguments)?;
+    let ranks = random::distinct(&view, source.len(), count.unwrap_or(1));
+    let members: Vec<&[u8]> = ranks.iter().filter_map(|rank| Some(source.field_at(*rank)?.0)).collect();
+    view.check_room(members.iter().map(|member| member.len()))?;
+    let mut taken: Vec<Value> = members.into_iter().map(|member| view.bulk(member)).collect();
+    drop(source);
+    write.edit(argument(arguments, 1), Kind::Set, "spop", |set| {
+        for run in ranks.chunk_by(|a, b| a + 1 == *b).rev() {
+            set.remove(run[0]..run[0] + run.len());
+        }
+        Ok(if count.is_some() { Value::Set(taken) } else { taken.pop().unwrap_or(Value::Null) })
+    })
+}
+
+fn srandmember(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Words::new(arguments, 3).finish()?;
+    let count = arguments.get(2).map(symmetric).transpose()?;
+    hash::random_fields(view, &set(view, arguments)?, count, false)
+}
+
+fn sets<'a, 'k>(
+    view: &View<'a>,
+    keys: impl Iterator<Item = &'k [u8]>,
+) -> Result<Vec<Collection<'a>>, ErrorReply> {
+    keys.map(|key| view.collection(key, Kind::Set)).collect()
+}
+
+fn common<'s>(sets: &'s mut [Collection<'_>]) -> impl Iterator<Item = &'s [u8]> {
+    sets.sort_by_key(Collection::len);
+    sets[0]
+        .fields()
+        .map(|(member, _)| member)
+        .filter(|member| sets[1..].iter().all(|set| set.field(member).is_some()))
+}
+
+fn compute(
+    view: &View<'_>,
+    keys: Words<'_>,
+    operation: Operation,
+) -> Result<Collection<'static>, ErrorReply> {
+    let mut sets = sets(view, keys)?;
+    if operation == Intersection && sets.len() > 1 {
+        let mut result = Collection::new(Kind::Set);
+        common(&mut sets).for_each(|member| _ = result.set_field(member, &[]));
+        return Ok(result);
+    }
+    let mut result = sets.remove(0).into_owned();
+    for other in &sets {
+        if operation == Union {
+            other.fields().for_each(|(member, _)| _ = result.set_field(member, &[]));
+            continue;
+        }
+        for member in common(&mut [result.clone(), other.clone()]) {
+            result.remove_field(member);
+        }
+    }
+    Ok(result)
+}
+
+fn combine(view: &View<'_>, arguments: &Arguments, operation: Operation) -> Reply {
+    let result = compute(view, Words::new(arguments, 1), operation)?;
+    view.check_range(&result, 0..result.len())?;
+    Ok(Value::Set(result.fields().map(|(member, _)| view.bulk(member)).collect()))
+}
+
+fn store(write: &mut Write<'_>, arguments: &Arguments, operation: Operation, event: &'static str) -> Reply {
+    let result = compute(&write.view(), Words::new(arguments, 2), operation)?;
+    Ok(write.store_result(argument(arguments, 1), event, result))
+}
+
+fn sintercard(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let count = at_least(argument(arguments, 1), 1, "numkeys should be greater than 0")?;
+    require(count <= arguments.len() - 2, "Number of keys can't be greater than number of args")?;
+    let limit = parse_limit(Words::new(arguments, 2 + count))?;
+    Ok(number(common(&mut sets(view, arguments.iter().skip(2).take(count))?).take(limit).count()))
+}
+
+/// The `LIMIT` of `SINTERCARD` and `ZINTERCARD`.
+pub(super) fn parse_limit(mut words: Words<'_>) -> Result<usize, ErrorReply> {
+    let mut limit = 0;
+    while let Some(text) = words.option("limit") {
+        limit = at_least(text, 0, "LIMIT can't be negative")?;
+    }
+    words.finish().map(|()| zero_is_all(limit))
+}

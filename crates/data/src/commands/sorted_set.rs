@@ -1,0 +1,297 @@
+//! Sorted set commands.
+
+mod combine;
+mod range;
+
+use super::pop::MultiPop;
+use super::set::Operation::{Difference, Intersection, Union};
+use super::*;
+use crate::float;
+use crate::types::sorted_set::Scored;
+use range::By;
+
+const ASCENDING: bool = false;
+const DESCENDING: bool = true;
+
+#[rustfmt::skip]
+pub(crate) const ROWS: &[Spec] = &[
+    row!(130 "zadd" -4, GROW_FAST, ONE CHANGE, SortedSet "1.2.0" "O(log N) per member",
+        "Adds members or changes their scores.",
+        "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
+        &[], Mutate(|write, arguments| add(write, arguments, false))),
+    row!(131 "zincrby" 4, GROW_FAST, ONE STEP, SortedSet "1.2.0" "O(log N)",
+        "Adds to a member's score.", "key increment member",
+        &[], Mutate(|write, arguments| add(write, arguments, true))),
+    row!(132 "zrem" -3, WRITE_FAST, ONE DELETE, SortedSet "1.2.0" "O(log N) per member",
+        "Deletes members.", "key member [member ...]", &[], Mutate(zrem)),
+    row!(133 "zcard" 2, READ_FAST, ONE META, SortedSet "1.2.0" "O(1)",
+        "Counts the members.", "key", &[], Read(zcard)),
+    row!(134 "zscore" 3, READ_FAST, ONE LOOK, SortedSet "1.2.0" "O(log N)",
+        "Returns a member's score.", "key member", &[], Read(zscore)),
+    row!(135 "zmscore" -3, READ_FAST, ONE LOOK, SortedSet "6.2.0" "O(log N) per member",
+        "Returns the scores of several members.", "key member [member ...]", &[], Read(zmscore)),
+    row!(136 "zrank" 3, READ_FAST, ONE LOOK, SortedSet "2.0.0" "O(log N)",
+        "Returns a member's rank from the lowest score.", "key member",
+        &[], Read(|view, arguments| rank(view, arguments, ASCENDING))),
+    row!(137 "zrevrank" 3, READ_FAST, ONE LOOK, SortedSet "2.0.0" "O(log N)",
+        "Returns a member's rank from the highest score.", "key member",
+        &[], Read(|view, arguments| rank(view, arguments, DESCENDING))),
+    row!(138 "zcount" 4, READ_FAST, ONE LOOK, SortedSet "2.0.0" "O(log N)",
+        "Counts the members between two scores.", "key min max",
+        &[], Read(|view, arguments| range::count(view, arguments, By::Score))),
+    row!(139 "zlexcount" 4, READ_FAST, ONE LOOK, SortedSet "2.8.9" "O(log^2 N)",
+        "Counts the members between two strings.", "key min max",
+        &[], Read(|view, arguments| range::count(view, arguments, By::Member))),
+    row!(140 "zrange" -4, Flags::READONLY, ONE LOOK, SortedSet "1.2.0" "O(log N + M)",
+        "Lists members by rank, score or name.",
+        "key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+        &[], Read(|view, arguments| range::list(view, arguments, None))),
+    row!(141 "zrevrange" -4, Flags::READONLY, ONE LOOK, SortedSet "1.2.0" "O(log N + M)",
+        "ZRANGE with REV.", "key start stop [WITHSCORES]",
+        &[], Read(|view, arguments| range::list(view, arguments, Some((By::Rank, DESCENDING))))),
+    row!(142 "zrangebyscore" -4, Flags::READONLY, ONE LOOK, SortedSet "1.0.5" "O(log N + M)",
+        "ZRANGE with BYSCORE.", "key min max [WITHSCORES] [LIMIT offset count]",
+        &[], Read(|view, arguments| range::list(view, arguments, Some((By::Score, ASCENDING))))),
+    row!(143 "zrevrangebyscore" -4, Flags::READONLY, ONE LOOK, SortedSet "2.2.0" "O(log N + M)",
+        "ZRANGE with BYSCORE and REV.", "key max min [WITHSCORES] [LIMIT offset count]",
+        &[], Read(|view, arguments| range::list(view, arguments, Some((By::Score, DESCENDING))))),
+    row!(144 "zrangebylex" -4, Flags::READONLY, ONE LOOK, SortedSet "2.8.9" "O(log^2 N + M)",
+        "ZRANGE with BYLEX.", "key min max [LIMIT offset count]",
+        &[], Read(|view, arguments| range::list(view, arguments, Some((By::Member, ASCENDING))))),
+    row!(145 "zrevrangebylex" -4, Flags::READONLY, ONE LOOK, SortedSet "2.8.9" "O(log^2 N + M)",
+        "ZRANGE with BYLEX and REV.", "key max min [LIMIT offset count]",
+        &[], Read(|view, arguments| range::list(view, arguments, Some((By::Member, DESCENDING))))),
+    row!(146 "zrangestore" -5, GROW, TWO REPLACE, SortedSet "6.2.0" "O(M log N)",
+        "Stores the result of ZRANGE.", "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
+        &[], Mutate(range::store)).other_keys(LOOK),
+    row!(147 "zremrangebyrank" 4, Flags::WRITE, ONE DELETE, SortedSet "2.0.0" "O(M log N)",
+        "Deletes the members between two ranks.", "key start stop",
+        &[], Mutate(|write, arguments| range::remove(write, arguments, By::Rank, "zremrangebyrank"))),
+    row!(148 "zremrangebyscore" 4, Flags::WRITE, ONE DELETE, SortedSet "1.2.0" "O(M log N)",
+        "Deletes the members between two scores.", "key min max",
+        &[], Mutate(|write, arguments| range::remove(write, arguments, By::Score, "zremrangebyscore"))),
+    row!(149 "zremrangebylex" 4, Flags::WRITE, ONE DELETE, SortedSet "2.8.9" "O(M log N)",
+        "Deletes the members between two strings.", "key min max",
+        &[], Mutate(|write, arguments| range::remove(write, arguments, By::Member, "zremrangebylex"))),
+    row!(150 "zpopmin" -2, WRITE_FAST, ONE TAKE, SortedSet "5.0.0" "O(M log N)",
+        "Takes the lowest members.", "key [count]",
+        &[], Mutate(|write, arguments| pop(write, arguments, ASCENDING))),
+    row!(151 "zpopmax" -2, WRITE_FAST, ONE TAKE, SortedSet "5.0.0" "O(M log N)",
+        "Takes the highest members.", "key [count]",
+        &[], Mutate(|write, arguments| pop(write, arguments, DESCENDING))),
+    row!(152 "zmpop" -4, Flags::WRITE, COUNT_1 TAKE, SortedSet "7.0.0" "O(M log N)",
+        "Takes members from the first sorted set that exists.",
+        "numkeys key [key ...] <MIN | MAX> [COUNT count]",
+        &[], Mutate(|write, arguments| multi_pop(write, arguments, 1))),
+    row!(153 "bzpopmin" -3, WRITE_FAST.and(Flags::NOSCRIPT).and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, SortedSet "5.0.0" "O(log N)",
+        "Takes the lowest member of the first sorted set that exists, or waits.", "key [key ...] timeout",
+        &[], Mutate(|write, arguments| blocking_pop(write, arguments, ASCENDING))),
+    row!(154 "bzpopmax" -3, WRITE_FAST.and(Flags::NOSCRIPT).and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, SortedSet "5.0.0" "O(log N)",
+        "Takes the highest member of the first sorted set that exists, or waits.", "key [key ...] timeout",
+        &[], Mutate(|write, arguments| blocking_pop(write, arguments, DESCENDING))),
+    row!(155 "bzmpop" -5, Flags::WRITE.and(Flags::BLOCKING), COUNT_2 TAKE, SortedSet "7.0.0" "O(M log N)",
+        "ZMPOP that waits for a member.", "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
+        &[], Mutate(|write, arguments| multi_pop(write, arguments, 2))),
+    row!(156 "zrandmember" -2, Flags::READONLY, ONE LOOK, SortedSet "6.2.0" "O(M log N)",
+        "Picks members at random.", "key [count [WITHSCORES]]", &[VARIES], Read(zrandmember)),
+    row!(157 "zscan" -3, Flags::READONLY, ONE LOOK, SortedSet "2.8.0" "O(log N + M)",
+        "Lists members incrementally.", "key cursor [MATCH pattern] [COUNT count]",
+        &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::SortedSet))),
+    row!(158 "zunion" -3, Flags::READONLY, COUNT_1 LOOK, SortedSet "6.2.0" "O(N log N)",
+        "Lists the members that any input has.",
+        "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
+        &[], Read(|view, arguments| combine::list(view, arguments, Union, "zunion"))),
+    row!(159 "zinter" -3, Flags::READONLY, COUNT_1 LOOK, SortedSet "6.2.0" "O(N log N)",
+        "Lists the members that all inputs have.",
+        "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
+        &[], Read(|view, arguments| combine::list(view, arguments, Intersection, "zinter"))),
+    row!(160 "zdiff" -3, Flags::READONLY, COUNT_1 LOOK, SortedSet "6.2.0" "O(N log N)",
+        "Lists the members that only the first input has.", "numkeys key [key ...] [WITHSCORES]",
+        &[], Read(|view, arguments| combine::list(view, arguments, Difference, "zdiff"))),
+    row!(161 "zunionstore" -4, GROW, ONE_AND_COUNTED REPLACE, SortedSet "2.0.0" "O(N log N)",
+        "Stores the result of ZUNION.",
+        "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
+        &[], Mutate(|write, arguments| combine::store(write, arguments, Union, "zunionstore"))).other_keys(LOOK),
+    row!(162 "zinterstore" -4, GROW, ONE_AND_COUNTED REPLACE, SortedSet "2.0.0" "O(N log N)",
+        "Stores the result of ZINTER.",
+        "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
+        &[], Mutate(|write, arguments| combine::store(write, arguments, Intersection, "zinterstore"))).other_keys(LOOK),
+    row!(163 "zdiffstore" -4, GROW, ONE_AND_COUNTED REPLACE, SortedSet "6.2.0" "O(N log N)",
+        "Stores the result of ZDIFF.", "destination numkeys key [key ...]",
+        &[], Mutate(|write, arguments| combine::store(write, arguments, Difference, "zdiffstore"))).other_keys(LOOK),
+    row!(164 "zintercard" -3, Flags::READONLY, COUNT_1 LOOK, SortedSet "7.0.0" "O(N log N)",
+        "Counts the members that all inputs have.", "numkeys key [key ...] [LIMIT limit]",
+        &[], Read(combine::count)),
+];
+
+pub(super) fn sorted_set<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {
+    view.collection(argument(arguments, 1), Kind::SortedSet)
+}
+
+/// A sorted set of distinct members.
+pub(super) fn collect<'a>(members: impl IntoIterator<Item = Scored<'a>>) -> Collection<'static> {
+    let mut set = Collection::new(Kind::SortedSet);
+    members.into_iter().for_each(|(member, score)| set.set_score(member, None, score));
+    set
+}
+
+fn members_reply<'a>(view: &View<'_>, members: impl Iterator<Item = Scored<'a>>, with_scores: bool) -> Value {
+    match with_scores {
+        true => {
+            pairs(view.resp3, members.map(|(member, score)| [view.bulk(member), double(view.resp3, score)]))
+        }
+        false => array(members.map(|(member, _)| view.bulk(member))),
+    }
+}
+
+/// The flags of `ZADD`, by their names.
+#[derive(Default)]
+pub(super) struct AddOptions {
+    pub(super) nx: bool,
+    pub(super) xx: bool,
+    pub(super) gt: bool,
+    pub(super) lt: bool,
+    pub(super) ch: bool,
+    pub(super) incr: bool,
+}
+
+fn add(write: &mut Write<'_>, arguments: &Arguments, increment: bool) -> Reply {
+    let mut words = Words::new(arguments, 2);
+    let [nx, xx, gt, lt, ch, incr] = words.flags(["nx", "xx", "gt", "lt", "ch", "incr"]);
+    if words.is_empty() || !words.left().is_multiple_of(2) {
+        return Err(SYNTAX);
+    }
+    require(!(nx && xx), "XX and NX options at the same time are not compatible")?;
+    require(
+        u8::from(gt) + u8::from(lt) + u8::from(nx) <= 1,
+        "GT, LT, and/or NX options at the same time are not compatible",
+    )?;
+    require(!incr || words.left() == 2, "INCR option supports a single increment-element pair")?;
+    let mut members = smallvec::SmallVec::<[Scored<'_>; 4]>::new();
+    while let Some((score, member)) = words.pair() {
+        members.push((member, float::parse(score).ok_or(NOT_A_FLOAT)?));
+    }
+    add_members(
+        write,
+        argument(arguments, 1),
+        &members,
+        AddOptions { nx, xx, gt, lt, ch, incr: incr || increment },
+    )
+}
+
+pub(super) fn add_members(
+    write: &mut Write<'_>,
+    key: &[u8],
+    members: &[Scored<'_>],
+    options: AddOptions,
+) -> Reply {
+    let (AddOptions { nx, xx, gt, lt, ch, incr }, resp3) = (options, write.resp3);
+    write.edit(key, Kind::SortedSet, if incr { "zincr" } else { "zadd" }, |set| {
+        let (mut count, mut last) = (0usize, None);
+        for &(member, given) in members {
+            let old = set.score(member);
+            if (nx && old.is_some()) || (xx && old.is_none()) {
+                continue;
+            }
+            let score = old.filter(|_| incr).map_or(given, |old| old + given);
+            require(!score.is_nan(), "resulting score is not a number (NaN)")?;
+            if old.is_some_and(|old| (gt && score <= old) || (lt && score >= old)) {
+                continue;
+            }
+            if old != Some(score) {
+                set.set_score(member, old, score);
+                count += usize::from(ch || old.is_none());
+            }
+            last = Some(score);
+        }
+        Ok(if incr { score_reply(resp3, last) } else { number(count) })
+    })
+}
+
+fn score_reply(resp3: bool, score: Option<f64>) -> Value {
+    score.map_or(Value::Null, |score| double(resp3, score))
+}
+
+fn zrem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.edit(argument(arguments, 1), Kind::SortedSet, "zrem", |set| {
+        Ok(number(arguments.iter().skip(2).filter(|member| set.remove_member(member)).count()))
+    })
+}
+
+fn zcard(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(number(sorted_set(view, arguments)?.len()))
+}
+
+fn zscore(view: &View<'_>, arguments: &Arguments) -> Reply {
+    Ok(score_reply(view.resp3, sorted_set(view, arguments)?.score(argument(arguments, 2))))
+}
+
+fn zmscore(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let set = sorted_set(view, arguments)?;
+    Ok(array(arguments.iter().skip(2).map(|member| score_reply(view.resp3, set.score(member)))))
+}
+
+fn rank(view: &View<'_>, arguments: &Arguments, descending: bool) -> Reply {
+    let (set, member) = (sorted_set(view, arguments)?, argument(arguments, 2));
+    let rank = set.score(member).map(|score| set.member_rank(member, score));
+    Ok(rank.map_or(Value::Null, |rank| {
+        number(if descending { set.len().saturating_sub(rank + 1) } else { rank })
+    }))
+}
+
+fn take(
+    write: &mut Write<'_>,
+    key: &[u8],
+    highest: bool,
+    count: usize,
+) -> Result<std::vec::IntoIter<[Value; 2]>, ErrorReply> {
+    let resp3 = write.resp3;
+    write.check_pop(key, Kind::SortedSet, count, highest)?;
+    write.edit(key, Kind::SortedSet, if highest { "zpopmax" } else { "zpopmin" }, |set| {
+        let ranks = set.end(count, highest);
+        let taken: Vec<_> = set
+            .scored(ranks.clone(), highest)
+            .map(|(member, score)| [copied(member), double(resp3, score)])
+            .collect();
+        set.remove_members(ranks);
+        Ok(taken.into_iter())
+    })
+}
+
+fn pop(write: &mut Write<'_>, arguments: &Arguments, highest: bool) -> Reply {
+    Words::new(arguments, 3).finish()?;
+    let count = arguments.get(2).map(non_negative).transpose()?;
+    Ok(pairs(
+        write.resp3 && count.is_some(),
+        take(write, argument(arguments, 1), highest, count.unwrap_or(1))?,
+    ))
+}
+
+fn blocking_pop(write: &mut Write<'_>, arguments: &Arguments, highest: bool) -> Reply {
+    let Some(key) =
+        MultiPop::single(arguments, highest)?.source(&write.view(), arguments, Kind::SortedSet)?
+    else {
+        return Ok(Value::NullArray);
+    };
+    Ok(array([copied(key)].into_iter().chain(take(write, key, highest, 1)?.flatten())))
+}
+
+fn multi_pop(write: &mut Write<'_>, arguments: &Arguments, numkeys_at: usize) -> Reply {
+    let pop = MultiPop::counted(arguments, numkeys_at, ["min", "max"])?;
+    let Some(key) = pop.source(&write.view(), arguments, Kind::SortedSet)? else {
+        return Ok(Value::NullArray);
+    };
+    Ok(array([copied(key), pairs(true, take(write, key, pop.from_tail, pop.count)?)]))
+}
+
+fn zrandmember(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let (count, with_scores) = random::parse_count(arguments, "withscores")?;
+    let set = sorted_set(view, arguments)?;
+    let mut picked = random::ranks(view, &set, count.unwrap_or(1))?
+        .into_iter()
+        .flat_map(|rank| set.scored(rank..rank + 1, false));
+    Ok(match count {
+        None => picked.next().map_or(Value::Null, |(member, _)| view.bulk(member)),
+        Some(_) => members_reply(view, picked, with_scores),
+    })
+}

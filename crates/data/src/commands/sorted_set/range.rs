@@ -1,0 +1,155 @@
+//! Commands on a range of a sorted set. Every kind of bound is first turned into ranks.
+
+use core::ops::Range;
+
+use super::*;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum By {
+    Rank,
+    Score,
+    Member,
+}
+
+/// A place between two members. The flag puts it after those that equal the value.
+enum Cut<'a> {
+    Start,
+    End,
+    Score(f64, bool),
+    Member(&'a [u8], bool),
+}
+
+impl<'a> Cut<'a> {
+    fn parse(by: By, text: &'a [u8], is_max: bool) -> Result<Cut<'a>, ErrorReply> {
+        let after = text.starts_with(b"(") != is_max;
+        match (by, text) {
+            (By::Score, [b'(', score @ ..] | score) => float::parse_lenient(score)
+                .map(|score| Cut::Score(score, after))
+                .ok_or(error("min or max is not a float")),
+            (_, b"-") => Ok(Cut::Start),
+            (_, b"+") => Ok(Cut::End),
+            (_, [b'(' | b'[', member @ ..]) => Ok(Cut::Member(member, after)),
+            _ => Err(BAD_LEX_RANGE),
+        }
+    }
+
+    fn rank(&self, set: &Collection<'_>) -> usize {
+        match *self {
+            Cut::Start => 0,
+            Cut::End => set.len(),
+            Cut::Score(score, after) => set.count_below_score(score, after),
+            Cut::Member(member, after) => set.count_below_member(member, after),
+        }
+    }
+}
+
+enum Bounds<'a> {
+    Ranks(i64, i64),
+    Cuts(Cut<'a>, Cut<'a>),
+}
+
+impl<'a> Bounds<'a> {
+    fn parse(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Bounds<'a>, ErrorReply> {
+        Ok(match by {
+            By::Rank => Bounds::Ranks(integer_or_error(min)?, integer_or_error(max)?),
+            _ => Bounds::Cuts(Cut::parse(by, min, false)?, Cut::parse(by, max, true)?),
+        })
+    }
+
+    fn ranks(&self, set: &Collection<'_>) -> Range<usize> {
+        match self {
+            Bounds::Ranks(start, stop) => rank_range(*start, *stop, set.len()),
+            Bounds::Cuts(min, max) => {
+                let start = min.rank(set);
+                start..max.rank(set).max(start)
+            }
+        }
+    }
+}
+
+struct Query<'a> {
+    bounds: Bounds<'a>,
+    descending: bool,
+    with_scores: bool,
+    offset: i64,
+    count: i64,
+}
+
+impl<'a> Query<'a> {
+    /// `fixed` is what an older command's name implies; it then refuses `BYSCORE`, `BYLEX` and `REV`.
+    fn parse(mut words: Words<'a>, fixed: Option<(By, bool)>, stores: bool) -> Result<Query<'a>, ErrorReply> {
+        let (first, second) = (words.value()?, words.value()?);
+        let ((mut by, mut descending), mut with_scores, mut offset, mut count) =
+            (fixed.unzip(), false, 0, -1);
+        while !words.is_empty() {
+            if !stores && words.flag("withscores") {
+                with_scores = true;
+            } else if words.keyword("limit", 2) {
+                (offset, count) = (words.integer()?, words.integer()?);
+            } else if descending.is_none() && words.flag("rev") {
+                descending = Some(true);
+            } else if by.is_none() {
+                by = Some(if either(words.value()?, ["byscore", "bylex"])? { By::Member } else { By::Score });
+            } else {
+                return Err(SYNTAX);
+            }
+        }
+        let (by, descending) = (by.unwrap_or(By::Rank), descending.unwrap_or(false));
+        require(
+            count == -1 || by != By::Rank,
+            "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+        )?;
+        require(
+            !with_scores || by != By::Member,
+            "syntax error, WITHSCORES not supported in combination with BYLEX",
+        )?;
+        let (min, max) = if descending && by != By::Rank { (second, first) } else { (first, second) };
+        Ok(Query { bounds: Bounds::parse(by, min, max)?, descending, with_scores, offset, count })
+    }
+
+    fn ranks(&self, set: &Collection<'_>) -> Range<usize> {
+        let ranks = self.bounds.ranks(set);
+        let (within, skip, take) = match self.bounds {
+            Bounds::Ranks(..) => (0..set.len(), ranks.start, ranks.len()),
+            Bounds::Cuts(..) => {
+                // A negative offset selects nothing, a negative count everything.
+                let [offset, count] =
+                    [self.offset, self.count].map(|given| usize::try_from(given).unwrap_or(usize::MAX));
+                let skip = offset.min(ranks.len());
+                (ranks.clone(), skip, count.min(ranks.len() - skip))
+            }
+        };
+        let start = if self.descending { within.end - skip - take } else { within.start + skip };
+        start..start + take
+    }
+}
+
+pub(super) fn list(view: &View<'_>, arguments: &Arguments, fixed: Option<(By, bool)>) -> Reply {
+    let (query, set) = (Query::parse(Words::new(arguments, 2), fixed, false)?, sorted_set(view, arguments)?);
+    let ranks = query.ranks(&set);
+    view.check_range(&set, ranks.clone())?;
+    Ok(members_reply(view, set.scored(ranks, query.descending), query.with_scores))
+}
+
+pub(super) fn store(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let query = Query::parse(Words::new(arguments, 3), None, true)?;
+    let result = write
+        .view()
+        .collection(argument(arguments, 2), Kind::SortedSet)
+        .map(|set| collect(set.scored(query.ranks(&set), false)))?;
+    Ok(write.store_result(argument(arguments, 1), "zrangestore", result))
+}
+
+pub(super) fn count(view: &View<'_>, arguments: &Arguments, by: By) -> Reply {
+    let bounds = Bounds::parse(by, argument(arguments, 2), argument(arguments, 3))?;
+    Ok(number(bounds.ranks(&sorted_set(view, arguments)?).len()))
+}
+
+pub(super) fn remove(write: &mut Write<'_>, arguments: &Arguments, by: By, event: &'static str) -> Reply {
+    let bounds = Bounds::parse(by, argument(arguments, 2), argument(arguments, 3))?;
+    write.edit(argument(arguments, 1), Kind::SortedSet, event, |set| {
+        let ranks = bounds.ranks(set);
+        set.remove_members(ranks.clone());
+        Ok(number(ranks.len()))
+    })
+}

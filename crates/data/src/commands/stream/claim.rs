@@ -1,0 +1,152 @@
+//! `XCLAIM` and `XAUTOCLAIM`. Each first decides what to do, so that an oversize reply changes nothing.
+
+use std::collections::BTreeMap;
+
+use super::*;
+
+/// `XAUTOCLAIM` inspects at most this many pending entries for each one that it may claim.
+const INSPECTED_PER_CLAIM: usize = 10;
+
+#[derive(Default)]
+struct Claim {
+    min_idle_ms: u64,
+    delivered_ms: u64,
+    deliveries: Option<u64>,
+    force: bool,
+    just_id: bool,
+    last: Id,
+    /// The entries to claim, in reply order.
+    claimed: Vec<Id>,
+    /// Their delivery counts afterwards.
+    counts: BTreeMap<Id, u64>,
+    /// Pending entries that are no longer in the stream.
+    deleted: Vec<Id>,
+}
+
+fn claim_integer(text: &[u8], what: &str, command: &str) -> Result<i64, ErrorReply> {
+    integer(text).ok_or_else(|| ErrorReply::err(format!("Invalid {what} argument for {command}")))
+}
+
+impl Claim {
+    fn new(view: &View<'_>, arguments: &Arguments, command: &str) -> Result<Claim, ErrorReply> {
+        let min_idle_ms = claim_integer(argument(arguments, 4), "min-idle-time", command)?.max(0) as u64;
+        Ok(Claim { min_idle_ms, delivered_ms: view.now_ms, ..Claim::default() })
+    }
+
+    fn parse_options(&mut self, view: &View<'_>, mut words: Words<'_>) -> Result<(), ErrorReply> {
+        let value = |text, what| claim_integer(text, what, "XCLAIM").map(|number| u64::try_from(number).ok());
+        let not_after_now = |time: Option<u64>| time.map_or(view.now_ms, |time| time.min(view.now_ms));
+        while !words.is_empty() {
+            if words.flag("force") {
+                self.force = true;
+            } else if words.flag("justid") {
+                self.just_id = true;
+            } else if let Some(text) = words.option("idle") {
+                self.delivered_ms =
+                    not_after_now(value(text, "IDLE option")?.and_then(|idle| view.now_ms.checked_sub(idle)));
+            } else if let Some(text) = words.option("time") {
+                self.delivered_ms = not_after_now(
+                    value(text, "TIME option")?.and_then(|time| time.checked_add(view.store.clock_offset_ms)),
+                );
+            } else if let Some(text) = words.option("retrycount") {
+                self.deliveries = value(text, "RETRYCOUNT option")?;
+            } else if let Some(text) = words.option("lastid") {
+                self.last = strict_id(text)?;
+            } else {
+                return Err(ErrorReply::err(format!(
+                    "Unrecognized XCLAIM option '{}'",
+                    quoted(words.value()?)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn consider(&mut self, stream: &Collection<'_>, group: Group, id: Id, now_ms: u64) {
+        if stream.entry(id).is_none() {
+            return self.deleted.push(id);
+        }
+        let repeated = self.counts.get(&id).map(|count| (self.delivered_ms, *count));
+        let count = match repeated
+            .or_else(|| stream.pending(group, id).map(|old| (old.delivered_ms, old.deliveries)))
+        {
+            Some((delivered_ms, count)) if now_ms.saturating_sub(delivered_ms) >= self.min_idle_ms => count,
+            None if self.force => 1,
+            _ => return,
+        };
+        self.counts.insert(id, self.deliveries.unwrap_or(count.wrapping_add(u64::from(!self.just_id))));
+        self.claimed.push(id);
+    }
+
+    fn reply(&self, view: &View<'_>, stream: Collection<'_>) -> Reply {
+        if self.just_id {
+            return Ok(array(self.claimed.iter().copied().map(id_reply)));
+        }
+        let entries: Vec<_> = self.claimed.iter().filter_map(|id| Some((*id, stream.entry(*id)?))).collect();
+        view.check_room(reply_lengths(entries.iter().map(|(_, fields)| *fields)))?;
+        Ok(array(entries.into_iter().map(|entry| entry_reply(view, entry))))
+    }
+
+    fn execute(&self, write: &mut Write<'_>, arguments: &Arguments, group: Group) -> Result<(), ErrorReply> {
+        let key = argument(arguments, 1);
+        let consumer = if self.claimed.is_empty() {
+            0
+        } else {
+            see_consumer(write, key, group, argument(arguments, 3))?
+        };
+        write.edit(key, Kind::Stream, "", |stream| {
+            if self.last > group.last {
+                stream.set_group(argument(arguments, 2), Group { last: self.last, ..group });
+            }
+            for &id in &self.deleted {
+                stream.acknowledge(group, id);
+            }
+            for (&id, &deliveries) in &self.counts {
+                stream.set_pending(
+                    group,
+                    Pending { id, delivered_ms: self.delivered_ms, deliveries, consumer },
+                );
+            }
+            Ok(())
+        })
+    }
+}
+
+pub(super) fn xclaim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let view = write.view();
+    let (group, mut claim) = (named_group(&view, arguments)?, Claim::new(&view, arguments, "XCLAIM")?);
+    let ids: Vec<Id> = arguments.iter().skip(5).map_while(|text| strict_id(text).ok()).collect();
+    claim.parse_options(&view, Words::new(arguments, 5 + ids.len()))?;
+    let stream = view.collection(argument(arguments, 1), Kind::Stream)?;
+    ids.into_iter().for_each(|id| claim.consider(&stream, group, id, view.now_ms));
+    let reply = claim.reply(&view, stream)?;
+    claim.execute(write, arguments, group).map(|()| reply)
+}
+
+pub(super) fn xautoclaim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    const BAD_COUNT: &str = "COUNT must be > 0";
+    let view = write.view();
+    let (mut claim, first) = (Claim::new(&view, arguments, "XAUTOCLAIM")?, start_id(argument(arguments, 5))?);
+    let (mut words, mut count) = (Words::new(arguments, 6), 100);
+    while !words.is_empty() {
+        if words.flag("justid") {
+            claim.just_id = true;
+        } else {
+            count = at_least(words.option("count").ok_or(SYNTAX)?, 1, BAD_COUNT)?;
+            require(count <= isize::MAX as usize / 16, BAD_COUNT)?;
+        }
+    }
+    let (group, stream) =
+        (named_group(&view, arguments)?, view.collection(argument(arguments, 1), Kind::Stream)?);
+    let mut next = 0;
+    for (inspected, pending) in stream.pending_between(group, None, first, Id::MAX).enumerate() {
+        if inspected == count * INSPECTED_PER_CLAIM || claim.claimed.len() + claim.deleted.len() == count {
+            next = pending.id;
+            break;
+        }
+        claim.consider(&stream, group, pending.id, view.now_ms);
+    }
+    let claimed = claim.reply(&view, stream)?;
+    claim.execute(write, arguments, group)?;
+    Ok(array([id_reply(next), claimed, array(claim.deleted.into_iter().map(id_reply))]))
+}

@@ -1,0 +1,125 @@
+//! `XGROUP`, `XACK` and `XPENDING`.
+
+use super::*;
+
+const KEY_REQUIRED: &str = "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
+     the MKSTREAM option to create an empty stream automatically.";
+
+/// Returns whether `MKSTREAM` was given, and `ENTRIESREAD`.
+fn parse_options(arguments: &Arguments, creates: bool) -> Result<(bool, Option<u64>), ErrorReply> {
+    let (mut words, mut make_stream, mut read) = (Words::new(arguments, 5), false, -1);
+    while !words.is_empty() {
+        if creates && words.flag("mkstream") {
+            make_stream = true;
+        } else if words.keyword("entriesread", 1) {
+            read = words.integer()?;
+            require(read >= -1, "value for ENTRIESREAD must be positive or -1")?;
+        } else {
+            return Err(subcommand_syntax(arguments, "XGROUP"));
+        }
+    }
+    Ok((make_stream, u64::try_from(read).ok()))
+}
+
+fn existing_group(stream: &Collection<'_>, arguments: &Arguments) -> Result<Group, ErrorReply> {
+    require(stream.exists(), KEY_REQUIRED)?;
+    subcommand_group(stream, arguments)
+}
+
+pub(super) fn create(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (make_stream, read) = parse_options(arguments, true)?;
+    let (name, id) = (argument(arguments, 3), argument(arguments, 4));
+    write.edit(argument(arguments, 2), Kind::Stream, "xgroup-create", |stream| {
+        require(make_stream || stream.exists(), KEY_REQUIRED)?;
+        let last = if id == b"$" { stream.header().last } else { strict_id(id)? };
+        if stream.group(name).is_some() {
+            return Err(ErrorReply::fixed("BUSYGROUP", "Consumer Group name already exists"));
+        }
+        stream.set_header(stream.header());
+        let number = stream.next_number();
+        stream.set_group(name, Group { number, last, read });
+        Ok(Value::ok())
+    })
+}
+
+pub(super) fn setid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let ((_, read), id) = (parse_options(arguments, false)?, argument(arguments, 4));
+    write.edit(argument(arguments, 2), Kind::Stream, "xgroup-setid", |stream| {
+        let group = existing_group(stream, arguments)?;
+        let last = if id == b"$" { stream.header().last } else { any_id(id, 0)? };
+        stream.set_group(argument(arguments, 3), Group { last, read, ..group });
+        Ok(Value::ok())
+    })
+}
+
+pub(super) fn destroy(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.edit(argument(arguments, 2), Kind::Stream, "xgroup-destroy", |stream| {
+        require(stream.exists(), KEY_REQUIRED)?;
+        Ok(number(stream.remove_group(argument(arguments, 3))))
+    })
+}
+
+pub(super) fn create_consumer(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (name, now_ms) = (argument(arguments, 4), write.stamp_ms);
+    write.edit(argument(arguments, 2), Kind::Stream, "xgroup-createconsumer", |stream| {
+        let group = existing_group(stream, arguments)?;
+        let is_new = stream.consumer(group, name).is_none();
+        if is_new {
+            stream.see_consumer(group, name, now_ms);
+        }
+        Ok(number(is_new))
+    })
+}
+
+pub(super) fn delete_consumer(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.edit(argument(arguments, 2), Kind::Stream, "xgroup-delconsumer", |stream| {
+        Ok(number(stream.remove_consumer(existing_group(stream, arguments)?, argument(arguments, 4))))
+    })
+}
+
+pub(super) fn xack(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.edit(argument(arguments, 1), Kind::Stream, "", |stream| {
+        let Some(group) = stream.group(argument(arguments, 2)) else { return Ok(Value::Integer(0)) };
+        let ids = arguments.iter().skip(3).map(strict_id).collect::<Result<Vec<_>, _>>()?;
+        Ok(number(ids.into_iter().filter(|id| stream.acknowledge(group, *id)).count()))
+    })
+}
+
+pub(super) fn xpending(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let mut words = Words::new(arguments, 3);
+    match words.left() {
+        0 => return pending_summary(view, arguments),
+        3..=6 => {}
+        _ => return Err(SYNTAX),
+    }
+    let min_idle_ms = words.option("idle").map_or(Ok(0), integer_or_error)?.max(0) as u64;
+    let (first, last, count) = (words.value()?, words.value()?, words.integer()?.max(0) as usize);
+    let (first, last, group) = (start_id(first)?, end_id(last)?, named_group(view, arguments)?);
+    let stream = view.collection(argument(arguments, 1), Kind::Stream)?;
+    let consumer = match words.next().map(|name| stream.consumer(group, name)) {
+        Some(None) => return Ok(array([])),
+        found => found.flatten().map(|consumer| consumer.number),
+    };
+    let idle_ms = |pending: &Pending| view.now_ms.saturating_sub(pending.delivered_ms);
+    let idle = stream
+        .pending_between(group, consumer, first, last)
+        .filter(|pending| idle_ms(pending) >= min_idle_ms);
+    Ok(array(idle.take(count).map(|pending| {
+        let name = view.bulk(stream.consumer_name(group, pending.consumer));
+        array([id_reply(pending.id), name, unsigned(idle_ms(&pending)), unsigned(pending.deliveries)])
+    })))
+}
+
+fn pending_summary(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let (group, stream) =
+        (named_group(view, arguments)?, view.collection(argument(arguments, 1), Kind::Stream)?);
+    let all = || stream.pending_between(group, None, 0, Id::MAX).map(|pending| id_reply(pending.id));
+    let Some((first, last)) = all().next().zip(all().next_back()) else {
+        return Ok(array([Value::Integer(0), Value::Null, Value::Null, Value::NullArray]));
+    };
+    let consumers = stream.consumers(group).filter_map(|(name, consumer)| {
+        let count = stream.pending_count(group, Some(consumer.number));
+        (count > 0).then(|| [view.bulk(name), Value::bulk(count.to_string())])
+    });
+    Ok(array([number(stream.pending_count(group, None)), first, last, pairs(true, consumers)]))
+}

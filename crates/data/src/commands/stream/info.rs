@@ -1,0 +1,91 @@
+//! `XINFO`.
+
+use super::*;
+
+const DEFAULT_COUNT: usize = 10;
+
+fn existing<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {
+    Some(view.collection(argument(arguments, 2), Kind::Stream)?).filter(Collection::exists).ok_or(NO_SUCH_KEY)
+}
+
+fn progress(stream: &Collection<'_>, group: Group) -> [(&'static str, Value); 3] {
+    [
+        ("last-delivered-id", id_reply(group.last)),
+        ("entries-read", group.read.map_or(Value::Null, unsigned)),
+        ("lag", stream.lag(group).map_or(Value::Null, Value::Integer)),
+    ]
+}
+
+pub(super) fn groups(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let stream = existing(view, arguments)?;
+    Ok(array(stream.groups().map(|(name, group)| {
+        let counts = [
+            ("name", view.bulk(name)),
+            ("consumers", number(stream.consumers(group).count())),
+            ("pending", number(stream.pending_count(group, None))),
+        ];
+        named(counts.into_iter().chain(progress(&stream, group)))
+    })))
+}
+
+pub(super) fn consumers(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let stream = existing(view, arguments)?;
+    let group = subcommand_group(&stream, arguments)?;
+    Ok(array(stream.consumers(group).map(|(name, consumer)| {
+        named([
+            ("name", view.bulk(name)),
+            ("pending", number(stream.pending_count(group, Some(consumer.number)))),
+            ("idle", unsigned(view.now_ms.saturating_sub(consumer.seen_ms))),
+        ])
+    })))
+}
+
+pub(super) fn stream_info(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let (stream, mut words) = (existing(view, arguments)?, Words::new(arguments, 3));
+    let full = words.flag("full");
+    let count = if full { words.option("count") } else { None };
+    words.finish().map_err(|_| subcommand_syntax(arguments, "XINFO"))?;
+    let count = usize::try_from(count.map_or(Ok(-1), integer_or_error)?).map_or(DEFAULT_COUNT, zero_is_all);
+    let header = stream.header();
+    let mut fields = vec![
+        ("length", number(stream.len())),
+        ("radix-tree-keys", Value::Integer(0)),
+        ("radix-tree-nodes", Value::Integer(0)),
+        ("last-generated-id", id_reply(header.last)),
+        ("max-deleted-entry-id", id_reply(header.max_deleted)),
+        ("entries-added", unsigned(header.added)),
+        ("recorded-first-entry-id", id_reply(stream.first_id())),
+    ];
+    let entries = |reverse| stream.entries(0..stream.len(), reverse).map(|entry| entry_reply(view, entry));
+    if full {
+        fields.push(("entries", array(entries(false).take(count))));
+        fields.push(("groups", array(stream.groups().map(|group| full_group(view, &stream, group, count)))));
+    } else {
+        fields.push(("groups", number(stream.groups().count())));
+        fields.push(("first-entry", entries(false).next().unwrap_or(Value::Null)));
+        fields.push(("last-entry", entries(true).next().unwrap_or(Value::Null)));
+    }
+    Ok(named(fields))
+}
+
+fn full_group(
+    view: &View<'_>,
+    stream: &Collection<'_>,
+    (name, group): (&[u8], Group),
+    count: usize,
+) -> Value {
+    let pending_of = |consumer: Option<u64>| {
+        let listed = stream.pending_between(group, consumer, 0, Id::MAX).take(count).map(|pending| {
+            let owner = consumer.is_none().then(|| view.bulk(stream.consumer_name(group, pending.consumer)));
+            let delivery = [view.unix_ms(pending.delivered_ms), pending.deliveries].map(unsigned);
+            array([id_reply(pending.id)].into_iter().chain(owner).chain(delivery))
+        });
+        [("pel-count", number(stream.pending_count(group, consumer))), ("pending", array(listed))]
+    };
+    let consumers = stream.consumers(group).map(|(name, consumer)| {
+        let head = [("name", view.bulk(name)), ("seen-time", unsigned(view.unix_ms(consumer.seen_ms)))];
+        named(head.into_iter().chain(pending_of(Some(consumer.number))))
+    });
+    let head = [("name", view.bulk(name))].into_iter().chain(progress(stream, group));
+    named(head.chain(pending_of(None)).chain([("consumers", array(consumers))]))
+}
