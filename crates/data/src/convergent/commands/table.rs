@@ -16,7 +16,7 @@ pub fn support(spec: &Spec) -> Support {
         Place::Partition => handler(spec).is_some(),
         _ => !matches!(
             spec.name,
-            "watch" | "eval" | "evalsha" | "eval_ro" | "evalsha_ro" | "fcall" | "fcall_ro"
+            "wait" | "watch" | "eval" | "evalsha" | "eval_ro" | "evalsha_ro" | "fcall" | "fcall_ro"
         ),
     };
     if served {
@@ -84,9 +84,10 @@ pub(super) fn handler(spec: &Spec) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
         "srandmember" => |call| collections::random(call, Set),
         "getrange" | "substr" | "lcs" | "getbit" | "bitcount" | "bitpos" | "bitfield_ro" => scratch::read,
         "sinter" | "sintercard" | "sunion" | "sdiff" => scratch::read,
-        "batch" => super::batch,
-        "fence" => keys::check_prefix,
-        "unfence" | "unwatch" => |_| Ok(Value::ok()),
+        "entry-batch" | "entry-growing-batch" => super::batch,
+        "entry-watch" => |_| Err(super::unsupported("watch", CONDITIONAL)),
+        "entry-fence" => keys::check_prefix,
+        "entry-unfence" | "entry-unwatch" => |_| Ok(Value::ok()),
         _ => return None,
     })
 }
@@ -115,6 +116,7 @@ pub(super) fn reason(spec: &Spec) -> &'static str {
     match (spec.name, spec.family()) {
         ("setnx" | "msetnx" | "hsetnx" | "renamenx" | "watch", _) => CONDITIONAL,
         ("incrbyfloat" | "hincrbyfloat", _) => "Only integer counters are merged.",
+        ("wait", _) => "Set the keyspace's ACKS instead.",
         ("keyrange", _) => "It needs range partitioning.",
         (_, Family::Scripting) => "A script needs a single order of writes.",
         (_, Family::List | Family::SortedSet | Family::Stream | Family::Geo | Family::HyperLogLog) => {

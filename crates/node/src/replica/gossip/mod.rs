@@ -1,0 +1,285 @@
+//! A replica of a gossip group. It executes commands on its own store and needs neither a leader nor the catalog.
+//!
+//! A write reaches peers only after it is synced, whatever the durability setting: a crash could otherwise give its dot to another write.
+//! `everysec` and `none` only let the reply leave earlier.
+
+mod peers;
+mod recovery;
+mod replies;
+mod state;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use keypact_crdt::clock::{DotContext, ReplicaId};
+use keypact_data::Command;
+use keypact_data::convergent::{CheckpointWriter, Delta, KeyListing, Origin, Store};
+use keypact_protocol::{Input, Lsn, NodeId, Refusal, RequestId, Wire};
+use keypact_replication::gossip::{Body, Gossip, Message};
+use keypact_resp::Value;
+
+use super::adapter::{Adapter, Effects, OwnState, PeerProgress, Step, View};
+use super::host::{Host, Hosted};
+use crate::catalog::{Durability, GroupDescriptor};
+use crate::{LogLevel, Traffic};
+use peers::Peers;
+use replies::Replies;
+use state::State;
+
+pub(crate) use recovery::{begin, first_view};
+
+/// `KEYS` commands in progress; each holds a snapshot.
+const LISTINGS_MAX: usize = 16;
+
+impl Hosted for Gossip<State> {
+    fn traffic(message: &Message) -> Traffic {
+        match message.body {
+            Body::Deltas { .. } | Body::Part { .. } => Traffic::Bulk,
+            _ => Traffic::Control,
+        }
+    }
+}
+
+struct GossipAdapter {
+    host: Host<Gossip<State>>,
+    peers: Peers,
+    replies: Replies,
+    waits_for_sync: bool,
+    checkpoint: Option<CheckpointWriter>,
+    checkpoint_min_bytes: usize,
+    listings: VecDeque<(RequestId, KeyListing)>,
+    /// Takes commands while this replica does not.
+    substitute: Option<NodeId>,
+    repairs_logged: u64,
+}
+
+impl GossipAdapter {
+    fn new(protocol: Gossip<State>, durable: Lsn) -> GossipAdapter {
+        GossipAdapter {
+            peers: Peers::new(protocol.config().id),
+            replies: Replies::default(),
+            waits_for_sync: true,
+            checkpoint: None,
+            checkpoint_min_bytes: protocol.config().checkpoint_after_bytes,
+            listings: VecDeque::new(),
+            substitute: None,
+            repairs_logged: 0,
+            host: Host::new(protocol, durable),
+        }
+    }
+
+    fn store(&self) -> &Store {
+        &self.host.protocol().state().0
+    }
+
+    fn accepts_commands(&self) -> bool {
+        self.host.protocol().serves() && !self.host.protocol().drains()
+    }
+
+    fn discard(&mut self, snapshot: Store) {
+        self.host.protocol_mut().maintain(|state| state.0.discard(snapshot));
+    }
+
+    /// Runs `change` on the store and replicates its delta. Returns its result and whether it changed anything.
+    fn mutate<R>(
+        &mut self,
+        id: Option<RequestId>,
+        fx: &mut Effects<'_>,
+        change: impl FnOnce(&mut Store, Origin) -> (R, Delta),
+    ) -> Result<(R, bool), Refusal> {
+        self.host.with(fx, |protocol, context, sink| {
+            protocol.execute(id, context, sink, |state, writer| {
+                let origin = Origin::new(writer.replica, writer.stamp, context.wall_ms, writer.seed);
+                change(&mut state.0, origin)
+            })
+        })
+    }
+
+    fn receive(&mut self, from: NodeId, message: Message, fx: &mut Effects<'_>) {
+        let protocol = self.host.protocol();
+        let is_member = message.view == protocol.view().number && protocol.view().row(from).is_some();
+        if is_member && let Body::Digest { version, serving, .. } = &message.body {
+            if protocol.replica().is_some_and(|own| version.max(own) > protocol.version().max(own)) {
+                return fx.fatal(format!(
+                    "node {} has writes that this node made and no longer has; its data directory is an older copy and must be replaced",
+                    from.0
+                ));
+            }
+            self.peers.record(from, message.view, *serving, version, protocol.version(), fx.context());
+        }
+        self.host.input(Input::Message { from, message }, fx);
+    }
+
+    /// Does one bounded step of each kind of background work.
+    fn work(&mut self, fx: &mut Effects<'_>) {
+        self.host.with(fx, |protocol, context, sink| protocol.continue_repair(context, sink));
+        if let Some((id, listing)) = self.listings.front_mut()
+            && let Some((value, snapshot)) = listing.step()
+        {
+            self.replies.answer(*id, value, fx);
+            self.listings.pop_front();
+            self.discard(snapshot);
+        }
+        self.host.protocol_mut().maintain(|state| state.0.reclaim());
+        if self.sweep(fx) {
+            fx.wake_at(fx.context().now_ns);
+        }
+        let protocol = self.host.protocol();
+        if protocol.replica().is_some() && !protocol.serves() && self.peers.all_are_joining(protocol.view()) {
+            fx.log(
+                LogLevel::Warn,
+                "gossip",
+                String::from("every full copy of this partition was lost; serving without its data"),
+            );
+            self.host.with(fx, |protocol, _, sink| protocol.serve_without_copy(sink));
+        }
+    }
+
+    /// Returns whether anything was removed.
+    fn sweep(&mut self, fx: &mut Effects<'_>) -> bool {
+        let (view, own) = (self.host.protocol().view().clone(), self.host.protocol().replica());
+        let before_ms = self.peers.expiry_horizon_ms(&view, fx.context());
+        let is_settled = |replica: ReplicaId| Some(replica) == own || !view.has_replica(replica);
+        self.store().needs_sweep(before_ms, &is_settled)
+            && self
+                .mutate(None, fx, |store, origin| ((), store.sweep(origin, before_ms, &is_settled)))
+                .is_ok()
+    }
+
+    /// How many of this replica's own events a version holds without a gap.
+    fn own_events(&self, version: &DotContext) -> u64 {
+        let own = self.host.protocol().replica();
+        version.spans().find(|span| Some(span.replica) == own && span.first == 1).map_or(0, |span| span.last)
+    }
+}
+
+impl Adapter for GossipAdapter {
+    fn step(&mut self, step: Step, fx: &mut Effects<'_>) {
+        match &step {
+            Step::Start => self.peers.start(fx.context().now_ns),
+            Step::Durable(lsn) => self.replies.synced(*lsn, fx),
+            Step::Timer => self.work(fx),
+            _ => {}
+        }
+        if let Step::Message { from, bytes } = &step
+            && let Ok(message) = Message::decode(bytes.clone())
+        {
+            self.receive(*from, message, fx);
+        } else {
+            self.host.step(step, fx);
+        }
+        self.replies.collect(fx);
+    }
+
+    fn flush(&mut self, fx: &mut Effects<'_>) {
+        // A threshold proportional to the state bounds write amplification.
+        let threshold = self.checkpoint_min_bytes.max(self.store().memory_bytes() / 4);
+        self.host.protocol_mut().set_checkpoint_after_bytes(threshold);
+        let checkpoints = self.host.protocol().counters().checkpoints;
+        self.host.flush(fx);
+        let (protocol, now_ns) = (self.host.protocol(), fx.context().now_ns);
+        if protocol.counters().checkpoints > checkpoints {
+            self.checkpoint = Some(CheckpointWriter::new(self.store()));
+        }
+        if protocol.counters().transfers_joined > self.repairs_logged {
+            self.repairs_logged = protocol.counters().transfers_joined;
+            fx.log(LogLevel::Info, "gossip", format!("repaired from a peer; {} keys", self.keys()));
+        }
+        if protocol.has_repair_work() || self.store().has_discarded() || !self.listings.is_empty() {
+            fx.wake_at(now_ns);
+        }
+        self.substitute = self.peers.substitute(protocol.view(), now_ns).or(self.substitute);
+    }
+
+    fn view(&self) -> View {
+        let protocol = self.host.protocol();
+        let (role, leader) = match (self.accepts_commands(), protocol.drains()) {
+            (true, _) => ("peer", Some(protocol.config().id)),
+            (false, true) => ("draining", self.substitute),
+            (false, false) => ("joining", self.substitute),
+        };
+        // Positions count this replica's own writes, so a peer's lag is the number of them that it has not confirmed.
+        let applied = self.own_events(protocol.version());
+        View {
+            role,
+            term: protocol.view().number,
+            leader,
+            last: applied,
+            commit: applied,
+            applied,
+            ..View::default()
+        }
+    }
+
+    fn reconfigure(&mut self, descriptor: &GroupDescriptor, _fx: &mut Effects<'_>) {
+        self.host.protocol_mut().set_acks(descriptor.policy.acks.into());
+        self.waits_for_sync = descriptor.policy.durability == Durability::Always;
+    }
+
+    fn peers(&self) -> Vec<PeerProgress> {
+        let protocol = self.host.protocol();
+        let matched = |node| protocol.peer_version(node).map_or(0, |version| self.own_events(version));
+        let others = self.peers.others(protocol.view());
+        others
+            .map(|row| PeerProgress { node: row.node, voter: !row.draining, matched: matched(row.node) })
+            .collect()
+    }
+
+    fn own_state(&self) -> Option<&dyn OwnState> {
+        Some(self)
+    }
+
+    fn own_state_mut(&mut self) -> Option<&mut dyn OwnState> {
+        Some(self)
+    }
+}
+
+impl OwnState for GossipAdapter {
+    fn execute(&mut self, id: RequestId, command: &Command, fx: &mut Effects<'_>) {
+        let busy = || Value::error("TRYAGAIN", "the gossip replica is busy; nothing was applied");
+        if let Some(listing) = KeyListing::new(self.store(), command, fx.context().wall_ms) {
+            if self.listings.len() >= LISTINGS_MAX {
+                return fx.answer(id, busy());
+            }
+            return self.listings.push_back((id, listing));
+        }
+        let needs_acks = self.host.protocol().config().acks > 0;
+        let executed =
+            self.mutate(needs_acks.then_some(id), fx, |store, origin| store.execute(command, origin));
+        let Ok((value, changed)) = executed else { return fx.answer(id, busy()) };
+        if changed && self.waits_for_sync {
+            self.replies.require_sync(fx.output.last_lsn);
+        }
+        if changed && needs_acks {
+            self.replies.answer_after_acks(id, value);
+        } else {
+            self.replies.answer(id, value, fx);
+        }
+    }
+
+    fn next_chunk(&mut self, max_bytes: usize) -> Option<Bytes> {
+        let chunk = self.checkpoint.as_mut()?.next_chunk(max_bytes);
+        if let Some(writer) = self.checkpoint.take_if(|_| chunk.is_none()) {
+            self.discard(writer.into_snapshot());
+        }
+        chunk
+    }
+
+    fn keys(&self) -> u64 {
+        self.store().key_count() as u64
+    }
+
+    fn expires(&self) -> u64 {
+        self.store().deadline_count() as u64
+    }
+
+    fn bytes(&self) -> u64 {
+        self.store().memory_bytes() as u64
+    }
+
+    fn state_hash(&self) -> u64 {
+        self.store().state_hash()
+    }
+}

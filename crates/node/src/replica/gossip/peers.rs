@@ -1,0 +1,97 @@
+//! What a replica learns from its peers' digests: who serves, and up to what time it has their writes.
+
+use std::collections::BTreeMap;
+
+use keypact_crdt::clock::DotContext;
+use keypact_protocol::{Context, NodeId};
+use keypact_replication::gossip::{Member, View};
+
+/// Expired keys are deleted this long after their deadline even if a peer that might have extended it stays silent.
+const EXPIRY_GRACE_MS: u64 = 10 * 60 * 1_000;
+/// Commands are not redirected to a peer that has been silent for this long.
+const SILENCE_NS: u64 = 3_000_000_000;
+
+#[derive(Debug, Default)]
+struct Peer {
+    heard_ns: u64,
+    serving: bool,
+    /// The view of the last digest.
+    view: u64,
+    /// The oldest digest that is not fully applied here, and its time of arrival.
+    awaited: Option<(u64, DotContext)>,
+    /// The time of arrival of the newest digest that is.
+    synced_ms: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Peers {
+    me: NodeId,
+    started_ns: u64,
+    known: BTreeMap<NodeId, Peer>,
+}
+
+impl Peers {
+    pub(super) fn new(me: NodeId) -> Peers {
+        Peers { me, started_ns: 0, known: BTreeMap::new() }
+    }
+
+    pub(super) fn start(&mut self, now_ns: u64) {
+        self.started_ns = now_ns;
+    }
+
+    pub(super) fn others<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Member> {
+        view.members.iter().filter(|row| row.node != self.me)
+    }
+
+    pub(super) fn record(
+        &mut self,
+        from: NodeId,
+        view: u64,
+        serving: bool,
+        theirs: &DotContext,
+        ours: &DotContext,
+        now: Context,
+    ) {
+        let peer = self.known.entry(from).or_default();
+        if peer.view != view {
+            peer.awaited = None;
+        }
+        (peer.heard_ns, peer.serving, peer.view) = (now.now_ns, serving, view);
+        if let Some((at_ms, _)) = peer.awaited.take_if(|(_, version)| ours.contains_all(version)) {
+            peer.synced_ms = at_ms;
+        }
+        if ours.contains_all(theirs) {
+            peer.synced_ms = now.wall_ms;
+        } else {
+            peer.awaited.get_or_insert_with(|| (now.wall_ms, theirs.clone()));
+        }
+    }
+
+    /// Deadlines before this time may be enforced: any extension made before it has arrived, or the grace period is over.
+    pub(super) fn expiry_horizon_ms(&self, view: &View, now: Context) -> u64 {
+        let synced = self.others(view).map(|row| self.known.get(&row.node).map_or(0, |peer| peer.synced_ms));
+        let synced_ms = synced.fold(now.wall_ms, u64::min);
+        // A replica in the minority is more likely the stale one, so it waits for as long as it takes.
+        let mut times: Vec<u64> =
+            self.others(view).filter_map(|row| Some(self.known.get(&row.node)?.synced_ms)).collect();
+        times.sort_unstable_by(|a, b| b.cmp(a));
+        let majority_ms = (view.members.len() / 2).checked_sub(1).and_then(|at| times.get(at).copied());
+        let has_waited = now.now_ns.saturating_sub(self.started_ns) / 1_000_000 >= EXPIRY_GRACE_MS;
+        let grace_ms =
+            majority_ms.filter(|_| has_waited).unwrap_or(0).min(now.wall_ms.saturating_sub(EXPIRY_GRACE_MS));
+        synced_ms.max(grace_ms)
+    }
+
+    /// A peer to take commands while this replica joins or leaves.
+    pub(super) fn substitute(&self, view: &View, now_ns: u64) -> Option<NodeId> {
+        let is_live = |peer: &Peer| peer.serving && now_ns.saturating_sub(peer.heard_ns) < SILENCE_NS;
+        let candidates = || self.others(view).filter(|row| !row.draining).map(|row| row.node);
+        candidates().find(|node| self.known.get(node).is_some_and(is_live)).or_else(|| candidates().next())
+    }
+
+    /// Whether every other member has reported, in this view, that it has no copy either.
+    pub(super) fn all_are_joining(&self, view: &View) -> bool {
+        let is_joining = |peer: &Peer| peer.view == view.number && !peer.serving;
+        self.others(view).all(|row| self.known.get(&row.node).is_some_and(is_joining))
+    }
+}

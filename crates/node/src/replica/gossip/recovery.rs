@@ -1,0 +1,81 @@
+//! Builds a gossip replica from its descriptor, checkpoint and log.
+
+use bytes::Bytes;
+use keypact_crdt::clock::ReplicaId;
+use keypact_data::convergent::{CheckpointLoader, Store};
+use keypact_protocol::{Incarnation, Lsn, NodeId, Protocol, Recover, Wire};
+use keypact_replication::gossip::{self, Config, Gossip, MEMBERS_MAX, Member, Record, View};
+
+use super::GossipAdapter;
+use super::state::State;
+use crate::catalog::GroupDescriptor;
+use crate::replica::adapter::{Adapter, Recovering, Setup};
+
+/// The view with which a group starts; `None` if a node id is too large for a replica identity.
+pub(crate) fn first_view(descriptor: &GroupDescriptor) -> Option<View> {
+    let founder = |&(node, folder): &(NodeId, Incarnation)| {
+        Some(Member { node, folder, replica: ReplicaId::of_life(node, Incarnation(0))?, draining: false })
+    };
+    let mut members = descriptor.founders.iter().map(founder).collect::<Option<Vec<_>>>()?;
+    members.sort_by_key(|member| member.node);
+    Some(View { number: 1, members: members.into(), forgets: Vec::new() })
+}
+
+struct GossipRecovery {
+    protocol: gossip::Recovering<State>,
+    /// Present until the checkpoint is fully read.
+    loader: Option<CheckpointLoader>,
+}
+
+pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Recovering>, String> {
+    let node = &setup.options.config;
+    let view = first_view(setup.descriptor).ok_or("gossip needs node ids below 2^48")?;
+    // Groups are small, so writes and digests go to every peer.
+    let config = Config {
+        folder: setup.generation,
+        fan_out: MEMBERS_MAX,
+        push_to: MEMBERS_MAX,
+        report_ms: 500,
+        budget_bytes: 128 << 10,
+        recent_bytes_max: 4 << 20,
+        transfer_timeout_ms: 10_000,
+        ack_timeout_ms: 3_000,
+        held_max: 1 << 17,
+        checkpoint_after_bytes: node.checkpoint_after_bytes,
+        ..Config::new(node.id, setup.group, view)
+    };
+    let loader = meta.is_some().then(|| CheckpointLoader::new(node.hash_key));
+    let mut protocol = Gossip::begin(config, meta, setup.seed).map_err(|error| error.to_string())?;
+    protocol.restore(State(Store::new(node.hash_key)));
+    Ok(Box::new(GossipRecovery { protocol, loader }))
+}
+
+impl GossipRecovery {
+    fn finish_loading(&mut self) -> Result<(), String> {
+        if let Some(loader) = self.loader.take() {
+            self.protocol.restore(State(loader.finish().map_err(|error| error.to_string())?));
+        }
+        Ok(())
+    }
+}
+
+impl Recovering for GossipRecovery {
+    fn chunk(&mut self, chunk: Bytes) -> Result<(), String> {
+        self.loader
+            .as_mut()
+            .ok_or("a chunk outside a checkpoint")?
+            .chunk(&chunk)
+            .map_err(|error| error.to_string())
+    }
+
+    fn replay(&mut self, lsn: Lsn, record: Bytes) -> Result<(), String> {
+        self.finish_loading()?;
+        let record = Record::decode(record).map_err(|error| error.to_string())?;
+        self.protocol.replay(lsn, record).map_err(|error| error.to_string())
+    }
+
+    fn finish(mut self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String> {
+        self.finish_loading()?;
+        Ok(Box::new(GossipAdapter::new(self.protocol.finish(), durable)))
+    }
+}
