@@ -22,6 +22,8 @@ mod index;
 mod item;
 mod items;
 mod store;
+#[cfg(test)]
+mod tests;
 
 pub use checkpoint::{CheckpointLoader, CheckpointWriter};
 pub use commands::{KeyListing, support};
