@@ -4,6 +4,8 @@
 
 pub mod claims;
 mod node_clients;
+mod node_disk;
+mod node_driver;
 mod node_operator;
 mod node_process;
 mod node_watch;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use keypact_coordination::raft::Role;
-use keypact_node::{CATALOG, DEFAULT, GROUPS, Member, Node, Order, Outside, PeerMessage};
+use keypact_node::{CATALOG, DEFAULT, GROUPS, Member, Node, NodeIo, Order, PeerMessage};
 use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_simulator::{Counters, MILLISECOND_NS, Random};
 
@@ -57,9 +57,9 @@ impl Operator {
     }
 
     /// Acts if it is time. Returns whether the node's life ends now.
-    pub(crate) fn act(&mut self, node: &mut Node, context: Context, out: &mut impl Outside) -> bool {
+    pub(crate) fn act(&mut self, node: &mut Node, context: Context, out: &mut dyn NodeIo) -> bool {
         if let Some(since_ns) = self.leaves_since_ns {
-            let goes_on = node.leave(context, out) && context.now_ns < since_ns + LEAVE_MAX_NS;
+            let goes_on = node.transfer_leadership(context, out) && context.now_ns < since_ns + LEAVE_MAX_NS;
             self.handed_over += u64::from(!goes_on && !GROUPS.iter().any(|group| leads(node, *group)));
             return !goes_on;
         }
@@ -72,7 +72,7 @@ impl Operator {
             return false;
         }
         let Some(order) = self.wish(node) else { return false };
-        match node.operate(&order, context, out) {
+        match node.execute_order(&order, context, out) {
             Ok(()) => {
                 self.begun += 1;
                 self.added += u64::from(matches!(order, Order::Add(_)));

@@ -87,7 +87,7 @@ impl Observer<NodeProcess> for NodeWatch {
             return Err(Violation::new("acknowledged-is-durable", detail));
         }
         for (watch, group) in self.groups.iter_mut().zip(GROUPS) {
-            watch.started(node, process.node().raft(group).expect("every node is in every group"))?;
+            process.node().raft(group).map_or(Ok(()), |raft| watch.started(node, raft))?;
         }
         self.stamps.stepped(now_ns, node, process.wall_ms(), process.node())
     }
@@ -100,7 +100,10 @@ impl Observer<NodeProcess> for NodeWatch {
         _disk: &NodeDisk,
     ) -> Result<(), Violation> {
         for (watch, group) in self.groups.iter_mut().zip(GROUPS) {
-            watch.stepped(node, process.node().raft(group).expect("every node is in every group"))?;
+            process.node().raft(group).map_or(Ok(()), |raft| watch.stepped(node, raft))?;
+        }
+        if let Some(detail) = process.expired_read() {
+            return Err(Violation::new("expired-is-gone", detail));
         }
         for life in process.node().roster().gone() {
             self.gone.entry(*life).or_insert(now_ns);
@@ -111,7 +114,7 @@ impl Observer<NodeProcess> for NodeWatch {
 
     fn ended(&mut self, _node: NodeId, process: &NodeProcess) {
         for (watch, group) in self.groups.iter_mut().zip(GROUPS) {
-            watch.ended(process.node().raft(group).expect("every node is in every group"));
+            process.node().raft(group).into_iter().for_each(|raft| watch.ended(raft));
         }
     }
 

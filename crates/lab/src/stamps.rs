@@ -41,7 +41,7 @@ impl StampWatch {
         let error_ms = signed(wall_ms) - signed(now_ns / MS_NS);
         let seen = &mut self.errors_ms[node.0 as usize - 1];
         *seen = Some(seen.map_or(error_ms, |before| before.max(error_ms)));
-        let raft = process.raft(DEFAULT).expect("every node is in every group");
+        let Some(raft) = process.raft(DEFAULT) else { return Ok(()) };
         let leads = raft.leader() == Some(node);
         if leads {
             self.note_voters(raft.membership());
@@ -53,7 +53,8 @@ impl StampWatch {
         let drift_ms = now_ns / MS_NS * self.drift_ppm / 1_000_000 + 1;
         let latest_ms =
             signed(now_ns / MS_NS) + majority_ms + signed(config.clock_skew_bound_ms) + signed(drift_ms);
-        let stamp_ms = signed(process.partition().applied_stamp_ms());
+        let stamp_ms =
+            signed(process.partition().applied_stamp_ms()) - signed(process.partition().clock_offset_ms());
         if stamp_ms > latest_ms {
             let detail = format!(
                 "{node} applied an entry stamped {} ms later than a majority of clocks and the bound allow",

@@ -11,9 +11,9 @@ use keypact_simulator::{
 };
 
 use super::judge::check_history;
-use super::node::{FAULTS, draw_setups};
+use super::node::{FAULTS, draw_disks, draw_setups};
 use crate::node_clients::{NodeClients, NodeWorkload};
-use crate::node_process::{NodeDisk, NodeProcess};
+use crate::node_process::NodeProcess;
 use crate::node_watch::NodeWatch;
 
 /// Whole nodes under more than they must bear.
@@ -58,7 +58,7 @@ impl Scenario for BeyondScenario {
         for config in &mut configs {
             config.node.reads = Reads::ReadIndex;
         }
-        let disks = configs.iter().map(|_| NodeDisk::new()).collect();
+        let disks = draw_disks(configs.len(), random);
         let observer = NodeWatch::new(swarm.nodes, swarm.nodes, swarm.drift_max_ppm);
         let clients = NodeClients::new(NodeWorkload::draw(random));
         Setup { swarm, configs, disks, clients, observer }

@@ -72,6 +72,17 @@ pub(crate) fn draw_setups(nodes: usize, drift_max_ppm: u32, random: &mut Random)
         .collect()
 }
 
+/// Mostly a new cluster. Otherwise one at version 1, where the first node is upgraded by a restart, if it has one.
+pub(crate) fn draw_disks(nodes: usize, random: &mut Random) -> Vec<NodeDisk> {
+    let starts = random.pick(&[None, None, None, Some(0), Some(1)]);
+    let disk = |at| {
+        starts.map_or_else(NodeDisk::current, |starts| {
+            NodeDisk::upgraded_after(if at == 0 { starts } else { 0 })
+        })
+    };
+    (0..nodes).map(disk).collect()
+}
+
 /// What a seed is about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Theme {
@@ -233,7 +244,7 @@ impl Scenario for NodeScenario {
             let operator_ms = random.pick(&[50, 200]);
             configs.iter_mut().for_each(|config| config.operator_ms = operator_ms);
         }
-        let disks = configs.iter().map(|_| NodeDisk::new()).collect();
+        let disks = draw_disks(configs.len(), random);
         let observer = NodeWatch::new(swarm.nodes, founders, swarm.drift_max_ppm);
         let clients = NodeClients::new(workload);
         Setup { swarm, configs, disks, clients, observer }
@@ -250,7 +261,10 @@ impl Scenario for NodeScenario {
 }
 
 /// What whole nodes should reach over many seeds.
-pub(crate) const NODE_SOMETIMES: [&str; 33] = [
+pub(crate) const NODE_SOMETIMES: [&str; 36] = [
+    "upgraded",
+    "quiesced",
+    "traffic-class-cut",
     "forwarded",
     "redirected",
     "uncertain",

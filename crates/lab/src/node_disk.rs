@@ -1,0 +1,142 @@
+//! A simulated node's data directory.
+
+use keypact_protocol::Lsn;
+use keypact_simulator::{Disk, DiskDamage, Loss, Random};
+use keypact_storage::MemoryDisk;
+
+/// The node's folder: what survives.
+#[derive(Clone, Debug)]
+pub struct NodeDisk {
+    disk: MemoryDisk,
+    /// What the log last said to be durable.
+    durable: Lsn,
+    /// A segment, and up to where damage in it is told from a torn tail for certain; in segments before it, everywhere.
+    provable_end: (String, u64),
+    damaged: bool,
+    /// How often the folder was lost. Whoever makes a new one knows that, and gives it a later life.
+    losses: u64,
+    /// The directory's version.
+    format: u32,
+    /// Starts left with a release that knows only cluster version 1.
+    starts_before_upgrade: u32,
+}
+
+impl NodeDisk {
+    /// An empty directory of a node that stays at cluster version 1.
+    #[must_use]
+    pub fn new() -> NodeDisk {
+        NodeDisk {
+            disk: MemoryDisk::with_torn_pages(),
+            durable: Lsn::ZERO,
+            provable_end: (String::new(), 0),
+            damaged: false,
+            losses: 0,
+            format: 1,
+            starts_before_upgrade: u32::MAX,
+        }
+    }
+
+    /// An empty directory of the current release.
+    pub(crate) fn current() -> NodeDisk {
+        NodeDisk { format: keypact_node::CLUSTER_VERSION, ..NodeDisk::upgraded_after(0) }
+    }
+
+    /// An empty version 1 directory, whose node is upgraded after this many starts.
+    pub(crate) fn upgraded_after(starts: u32) -> NodeDisk {
+        NodeDisk { starts_before_upgrade: starts, ..NodeDisk::new() }
+    }
+
+    /// Counts a start, and adjusts the options to this directory's version and incarnation.
+    pub(crate) fn boot(&mut self, options: &mut keypact_node::NodeOptions) {
+        options.format = self.format;
+        if self.starts_before_upgrade > 0 {
+            self.starts_before_upgrade -= 1;
+            options.highest_version = 1;
+        }
+        let node = &mut options.config;
+        node.founder &= self.losses == 0;
+        node.incarnation.0 += self.losses;
+        let own = node.members.iter_mut().filter(|member| member.id == node.id.0);
+        own.for_each(|member| member.incarnation += self.losses);
+    }
+
+    pub(crate) fn raise_format(&mut self, version: u32) {
+        self.format = version;
+    }
+
+    pub(crate) fn note_synced(&mut self, durable: Lsn, provable_end: (String, u64)) {
+        if self.durable < durable {
+            (self.durable, self.provable_end) = (durable, provable_end);
+        }
+    }
+
+    /// The folder itself.
+    pub fn memory(&mut self) -> &mut MemoryDisk {
+        &mut self.disk
+    }
+
+    /// The last record that the log has said to be durable, in any life.
+    #[must_use]
+    pub fn durable(&self) -> Lsn {
+        self.durable
+    }
+
+    /// Whether it was damaged beyond what a crash does.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.damaged
+    }
+
+    /// Turns a bit of the log where damage can be told from a torn tail for certain.
+    fn rot(&mut self, random: &mut Random) -> bool {
+        let Ok(names) = keypact_storage::Disk::list(&self.disk) else { return false };
+        let (last, end) = &self.provable_end;
+        let is_provable = |name: &String| name.starts_with("wal-") && name.ends_with(".log") && name <= last;
+        let logs: Vec<String> = names.into_iter().filter(is_provable).collect();
+        if logs.is_empty() {
+            return false;
+        }
+        let name = &logs[random.index(logs.len())];
+        let Some(content) = self.disk.content(name) else { return false };
+        let whole = content.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1);
+        let end = if name == last { *end } else { whole };
+        end > 0 && self.disk.rot(name, random.below(end), 1 << random.below(8))
+    }
+}
+
+impl Default for NodeDisk {
+    fn default() -> Self {
+        NodeDisk::new()
+    }
+}
+
+impl Disk for NodeDisk {
+    fn crash(&mut self, loss: Loss, random: &mut Random) {
+        match loss {
+            Loss::Nothing => self.disk.kill(),
+            Loss::Unsynced => self.disk.lose_unsynced(),
+            Loss::Part => self.disk.crash(|below| random.below(below)),
+        }
+    }
+
+    fn damage(&mut self, damage: DiskDamage, random: &mut Random) -> bool {
+        match damage {
+            DiskDamage::BitRot => {
+                let done = self.rot(random);
+                self.damaged |= done;
+                done
+            }
+            DiskDamage::Lost => {
+                let NodeDisk { losses, format, starts_before_upgrade, .. } = *self;
+                *self = NodeDisk { losses: losses + 1, format, starts_before_upgrade, ..NodeDisk::new() };
+                true
+            }
+            // A full disk stops the node, as a failed sync does; giving up leadership and reading on comes with a later version.
+            DiskDamage::Full | DiskDamage::MisdirectedWrite => false,
+        }
+    }
+
+    fn heal(&mut self) {
+        self.disk.limit(None);
+    }
+}

@@ -1,0 +1,475 @@
+//! Drives a whole node in the simulator, over the server's own log and checkpoint code on a [`MemoryDisk`].
+//!
+//! A disk job writes when it begins and syncs when it ends, so a crash between the two meets the log in the middle of a write.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use keypact_coordination::raft;
+use keypact_node::{
+    Event, LogEvent, Member, Node, NodeIo, NodeOptions, NodeRecovery, PeerFrame, Roster, SessionId,
+};
+use keypact_protocol::{Context, GroupId, Lsn, NodeId, SnapshotChunk, Wire};
+use keypact_resp::Value;
+use keypact_simulator::{ClientId, DiskWork, Effects, Process, Traffic};
+use keypact_storage::{
+    Appender, Batch, CheckpointReader, CheckpointWriter, Checkpoints, MemoryDisk, MemoryFile, Wal, WalOptions,
+};
+
+use crate::node_disk::NodeDisk;
+use crate::node_process::{NodeReply, NodeRequest};
+
+/// A disk job under way.
+#[derive(Debug)]
+enum Job {
+    /// The log's write; synced when it ends.
+    Log,
+    /// Anything else: the answer to give when it ends.
+    Checkpoint(CheckpointJob),
+    RaiseFormat(u32),
+}
+
+#[derive(Debug)]
+enum CheckpointJob {
+    ChunkWanted(GroupId),
+    Finish(GroupId),
+    Delete(GroupId),
+    Read { group: GroupId, to: NodeId, chunk: u32 },
+    Incoming { group: GroupId, chunk: SnapshotChunk },
+}
+
+impl CheckpointJob {
+    fn group(&self) -> GroupId {
+        match *self {
+            CheckpointJob::ChunkWanted(group)
+            | CheckpointJob::Finish(group)
+            | CheckpointJob::Delete(group) => group,
+            CheckpointJob::Read { group, .. } | CheckpointJob::Incoming { group, .. } => group,
+        }
+    }
+}
+
+/// A node with its storage and client connections.
+pub(crate) struct NodeDriver {
+    pub(crate) node: Node,
+    pub(crate) world: World,
+    /// The next place on each connection; `None` once it is broken.
+    connections: BTreeMap<SessionId, Option<u64>>,
+}
+
+/// All that is around the node: storage as the server has it, and the effects of the present step.
+pub(crate) struct World {
+    appender: Appender,
+    wal: Wal<MemoryDisk>,
+    writing: Option<Batch>,
+    checkpoints: Checkpoints<MemoryDisk>,
+    writers: Vec<CheckpointWriter<MemoryDisk>>,
+    /// Peers' snapshots that are being written, one a group at most.
+    incoming: Vec<CheckpointWriter<MemoryDisk>>,
+    /// A reader of the checkpoint that is being sent, so that it stays while a newer one comes.
+    reader: Option<CheckpointReader<MemoryFile>>,
+    jobs: VecDeque<(u64, Job)>,
+    next_token: u64,
+    /// Peers whose address it knows; as the server, it reaches nobody else.
+    links: BTreeSet<NodeId>,
+    /// Effects for the simulator.
+    sends: Vec<(NodeId, Traffic, PeerFrame)>,
+    replies: Vec<(SessionId, u64, Value)>,
+    disk_jobs: Vec<(u64, DiskWork)>,
+    wake_at_ns: Option<u64>,
+    failed: bool,
+    logged: BTreeMap<&'static str, u64>,
+    needs: Lsn,
+}
+
+/// Clients' connections are numbered by client and by the client's own count.
+fn session_of(client: ClientId, connection: u64) -> SessionId {
+    assert!(connection < 1 << 32, "a client makes fewer connections than that");
+    SessionId((u64::from(client.0) << 32) | connection)
+}
+
+fn recover(
+    options: NodeOptions,
+    wal: WalOptions,
+    disk: &mut NodeDisk,
+    seed: u64,
+) -> Result<(Node, World), String> {
+    let said = |error: &dyn std::fmt::Display| error.to_string();
+    let mut recovery = NodeRecovery::begin_with(options, seed).map_err(|e| said(&e))?;
+    let checkpoints = Checkpoints::open(disk.memory().clone()).map_err(|e| said(&e))?;
+    let groups: Vec<GroupId> = checkpoints.groups().collect();
+    for group in groups {
+        let reader = checkpoints.newest(group).expect("the group has a checkpoint");
+        recovery.checkpoint(group, reader.meta()).map_err(|e| said(&e))?;
+        for chunk in reader.chunks() {
+            let chunk = chunk.map_err(|e| said(&e))?;
+            recovery.checkpoint_chunk(group, chunk).map_err(|e| said(&e))?;
+        }
+        recovery.checkpoint_end(group).map_err(|e| said(&e))?;
+    }
+    let mut refused = None;
+    let recovered = Wal::recover(disk.memory().clone(), wal, |record| {
+        if refused.is_none() {
+            refused = recovery.replay(record.lsn, record.group, record.body.clone()).err();
+        }
+    })
+    .map_err(|e| said(&e))?;
+    if let Some(error) = refused {
+        return Err(error.to_string());
+    }
+    let durable = recovered.report.last;
+    let node = recovery.finish(durable).map_err(|e| said(&e))?;
+    let world = World {
+        appender: recovered.appender,
+        wal: recovered.wal,
+        writing: None,
+        checkpoints,
+        writers: Vec::new(),
+        incoming: Vec::new(),
+        reader: None,
+        jobs: VecDeque::new(),
+        next_token: 0,
+        links: node.roster().nodes().iter().map(Member::node_id).collect(),
+        sends: Vec::new(),
+        replies: Vec::new(),
+        disk_jobs: Vec::new(),
+        wake_at_ns: None,
+        failed: false,
+        logged: BTreeMap::new(),
+        needs: Lsn::ZERO,
+    };
+    Ok((node, world))
+}
+
+impl NodeDriver {
+    /// Recovers and starts a node. The caller ends the batch.
+    pub(crate) fn start(
+        mut options: NodeOptions,
+        wal: WalOptions,
+        disk: &mut NodeDisk,
+        seed: u64,
+        context: Context,
+    ) -> Result<NodeDriver, String> {
+        disk.boot(&mut options);
+        options.log_segment_bytes = wal.segment_bytes;
+        let (node, world) = recover(options, wal, disk, seed)?;
+        let mut driver = NodeDriver { node, world, connections: BTreeMap::new() };
+        driver.step(Event::Start, context);
+        Ok(driver)
+    }
+
+    pub(crate) fn step(&mut self, event: Event, context: Context) {
+        self.node.step(event, context, &mut self.world);
+    }
+
+    pub(crate) fn wal(&self) -> &Wal<MemoryDisk> {
+        &self.world.wal
+    }
+
+    /// How often the node logged each kind of event.
+    pub(crate) fn logged(&self, kind: &str) -> u64 {
+        self.world.logged.get(kind).copied().unwrap_or(0)
+    }
+
+    /// Returns the frame if it comes from a stranger, whom the server would not let in.
+    pub(crate) fn receive(&mut self, from: NodeId, frame: PeerFrame, context: Context) -> Option<PeerFrame> {
+        if !self.world.links.contains(&from) {
+            return Some(frame);
+        }
+        self.step(Event::Peer { from, frame }, context);
+        None
+    }
+
+    /// Returns the reply if the node gave it at once.
+    pub(crate) fn client(
+        &mut self,
+        client: ClientId,
+        request: NodeRequest,
+        context: Context,
+    ) -> Option<&Value> {
+        let NodeRequest { place, connection, command } = request;
+        let session = session_of(client, connection);
+        let next = self.connections.entry(session).or_insert(Some(0));
+        if *next != Some(place) {
+            next.take()?;
+            self.step(Event::SessionClosed(session), context);
+            return None;
+        }
+        *next = Some(place + 1);
+        self.step(Event::Command { session, seq: place, command }, context);
+        self.world
+            .replies
+            .last()
+            .filter(|reply| (reply.0, reply.1) == (session, place))
+            .map(|(.., value)| value)
+    }
+
+    /// Ends the batch and hands its effects to the simulator. `wrap` makes the process's message of a frame.
+    pub(crate) fn end_batch<P: Process<Reply = NodeReply>>(
+        &mut self,
+        context: Context,
+        wrap: fn(PeerFrame) -> P::Message,
+        out: &mut Effects<P>,
+    ) {
+        self.node.end_batch(context, &mut self.world);
+        assert!(self.node.fatal().is_none(), "no simulated fault justifies {:?}", self.node.fatal());
+        self.world.keep_links(&self.node);
+        if !self.node.log_may_wait() {
+            self.world.start_write();
+        }
+        let world = &mut self.world;
+        for (to, traffic, message) in world.sends.drain(..) {
+            out.send(to, traffic, wrap(message));
+        }
+        for (session, place, value) in world.replies.drain(..) {
+            let connection = session.0 & u64::from(u32::MAX);
+            out.reply(ClientId((session.0 >> 32) as u32), NodeReply { connection, place, value });
+        }
+        for (token, work) in world.disk_jobs.drain(..) {
+            out.disk(token, work);
+        }
+        if let Some(at_ns) = world.wake_at_ns.take() {
+            out.wake_at(at_ns);
+        }
+        if world.failed {
+            out.stop("the disk failed");
+        }
+    }
+
+    /// A disk job has ended. `None` if the disk failed; the process must stop then, since a failed sync is never retried.
+    pub(crate) fn disk_done(
+        &mut self,
+        token: u64,
+        ok: bool,
+        disk: &mut NodeDisk,
+        context: Context,
+    ) -> Option<()> {
+        if !ok {
+            disk.memory().fail_syncs(1);
+        }
+        let at = self.world.jobs.iter().position(|(job, _)| *job == token);
+        let event = match at.and_then(|at| self.world.jobs.remove(at)) {
+            Some((_, Job::Log)) => {
+                let durable = self.world.finish_write()?;
+                disk.note_synced(durable, self.world.wal.provable_end());
+                self.step(Event::Durable(durable), context);
+                Some(Event::LogSize { bytes: self.world.wal.len_bytes() })
+            }
+            Some((_, Job::Checkpoint(job))) => self.world.checkpoint_done(job)?,
+            Some((_, Job::RaiseFormat(version))) => {
+                disk.raise_format(version);
+                Some(Event::FormatRaised(version))
+            }
+            // Its group was deleted.
+            None => None,
+        };
+        event.into_iter().for_each(|event| self.step(event, context));
+        ok.then_some(())
+    }
+}
+
+impl World {
+    /// Forgets where removed nodes are, unless a group needs them to let them go. Those connect to who never heard where they are.
+    fn keep_links(&mut self, node: &Node) {
+        self.links.retain(|id| node.roster().node(*id).is_some());
+        self.links.extend(node.needed().into_iter().map(|(id, _)| id));
+    }
+
+    fn job(&mut self, job: Job, work: DiskWork) {
+        self.next_token += 1;
+        self.jobs.push_back((self.next_token, job));
+        self.disk_jobs.push((self.next_token, work));
+    }
+
+    /// Writes the next frame of the log if none is under way.
+    fn start_write(&mut self) {
+        if self.failed || self.jobs.iter().any(|(_, job)| matches!(job, Job::Log)) {
+            return;
+        }
+        if self.writing.is_none() && self.appender.is_empty() {
+            return;
+        }
+        let mut batch = self.writing.take().unwrap_or_else(|| self.appender.take());
+        let bytes = batch.len_bytes() as u64;
+        self.failed |= self.wal.write(&mut batch).is_err();
+        self.writing = Some(batch);
+        self.job(Job::Log, DiskWork::LogSync { bytes });
+    }
+
+    fn finish_write(&mut self) -> Option<Lsn> {
+        let durable = self.wal.sync().ok()?;
+        if let Some(batch) = self.writing.take_if(|batch| batch.is_written()) {
+            self.appender.recycle(batch);
+        }
+        self.wal.prepare_while_busy(256 * 1024).ok()?;
+        self.tend_log();
+        Some(durable)
+    }
+
+    /// What the log's thread does between writes.
+    fn tend_log(&mut self) {
+        if self.needs > Lsn::ZERO {
+            self.wal.drop_before(self.needs);
+        }
+        if self.writing.is_none() && self.appender.is_empty() {
+            self.failed |= self.wal.note_durable().is_err() || self.wal.prepare_ahead(256 * 1024).is_err();
+        }
+    }
+
+    /// Carries out what a checkpoint job was for. `None` if the disk failed; otherwise what to tell the node, if anything.
+    fn checkpoint_done(&mut self, job: CheckpointJob) -> Option<Option<Event>> {
+        Some(match job {
+            CheckpointJob::ChunkWanted(group) => self
+                .writers
+                .iter()
+                .any(|writer| writer.group() == group)
+                .then_some(Event::CheckpointChunkWanted(group)),
+            CheckpointJob::Finish(group) => match self.take_writer(group) {
+                Some(writer) => {
+                    self.checkpoints.finish(writer).ok()?;
+                    Some(Event::Checkpointed(group))
+                }
+                None => None,
+            },
+            CheckpointJob::Delete(group) => {
+                self.jobs.retain(|(_, job)| !matches!(job, Job::Checkpoint(job) if job.group() == group));
+                self.take_writer(group);
+                self.incoming.retain(|writer| writer.group() != group);
+                self.reader = None;
+                self.checkpoints.forget(group).ok()?;
+                Some(Event::CheckpointDeleted(group))
+            }
+            CheckpointJob::Read { group, to, chunk } => {
+                let chunk = self.read_chunk(group, chunk);
+                Some(Event::CheckpointRead { group, to, chunk })
+            }
+            CheckpointJob::Incoming { group, chunk } => self.write_incoming(group, &chunk)?,
+        })
+    }
+
+    fn take_writer(&mut self, group: GroupId) -> Option<CheckpointWriter<MemoryDisk>> {
+        let at = self.writers.iter().position(|writer| writer.group() == group)?;
+        Some(self.writers.remove(at))
+    }
+
+    fn read_chunk(&mut self, group: GroupId, chunk: u32) -> Option<SnapshotChunk> {
+        if chunk == 0 || self.reader.as_ref().is_none_or(|reader| reader.group() != group) {
+            self.reader = self.checkpoints.newest(group);
+        }
+        let reader = self.reader.as_ref()?;
+        let bytes = reader.chunk(chunk).ok()?;
+        Some(SnapshotChunk { meta: reader.meta(), chunk, bytes, last: chunk + 1 == reader.chunk_count() })
+    }
+
+    fn write_incoming(&mut self, group: GroupId, chunk: &SnapshotChunk) -> Option<Option<Event>> {
+        if chunk.chunk == 0 {
+            self.incoming.retain(|writer| writer.group() != group);
+            self.incoming.push(self.checkpoints.begin_incoming(group, &chunk.meta).ok()?);
+        }
+        let Some(at) = self.incoming.iter().position(|writer| writer.group() == group) else {
+            return Some(None);
+        };
+        if self.incoming[at].chunk_count() != chunk.chunk {
+            return Some(None);
+        }
+        self.incoming[at].chunk_at(chunk.chunk, &chunk.bytes).ok()?;
+        if chunk.last {
+            let writer = self.incoming.remove(at);
+            self.checkpoints.finish(writer).ok()?;
+        }
+        Some(Some(Event::IncomingTaken { group, chunk: chunk.chunk }))
+    }
+}
+
+impl NodeIo for World {
+    fn append(&mut self, group: GroupId, encode: &dyn Fn(&mut Vec<u8>)) -> Lsn {
+        self.appender.push_with(group, encode)
+    }
+
+    fn push(&mut self, session: SessionId, _: Value) {
+        unreachable!("{session:?} got a push, but simulated clients do not subscribe");
+    }
+
+    fn checkpoint_delete(&mut self, group: GroupId) {
+        self.job(Job::Checkpoint(CheckpointJob::Delete(group)), DiskWork::Checkpoint { bytes: 4_096 });
+    }
+
+    fn raise_format(&mut self, version: u32) {
+        self.job(Job::RaiseFormat(version), DiskWork::Checkpoint { bytes: 4_096 });
+    }
+
+    fn log(&mut self, event: LogEvent) {
+        *self.logged.entry(event.kind).or_default() += 1;
+    }
+
+    fn append_raft(&mut self, group: GroupId, record: &raft::Record) -> Lsn {
+        match record.hashed() {
+            // The leader hashed the entry when it was made; a follower, when it came.
+            Some((head, payload, checksum)) => {
+                self.appender.push_with_checksum(group, &head, payload, checksum)
+            }
+            None => self.appender.push_with(group, |buffer| record.encode(buffer)),
+        }
+    }
+
+    fn send(&mut self, to: NodeId, traffic: keypact_node::Traffic, message: PeerFrame) {
+        let traffic = match traffic {
+            keypact_node::Traffic::Control => Traffic::Control,
+            keypact_node::Traffic::Bulk => Traffic::Bulk,
+        };
+        if self.links.contains(&to) {
+            self.sends.push((to, traffic, message));
+        }
+    }
+
+    fn reply(&mut self, session: SessionId, seq: u64, value: Value) {
+        self.replies.push((session, seq, value));
+    }
+
+    fn wake_at(&mut self, at_ns: u64) {
+        self.wake_at_ns = Some(at_ns);
+    }
+
+    fn checkpoint_begin(&mut self, group: GroupId, meta: Bytes) {
+        match self.checkpoints.begin(group, &meta) {
+            Ok(writer) => {
+                self.writers.push(writer);
+                self.job(
+                    Job::Checkpoint(CheckpointJob::ChunkWanted(group)),
+                    DiskWork::Checkpoint { bytes: 0 },
+                );
+            }
+            Err(_) => self.failed = true,
+        }
+    }
+
+    fn checkpoint_chunk(&mut self, group: GroupId, chunk: Bytes) {
+        let Some(writer) = self.writers.iter_mut().find(|writer| writer.group() == group) else { return };
+        self.failed |= writer.chunk(&chunk).is_err();
+        let bytes = chunk.len() as u64;
+        self.job(Job::Checkpoint(CheckpointJob::ChunkWanted(group)), DiskWork::Checkpoint { bytes });
+    }
+
+    fn checkpoint_finish(&mut self, group: GroupId) {
+        self.job(Job::Checkpoint(CheckpointJob::Finish(group)), DiskWork::Checkpoint { bytes: 4_096 });
+    }
+
+    fn checkpoint_read(&mut self, group: GroupId, to: NodeId, chunk: u32) {
+        let job = Job::Checkpoint(CheckpointJob::Read { group, to, chunk });
+        self.job(job, DiskWork::Read { bytes: 256 * 1024 });
+    }
+
+    fn incoming_chunk(&mut self, group: GroupId, chunk: SnapshotChunk) {
+        let bytes = chunk.bytes.len() as u64;
+        let job = Job::Checkpoint(CheckpointJob::Incoming { group, chunk });
+        self.job(job, DiskWork::Checkpoint { bytes });
+    }
+
+    fn drop_log_before(&mut self, lsn: Lsn) {
+        self.needs = lsn;
+    }
+
+    fn roster_changed(&mut self, roster: &Roster) {
+        self.links.extend(roster.nodes().iter().map(Member::node_id));
+    }
+}
