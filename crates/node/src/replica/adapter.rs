@@ -167,6 +167,8 @@ pub(crate) trait OwnState {
 
     fn keys(&self) -> u64;
 
+    fn expires(&self) -> u64;
+
     fn bytes(&self) -> u64;
 
     fn state_hash(&self) -> u64;

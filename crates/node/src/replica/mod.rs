@@ -6,6 +6,7 @@ pub(crate) mod adapter;
 mod chain;
 mod clocks;
 mod execute;
+pub(crate) mod gossip;
 pub(crate) mod host;
 pub(crate) mod leader_follower;
 mod maintenance;
@@ -44,6 +45,7 @@ pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Re
         Replication::Chain => chain::begin(setup, meta),
         Replication::LeaderFollower => leader_follower::begin(setup, meta),
         Replication::Raft => raft::begin(setup, meta),
+        Replication::Gossip => gossip::begin(setup, meta),
         other => Err(format!("this build does not serve {} replication", other.name())),
     }
 }

@@ -81,7 +81,10 @@ impl Replica {
             stalled_ms: self.stalled_ms(shared, now_ns),
             staleness_ms: self.adapter.staleness_ns(now_ns).map(|ns| ns / MS),
             keys: self.keys(),
-            expires: self.partition().map_or(0, |partition| partition.statistics().expires),
+            expires: match &self.partition {
+                Some(partition) => partition.statistics().expires,
+                None => self.adapter.own_state().map_or(0, |state| state.expires()),
+            },
             bytes: self.memory_bytes(),
             operations: self.operations,
             peers: peers.iter().map(peer_report).collect(),
