@@ -181,6 +181,11 @@ impl Spec {
         Spec { support: Support::Different(difference), ..self }
     }
 
+    /// Records why the command is refused.
+    pub(crate) const fn unsupported(self, reason: &'static str) -> Spec {
+        Spec { support: Support::Unsupported(reason), ..self }
+    }
+
     /// Sets the flags of the keys after the first.
     pub(crate) const fn other_keys(self, other_key_flags: &'static [&'static str]) -> Spec {
         Spec { other_key_flags, ..self }

@@ -1,6 +1,15 @@
 //! Commands on keys of any type.
 
+mod object;
+mod sort;
+
 use super::*;
+
+const SORT_KEYS: Keys = (1, 1, 1, Movable::Store(2));
+const SORT_PATTERNS: &str =
+    "`BY` and `GET` patterns need a keyspace with one partition. `ALPHA` compares bytes.";
+const ACROSS_DATABASES: &str = "Each database is a separate keyspace, and no command spans two.";
+const LOCAL_ACCESSES: &str = "Counts only the accesses that the answering replica has seen.";
 
 /// `DBSIZE` leaves out at most this many keys that have expired but are not yet removed.
 const MAX_EXPIRED_COUNTED: usize = 65_536;
@@ -51,6 +60,53 @@ pub(crate) const ROWS: &[Spec] = &[
         &[VARIES, "request_policy:special"], Read(scan::scan)),
     row!(59 "randomkey" 1, Flags::READONLY.and(WHOLE), NONE &[], Generic "1.0.0" "O(1)",
         "Returns one of the keys.", "", &[SHARDS, VARIES], Read(scan::randomkey)),
+    row!(230 "rename" 3, Flags::WRITE, TWO TAKE, Generic "1.0.0" "O(1)",
+        "Renames a key.", "key newkey",
+        &[], Mutate(|write, arguments| rename(write, arguments, true))).other_keys(REPLACE),
+    row!(231 "renamenx" 3, WRITE_FAST, TWO TAKE, Generic "1.0.0" "O(1)",
+        "Renames a key unless the new name exists.", "key newkey",
+        &[], Mutate(|write, arguments| rename(write, arguments, false))).other_keys(CREATE),
+    row!(232 "copy" -3, GROW, TWO LOOK, Generic "6.2.0" "O(1)",
+        "Copies a key.", "source destination [DB destination-db] [REPLACE]",
+        &[], Mutate(copy)).other_keys(REPLACE)
+        .differs("The `DB` option is refused."),
+    row!(233 "sort" -2, GROW.and(Flags::DANGEROUS), SORT_KEYS LOOK, Generic "1.0.0" "O(N log N)",
+        "Sorts a list, set or sorted set.",
+        "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]",
+        &[], Mutate(sort::sort)).other_keys(REPLACE)
+        .differs(SORT_PATTERNS),
+    row!(234 "sort_ro" -2, Flags::READONLY.and(Flags::DANGEROUS), ONE LOOK, Generic "7.0.0" "O(N log N)",
+        "SORT without STORE.", "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]",
+        &[], Read(sort::sort_ro))
+        .differs(SORT_PATTERNS),
+    row!(235 "object" -2, Flags::CONTAINER, NONE &[], Generic "2.2.3" "as its subcommands",
+        "Inspects keys.", "", &[], Node),
+    row!(236 "object|encoding" 3, Flags::READONLY, SECOND META, Generic "2.2.3" "O(1)",
+        "Names a value's representation.", "key", &[VARIES], Read(object::encoding))
+        .differs("Gives the closest Redis encoding. The thresholds differ."),
+    row!(237 "object|refcount" 3, Flags::READONLY, SECOND META, Generic "2.2.3" "O(1)",
+        "Counts the references to a value.", "key", &[VARIES], Read(object::refcount))
+        .differs("Always 1."),
+    row!(238 "object|idletime" 3, Flags::READONLY, SECOND META, Generic "2.2.3" "O(1)",
+        "Returns the seconds since a key was used.", "key", &[VARIES], Read(object::idletime))
+        .differs(LOCAL_ACCESSES),
+    row!(239 "object|freq" 3, Flags::READONLY, SECOND META, Generic "4.0.0" "O(1)",
+        "Returns a key's logarithmic access counter.", "key", &[VARIES], Read(object::freq))
+        .differs(LOCAL_ACCESSES),
+    row!(240 "object|help" 2, ALWAYS, NONE &[], Generic "6.2.0" "O(1)",
+        "Lists the subcommands of OBJECT.", "", &[], Node),
+    row!(241 "memory" -2, Flags::CONTAINER, NONE &[], Server "4.0.0" "as its subcommands",
+        "Reports memory use.", "", &[], Node),
+    row!(242 "memory|usage" -3, Flags::READONLY, SECOND META, Server "4.0.0" "O(1)",
+        "Estimates the bytes that a key takes.", "key [SAMPLES count]", &[], Read(object::memory_usage))
+        .differs("The figure that counts towards memory limits. `SAMPLES` has no effect."),
+    row!(243 "memory|help" 2, ALWAYS, NONE &[], Server "4.0.0" "O(1)",
+        "Lists the subcommands of MEMORY.", "", &[], Node),
+    // Refused as reads, so that they cost no log entry.
+    row!(244 "move" 3, READ_FAST, ONE STEP, Generic "1.0.0" "O(1)",
+        "Moves a key to another database.", "key db", &[], Read(across_databases)).unsupported(ACROSS_DATABASES),
+    row!(245 "swapdb" 3, READ_FAST.and(WHOLE), NONE &[], Server "4.0.0" "O(1)",
+        "Exchanges two databases.", "index1 index2", &[], Read(across_databases)).unsupported(ACROSS_DATABASES),
 ];
 
 fn del(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
@@ -81,4 +137,47 @@ fn flush(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     words.finish()?;
     write.store.clear();
     Ok(Value::ok())
+}
+
+/// Gives `destination` the value and expiry of `source`, which exists.
+fn duplicate(write: &mut Write<'_>, source: &[u8], destination: &[u8]) {
+    let copy = write.view().slot(source).map(|slot| slot.renamed(destination));
+    write.store.replace(write.store.locate(destination), destination, copy);
+}
+
+fn rename(write: &mut Write<'_>, arguments: &Arguments, overwrite: bool) -> Reply {
+    let (source, destination) = (argument(arguments, 1), argument(arguments, 2));
+    if !write.exists(source) {
+        return Err(NO_SUCH_KEY);
+    }
+    let moves = source != destination && (overwrite || !write.exists(destination));
+    if moves {
+        duplicate(write, source, destination);
+        write.store.replace(write.store.locate(source), source, None);
+        write.store.notify(Class::Generic, "rename_from", source);
+        write.store.notify(Class::Generic, "rename_to", destination);
+    }
+    Ok(if overwrite { Value::ok() } else { number(moves) })
+}
+
+fn copy(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (source, destination, mut words) =
+        (argument(arguments, 1), argument(arguments, 2), Words::new(arguments, 3));
+    let [overwrite] = words.flags(["replace"]);
+    if words.keyword("db", 1) {
+        words.integer()?;
+        return Err(ErrorReply::fixed("UNSUPPORTED", ACROSS_DATABASES));
+    }
+    words.finish()?;
+    require(source != destination, "source and destination objects are the same")?;
+    let copies = write.exists(source) && (overwrite || !write.exists(destination));
+    if copies {
+        duplicate(write, source, destination);
+        write.store.notify(Class::Generic, "copy_to", destination);
+    }
+    Ok(number(copies))
+}
+
+fn across_databases(_: &View<'_>, _: &Arguments) -> Reply {
+    Err(ErrorReply::fixed("UNSUPPORTED", ACROSS_DATABASES))
 }

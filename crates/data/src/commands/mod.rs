@@ -24,6 +24,7 @@ const ONE: Keys = (1, 1, 1, Movable::None);
 const TWO: Keys = (1, 2, 1, Movable::None);
 const REST: Keys = (1, -1, 1, Movable::None);
 const PAIRS: Keys = (1, -1, 2, Movable::None);
+const FROM_SECOND: Keys = (2, -1, 1, Movable::None);
 const SECOND: Keys = (2, 2, 1, Movable::None);
 const BEFORE_TIMEOUT: Keys = (1, -2, 1, Movable::None);
 const ONE_AND_COUNTED: Keys = (1, 1, 1, Movable::Counted(2));
@@ -57,6 +58,7 @@ const TAKE: &[&str] = &["RW", "access", "delete"];
 const INSERT: &[&str] = &["RW", "insert"];
 const DELETE: &[&str] = &["RW", "delete"];
 const REPLACE: &[&str] = &["OW", "update"];
+const CREATE: &[&str] = &["OW", "insert"];
 const CHANGE: &[&str] = &["RW", "update"];
 
 macro_rules! row {
@@ -86,9 +88,12 @@ macro_rules! row {
     };
 }
 
+mod bitmap;
 mod cluster;
 pub(crate) mod expire;
+mod geo;
 mod hash;
+mod hyperloglog;
 pub(crate) mod internal;
 pub(crate) mod key_range;
 mod keys;
@@ -114,6 +119,9 @@ pub(crate) const FAMILIES: &[&[Spec]] = &[
     set::ROWS,
     sorted_set::ROWS,
     stream::ROWS,
+    bitmap::ROWS,
+    hyperloglog::ROWS,
+    geo::ROWS,
     key_range::ROWS,
     internal::ROWS,
     server::ROWS,

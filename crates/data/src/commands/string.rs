@@ -1,5 +1,6 @@
 //! String commands.
 
+mod lcs;
 mod numbers;
 pub(crate) mod options;
 
@@ -59,6 +60,9 @@ pub(crate) const ROWS: &[Spec] = &[
         "Sets a key's value, and its expiry in seconds.", "key seconds value", &[], Mutate(setex)),
     row!(21 "psetex" 4, GROW, ONE &["OW", "update"], String "2.6.0" "O(1)",
         "Sets a key's value, and its expiry in milliseconds.", "key milliseconds value", &[], Mutate(psetex)),
+    row!(229 "lcs" -3, Flags::READONLY, TWO LOOK, String "7.0.0" "O(N * M)",
+        "Finds the longest common subsequence of two strings.",
+        "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]", &[], Read(lcs::lcs)),
 ];
 
 impl Write<'_> {
@@ -109,8 +113,9 @@ fn getrange(view: &View<'_>, arguments: &Arguments) -> Reply {
     let Some(slot) = slot else { return Ok(Value::bulk("")) };
     let range = clamped_range(start, end, slot.text().len());
     Ok(match slot.paged() {
+        _ if !view.charge(range.len()) => Value::Null,
         None => Value::Bulk(slot.value().slice(range)),
-        Some(_) => view.bulk(&slot.text().read(range)),
+        Some(_) => Value::bulk(slot.text().read(range).into_owned()),
     })
 }
 

@@ -137,7 +137,7 @@ impl<'a> View<'a> {
     /// A whole string in a read's reply.
     #[inline]
     pub(crate) fn value(&self, slot: Option<&Slot>) -> Value {
-        let slot = slot.filter(|slot| slot.paged().is_none() || self.charge(slot.text().len()));
+        let slot = slot.filter(|slot| self.charge(slot.text().len()));
         slot.map_or(Value::Null, |slot| Value::Bulk(slot.value()))
     }
 

@@ -4,6 +4,8 @@
 //! [`tree::Tree`] once large. Snapshots, memory accounting and freeing therefore need no code per type.
 
 pub(crate) mod collection;
+pub(crate) mod geo;
+pub(crate) mod hyperloglog;
 pub(crate) mod map;
 pub(crate) mod packed;
 pub(crate) mod sorted_set;

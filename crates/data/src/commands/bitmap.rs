@@ -1,0 +1,172 @@
+//! Bit operations on strings. Bit 0 is the most significant bit of the first byte.
+
+mod field;
+
+use core::ops::Range;
+
+use super::string::clamped_range;
+use super::*;
+use crate::types::text::{PAGE_BYTES, Text};
+
+const BAD_OFFSET: ErrorReply = error("bit offset is not an integer or out of range");
+
+#[rustfmt::skip]
+pub(crate) const ROWS: &[Spec] = &[
+    row!(200 "setbit" 4, GROW, ONE STEP, Bitmap "2.2.0" "O(1)",
+        "Sets or clears a bit and returns its old value.", "key offset value", &[], Mutate(setbit)),
+    row!(201 "getbit" 3, READ_FAST, ONE LOOK, Bitmap "2.2.0" "O(1)",
+        "Returns a bit.", "key offset", &[], Read(getbit)),
+    row!(202 "bitcount" -2, Flags::READONLY, ONE LOOK, Bitmap "2.6.0" "O(N)",
+        "Counts the set bits.", "key [start end [BYTE | BIT]]", &[], Read(bitcount)),
+    row!(203 "bitpos" -3, Flags::READONLY, ONE LOOK, Bitmap "2.8.7" "O(N)",
+        "Finds the first set or clear bit.", "key bit [start [end [BYTE | BIT]]]", &[], Read(bitpos)),
+    row!(204 "bitop" -4, GROW, FROM_SECOND REPLACE, Bitmap "2.6.0" "O(N)",
+        "Stores the AND, OR, XOR or NOT of strings.", "operation destkey key [key ...]",
+        &[], Mutate(bitop)).other_keys(LOOK),
+    row!(205 "bitfield" -2, GROW, ONE &["RW", "access", "update", "variable_flags"], Bitmap "3.2.0" "O(1) per operation",
+        "Reads and writes integers at bit offsets.",
+        "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset value | INCRBY \
+         encoding offset increment>> ...]",
+        &[], Mutate(field::bitfield)),
+    row!(206 "bitfield_ro" -2, READ_FAST, ONE LOOK, Bitmap "6.0.0" "O(1) per operation",
+        "Reads integers at bit offsets.", "key [GET encoding offset ...]", &[], Read(field::bitfield_ro)),
+];
+
+/// An offset in bits, from one given in units of `width` bits.
+fn bit_offset(view: &View<'_>, text: &[u8], width: usize) -> Result<usize, ErrorReply> {
+    let offset = integer(text).and_then(|offset| usize::try_from(offset).ok()?.checked_mul(width));
+    offset.filter(|offset| offset / 8 < view.store.limits.max_value_bytes as usize).ok_or(BAD_OFFSET)
+}
+
+/// The byte that holds a bit, and the bit's mask.
+fn byte_of(text: Text<'_>, bit: usize) -> (u8, u8) {
+    (text.read(bit / 8..bit / 8 + 1).first().copied().unwrap_or(0), 0x80 >> (bit % 8))
+}
+
+fn is_set(text: Text<'_>, bit: usize) -> bool {
+    let (byte, mask) = byte_of(text, bit);
+    byte & mask != 0
+}
+
+fn getbit(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let offset = bit_offset(view, argument(arguments, 2), 1)?;
+    Ok(number(is_set(view.text(argument(arguments, 1))?, offset)))
+}
+
+fn setbit(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (key, offset) = (argument(arguments, 1), bit_offset(&write.view(), argument(arguments, 2), 1)?);
+    let on = either(argument(arguments, 3), ["0", "1"])
+        .map_err(|_| error("bit is not an integer or out of range"))?;
+    let text = write.view().text(key)?;
+    let (old, mask) = byte_of(text, offset);
+    let new = if on { old | mask } else { old & !mask };
+    if new != old || offset / 8 >= text.len() {
+        write.patch(key, offset / 8, &[new])?;
+        write.store.notify(Class::String, "setbit", key);
+    }
+    Ok(number(old & mask != 0))
+}
+
+/// The size in bits of the unit `BYTE` or `BIT`.
+fn unit_bits(word: Option<&[u8]>) -> Result<usize, ErrorReply> {
+    Ok(if either(word.unwrap_or(b"byte"), ["byte", "bit"])? { 1 } else { 8 })
+}
+
+fn bit_range(text: Text<'_>, start: i64, end: i64, unit: usize) -> Range<usize> {
+    let range = clamped_range(start, end, text.len() * 8 / unit);
+    range.start * unit..range.end * unit
+}
+
+/// Divides a range into leading bits, runs of whole bytes of at most a page, and trailing bits.
+fn divide(bits: &Range<usize>) -> (Range<usize>, impl Iterator<Item = Range<usize>>, Range<usize>) {
+    let first = bits.start.next_multiple_of(8).min(bits.end);
+    let last = (bits.end / 8 * 8).max(first);
+    let pages =
+        (first / 8..last / 8).step_by(PAGE_BYTES).map(move |start| start..(start + PAGE_BYTES).min(last / 8));
+    (bits.start..first, pages, last..bits.end)
+}
+
+fn count_ones(bytes: &[u8]) -> usize {
+    let (words, rest) = bytes.as_chunks();
+    let words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones());
+    words.chain(rest.iter().map(|byte| byte.count_ones())).sum::<u32>() as usize
+}
+
+fn bitcount(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let Some(text) = view.string(argument(arguments, 1))?.map(Slot::text) else {
+        return Ok(Value::Integer(0));
+    };
+    let (start, end) = match arguments.len() {
+        2 => (0, -1),
+        4 | 5 => (integer_at(arguments, 2)?, integer_at(arguments, 3)?),
+        _ => return Err(SYNTAX),
+    };
+    if start < 0 && start > end {
+        return Ok(Value::Integer(0));
+    }
+    let bits = bit_range(text, start, end, unit_bits(arguments.get(4))?);
+    let (head, pages, tail) = divide(&bits);
+    let in_pages: usize = pages.map(|page| count_ones(&text.read(page))).sum();
+    Ok(number(in_pages + head.chain(tail).filter(|bit| is_set(text, *bit)).count()))
+}
+
+fn bitpos(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let wanted = integer_at(arguments, 2)?;
+    require(matches!(wanted, 0 | 1), "The bit argument must be 1 or 0.")?;
+    let Some(text) = view.string(argument(arguments, 1))?.map(Slot::text) else {
+        return Ok(Value::Integer(-wanted));
+    };
+    Words::new(arguments, 6).finish()?;
+    let (start, unit) = (arguments.get(3).map_or(Ok(0), integer_or_error)?, unit_bits(arguments.get(5))?);
+    let end = arguments.get(4).map(integer_or_error).transpose()?;
+    let bits = bit_range(text, start, end.unwrap_or(-1), unit);
+    let ((head, pages, tail), skipped) = (divide(&bits), if wanted == 1 { 0 } else { u8::MAX });
+    let bytes =
+        pages.filter_map(|page| Some(page.start + text.read(page).iter().position(|byte| *byte != skipped)?));
+    let mut candidates = head.chain(bytes.flat_map(|byte| byte * 8..byte * 8 + 8)).chain(tail);
+    // Without an explicit end, the string counts as padded with clear bits.
+    let padding = (wanted == 0 && end.is_none() && !bits.is_empty()).then_some(bits.end);
+    Ok(candidates
+        .find(|bit| is_set(text, *bit) == (wanted == 1))
+        .or(padding)
+        .map_or(Value::Integer(-1), number))
+}
+
+fn bitop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let operation = ["and", "or", "xor", "not"]
+        .into_iter()
+        .find(|name| is(argument(arguments, 1), name))
+        .ok_or(SYNTAX)?;
+    require(
+        operation != "not" || arguments.len() == 4,
+        "BITOP NOT must be called with a single source key.",
+    )?;
+    let sources =
+        arguments.iter().skip(3).map(|key| write.view().text(key)).collect::<Result<Vec<_>, _>>()?;
+    write
+        .view()
+        .check_room(sources.iter().map(|source| source.len() / 8))
+        .map_err(|_| error("the sources of BITOP exceed 4 GiB"))?;
+    let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
+    let mut result = vec![if matches!(operation, "and" | "not") { u8::MAX } else { 0 }; len];
+    for source in sources.into_iter().map(Text::whole) {
+        let bytes = result.iter_mut().zip(source.iter());
+        match operation {
+            "and" => {
+                bytes.for_each(|(out, byte)| *out &= byte);
+                result.truncate(source.len());
+            }
+            "or" => bytes.for_each(|(out, byte)| *out |= byte),
+            _ => bytes.for_each(|(out, byte)| *out ^= byte),
+        }
+    }
+    result.resize(len, 0);
+    let key = argument(arguments, 2);
+    if len == 0 {
+        write.delete(key);
+    } else {
+        write.store.set(write.store.locate(key), key, &result, None);
+        write.store.notify(Class::String, "set", key);
+    }
+    Ok(number(len))
+}

@@ -1,0 +1,201 @@
+//! `GEOSEARCH` and the older `GEORADIUS` commands.
+
+use super::*;
+use crate::commands::sorted_set::collect;
+use crate::types::geo::Shape;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Form {
+    Radius,
+    ByMember,
+    Search,
+    SearchStore,
+}
+
+#[derive(Default)]
+struct Query<'a> {
+    from_member: Option<Point>,
+    from_position: Option<Point>,
+    circle: Option<Shape>,
+    rectangle: Option<Shape>,
+    unit_meters: f64,
+    /// `WITHDIST`, `WITHHASH`, `WITHCOORD`
+    with: [bool; 3],
+    descending: Option<bool>,
+    count: Option<usize>,
+    any: bool,
+    destination: Option<&'a [u8]>,
+    stores_distance: bool,
+}
+
+struct Match<'a> {
+    member: &'a [u8],
+    score: f64,
+    distance: f64,
+}
+
+impl<'a> Query<'a> {
+    fn parse(
+        arguments: &'a Arguments,
+        set: &Collection<'_>,
+        form: Form,
+        may_store: bool,
+    ) -> Result<Query<'a>, ErrorReply> {
+        let (mut query, mut words) = (Query::default(), Words::new(arguments, 2));
+        match form {
+            Form::Radius => {
+                query.from_position = Some(parse_point(&mut words)?);
+                query.parse_circle(&mut words)?;
+            }
+            Form::ByMember if set.is_empty() => words.index = 5,
+            Form::ByMember => {
+                query.parse_member(&mut words, set)?;
+                query.parse_circle(&mut words)?;
+            }
+            Form::Search => {}
+            Form::SearchStore => (query.destination, words.index) = (arguments.get(1), 3),
+        }
+        let is_search = matches!(form, Form::Search | Form::SearchStore);
+        while !words.is_empty() {
+            if query.parse_output(&mut words)? {
+                continue;
+            }
+            if form == Form::SearchStore && words.flag("storedist") {
+                query.stores_distance = true;
+            } else if is_search {
+                query.parse_area(&mut words, set)?;
+            } else {
+                let (option, key) = words.pair().filter(|_| may_store).ok_or(SYNTAX)?;
+                (query.stores_distance, query.destination) =
+                    (either(option, ["store", "storedist"])?, Some(key));
+            }
+        }
+        query.check(is_search).map(|()| query)
+    }
+
+    fn check(&self, is_search: bool) -> Result<(), ErrorReply> {
+        let name = if self.destination.is_some() { "GEOSEARCHSTORE" } else { "GEOSEARCH" };
+        let message = if self.destination.is_some() && self.with.contains(&true) {
+            let subject = if is_search { name } else { "STORE option in GEORADIUS" };
+            format!("{subject} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+        } else if is_search && self.from_member.or(self.from_position).is_none() {
+            format!("exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
+        } else if is_search && self.circle.or(self.rectangle).is_none() {
+            format!("exactly one of BYRADIUS and BYBOX can be specified for {name}")
+        } else {
+            return require(!self.any || self.count.is_some(), "the ANY argument requires COUNT argument");
+        };
+        Err(ErrorReply::err(message))
+    }
+
+    /// Takes an option that every form has; returns whether one was next.
+    fn parse_output(&mut self, words: &mut Words<'_>) -> Result<bool, ErrorReply> {
+        let before = words.index;
+        if let Some(index) = ["withdist", "withhash", "withcoord"].iter().position(|name| words.flag(name)) {
+            self.with[index] = true;
+        } else if let Some(index) = ["asc", "desc"].iter().position(|name| words.flag(name)) {
+            self.descending = Some(index == 1);
+        } else if words.keyword("count", 1) {
+            self.count = words.integer()?.try_into().ok();
+            require(self.count > Some(0), "COUNT must be > 0")?;
+        } else {
+            self.any |= words.flag("any");
+        }
+        Ok(words.index > before)
+    }
+
+    fn parse_area(&mut self, words: &mut Words<'_>, set: &Collection<'_>) -> Result<(), ErrorReply> {
+        if self.from_position.is_none() && words.keyword("frommember", 1) {
+            self.parse_member(words, set)
+        } else if self.from_member.is_none() && words.keyword("fromlonlat", 2) {
+            parse_point(words).map(|point| self.from_position = Some(point))
+        } else if self.rectangle.is_none() && words.keyword("byradius", 2) {
+            self.parse_circle(words)
+        } else if self.circle.is_none() && words.keyword("bybox", 3) {
+            self.parse_box(words)
+        } else {
+            Err(SYNTAX)
+        }
+    }
+
+    fn parse_member(&mut self, words: &mut Words<'_>, set: &Collection<'_>) -> Result<(), ErrorReply> {
+        let score = set.score(words.value()?);
+        self.from_member = Some(score.map(Point::of_score).unwrap_or_default());
+        require(score.is_some() || set.is_empty(), "could not decode requested zset member")
+    }
+
+    fn parse_circle(&mut self, words: &mut Words<'_>) -> Result<(), ErrorReply> {
+        let radius = float::parse(words.value()?).ok_or(error("need numeric radius"))?;
+        require(radius >= 0.0, "radius cannot be negative")?;
+        self.unit_meters = unit_meters(words.value()?)?;
+        self.circle = Some(Shape::Circle { radius: radius * self.unit_meters });
+        Ok(())
+    }
+
+    fn parse_box(&mut self, words: &mut Words<'_>) -> Result<(), ErrorReply> {
+        let width = float::parse(words.value()?).ok_or(error("need numeric width"))?;
+        let height = float::parse(words.value()?).ok_or(error("need numeric height"))?;
+        require(width >= 0.0 && height >= 0.0, "height or width cannot be negative")?;
+        self.unit_meters = unit_meters(words.value()?)?;
+        let [half_width, half_height] = [width, height].map(|length| length * self.unit_meters / 2.0);
+        self.rectangle = Some(Shape::Box { half_width, half_height });
+        Ok(())
+    }
+
+    fn run<'s>(&self, set: &'s Collection<'_>) -> Vec<Match<'s>> {
+        let (Some(centre), Some(shape)) =
+            (self.from_member.or(self.from_position), self.circle.or(self.rectangle))
+        else {
+            return Vec::new();
+        };
+        let (rank, count) =
+            (|score: i64| set.count_below_score(score as f64, false), self.count.unwrap_or(usize::MAX));
+        let candidates = shape
+            .score_ranges(centre)
+            .into_iter()
+            .flat_map(|scores| set.scored(rank(scores.start)..rank(scores.end), false));
+        let inside = candidates.filter_map(|(member, score)| {
+            let meters = shape.distance_inside(centre, Point::of_score(score))?;
+            Some(Match { member, score, distance: meters / self.unit_meters })
+        });
+        let mut found: Vec<_> = inside.take(if self.any { count } else { usize::MAX }).collect();
+        match self.descending {
+            Some(true) => found.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
+            None if self.any || self.count.is_none() => {}
+            _ => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
+        }
+        found.truncate(count);
+        found
+    }
+}
+
+pub(super) fn read(view: &View<'_>, arguments: &Arguments, form: Form) -> Reply {
+    let set = sorted_set(view, arguments)?;
+    let query = Query::parse(arguments, &set, form, false)?;
+    let found = query.run(&set);
+    view.check_room(found.iter().map(|found| found.member.len()))?;
+    Ok(array(found.into_iter().map(|Match { member, score, distance }| {
+        if !query.with.contains(&true) {
+            return view.bulk(member);
+        }
+        let parts = [
+            Some(view.bulk(member)),
+            query.with[0].then(|| distance_reply(distance)),
+            query.with[1].then_some(Value::Integer(score as i64)),
+            query.with[2].then(|| point_reply(view.resp3, Point::of_score(score))),
+        ];
+        array(parts.into_iter().flatten())
+    })))
+}
+
+pub(super) fn write(write: &mut Write<'_>, arguments: &Arguments, form: Form) -> Reply {
+    let (source, event) =
+        if form == Form::SearchStore { (2, "geosearchstore") } else { (1, "georadiusstore") };
+    let set = write.view().collection(argument(arguments, source), Kind::SortedSet)?;
+    let query = Query::parse(arguments, &set, form, true)?;
+    let Some(destination) = query.destination else { return read(&write.view(), arguments, form) };
+    let score = |found: &Match<'_>| if query.stores_distance { found.distance } else { found.score };
+    let result = collect(query.run(&set).iter().map(|found| (found.member, score(found))));
+    drop(set);
+    Ok(write.store_result(destination, event, result))
+}

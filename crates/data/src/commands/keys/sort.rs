@@ -1,0 +1,147 @@
+//! `SORT` and `SORT_RO`.
+
+use std::borrow::Cow;
+
+use super::*;
+use crate::float;
+use crate::partition::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
+use crate::types::join;
+
+#[derive(Default)]
+struct Options<'a> {
+    descending: bool,
+    alphabetic: bool,
+    /// A `BY` pattern without `*` keeps the stored order.
+    unsorted: bool,
+    by: Option<&'a [u8]>,
+    get: Vec<&'a [u8]>,
+    offset: usize,
+    count: Option<usize>,
+    store: Option<&'a [u8]>,
+}
+
+impl<'a> Options<'a> {
+    fn parse(arguments: &'a Arguments, may_store: bool) -> Result<Options<'a>, ErrorReply> {
+        let (mut options, mut words) = (Options::default(), Words::new(arguments, 2));
+        while !words.is_empty() {
+            if words.flag("alpha") {
+                options.alphabetic = true;
+            } else if words.keyword("limit", 2) {
+                (options.offset, options.count) =
+                    (words.integer()?.max(0) as usize, words.integer()?.try_into().ok());
+            } else if may_store && words.keyword("store", 1) {
+                options.store = words.next();
+            } else if let Some(pattern) = words.option("by") {
+                options.by = Some(pattern);
+                options.unsorted |= !pattern.contains(&b'*');
+            } else if let Some(pattern) = words.option("get") {
+                options.get.push(pattern);
+            } else {
+                options.descending = either(words.value()?, ["asc", "desc"])?;
+            }
+        }
+        if options.get.is_empty() {
+            options.get.push(b"#");
+        }
+        Ok(options)
+    }
+}
+
+type Found<'a> = Option<Cow<'a, [u8]>>;
+
+/// What `#`, `key*` or `key*->field` stands for, given an element.
+fn look_up<'a>(view: &View<'a>, pattern: &[u8], element: &'a [u8]) -> Result<Found<'a>, ErrorReply> {
+    let found = match pattern.iter().position(|byte| *byte == b'*') {
+        None => (pattern == b"#").then_some(element.into()),
+        Some(star) => {
+            let rest = &pattern[star + 1..];
+            let arrow = rest.windows(3).position(|window| window.starts_with(b"->"));
+            let key = join(&[&pattern[..star], element, &rest[..arrow.unwrap_or(rest.len())]]);
+            if !view.store.scope.owns(&key) {
+                return Err(ErrorReply::fixed(
+                    "CROSSSLOT",
+                    "a SORT pattern names a key of another partition",
+                ));
+            }
+            view.slot(&key).and_then(|slot| match (slot.kind(), arrow) {
+                (Kind::String, None) => Some(slot.text().whole()),
+                (Kind::Hash, Some(arrow)) => {
+                    Some(slot.collection().field(&rest[arrow + 2..])?.to_vec().into())
+                }
+                _ => None,
+            })
+        }
+    };
+    if view.charge(found.as_ref().map_or(0, |value| value.len())) { Ok(found) } else { Err(REPLY_TOO_LARGE) }
+}
+
+fn sorted<'a>(
+    view: &View<'a>,
+    elements: Vec<&'a [u8]>,
+    options: &Options<'_>,
+) -> Result<Vec<&'a [u8]>, ErrorReply> {
+    const NOT_NUMERIC: ErrorReply = error("One or more scores can't be converted into double");
+    let mut weighted = Vec::with_capacity(elements.len());
+    for element in elements {
+        weighted.push(
+            match options.by.map_or(Ok(Some(element.into())), |pattern| look_up(view, pattern, element))? {
+                Some(text) if !options.alphabetic => {
+                    (float::parse_lenient(&text).ok_or(NOT_NUMERIC)? + 0.0, None, element)
+                }
+                text => (0.0, text, element),
+            },
+        );
+    }
+    weighted.sort_by(|a, b| {
+        let order = if options.alphabetic { a.1.cmp(&b.1) } else { a.0.total_cmp(&b.0).then(a.2.cmp(b.2)) };
+        if options.descending { order.reverse() } else { order }
+    });
+    Ok(weighted.into_iter().map(|(.., element)| element).collect())
+}
+
+fn run(
+    view: &View<'_>,
+    key: &[u8],
+    options: &Options<'_>,
+    emit: &mut dyn FnMut(Option<&[u8]>),
+) -> Result<(), ErrorReply> {
+    let Some(source) = view.slot(key).map(Slot::collection) else { return Ok(()) };
+    let (all, reverse) = (0..source.len(), options.unsorted && options.descending);
+    let mut elements: Vec<&[u8]> = match source.kind() {
+        Kind::List => source.range(all, reverse).map(|(element, _)| element).collect(),
+        Kind::SortedSet => source.scored(all, reverse).map(|(member, _)| member).collect(),
+        Kind::Set => source.fields().map(|(member, _)| member).collect(),
+        _ => return Err(WRONG_TYPE),
+    };
+    if !options.unsorted {
+        elements = sorted(view, elements, options)?;
+    } else if source.kind() == Kind::Set {
+        // Redis does this in scripts and with `STORE`; elsewhere it promises no order.
+        elements.sort_unstable_by(|a, b| if reverse { b.cmp(a) } else { a.cmp(b) });
+    }
+    let selected = elements.into_iter().skip(options.offset).take(options.count.unwrap_or(usize::MAX));
+    if !view.has_room((selected.len() as u64).saturating_mul(options.get.len() as u64 * ELEMENT_BYTES)) {
+        return Err(REPLY_TOO_LARGE);
+    }
+    for element in selected {
+        for pattern in &options.get {
+            emit(look_up(view, pattern, element)?.as_deref());
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn sort_ro(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let (options, mut values) = (Options::parse(arguments, false)?, Vec::new());
+    run(view, argument(arguments, 1), &options, &mut |value| values.push(value.map_or(Value::Null, copied)))?;
+    Ok(array(values))
+}
+
+pub(super) fn sort(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (options, mut list) = (Options::parse(arguments, true)?, Collection::new(Kind::List));
+    let Some(destination) = options.store else { return sort_ro(&write.view(), arguments) };
+    run(&write.view(), argument(arguments, 1), &options, &mut |value| {
+        list.insert(list.len(), (value.unwrap_or_default(), &[]))
+    })?;
+    Ok(write.store_result(destination, "sortstore", list))
+}

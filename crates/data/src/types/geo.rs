@@ -1,0 +1,146 @@
+//! Positions as sorted set scores: 26 bits of longitude interleaved with 26 of latitude, as in Redis.
+//!
+//! Trigonometry comes from `libm`, not the platform, since stored search results must be equal on all replicas.
+
+use core::ops::Range;
+
+use libm::{asin, cos, sin};
+
+const BITS: u32 = 26;
+const MAX_LONGITUDE: f64 = 180.0;
+/// The edge of the Web Mercator projection.
+const MAX_LATITUDE: f64 = 85.051_128_78;
+const EARTH_RADIUS_METERS: f64 = 6_372_797.560_856;
+const HALF_EQUATOR_METERS: f64 = 20_037_726.37;
+/// A cell and its neighbours as (east, north), in the order in which Redis lists unsorted results.
+const NEIGHBOURS: [(i64, i64); 9] =
+    [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
+
+/// In degrees.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Point {
+    pub(crate) longitude: f64,
+    pub(crate) latitude: f64,
+}
+
+/// The cell that holds `degrees`, when `-max..max` is divided into 2^bits cells.
+fn cell(degrees: f64, max: f64, bits: u32) -> i64 {
+    ((degrees + max) / (2.0 * max) * f64::from(1 << bits)) as i64
+}
+
+/// Where a cell starts.
+fn edge(cell: i64, max: f64, bits: u32) -> f64 {
+    cell as f64 / f64::from(1 << bits) * (2.0 * max) - max
+}
+
+fn interleave(column: i64, row: i64) -> i64 {
+    (0..=BITS).map(|bit| ((column >> bit & 1) << 1 | row >> bit & 1) << (2 * bit)).sum()
+}
+
+impl Point {
+    pub(crate) fn is_valid(self) -> bool {
+        self.longitude.abs() <= MAX_LONGITUDE && self.latitude.abs() <= MAX_LATITUDE
+    }
+
+    fn code(self, max_latitude: f64) -> i64 {
+        interleave(cell(self.longitude, MAX_LONGITUDE, BITS), cell(self.latitude, max_latitude, BITS))
+    }
+
+    pub(crate) fn score(self) -> f64 {
+        self.code(MAX_LATITUDE) as f64
+    }
+
+    /// The centre of the score's cell.
+    pub(crate) fn of_score(score: f64) -> Point {
+        let centre = |code: i64, max: f64| {
+            let cell = (0..32).map(|bit| (code >> (2 * bit) & 1) << bit).sum();
+            edge(cell, max, BITS).midpoint(edge(cell + 1, max, BITS)).clamp(-max, max)
+        };
+        Point {
+            longitude: centre(score as i64 >> 1, MAX_LONGITUDE),
+            latitude: centre(score as i64, MAX_LATITUDE),
+        }
+    }
+
+    /// The standard geohash, with ten significant characters.
+    pub(crate) fn geohash(self) -> Vec<u8> {
+        let code = self.code(90.0);
+        let digit =
+            |index| b"0123456789bcdefghjkmnpqrstuvwxyz"[(code >> (2 * BITS - 5 * index) & 31) as usize];
+        (1..=10u32).map(digit).chain(*b"0").collect()
+    }
+
+    /// The great-circle distance, by the haversine formula.
+    pub(crate) fn meters_to(self, other: Point) -> f64 {
+        let (from, to) = (self.latitude.to_radians(), other.latitude.to_radians());
+        let north = sin((to - from) / 2.0);
+        let east = sin((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0);
+        2.0 * EARTH_RADIUS_METERS * asin((north * north + cos(from) * cos(to) * east * east).sqrt().min(1.0))
+    }
+}
+
+/// A search area around a point, in meters.
+#[derive(Clone, Copy)]
+pub(crate) enum Shape {
+    Circle { radius: f64 },
+    Box { half_width: f64, half_height: f64 },
+}
+
+impl Shape {
+    /// The distance from `centre` to `point`, if the point is inside.
+    pub(crate) fn distance_inside(self, centre: Point, point: Point) -> Option<f64> {
+        match self {
+            Shape::Circle { radius } => Some(centre.meters_to(point)).filter(|meters| *meters <= radius),
+            Shape::Box { half_width, half_height } => {
+                let corner = Point { longitude: centre.longitude, ..point };
+                (corner.meters_to(centre) <= half_height && corner.meters_to(point) <= half_width)
+                    .then(|| centre.meters_to(point))
+            }
+        }
+    }
+
+    /// The bits per axis of a grid in which the centre's cell and its neighbours cover the shape.
+    fn grid_bits(self, centre: Point) -> u32 {
+        let (east, north, radius) = match self {
+            Shape::Circle { radius } => (radius, radius, radius),
+            Shape::Box { half_width, half_height } => {
+                (half_width, half_height, libm::hypot(half_width, half_height))
+            }
+        };
+        let doublings =
+            (0..=BITS + 3).take_while(|n| radius * f64::from(1 << n) < HALF_EQUATOR_METERS).count() as u32;
+        let latitude = centre.latitude.abs();
+        let finest =
+            doublings.saturating_sub(1 + u32::from(latitude > 66.0) + u32::from(latitude > 80.0)).min(BITS);
+        let north = (north / EARTH_RADIUS_METERS).to_degrees();
+        let east = (east / EARTH_RADIUS_METERS / cos((latitude + north).min(MAX_LATITUDE).to_radians()))
+            .to_degrees();
+        let covers = |degrees: f64, reach: f64, max, bits| {
+            let cell = cell(degrees, max, bits);
+            edge(cell - 1, max, bits) <= degrees - reach && degrees + reach <= edge(cell + 2, max, bits)
+        };
+        let fits = |&bits: &u32| {
+            covers(centre.longitude, east, MAX_LONGITUDE, bits)
+                && covers(centre.latitude, north, MAX_LATITUDE, bits)
+        };
+        // A shape that contains a pole reaches every longitude.
+        (1..=finest).rev().find(fits).filter(|_| latitude + north < 90.0).unwrap_or(1)
+    }
+
+    /// Disjoint score ranges that together hold every point inside.
+    pub(crate) fn score_ranges(self, centre: Point) -> Vec<Range<i64>> {
+        let bits = self.grid_bits(centre);
+        let (column, row) =
+            (cell(centre.longitude, MAX_LONGITUDE, bits), cell(centre.latitude, MAX_LATITUDE, bits));
+        let (mask, size, mut ranges) = ((1 << bits) - 1, 1 << (2 * (BITS - bits)), Vec::new());
+        for (east, north) in NEIGHBOURS {
+            let start = interleave((column + east) & mask, (row + north) & mask) * size;
+            if !ranges.contains(&(start..start + size)) {
+                ranges.push(start..start + size);
+            }
+        }
+        // Points exactly on the northern or eastern limit lie one cell outside the grid.
+        ranges.push(1 << (2 * BITS)..4 << (2 * BITS));
+        ranges
+    }
+}

@@ -1,0 +1,149 @@
+//! HyperLogLog in Redis's string format, so that a value can be copied between the two with `GET` and `SET`.
+//!
+//! ```text
+//! header   "HYLL", encoding (0 dense, 1 sparse), 3 zero bytes, cached count u64 (top bit: stale)
+//! dense    16,384 registers of 6 bits, least significant bit first
+//! sparse   00xxxxxx  x+1 zero registers;  01xxxxxx xxxxxxxx  the same;  1vvvvvxx  x+1 registers of value v+1
+//! ```
+
+const INDEX_BITS: u32 = 14;
+pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
+const HASH_BITS: usize = 64 - INDEX_BITS as usize;
+const HEADER_BYTES: usize = 16;
+pub(crate) const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
+const MAX_SPARSE_BYTES: usize = 3000;
+const MAX_SPARSE_VALUE: u8 = 32;
+/// The header byte, and its value, that mark the cached count as stale.
+pub(crate) const STALE_MARK: (usize, u8) = (HEADER_BYTES - 1, 0x80);
+
+/// Whether a value is dense; `None` if it is no HyperLogLog.
+pub(crate) fn is_dense(value: &[u8]) -> Option<bool> {
+    match value.strip_prefix(b"HYLL")?.first()? {
+        0 => (value.len() == DENSE_BYTES).then_some(true),
+        1 => (value.len() >= HEADER_BYTES).then_some(false),
+        _ => None,
+    }
+}
+
+/// The register of an element, and the least value that it gives the register.
+pub(crate) fn observe(element: &[u8]) -> (usize, u8) {
+    let hash = murmur64a(element);
+    (hash as usize % REGISTERS, (hash >> INDEX_BITS | 1 << HASH_BITS).trailing_zeros() as u8 + 1)
+}
+
+/// Austin Appleby's MurmurHash64A, with Redis's seed.
+fn murmur64a(bytes: &[u8]) -> u64 {
+    let multiply = |value: u64| value.wrapping_mul(0xc6a4_a793_5bd1_e995);
+    let fold = |value: u64| value ^ value >> 47;
+    let (words, rest) = bytes.as_chunks();
+    let mut hash = 0xadc8_3b19 ^ multiply(bytes.len() as u64);
+    for word in words {
+        hash = multiply(hash ^ multiply(fold(multiply(u64::from_le_bytes(*word)))));
+    }
+    if !rest.is_empty() {
+        hash = multiply(hash ^ rest.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)));
+    }
+    fold(multiply(fold(hash)))
+}
+
+/// Three bytes hold four registers.
+fn unpack(bytes: &[u8]) -> [u8; 4] {
+    let word = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
+    [0, 6, 12, 18].map(|shift| (word >> shift) as u8 & 0x3f)
+}
+
+fn pack([a, b, c, d]: [u8; 4]) -> [u8; 3] {
+    [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]
+}
+
+/// The offset and bytes that raise a register of a dense value; `None` if it is high enough.
+pub(crate) fn raise_dense(value: &[u8], (index, least): (usize, u8)) -> Option<(usize, [u8; 3])> {
+    let offset = HEADER_BYTES + index / 4 * 3;
+    let mut group = unpack(&value[offset..]);
+    (core::mem::replace(&mut group[index % 4], least) < least).then(|| (offset, pack(group)))
+}
+
+/// Raises `registers` to those of `value`; `None` if it is corrupt.
+pub(crate) fn merge(registers: &mut [u8; REGISTERS], value: &[u8]) -> Option<()> {
+    if is_dense(value)? {
+        for (group, bytes) in registers.chunks_exact_mut(4).zip(value[HEADER_BYTES..].chunks_exact(3)) {
+            group
+                .iter_mut()
+                .zip(unpack(bytes))
+                .for_each(|(register, other)| *register = other.max(*register));
+        }
+        return Some(());
+    }
+    let (mut bytes, mut rest) = (value[HEADER_BYTES..].iter(), &mut registers[..]);
+    while let Some(&code) = bytes.next() {
+        let (other, last) = match code >> 6 {
+            0 => (0, usize::from(code)),
+            1 => (0, usize::from(code & 0x3f) << 8 | usize::from(*bytes.next()?)),
+            _ => ((code >> 2 & 0x1f) + 1, usize::from(code & 3)),
+        };
+        let run = rest.split_off_mut(..=last)?;
+        if other > 0 {
+            run.iter_mut().for_each(|register| *register = other.max(*register));
+        }
+    }
+    rest.is_empty().then_some(())
+}
+
+/// Encodes sparsely unless that is too long or `dense` is set.
+pub(crate) fn encode(registers: &[u8; REGISTERS], dense: bool) -> Vec<u8> {
+    let mut out = [&b"HYLL"[..], &[u8::from(!dense)], &[0; 10], &[STALE_MARK.1]].concat();
+    if dense {
+        out.extend(registers.as_chunks().0.iter().flat_map(|group| pack(*group)));
+        return out;
+    }
+    let mut rest = &registers[..];
+    while let Some(&value) = rest.first() {
+        let blocks = 16 * rest.as_chunks().0.iter().take_while(|block| **block == [0; 16]).count();
+        let run = blocks
+            + rest[blocks..]
+                .iter()
+                .take(if value == 0 { 16 } else { 4 })
+                .take_while(|other| **other == value)
+                .count();
+        match (value, run - 1) {
+            (0, last @ 0..64) => out.push(last as u8),
+            (0, last) => out.extend((0x4000 | last as u16).to_be_bytes()),
+            (_, last) => out.push(0x80 | (value - 1) << 2 | last as u8),
+        }
+        if value > MAX_SPARSE_VALUE || out.len() > MAX_SPARSE_BYTES {
+            return encode(registers, true);
+        }
+        rest = &rest[run..];
+    }
+    out
+}
+
+/// Otmar Ertl's improved raw estimator, which Redis also uses.
+pub(crate) fn estimate(registers: &[u8; REGISTERS]) -> i64 {
+    let mut counts = [0u32; 64];
+    registers.iter().for_each(|register| counts[usize::from(*register)] += 1);
+    let (counts, m) = (counts.map(f64::from), REGISTERS as f64);
+    let saturated = m * tau(1.0 - counts[HASH_BITS + 1] / m);
+    let sum = counts[1..=HASH_BITS].iter().rev().fold(saturated, |sum, count| (sum + count) / 2.0);
+    (core::f64::consts::LOG2_E / 2.0 * m * m / (sum + m * sigma(counts[0] / m))).round() as i64
+}
+
+/// Both series reach double precision well within this many terms.
+const TERMS: u32 = 60;
+
+/// x + sum of 2^(k-1) x^(2^k)
+fn sigma(mut x: f64) -> f64 {
+    (0..TERMS).fold(x, |sum, k| {
+        x *= x;
+        sum + x * (1u64 << k) as f64
+    })
+}
+
+/// (1 - x - sum of (1 - x^(2^-k))^2 / 2^k) / 3
+fn tau(mut x: f64) -> f64 {
+    let series = (1..TERMS).fold(1.0 - x, |sum, k| {
+        x = x.sqrt();
+        sum - (1.0 - x) * (1.0 - x) / (1u64 << k) as f64
+    });
+    series / 3.0
+}
