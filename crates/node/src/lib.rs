@@ -23,7 +23,7 @@ mod data_plane;
 mod env;
 mod errors;
 mod groups;
-mod members;
+
 mod node;
 mod peers;
 mod pubsub;
@@ -48,7 +48,7 @@ pub use catalog::{
     Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
 pub use compat::{GROUPS, NodeInput, Outside};
-pub use members::{Order, OrderRefusal};
+pub use controller::members::{Order, OrderRefusal};
 pub use node::Node;
 pub use recovery::{NodeRecovery, StartError};
 pub use roster::{GONE_MAX, NODES_MAX, Roster};

@@ -73,7 +73,7 @@ enum Action {
     /// List the writes that failovers of a leader-follower keyspace lost
     #[command(after_help = "Example:\n  keypact keyspace losses cache")]
     Losses(Named),
-    /// Change the leader of a raft or leader-follower keyspace
+    /// Change a keyspace's leaders or chain heads
     #[command(after_help = "Example:\n  keypact keyspace failover cache --to 2")]
     Failover {
         #[command(flatten)]

@@ -529,7 +529,7 @@ impl Remove {
     fn run(self) -> Result<(), Failure> {
         let (node, target) = (self.node, &self.target);
         let deadline = Instant::now() + Duration::from_secs(self.patience.max(10));
-        self.dismiss(deadline)?;
+        self.dismiss(deadline).map_err(|failure| self.explain(failure))?;
         if self.patience == 0 {
             return Ok(());
         }
@@ -541,6 +541,19 @@ impl Remove {
             &view,
             &format!("node {node} belongs to the cluster no more; stop its process if `keypact up` does not"),
         )
+    }
+
+    /// A refusal because of the node's replicas does not name the keyspace; the list of nodes does.
+    fn explain(&self, failure: Failure) -> Failure {
+        if !failure.text.contains("has no seat") {
+            return failure;
+        }
+        let nodes = self.target.keyspace(&["NODES"]).unwrap_or_default();
+        let row = items(&nodes).iter().find(|row| row["node"] == self.node);
+        let obstacle = row
+            .and_then(|row| row["removal_obstacle"].as_str())
+            .unwrap_or("it still holds replicas; drain it first");
+        Failure { text: format!("refused: node {} cannot be removed: {obstacle}", self.node), ..failure }
     }
 
     /// Has the catalog take the node out, and sees that it did: a leader that dies may take the order with it, and then it is asked again.

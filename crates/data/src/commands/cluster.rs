@@ -2,6 +2,64 @@
 
 use super::*;
 
+const INSPECT: Flags = Flags::STALE.and(Flags::NOSCRIPT).and(Flags::NO_MULTI);
+const ADMINISTER: Flags = INSPECT.and(Flags::ADMIN).and(Flags::DANGEROUS);
+
+const DEFAULT_MAP: &str =
+    "Shows the partitions of keyspace `default`. Nodes forward commands and never send MOVED.";
+
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
+    row!(640 "keyspace" -2, Flags::CONTAINER, NONE &[], Cluster "0.1.0" "as its subcommands",
+        "Manages keyspaces and their replicas.", "", &[], Node),
+    row!(641 "keyspace|create" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions and in keys of `default`",
+        "Creates a keyspace that owns the keys `name:*`, or one database.",
+        "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n] \
+         [ACKS n] [READS level] [DURABILITY always|everysec|none] [DATABASE n] [MAXMEMORY size] [EVICTION policy] \
+         [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [SPLIT point ...]", &[], Node),
+    row!(642 "keyspace|alter" -4, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
+        "Changes a keyspace's policy.",
+        "name [REPLICAS n] [ACKS n] [READS level] [MAXMEMORY size] [EVICTION policy] [SPLITSIZE size] [SPLITLOAD n]", &[], Node),
+    row!(643 "keyspace|drop" 3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
+        "Deletes a keyspace and all its keys.", "name", &[], Node),
+    row!(644 "keyspace|list" 2, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in keyspaces",
+        "Lists the keyspaces and their policies.", "", &[VARIES], Node),
+    row!(645 "keyspace|info" 3, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in replicas",
+        "Shows a keyspace's partitions, roles, lag, keys and bytes.", "name", &[VARIES], Node),
+    row!(646 "keyspace|contract" 3, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in commands",
+        "States what a keyspace guarantees and what it can lose.", "name", &[], Node),
+    row!(647 "keyspace|losses" 3, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in partitions",
+        "Lists the writes that failovers of a leader-follower keyspace lost.", "name", &[VARIES], Node),
+    row!(648 "keyspace|failover" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
+        "Changes a keyspace's leaders or chain heads.", "name [PARTITION n] [TO node] [FORCE]", &[], Node),
+    row!(649 "keyspace|split" 4, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in keys moved",
+        "Splits a range partition at a key.", "name point", &[], Node),
+    row!(650 "keyspace|move" 6, ADMINISTER, NONE &[], Cluster "0.1.0" "O(1)",
+        "Queues a move of one replica to another node.", "name partition from-node to-node", &[], Node),
+    row!(651 "keyspace|rebalance" -2, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N*M) in replicas and nodes",
+        "Queues the moves that spread replicas and leaders evenly.", "[DRYRUN|CANCEL]", &[], Node),
+    row!(652 "keyspace|drain" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N*M) in replicas and nodes",
+        "Moves all replicas off a node and keeps new ones away.", "node [DRYRUN|CANCEL]", &[], Node),
+    row!(653 "keyspace|moves" 2, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in partitions",
+        "Lists the moves that are running or queued.", "", &[VARIES], Node),
+    row!(654 "keyspace|nodes" 2, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in replicas",
+        "Lists the nodes with their zones, hosts and numbers of replicas.", "", &[VARIES], Node),
+    row!(655 "keyspace|help" 2, ALWAYS, NONE &[], Cluster "0.1.0" "O(1)",
+        "Lists the subcommands of KEYSPACE.", "", &[], Node),
+    row!(700 "cluster" -2, Flags::CONTAINER, NONE &[], Cluster "3.0.0" "as its subcommands",
+        "Describes the cluster to Redis Cluster clients.", "", &[], Node),
+    row!(701 "cluster|slots" 2, INSPECT, NONE &[], Cluster "3.0.0" "O(N) in partitions",
+        "Maps slot ranges to nodes.", "", &[VARIES], Node).differs(DEFAULT_MAP),
+    row!(702 "cluster|shards" 2, INSPECT, NONE &[], Cluster "7.0.0" "O(N) in nodes and partitions",
+        "Lists each primary with its slots and replicas.", "", &[VARIES], Node).differs(DEFAULT_MAP),
+    row!(703 "cluster|nodes" 2, INSPECT, NONE &[], Cluster "3.0.0" "O(N) in nodes and partitions",
+        "Describes each node in one line.", "", &[VARIES], Node).differs(DEFAULT_MAP),
+    row!(704 "cluster|info" 2, INSPECT, NONE &[], Cluster "3.0.0" "O(N) in partitions",
+        "Summarizes the state of the cluster.", "", &[VARIES], Node).differs("Has no message counters."),
+    row!(705 "cluster|keyslot" 3, INSPECT, NONE &[], Cluster "3.0.0" "O(N) in the key's length",
+        "Returns a key's hash slot.", "key", &[], Node),
+    row!(706 "cluster|myid" 2, INSPECT, NONE &[], Cluster "3.0.0" "O(1)",
+        "Returns this node's id.", "", &[], Node),
+    row!(707 "cluster|help" 2, ALWAYS, NONE &[], Cluster "5.0.0" "O(1)",
+        "Lists the subcommands of CLUSTER.", "", &[], Node),
 ];

@@ -28,10 +28,10 @@ pub(crate) use descriptor::{
     PlacementState, Span, Split,
 };
 pub(crate) use options::{Options, number, quoted};
+pub(crate) use policy::SPLIT_POINT_BYTES_MAX;
 pub use policy::{
     Durability, Eviction, KeyOrdering, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
-pub(crate) use policy::SPLIT_POINT_BYTES_MAX;
 pub(crate) use records::{RecordChange, Table};
 pub(crate) use snapshot::CatalogLoader;
 pub(crate) use update::{Change, ControllerState, Layout, Update};

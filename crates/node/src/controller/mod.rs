@@ -1,25 +1,91 @@
-//! Founds the cluster and manages its members.
+//! The control plane: membership, keyspaces, placement, moves and failover.
+//!
+//! Every node runs a [`Controller`]. It answers `KEYSPACE` and `CLUSTER`, keeps in touch with the catalog's leader (`uplink`), and
+//! reconfigures the Raft groups that the node leads (`reconfigure`). All decisions are made at the catalog's leader (`leader`).
 
-use keypact_data::Command;
+mod cluster;
+mod contract;
+pub(crate) mod failover;
+mod gossip;
+mod group;
+mod info;
+mod leader;
+pub(crate) mod members;
+mod message;
+mod placement;
+mod reconfigure;
+mod reply;
+mod requests;
+mod survey;
+mod uplink;
+
+use bytes::Bytes;
+use keypact_coordination::raft::Body;
+use keypact_data::{Command, describe};
+use keypact_partitioning::hash::Slot;
+use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
-use crate::catalog::Update;
-use crate::members::Members;
-use crate::services::{Notice, Services};
-use crate::{CATALOG, CatalogCommand, Keyspace, Member, NodeOptions, Order, OrderRefusal, SessionId};
+use crate::catalog::{RecordChange, Table, Update};
+use crate::services::{Notice, Outcome, Services};
+use crate::{CATALOG, Member, NodeOptions, Order, OrderRefusal, SessionId};
+use cluster::SlotMap;
+use leader::Leader;
+use members::Members;
+use message::{Message, Request};
+use reconfigure::Reconfiguration;
+use requests::{Origin, Requests};
+use survey::{Query, Statuses, Surveys};
+use uplink::{CatalogLeader, Uplink};
 
-const FOUNDING: u64 = 1;
+const MILLISECOND_NS: u64 = 1_000_000;
+const SECOND_NS: u64 = 1_000 * MILLISECOND_NS;
+const TICK_TIMER: u64 = 0;
+/// Only causes a flush, for a task that has yielded to other work.
+const RESUME_TIMER: u64 = 1;
+const TICK_NS: u64 = 50 * MILLISECOND_NS;
+/// The longest `KEYSPACE` command.
+const COMMAND_BYTES_MAX: usize = 1 << 20;
 
-#[derive(Default)]
+/// How often a node tells the catalog's leader that it is alive.
+fn heartbeat_interval_ns(cx: &Services<'_>) -> u64 {
+    (cx.options().config.election_timeout_ms * MILLISECOND_NS).max(TICK_NS)
+}
+
+/// A node that is silent for this long counts as down.
+fn silence_limit_ns(cx: &Services<'_>) -> u64 {
+    4 * heartbeat_interval_ns(cx)
+}
+
 pub(crate) struct Controller {
     members: Members,
-    /// The term in which this node proposed the catalog's first entry.
-    founded_in: Option<u64>,
+    reconfiguration: Reconfiguration,
+    uplink: Uplink,
+    requests: Requests,
+    surveys: Surveys,
+    leader: Option<Box<Leader>>,
+    /// Something arrived since the last flush.
+    has_input: bool,
+    is_tick_due: bool,
 }
 
 impl Controller {
-    pub(crate) fn new(_: &NodeOptions, _seed: u64) -> Controller {
-        Controller::default()
+    pub(crate) fn new(_: &NodeOptions, seed: u64) -> Controller {
+        Controller {
+            members: Members::default(),
+            reconfiguration: Reconfiguration::default(),
+            uplink: Uplink::default(),
+            requests: Requests::new(seed),
+            surveys: Surveys::new(seed),
+            leader: None,
+            has_input: false,
+            is_tick_due: false,
+        }
+    }
+
+    /// Whether another flush is needed.
+    pub(crate) fn has_input(&self) -> bool {
+        self.has_input
     }
 
     pub(crate) fn asking(&self) -> &[Member] {
@@ -27,43 +93,180 @@ impl Controller {
     }
 
     pub(crate) fn execute_order(&mut self, cx: &mut Services<'_>, order: &Order) -> Result<(), OrderRefusal> {
-        self.members.execute_order(order, cx)
+        self.members.execute_order(cx, order)
     }
 
-    pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, _: Command) {
-        cx.reply(session, seq, Value::error("UNSUPPORTED", "this build has only keyspace default"));
+    /// Has the keyspace of a database created, unless that is under way.
+    pub(crate) fn ensure_database(&mut self, cx: &mut Services<'_>, database: u8) {
+        if !self.requests.contains(Origin::Database(database)) {
+            self.has_input = true;
+            self.requests.push(cx, Origin::Database(database), Request::Database(database), true);
+        }
     }
 
-    pub(crate) fn ensure_database(&mut self, _: &mut Services<'_>, _database: u8) {}
+    /// Takes a `KEYSPACE` or `CLUSTER` command.
+    pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
+        self.has_input = true;
+        let surveyed = match command.spec().name {
+            "cluster|slots" | "cluster|shards" | "cluster|nodes" | "cluster|info" => {
+                cluster::remote_groups(cx)
+            }
+            "keyspace|info" => {
+                let keyspace = cx.catalog().keyspace_named(command.argument(2).unwrap_or_default());
+                keyspace.map(|keyspace| keyspace.groups.clone()).unwrap_or_default()
+            }
+            "cluster|keyslot" | "cluster|myid" | "cluster|help" | "keyspace|list" | "keyspace|contract"
+            | "keyspace|help" => Vec::new(),
+            _ if command.encoded_len() > COMMAND_BYTES_MAX => {
+                return cx.reply(
+                    session,
+                    seq,
+                    reply::refusal(format!("a KEYSPACE command has at most {COMMAND_BYTES_MAX} bytes")),
+                );
+            }
+            name => {
+                let words = command.arguments().iter().skip(1).map(<[u8]>::to_vec).collect();
+                let is_idempotent = matches!(name, "keyspace|losses" | "keyspace|moves" | "keyspace|nodes");
+                return self.requests.push(
+                    cx,
+                    Origin::Client(session, seq),
+                    Request::Command(words),
+                    is_idempotent,
+                );
+            }
+        };
+        self.surveys.begin(cx, Query { session, seq, command }, &surveyed);
+    }
 
     pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+        self.has_input = true;
+        self.follow_leadership(cx);
         match notice {
-            Notice::Start => self.members.tend_members_later(cx),
-            Notice::Timer(_) => self.members.tend_members(cx),
-            Notice::Roster { from, roster, joins } => self.members.take_roster(from, &roster, joins, cx),
-            Notice::Done { tag, .. } if tag != FOUNDING => self.members.end_order(),
+            Notice::Start | Notice::Timer(TICK_TIMER) => {
+                self.is_tick_due = true;
+                cx.set_timer(TICK_TIMER, cx.now_ns() + TICK_NS);
+            }
+            Notice::Message { from, bytes } => self.message(cx, from, &bytes),
+            Notice::Roster { from, roster, joins } => self.members.take_roster(cx, from, &roster, joins),
+            Notice::Leadership { group } => {
+                self.reconfiguration.leadership_changed(group);
+                self.uplink.group_changed(group);
+            }
+            Notice::Report { group, bytes } => self.uplink.report(cx, group, bytes),
+            Notice::CatalogRequest { tag, bytes } => {
+                // A script is stored under its digest, so storing it twice does no harm.
+                let is_script =
+                    |change: &RecordChange| matches!(change, RecordChange::Put { table: Table::Scripts, .. });
+                let is_idempotent =
+                    Update::decode_records(&bytes).is_some_and(|changes| changes.iter().all(is_script));
+                self.requests.push(cx, Origin::Session(tag), Request::Records(bytes), is_idempotent);
+            }
+            Notice::Done { tag: members::PROPOSAL_TAG, .. } => self.members.proposal_ended(),
+            Notice::Done { tag, outcome, .. } => self.complete(cx, tag, outcome),
+            Notice::Reply { tag, value } => self.complete(cx, tag, Outcome::Applied(value)),
             _ => {}
         }
     }
 
+    /// Acts on the batch's inputs. O(1) if there were none.
     pub(crate) fn flush(&mut self, cx: &mut Services<'_>) {
-        let term = cx.view(CATALOG).filter(|view| view.leader == Some(cx.id())).map(|view| view.term);
-        if cx.catalog().is_founded() || term.is_none() || self.founded_in == term {
+        if !core::mem::take(&mut self.has_input) && !self.uplink.owes_acknowledgement(cx) {
             return;
         }
-        self.founded_in = term;
-        let config = &cx.options().config;
-        let (cluster, nodes, reads) =
-            (config.cluster.clone(), config.members.clone(), config.reads.name().to_owned());
-        if cx.options().format >= 2 {
-            return cx
-                .propose_catalog(FOUNDING, &Update::Found { cluster, nodes, reads, default: None }.encode());
+        self.follow_leadership(cx);
+        self.uplink.refresh(cx);
+        // Timeouts are checked after the batch's messages, which may have been waiting while this node stalled.
+        if core::mem::take(&mut self.is_tick_due) {
+            self.members.tick(cx, self.uplink.leader().is_some());
+            self.reconfiguration.tick(cx).into_iter().for_each(|group| self.uplink.group_changed(group));
+            self.leader.iter_mut().for_each(|leader| leader.tick(cx));
         }
-        let default =
-            Keyspace { name: "default".to_owned(), replication: "raft".to_owned(), partitions: 1, reads };
-        cx.propose_catalog(
-            FOUNDING,
-            &CatalogCommand::Found { cluster, nodes, keyspaces: vec![default] }.encode(),
-        );
+        self.leader.iter_mut().for_each(|leader| leader.advance(cx));
+        self.uplink.flush(cx);
+        self.requests.advance(cx, self.uplink.leader());
+        for (query, statuses) in self.surveys.take_finished(cx) {
+            let value = answer(cx, &query.command, &statuses).unwrap_or_else(reply::refusal);
+            cx.reply(query.session, query.seq, value);
+        }
     }
+
+    fn follow_leadership(&mut self, cx: &Services<'_>) {
+        let applied = cx.catalog().applied_index();
+        let raft = cx
+            .raft(CATALOG)
+            .filter(|raft| raft.term_start().is_some_and(|start| start <= applied.min(raft.commit_index())));
+        let term = raft.map(|raft| raft.term());
+        if term != self.leader.as_ref().map(|leader| leader.term()) {
+            self.leader = term.map(|term| Box::new(Leader::new(cx, term)));
+            self.is_tick_due = true;
+        }
+    }
+
+    fn complete(&mut self, cx: &Services<'_>, tag: u64, outcome: Outcome) {
+        let Some(leader) = &mut self.leader else { return };
+        let value = match outcome {
+            Outcome::Applied(value) => value,
+            Outcome::NotApplied => Value::error("NOTLEADER", "the catalog did not take the change"),
+            Outcome::Uncertain => Value::error("UNCERTAIN", "the catalog lost its leader during the change"),
+        };
+        leader.complete(cx, tag, value);
+    }
+
+    fn message(&mut self, cx: &mut Services<'_>, from: NodeId, bytes: &Bytes) {
+        let Some(message) = Message::decode(bytes) else { return };
+        match (message, &mut self.leader) {
+            (Message::Heartbeat(heartbeat), Some(leader)) => leader.heartbeat(cx, from, heartbeat),
+            (Message::Reports(reports), Some(leader)) => leader.reports(cx, from, reports),
+            (Message::Heartbeat(_) | Message::Reports(_), None) => {}
+            (Message::Request { id, term, request }, Some(leader)) if leader.term() == term => {
+                leader.request(cx, from, id, request)
+            }
+            (Message::Request { id, term, .. }, _) => {
+                // Once the term is over, this may be a duplicate of a request that was executed.
+                if cx.raft(CATALOG).is_some_and(|raft| raft.term() == term && raft.term_start().is_some()) {
+                    Message::Rejected { id }.send(cx, from);
+                }
+            }
+            (Message::Rejected { id }, _) => self.requests.rejected(cx, id),
+            (Message::Response { id, index, value }, _) => self.requests.answered(id, index, value),
+            (Message::Leader { term }, _) => self.uplink.announce(cx, CatalogLeader { node: from, term }),
+            (Message::Entries { first_index, entries }, _) => {
+                uplink::apply_entries(cx, first_index, &entries)
+            }
+            (Message::Snapshot { index, chunk, count, bytes }, _) => {
+                self.uplink.take_snapshot_chunk(cx, index, (chunk, count), bytes)
+            }
+            (Message::Orders(orders), _) => uplink::deliver_orders(cx, orders),
+            // The catalog's leader repeats the request until it sees the result.
+            (Message::Transfer(group, to), _) => _ = cx.ask_raft(group, Body::Transfer { to }),
+            (Message::Survey { id, groups }, _) => {
+                Message::SurveyReply { id, replicas: survey::local_statuses(cx, &groups) }.send(cx, from)
+            }
+            (Message::SurveyReply { id, replicas }, _) => self.surveys.take_reply(from, id, replicas),
+        }
+    }
+}
+
+/// Answers a command that does not need the catalog's leader.
+fn answer(cx: &Services<'_>, command: &Command, statuses: &Statuses) -> Result<Value, String> {
+    let argument = command.argument(2).unwrap_or_default();
+    Ok(match command.spec().name {
+        "cluster|slots" => SlotMap::new(cx, statuses).slots(),
+        "cluster|shards" => SlotMap::new(cx, statuses).shards(),
+        "cluster|nodes" => SlotMap::new(cx, statuses).nodes(),
+        "cluster|info" => SlotMap::new(cx, statuses).info(),
+        "cluster|keyslot" => reply::integer(Slot::of(argument).number()),
+        "cluster|myid" => reply::text(cluster::node_name(cx.id())),
+        "cluster|help" => describe::help("cluster"),
+        "keyspace|help" => describe::help("keyspace"),
+        _ if cx.catalog().version() == 1 => requests::unavailable(cx),
+        "keyspace|list" => info::list(cx),
+        "keyspace|info" => info::info(cx, info::find_keyspace(cx.catalog(), argument)?, statuses),
+        "keyspace|contract" => {
+            let keyspace = info::find_keyspace(cx.catalog(), argument)?;
+            let (policy, replicas) = info::effective_policy(cx, keyspace);
+            contract::contract(&keyspace.name, &policy, replicas)
+        }
+        other => unreachable!("{other} goes to the catalog's leader"),
+    })
 }

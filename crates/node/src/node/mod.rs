@@ -71,7 +71,11 @@ impl Node {
             self.with_sessions(context, io, |sessions, cx| sessions.flush(cx));
             self.with_controller(context, io, |controller, cx| controller.flush(cx));
             let is_announced = self.announced_catalog.0 == self.shared.catalog.applied_index();
-            if !self.plane.groups.has_active() && !self.shared.routes_changed && is_announced {
+            if !self.plane.groups.has_active()
+                && !self.shared.routes_changed
+                && is_announced
+                && !self.controller.has_input()
+            {
                 return self.finish_batch(context, io);
             }
             self.plane.groups.flush(&mut Env { shared: &mut self.shared, io, context });

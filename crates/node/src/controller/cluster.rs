@@ -1,0 +1,196 @@
+//! `CLUSTER`: keyspace `default` as Redis Cluster clients expect to see it.
+//!
+//! In Redis a node is either a primary or a replica. Here a node that leads any partition is shown as a primary, and each other node as a
+//! replica of one primary. Every node serves every key, so a stale map costs a hop and never an error.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use keypact_partitioning::hash::SLOTS;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::reply::{integer, map, text};
+use super::survey::Statuses;
+use crate::catalog::{DEFAULT_KEYSPACE, Replication};
+use crate::services::Services;
+use crate::{DEFAULT, Member};
+
+/// A node id in Redis's form: 40 hexadecimal digits.
+pub(super) fn node_name(node: NodeId) -> String {
+    format!("{:040x}", node.0)
+}
+
+fn default_groups(cx: &Services<'_>) -> Vec<GroupId> {
+    cx.catalog().keyspace(DEFAULT_KEYSPACE).map_or_else(|| vec![DEFAULT], |default| default.groups.clone())
+}
+
+/// The groups whose leaders only other nodes know.
+pub(super) fn remote_groups(cx: &Services<'_>) -> Vec<GroupId> {
+    default_groups(cx)
+        .into_iter()
+        .filter(|group| cx.view(*group).is_none_or(|view| view.leader.is_none()))
+        .collect()
+}
+
+struct SlotRange {
+    first: usize,
+    last: usize,
+    /// The leader; without one, a node that will forward to the next.
+    primary: NodeId,
+    has_leader: bool,
+}
+
+pub(super) struct SlotMap<'a> {
+    own: NodeId,
+    epoch: u64,
+    ranges: Vec<SlotRange>,
+    /// Each node, and whether it is reachable.
+    nodes: BTreeMap<NodeId, (&'a Member, bool)>,
+    /// For each node that is shown as a replica, its primary.
+    replicas: BTreeMap<NodeId, NodeId>,
+}
+
+impl<'a> SlotMap<'a> {
+    pub(super) fn new(cx: &'a Services<'_>, statuses: &Statuses) -> SlotMap<'a> {
+        let own = cx.id();
+        let members = cx
+            .options()
+            .config
+            .members
+            .iter()
+            .filter(|member| member.node_id() == own)
+            .chain(cx.roster().nodes());
+        let nodes: BTreeMap<_, _> = members
+            .map(|member| {
+                (member.node_id(), (member, member.node_id() == own || cx.is_reachable(member.node_id())))
+            })
+            .collect();
+        let is_up = |node: &NodeId| nodes.get(node).is_some_and(|(_, is_up)| *is_up);
+        let groups = default_groups(cx);
+        // Range partitions have no slots. They are given equal shares too, so that clients learn of every leader.
+        let bound = |index: usize| (index * usize::from(SLOTS)).div_ceil(groups.len());
+        let (mut ranges, mut replicas) = (Vec::new(), BTreeMap::new());
+        for (index, &group) in groups.iter().enumerate() {
+            let descriptor = cx.catalog().group(group);
+            let holders: Vec<NodeId> = match descriptor {
+                Some(descriptor) => descriptor.replicas.iter().map(|placement| placement.node).collect(),
+                None => nodes.keys().copied().collect(),
+            };
+            let first_up = holders.iter().copied().find(is_up);
+            let leader = match descriptor.map(|descriptor| descriptor.policy.replication) {
+                Some(Replication::Gossip) => first_up,
+                _ => cx
+                    .view(group)
+                    .and_then(|view| view.leader)
+                    .or_else(|| statuses.leader(group))
+                    .filter(is_up),
+            };
+            let primary = leader.or(first_up).unwrap_or(own);
+            ranges.push(SlotRange {
+                first: bound(index),
+                last: bound(index + 1) - 1,
+                primary,
+                has_leader: leader.is_some(),
+            });
+            replicas.extend(holders.into_iter().map(|node| (node, primary)));
+        }
+        replicas
+            .retain(|node, _| nodes.contains_key(node) && ranges.iter().all(|range| range.primary != *node));
+        SlotMap { own, epoch: cx.catalog().revision(), ranges, nodes, replicas }
+    }
+
+    /// A primary, then its replicas.
+    fn shard(&self, primary: NodeId) -> impl Iterator<Item = (&'a Member, bool)> {
+        let replicas = self.replicas.iter().filter(move |(_, of)| **of == primary).map(|(node, _)| *node);
+        [primary].into_iter().chain(replicas).filter_map(|node| self.nodes.get(&node).copied())
+    }
+
+    fn ranges_of(&self, primary: NodeId) -> impl Iterator<Item = &SlotRange> {
+        self.ranges.iter().filter(move |range| range.primary == primary)
+    }
+
+    pub(super) fn slots(&self) -> Value {
+        let rows = self.ranges.iter().map(|range| {
+            let nodes = self.shard(range.primary).filter(|(_, is_up)| *is_up).map(|(member, _)| {
+                let (host, port) = endpoint(&member.resp);
+                Value::Array(vec![
+                    text(host),
+                    integer(port),
+                    text(node_name(member.node_id())),
+                    map(Vec::new()),
+                ])
+            });
+            Value::Array([integer(range.first), integer(range.last)].into_iter().chain(nodes).collect())
+        });
+        Value::Array(rows.collect())
+    }
+
+    pub(super) fn shards(&self) -> Value {
+        let shards = self.nodes.keys().filter(|node| !self.replicas.contains_key(node)).map(|&primary| {
+            let slots = self.ranges_of(primary).flat_map(|range| [integer(range.first), integer(range.last)]);
+            let nodes = self.shard(primary).map(|(member, is_up)| {
+                let (host, port) = endpoint(&member.resp);
+                map(vec![
+                    ("id", text(node_name(member.node_id()))),
+                    ("port", integer(port)),
+                    ("ip", text(host)),
+                    ("endpoint", text(host)),
+                    ("role", text(if member.node_id() == primary { "master" } else { "replica" })),
+                    // Clients require the field, but a node has one log position per partition.
+                    ("replication-offset", integer(0)),
+                    ("health", text(if is_up { "online" } else { "fail" })),
+                ])
+            });
+            map(vec![("slots", Value::Array(slots.collect())), ("nodes", Value::Array(nodes.collect()))])
+        });
+        Value::Array(shards.collect())
+    }
+
+    pub(super) fn nodes(&self) -> Value {
+        let mut lines = String::new();
+        for (&node, &(member, is_up)) in &self.nodes {
+            let (name, (host, port), (_, bus)) =
+                (node_name(node), endpoint(&member.resp), endpoint(&member.peer));
+            let myself = if node == self.own { "myself," } else { "" };
+            let (role, primary) =
+                self.replicas.get(&node).map_or(("master", "-".to_owned()), |of| ("slave", node_name(*of)));
+            let (fail, link) = if is_up { ("", "connected") } else { (",fail", "disconnected") };
+            let _ = write!(
+                lines,
+                "{name} {host}:{port}@{bus} {myself}{role}{fail} {primary} 0 0 {} {link}",
+                self.epoch
+            );
+            for range in self.ranges_of(node) {
+                let _ = write!(lines, " {}-{}", range.first, range.last);
+            }
+            lines.push('\n');
+        }
+        Value::Verbatim { format: *b"txt", text: lines.into() }
+    }
+
+    pub(super) fn info(&self) -> Value {
+        let ok: usize = self
+            .ranges
+            .iter()
+            .filter(|range| range.has_leader)
+            .map(|range| range.last + 1 - range.first)
+            .sum();
+        let failed = usize::from(SLOTS) - ok;
+        let state = if failed == 0 { "ok" } else { "fail" };
+        let size = self.nodes.keys().filter(|node| self.ranges_of(**node).next().is_some()).count();
+        let (known, epoch) = (self.nodes.len(), self.epoch);
+        let lines = format!(
+            "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\ncluster_slots_pfail:0\r\n\
+             cluster_slots_fail:{failed}\r\ncluster_known_nodes:{known}\r\ncluster_size:{size}\r\n\
+             cluster_current_epoch:{epoch}\r\ncluster_my_epoch:{epoch}\r\n"
+        );
+        Value::Verbatim { format: *b"txt", text: lines.into() }
+    }
+}
+
+/// The host, without the brackets of an IPv6 address, and the port.
+fn endpoint(address: &str) -> (&str, u16) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
+}

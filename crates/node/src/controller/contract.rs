@@ -1,0 +1,193 @@
+//! `KEYSPACE CONTRACT`: what a policy promises, in words.
+
+use keypact_data::table::TABLE;
+use keypact_data::{Support, convergent};
+use keypact_resp::Value;
+
+use super::reply::{map, text};
+use crate::catalog::{Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
+
+pub(super) fn contract(name: &str, policy: &Policy, replicas: usize) -> Value {
+    let mut fields = vec![
+        ("keyspace", text(name)),
+        ("replication", text(policy.replication.name())),
+        ("acknowledgement", text(acknowledgement(policy, replicas))),
+        ("reads", text(reads(policy))),
+        ("loss", text(loss(policy, replicas))),
+        ("network_partition", text(network_partition(policy, replicas))),
+        ("atomicity", text(atomicity(policy))),
+        ("ordering", text(ORDERING)),
+        ("memory", text(memory(policy))),
+    ];
+    if policy.replication == Replication::Gossip {
+        fields.push(("conflicts", text(CONFLICTS)));
+    }
+    if policy.partitioning == Partitioning::Range {
+        fields.push(("splits", text(if policy.is_synchronous() { SPLITS } else { NO_SPLITS })));
+    }
+    fields.push(("refused", text(refused_commands(policy).join(" "))));
+    map(fields)
+}
+
+const ORDERING: &str = "Pipelined commands of one connection take effect in order within a partition. Across partitions only the replies \
+    are ordered; commands that span partitions, SELECT and PUBLISH wait for all earlier ones.";
+const CONFLICTS: &str = "The last write to a string or hash field wins. Increments add up, also onto an integer written by SET. Adding a \
+    set member wins against removing it. SET, deletion and expiry remove the writes they observed; concurrent writes survive. Of concurrent \
+    types, a string hides a hash and a hash hides a set.";
+const SPLITS: &str = "A partition splits above SPLITSIZE or SPLITLOAD. Commands on its upper half wait while that is copied. Any two keys \
+    may end up in different partitions.";
+const NO_SPLITS: &str = "Partitions never split: that needs ACKS 1 or more and DURABILITY always.";
+
+/// Gossip syncs a write before any peer sees it, whatever the policy allows.
+fn durability(policy: &Policy) -> Durability {
+    match (policy.replication, policy.durability) {
+        (Replication::Gossip, _) if policy.acks > 0 => Durability::Always,
+        (Replication::Gossip, Durability::None) => Durability::EverySec,
+        (_, durability) => durability,
+    }
+}
+
+fn acknowledgement(policy: &Policy, replicas: usize) -> String {
+    let (acks, others) = (policy.acks, replicas.saturating_sub(1));
+    let holders = match policy.replication {
+        Replication::Raft => format!("a majority of the replicas ({} of {replicas})", replicas / 2 + 1),
+        Replication::Chain => format!("every serving member of the chain ({replicas} when all are up)"),
+        Replication::LeaderFollower => format!("the leader and {acks} of {others} followers"),
+        Replication::Gossip => format!("the replica that took it and {acks} of {others} others"),
+    };
+    match durability(policy) {
+        Durability::Always => format!("The write is synced to disk at {holders}."),
+        Durability::EverySec => {
+            format!("The write is in memory at {holders}, and is synced to disk within a second.")
+        }
+        Durability::None => format!("The write is in memory at {holders}. Only checkpoints reach the disk."),
+    }
+}
+
+fn reads(policy: &Policy) -> &'static str {
+    match policy.reads {
+        ReadPolicy::Lease => {
+            "Linearizable while clock rates differ by less than drift_bound_ppm: a read sees every write acknowledged before it began. \
+             After READONLY, reads may be stale."
+        }
+        ReadPolicy::ReadIndex => {
+            "Linearizable whatever the clocks do: a read sees every write acknowledged before it began. After READONLY, reads may be stale."
+        }
+        ReadPolicy::Tail => {
+            "Linearizable, at the tail, while clock rates differ by less than drift_bound_ppm. After READONLY, reads may be stale."
+        }
+        ReadPolicy::Any => {
+            "Linearizable, at any member, while clock rates differ by less than drift_bound_ppm. After READONLY, reads may be stale."
+        }
+        ReadPolicy::Leader => {
+            "At the leader: linearizable except across a failover that loses writes. After READONLY, reads at a follower may be stale; \
+             SESSION GET and SESSION SET carry read-your-writes to another connection."
+        }
+        ReadPolicy::Local => {
+            "At one replica: a read may miss writes taken by other replicas. Replicas converge once they can reach each other."
+        }
+        ReadPolicy::Stale => {
+            "At any replica: a read may miss acknowledged writes, without bound while that replica is cut off."
+        }
+    }
+}
+
+fn loss(policy: &Policy, replicas: usize) -> String {
+    let copies = policy.acks + 1;
+    let replicated = match policy.replication {
+        _ if replicas == 1 => "Everything, if the disk of the only replica is lost.".to_owned(),
+        Replication::Raft => "Nothing acknowledged, while a majority of the replicas keep their disks.".to_owned(),
+        Replication::Chain => "Nothing acknowledged, while one serving member keeps its disk. If all fail, the chain waits for one that served last.".to_owned(),
+        Replication::LeaderFollower if copies == 1 => {
+            "Acknowledged writes that the promoted follower had not received when the leader failed. KEYSPACE LOSSES lists them.".to_owned()
+        }
+        Replication::LeaderFollower => format!(
+            "Nothing acknowledged, unless {copies} replicas lose their data together or a failover is forced. KEYSPACE LOSSES lists what a \
+             failover lost."
+        ),
+        Replication::Gossip => format!(
+            "A write that has not spread when all replicas that hold it (at least {copies}) are lost for good, and all but one of \
+             concurrent writes to a string or hash field."
+        ),
+    };
+    let unsynced = match durability(policy) {
+        Durability::Always => "",
+        Durability::EverySec => " A replica that crashes loses up to its last second of writes.",
+        Durability::None => " A replica that restarts loses everything since its last checkpoint.",
+    };
+    replicated + unsynced
+}
+
+fn network_partition(policy: &Policy, replicas: usize) -> String {
+    let acks = usize::from(policy.acks);
+    let serving = match policy.replication {
+        Replication::Gossip if acks == 0 => {
+            return "Every replica keeps serving reads and writes, also without a catalog quorum.".to_owned();
+        }
+        Replication::Gossip => {
+            return format!(
+                "Every replica keeps serving reads. A write that cannot reach {acks} more is kept, and answered UNCERTAIN."
+            );
+        }
+        Replication::Raft => {
+            "The side with a majority of the replicas keeps serving, also without a catalog quorum."
+                .to_owned()
+        }
+        Replication::Chain => {
+            "The members that reach a catalog quorum form a shorter chain and keep serving.".to_owned()
+        }
+        Replication::LeaderFollower => format!(
+            "A leader cut off from the catalog's quorum stops when its lease ends. The side with that quorum takes over if it has {} of the \
+             replicas.",
+            if acks == 0 { 1 } else { replicas.saturating_sub(acks).max(acks + 1) }
+        ),
+    };
+    serving
+        + " Elsewhere only stale reads succeed: other commands get CLUSTERDOWN (not applied) or UNCERTAIN."
+}
+
+fn atomicity(policy: &Policy) -> String {
+    let within = match policy.replication {
+        Replication::Gossip => {
+            "A multi-key command or MULTI is applied as a whole at one replica, but is not isolated from writes at others."
+        }
+        _ => "Multi-key commands, MULTI and scripts are atomic within one partition.",
+    };
+    let layout = match policy.partitioning {
+        Partitioning::Range => "",
+        _ if policy.partitions == 1 => " This keyspace has a single partition.",
+        _ => " Keys with the same {tag} share a partition.",
+    };
+    let is_per_key = policy.replication == Replication::Gossip || !policy.is_synchronous();
+    let exception =
+        if is_per_key { ", except MGET, DEL, UNLINK, EXISTS and TOUCH, which run key by key" } else { "" };
+    format!("{within}{layout} Commands whose keys span partitions are refused with CROSSSLOT{exception}.")
+}
+
+fn memory(policy: &Policy) -> String {
+    let limit = match policy.max_memory {
+        0 => "At the node's maxmemory".to_owned(),
+        bytes => format!("At {bytes} bytes, shared equally by the partitions"),
+    };
+    match policy.eviction {
+        Eviction::NoEviction => {
+            format!("{limit}, writes that need memory are refused with OOM. No key is evicted.")
+        }
+        eviction => format!("{limit}, keys of this keyspace are evicted by {}.", eviction.name()),
+    }
+}
+
+fn refused_commands(policy: &Policy) -> Vec<String> {
+    let refused = TABLE.iter().filter(|spec| {
+        let support = if policy.replication == Replication::Gossip {
+            convergent::support(spec)
+        } else {
+            spec.support()
+        };
+        matches!(support, Support::Unsupported(_))
+            || (spec.name == "keyrange" && policy.partitioning != Partitioning::Range)
+    });
+    let mut names: Vec<String> = refused.map(|spec| spec.name.to_ascii_uppercase()).collect();
+    names.sort_unstable();
+    names
+}

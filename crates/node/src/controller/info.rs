@@ -1,0 +1,129 @@
+//! `KEYSPACE LIST` and `KEYSPACE INFO`.
+
+use keypact_partitioning::range::RangeKey;
+use keypact_resp::Value;
+
+use super::reply::{integer, map, optional, text};
+use super::survey::Statuses;
+use crate::catalog::{
+    Catalog, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Partitioning, Placement,
+    PlacementState, Policy, Replication, Span, quoted,
+};
+use crate::services::Services;
+
+pub(super) fn find_keyspace<'a>(catalog: &'a Catalog, name: &[u8]) -> Result<&'a KeyspaceDescriptor, String> {
+    catalog.keyspace_named(name).ok_or_else(|| format!("no such keyspace {}", quoted(name)))
+}
+
+/// The policy as this node applies it, with the number of replicas that the least replicated partition has.
+pub(super) fn effective_policy(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> (Policy, usize) {
+    let mut policy = keyspace.policy.clone();
+    if keyspace.id == DEFAULT_KEYSPACE {
+        policy.reads = cx.catalog().default_reads().unwrap_or(cx.options().config.reads.into());
+    }
+    let groups = keyspace.groups.iter().filter_map(|group| cx.catalog().group(*group));
+    (policy, groups.map(|group| group.staying().count()).min().unwrap_or(0))
+}
+
+fn summary(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Vec<(&'static str, Value)> {
+    let (policy, replicas) = effective_policy(cx, keyspace);
+    let state = match keyspace.state {
+        KeyspaceState::Creating => "creating",
+        KeyspaceState::Active => "active",
+        KeyspaceState::Dropping => "dropping",
+    };
+    let mut fields = vec![
+        ("name", text(&keyspace.name)),
+        ("state", text(state)),
+        ("database", integer(keyspace.database)),
+        ("prefix", keyspace.prefix().map_or(Value::Null, text)),
+        ("replication", text(policy.replication.name())),
+        ("partitioning", text(policy.partitioning.name())),
+        ("partitions", integer(keyspace.groups.len())),
+        ("replicas", integer(policy.replicas.map_or(replicas, usize::from))),
+        ("acks", optional(policy.replication.is_tunable().then_some(policy.acks.into()))),
+        ("reads", text(policy.reads.name())),
+        ("durability", text(policy.durability.name())),
+        ("maxmemory", integer(policy.max_memory)),
+        ("eviction", text(policy.eviction.name())),
+    ];
+    if policy.partitioning == Partitioning::Range {
+        fields.push(("order", text(policy.order.name())));
+        fields.push(("splitsize", integer(policy.split_bytes)));
+        fields.push(("splitload", integer(policy.split_load)));
+    }
+    fields
+}
+
+pub(super) fn list(cx: &Services<'_>) -> Value {
+    Value::Array(cx.catalog().topology().keyspaces().map(|keyspace| map(summary(cx, keyspace))).collect())
+}
+
+/// The totals are null if no replica of some partition answered.
+pub(super) fn info(cx: &Services<'_>, keyspace: &KeyspaceDescriptor, statuses: &Statuses) -> Value {
+    let freshest = || keyspace.groups.iter().map(|group| statuses.freshest(*group));
+    let groups = keyspace.groups.iter().filter_map(|group| cx.catalog().group(*group));
+    let mut fields = summary(cx, keyspace);
+    fields.push(("keys", optional(freshest().map(|status| Some(status?.keys)).sum())));
+    fields.push(("bytes", optional(freshest().map(|status| Some(status?.bytes)).sum())));
+    fields.push((
+        "layout",
+        Value::Array(groups.enumerate().map(|(index, group)| partition(index, group, statuses)).collect()),
+    ));
+    map(fields)
+}
+
+fn partition(index: usize, group: &GroupDescriptor, statuses: &Statuses) -> Value {
+    let (start, end) = match &group.span {
+        Span::Slots { start, end } => (integer(*start), integer(*end)),
+        Span::Range { start, end } => (bound(start), end.as_ref().map_or(Value::Null, bound)),
+    };
+    let freshest = statuses.freshest(group.id);
+    let leader = statuses.leader(group.id).filter(|_| group.policy.replication != Replication::Gossip);
+    map(vec![
+        ("partition", integer(index)),
+        ("group", integer(group.id.0)),
+        ("start", start),
+        ("end", end),
+        ("leader", optional(leader.map(|node| node.0))),
+        ("term", optional(freshest.map(|status| status.term))),
+        ("keys", optional(freshest.map(|status| status.keys))),
+        ("bytes", optional(freshest.map(|status| status.bytes))),
+        (
+            "replicas",
+            Value::Array(
+                group.replicas.iter().map(|placement| replica(group, placement, statuses)).collect(),
+            ),
+        ),
+    ])
+}
+
+fn bound(key: &RangeKey) -> Value {
+    match key.bytes() {
+        [] => key.number().map_or(Value::Null, Value::Integer),
+        bytes => text(bytes),
+    }
+}
+
+fn replica(group: &GroupDescriptor, placement: &Placement, statuses: &Statuses) -> Value {
+    let status = statuses.replica(group.id, placement.node);
+    let lag =
+        status.zip(statuses.freshest(group.id)).map(|(status, freshest)| match group.policy.replication {
+            // Gossip replicas share no log whose indexes could be compared.
+            Replication::Gossip => status.lag,
+            _ => freshest.applied.saturating_sub(status.applied),
+        });
+    let state = match placement.state {
+        PlacementState::Joining => "joining",
+        PlacementState::Active => "active",
+        PlacementState::Leaving => "leaving",
+    };
+    map(vec![
+        ("node", integer(placement.node.0)),
+        ("role", text(status.map_or("unreachable", |status| &status.role))),
+        ("state", text(state)),
+        ("lag", optional(lag)),
+        ("staleness_ms", optional(status.and_then(|status| status.staleness_ms))),
+        ("keys", optional(status.map(|status| status.keys))),
+    ])
+}

@@ -1,0 +1,433 @@
+//! Turns the `KEYSPACE` subcommands that need the catalog's leader into catalog changes.
+
+use std::collections::BTreeMap;
+
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::transfers::{current_leader, displaced_leader};
+use super::{Shared, moves};
+use crate::catalog::{
+    Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
+    NAME_BYTES_MAX, Options, PlacementState, Policy, Replication, Span, number, quoted,
+};
+use crate::controller::info::find_keyspace;
+use crate::controller::members::removal_obstacle;
+use crate::controller::placement::{Moves, has_movable_leader, host_of, target_nodes};
+use crate::controller::reply::{integer, map, node_ids, optional, text};
+use crate::services::Services;
+
+/// What must hold before a request is answered.
+#[derive(Clone, Debug)]
+pub(super) enum Goal {
+    Committed,
+    Active {
+        name: String,
+        failure: Option<String>,
+    },
+    Dropped(KeyspaceId),
+    /// The split of this group has ended.
+    Split(GroupId),
+    Failover(Vec<(GroupId, Option<NodeId>)>),
+}
+
+pub(super) struct Decision {
+    pub(super) changes: Vec<Change>,
+    pub(super) goal: Goal,
+    /// The reply if all goes well.
+    pub(super) reply: Value,
+}
+
+impl Decision {
+    pub(super) fn reply(reply: Value) -> Decision {
+        Decision { changes: Vec::new(), goal: Goal::Committed, reply }
+    }
+
+    fn change(change: Change, goal: Goal) -> Decision {
+        Decision { changes: vec![change], goal, reply: Value::ok() }
+    }
+}
+
+/// `words` begin with the subcommand. An error means that nothing changed.
+pub(super) fn decide(
+    cx: &mut Services<'_>,
+    shared: &mut Shared,
+    words: &[&[u8]],
+) -> Result<Decision, String> {
+    let (subcommand, arguments) = words.split_first().ok_or("syntax error")?;
+    let catalog = cx.catalog();
+    match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
+        (b"create", [name, options @ ..]) => {
+            let (name, options) = (valid_name(name)?, Options::parse(options)?);
+            create(catalog, shared, name, options.database()?, options.create()?)
+        }
+        (b"alter", [name, options @ ..]) => {
+            alter(catalog, shared, active(catalog, name)?, &Options::parse(options)?)
+        }
+        (b"drop", [name]) => match find_keyspace(catalog, name)?.id {
+            DEFAULT_KEYSPACE => Err("keyspace 'default' cannot be dropped".to_owned()),
+            id => Ok(Decision::change(Change::Drop(id), Goal::Dropped(id))),
+        },
+        (b"losses", [name]) => Ok(Decision::reply(losses(shared, active(catalog, name)?))),
+        (b"failover", [name, options @ ..]) => {
+            let keyspace = active(catalog, name)?.clone();
+            failover(cx, shared, &keyspace, options)
+        }
+        (b"split", [name, point]) => split(catalog, shared, active(catalog, name)?, point),
+        (b"move", [name, index, from, to]) => {
+            let group = partition(catalog, active(catalog, name)?, index)?;
+            move_replica(catalog, group, member(catalog, from)?, member(catalog, to)?)
+        }
+        (b"rebalance", mode) => Ok(rebalance(cx, shared, Mode::parse(mode)?)),
+        (b"drain", [node, mode @ ..]) => drain(catalog, shared, member(catalog, node)?, Mode::parse(mode)?),
+        (b"moves", []) => Ok(Decision::reply(describe_moves(
+            catalog,
+            shared,
+            shared.planner(catalog, None).repair(),
+            false,
+        ))),
+        (b"nodes", []) => Ok(Decision::reply(describe_nodes(cx, shared))),
+        _ => Err("syntax error".to_owned()),
+    }
+}
+
+fn valid_name(name: &[u8]) -> Result<String, String> {
+    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-.".contains(byte);
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.iter().all(is_allowed) {
+        return Err(format!(
+            "a keyspace name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, '_', '-' or '.', unlike {}",
+            quoted(name)
+        ));
+    }
+    Ok(String::from_utf8_lossy(name).into_owned())
+}
+
+fn active<'a>(catalog: &'a Catalog, name: &[u8]) -> Result<&'a KeyspaceDescriptor, String> {
+    let keyspace =
+        Some(find_keyspace(catalog, name)?).filter(|keyspace| keyspace.state == KeyspaceState::Active);
+    keyspace.ok_or_else(|| format!("keyspace {} is being created or dropped", quoted(name)))
+}
+
+fn member(catalog: &Catalog, word: &[u8]) -> Result<NodeId, String> {
+    let node = str::from_utf8(word).ok().and_then(|word| word.parse().ok()).map(NodeId);
+    node.filter(|node| catalog.roster().node(*node).is_some())
+        .ok_or_else(|| format!("no node has the id {}", quoted(word)))
+}
+
+fn partition<'a>(
+    catalog: &'a Catalog,
+    keyspace: &KeyspaceDescriptor,
+    index: &[u8],
+) -> Result<&'a GroupDescriptor, String> {
+    let index = number("the partition", index, 0, keyspace.groups.len() as u64 - 1)?;
+    Ok(catalog.group(keyspace.groups[index as usize]).expect("an active keyspace has all its groups"))
+}
+
+fn create(
+    catalog: &Catalog,
+    shared: &Shared,
+    name: String,
+    database: u8,
+    policy: Policy,
+) -> Result<Decision, String> {
+    catalog.topology().check_create(&name, database, policy.partitions)?;
+    let planner = shared.planner(catalog, None);
+    let policy = policy.for_cluster(planner.nodes())?;
+    let layout = planner.layout(&name, policy);
+    for nodes in &layout.nodes {
+        let alive = nodes.iter().filter(|node| shared.nodes.is_alive(**node)).count();
+        let needed = match layout.policy.replication {
+            Replication::Raft => nodes.len() / 2 + 1,
+            _ => usize::from(layout.policy.acks) + 1,
+        };
+        if alive < needed {
+            return Err(format!(
+                "the keyspace needs {needed} running nodes to accept writes, but has {alive}"
+            ));
+        }
+    }
+    let goal = Goal::Active { name: name.clone(), failure: None };
+    Ok(Decision::change(Change::Create { name, database, layout }, goal))
+}
+
+/// Creates the keyspace of a database on its first write.
+pub(super) fn create_database(cx: &Services<'_>, shared: &Shared, database: u8) -> Result<Decision, String> {
+    let catalog = cx.catalog();
+    if let Some(existing) = catalog.topology().keyspaces().find(|keyspace| keyspace.database == database) {
+        let goal = Goal::Active { name: existing.name.clone(), failure: None };
+        return Ok(Decision { goal, ..Decision::reply(Value::ok()) });
+    }
+    let mut name = format!("db{database}");
+    while catalog.keyspace_named(name.as_bytes()).is_some() {
+        name.push('_');
+    }
+    let mut policy = Policy::default();
+    policy.reads = cx.options().config.reads.into();
+    create(catalog, shared, name, database, policy)
+}
+
+fn alter(
+    catalog: &Catalog,
+    shared: &Shared,
+    keyspace: &KeyspaceDescriptor,
+    options: &Options<'_>,
+) -> Result<Decision, String> {
+    let mut policy = options.alter(&keyspace.policy)?;
+    if options.has("REPLICAS") || options.has("ACKS") {
+        policy = policy.for_cluster(shared.planner(catalog, None).nodes())?;
+    }
+    Ok(Decision::change(
+        Change::Alter { keyspace: keyspace.id, policy, sets_reads: options.has("READS") },
+        Goal::Committed,
+    ))
+}
+
+fn losses(shared: &Shared, keyspace: &KeyspaceDescriptor) -> Value {
+    let mut all = Vec::new();
+    for (index, group) in keyspace.groups.iter().enumerate() {
+        for mut loss in shared.roles.losses(*group) {
+            if let Value::Map(fields) = &mut loss {
+                fields.insert(0, (text("partition"), integer(index)));
+            }
+            all.push(loss);
+        }
+    }
+    Value::Array(all)
+}
+
+fn failover(
+    cx: &mut Services<'_>,
+    shared: &mut Shared,
+    keyspace: &KeyspaceDescriptor,
+    options: &[&[u8]],
+) -> Result<Decision, String> {
+    let catalog = cx.catalog();
+    let mut groups: Vec<&GroupDescriptor> =
+        keyspace.groups.iter().filter_map(|group| catalog.group(*group)).collect();
+    let (mut to, mut force, mut words) = (None, false, options.iter());
+    while let Some(word) = words.next() {
+        match word.to_ascii_uppercase().as_slice() {
+            b"PARTITION" => {
+                groups = vec![partition(catalog, keyspace, words.next().ok_or("PARTITION needs a value")?)?]
+            }
+            b"TO" => to = Some(member(catalog, words.next().ok_or("TO needs a value")?)?),
+            b"FORCE" => force = true,
+            _ => return Err(format!("unknown option {}; see KEYSPACE HELP", quoted(word))),
+        }
+    }
+    let is_raft = match keyspace.policy.replication {
+        Replication::Raft if force => {
+            return Err("FORCE applies to leader-follower keyspaces only".to_owned());
+        }
+        Replication::Raft => true,
+        Replication::LeaderFollower | Replication::Chain => false,
+        Replication::Gossip => return Err("gossip keyspaces have no leader".to_owned()),
+    };
+    groups.retain(|group| to.is_none() || current_leader(&shared.nodes, group) != to);
+    let mut goals = Vec::new();
+    for group in groups {
+        let mut eligible =
+            group.staying().map(|placement| placement.node).filter(|node| shared.nodes.is_alive(*node));
+        let leader = current_leader(&shared.nodes, group).filter(|_| !force);
+        let Some(successor) = eligible.find(|node| to.map_or(Some(*node) != leader, |to| *node == to)) else {
+            return Err(match to {
+                Some(to) => format!("node {} is down or lacks a replica of a chosen partition", to.0),
+                None => "no other replica is running".to_owned(),
+            });
+        };
+        goals.push((group.id, is_raft.then_some(successor)));
+    }
+    for (begun, &(group, successor)) in goals.iter().enumerate() {
+        if let Some(successor) = successor {
+            shared.transfers.begin(cx, group, successor);
+        } else if let Some(Err(reason)) =
+            shared.roles.with(cx, &shared.nodes, group, |controller, cx| controller.failover(to, force, cx))
+        {
+            return Err(if begun == 0 {
+                reason
+            } else {
+                format!("{reason}; {begun} earlier partitions are failing over")
+            });
+        }
+    }
+    Ok(Decision { goal: Goal::Failover(goals), ..Decision::reply(Value::ok()) })
+}
+
+fn split(
+    catalog: &Catalog,
+    shared: &Shared,
+    keyspace: &KeyspaceDescriptor,
+    point: &[u8],
+) -> Result<Decision, String> {
+    let at =
+        Span::split_point(keyspace.policy.order, keyspace.prefix().unwrap_or_default().as_bytes(), point)?;
+    for group in keyspace.groups.iter().rev().filter_map(|group| catalog.group(*group)) {
+        match &group.span {
+            Span::Range { start, .. } if *start == at => {
+                return Err(format!("a partition already begins at {}", quoted(point)));
+            }
+            Span::Range { start, .. } if *start < at => {
+                catalog.topology().check_split(group.id)?;
+                if let Some(down) =
+                    group.replicas.iter().find(|placement| !shared.nodes.is_alive(placement.node))
+                {
+                    return Err(format!("a split needs all replicas, and node {} is down", down.node.0));
+                }
+                return Ok(Decision::change(Change::BeginSplit(group.id, at), Goal::Split(group.id)));
+            }
+            _ => {}
+        }
+    }
+    Err("only keyspaces with PARTITIONING range can be split".to_owned())
+}
+
+fn move_replica(
+    catalog: &Catalog,
+    group: &GroupDescriptor,
+    from: NodeId,
+    to: NodeId,
+) -> Result<Decision, String> {
+    let mut nodes = target_nodes(catalog, group);
+    if nodes.contains(&to) || group.placement(to).is_some() {
+        return Err(format!("node {} already has a replica of this partition", to.0));
+    }
+    if catalog.topology().is_draining(to) {
+        return Err(format!("node {} is drained", to.0));
+    }
+    *nodes
+        .iter_mut()
+        .find(|node| **node == from)
+        .ok_or(format!("node {} has no replica of this partition", from.0))? = to;
+    Ok(Decision::change(Change::Plan(vec![(group.id, nodes)]), Goal::Committed))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Run,
+    DryRun,
+    Cancel,
+}
+
+impl Mode {
+    fn parse(words: &[&[u8]]) -> Result<Mode, String> {
+        match words {
+            [] => Ok(Mode::Run),
+            [word] if word.eq_ignore_ascii_case(b"DRYRUN") => Ok(Mode::DryRun),
+            [word] if word.eq_ignore_ascii_case(b"CANCEL") => Ok(Mode::Cancel),
+            _ => Err("syntax error: expected DRYRUN, CANCEL or nothing".to_owned()),
+        }
+    }
+}
+
+fn rebalance(cx: &Services<'_>, shared: &mut Shared, mode: Mode) -> Decision {
+    if mode == Mode::Cancel {
+        return Decision::change(Change::CancelPlan, Goal::Committed);
+    }
+    let catalog = cx.catalog();
+    let planned = shared.planner(catalog, None).rebalance();
+    let mut decision = Decision::reply(describe_moves(catalog, shared, planned.clone(), true));
+    if mode == Mode::Run {
+        decision.changes = moves::queue(&planned);
+        let queued = queued_with(catalog, planned);
+        for group in catalog.groups().filter(|group| !group.is_moving() && !queued.contains_key(&group.id)) {
+            shared.transfers.restore(cx, &shared.nodes, group.id);
+        }
+    }
+    decision
+}
+
+fn drain(catalog: &Catalog, shared: &Shared, node: NodeId, mode: Mode) -> Result<Decision, String> {
+    if mode == Mode::Cancel {
+        return Ok(Decision::change(Change::Drain(node, false), Goal::Committed));
+    }
+    let planner = shared.planner(catalog, Some(node));
+    let remaining = planner.nodes();
+    for keyspace in catalog.topology().keyspaces() {
+        let needed = usize::from(keyspace.policy.replicas.unwrap_or(keyspace.policy.acks + 1));
+        if needed > remaining {
+            let name = &keyspace.name;
+            return Err(format!(
+                "keyspace '{name}' needs {needed} nodes and {remaining} would remain; add a node, or lower its REPLICAS and ACKS"
+            ));
+        }
+    }
+    let planned = planner.repair();
+    let mut decision = Decision::reply(describe_moves(catalog, shared, planned.clone(), false));
+    if mode == Mode::Run {
+        decision.changes = [vec![Change::Drain(node, true)], moves::queue(&planned)].concat();
+    }
+    Ok(decision)
+}
+
+/// The queue of moves after `planned` is added to it.
+fn queued_with(catalog: &Catalog, planned: Moves) -> BTreeMap<GroupId, Vec<NodeId>> {
+    catalog.topology().plan().clone().into_iter().chain(planned).collect()
+}
+
+/// One row for each partition that is moving, queued or `planned` to, or changing its leader.
+fn describe_moves(catalog: &Catalog, shared: &Shared, planned: Moves, restores_leaders: bool) -> Value {
+    let queued = queued_with(catalog, planned);
+    let mut rows = Vec::new();
+    for keyspace in catalog.topology().keyspaces() {
+        for (index, group) in keyspace.groups.iter().filter_map(|group| catalog.group(*group)).enumerate() {
+            let transfer = shared.transfers.target(group.id);
+            let is_running = group.is_moving() || transfer.is_some();
+            let is_displaced = restores_leaders && displaced_leader(&shared.nodes, group).is_some();
+            if !is_running && !is_displaced && !queued.contains_key(&group.id) {
+                continue;
+            }
+            let nodes = queued.get(&group.id).cloned().unwrap_or_else(|| target_nodes(catalog, group));
+            let has_data = |node: &NodeId| {
+                group.placement(*node).is_some_and(|placement| placement.state != PlacementState::Joining)
+            };
+            let added: Vec<NodeId> = nodes.iter().copied().filter(|node| !has_data(node)).collect();
+            let removed =
+                group.replicas.iter().map(|placement| placement.node).filter(|node| !nodes.contains(node));
+            let leader = transfer.or(nodes.first().copied().filter(|_| has_movable_leader(group)));
+            // A gossip replica leaves only once it has handed over the writes that it alone holds.
+            let givers = removed.clone().filter(|_| group.policy.replication == Replication::Gossip);
+            let state = match givers.chain(added.iter().copied()).all(|node| shared.nodes.is_alive(node)) {
+                false => "blocked",
+                true if is_running => "running",
+                true => "queued",
+            };
+            rows.push(map(vec![
+                ("keyspace", text(&keyspace.name)),
+                ("partition", integer(index)),
+                ("add", node_ids(added.iter().copied())),
+                ("remove", node_ids(removed)),
+                ("leader", optional(leader.map(|node| node.0))),
+                ("bytes", integer(shared.nodes.bytes(group.id).saturating_mul(added.len() as u64))),
+                ("state", text(state)),
+            ]));
+        }
+    }
+    Value::Array(rows)
+}
+
+fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {
+    let catalog = cx.catalog();
+    let (mut replicas, mut leaders) =
+        (BTreeMap::<NodeId, u64>::new(), BTreeMap::<Option<NodeId>, u64>::new());
+    for group in catalog.groups() {
+        group.replicas.iter().for_each(|placement| *replicas.entry(placement.node).or_default() += 1);
+        *leaders.entry(current_leader(&shared.nodes, group)).or_default() += 1;
+    }
+    let rows = catalog.nodes().iter().map(|member| {
+        let node = member.node_id();
+        let location = catalog.topology().location(node);
+        map(vec![
+            ("node", integer(member.id)),
+            ("address", text(&member.resp)),
+            ("zone", text(location.map_or("", |location| location.zone()))),
+            ("host", text(host_of(member, location))),
+            ("alive", Value::Boolean(shared.nodes.is_alive(node))),
+            ("catalog", text(if catalog.is_voter(node) { "voter" } else { "subscriber" })),
+            ("drained", Value::Boolean(catalog.topology().is_draining(node))),
+            ("replicas", integer(replicas.get(&node).copied().unwrap_or(0))),
+            ("leaders", integer(leaders.get(&Some(node)).copied().unwrap_or(0))),
+            ("removal_obstacle", removal_obstacle(cx, node).map_or(Value::Null, text)),
+        ])
+    });
+    Value::Array(rows.collect())
+}

@@ -1,0 +1,255 @@
+//! Finishes creating and dropping keyspaces.
+//!
+//! ```text
+//! Creating: replicas start ─▶ each group answers ─▶ leaders spread ─▶ `default` fences the prefix ─▶ Active
+//!                                                                       └─ it has such keys ─▶ Dropping
+//! Dropping: all nodes stop routing to it ─▶ `default` lifts the fence ─▶ gone
+//! ```
+//! Only the keyspace's state is in the catalog. Every step is idempotent, so a new leader starts from the first.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use keypact_data::{Command, entry};
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use super::calls::Call;
+use super::splits::{is_splitting, set_range};
+use super::{RETRY_NS, STRAGGLER_NS, Shared};
+use crate::LogLevel;
+use crate::catalog::{
+    Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
+    Replication,
+};
+use crate::controller::reply::has_code;
+use crate::controller::{RESUME_TIMER, SECOND_NS};
+use crate::services::Services;
+
+/// A keyspace that cannot be activated in this time is dropped.
+const CREATE_NS: u64 = 120 * SECOND_NS;
+/// The most commands under way per keyspace.
+const CALLS_MAX: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    /// Waits until the live nodes have started the replicas of this revision.
+    Propagate(u64),
+    Probe,
+    Settle,
+    Fence,
+    /// Looks for keys with the prefix, where `default` cannot keep a fence.
+    Scan,
+    Unfence,
+    Commit,
+}
+
+/// A command that one group has yet to confirm.
+#[derive(Debug)]
+struct Job {
+    group: GroupId,
+    cursor: Bytes,
+    call: Option<Call>,
+    not_before_ns: u64,
+}
+
+#[derive(Debug)]
+struct Task {
+    state: KeyspaceState,
+    began_ns: u64,
+    step: Step,
+    step_began_ns: u64,
+    jobs: Vec<Job>,
+    commit: Vec<Call>,
+    commit_ns: u64,
+    /// Why the keyspace is dropped instead of activated.
+    failure: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Keyspaces {
+    tasks: BTreeMap<KeyspaceId, Task>,
+}
+
+/// Whether `default` keeps fences. Leader-follower may lose the entry that lifts one, and gossip has no log to put it in.
+pub(super) fn default_has_fences(catalog: &Catalog) -> bool {
+    catalog.keyspace(DEFAULT_KEYSPACE).is_some_and(|default| !default.policy.replication.is_tunable())
+}
+
+impl Keyspaces {
+    pub(super) fn follow_catalog(&mut self, cx: &mut Services<'_>) {
+        let (catalog, now_ns) = (cx.catalog(), cx.now_ns());
+        self.tasks
+            .retain(|id, task| catalog.keyspace(*id).is_some_and(|keyspace| keyspace.state == task.state));
+        for keyspace in
+            catalog.topology().keyspaces().filter(|keyspace| keyspace.state != KeyspaceState::Active)
+        {
+            self.tasks.entry(keyspace.id).or_insert_with(|| Task {
+                state: keyspace.state,
+                began_ns: now_ns,
+                step: Step::Propagate(catalog.revision()),
+                step_began_ns: now_ns,
+                jobs: Vec::new(),
+                commit: Vec::new(),
+                commit_ns: 0,
+                failure: None,
+            });
+        }
+    }
+
+    /// Why a creation is being abandoned.
+    pub(super) fn failure(&self, keyspace: KeyspaceId) -> Option<&String> {
+        self.tasks.get(&keyspace)?.failure.as_ref()
+    }
+
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
+        for (id, task) in &mut self.tasks {
+            if let Some(keyspace) = cx.catalog().keyspace(*id).cloned() {
+                task.advance(cx, shared, &keyspace);
+            }
+        }
+    }
+}
+
+impl Task {
+    fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared, keyspace: &KeyspaceDescriptor) {
+        if self.state == KeyspaceState::Creating
+            && self.step != Step::Commit
+            && cx.now_ns() > self.began_ns + CREATE_NS
+        {
+            self.failure = Some("its replicas did not become available".to_owned());
+        }
+        while self.step != Step::Commit {
+            self.run_jobs(cx, shared, keyspace);
+            let Some(step) = self.next_step(cx, shared, keyspace) else { return };
+            self.enter(cx, shared, keyspace, step);
+        }
+        if !shared.calls.any_running(&mut self.commit) && cx.now_ns() >= self.commit_ns {
+            self.commit_ns = cx.now_ns() + RETRY_NS;
+            let change = match (self.state, &self.failure) {
+                (KeyspaceState::Dropping, _) => Change::Forget(keyspace.id),
+                (_, Some(_)) => Change::Drop(keyspace.id),
+                (_, None) => Change::Activate(keyspace.id),
+            };
+            self.commit.push(shared.calls.change(cx, change));
+        }
+    }
+
+    fn next_step(&self, cx: &Services<'_>, shared: &Shared, keyspace: &KeyspaceDescriptor) -> Option<Step> {
+        let catalog = cx.catalog();
+        let is_patient = cx.now_ns() < self.step_began_ns + STRAGGLER_NS;
+        let mut groups = keyspace.groups.iter().filter_map(|group| catalog.group(*group));
+        match self.step {
+            _ if self.failure.is_some() => Some(Step::Commit),
+            _ if !self.jobs.is_empty() => None,
+            Step::Propagate(revision) if is_patient && !shared.nodes.have_reached(0, revision) => None,
+            Step::Propagate(_) if self.state == KeyspaceState::Creating => Some(Step::Probe),
+            Step::Probe => Some(Step::Settle),
+            Step::Settle if is_patient && !groups.all(|group| is_settled(shared, group)) => None,
+            Step::Propagate(_) | Step::Settle if keyspace.prefix().is_none() => Some(Step::Commit),
+            // A partition that is being split off would miss the change of fences.
+            Step::Propagate(_) | Step::Settle if is_splitting(catalog, DEFAULT_KEYSPACE) => None,
+            Step::Propagate(_) if default_has_fences(catalog) => Some(Step::Unfence),
+            Step::Settle if default_has_fences(catalog) => Some(Step::Fence),
+            Step::Settle => Some(Step::Scan),
+            _ => Some(Step::Commit),
+        }
+    }
+
+    fn enter(
+        &mut self,
+        cx: &mut Services<'_>,
+        shared: &mut Shared,
+        keyspace: &KeyspaceDescriptor,
+        step: Step,
+    ) {
+        (self.step, self.step_began_ns) = (step, cx.now_ns());
+        let addressed = match step {
+            Step::Probe => Some(keyspace),
+            Step::Fence | Step::Scan | Step::Unfence => cx.catalog().keyspace(DEFAULT_KEYSPACE),
+            Step::Propagate(_) | Step::Settle | Step::Commit => None,
+        };
+        let groups = addressed.into_iter().flat_map(|keyspace| &keyspace.groups);
+        self.jobs = groups
+            .map(|&group| Job { group, cursor: Bytes::from("0"), call: None, not_before_ns: 0 })
+            .collect();
+        if step == Step::Settle {
+            keyspace.groups.iter().for_each(|group| shared.transfers.restore(cx, &shared.nodes, *group));
+        }
+        if step == Step::Commit {
+            let outcome = match (self.state, &self.failure) {
+                (KeyspaceState::Dropping, _) => "is dropped".to_owned(),
+                (_, Some(reason)) => format!("is not created: {reason}"),
+                (_, None) => format!("is created: {}", keyspace.policy),
+            };
+            cx.log(LogLevel::Info, "keyspace", None, format!("keyspace '{}' {outcome}", keyspace.name));
+        }
+    }
+
+    fn run_jobs(&mut self, cx: &mut Services<'_>, shared: &mut Shared, keyspace: &KeyspaceDescriptor) {
+        let prefix = keyspace.prefix().unwrap_or_default();
+        self.jobs.retain_mut(|job| {
+            let Some(reply) = job.call.and_then(|call| shared.calls.poll(call)) else { return true };
+            job.call = None;
+            let page = scan_page(&reply);
+            if has_code(&reply, "NOTEMPTY") || page.is_some_and(|(_, has_keys)| has_keys) {
+                self.failure =
+                    Some(format!("keys with the prefix '{prefix}' already exist in keyspace 'default'"));
+            } else if matches!(reply, Value::Error(_)) {
+                job.not_before_ns = cx.now_ns() + RETRY_NS;
+                return true;
+            } else if let Some((cursor, _)) = page.filter(|(cursor, _)| *cursor != b"0") {
+                job.cursor = Bytes::copy_from_slice(cursor);
+                // A local replica answers at once, so the whole scan would otherwise run in one batch.
+                job.not_before_ns = cx.now_ns() + 1;
+                cx.set_timer(RESUME_TIMER, job.not_before_ns);
+                return true;
+            }
+            false
+        });
+        let now_ns = cx.now_ns();
+        for job in self
+            .jobs
+            .iter_mut()
+            .take(CALLS_MAX)
+            .filter(|job| job.call.is_none() && now_ns >= job.not_before_ns)
+        {
+            // The revision orders a deposed leader's late command before those of its successor.
+            let command = match self.step {
+                Step::Fence => entry::fence(prefix.as_bytes(), cx.catalog().revision()),
+                Step::Unfence => entry::unfence(prefix.as_bytes(), cx.catalog().revision()),
+                Step::Scan => fixed(&[
+                    b"SCAN",
+                    &job.cursor,
+                    b"MATCH",
+                    format!("{prefix}*").as_bytes(),
+                    b"COUNT",
+                    b"4096",
+                ]),
+                _ => cx.catalog().group(job.group).and_then(set_range).unwrap_or_else(|| fixed(&[b"DBSIZE"])),
+            };
+            job.call = Some(shared.calls.submit(cx, job.group, command));
+        }
+    }
+}
+
+/// Whether a new group has its preferred leader, and all its replicas unless one of them is down.
+fn is_settled(shared: &Shared, group: &GroupDescriptor) -> bool {
+    let is_degraded = group.replicas.iter().any(|placement| !shared.nodes.is_alive(placement.node));
+    shared.transfers.target(group.id).is_none()
+        && (group.policy.replication == Replication::Raft || is_degraded || shared.roles.is_settled(group))
+}
+
+fn fixed(parts: &[&[u8]]) -> Command {
+    Command::from_parts(parts).expect("the command and its arity are fixed")
+}
+
+/// The cursor of a `SCAN` reply, and whether it names any key.
+fn scan_page(reply: &Value) -> Option<(&[u8], bool)> {
+    let Value::Array(parts) = reply else { return None };
+    match parts.as_slice() {
+        [cursor, Value::Array(keys)] => Some((cursor.as_bytes()?, !keys.is_empty())),
+        [cursor, Value::Bulks(keys)] => Some((cursor.as_bytes()?, !keys.is_empty())),
+        _ => None,
+    }
+}

@@ -1,0 +1,202 @@
+//! The part of the controller that runs only at the catalog's leader.
+//!
+//! A [`Leader`] is built once this node has applied an entry of its own term, and so knows everything that its predecessors committed. It
+//! is discarded with the term: whatever must outlast it is in the catalog.
+
+mod admin;
+mod calls;
+mod keyspaces;
+mod moves;
+mod nodes;
+mod operations;
+mod roles;
+mod splits;
+mod subscribers;
+mod transfers;
+
+use keypact_protocol::NodeId;
+use keypact_resp::Value;
+
+use super::message::{Envelope, Heartbeat, Request};
+use super::placement::Planner;
+use super::{MILLISECOND_NS, SECOND_NS, silence_limit_ns};
+use crate::catalog::{Catalog, CatalogCommand, Keyspace, Replication, Update};
+use crate::services::Services;
+use calls::{Call, Calls};
+use keyspaces::Keyspaces;
+use moves::Mover;
+use nodes::Nodes;
+use operations::Operations;
+use roles::Roles;
+use splits::Splits;
+use subscribers::Subscribers;
+use transfers::Transfers;
+
+/// The pause before a failed step is repeated.
+const RETRY_NS: u64 = 50 * MILLISECOND_NS;
+/// How long a step waits for a node that sends heartbeats but does not follow. Safety never depends on such a wait.
+const STRAGGLER_NS: u64 = 3 * SECOND_NS;
+
+/// What all of the leader's tasks use.
+struct Shared {
+    calls: Calls,
+    nodes: Nodes,
+    roles: Roles,
+    transfers: Transfers,
+}
+
+impl Shared {
+    fn planner<'a>(&self, catalog: &'a Catalog, excluded: Option<NodeId>) -> Planner<'a> {
+        Planner::new(catalog, &|node| self.nodes.is_alive(node), excluded)
+    }
+}
+
+pub(super) struct Leader {
+    term: u64,
+    began_ns: u64,
+    /// The catalog revision that the tasks have seen.
+    revision: u64,
+    /// The proposal that founds or upgrades the cluster.
+    bootstrap: Vec<Call>,
+    shared: Shared,
+    subscribers: Subscribers,
+    keyspaces: Keyspaces,
+    mover: Mover,
+    splits: Splits,
+    operations: Operations,
+}
+
+impl Leader {
+    pub(super) fn new(cx: &Services<'_>, term: u64) -> Leader {
+        Leader {
+            term,
+            began_ns: cx.now_ns(),
+            revision: 0,
+            bootstrap: Vec::new(),
+            shared: Shared {
+                calls: Calls::new(term),
+                nodes: Nodes::new(cx),
+                roles: Roles::default(),
+                transfers: Transfers::default(),
+            },
+            subscribers: Subscribers::default(),
+            keyspaces: Keyspaces::default(),
+            mover: Mover::default(),
+            splits: Splits::default(),
+            operations: Operations::default(),
+        }
+    }
+
+    pub(super) fn term(&self) -> u64 {
+        self.term
+    }
+
+    pub(super) fn heartbeat(&mut self, cx: &Services<'_>, from: NodeId, heartbeat: Heartbeat) {
+        if self.shared.nodes.hear(cx, from, heartbeat) {
+            self.shared.transfers.node_returned(cx, from);
+        }
+    }
+
+    pub(super) fn reports(&mut self, cx: &mut Services<'_>, from: NodeId, reports: Vec<Envelope>) {
+        self.follow_catalog(cx);
+        for report in reports {
+            self.shared.roles.report(cx, &self.shared.nodes, from, report);
+        }
+    }
+
+    pub(super) fn request(&mut self, cx: &mut Services<'_>, from: NodeId, id: u64, request: Request) {
+        self.operations.push(cx, from, id, request);
+    }
+
+    pub(super) fn complete(&mut self, cx: &Services<'_>, tag: u64, value: Value) {
+        self.shared.calls.complete(tag, value, cx.now_ns());
+    }
+
+    /// The periodic work.
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
+        self.shared.calls.expire(cx.now_ns());
+        if cx.catalog().version() == 1 {
+            return self.found_or_upgrade(cx);
+        }
+        self.follow_catalog(cx);
+        let Shared { calls, nodes, roles, transfers } = &mut self.shared;
+        nodes.expire(cx);
+        roles.tick(cx, nodes, calls);
+        transfers.tick(cx, nodes, roles);
+        // A plan made now could overwrite one that an operator's request is committing.
+        if !self.operations.is_changing_topology() {
+            self.mover.tick(cx, &mut self.shared);
+        }
+    }
+
+    /// Continues every task that the events of this batch may have unblocked.
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>) {
+        if cx.catalog().version() == 1 {
+            return;
+        }
+        self.follow_catalog(cx);
+        self.subscribers.advance(cx, self.term, &self.shared.nodes);
+        self.keyspaces.advance(cx, &mut self.shared);
+        self.splits.advance(cx, &mut self.shared);
+        self.operations.advance(cx, &mut self.shared, &self.keyspaces);
+        self.shared.roles.flush(cx, &mut self.shared.calls);
+    }
+
+    fn follow_catalog(&mut self, cx: &mut Services<'_>) {
+        if self.revision == cx.catalog().revision() {
+            return;
+        }
+        self.revision = cx.catalog().revision();
+        self.shared.nodes.forget_dropped_groups(cx);
+        self.shared.roles.follow_catalog(cx, &self.shared.nodes);
+        self.keyspaces.follow_catalog(cx);
+        self.mover.follow_catalog(cx);
+        self.mover.restore_leaders(cx, &mut self.shared);
+        if !core::mem::take(&mut self.bootstrap).is_empty() {
+            // `default` is active from the first entry, so no creation task spreads its leaders.
+            for group in cx.catalog().groups().filter(|group| group.policy.replication == Replication::Raft) {
+                self.shared.transfers.restore(cx, &self.shared.nodes, group.id);
+            }
+        }
+    }
+
+    fn found_or_upgrade(&mut self, cx: &mut Services<'_>) {
+        if self.shared.calls.any_running(&mut self.bootstrap) {
+            return;
+        }
+        let entry = if cx.catalog().is_founded() {
+            cx.all_directories_raised()
+                .then(|| Update::Upgrade { nodes: cx.catalog().nodes().to_vec() }.encode())
+        } else {
+            self.first_entry(cx)
+        };
+        self.bootstrap.extend(entry.map(|entry| self.shared.calls.propose(cx, &entry)));
+    }
+
+    /// `None` while it is worth waiting for more nodes to report their locations.
+    fn first_entry(&self, cx: &Services<'_>) -> Option<bytes::Bytes> {
+        let (options, config) = (cx.options(), &cx.options().config);
+        let (cluster, nodes, reads) =
+            (config.cluster.clone(), config.members.clone(), config.reads.name().to_owned());
+        if options.format == 1 {
+            let default =
+                Keyspace { name: "default".to_owned(), replication: "raft".to_owned(), partitions: 1, reads };
+            return Some(CatalogCommand::Found { cluster, nodes, keyspaces: vec![default] }.encode().into());
+        }
+        let mut default = None;
+        if let Some(policy) = &options.default_policy {
+            let members: Vec<_> =
+                nodes.iter().map(|member| (member, self.shared.nodes.location(member.node_id()))).collect();
+            if members.iter().any(|(_, location)| location.is_none())
+                && cx.now_ns() < self.began_ns + silence_limit_ns(cx)
+            {
+                return None;
+            }
+            // A policy that needs more nodes gets its remaining replicas when they join.
+            let policy = policy.clone().for_cluster(nodes.len()).unwrap_or_else(|_| policy.clone());
+            default =
+                Some(Planner::with_members(cx.catalog(), &members, &|_| true).layout("default", policy));
+        }
+        Some(Update::Found { cluster, nodes, reads, default }.encode())
+    }
+}

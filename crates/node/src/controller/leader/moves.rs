@@ -1,0 +1,159 @@
+//! Queues the moves that keep partitions replicated, starts queued moves within a throttle, and ends those that are complete.
+//!
+//! A move is a change of a group's members, made by its own protocol while it serves. Queue and progress are in the catalog, so a new
+//! leader continues them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_partitioning::placement::Throttle;
+use keypact_protocol::{GroupId, NodeId, Wire};
+
+use super::Shared;
+use super::calls::Call;
+use crate::catalog::{Catalog, Change, GroupDescriptor, Location, Partitioning, PlacementState, Replication};
+use crate::controller::placement::Moves;
+use crate::controller::{MILLISECOND_NS, SECOND_NS};
+use crate::services::Services;
+use crate::{DEFAULT, LogLevel};
+
+const THROTTLE: Throttle = Throttle { steps_max: 32, steps_per_node_max: 8, bytes_per_s: 50 << 20 };
+/// A move that takes this much longer than its size explains no longer holds up others.
+const STALLED_NS: u64 = 30 * SECOND_NS;
+/// The most moves in one catalog entry.
+const MOVES_PER_ENTRY: usize = 512;
+
+/// The catalog entries that queue these moves.
+pub(super) fn queue(moves: &Moves) -> Vec<Change> {
+    moves.chunks(MOVES_PER_ENTRY).map(|moves| Change::Plan(moves.to_vec())).collect()
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Mover {
+    /// When each running move was first seen.
+    running: BTreeMap<GroupId, u64>,
+    /// Groups whose move was started, and whose leadership is to follow once it has ended.
+    started: BTreeSet<GroupId>,
+    calls: Vec<Call>,
+    /// The catalog index at which nothing needed repair.
+    checked_index: u64,
+    /// The bytes of the moves started so far are paid off at this time.
+    paid_ns: u64,
+}
+
+impl Mover {
+    pub(super) fn follow_catalog(&mut self, cx: &Services<'_>) {
+        self.running.retain(|group, _| cx.catalog().group(*group).is_some_and(GroupDescriptor::is_moving));
+        for group in cx.catalog().groups().filter(|group| group.is_moving()) {
+            self.running.entry(group.id).or_insert(cx.now_ns());
+            self.started.insert(group.id);
+        }
+        self.checked_index = 0;
+    }
+
+    /// Hands the groups whose moves have ended to their preferred leaders.
+    pub(super) fn restore_leaders(&mut self, cx: &Services<'_>, shared: &mut Shared) {
+        let has_ended = |group: &GroupId| {
+            !self.running.contains_key(group) && !cx.catalog().topology().plan().contains_key(group)
+        };
+        for group in self.started.extract_if(.., has_ended) {
+            shared.transfers.restore(cx, &shared.nodes, group);
+        }
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
+        if shared.calls.any_running(&mut self.calls) {
+            return;
+        }
+        let mut changes = new_locations(cx.catalog(), shared);
+        if changes.is_empty() && self.checked_index != cx.catalog().applied_index() {
+            changes = repairs(cx.catalog(), shared);
+        }
+        if changes.is_empty() {
+            self.checked_index = cx.catalog().applied_index();
+            changes = self.finish(cx, shared);
+            changes.extend(self.start(cx, shared));
+        }
+        self.calls.extend(changes.into_iter().map(|change| shared.calls.change(cx, change)));
+    }
+
+    fn finish(&self, cx: &Services<'_>, shared: &Shared) -> Vec<Change> {
+        let running = self.running.keys().filter_map(|group| cx.catalog().group(*group));
+        let complete = running.filter(|group| match group.policy.replication {
+            Replication::Raft => shared
+                .nodes
+                .sample(group.id)
+                .is_some_and(|sample| sample.status.settled_version == Some(group.version)),
+            _ => group.staying().next().is_some() && shared.roles.is_settled(group),
+        });
+        complete.take(THROTTLE.steps_max).map(|group| Change::FinishMove(group.id, group.version)).collect()
+    }
+
+    fn start(&mut self, cx: &mut Services<'_>, shared: &Shared) -> Option<Change> {
+        let (catalog, now_ns) = (cx.catalog(), cx.now_ns());
+        let copy_ns =
+            |group: GroupId| THROTTLE.least_ms(shared.nodes.bytes(group)).saturating_mul(MILLISECOND_NS);
+        let progressing = self
+            .running
+            .iter()
+            .filter(|(group, since_ns)| now_ns - **since_ns < copy_ns(**group).saturating_add(STALLED_NS));
+        let placements =
+            progressing.filter_map(|(group, _)| catalog.group(*group)).flat_map(|group| &group.replicas);
+        let mut receivers: Vec<NodeId> = placements
+            .filter(|placement| placement.state == PlacementState::Joining)
+            .map(|placement| placement.node)
+            .collect();
+        let mut starting = Moves::new();
+        for (id, nodes) in catalog.topology().plan() {
+            if starting.len().max(receivers.len()) >= THROTTLE.steps_max {
+                break;
+            }
+            let Some(group) = catalog.group(*id) else { continue };
+            let added: Vec<NodeId> =
+                nodes.iter().copied().filter(|node| group.placement(*node).is_none()).collect();
+            // A node that was just admitted gets its seat in group 2 before it has started, as it does in the catalog.
+            let can_receive = |node: &NodeId| {
+                (shared.nodes.is_alive(*node) || *id == DEFAULT)
+                    && receivers.iter().filter(|receiver| *receiver == node).count()
+                        < THROTTLE.steps_per_node_max
+                    && self.paid_ns <= now_ns + SECOND_NS / 10
+            };
+            if added.iter().all(can_receive) {
+                self.paid_ns =
+                    self.paid_ns.max(now_ns).saturating_add(copy_ns(*id).saturating_mul(added.len() as u64));
+                receivers.extend(added);
+                starting.push((*id, nodes.clone()));
+            }
+        }
+        for (group, nodes) in &starting {
+            let nodes: Vec<u64> = nodes.iter().map(|node| node.0).collect();
+            cx.log(LogLevel::Info, "move", Some(*group), format!("moving to nodes {nodes:?}"));
+            self.started.insert(*group);
+        }
+        (!starting.is_empty())
+            .then(|| Change::StartMoves(starting.into_iter().map(|(group, _)| group).collect()))
+    }
+}
+
+/// Records the zones and hosts that nodes report.
+pub(super) fn new_locations(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
+    let unset = Location::default();
+    let reported = catalog
+        .nodes()
+        .iter()
+        .filter_map(|member| Some((member.node_id(), shared.nodes.location(member.node_id())?)));
+    let changed =
+        reported.filter(|(node, location)| catalog.topology().location(*node).unwrap_or(&unset) != *location);
+    changed.map(|(node, location)| Change::Locate(node, location.clone())).collect()
+}
+
+fn repairs(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
+    let planner = shared.planner(catalog, None);
+    if catalog.topology().keyspaces().any(|keyspace| keyspace.policy.partitioning == Partitioning::Ring) {
+        let mut ring = Vec::new();
+        planner.ring().encode(&mut ring);
+        if ring != *catalog.topology().ring() {
+            return vec![Change::Ring(ring.into())];
+        }
+    }
+    queue(&planner.repair())
+}

@@ -1,0 +1,101 @@
+//! What the catalog's leader learns from heartbeats: which nodes are alive, how far they have followed the catalog, who leads each group.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_protocol::{GroupId, NodeId};
+
+use crate::catalog::Location;
+use crate::controller::message::{Heartbeat, LedGroup};
+use crate::controller::silence_limit_ns;
+use crate::services::Services;
+
+#[derive(Debug)]
+struct Peer {
+    heard_ns: u64,
+    /// `None` until its first heartbeat in this term.
+    last: Option<Heartbeat>,
+}
+
+/// The latest report of a group's leader.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sample {
+    pub(super) leader: NodeId,
+    pub(super) at_ns: u64,
+    pub(super) status: LedGroup,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Nodes {
+    peers: BTreeMap<NodeId, Peer>,
+    alive: BTreeSet<NodeId>,
+    samples: BTreeMap<GroupId, Sample>,
+}
+
+impl Nodes {
+    /// A connected node counts as alive until it has had time to send a heartbeat.
+    pub(super) fn new(cx: &Services<'_>) -> Nodes {
+        let members = cx.roster().nodes().iter().map(|member| member.node_id());
+        let alive: BTreeSet<NodeId> =
+            members.filter(|node| *node == cx.id() || cx.is_reachable(*node)).collect();
+        let peers = alive.iter().map(|node| (*node, Peer { heard_ns: cx.now_ns(), last: None })).collect();
+        Nodes { peers, alive, samples: BTreeMap::new() }
+    }
+
+    /// Returns whether the node was considered dead until now.
+    pub(super) fn hear(&mut self, cx: &Services<'_>, from: NodeId, mut heartbeat: Heartbeat) -> bool {
+        for status in core::mem::take(&mut heartbeat.led) {
+            let is_current = self.sample(status.group).is_none_or(|known| known.status.term <= status.term);
+            if is_current && cx.catalog().group(status.group).is_some() {
+                self.samples.insert(status.group, Sample { leader: from, at_ns: cx.now_ns(), status });
+            }
+        }
+        if cx.roster().node(from).is_none_or(|member| member.incarnation != heartbeat.incarnation) {
+            return false;
+        }
+        self.peers.insert(from, Peer { heard_ns: cx.now_ns(), last: Some(heartbeat) });
+        self.alive.insert(from)
+    }
+
+    /// Forgets nodes that are silent or disconnected.
+    pub(super) fn expire(&mut self, cx: &Services<'_>) {
+        let limit_ns = silence_limit_ns(cx);
+        self.peers.retain(|node, peer| {
+            *node == cx.id() || (cx.is_reachable(*node) && cx.now_ns() < peer.heard_ns + limit_ns)
+        });
+        self.alive.retain(|node| self.peers.contains_key(node));
+    }
+
+    pub(super) fn forget_dropped_groups(&mut self, cx: &Services<'_>) {
+        self.samples.retain(|group, _| cx.catalog().group(*group).is_some());
+    }
+
+    pub(super) fn alive(&self) -> &BTreeSet<NodeId> {
+        &self.alive
+    }
+
+    pub(super) fn is_alive(&self, node: NodeId) -> bool {
+        self.alive.contains(&node)
+    }
+
+    pub(super) fn location(&self, node: NodeId) -> Option<&Location> {
+        Some(&self.peers.get(&node)?.last.as_ref()?.location)
+    }
+
+    pub(super) fn catalog_index(&self, node: NodeId) -> Option<u64> {
+        Some(self.peers.get(&node)?.last.as_ref()?.catalog_index)
+    }
+
+    /// Whether every live node has applied the catalog up to `index` and started the replicas of `revision`.
+    pub(super) fn have_reached(&self, index: u64, revision: u64) -> bool {
+        let has_reached = |last: &Heartbeat| last.catalog_index >= index && last.started_revision >= revision;
+        self.peers.values().all(|peer| peer.last.as_ref().is_some_and(has_reached))
+    }
+
+    pub(super) fn sample(&self, group: GroupId) -> Option<&Sample> {
+        self.samples.get(&group)
+    }
+
+    pub(super) fn bytes(&self, group: GroupId) -> u64 {
+        self.sample(group).map_or(0, |sample| sample.status.bytes)
+    }
+}

@@ -1,0 +1,243 @@
+//! The life of a request at the catalog's leader: decide, commit, wait for the effect, wait for all live nodes, respond.
+
+use std::collections::VecDeque;
+
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::admin::{self, Decision, Goal};
+use super::calls::Call;
+use super::keyspaces::Keyspaces;
+use super::moves::new_locations;
+use super::transfers::current_leader;
+use super::{STRAGGLER_NS, Shared};
+use crate::catalog::{KeyspaceState, Replication, Update};
+use crate::controller::MILLISECOND_NS;
+use crate::controller::message::{Message, Request};
+use crate::controller::reply::{has_code, refusal};
+use crate::services::Services;
+
+/// The most requests in progress, and how many are remembered to recognize a duplicated message.
+const OPERATIONS_MAX: usize = 4_096;
+
+#[derive(Debug)]
+enum Stage {
+    Queued,
+    Committing(Vec<Call>, Goal),
+    Waiting(Goal),
+    Propagating {
+        index: u64,
+        revision: u64,
+        until_ns: u64,
+    },
+    Done {
+        index: u64,
+    },
+    /// Nothing was applied, and the sender may try again.
+    Rejected,
+}
+
+#[derive(Debug)]
+struct Operation {
+    from: NodeId,
+    id: u64,
+    request: Request,
+    /// By then the sender has stopped waiting.
+    deadline_ns: u64,
+    stage: Stage,
+    reply: Value,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Operations {
+    running: Vec<Operation>,
+    seen: VecDeque<(NodeId, u64)>,
+}
+
+impl Operations {
+    pub(super) fn push(&mut self, cx: &mut Services<'_>, from: NodeId, id: u64, request: Request) {
+        if self.seen.contains(&(from, id)) {
+            return;
+        }
+        if self.seen.len() == OPERATIONS_MAX {
+            self.seen.pop_front();
+        }
+        self.seen.push_back((from, id));
+        if self.running.len() == OPERATIONS_MAX {
+            return Message::Rejected { id }.send(cx, from);
+        }
+        let deadline_ns =
+            cx.now_ns().saturating_add(cx.options().command_timeout_ms.saturating_mul(MILLISECOND_NS));
+        self.running.push(Operation {
+            from,
+            id,
+            request,
+            deadline_ns,
+            stage: Stage::Queued,
+            reply: Value::ok(),
+        });
+    }
+
+    pub(super) fn is_changing_topology(&self) -> bool {
+        self.running.iter().any(Operation::is_changing_topology)
+    }
+
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared, keyspaces: &Keyspaces) {
+        if self.running.is_empty() {
+            return;
+        }
+        // Decisions about the topology are made in order, each on the result of the one before.
+        let mut is_blocked = !new_locations(cx.catalog(), shared).is_empty();
+        self.running.retain_mut(|operation| {
+            if matches!(operation.stage, Stage::Queued)
+                && (!is_blocked || matches!(operation.request, Request::Records(_)))
+            {
+                operation.start(cx, shared);
+            }
+            while let Some(stage) = operation.next_stage(cx, shared, keyspaces) {
+                operation.stage = stage;
+            }
+            is_blocked |= operation.is_changing_topology();
+            let id = operation.id;
+            match operation.stage {
+                Stage::Done { index } => {
+                    Message::Response { id, index, value: operation.reply.clone() }.send(cx, operation.from)
+                }
+                Stage::Rejected => Message::Rejected { id }.send(cx, operation.from),
+                _ => return cx.now_ns() < operation.deadline_ns,
+            }
+            false
+        });
+    }
+}
+
+impl Operation {
+    fn is_changing_topology(&self) -> bool {
+        matches!(self.stage, Stage::Committing(..)) && !matches!(self.request, Request::Records(_))
+    }
+
+    fn start(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
+        let decision = match &self.request {
+            Request::Command(words) => {
+                admin::decide(cx, shared, &words.iter().map(Vec::as_slice).collect::<Vec<_>>())
+            }
+            Request::Database(database) => admin::create_database(cx, shared, *database),
+            // An entry that cannot be decoded would stop every node.
+            Request::Records(entry) if Update::decode_records(entry).is_none() => {
+                Err("malformed catalog change".to_owned())
+            }
+            Request::Records(entry) => {
+                self.stage = Stage::Committing(vec![shared.calls.propose(cx, entry)], Goal::Committed);
+                return;
+            }
+        };
+        let Decision { changes, goal, reply } =
+            decision.unwrap_or_else(|reason| Decision::reply(refusal(reason)));
+        self.reply = reply;
+        self.stage = match goal {
+            Goal::Committed if changes.is_empty() => Stage::Done { index: cx.catalog().applied_index() },
+            goal => Stage::Committing(
+                changes.into_iter().map(|change| shared.calls.change(cx, change)).collect(),
+                goal,
+            ),
+        };
+    }
+
+    fn next_stage(
+        &mut self,
+        cx: &mut Services<'_>,
+        shared: &mut Shared,
+        keyspaces: &Keyspaces,
+    ) -> Option<Stage> {
+        let (index, revision) = (cx.catalog().applied_index(), cx.catalog().revision());
+        match &mut self.stage {
+            Stage::Committing(calls, goal) => {
+                while let Some(call) = calls.last() {
+                    let result = shared.calls.poll(*call)?;
+                    calls.pop();
+                    if has_code(&result, "NOTLEADER") {
+                        return Some(Stage::Rejected);
+                    }
+                    if !result.is_ok() {
+                        self.reply = result;
+                        return Some(Stage::Done { index });
+                    }
+                }
+                Some(Stage::Waiting(goal.clone()))
+            }
+            Stage::Waiting(goal) => {
+                if let Err(reason) = progress(cx, shared, keyspaces, goal)? {
+                    self.reply = refusal(reason);
+                }
+                Some(Stage::Propagating { index, revision, until_ns: cx.now_ns() + STRAGGLER_NS })
+            }
+            Stage::Propagating { index, revision, until_ns } => {
+                (shared.nodes.have_reached(*index, *revision) || cx.now_ns() >= *until_ns)
+                    .then_some(Stage::Done { index: *index })
+            }
+            Stage::Queued | Stage::Done { .. } | Stage::Rejected => None,
+        }
+    }
+}
+
+/// `None` while the goal is neither reached nor out of reach.
+fn progress(
+    cx: &mut Services<'_>,
+    shared: &mut Shared,
+    keyspaces: &Keyspaces,
+    goal: &mut Goal,
+) -> Option<Result<(), String>> {
+    let catalog = cx.catalog();
+    match goal {
+        Goal::Committed => Some(Ok(())),
+        Goal::Active { name, failure } => {
+            // A refusal is given only once the keyspace is gone again, so that it has changed nothing.
+            let Some(keyspace) = catalog.keyspace_named(name.as_bytes()) else {
+                let reason = failure.as_deref().unwrap_or("it was dropped meanwhile");
+                return Some(Err(format!("keyspace '{name}' was not created: {reason}")));
+            };
+            *failure = failure.take().or_else(|| keyspaces.failure(keyspace.id).cloned());
+            (keyspace.state == KeyspaceState::Active).then_some(Ok(()))
+        }
+        Goal::Dropped(keyspace) => catalog.keyspace(*keyspace).is_none().then_some(Ok(())),
+        Goal::Split(source) => {
+            catalog.topology().split().is_none_or(|split| split.source != *source).then_some(Ok(()))
+        }
+        Goal::Failover(groups) => {
+            while let Some((group, to)) = groups.last_mut() {
+                if let Err(reason) = failover_progress(cx, shared, *group, to)? {
+                    return Some(Err(reason));
+                }
+                groups.pop();
+            }
+            Some(Ok(()))
+        }
+    }
+}
+
+/// `to` is the leader to wait for; a leader-follower controller names it once it has chosen.
+fn failover_progress(
+    cx: &mut Services<'_>,
+    shared: &mut Shared,
+    group: GroupId,
+    to: &mut Option<NodeId>,
+) -> Option<Result<(), String>> {
+    if to.is_none() {
+        match shared
+            .roles
+            .with(cx, &shared.nodes, group, |controller, _| controller.failover_result())
+            .flatten()?
+        {
+            Ok(leader) => *to = Some(leader),
+            Err(reason) => return Some(Err(reason)),
+        }
+    }
+    let descriptor = cx.catalog().group(group)?;
+    if current_leader(&shared.nodes, descriptor) == *to {
+        return Some(Ok(()));
+    }
+    let is_abandoned =
+        descriptor.policy.replication == Replication::Raft && shared.transfers.target(group).is_none();
+    is_abandoned
+        .then(|| Err("the chosen replica did not take over: it is down or has not caught up".to_owned()))
+}

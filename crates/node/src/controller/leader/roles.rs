@@ -1,0 +1,225 @@
+//! Hosts the controllers of chain, leader-follower and gossip groups.
+//!
+//! Invariant: an order leaves only after the state that its controller saved before it has committed, and after this node's leadership of
+//! the catalog was confirmed. So a later leader knows every decision that a replica has acted on, and no deposed leader extends a lease.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::calls::{Call, Calls};
+use super::nodes::Nodes;
+use crate::catalog::{ControllerState, GroupDescriptor, Replication, Update};
+use crate::controller::{failover, gossip};
+use crate::controller::group::{GroupContext, GroupController, GroupEffects};
+use crate::controller::message::{Envelope, Message, send_batched};
+use crate::services::Services;
+use crate::{CATALOG, LogLevel};
+
+/// States are batched into catalog entries of about this size.
+const ENTRY_BYTES: usize = 48 << 10;
+/// The most orders that wait for a commit. Controllers repeat orders, so more can be dropped.
+const HELD_ORDERS_MAX: usize = 1 << 16;
+
+/// A failed leadership transfer voids the lease for the rest of the term, so controllers cannot wait for it forever.
+const TICKS_SKIPPED_MAX: u64 = 10;
+
+type Orders = Vec<(NodeId, Envelope)>;
+
+/// The one entry that is being committed.
+struct Saving {
+    entry: Bytes,
+    groups: BTreeSet<GroupId>,
+    /// `None` after a failure, until the next tick proposes it again.
+    call: Option<Call>,
+    orders: Orders,
+}
+
+#[derive(Default)]
+pub(super) struct Roles {
+    controllers: BTreeMap<GroupId, Box<dyn GroupController>>,
+    /// States that have yet to be proposed, and the orders that wait for them.
+    unsaved: BTreeMap<GroupId, (Bytes, Orders)>,
+    saving: Option<Saving>,
+    /// Orders whose states have committed.
+    ready: Orders,
+    confirming: Option<(Call, Orders)>,
+    ticks_without_lease: u64,
+}
+
+impl Roles {
+    /// Starts the controllers of new groups and stops those of dropped ones.
+    pub(super) fn follow_catalog(&mut self, cx: &mut Services<'_>, nodes: &Nodes) {
+        self.controllers.retain(|group, _| cx.catalog().group(*group).is_some());
+        let managed = cx.catalog().groups().filter(|group| group.policy.replication != Replication::Raft);
+        let new: Vec<GroupId> =
+            managed.map(|group| group.id).filter(|id| !self.controllers.contains_key(id)).collect();
+        for group in new {
+            let Some(mut context) = context(cx, nodes, group) else { continue };
+            let saved = cx.catalog().controller_state(group);
+            let controller = match context.descriptor.policy.replication {
+                Replication::Gossip => gossip::new(&mut context, saved),
+                _ => failover::new(&mut context, saved),
+            };
+            let effects = context.effects;
+            match controller {
+                Ok(controller) => {
+                    self.controllers.insert(group, controller);
+                    self.absorb(cx, group, effects);
+                }
+                Err(error) => {
+                    cx.log(LogLevel::Error, "failover", Some(group), format!("no controller: {error}"))
+                }
+            }
+        }
+    }
+
+    /// Calls a group's controller, if it has one.
+    pub(super) fn with<T>(
+        &mut self,
+        cx: &mut Services<'_>,
+        nodes: &Nodes,
+        group: GroupId,
+        call: impl FnOnce(&mut dyn GroupController, &mut GroupContext<'_>) -> T,
+    ) -> Option<T> {
+        let mut context = context(cx, nodes, group)?;
+        let result = call(self.controllers.get_mut(&group)?.as_mut(), &mut context);
+        let effects = context.effects;
+        self.absorb(cx, group, effects);
+        Some(result)
+    }
+
+    pub(super) fn report(&mut self, cx: &mut Services<'_>, nodes: &Nodes, from: NodeId, report: Envelope) {
+        self.with(cx, nodes, report.group, |controller, context| {
+            if context
+                .descriptor
+                .placement(from)
+                .is_some_and(|placement| placement.generation == report.generation)
+            {
+                controller.report(from, report.bytes, context);
+            }
+        });
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>, nodes: &Nodes, calls: &mut Calls) {
+        // Without a lease this node has probably stalled or been cut off, and must not blame the silence on the replicas.
+        self.ticks_without_lease = if has_lease(cx) { 0 } else { self.ticks_without_lease + 1 };
+        if (1..=TICKS_SKIPPED_MAX).contains(&self.ticks_without_lease) {
+            return;
+        }
+        for group in self.controllers.keys().copied().collect::<Vec<_>>() {
+            self.with(cx, nodes, group, |controller, context| controller.tick(context));
+        }
+        if let Some(saving) = self.saving.as_mut().filter(|saving| saving.call.is_none()) {
+            saving.call = Some(calls.propose(cx, &saving.entry));
+        }
+    }
+
+    /// Whether the group has reached its descriptor, by a state that has committed.
+    pub(super) fn is_settled(&self, descriptor: &GroupDescriptor) -> bool {
+        let group = &descriptor.id;
+        !self.unsaved.contains_key(group)
+            && self.saving.as_ref().is_none_or(|saving| !saving.groups.contains(group))
+            && self.controllers.get(group).is_some_and(|controller| controller.is_settled(descriptor))
+    }
+
+    pub(super) fn losses(&self, group: GroupId) -> Vec<Value> {
+        self.controllers.get(&group).map_or_else(Vec::new, |controller| controller.losses())
+    }
+
+    fn absorb(&mut self, cx: &mut Services<'_>, group: GroupId, effects: GroupEffects) {
+        for line in effects.log {
+            cx.log(LogLevel::Info, "failover", Some(group), line);
+        }
+        if let Some(state) = effects.saved {
+            self.unsaved.entry(group).or_default().0 = state;
+        }
+        if effects.orders.is_empty() {
+            return;
+        }
+        let queue = match (self.unsaved.get_mut(&group), &mut self.saving) {
+            (Some((_, orders)), _) => orders,
+            (None, Some(saving)) if saving.groups.contains(&group) => &mut saving.orders,
+            (None, _) => &mut self.ready,
+        };
+        let Some(descriptor) = cx.catalog().group(group).filter(|_| queue.len() < HELD_ORDERS_MAX) else {
+            return;
+        };
+        queue.extend(effects.orders.into_iter().filter_map(|(to, bytes)| {
+            Some((to, Envelope { group, generation: descriptor.placement(to)?.generation, bytes }))
+        }));
+    }
+
+    /// Proposes saved states and sends the orders that may leave.
+    pub(super) fn flush(&mut self, cx: &mut Services<'_>, calls: &mut Calls) {
+        if let Some(saving) = &mut self.saving
+            && let Some(result) = saving.call.and_then(|call| calls.poll(call))
+        {
+            saving.call = None;
+            if result.is_ok() {
+                self.ready.append(&mut saving.orders);
+                self.saving = None;
+            }
+        }
+        if self.saving.is_none() && !self.unsaved.is_empty() {
+            self.save(cx, calls);
+        }
+        if let Some((call, orders)) = &mut self.confirming {
+            let Some(result) = calls.poll(*call) else { return };
+            if !matches!(result, Value::Error(_)) {
+                send(cx, core::mem::take(orders));
+            }
+            self.confirming = None;
+        }
+        let orders = core::mem::take(&mut self.ready);
+        if orders.is_empty() || has_lease(cx) {
+            send(cx, orders);
+        } else {
+            self.confirming = Some((calls.confirm_leadership(cx), orders));
+        }
+    }
+
+    fn save(&mut self, cx: &mut Services<'_>, calls: &mut Calls) {
+        let (mut states, mut orders, mut bytes) = (Vec::new(), Orders::new(), 0);
+        while let Some(next) = self.unsaved.first_entry() {
+            bytes += next.get().0.len() + size_of::<ControllerState>();
+            if bytes > ENTRY_BYTES && !states.is_empty() {
+                break;
+            }
+            let (group, (state, held)) = next.remove_entry();
+            let leader = self.controllers.get(&group).and_then(|controller| controller.leader());
+            states.push(ControllerState { group, leader, state });
+            orders.extend(held);
+        }
+        let groups = states.iter().map(|state| state.group).collect();
+        let entry = Update::Controllers(states).encode();
+        self.saving = Some(Saving { call: Some(calls.propose(cx, &entry)), entry, groups, orders });
+    }
+}
+
+fn has_lease(cx: &Services<'_>) -> bool {
+    cx.raft(CATALOG).is_some_and(|raft| raft.lease_holds(cx.now_ns()))
+}
+
+fn context<'a>(cx: &'a Services<'_>, nodes: &'a Nodes, group: GroupId) -> Option<GroupContext<'a>> {
+    Some(GroupContext {
+        descriptor: cx.catalog().group(group)?,
+        config: &cx.options().config,
+        now_ns: cx.now_ns(),
+        wall_ms: cx.wall_ms(),
+        alive: nodes.alive(),
+        effects: GroupEffects::default(),
+    })
+}
+
+fn send(cx: &mut Services<'_>, orders: Orders) {
+    let mut by_node: BTreeMap<NodeId, Vec<Envelope>> = BTreeMap::new();
+    for (node, order) in orders {
+        by_node.entry(node).or_default().push(order);
+    }
+    for (node, orders) in by_node {
+        send_batched(cx, node, orders, Message::Orders);
+    }
+}

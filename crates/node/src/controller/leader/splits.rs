@@ -1,0 +1,223 @@
+//! Splits range partitions, one at a time, by copying the upper half into a new group.
+//!
+//! ```text
+//! BeginSplit ─▶ the target answers ─▶ the source stops serving the upper half ─▶ copy ─▶ SwitchSplit ─▶ the source deletes it ─▶ FinishSplit
+//! ```
+//! At no time do two groups serve a key. Every step is idempotent, so a new leader resumes from the last catalog entry.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use keypact_data::{Command, entry};
+use keypact_partitioning::Position;
+use keypact_partitioning::range::{KeyOrder, RangeKey, SplitPolicy, SplitReason};
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use super::calls::Call;
+use super::keyspaces::default_has_fences;
+use super::nodes::Sample;
+use super::{RETRY_NS, Shared};
+use crate::LogLevel;
+use crate::catalog::{
+    Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, KeyspaceState, Partitioning,
+    SPLIT_POINT_BYTES_MAX, Span, Split,
+};
+use crate::controller::SECOND_NS;
+use crate::services::Services;
+
+/// A partition splits when so many samples in a row exceed a limit: one may predate its last split, or show a burst.
+const SAMPLES_OVER_LIMIT: u32 = 2;
+/// Load stops causing splits at this many partitions per node: more would add no capacity.
+const LOAD_PARTITIONS_PER_NODE: usize = 2;
+/// Nor does it split a partition with fewer keys, whose load is due to hot keys.
+const LOAD_KEYS_MIN: u64 = 64;
+
+#[derive(Debug)]
+enum Step {
+    FindPoint(GroupId),
+    Commit(Change),
+    PrepareTarget,
+    /// The prefixes that a new partition of `default` has yet to fence.
+    Fence(Vec<String>),
+    NarrowSource,
+    Export(Bytes),
+    Import(Bytes),
+    Trim,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Splits {
+    split: Option<Split>,
+    step: Option<Step>,
+    call: Option<Call>,
+    not_before_ns: u64,
+    /// Each range partition's previous sample, and how many in a row were over a limit.
+    history: BTreeMap<GroupId, (Sample, u32)>,
+}
+
+pub(super) fn is_splitting(catalog: &Catalog, keyspace: KeyspaceId) -> bool {
+    catalog
+        .topology()
+        .split()
+        .and_then(|split| catalog.group(split.source))
+        .is_some_and(|group| group.keyspace == keyspace)
+}
+
+/// The command that gives a range partition the span of its descriptor.
+pub(super) fn set_range(group: &GroupDescriptor) -> Option<Command> {
+    let Span::Range { end, .. } = &group.span else { return None };
+    set_range_end(group, end.as_ref())
+}
+
+fn set_range_end(group: &GroupDescriptor, end: Option<&RangeKey>) -> Option<Command> {
+    let Span::Range { start, .. } = &group.span else { return None };
+    Some(entry::set_range(
+        group.policy.order.into(),
+        Some(start).filter(|start| **start != RangeKey::first()),
+        end,
+    ))
+}
+
+impl Splits {
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
+        let split = cx.catalog().topology().split();
+        if split != self.split {
+            (self.split, self.call, self.not_before_ns) = (split, None, 0);
+            self.step = split.map(|split| if split.switched { Step::Trim } else { Step::PrepareTarget });
+            if let Some(Split { source, target, switched }) = split {
+                let state = if switched { "was split off" } else { "is being split off" };
+                cx.log(LogLevel::Info, "split", Some(source), format!("group {} {state}", target.0));
+                shared.transfers.restore(cx, &shared.nodes, target);
+                self.history.remove(&source);
+            }
+        }
+        if let Some(call) = self.call {
+            let Some(reply) = shared.calls.poll(call) else { return };
+            self.call = None;
+            if matches!(reply, Value::Error(_)) {
+                self.not_before_ns = cx.now_ns() + RETRY_NS;
+                // A split that is in the catalog must be finished. One that is not is chosen afresh.
+                self.step.take_if(|_| split.is_none());
+            } else {
+                self.step = self.step.take().and_then(|step| next_step(cx.catalog(), step, reply));
+            }
+        }
+        if cx.now_ns() < self.not_before_ns {
+            return;
+        }
+        if self.step.is_none() && split.is_none() {
+            self.step = self.choose(cx.catalog(), shared).map(Step::FindPoint);
+        }
+        self.call = match &self.step {
+            Some(Step::Commit(change)) => Some(shared.calls.change(cx, change.clone())),
+            Some(step) => {
+                command(cx.catalog(), step).map(|(group, command)| shared.calls.submit(cx, group, command))
+            }
+            None => None,
+        };
+        if self.call.is_none() {
+            self.not_before_ns = cx.now_ns() + SECOND_NS / 2;
+        }
+    }
+
+    /// The partition that has been over a limit the longest.
+    fn choose(&mut self, catalog: &Catalog, shared: &Shared) -> Option<GroupId> {
+        self.history.retain(|group, _| catalog.group(*group).is_some());
+        for group in catalog.groups().filter(|group| group.policy.partitioning == Partitioning::Range) {
+            let Some(sample) = shared.nodes.sample(group.id) else { continue };
+            let (previous, count) = self.history.entry(group.id).or_insert((*sample, 0));
+            if sample.at_ns >= previous.at_ns + SECOND_NS / 2 {
+                *count =
+                    if is_over_limit(catalog, group, previous, sample) { count.saturating_add(1) } else { 0 };
+                *previous = *sample;
+            }
+        }
+        // The upper half is unavailable until the copy ends, so a split begins only while all replicas are up.
+        let is_healthy = |group: &GroupDescriptor| {
+            group.replicas.iter().all(|placement| shared.nodes.is_alive(placement.node))
+        };
+        let due = self.history.iter().filter(|(group, (_, count))| {
+            *count >= SAMPLES_OVER_LIMIT && catalog.topology().check_split(**group).is_ok_and(is_healthy)
+        });
+        let group = *due.max_by_key(|(_, (_, count))| *count)?.0;
+        self.history.remove(&group);
+        Some(group)
+    }
+}
+
+fn is_over_limit(catalog: &Catalog, group: &GroupDescriptor, previous: &Sample, sample: &Sample) -> bool {
+    let limit = |value: u64| if value == 0 { u64::MAX } else { value };
+    let limits = SplitPolicy {
+        bytes_max: limit(group.policy.split_bytes),
+        requests_per_s_max: limit(group.policy.split_load),
+        ..SplitPolicy::default()
+    };
+    let requests = if sample.leader == previous.leader {
+        sample.status.operations.saturating_sub(previous.status.operations)
+    } else {
+        0
+    };
+    match limits
+        .reason(sample.status.bytes, requests.saturating_mul(SECOND_NS) / (sample.at_ns - previous.at_ns))
+    {
+        Some(SplitReason::Size) => sample.status.keys > 1,
+        Some(SplitReason::Load) => {
+            sample.status.keys >= LOAD_KEYS_MIN
+                && (group.policy.partitions as usize) < LOAD_PARTITIONS_PER_NODE * catalog.nodes().len()
+        }
+        None => false,
+    }
+}
+
+fn command(catalog: &Catalog, step: &Step) -> Option<(GroupId, Command)> {
+    if let Step::FindPoint(group) = step {
+        return Some((*group, entry::split_point()));
+    }
+    let Split { source, target, .. } = catalog.topology().split()?;
+    let Span::Range { start: point, .. } = &catalog.group(target)?.span else { return None };
+    Some(match step {
+        Step::PrepareTarget => (target, set_range(catalog.group(target)?)?),
+        Step::Fence(prefixes) => (target, entry::fence(prefixes.last()?.as_bytes(), catalog.revision())),
+        Step::NarrowSource => (source, set_range_end(catalog.group(source)?, Some(point))?),
+        Step::Export(cursor) => (source, entry::export(point, cursor)),
+        Step::Import(page) => (target, entry::import(page)),
+        Step::Trim => (source, entry::trim(point)),
+        Step::FindPoint(_) | Step::Commit(_) => return None,
+    })
+}
+
+/// The step after one that succeeded with `reply`.
+fn next_step(catalog: &Catalog, step: Step, reply: Value) -> Option<Step> {
+    let target = catalog.topology().split().map(|split| split.target);
+    let fence =
+        |prefixes: Vec<String>| if prefixes.is_empty() { Step::NarrowSource } else { Step::Fence(prefixes) };
+    Some(match (step, reply) {
+        (Step::FindPoint(group), Value::Bulk(key)) => {
+            let order = KeyOrder::from(catalog.group(group)?.policy.order);
+            Step::Commit(Change::BeginSplit(
+                group,
+                order.split_point(&key[..key.len().min(SPLIT_POINT_BYTES_MAX)]),
+            ))
+        }
+        (Step::FindPoint(_) | Step::Commit(_), _) => return None,
+        (Step::PrepareTarget, _)
+            if is_splitting(catalog, DEFAULT_KEYSPACE) && default_has_fences(catalog) =>
+        {
+            let active =
+                catalog.topology().keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
+            fence(active.filter_map(|keyspace| keyspace.prefix()).collect())
+        }
+        (Step::PrepareTarget, _) => Step::NarrowSource,
+        (Step::Fence(mut prefixes), _) => {
+            prefixes.pop();
+            fence(prefixes)
+        }
+        (Step::Export(_), Value::Bulk(page)) => Step::Import(page),
+        (Step::Import(_), Value::Bulk(cursor)) => Step::Export(cursor),
+        (Step::Import(_), Value::Null) => Step::Commit(Change::SwitchSplit(target?)),
+        (Step::NarrowSource | Step::Export(_) | Step::Import(_), _) => Step::Export(Bytes::new()),
+        (Step::Trim, Value::Integer(0)) => Step::Commit(Change::FinishSplit(target?)),
+        (Step::Trim, _) => Step::Trim,
+    })
+}

@@ -1,0 +1,60 @@
+//! Sends the catalog to the nodes that have no vote in it.
+
+use std::collections::BTreeMap;
+
+use keypact_protocol::NodeId;
+
+use super::nodes::Nodes;
+use crate::controller::message::Message;
+use crate::controller::{SECOND_NS, heartbeat_interval_ns};
+use crate::services::Services;
+
+/// How long an update may stay unacknowledged before it is sent again. A snapshot gets this much per chunk.
+const RESEND_NS: u64 = SECOND_NS / 2;
+
+/// The update that a subscriber has yet to acknowledge.
+#[derive(Clone, Copy, Debug)]
+struct InFlight {
+    index: u64,
+    resend_ns: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Subscribers {
+    in_flight: BTreeMap<NodeId, InFlight>,
+    announce_ns: u64,
+}
+
+impl Subscribers {
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>, term: u64, nodes: &Nodes) {
+        let members = cx.catalog().nodes().iter().map(|member| member.node_id());
+        let subscribers: Vec<NodeId> = members.filter(|node| !cx.catalog().is_voter(*node)).collect();
+        let (now_ns, index) = (cx.now_ns(), cx.catalog().applied_index());
+        if now_ns >= self.announce_ns {
+            self.announce_ns = now_ns + heartbeat_interval_ns(cx);
+            subscribers.iter().for_each(|node| Message::Leader { term }.send(cx, *node));
+        }
+        self.in_flight.retain(|node, sent| {
+            now_ns < sent.resend_ns && nodes.catalog_index(*node).is_some_and(|has| has < sent.index)
+        });
+        let mut snapshot = None;
+        for node in subscribers {
+            let Some(has) =
+                nodes.catalog_index(node).filter(|has| *has < index && !self.in_flight.contains_key(&node))
+            else {
+                continue;
+            };
+            let mut count = 1;
+            if let Some(entries) = cx.catalog().entries_after(has) {
+                Message::Entries { first_index: has + 1, entries }.send(cx, node);
+            } else {
+                let chunks = snapshot.get_or_insert_with(|| cx.catalog().to_chunks());
+                count = chunks.len() as u32;
+                for (chunk, bytes) in (0..).zip(chunks.iter().cloned()) {
+                    Message::Snapshot { index, chunk, count, bytes }.send(cx, node);
+                }
+            }
+            self.in_flight.insert(node, InFlight { index, resend_ns: now_ns + u64::from(count) * RESEND_NS });
+        }
+    }
+}

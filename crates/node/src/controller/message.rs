@@ -1,0 +1,184 @@
+//! What the controllers of two nodes send each other. Variants are encoded by position: only append.
+
+use bytes::{Bytes, BytesMut};
+use keypact_protocol::{GroupId, Incarnation, NodeId};
+use keypact_resp::{Limits, Value, ValueParser, Version};
+use serde::{Deserialize, Serialize};
+
+use crate::Traffic;
+use crate::catalog::Location;
+use crate::catalog::repr::{self, Repr};
+use crate::services::Services;
+
+/// Longer messages take the bulk connection, so that they delay no vote.
+const CONTROL_BYTES_MAX: usize = 48 << 10;
+/// Reports and orders are batched up to this size.
+const BATCH_BYTES: usize = 32 << 10;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Message {
+    /// From each node to the catalog's leader.
+    Heartbeat(Heartbeat),
+    /// From the catalog's leader to nodes without a vote, which do not hear its Raft heartbeats.
+    Leader {
+        term: u64,
+    },
+    /// Committed catalog entries, for a node without a vote.
+    Entries {
+        first_index: u64,
+        #[serde(with = "repr")]
+        entries: Vec<Bytes>,
+    },
+    /// One of `count` chunks of the catalog at `index`.
+    Snapshot {
+        index: u64,
+        chunk: u32,
+        count: u32,
+        #[serde(with = "repr")]
+        bytes: Bytes,
+    },
+    /// From replicas to their group controllers.
+    Reports(Vec<Envelope>),
+    /// From group controllers to replicas.
+    Orders(Vec<Envelope>),
+    /// Asks the leader of a Raft group to hand over.
+    Transfer(#[serde(with = "repr")] GroupId, #[serde(with = "repr")] NodeId),
+    /// For the catalog's leader of `term`.
+    Request {
+        id: u64,
+        term: u64,
+        request: Request,
+    },
+    /// The request was not started and may be sent again.
+    Rejected {
+        id: u64,
+    },
+    /// The result, to be passed on once the local catalog has reached `index`.
+    Response {
+        id: u64,
+        index: u64,
+        #[serde(with = "repr")]
+        value: Value,
+    },
+    /// Asks for the status of the receiver's replicas of these groups.
+    Survey {
+        id: u64,
+        #[serde(with = "repr")]
+        groups: Vec<GroupId>,
+    },
+    SurveyReply {
+        id: u64,
+        replicas: Vec<ReplicaStatus>,
+    },
+}
+
+impl Message {
+    pub(super) fn send(&self, cx: &mut Services<'_>, to: NodeId) {
+        let bytes = postcard::to_allocvec(self).expect("a vector takes any length");
+        let is_bulk = bytes.len() > CONTROL_BYTES_MAX
+            || matches!(self, Message::Entries { .. } | Message::Snapshot { .. });
+        cx.send(to, if is_bulk { Traffic::Bulk } else { Traffic::Control }, Bytes::from(bytes));
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Message> {
+        postcard::from_bytes(bytes).ok()
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Heartbeat {
+    pub(super) incarnation: u64,
+    pub(super) location: Location,
+    pub(super) catalog_index: u64,
+    /// The catalog revision whose replicas this node has started.
+    pub(super) started_revision: u64,
+    /// Some or all of the groups that this node leads.
+    pub(super) led: Vec<LedGroup>,
+}
+
+/// A group as its leader sees it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct LedGroup {
+    #[serde(with = "repr")]
+    pub(super) group: GroupId,
+    pub(super) term: u64,
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+    /// Requests since the replica started.
+    pub(super) operations: u64,
+    /// Raft: the descriptor version whose staying replicas are exactly the committed voters.
+    pub(super) settled_version: Option<u64>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct ReplicaStatus {
+    #[serde(with = "repr")]
+    pub(super) group: GroupId,
+    pub(super) role: String,
+    /// Whether it accepts writes.
+    pub(super) leads: bool,
+    pub(super) term: u64,
+    pub(super) applied: u64,
+    pub(super) lag: u64,
+    pub(super) staleness_ms: Option<u64>,
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+}
+
+/// A report from, or an order for, one generation of a replica.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Envelope {
+    #[serde(with = "repr")]
+    pub(super) group: GroupId,
+    #[serde(with = "repr")]
+    pub(super) generation: Incarnation,
+    #[serde(with = "repr")]
+    pub(super) bytes: Bytes,
+}
+
+/// Sends envelopes in as few messages as fit the control connection.
+pub(super) fn send_batched(
+    cx: &mut Services<'_>,
+    to: NodeId,
+    envelopes: Vec<Envelope>,
+    wrap: fn(Vec<Envelope>) -> Message,
+) {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    for envelope in envelopes {
+        let size = envelope.bytes.len() + size_of::<Envelope>();
+        if bytes + size > BATCH_BYTES && !batch.is_empty() {
+            wrap(core::mem::take(&mut batch)).send(cx, to);
+            bytes = 0;
+        }
+        bytes += size;
+        batch.push(envelope);
+    }
+    if !batch.is_empty() {
+        wrap(batch).send(cx, to);
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    /// The arguments of a `KEYSPACE` command, from the subcommand on.
+    Command(Vec<Vec<u8>>),
+    /// Creates this database with the default policy, unless it exists.
+    Database(u8),
+    /// An encoded change of the catalog's records.
+    Records(#[serde(with = "repr")] Bytes),
+}
+
+impl Repr for Value {
+    type Raw = Vec<u8>;
+
+    fn to_raw(&self) -> Vec<u8> {
+        let mut text = BytesMut::new();
+        self.encode(Version::Resp3, &mut text);
+        text.into()
+    }
+
+    fn from_raw(raw: Vec<u8>) -> Option<Value> {
+        let limits = Limits { authenticated: true, ..Limits::default() };
+        ValueParser::new(limits).next(&mut BytesMut::from(&raw[..])).ok()?
+    }
+}

@@ -1,0 +1,352 @@
+//! Chooses the nodes of each partition.
+//!
+//! A candidate is ranked by whether it is alive, then by how many of the partition's replicas share its host, then its zone, and last by
+//! load: replicas of the same keyspace first, then all replicas. In a ring-partitioned keyspace the ring's order replaces load.
+
+use std::collections::BTreeMap;
+
+use keypact_partitioning::ring::{Point, Ring, RingConfig};
+use keypact_protocol::{GroupId, NodeId, Wire};
+
+use crate::catalog::{
+    Catalog, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
+    PlacementState, Policy, Replication, VOTERS,
+};
+use crate::{DEFAULT, Member};
+
+/// Replicas per partition, unless the policy names a number.
+const DEFAULT_REPLICAS: usize = 3;
+/// Keeps the ring of the largest cluster within one small catalog entry.
+const TOKENS_PER_NODE: u32 = 16;
+/// 2^64 divided by the golden ratio: any number of its multiples is spread evenly around the ring.
+const POINT_STRIDE: u64 = 0x9E37_79B9_7F4A_7C15;
+/// Each pass only improves the placement; few are needed.
+const PASSES_MAX: usize = 8;
+
+/// The nodes that groups are to have, the preferred leader first.
+pub(super) type Moves = Vec<(GroupId, Vec<NodeId>)>;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Load {
+    keyspace: u32,
+    total: u32,
+}
+
+impl Load {
+    fn add(&mut self, count: i32) {
+        self.keyspace = self.keyspace.saturating_add_signed(count);
+        self.total = self.total.saturating_add_signed(count);
+    }
+}
+
+/// A node that may hold replicas.
+#[derive(Debug)]
+struct Candidate {
+    id: NodeId,
+    zone: usize,
+    host: usize,
+    is_alive: bool,
+    replicas: Load,
+    leaders: Load,
+}
+
+/// One partition while it is being placed. Nodes are indexes into the candidates.
+#[derive(Debug, Default)]
+struct Partition {
+    nodes: Vec<usize>,
+    wanted: usize,
+    /// Nodes that are giving this partition up, and cannot take it until they have.
+    barred: Vec<usize>,
+    /// Ring partitioning: each candidate's distance from the partition's point.
+    ring_order: Option<Vec<u32>>,
+    /// Whether the controller can move its leadership.
+    has_movable_leader: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Planner<'a> {
+    catalog: &'a Catalog,
+    /// By id.
+    candidates: Vec<Candidate>,
+    tokens: Vec<(Point, usize)>,
+}
+
+/// The host that a node counts as being on.
+pub(super) fn host_of<'a>(member: &'a Member, location: Option<&'a Location>) -> &'a str {
+    let configured = location.map(Location::host).filter(|host| !host.is_empty());
+    configured.unwrap_or_else(|| member.peer.rsplit_once(':').map_or(member.peer.as_str(), |(host, _)| host))
+}
+
+/// Whether the controller spreads this group's leadership. That of group 2 belongs to `keypact node transfer`.
+pub(super) fn has_movable_leader(group: &GroupDescriptor) -> bool {
+    group.id != DEFAULT && group.policy.replication != Replication::Gossip
+}
+
+/// The nodes of a group once its running and queued moves have ended.
+pub(super) fn target_nodes(catalog: &Catalog, group: &GroupDescriptor) -> Vec<NodeId> {
+    let queued = catalog.topology().plan().get(&group.id).cloned();
+    queued.unwrap_or_else(|| group.staying().map(|placement| placement.node).collect())
+}
+
+impl<'a> Planner<'a> {
+    /// Places on all nodes that are not draining, and not `excluded`.
+    pub(super) fn new(
+        catalog: &'a Catalog,
+        is_alive: &dyn Fn(NodeId) -> bool,
+        excluded: Option<NodeId>,
+    ) -> Planner<'a> {
+        let topology = catalog.topology();
+        let members = catalog
+            .nodes()
+            .iter()
+            .filter(|member| !topology.is_draining(member.node_id()) && Some(member.node_id()) != excluded);
+        let members: Vec<_> = members.map(|member| (member, topology.location(member.node_id()))).collect();
+        Planner::with_members(catalog, &members, is_alive)
+    }
+
+    pub(super) fn with_members(
+        catalog: &'a Catalog,
+        members: &[(&Member, Option<&Location>)],
+        is_alive: &dyn Fn(NodeId) -> bool,
+    ) -> Planner<'a> {
+        let (mut zones, mut hosts) = (BTreeMap::new(), BTreeMap::new());
+        let candidates = members.iter().enumerate().map(|(index, &(member, location))| {
+            let zone = *zones.entry(location.map_or("", Location::zone)).or_insert(index);
+            let host = *hosts.entry((zone, host_of(member, location))).or_insert(index);
+            let id = member.node_id();
+            Candidate {
+                id,
+                zone,
+                host,
+                is_alive: is_alive(id),
+                replicas: Load::default(),
+                leaders: Load::default(),
+            }
+        });
+        let mut planner = Planner { catalog, candidates: candidates.collect(), tokens: Vec::new() };
+        planner.candidates.sort_unstable_by_key(|candidate| candidate.id);
+        for group in catalog.groups() {
+            let nodes = planner.indexes(target_nodes(catalog, group));
+            planner.count(&nodes, 1);
+        }
+        planner
+    }
+
+    /// How many nodes can hold replicas.
+    pub(super) fn nodes(&self) -> usize {
+        self.candidates.len()
+    }
+
+    /// The catalog's ring, brought up to date with the candidates.
+    pub(super) fn ring(&self) -> Ring {
+        let config = RingConfig { tokens_per_weight: TOKENS_PER_NODE, ..RingConfig::default() };
+        // The catalog has no ring before the first ring-partitioned keyspace.
+        let mut ring =
+            Ring::decode(self.catalog.topology().ring().clone()).unwrap_or_else(|_| Ring::new(config));
+        let present: Vec<NodeId> = ring.members().iter().map(|member| member.node).collect();
+        for node in present.iter().filter(|node| self.index(**node).is_none()) {
+            ring.leave(*node).expect("it is in the ring");
+        }
+        for candidate in self.candidates.iter().filter(|candidate| !present.contains(&candidate.id)) {
+            ring.join(keypact_partitioning::Member::alone(candidate.id))
+                .expect("it is new, and the ring has room for a whole cluster");
+        }
+        ring
+    }
+
+    /// Places a new keyspace.
+    pub(super) fn layout(mut self, name: &str, policy: Policy) -> Layout {
+        self.begin_keyspace(&[]);
+        let mut nodes = Vec::new();
+        for index in 0..policy.partitions as usize {
+            let mut partition = Partition {
+                wanted: wanted_replicas(&policy, DEFAULT_REPLICAS),
+                ring_order: self.ring_order(name, &policy, index),
+                ..Partition::default()
+            };
+            self.resize(&mut partition);
+            self.choose_leader(&mut partition);
+            self.count(&partition.nodes, 1);
+            nodes.push(self.ids(&partition));
+        }
+        Layout { policy, nodes }
+    }
+
+    /// The moves that give every partition its number of replicas, on nodes that may hold them.
+    pub(super) fn repair(self) -> Moves {
+        self.plan(false)
+    }
+
+    /// The moves that also separate failure domains, and even out replicas and leaders.
+    pub(super) fn rebalance(self) -> Moves {
+        self.plan(true)
+    }
+
+    fn plan(mut self, optimize: bool) -> Moves {
+        let (catalog, mut moves) = (self.catalog, Moves::new());
+        for keyspace in
+            catalog.topology().keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active)
+        {
+            let groups: Vec<&GroupDescriptor> =
+                keyspace.groups.iter().filter_map(|id| catalog.group(*id)).collect();
+            let mut partitions: Vec<Partition> = groups.iter().map(|group| self.partition(group)).collect();
+            if optimize || partitions.iter().any(|partition| partition.nodes.len() != partition.wanted) {
+                self.plan_keyspace(keyspace, &mut partitions, optimize);
+            }
+            for (group, partition) in groups.into_iter().zip(&partitions) {
+                let nodes = self.ids(partition);
+                if !nodes.is_empty() && nodes != target_nodes(catalog, group) {
+                    moves.push((group.id, nodes));
+                }
+            }
+        }
+        moves
+    }
+
+    fn plan_keyspace(&mut self, keyspace: &KeyspaceDescriptor, partitions: &mut [Partition], optimize: bool) {
+        self.begin_keyspace(partitions);
+        for (index, partition) in partitions.iter_mut().enumerate() {
+            partition.ring_order = self.ring_order(&keyspace.name, &keyspace.policy, index);
+        }
+        for _ in 0..PASSES_MAX {
+            let mut changed = false;
+            for partition in partitions.iter_mut() {
+                let before = partition.nodes.clone();
+                self.count(&before, -1);
+                self.resize(partition);
+                if optimize {
+                    self.improve(partition);
+                }
+                if partition.has_movable_leader && (optimize || partition.nodes != before) {
+                    self.choose_leader(partition);
+                }
+                self.count(&partition.nodes, 1);
+                changed |= partition.nodes != before;
+            }
+            if !changed {
+                return;
+            }
+        }
+    }
+
+    fn partition(&self, group: &GroupDescriptor) -> Partition {
+        let nodes = target_nodes(self.catalog, group);
+        // Group 2 grows with the cluster, as the catalog's own group does.
+        let automatic = if group.id == DEFAULT { nodes.len().max(VOTERS) } else { DEFAULT_REPLICAS };
+        let leaving = group.replicas.iter().filter(|placement| placement.state == PlacementState::Leaving);
+        Partition {
+            nodes: self.indexes(nodes),
+            wanted: wanted_replicas(&group.policy, automatic).min(self.nodes()),
+            barred: self.indexes(leaving.map(|placement| placement.node).collect()),
+            ring_order: None,
+            has_movable_leader: has_movable_leader(group),
+        }
+    }
+
+    fn ring_order(&mut self, keyspace: &str, policy: &Policy, partition: usize) -> Option<Vec<u32>> {
+        if policy.partitioning != Partitioning::Ring {
+            return None;
+        }
+        if self.tokens.is_empty() {
+            self.tokens =
+                self.ring().tokens().filter_map(|(point, node)| Some((point, self.index(node)?))).collect();
+        }
+        let point =
+            Point(Point::of(keyspace.as_bytes()).0.wrapping_add(POINT_STRIDE.wrapping_mul(partition as u64)));
+        let (before, after) = self.tokens.split_at(self.tokens.partition_point(|(token, _)| *token < point));
+        let mut order = vec![u32::MAX; self.nodes()];
+        for (distance, (_, node)) in (0..).zip(after.iter().chain(before)) {
+            order[*node] = order[*node].min(distance);
+        }
+        Some(order)
+    }
+
+    /// What it costs to have a replica on `node`, beside the partition's other replicas. Lower is better.
+    fn cost(&self, partition: &Partition, node: usize) -> (bool, usize, usize, Load) {
+        let candidate = &self.candidates[node];
+        let others =
+            || partition.nodes.iter().filter(|other| **other != node).map(|other| &self.candidates[*other]);
+        let load = partition
+            .ring_order
+            .as_ref()
+            .map_or(candidate.replicas, |order| Load { keyspace: order[node], total: 0 });
+        let in_zone = others().filter(|other| other.zone == candidate.zone).count();
+        let on_host = others().filter(|other| other.host == candidate.host).count();
+        (!candidate.is_alive, on_host, in_zone, load)
+    }
+
+    fn best_addition(&self, partition: &Partition) -> Option<usize> {
+        let free = (0..self.nodes())
+            .filter(|node| !partition.nodes.contains(node) && !partition.barred.contains(node));
+        free.min_by_key(|node| self.cost(partition, *node))
+    }
+
+    fn resize(&self, partition: &mut Partition) {
+        while partition.nodes.len() > partition.wanted {
+            let worst = partition.nodes.iter().copied().max_by_key(|node| self.cost(partition, *node));
+            partition.nodes.retain(|node| Some(*node) != worst);
+        }
+        while partition.nodes.len() < partition.wanted
+            && let Some(best) = self.best_addition(partition)
+        {
+            partition.nodes.push(best);
+        }
+    }
+
+    /// Replaces replicas by strictly better ones, the worst first. A node that is down keeps its replicas: it may only be restarting.
+    fn improve(&self, partition: &mut Partition) {
+        let mut places: Vec<usize> = (0..partition.nodes.len()).collect();
+        places.retain(|place| self.candidates[partition.nodes[*place]].is_alive);
+        places.sort_by_key(|place| self.cost(partition, partition.nodes[*place]));
+        for place in places.into_iter().rev() {
+            let current = partition.nodes.remove(place);
+            let better = self
+                .best_addition(partition)
+                .filter(|best| self.cost(partition, *best) < self.cost(partition, current));
+            partition.nodes.insert(place, better.unwrap_or(current));
+        }
+    }
+
+    fn choose_leader(&self, partition: &mut Partition) {
+        let costs = partition
+            .nodes
+            .iter()
+            .map(|node| (!self.candidates[*node].is_alive, self.candidates[*node].leaders));
+        if let Some((place, _)) = costs.enumerate().min_by_key(|(_, cost)| *cost) {
+            // A rotation also spreads the tails of chains.
+            partition.nodes.rotate_left(place);
+        }
+    }
+
+    /// Sets the per-keyspace loads to those of these partitions, which the totals include already.
+    fn begin_keyspace(&mut self, partitions: &[Partition]) {
+        partitions.iter().for_each(|partition| self.count(&partition.nodes, -1));
+        for candidate in &mut self.candidates {
+            (candidate.replicas.keyspace, candidate.leaders.keyspace) = (0, 0);
+        }
+        partitions.iter().for_each(|partition| self.count(&partition.nodes, 1));
+    }
+
+    fn count(&mut self, nodes: &[usize], count: i32) {
+        nodes.iter().for_each(|node| self.candidates[*node].replicas.add(count));
+        if let Some(leader) = nodes.first() {
+            self.candidates[*leader].leaders.add(count);
+        }
+    }
+
+    fn index(&self, node: NodeId) -> Option<usize> {
+        self.candidates.binary_search_by_key(&node, |candidate| candidate.id).ok()
+    }
+
+    fn indexes(&self, nodes: Vec<NodeId>) -> Vec<usize> {
+        nodes.into_iter().filter_map(|node| self.index(node)).collect()
+    }
+
+    fn ids(&self, partition: &Partition) -> Vec<NodeId> {
+        partition.nodes.iter().map(|node| self.candidates[*node].id).collect()
+    }
+}
+
+fn wanted_replicas(policy: &Policy, automatic: usize) -> usize {
+    policy.replicas.map_or(automatic.max(usize::from(policy.acks) + 1), usize::from)
+}

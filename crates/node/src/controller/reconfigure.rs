@@ -1,0 +1,154 @@
+//! Takes the Raft groups that this node leads to the members that the catalog names, one step at a time.
+//!
+//! The local catalog may be stale. That only delays steps: a replica is removed only for a reason that stays true, and the group itself
+//! decides whether a step is safe.
+
+use std::collections::BTreeSet;
+
+use keypact_coordination::raft::{Body, Change, ChangeRefusal, Member, Membership, Role, Seat};
+use keypact_protocol::{GroupId, Incarnation, NodeId};
+
+use crate::catalog::{GroupDescriptor, PlacementState};
+use crate::services::Services;
+use crate::{CATALOG, DEFAULT};
+
+#[derive(Debug, Default)]
+pub(super) struct Reconfiguration {
+    /// Groups whose members may differ from their descriptors.
+    unsettled: BTreeSet<GroupId>,
+    revision: u64,
+}
+
+impl Reconfiguration {
+    pub(super) fn leadership_changed(&mut self, group: GroupId) {
+        self.unsettled.insert(group);
+    }
+
+    /// Takes the next step in each group that needs one. Returns the groups whose moves are complete.
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>) -> Vec<GroupId> {
+        if !cx.catalog().is_founded() {
+            return Vec::new();
+        }
+        if self.revision != cx.catalog().revision() {
+            self.revision = cx.catalog().revision();
+            self.unsettled.extend(cx.groups());
+        }
+        self.unsettled.extend([CATALOG, DEFAULT]);
+        let mut complete = Vec::new();
+        self.unsettled.retain(|&group| {
+            if cx.raft(group).is_none_or(|raft| raft.role() != Role::Leader) {
+                return false;
+            }
+            if is_settled(cx, group) {
+                complete.extend(
+                    cx.catalog().group(group).filter(|group| group.is_moving()).map(|group| group.id),
+                );
+                return false;
+            }
+            take_step(cx, group);
+            true
+        });
+        complete
+    }
+}
+
+/// Whether the committed voters of a data group are exactly the replicas that are to stay.
+pub(super) fn is_settled(cx: &Services<'_>, group: GroupId) -> bool {
+    let (Some(raft), Some(descriptor)) = (cx.raft(group), cx.catalog().group(group)) else { return false };
+    let membership = raft.membership();
+    raft.term_start().is_some_and(|start| raft.commit_index() >= start.max(raft.membership_index()))
+        && membership.members().len() == descriptor.staying().count()
+        && all_staying_vote(membership, descriptor)
+}
+
+fn all_staying_vote(membership: &Membership, descriptor: &GroupDescriptor) -> bool {
+    descriptor.staying().next().is_some()
+        && descriptor.staying().all(|placement| {
+            let member = membership.member(placement.node);
+            member.is_some_and(|member| {
+                member.incarnation == placement.generation && member.seat == Seat::Voter
+            })
+        })
+}
+
+fn take_step(cx: &mut Services<'_>, group: GroupId) {
+    let Some(membership) =
+        cx.raft(group).map(|raft| raft.membership()).filter(|membership| !membership.is_joint())
+    else {
+        return;
+    };
+    let steps = match cx.catalog().group(group) {
+        Some(descriptor) => steps_to_descriptor(cx, membership, descriptor),
+        None if group == CATALOG || cx.catalog().version() == 1 => steps_to_roster(cx, membership),
+        None => return,
+    };
+    for step in steps {
+        match cx.ask_raft(group, Body::Change(step)) {
+            Ok(()) => cx.counters().member_steps += 1,
+            // Another step may be possible, and a removal makes room.
+            Err(
+                ChangeRefusal::NotCaughtUp { .. }
+                | ChangeRefusal::WouldLoseQuorum { .. }
+                | ChangeRefusal::TooMany,
+            ) => continue,
+            Err(_) => {}
+        }
+        return;
+    }
+}
+
+/// Whether this incarnation of a directory was removed or replaced. The roster can know that before the local catalog does.
+fn is_over(cx: &Services<'_>, node: NodeId, incarnation: Incarnation) -> bool {
+    cx.roster().is_gone(node, incarnation)
+        || cx.roster().node(node).is_some_and(|member| member.incarnation > incarnation.0)
+}
+
+/// For the catalog's group, and for group 2 at version 1.
+fn steps_to_roster(cx: &Services<'_>, membership: &Membership) -> Vec<Change> {
+    let nodes = cx.catalog().nodes().iter().map(|member| (member.node_id(), Incarnation(member.incarnation)));
+    let voters =
+        nodes.filter(|&(node, incarnation)| cx.catalog().is_voter(node) && !is_over(cx, node, incarnation));
+    let additions = voters.filter_map(|(node, incarnation)| membership.step_towards(node, incarnation));
+    let removed =
+        membership.members().iter().filter(|member| cx.roster().is_gone(member.id, member.incarnation));
+    additions.chain(removed.map(|member| Change::default().remove(member.id))).collect()
+}
+
+fn steps_to_descriptor(
+    cx: &Services<'_>,
+    membership: &Membership,
+    descriptor: &GroupDescriptor,
+) -> Vec<Change> {
+    let placement = |member: &Member| {
+        descriptor.placement(member.id).filter(|placement| placement.generation == member.incarnation)
+    };
+    let is_leaving = |member: &Member| {
+        placement(member).is_some_and(|placement| placement.state == PlacementState::Leaving)
+    };
+    let is_obsolete = |member: &Member| match placement(member) {
+        Some(placement) => is_over(cx, member.id, placement.incarnation),
+        // Before the upgrade, group 2 named its members by the incarnations of their directories.
+        None => {
+            cx.catalog().is_retired(descriptor.id, member.id, member.incarnation)
+                || (descriptor.id == DEFAULT && is_over(cx, member.id, member.incarnation))
+        }
+    };
+    let mut steps = Vec::new();
+    let replaced =
+        membership.members().iter().find(|member| is_leaving(member) && member.seat == Seat::Voter);
+    for placement in
+        descriptor.staying().filter(|placement| !is_over(cx, placement.node, placement.incarnation))
+    {
+        let Some(step) = membership.step_towards(placement.node, placement.generation) else { continue };
+        // Promoting and removing together keeps the number of voters, which a full group requires.
+        let swap =
+            replaced.filter(|_| step.promoted().next().is_some()).map(|old| step.clone().remove(old.id));
+        steps.extend([step].into_iter().chain(swap));
+    }
+    let is_replaced = all_staying_vote(membership, descriptor);
+    let removable = membership.members().iter().filter(|member| {
+        is_obsolete(member) || (is_leaving(member) && (is_replaced || member.seat == Seat::Learner))
+    });
+    steps.extend(removable.map(|member| Change::default().remove(member.id)));
+    steps
+}

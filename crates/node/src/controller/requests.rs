@@ -1,0 +1,176 @@
+//! Requests on their way from this node to the catalog's leader.
+
+use keypact_resp::Value;
+
+use super::MILLISECOND_NS;
+use super::message::{Message, Request};
+use super::uplink::CatalogLeader;
+use crate::SessionId;
+use crate::services::{Module, Notice, Services};
+
+/// The most requests that wait at one node.
+const REQUESTS_MAX: usize = 4_096;
+/// The pause before a rejected request is sent again.
+const RETRY_NS: u64 = 20 * MILLISECOND_NS;
+
+/// Who gets the result.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Origin {
+    Client(SessionId, u64),
+    /// The session module, under this tag.
+    Session(u64),
+    /// The router, which waits for this database to appear in the catalog.
+    Database(u8),
+}
+
+impl Origin {
+    fn answer(self, cx: &mut Services<'_>, value: Value) {
+        match self {
+            Origin::Client(session, seq) => cx.reply(session, seq, value),
+            Origin::Session(tag) => cx.notify(Module::Session, Notice::Reply { tag, value }),
+            Origin::Database(_) => {}
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Stage {
+    Unsent {
+        not_before_ns: u64,
+    },
+    Sent {
+        id: u64,
+        leader: CatalogLeader,
+    },
+    /// Held until the local catalog has reached `index`, so that the client's next command sees the change.
+    Answered {
+        index: u64,
+        value: Value,
+    },
+}
+
+#[derive(Debug)]
+struct Pending {
+    origin: Origin,
+    request: Request,
+    /// Executing it twice does no harm.
+    is_idempotent: bool,
+    began_ns: u64,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+pub(super) struct Requests {
+    pending: Vec<Pending>,
+    /// Starts at a random number, so that a response to an earlier process matches nothing.
+    last_id: u64,
+}
+
+impl Requests {
+    pub(super) fn new(seed: u64) -> Requests {
+        Requests { pending: Vec::new(), last_id: seed }
+    }
+
+    pub(super) fn contains(&self, origin: Origin) -> bool {
+        self.pending.iter().any(|pending| pending.origin == origin)
+    }
+
+    pub(super) fn push(
+        &mut self,
+        cx: &mut Services<'_>,
+        origin: Origin,
+        request: Request,
+        is_idempotent: bool,
+    ) {
+        if self.pending.len() >= REQUESTS_MAX {
+            let error = Value::error(
+                "TRYAGAIN",
+                "OVERLOADED too many requests wait for the catalog; nothing was applied",
+            );
+            return origin.answer(cx, error);
+        }
+        let stage = Stage::Unsent { not_before_ns: 0 };
+        self.pending.push(Pending { origin, request, is_idempotent, began_ns: cx.now_ns(), stage });
+    }
+
+    pub(super) fn rejected(&mut self, cx: &Services<'_>, id: u64) {
+        self.resolve(id, Stage::Unsent { not_before_ns: cx.now_ns() + RETRY_NS });
+    }
+
+    pub(super) fn answered(&mut self, id: u64, index: u64, value: Value) {
+        self.resolve(id, Stage::Answered { index, value });
+    }
+
+    fn resolve(&mut self, answered: u64, stage: Stage) {
+        let mut all = self.pending.iter_mut();
+        if let Some(pending) =
+            all.find(|pending| matches!(pending.stage, Stage::Sent { id, .. } if id == answered))
+        {
+            pending.stage = stage;
+        }
+    }
+
+    /// Sends what can be sent, and answers what is complete or overdue.
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>, leader: Option<CatalogLeader>) {
+        self.pending.retain_mut(|pending| {
+            let Some(value) = pending.advance(cx, leader, &mut self.last_id) else { return true };
+            pending.origin.answer(cx, value);
+            false
+        });
+    }
+}
+
+impl Pending {
+    fn advance(
+        &mut self,
+        cx: &mut Services<'_>,
+        current: Option<CatalogLeader>,
+        last_id: &mut u64,
+    ) -> Option<Value> {
+        let waited_ms = (cx.now_ns() - self.began_ns) / MILLISECOND_NS;
+        let is_overdue = waited_ms >= cx.options().command_timeout_ms;
+        match &self.stage {
+            Stage::Answered { index, value } => {
+                (is_overdue || cx.catalog().applied_index() >= *index).then(|| value.clone())
+            }
+            Stage::Sent { leader, .. } if !is_overdue && current == Some(*leader) => None,
+            Stage::Sent { .. } if is_overdue || !self.is_idempotent => {
+                let cause = if is_overdue {
+                    "the request did not finish in time"
+                } else {
+                    "the catalog lost its leader"
+                };
+                Some(Value::error(
+                    "UNCERTAIN",
+                    format!("{cause}; a change that has begun continues by itself"),
+                ))
+            }
+            Stage::Unsent { .. } if is_overdue || waited_ms >= cx.options().config.hold_ms => {
+                Some(unavailable(cx))
+            }
+            Stage::Unsent { not_before_ns } if cx.now_ns() < *not_before_ns => None,
+            Stage::Unsent { .. } | Stage::Sent { .. } => {
+                let leader = current.filter(|_| cx.catalog().version() > 1)?;
+                *last_id = last_id.wrapping_add(1);
+                self.stage = Stage::Sent { id: *last_id, leader };
+                Message::Request { id: *last_id, term: leader.term, request: self.request.clone() }
+                    .send(cx, leader.node);
+                None
+            }
+        }
+    }
+}
+
+/// Why the catalog cannot serve a request at all.
+pub(super) fn unavailable(cx: &Services<'_>) -> Value {
+    if cx.catalog().is_founded() && cx.catalog().version() == 1 {
+        return Value::error(
+            "UNSUPPORTED",
+            "this needs cluster version 2, which begins once every node is upgraded and running",
+        );
+    }
+    Value::error(
+        "CLUSTERDOWN",
+        "NOQUORUM the catalog has no leader that this node can reach; nothing was applied",
+    )
+}

@@ -1,0 +1,114 @@
+//! Collects the current status of replicas from the nodes that host them. Needs no catalog quorum.
+
+use std::collections::BTreeMap;
+
+use keypact_protocol::{GroupId, NodeId};
+
+use super::message::{Message, ReplicaStatus};
+use super::silence_limit_ns;
+use crate::SessionId;
+use crate::services::Services;
+
+/// The replicas that answered, by group and node.
+#[derive(Debug, Default)]
+pub(super) struct Statuses(BTreeMap<GroupId, BTreeMap<NodeId, ReplicaStatus>>);
+
+impl Statuses {
+    fn insert(&mut self, node: NodeId, replicas: Vec<ReplicaStatus>) {
+        for status in replicas {
+            self.0.entry(status.group).or_default().insert(node, status);
+        }
+    }
+
+    pub(super) fn replica(&self, group: GroupId, node: NodeId) -> Option<&ReplicaStatus> {
+        self.0.get(&group)?.get(&node)
+    }
+
+    /// The replica that leads in the latest term.
+    pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
+        let leaders = self.0.get(&group)?.iter().filter(|(_, status)| status.leads);
+        leaders.max_by_key(|(_, status)| status.term).map(|(node, _)| *node)
+    }
+
+    /// The leader's status, or else that of the most advanced replica.
+    pub(super) fn freshest(&self, group: GroupId) -> Option<&ReplicaStatus> {
+        self.0.get(&group)?.values().max_by_key(|status| (status.leads, status.term, status.applied))
+    }
+}
+
+/// A client's command that waits for a survey.
+#[derive(Debug)]
+pub(super) struct Query {
+    pub(super) session: SessionId,
+    pub(super) seq: u64,
+    pub(super) command: keypact_data::Command,
+}
+
+#[derive(Debug)]
+struct Survey {
+    query: Query,
+    awaited: Vec<NodeId>,
+    deadline_ns: u64,
+    statuses: Statuses,
+}
+
+/// At most one survey runs per client connection.
+#[derive(Debug)]
+pub(super) struct Surveys {
+    running: BTreeMap<u64, Survey>,
+    last_id: u64,
+}
+
+impl Surveys {
+    pub(super) fn new(seed: u64) -> Surveys {
+        Surveys { running: BTreeMap::new(), last_id: seed }
+    }
+
+    pub(super) fn begin(&mut self, cx: &mut Services<'_>, query: Query, groups: &[GroupId]) {
+        let mut hosted: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        for group in groups.iter().filter_map(|group| cx.catalog().group(*group)) {
+            for placement in group.replicas.iter().filter(|placement| placement.node != cx.id()) {
+                hosted.entry(placement.node).or_default().push(group.id);
+            }
+        }
+        self.last_id = self.last_id.wrapping_add(1);
+        let mut statuses = Statuses::default();
+        statuses.insert(cx.id(), local_statuses(cx, groups));
+        let (awaited, deadline_ns) = (hosted.keys().copied().collect(), cx.now_ns() + silence_limit_ns(cx));
+        self.running.insert(self.last_id, Survey { query, awaited, deadline_ns, statuses });
+        for (node, groups) in hosted {
+            Message::Survey { id: self.last_id, groups }.send(cx, node);
+        }
+    }
+
+    pub(super) fn take_reply(&mut self, from: NodeId, id: u64, replicas: Vec<ReplicaStatus>) {
+        if let Some(survey) = self.running.get_mut(&id) {
+            survey.awaited.retain(|node| *node != from);
+            survey.statuses.insert(from, replicas);
+        }
+    }
+
+    /// Removes the surveys that no reachable node has yet to answer, and those that are overdue.
+    pub(super) fn take_finished(&mut self, cx: &Services<'_>) -> Vec<(Query, Statuses)> {
+        let finished = self.running.extract_if(.., |_, survey| {
+            cx.now_ns() >= survey.deadline_ns || !survey.awaited.iter().any(|node| cx.is_reachable(*node))
+        });
+        finished.map(|(_, survey)| (survey.query, survey.statuses)).collect()
+    }
+}
+
+pub(super) fn local_statuses(cx: &Services<'_>, groups: &[GroupId]) -> Vec<ReplicaStatus> {
+    let reports = groups.iter().filter_map(|group| cx.report(*group));
+    let statuses = reports.map(|report| ReplicaStatus {
+        group: GroupId(report.group),
+        role: report.role.to_owned(),
+        leads: report.leader == Some(cx.id().0),
+        term: report.term,
+        applied: report.applied,
+        lag: report.lag,
+        staleness_ms: report.staleness_ms,
+        keys: report.keys,
+        bytes: report.bytes,
+    });
+    statuses.collect()
+}

@@ -1,0 +1,162 @@
+//! A node's link to the catalog's leader: heartbeats and reports go up; orders and, without a vote, catalog entries come down.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use keypact_protocol::{GroupId, NodeId};
+
+use super::message::{Envelope, Heartbeat, LedGroup, Message, send_batched};
+use super::{SECOND_NS, heartbeat_interval_ns, reconfigure, silence_limit_ns};
+use crate::catalog::{Catalog, GroupDescriptor, Partitioning, Replication};
+use crate::services::Services;
+use crate::{CATALOG, LogLevel};
+
+/// How often the statistics of range partitions are sent: they decide splits.
+const RANGE_STATISTICS_NS: u64 = SECOND_NS;
+/// The statistics of all other groups go with every so many of those.
+const ROUNDS_PER_FULL_REPORT: u64 = 5;
+
+/// The catalog's leader and its term.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct CatalogLeader {
+    pub(super) node: NodeId,
+    pub(super) term: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Uplink {
+    leader: Option<CatalogLeader>,
+    /// The last announcement, and when it came.
+    announced: Option<(CatalogLeader, u64)>,
+    reports: Vec<Envelope>,
+    /// Groups to include in the next heartbeat, if this node leads them.
+    changed: BTreeSet<GroupId>,
+    /// Catalog index and started revision of the last heartbeat.
+    acknowledged: (u64, u64),
+    heartbeat_due_ns: u64,
+    statistics_due_ns: u64,
+    round: u64,
+    /// The index and the chunks so far of an incoming catalog.
+    snapshot: (u64, BTreeMap<u32, Bytes>),
+}
+
+impl Uplink {
+    pub(super) fn leader(&self) -> Option<CatalogLeader> {
+        self.leader
+    }
+
+    pub(super) fn announce(&mut self, cx: &Services<'_>, leader: CatalogLeader) {
+        if self.announced.is_none_or(|(known, _)| known.term <= leader.term) {
+            self.announced = Some((leader, cx.now_ns()));
+        }
+    }
+
+    /// Looks up who leads the catalog now.
+    pub(super) fn refresh(&mut self, cx: &Services<'_>) {
+        let elected =
+            cx.raft(CATALOG).and_then(|raft| Some(CatalogLeader { node: raft.leader()?, term: raft.term() }));
+        let announced = self.announced.filter(|(_, at_ns)| cx.now_ns() < at_ns + silence_limit_ns(cx));
+        let leader =
+            elected.into_iter().chain(announced.map(|(leader, _)| leader)).max_by_key(|leader| leader.term);
+        let leader = leader.filter(|leader| leader.node == cx.id() || cx.is_reachable(leader.node));
+        if leader != self.leader {
+            (self.leader, self.heartbeat_due_ns, self.statistics_due_ns, self.round) = (leader, 0, 0, 0);
+        }
+    }
+
+    pub(super) fn group_changed(&mut self, group: GroupId) {
+        self.changed.insert(group);
+    }
+
+    pub(super) fn report(&mut self, cx: &Services<'_>, group: GroupId, bytes: Bytes) {
+        self.reports.extend(cx.generation(group).map(|generation| Envelope { group, generation, bytes }));
+    }
+
+    /// Whether the leader has yet to hear how far this node has followed the catalog.
+    pub(super) fn owes_acknowledgement(&self, cx: &Services<'_>) -> bool {
+        self.acknowledged != (cx.catalog().applied_index(), cx.persisted_revision())
+    }
+
+    pub(super) fn flush(&mut self, cx: &mut Services<'_>) {
+        let (reports, mut groups) = (core::mem::take(&mut self.reports), core::mem::take(&mut self.changed));
+        let is_due = self.owes_acknowledgement(cx) || cx.now_ns() >= self.heartbeat_due_ns;
+        self.acknowledged = (cx.catalog().applied_index(), cx.persisted_revision());
+        let Some(leader) = self.leader else { return };
+        send_batched(cx, leader.node, reports, Message::Reports);
+        if is_due && cx.now_ns() >= self.statistics_due_ns {
+            let is_full = self.round.is_multiple_of(ROUNDS_PER_FULL_REPORT);
+            let is_wanted = |group: &&GroupDescriptor| {
+                is_full || group.is_moving() || group.policy.partitioning == Partitioning::Range
+            };
+            groups.extend(cx.catalog().groups().filter(is_wanted).map(|group| group.id));
+            self.statistics_due_ns = cx.now_ns() + RANGE_STATISTICS_NS;
+            self.round += 1;
+        }
+        let led: Vec<LedGroup> = groups.into_iter().filter_map(|group| led_group(cx, group)).collect();
+        if !is_due && led.is_empty() {
+            return;
+        }
+        self.heartbeat_due_ns = cx.now_ns() + heartbeat_interval_ns(cx);
+        let (catalog_index, started_revision) = self.acknowledged;
+        let (incarnation, location) = (cx.options().config.incarnation.0, cx.options().location.clone());
+        Message::Heartbeat(Heartbeat { incarnation, location, catalog_index, started_revision, led })
+            .send(cx, leader.node);
+    }
+
+    pub(super) fn take_snapshot_chunk(
+        &mut self,
+        cx: &mut Services<'_>,
+        index: u64,
+        (chunk, count): (u32, u32),
+        bytes: Bytes,
+    ) {
+        if index <= cx.catalog().applied_index() || chunk >= count {
+            return;
+        }
+        if self.snapshot.0 != index {
+            self.snapshot = (index, BTreeMap::new());
+        }
+        self.snapshot.1.insert(chunk, bytes);
+        if self.snapshot.1.len() == count as usize {
+            let chunks: Vec<Bytes> = core::mem::take(&mut self.snapshot.1).into_values().collect();
+            match Catalog::from_chunk(&chunks.concat()) {
+                Ok(catalog) => cx.catalog_mut().adopt(catalog),
+                Err(error) => cx.log(LogLevel::Error, "catalog", None, format!("snapshot {index}: {error}")),
+            }
+        }
+    }
+}
+
+/// Applies entries that continue the local catalog. After a gap, the leader resends from the next heartbeat's index.
+pub(super) fn apply_entries(cx: &mut Services<'_>, first_index: u64, entries: &[Bytes]) {
+    if first_index > cx.catalog().applied_index() + 1 {
+        return;
+    }
+    for (index, entry) in (first_index..).zip(entries) {
+        if let Err(error) = cx.catalog_mut().apply_entry(index, entry) {
+            return cx.log(LogLevel::Error, "catalog", None, format!("entry {index}: {error}"));
+        }
+    }
+}
+
+pub(super) fn deliver_orders(cx: &mut Services<'_>, orders: Vec<Envelope>) {
+    for Envelope { group, generation, bytes } in orders {
+        if cx.generation(group) == Some(generation) {
+            cx.order(group, bytes);
+        }
+    }
+}
+
+fn led_group(cx: &Services<'_>, group: GroupId) -> Option<LedGroup> {
+    let view = cx.view(group).filter(|view| view.leader == Some(cx.id()))?;
+    let (descriptor, report) = (cx.catalog().group(group)?, cx.report(group)?);
+    let is_settled = descriptor.policy.replication == Replication::Raft && reconfigure::is_settled(cx, group);
+    Some(LedGroup {
+        group,
+        term: view.term,
+        keys: report.keys,
+        bytes: report.bytes,
+        operations: report.operations,
+        settled_version: is_settled.then_some(descriptor.version),
+    })
+}
