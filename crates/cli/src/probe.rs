@@ -8,7 +8,7 @@ use std::time::Duration;
 use keypact_client::{Connection, Timeouts, Value};
 use serde::{Deserialize, Serialize};
 
-use crate::config::PASSWORD_VARIABLE;
+use crate::config::{PASSWORD_VARIABLE, trim_secret};
 use crate::failure::Failure;
 use crate::output::note;
 
@@ -34,6 +34,38 @@ pub(crate) struct Answer {
     pub(crate) asking: Vec<u64>,
     /// All groups, as it sees them.
     pub(crate) groups: Vec<Group>,
+    /// Absent, like the next two, in the answer of a node that supports only version 1.
+    pub(crate) cluster_version: Option<u32>,
+    /// Why the node is not ready, if it is not.
+    pub(crate) not_ready: Option<String>,
+    /// The details of `groups`, in the same order.
+    #[serde(default)]
+    pub(crate) replicas: Vec<Replica>,
+    /// The address at which it answered.
+    #[serde(skip)]
+    pub(crate) address: String,
+}
+
+/// A replica on the answering node.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(crate) struct Replica {
+    pub(crate) group: u64,
+    pub(crate) keyspace: String,
+    pub(crate) replication: String,
+    pub(crate) applied: u64,
+    /// At the leader, the other members.
+    pub(crate) peers: Vec<Progress>,
+    /// Index and value of the latest state hash.
+    pub(crate) state_hash: Option<(u64, u64)>,
+}
+
+/// A member as its leader sees it.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Progress {
+    pub(crate) node: u64,
+    pub(crate) voter: bool,
+    pub(crate) lag: u64,
+    pub(crate) stalled: bool,
 }
 
 /// A member as another sees it.
@@ -121,6 +153,17 @@ impl Answer {
         gone.chain(there).max().unwrap_or(0) + 1
     }
 
+    /// Where to ask a member. The node that answered may be reachable only at the address that was given for it.
+    pub(crate) fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
+        if member.id == self.node { &self.address } else { &member.resp }
+    }
+
+    /// The replication of a local group.
+    pub(crate) fn replication(&self, name: &str) -> Option<&str> {
+        let at = self.groups.iter().position(|group| group.name == name)?;
+        Some(self.replicas.get(at).map_or("raft", |replica| &replica.replication))
+    }
+
     /// A group by its name.
     pub(crate) fn group(&self, name: &str) -> Option<&Group> {
         self.groups.iter().find(|group| group.name == name)
@@ -144,9 +187,9 @@ impl Asking {
     pub(crate) fn ask(&self, address: &str) -> Result<Answer, String> {
         let mut connection = self.open(address)?;
         match connection.call(&[b"KEYPACT", b"STATUS"]).map_err(|error| error.to_string())? {
-            Value::Bulk(json) => {
-                serde_json::from_slice(&json).map_err(|error| format!("no status of a Keypact node: {error}"))
-            }
+            Value::Bulk(json) => serde_json::from_slice(&json)
+                .map(|answer| Answer { address: address.to_owned(), ..answer })
+                .map_err(|error| format!("no status of a Keypact node: {error}")),
             Value::Error(reply) => Err(reply.to_string()),
             _ => Err(String::from("no status of a Keypact node")),
         }
@@ -159,7 +202,7 @@ impl Asking {
     pub(crate) fn open(&self, address: &str) -> Result<Connection, String> {
         let timeouts = Timeouts { connect: self.patience, answer: self.patience };
         let mut connection = Connection::open(address, timeouts).map_err(|error| error.to_string())?;
-        if let Some(password) = &self.password {
+        if let Some(password) = self.password.as_deref().map(trim_secret).filter(|text| !text.is_empty()) {
             connection.auth(password).map_err(|error| error.to_string())?;
         }
         Ok(connection)
@@ -212,6 +255,13 @@ impl Asking {
         answers
     }
 
+    /// As [`Asking::ask_cluster`], with a new answer from the first node too.
+    pub(crate) fn ask_again(&self, first: &Answer) -> BTreeMap<u64, Result<Answer, String>> {
+        let mut answers = self.ask_cluster(first);
+        answers.insert(first.node, self.ask(&first.address));
+        answers
+    }
+
     /// Asks several nodes at the same time; answers in the order of the addresses.
     pub(crate) fn ask_all(&self, addresses: &[String]) -> Vec<Result<Answer, String>> {
         thread::scope(|scope| {
@@ -238,19 +288,28 @@ pub(crate) fn best_view<'a>(name: &str, told: &[&'a Answer]) -> Option<&'a Group
         .map(|(_, group)| group)
 }
 
-/// Whether all of these nodes serve: each answers and knows, for every group, the same leader.
+/// Whether all of these nodes answer and are ready, and the members of each group agree on its leader.
 pub(crate) fn all_serve(answers: &[Result<Answer, String>]) -> bool {
-    let leader_of = |answer: &Answer, name: &str| answer.group(name).and_then(|group| group.leader);
-    let Some(Ok(first)) = answers.first() else { return false };
-    let agreed = |answer: &Result<Answer, String>| {
-        answer.as_ref().is_ok_and(|answer| {
-            first
-                .groups
-                .iter()
-                .all(|group| group.leader.is_some() && leader_of(answer, &group.name) == group.leader)
-        })
-    };
-    !first.groups.is_empty() && answers.iter().all(agreed)
+    let mut leaders = BTreeMap::new();
+    for answer in answers {
+        let Some(answer) = answer.as_ref().ok().filter(|answer| answer.not_ready.is_none()) else {
+            return false;
+        };
+        for group in &answer.groups {
+            // Every node lists the catalog, also one that has no seat in it.
+            let is_outside =
+                group.name == "catalog" && group.members.iter().all(|seat| seat.node != answer.node);
+            if (is_outside && answer.cluster_version >= Some(2))
+                || answer.replication(&group.name) == Some("gossip")
+            {
+                continue;
+            }
+            if group.leader.is_none() || *leaders.entry(&group.name).or_insert(group.leader) != group.leader {
+                return false;
+            }
+        }
+    }
+    !answers.is_empty()
 }
 
 /// Whether a node that answers was never let into the cluster: it has no seat that it knows of, and no other node knows it.
@@ -310,6 +369,10 @@ pub(crate) mod tests {
             node,
             gone: Vec::new(),
             asking: Vec::new(),
+            cluster_version: None,
+            not_ready: None,
+            replicas: Vec::new(),
+            address: String::new(),
             nodes: (1..=3).map(member).collect(),
             groups: vec![group("catalog"), group(DEFAULT_GROUP)],
         }

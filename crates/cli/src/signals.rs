@@ -1,6 +1,7 @@
 //! Ctrl-C and its kin.
 
 use std::future::pending;
+use std::io::IsTerminal;
 use std::thread;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -16,12 +17,14 @@ pub(crate) fn watch(told: impl Fn(&'static str) + Send + 'static) -> Result<(), 
     let cannot = |error: std::io::Error| Failure::cannot(format!("cannot watch for signals: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(cannot)?;
     // Registered here, so that no signal is missed between this call's return and the thread's start.
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let status = std::fs::read_to_string("/proc/self/status");
     let (mut interrupt, mut terminate, mut hangup) = {
         let _guard = runtime.enter();
         let of = |kind| signal(kind).map_err(cannot);
         let hangup = SignalKind::hangup();
-        let minds = !is_ignored(&status, hangup.as_raw_value());
+        // Without /proc, rely on `nohup` taking standard output away from the terminal.
+        let minds = status
+            .map_or(std::io::stdout().is_terminal(), |status| !is_ignored(&status, hangup.as_raw_value()));
         (of(SignalKind::interrupt())?, of(SignalKind::terminate())?, minds.then(|| of(hangup)).transpose()?)
     };
     let watching = async move {

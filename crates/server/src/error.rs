@@ -103,7 +103,17 @@ pub enum ServeError {
     },
 }
 
+const KEEP_SERVING: &str = "keep serving";
+
 impl ServeError {
+    /// A replica cannot apply its log or has diverged. This enum is exhaustive, so the case has no variant of its own.
+    pub(crate) fn replica_failed(reason: &str) -> ServeError {
+        ServeError::System {
+            operation: KEEP_SERVING,
+            source: io::Error::new(io::ErrorKind::InvalidData, reason),
+        }
+    }
+
     /// Exit code for a process that ends with this: 2 for what the operator can set right before the next start, 3 for the disk,
     /// 70 (`EX_SOFTWARE`) for a bug.
     #[must_use]
@@ -111,6 +121,7 @@ impl ServeError {
         match self {
             ServeError::Storage(StorageError::Locked { .. }) => 2,
             ServeError::Storage(_) | ServeError::Recovery { .. } | ServeError::Identity { .. } => 3,
+            ServeError::System { operation: KEEP_SERVING, .. } => 3,
             ServeError::Panicked { .. } => 70,
             _ => 2,
         }
@@ -122,6 +133,7 @@ fn what_to_do(source: &io::Error) -> &'static str {
         io::ErrorKind::AddrNotAvailable => {
             "this machine has no such address: listen on 0.0.0.0, or on one that it has, in its keypact.toml"
         }
+        io::ErrorKind::PermissionDenied => "ports below 1024 need privileges: choose a higher one",
         _ => "stop what uses that port, or choose another one",
     }
 }

@@ -1,17 +1,13 @@
 //! What a node on real sockets must be told.
 
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::TcpListener;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::{fmt, io};
 
-use keypact_node::NodeConfig;
+use keypact_node::{NodeConfig, NodeOptions};
 use keypact_protocol::NodeId;
-use tokio::sync::Notify;
 
-use crate::connection::CONNECTIONS_MAX;
-use crate::{Identity, ServeError};
+use crate::client::CONNECTIONS_MAX;
+use crate::{Identity, Options, ServeError};
 
 /// All that [`crate::run`] must be told.
 #[derive(Debug)]
@@ -63,10 +59,9 @@ pub struct Limits {
     pub in_flight_bytes: usize,
     /// Bytes of all connections' commands under way; beyond that only those that have none under way are read.
     pub all_in_flight_bytes: usize,
-    /// Unsent replies of a connection; beyond that it is not read. A client that sends a pipeline whole before it reads, as most do, waits for ever
-    /// if that brings more.
+    /// Unsent replies of a connection; beyond that its commands are buffered until it reads.
     pub output_bytes: usize,
-    /// Lists of keys that wait for a connection to read what comes before them; beyond that it is closed.
+    /// A connection with more unsent replies than this is closed after 10 seconds without reading or sending.
     pub output_bytes_max: usize,
     /// Unsent messages to one peer, control; beyond that they are dropped.
     pub control_bytes: usize,
@@ -162,7 +157,12 @@ impl Settings {
     }
 
     /// The node's settings with what the folder knows.
-    pub(crate) fn node_config(&self, identity: &Identity) -> Result<NodeConfig, ServeError> {
+    pub(crate) fn node_options(
+        &self,
+        identity: &Identity,
+        options: &Options,
+        format: u32,
+    ) -> Result<NodeOptions, ServeError> {
         let mut config = self.node.clone();
         config.id = NodeId(identity.node);
         config.incarnation = keypact_protocol::Incarnation(identity.incarnation);
@@ -170,108 +170,18 @@ impl Settings {
         config.hash_key = identity.hash_key;
         config.members = identity.members.clone();
         config.founder = !identity.joins;
-        config.validate()?;
-        self.limits.validate(&config)?;
-        Ok(config)
-    }
-
-    /// Binds what is not bound yet, after the loopback rule was checked for all three.
-    pub(crate) fn listen(&mut self, identity: &Identity) -> Result<Listeners, ServeError> {
-        let me = identity.me();
-        let listeners = match self.bind.listeners.take() {
-            Some(listeners) => listeners,
-            None => {
-                let resp = address(self.bind.resp.as_ref().unwrap_or(&me.resp), RESP)?;
-                let peer = address(self.bind.peer.as_ref().unwrap_or(&me.peer), PEER)?;
-                let http = address(self.bind.http.as_ref().unwrap_or(&me.http), HTTP)?;
-                for (address, use_for) in [(resp, RESP), (peer, PEER), (http, HTTP)] {
-                    self.refuse_exposed(address, use_for, identity)?;
-                }
-                Listeners { resp: bind(resp, RESP)?, peer: bind(peer, PEER)?, http: bind(http, HTTP)? }
-            }
-        };
-        for (listener, use_for) in [(&listeners.resp, RESP), (&listeners.peer, PEER), (&listeners.http, HTTP)]
-        {
-            let system = |source| ServeError::System { operation: "prepare a listening socket", source };
-            listener.set_nonblocking(true).map_err(system)?;
-            self.refuse_exposed(listener.local_addr().map_err(system)?, use_for, identity)?;
-        }
-        Ok(listeners)
-    }
-
-    fn refuse_exposed(
-        &self,
-        address: SocketAddr,
-        use_for: &'static str,
-        identity: &Identity,
-    ) -> Result<(), ServeError> {
-        if address.ip().is_loopback() {
-            return Ok(());
-        }
-        let missing = if self.password.as_deref().unwrap_or_default().is_empty() {
-            "there is no password"
-        } else if identity.secret == [0; 32] {
-            "the cluster has no secret"
-        } else {
-            return Ok(());
-        };
-        Err(ServeError::Exposed { address: address.to_string(), use_for, missing })
-    }
-}
-
-const RESP: &str = "clients";
-const PEER: &str = "peers";
-const HTTP: &str = "admin HTTP";
-
-fn address(text: &str, use_for: &'static str) -> Result<SocketAddr, ServeError> {
-    let wrong = |source| ServeError::Address { address: text.to_owned(), use_for, source };
-    let nothing = || io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    text.to_socket_addrs().map_err(wrong)?.next().ok_or_else(|| wrong(nothing()))
-}
-
-fn bind(address: SocketAddr, use_for: &'static str) -> Result<TcpListener, ServeError> {
-    TcpListener::bind(address).map_err(|source| ServeError::Bind {
-        address: address.to_string(),
-        use_for,
-        source,
-    })
-}
-
-/// Asks a running node to stop, from any thread.
-#[derive(Clone, Default)]
-pub struct Shutdown {
-    shared: Arc<(AtomicBool, Notify)>,
-}
-
-impl fmt::Debug for Shutdown {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Shutdown({})", self.shared.0.load(Ordering::Acquire))
-    }
-}
-
-impl Shutdown {
-    /// A new one; nothing is asked yet.
-    #[must_use]
-    pub fn new() -> Shutdown {
-        Shutdown::default()
-    }
-
-    /// The node shall hand over what it leads (three seconds at most), write out what is under way on its disk, close its connections and return.
-    pub fn stop(&self) {
-        self.shared.0.store(true, Ordering::Release);
-        self.shared.1.notify_waiters();
-    }
-
-    /// Waits until it is asked.
-    pub(crate) async fn asked(&self) {
-        loop {
-            let notified = self.shared.1.notified();
-            tokio::pin!(notified);
-            notified.as_mut().enable();
-            if self.shared.0.load(Ordering::Acquire) {
-                return;
-            }
-            notified.await;
-        }
+        let mut node = NodeOptions::new(config);
+        node.format = format;
+        node.script_limits = node.script_limits.with_clock(crate::platform::clock::now_ns);
+        node.command_timeout_ms = options.command_timeout_ms;
+        node.maxmemory_bytes = options.maxmemory_bytes;
+        node.local_scans = options.local_scans;
+        node.log_limit_bytes = self.limits.log_bytes;
+        node.log_segment_bytes = self.limits.segment_bytes;
+        node.location = options.location.clone();
+        node.default_policy = options.default_policy.clone();
+        node.validate()?;
+        self.limits.validate(&node.config)?;
+        Ok(node)
     }
 }

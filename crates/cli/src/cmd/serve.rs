@@ -1,5 +1,9 @@
 //! `keypact serve`: one node, in this process, until it is asked to stop.
 
+mod logger;
+mod memory;
+
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::Read;
 use std::panic;
 use std::path::PathBuf;
@@ -10,9 +14,9 @@ use std::time::Duration;
 use clap::Args;
 use keypact_server::{ServeError, Shutdown};
 
+use self::logger::Logger;
 use crate::config::{self, Config};
 use crate::failure::Failure;
-use crate::output::note;
 use crate::signals;
 
 const AFTER: &str = "\
@@ -23,9 +27,6 @@ Examples:
 
 The folder must have been made by `keypact init`, `keypact up` or `keypact node add`: a node without identity never forms or joins a cluster.
 SIGTERM and Ctrl-C stop it cleanly. Exit codes: 0 stopped as asked; 2 configuration, port, folder in use; 3 the disk; 70 a bug.";
-
-/// The variable that says what a node writes into its log.
-const LOG_VARIABLE: &str = "KEYPACT_LOG";
 
 /// A node whose standard input closed, and that has not stopped by then, ends without ceremony: whoever started it is gone, and
 /// nobody else would.
@@ -50,26 +51,27 @@ impl Serve {
                 "this binary was built with planted bugs, for `keypact sim --plant` only: it does not serve data",
             ));
         }
-        let config = config::load(&self.config)?;
+        let mut config = config::load(&self.config)?;
         check_identity(&config)?;
-        end_on_panic();
-        log_to_stderr();
+        let logger =
+            Logger::install().map_err(|error| Failure::cannot(format!("cannot start the log: {error}")))?;
+        end_on_panic(logger.clone());
         let shutdown = Shutdown::new();
-        stop_on_signals(&shutdown)?;
+        stop_on_signals(&shutdown, logger.clone())?;
         if self.stop_with_stdin {
             stop_with_stdin(&shutdown)?;
         }
-        let id = config.id;
-        match keypact_server::run(config.settings, &shutdown) {
-            Ok(served) => {
-                note(format!(
-                    "node {id} stopped as asked, after {} connections and {} commands",
-                    served.connections, served.commands
-                ));
-                Ok(())
-            }
-            Err(error) => Err(failure(&error)),
-        }
+        config.options.release_memory = Some(memory::release);
+        let result = keypact_server::run_with(config.settings, config.options, &shutdown);
+        // Through the logger, so that a stalled standard error cannot keep the process from ending.
+        logger.finish(&match &result {
+            Ok(served) => format!(
+                "node {} stopped as asked, after {} connections and {} commands",
+                config.id, served.connections, served.commands
+            ),
+            Err(error) => format!("error: {error}"),
+        });
+        result.map(drop).map_err(|error| Failure { code: error.exit_code(), text: String::new() })
     }
 }
 
@@ -80,6 +82,12 @@ fn failure(error: &ServeError) -> Failure {
 /// The file and the folder must mean the same node: a folder mounted in another's place would vote twice.
 fn check_identity(config: &Config) -> Result<(), Failure> {
     let folder = &config.settings.folder;
+    if folder.is_file() {
+        return Err(Failure::cannot(format!(
+            "{} is a file: `dir` must name the data directory",
+            folder.display()
+        )));
+    }
     match keypact_server::identity_of(folder).map_err(|error| failure(&error))? {
         Some(identity) if identity.node != config.id => Err(Failure::cannot(format!(
             "the configuration is for node {}, but {} holds node {}: correct `dir` or `id`",
@@ -93,34 +101,25 @@ fn check_identity(config: &Config) -> Result<(), Failure> {
 }
 
 /// A panic is a bug, and what a node has in memory can't be trusted after one: the whole process ends at once.
-fn end_on_panic() {
-    let print = panic::take_hook();
+fn end_on_panic(logger: Logger) {
     panic::set_hook(Box::new(move |panic| {
-        print(panic);
-        note(
-            "this node found that it contradicts itself, which is a bug, and stops at once; what it acknowledged is on disk.\n\
-             Start it again; if it stops again, keep a copy of its folder. Please report the lines above.",
-        );
+        let trace = Some(Backtrace::capture()).filter(|trace| trace.status() == BacktraceStatus::Captured);
+        logger.finish(&format!(
+            "thread '{}' {panic}\n{}This is a bug, and the node stops. Start it again; if it stops again, keep a copy of its directory. \
+             Please report the lines above.",
+            thread::current().name().unwrap_or("unnamed"),
+            trace.map_or_else(String::new, |trace| trace.to_string())
+        ));
         process::abort();
     }));
 }
 
-fn log_to_stderr() {
-    let filter = tracing_subscriber::EnvFilter::try_from_env(LOG_VARIABLE)
-        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
-    let to_people = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    let subscriber =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(to_people);
-    // Fails only if one was set before, and nobody does.
-    let _ = subscriber.try_init();
-}
-
-fn stop_on_signals(shutdown: &Shutdown) -> Result<(), Failure> {
+fn stop_on_signals(shutdown: &Shutdown, logger: Logger) -> Result<(), Failure> {
     let shutdown = shutdown.clone();
     let asked = std::sync::atomic::AtomicBool::new(false);
     signals::watch(move |name| {
         if asked.swap(true, std::sync::atomic::Ordering::Relaxed) {
-            note(format!("{name} again: ending at once; what was acknowledged is on disk"));
+            logger.finish(&format!("{name} again: ending at once"));
             process::exit(1);
         }
         shutdown.stop();

@@ -1,6 +1,6 @@
 //! `keypact status`: what each node says of itself, and what they say of the groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
@@ -9,36 +9,54 @@ use serde::Serialize;
 use crate::config::PASSWORD_VARIABLE;
 use crate::failure::Failure;
 use crate::output::{grouped, note, say, say_json, table};
-use crate::probe::{self, Answer, Asking, DEFAULT_GROUP, Group, best_view};
+use crate::probe::{Answer, Asking, DEFAULT_GROUP, Group, best_view};
 
 const AFTER: &str = "\
 Examples:
   keypact status
+  keypact status --check
   keypact status --port 7601 --json
   KEYPACT_PASSWORD=... keypact status --host db1
 
 Asks one node who the members are, and then each of them by itself. If that one is down, neighbouring ports are tried.
-Exit code 1: no node answers, or group `default` has no leader.";
+Exit code 1: no node answers, or a partition of `default` has no leader; with --check, any problem.";
 
 /// How long a node may take.
-const PATIENCE: Duration = Duration::from_millis(700);
+const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Show which nodes live, who leads, and how far each group is
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Status {
+    #[command(flatten)]
+    target: Target,
+    /// Exit with 1 if a node is down or not ready, a voter is stuck, or a group has no leader
+    #[arg(long)]
+    check: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Args)]
+pub(super) struct Target {
     /// Clients' port of any node
     #[arg(long, default_value_t = 7001)]
     port: u16,
     /// Its host
-    #[arg(long, default_value = "127.0.0.1")]
+    #[arg(long, default_value = "127.0.0.1", value_parser = crate::address::host)]
     host: String,
     /// What to say in AUTH (better: the variable, which other users of this machine can't see)
     #[arg(long, env = PASSWORD_VARIABLE, hide_env_values = true)]
     password: Option<String>,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+}
+
+impl Target {
+    /// The answer of the named node or a neighbour.
+    pub(super) fn connect(&self) -> Result<(Asking, Answer), Failure> {
+        let asking = Asking { password: self.password.clone(), patience: PATIENCE };
+        asking.ask_near(&self.host, self.port).map(|first| (asking, first))
+    }
 }
 
 /// A cluster as its nodes tell it.
@@ -46,7 +64,17 @@ pub(crate) struct Status {
 struct View {
     cluster: String,
     nodes: Vec<Node>,
-    groups: Vec<Group>,
+    groups: Vec<GroupRow>,
+    cluster_version: u32,
+    /// What `--check` fails on.
+    problems: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct GroupRow {
+    #[serde(flatten)]
+    group: Group,
+    replication: String,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -67,34 +95,101 @@ struct Node {
     applied: Option<u64>,
     /// Why it does not answer.
     error: Option<String>,
+    ready: bool,
+    /// Committed entries that its replicas have not applied, summed over all groups.
+    lag: Option<u64>,
 }
 
 impl Status {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let asking = Asking { password: self.password.clone(), patience: PATIENCE };
-        let first = asking.ask_near(&self.host, self.port)?;
-        let answers = asking.ask_cluster(&first);
-        let view = View::new(&first, &answers);
+        let (asking, first) = self.target.connect()?;
+        let view = View::new(&first, &asking.ask_cluster(&first));
         match self.json {
             true => say_json(&view)?,
             false => view.say(),
         }
-        let leads = probe::leader(answers.values().flatten()).is_some();
-        let alive = view.nodes.iter().filter(|node| node.alive).count();
-        if leads {
-            return Ok(());
+        let mut default = view
+            .groups
+            .iter()
+            .map(|row| &row.group)
+            .filter(|group| group.name.split('/').next() == Some(DEFAULT_GROUP));
+        if default.clone().next().is_none() || default.any(|group| group.leader.is_none()) {
+            return Err(Failure::wrong(format!(
+                "group {DEFAULT_GROUP} has no leader: {} of {} nodes answer, and a majority must reach each other to elect one",
+                view.nodes.iter().filter(|node| node.alive).count(),
+                view.nodes.len()
+            )));
         }
-        Err(Failure::wrong(format!(
-            "group {DEFAULT_GROUP} has no leader: {alive} of {} nodes answer, and a majority must reach each other to elect one",
-            view.nodes.len()
-        )))
+        match view.problems.first().filter(|_| self.check) {
+            Some(problem) => Err(Failure::wrong(format!("the cluster is not healthy: {problem}"))),
+            None => Ok(()),
+        }
     }
+}
+
+impl GroupRow {
+    /// The group as its leader sees it, checked against what the members report.
+    fn new(name: &str, told: &[&Answer]) -> Option<GroupRow> {
+        let mut group = best_view(name, told)?.clone();
+        let leads = |answer: &&Answer| {
+            group.leader == Some(answer.node)
+                && answer.group(name).is_some_and(|own| own.leader == group.leader)
+        };
+        group.leader = group.leader.filter(|_| told.iter().any(leads));
+        let replication = told.iter().find_map(|answer| answer.replication(name))?.to_owned();
+        let mut row = GroupRow { group, replication };
+        row.group.lag = told.iter().map(|answer| row.lag_of(answer)).fold(row.group.lag, u64::max);
+        Some(row)
+    }
+
+    /// How far a member is behind the leader. Gossip replicas have no common index.
+    fn lag_of(&self, answer: &Answer) -> u64 {
+        let is_member =
+            self.replication != "gossip" && self.group.members.iter().any(|seat| seat.node == answer.node);
+        answer
+            .group(&self.group.name)
+            .filter(|_| is_member)
+            .map_or(0, |own| self.group.commit.saturating_sub(own.applied))
+    }
+}
+
+fn problems(answers: &BTreeMap<u64, Result<Answer, String>>, groups: &[GroupRow]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (id, answer) in answers {
+        match answer {
+            Err(error) => problems.push(format!("node {id} does not answer: {error}")),
+            Ok(answer) => {
+                problems.extend(answer.not_ready.iter().map(|why| format!("node {id} is not ready: {why}")))
+            }
+        }
+    }
+    let is_alive = |node: u64| answers.get(&node).is_some_and(Result::is_ok);
+    for (group, replica) in
+        answers.values().flatten().flat_map(|answer| answer.groups.iter().zip(&answer.replicas))
+    {
+        for peer in replica.peers.iter().filter(|peer| peer.voter && peer.stalled && is_alive(peer.node)) {
+            problems.push(format!(
+                "node {} is stuck {} entries behind in group {}",
+                peer.node, peer.lag, group.name
+            ));
+        }
+    }
+    let leaderless = groups.iter().filter(|row| row.group.leader.is_none());
+    problems.extend(leaderless.map(|row| format!("group {} has no leader", row.group.name)));
+    problems
 }
 
 impl View {
     fn new(first: &Answer, answers: &BTreeMap<u64, Result<Answer, String>>) -> View {
         let told: Vec<&Answer> = answers.values().flatten().collect();
         let default = best_view(DEFAULT_GROUP, &told);
+        let mut seen = BTreeSet::new();
+        let names = told
+            .iter()
+            .flat_map(|answer| &answer.groups)
+            .map(|group| &group.name)
+            .filter(|name| seen.insert(*name));
+        let groups: Vec<GroupRow> = names.filter_map(|name| GroupRow::new(name, &told)).collect();
         let nodes = first.nodes.iter().map(|member| {
             let seats = default.into_iter().flat_map(|group| &group.members);
             let mut seats = seats.filter(|s| s.node == member.id && s.incarnation == member.incarnation);
@@ -111,10 +206,17 @@ impl View {
                 role: own.and_then(|told| told.role().map(ToOwned::to_owned)),
                 applied: own.and_then(|told| told.group(DEFAULT_GROUP)).map(|group| group.applied),
                 error: answer.and_then(|answer| answer.as_ref().err().cloned()),
+                ready: own.is_some_and(|own| own.not_ready.is_none()),
+                lag: own.map(|own| groups.iter().map(|row| row.lag_of(own)).sum()),
             }
         });
-        let groups = first.groups.iter().map(|group| best_view(&group.name, &told).unwrap_or(group).clone());
-        View { cluster: first.cluster.clone(), nodes: nodes.collect(), groups: groups.collect() }
+        View {
+            cluster: first.cluster.clone(),
+            cluster_version: told.iter().filter_map(|answer| answer.cluster_version).max().unwrap_or(1),
+            nodes: nodes.collect(),
+            problems: problems(answers, &groups),
+            groups,
+        }
     }
 
     fn say(&self) {
@@ -129,29 +231,41 @@ impl View {
                 let (resp, peer) = (node.resp.clone(), node.peer.clone());
                 let seat = node.seat.clone().unwrap_or_else(dash);
                 let http = format!("http://{}", node.http);
-                vec![node.id.to_string(), resp, peer, http, alive, seat, role, applied]
+                vec![
+                    node.id.to_string(),
+                    resp,
+                    peer,
+                    http,
+                    alive,
+                    seat,
+                    role,
+                    applied,
+                    node.lag.map_or_else(dash, grouped),
+                ]
             })
             .collect();
-        let header = ["node", "RESP", "peer", "HTTP", "alive", "seat", "role", "applied"];
-        say(format!("cluster {}\n", self.cluster));
-        say(table(&header, &["node", "applied"], &rows));
+        let header = ["node", "RESP", "peer", "HTTP", "alive", "seat", "role", "applied", "lag"];
+        say(format!("cluster {}, version {}\n", self.cluster, self.cluster_version));
+        say(table(&header, &["node", "applied", "lag"], &rows));
         let rows: Vec<Vec<String>> = self
             .groups
             .iter()
-            .map(|group| {
-                let leader = group.leader.map_or_else(dash, |id| id.to_string());
+            .map(|GroupRow { group, replication }| {
+                let leader =
+                    group.leader.filter(|_| replication != "gossip").map_or_else(dash, |id| id.to_string());
                 let numbers = [group.commit, group.applied, group.lag].map(grouped);
-                [vec![group.name.clone(), group.term.to_string(), leader], numbers.to_vec()].concat()
+                [
+                    vec![group.name.clone(), group.term.to_string(), leader],
+                    numbers.to_vec(),
+                    vec![replication.clone()],
+                ]
+                .concat()
             })
             .collect();
         say("");
-        let header = ["group", "term", "leader", "commit", "applied", "lag"];
+        let header = ["group", "term", "leader", "commit", "applied", "lag", "replication"];
         say(table(&header, &["term", "leader", "commit", "applied", "lag"], &rows));
-        for node in &self.nodes {
-            if let Some(error) = &node.error {
-                note(format!("node {} ({}) does not answer: {error}", node.id, node.resp));
-            }
-        }
+        self.problems.iter().for_each(note);
     }
 }
 
@@ -171,6 +285,15 @@ mod tests {
         let seen: Vec<_> = view.nodes.iter().map(|node| (node.alive, node.role.as_deref())).collect();
         assert_eq!(seen, [(false, None), (true, Some("follower")), (true, Some("leader"))]);
         assert_eq!(view.nodes[0].error.as_deref(), Some("connection refused"));
+    }
+
+    #[test]
+    fn lag_and_leadership_are_checked_against_the_members() {
+        let (leader, mut follower) = (answer(3, "leader", 4, Some(3)), answer(2, "follower", 4, Some(3)));
+        follower.groups[1].applied = 2;
+        assert_eq!(GroupRow::new(DEFAULT_GROUP, &[&leader, &follower]).unwrap().group.lag, 7);
+        let view = View::new(&follower, &[(2, Ok(follower.clone()))].into());
+        assert_eq!(view.problems, ["group catalog has no leader", "group default has no leader"]);
     }
 
     #[test]

@@ -1,14 +1,230 @@
-//! `keypact verify`.
+//! `keypact verify`: compares the state hashes of each partition's replicas at one log index.
 
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use keypact_client::Value;
+use serde::Serialize;
+
+use super::status::Target;
 use crate::failure::Failure;
+use crate::output::{grouped, note, say, say_json, table};
+use crate::probe::{Answer, Asking, Replica};
 
-/// Compare the state of all replicas
+const AFTER: &str = "\
+Examples:
+  keypact verify
+  keypact verify --port 7601 --timeout 600 --json
+
+Every replica hashes its data at the same log entry, in the background, while clients continue. Gossip replicas have no common log, and agree only once writes to them pause.
+Exit codes: 0 all replicas agree; 1 replicas differ; 2 some could not be compared.";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Check that all replicas of each partition hold the same data
 #[derive(clap::Args)]
-#[command(after_help = "Example:\n  keypact verify")]
-pub(crate) struct Verify {}
+#[command(after_help = AFTER)]
+pub(crate) struct Verify {
+    #[command(flatten)]
+    target: Target,
+    /// How long to wait for the hashes
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    timeout: u64,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Verdict {
+    Equal,
+    Different,
+    /// Not every replica has a hash for the same index, or gossip replicas have not converged.
+    Incomplete,
+}
+
+#[derive(Debug, Serialize)]
+struct Comparison {
+    group: u64,
+    keyspace: String,
+    /// 0 for gossip.
+    index: u64,
+    /// By node.
+    hashes: BTreeMap<u64, Option<String>>,
+    result: Verdict,
+}
+
+#[derive(Serialize)]
+struct Report {
+    ok: bool,
+    groups: Vec<Comparison>,
+    /// Nodes that did not answer, with the reason.
+    unreachable: BTreeMap<u64, String>,
+}
+
+type Answers = BTreeMap<u64, Result<Answer, String>>;
+
+/// The data replicas by group, each with its node.
+fn replicas(answers: &Answers) -> BTreeMap<u64, Vec<(u64, &Replica)>> {
+    let mut groups: BTreeMap<u64, Vec<_>> = BTreeMap::new();
+    for answer in answers.values().flatten() {
+        for replica in answer.replicas.iter().filter(|replica| replica.group != keypact_node::CATALOG.0) {
+            groups.entry(replica.group).or_default().push((answer.node, replica));
+        }
+    }
+    groups
+}
+
+/// Hashes at or before index `stale` belong to an earlier run.
+fn compare(group: u64, replicas: &[(u64, &Replica)], stale: u64) -> Comparison {
+    let has_log = replicas[0].1.replication != "gossip";
+    let index = replicas
+        .iter()
+        .filter_map(|(_, replica)| replica.state_hash)
+        .map(|(index, _)| index)
+        .max()
+        .unwrap_or(0);
+    let hash_of = |replica: &Replica| {
+        let fresh = replica.state_hash.filter(|(at, _)| !has_log || (*at == index && index > stale));
+        fresh.map(|(_, hash)| format!("{hash:016x}"))
+    };
+    let hashes: BTreeMap<_, _> = replicas.iter().map(|(node, replica)| (*node, hash_of(replica))).collect();
+    let agree = hashes.values().flatten().min() == hashes.values().flatten().max();
+    let result = match agree {
+        false if has_log => Verdict::Different,
+        true if hashes.values().all(Option::is_some) => Verdict::Equal,
+        _ => Verdict::Incomplete,
+    };
+    Comparison { group, keyspace: replicas[0].1.keyspace.clone(), index, hashes, result }
+}
+
+/// Asks every node to start hashing in the groups that it leads. A node that does not answer is reported by the polling.
+fn request_hashes(asking: &Asking, first: &Answer) -> Result<(), Failure> {
+    for node in &first.nodes {
+        let Ok(mut connection) = asking.open(first.address_of(node)) else { continue };
+        if let Ok(Value::Error(error)) = connection.call(&[b"KEYPACT", b"VERIFY"]) {
+            return Err(Failure::cannot(format!("node {} cannot verify: {error}", node.id)));
+        }
+    }
+    Ok(())
+}
 
 impl Verify {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        Err(Failure::cannot("this command is not available in this build"))
+        let (asking, first) = self.target.connect().map_err(|failure| Failure::cannot(failure.text))?;
+        let mut report = self.collect(&asking, &first)?;
+        let count = |verdict| report.groups.iter().filter(|group| group.result == verdict).count();
+        let (different, incomplete, total) =
+            (count(Verdict::Different), count(Verdict::Incomplete), report.groups.len());
+        report.ok = total > 0 && different + incomplete == 0 && report.unreachable.is_empty();
+        match self.json {
+            true => say_json(&report)?,
+            false => report.print(),
+        }
+        match different {
+            _ if report.ok => Ok(()),
+            0 => Err(Failure::cannot(format!(
+                "not everything was compared: {incomplete} of {total} partitions are incomplete and {} of {} nodes do not answer; see `keypact status --check`, or raise --timeout",
+                report.unreachable.len(),
+                first.nodes.len()
+            ))),
+            _ => Err(Failure::wrong(format!(
+                "replicas differ in {different} of {total} partitions: keep copies of the data directories, then replace the node that differs from the others"
+            ))),
+        }
+    }
+
+    fn collect(&self, asking: &Asking, first: &Answer) -> Result<Report, Failure> {
+        let applied = |replicas: Vec<(u64, &Replica)>| {
+            replicas.iter().map(|(_, replica)| replica.applied).max().unwrap_or(0)
+        };
+        let stale: BTreeMap<u64, u64> = replicas(&asking.ask_cluster(first))
+            .into_iter()
+            .map(|(group, replicas)| (group, applied(replicas)))
+            .collect();
+        let (began, mut request_at, mut progress_at) = (Instant::now(), Duration::ZERO, PROGRESS_INTERVAL);
+        let (mut groups, mut unreachable) = (BTreeMap::<u64, Comparison>::new(), BTreeMap::new());
+        loop {
+            // A request is lost in a failover. Repeating it restarts the hashing, so the intervals grow.
+            if began.elapsed() >= request_at {
+                request_hashes(asking, first)?;
+                request_at = began.elapsed() * 4 + Duration::from_secs(2);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+            let answers = asking.ask_again(first);
+            unreachable.extend(
+                answers.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref().err()?.clone()))),
+            );
+            groups.retain(|_, comparison| comparison.result != Verdict::Incomplete);
+            for (group, replicas) in replicas(&answers) {
+                groups
+                    .entry(group)
+                    .or_insert_with(|| compare(group, &replicas, *stale.get(&group).unwrap_or(&0)));
+            }
+            let done = groups.values().filter(|comparison| comparison.result != Verdict::Incomplete).count();
+            if done == groups.len() || began.elapsed().as_secs() >= self.timeout {
+                return Ok(Report { ok: false, groups: groups.into_values().collect(), unreachable });
+            }
+            if began.elapsed() >= progress_at {
+                note(format!("compared {done} of {} partitions", groups.len()));
+                progress_at += PROGRESS_INTERVAL;
+            }
+        }
+    }
+}
+
+impl Report {
+    fn print(&self) {
+        let row = |group: &Comparison| {
+            let nodes: Vec<String> = group.hashes.keys().map(u64::to_string).collect();
+            let mut hashes: Vec<&str> =
+                group.hashes.values().map(|hash| hash.as_deref().unwrap_or("-")).collect();
+            if group.result == Verdict::Equal {
+                hashes.truncate(1);
+            }
+            let result = format!("{:?}", group.result).to_lowercase();
+            vec![
+                group.keyspace.clone(),
+                group.group.to_string(),
+                grouped(group.index),
+                nodes.join(" "),
+                result,
+                hashes.join(" "),
+            ]
+        };
+        let rows: Vec<_> = self.groups.iter().map(row).collect();
+        say(table(&["keyspace", "group", "index", "nodes", "result", "hash"], &["group", "index"], &rows));
+        for (node, error) in &self.unreachable {
+            note(format!("node {node} does not answer: {error}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_fresh_hashes_of_one_index_are_compared() {
+        let rows = [
+            ("raft", [Some((9, 1)), Some((9, 1)), Some((9, 1))], Verdict::Equal),
+            ("raft", [Some((9, 1)), Some((9, 2)), None], Verdict::Different),
+            ("raft", [Some((9, 1)), Some((9, 1)), Some((8, 2))], Verdict::Incomplete),
+            ("raft", [Some((5, 1)); 3], Verdict::Incomplete),
+            ("raft", [None; 3], Verdict::Incomplete),
+            ("gossip", [Some((0, 1)); 3], Verdict::Equal),
+            ("gossip", [Some((0, 1)), Some((0, 1)), Some((0, 2))], Verdict::Incomplete),
+        ];
+        for (replication, hashes, verdict) in rows {
+            let replicas = hashes.map(|state_hash| Replica {
+                replication: replication.to_owned(),
+                state_hash,
+                ..Replica::default()
+            });
+            let by_node: Vec<_> = (1..).zip(&replicas).collect();
+            assert_eq!(compare(2, &by_node, 5).result, verdict, "{replication} {hashes:?}");
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! Files that are right, and each way in which one can be wrong: what is said, and where.
 
+use std::fs;
+
 use super::*;
 
 const RIGHT: &str = "id = 2\ndir = \"data\"\n";
@@ -54,6 +56,8 @@ fn mistakes_are_told_with_their_place() {
         ),
         ("id = 1\ndir = \"d\"\nlimits = 3\n", "3:10: invalid type: integer `3`, expected struct LimitTable"),
         ("id = 1\ndir = \"d\nhttp = 3\n", "2:9: "),
+        ("id = 1\ndir = \"d\"\npassword = 12345\n", "3:12: put the password in quotes"),
+        ("id = 1\ndir = \"d\"\nmaxmemory = \"1,5 GB\"\n", "3:13: \"1,5 GB\" is not a size"),
         ("dir = \"d\"\n", "1:1: missing field `id`"),
         ("id = 1\nid = 2\n", "2:1: duplicate key"),
     ];
@@ -125,7 +129,7 @@ fn the_defaults_in_the_comments_are_the_defaults() {
         password: None,
     };
     let text = template.text();
-    let keys: Vec<&str> = TimeoutTable::KEYS.iter().chain(LimitTable::KEYS).copied().collect();
+    let keys: Vec<&str> = numbers().into_iter().map(|row| row.0).collect();
     let mut shown = 0;
     let mut lines = Vec::new();
     for line in text.lines() {
@@ -139,4 +143,45 @@ fn the_defaults_in_the_comments_are_the_defaults() {
     let defaults = Settings::new("there/data");
     assert_eq!(format!("{:?}", config.limits), format!("{:?}", defaults.limits));
     assert_eq!(format!("{:?}", config.node), format!("{:?}", defaults.node));
+}
+
+fn numbers() -> Vec<(&'static str, String, &'static str)> {
+    let defaults = read(RIGHT).unwrap();
+    [TimeoutTable::rows(&defaults), LimitTable::rows(&defaults)].concat()
+}
+
+#[test]
+fn common_mistakes_get_a_hint() {
+    let rows = [
+        ("[limits]\npassword = \"x\"", "above the first [table]"),
+        ("hold_ms = 5", "in [timeouts]"),
+        ("zone = \u{201c}a\u{201d}", "typographic quotes"),
+        ("zone\u{a0}= \"a\"", "non-breaking"),
+        ("password = \"a\\qb\"", "single quotes"),
+    ];
+    for (line, hint) in rows {
+        let error = read(&format!("{RIGHT}{line}\n")).unwrap_err();
+        assert!(error.text.contains(hint), "{line}: {}", error.text);
+    }
+}
+
+#[test]
+fn sizes_labels_and_addresses_are_read_as_people_write_them() {
+    let text = "maxmemory = \"2 GB\"\nzone = \" a \"\nhttp = \"http://LocalHost:3/\"\n[limits]\ninput_bytes = \"4MiB\"\n";
+    let Config { settings, options, .. } = read(&format!("{RIGHT}{text}")).unwrap();
+    assert_eq!((options.maxmemory_bytes, options.input_bytes), (2 << 30, 4 << 20));
+    assert_eq!((options.location.zone(), settings.bind.http.as_deref()), ("a", Some("localhost:3")));
+}
+
+#[test]
+fn the_manual_lists_every_key_with_its_default() {
+    let manual =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md")).unwrap();
+    let default_of = |key: &str| {
+        manual.lines().find_map(|line| line.strip_prefix(&format!("| `{key}` |"))?.split('|').next())
+    };
+    for (key, value, _) in numbers() {
+        assert_eq!(default_of(key).and_then(keypact_server::parse_bytes), value.parse().ok(), "{key}");
+    }
+    assert!(template::OPTIONAL.iter().all(|row| default_of(row.0).is_some()));
 }

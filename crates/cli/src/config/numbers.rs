@@ -1,0 +1,97 @@
+//! The tables `[timeouts]` and `[limits]`. One row per key gives its type, its destination and its description.
+
+use keypact_server::parse_bytes;
+use serde::{Deserialize, Deserializer, de};
+
+use super::Config;
+
+/// Bytes, as a number or as text such as `"64mb"`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Size(u64);
+
+impl From<Size> for u64 {
+    fn from(size: Size) -> u64 {
+        size.0
+    }
+}
+
+impl From<Size> for usize {
+    fn from(size: Size) -> usize {
+        usize::try_from(size.0).unwrap_or(usize::MAX)
+    }
+}
+
+impl<'de> Deserialize<'de> for Size {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Size, D::Error> {
+        let value = toml::Value::deserialize(deserializer)?;
+        let bytes = value.as_integer().or_else(|| parse_bytes(value.as_str()?)?.try_into().ok());
+        let wrong = || {
+            de::Error::custom(format!(
+                "{value} is not a size: write bytes, or a whole number with a unit, as in \"64mb\""
+            ))
+        };
+        bytes.and_then(|bytes| bytes.try_into().ok()).map(Size).ok_or_else(wrong)
+    }
+}
+
+macro_rules! table {
+    ($name:ident { $($key:ident: $kind:ty => $($place:ident).+, $about:literal;)* }) => {
+        #[derive(Debug, Default, Deserialize)]
+        #[serde(deny_unknown_fields)]
+        pub(super) struct $name { $($key: Option<$kind>,)* }
+
+        impl $name {
+            pub(super) fn apply(&self, config: &mut Config) {
+                $(if let Some(value) = self.$key { config.$($place).+.$key = value.into(); })*
+            }
+
+            /// Each key with its value in `config` and its description.
+            pub(super) fn rows(config: &Config) -> Vec<(&'static str, String, &'static str)> {
+                vec![$((stringify!($key), config.$($place).+.$key.to_string(), $about)),*]
+            }
+        }
+    };
+}
+
+table! {
+    TimeoutTable {
+        heartbeat_ms: u64 => settings.node, "Interval of a leader's heartbeats.";
+        election_timeout_ms: u64 => settings.node, "Silence after which a follower starts an election. Must be equal on all nodes.";
+        election_jitter_ms: u64 => settings.node, "Largest random addition to the election timeout.";
+        drift_bound_ppm: u64 => settings.node, "Assumed bound on the drift between monotonic clocks. Leases are shortened by it.";
+        clock_skew_bound_ms: u64 => settings.node, "How far a leader's timestamps may be from the majority's wall clocks.";
+        disk_hang_ms: u64 => settings.node, "A leader whose log write takes longer steps down.";
+        hold_ms: u64 => settings.node, "A command waits this long for a leader or for room in the log, and is then refused.";
+        forward_timeout_ms: u64 => settings.node, "A forwarded write without a reply in this time is answered with UNCERTAIN.";
+        command_timeout_ms: u64 => options, "Every command that does not block is answered within this time.";
+        handshake_ms: u64 => settings.limits, "Limit on connecting to a peer, and on the handshake. DNS look-ups do not count.";
+        peer_silence_ms: u64 => options, "Both connections to a peer are reset when either is silent this long.";
+        client_stall_ms: u64 => options, "A client at output_bytes that neither reads nor sends for this long is disconnected.";
+        drain_ms: u64 => options, "How long a stopping node waits for commands in flight and for clients to read the replies.";
+    }
+}
+
+table! {
+    LimitTable {
+        connections: usize => settings.limits, "Client connections; at most 65535.";
+        value_limit_bytes: Size => settings.node, "Largest argument of a command; at most 16 MiB.";
+        in_flight: usize => settings.limits, "Commands of one connection that run at a time. Further commands wait.";
+        in_flight_bytes: Size => settings.limits, "Bytes of one connection's running commands.";
+        all_in_flight_bytes: Size => settings.limits, "Bytes of all running commands. Above it, each connection runs one at a time.";
+        input_bytes: Size => options, "A client whose waiting commands exceed this is disconnected.";
+        output_bytes: Size => settings.limits, "With this much unread output, a client's commands wait until it reads.";
+        output_bytes_max: Size => settings.limits, "With more unread output, client_stall_ms is at most 10 s.";
+        subscriber_output_bytes: Size => options, "A subscriber or monitor with more unread output is disconnected.";
+        session_limit: usize => settings.node, "Commands of one connection that a node queues; at least in_flight.";
+        keys_at_once: usize => settings.node, "Keys that KEYS examines in one turn of the event loop.";
+        checkpoint_after_bytes: Size => settings.node, "A group is checkpointed when its log has grown by this, and by the size of its data.";
+        tail_limit_bytes: Size => settings.node, "Log since a group's checkpoint. The next is due at a quarter; near the limit writes wait.";
+        checkpoint_bytes_per_second: Size => settings.limits, "Write rate of checkpoints and received snapshots, unless the log is filling up.";
+        segment_bytes: Size => settings.limits, "Size of one log file.";
+        log_bytes: Size => settings.limits, "Above this size of all log files, the groups with the oldest records are checkpointed.";
+        control_bytes: Size => settings.limits, "Send queue to one peer for votes and heartbeats.";
+        bulk_bytes: Size => settings.limits, "Send queue to one peer for entries and snapshots. Replies may use 16 times as much.";
+        frame_bytes: Size => settings.limits, "Largest message between peers. Must be equal on all nodes.";
+        handshakes: usize => settings.limits, "Incoming peer handshakes at a time.";
+    }
+}

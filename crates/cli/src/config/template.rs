@@ -1,0 +1,88 @@
+//! The configuration file of a new node.
+
+use keypact_node::Reads;
+
+use super::{Config, LimitTable, PASSWORD_VARIABLE, TimeoutTable};
+
+/// Optional top-level keys: name, example, description.
+pub(super) const OPTIONAL: [(&str, &str, &str); 5] = [
+    ("zone", "\"rack-1\"", "Replicas of a partition are placed in different zones where possible."),
+    ("host", "\"db1\"", "And on different hosts. The default is the host of the peer address."),
+    ("maxmemory", "\"4gb\"", "Memory for this node's data. The default, 0, is no limit."),
+    (
+        "local_scans",
+        "false",
+        "Set to true for Redis Cluster clients, which send SCAN and DBSIZE to every node.",
+    ),
+    (
+        "default_keyspace",
+        "\"REPLICATION raft\"",
+        "Options of KEYSPACE CREATE for `default`. Used only when the cluster first starts.",
+    ),
+];
+
+/// What differs between the files of new nodes.
+pub(crate) struct Template<'a> {
+    pub(crate) id: u64,
+    pub(crate) cluster: &'a str,
+    /// For clients, peers and the admin HTTP.
+    pub(crate) addresses: [&'a str; 3],
+    pub(crate) reads: Reads,
+    pub(crate) password: Option<&'a str>,
+}
+
+impl Template<'_> {
+    /// The text of the file, with all defaults as comments.
+    pub(crate) fn text(&self) -> String {
+        self.text_with(&[])
+    }
+
+    /// The same, with values for some of the optional keys.
+    pub(crate) fn text_with(&self, values: &[(&str, &str)]) -> String {
+        let (id, cluster, reads) = (self.id, self.cluster.escape_debug(), self.reads.name());
+        let [resp, peer, http] = self.addresses.map(toml::Value::from);
+        let line = |key: &str, value: Option<&str>, example: &str| match value {
+            Some(value) => format!("{key} = {}", toml::Value::from(value)),
+            None => format!("# {key} = {example}"),
+        };
+        let password = line("password", self.password, "\"...\"");
+        let optional = OPTIONAL.map(|(key, example, about)| {
+            let value = values.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
+            format!("# {about}\n{}\n", line(key, value, example))
+        });
+        let defaults = Config::new(id, "data".into());
+        let [timeouts, limits] = [TimeoutTable::rows(&defaults), LimitTable::rows(&defaults)].map(|rows| {
+            rows.iter()
+                .map(|(key, value, about)| format!("# {:<39} # {about}\n", format!("{key} = {value}")))
+                .collect::<String>()
+        });
+        format!(
+            "# Node {id} of cluster {cluster}, for `keypact serve --config THIS_FILE`. Paths are relative to this file.
+
+id = {id}
+# Holds the log, the checkpoints and the node's identity (cluster, id, members, peer secret).
+dir = \"data\"
+
+# Where to listen. Peers and clients know the node by the addresses given when it was added.
+resp = {resp}
+peer = {peer}
+http = {http}
+
+# For AUTH; required unless all addresses are loopback. Or set password_file. {PASSWORD_VARIABLE} overrides both.
+{password}
+
+# Reads of keyspace `default` under Raft: \"lease\" (linearizable within drift_bound_ppm), \"read-index\"
+# (linearizable with any clocks, slower) or \"stale\" (from the local replica).
+reads = \"{reads}\"
+
+{}
+# The values below are the defaults.
+
+[timeouts]
+{timeouts}
+[limits]
+{limits}",
+            optional.concat()
+        )
+    }
+}

@@ -1,0 +1,236 @@
+//! `CONFIG GET` and `CONFIG SET`.
+
+use std::collections::BTreeMap;
+
+use keypact_data::{Command, EventClasses, glob};
+use keypact_node::{Durability, Eviction, Policy, SessionId};
+use keypact_resp::{ErrorReply, Value};
+
+use super::{SYNTAX, argument, keyword, number, quotable};
+use crate::client::CONNECTIONS_MAX;
+use crate::runtime::Core;
+use crate::{parse_bytes, platform};
+
+const EVICTION: &str = "maxmemory-policy";
+const NOTIFICATIONS: &str = "notify-keyspace-events";
+const LOCAL_SCANS: &str = "keypact-local-scans";
+/// Patterns of one `CONFIG GET`.
+const PATTERNS_MAX: usize = 1_024;
+
+/// Redis's encoding thresholds with its defaults. They are stored and have no effect. `ziplist` is an alias of `listpack`.
+const THRESHOLDS: [(&str, i64); 10] = [
+    ("hash-max-listpack-entries", 512),
+    ("hash-max-listpack-value", 64),
+    ("list-max-listpack-size", -2),
+    ("list-compress-depth", 0),
+    ("set-max-intset-entries", 512),
+    ("zset-max-listpack-entries", 128),
+    ("zset-max-listpack-value", 64),
+    ("hll-sparse-max-bytes", 3_000),
+    ("stream-node-max-bytes", 4_096),
+    ("stream-node-max-entries", 100),
+];
+
+/// Parameters that only `CONFIG SET` changes.
+pub(crate) struct Tunables {
+    pub(crate) keepalive_seconds: u64,
+    /// Idle clients are disconnected after this long; 0 for never.
+    pub(crate) idle_timeout_seconds: u64,
+    thresholds: BTreeMap<&'static str, i64>,
+}
+
+impl Default for Tunables {
+    fn default() -> Tunables {
+        Tunables { keepalive_seconds: 300, idle_timeout_seconds: 0, thresholds: THRESHOLDS.into() }
+    }
+}
+
+/// An integer parameter: name, minimum, maximum, getter, setter.
+type Numeric = (&'static str, i64, i64, fn(&Core) -> i64, fn(&mut Core, i64));
+
+#[rustfmt::skip]
+const NUMERIC: [Numeric; 7] = [
+    ("maxmemory", 0, i64::MAX,
+        |core| core.node.options().maxmemory_bytes as i64, |core, n| core.node.set_maxmemory(n as u64)),
+    ("maxclients", 1, CONNECTIONS_MAX as i64 - 1,
+        |core| core.max_clients() as i64, |core, n| core.set_max_clients(n as usize)),
+    ("tcp-keepalive", 0, i16::MAX as i64,
+        |core| core.tunables.keepalive_seconds as i64, |core, n| core.tunables.keepalive_seconds = n as u64),
+    ("timeout", 0, i32::MAX as i64,
+        |core| core.tunables.idle_timeout_seconds as i64, |core, n| core.tunables.idle_timeout_seconds = n as u64),
+    ("slowlog-log-slower-than", -1, i64::MAX,
+        |core| core.world.clients.statistics.slow_log.threshold_us,
+        |core, n| core.world.clients.statistics.slow_log.threshold_us = n),
+    ("slowlog-max-len", 0, 100_000,
+        |core| core.world.clients.statistics.slow_log.capacity as i64,
+        |core, n| core.world.clients.statistics.slow_log.capacity = n as usize),
+    ("latency-monitor-threshold", 0, i64::MAX,
+        |core| core.world.clients.statistics.spikes.threshold_ms as i64,
+        |core, n| core.world.clients.statistics.spikes.threshold_ms = n as u64),
+];
+
+/// The name and policy of the keyspace behind the connection's database, once it exists.
+fn keyspace(core: &Core, id: SessionId) -> Option<(&str, &Policy)> {
+    core.node.catalog().database_policy(core.world.clients.get(id)?.profile.database)
+}
+
+pub(super) fn eviction(core: &Core, id: SessionId) -> &'static str {
+    keyspace(core, id).map_or(Eviction::NoEviction, |(_, policy)| policy.eviction).name()
+}
+
+fn parameters(core: &Core, id: SessionId) -> BTreeMap<String, String> {
+    let (config, options) = (core.node.config(), core.node.options());
+    let fsync = match keyspace(core, id).map_or(Durability::Always, |(_, policy)| policy.durability) {
+        Durability::None => "no",
+        other => other.name(),
+    };
+    let port = core.world.clients.get(id).map_or(0, |connection| connection.local_address.port());
+    let output_limits = format!(
+        "normal 0 {} {} slave 0 0 0 pubsub {} 0 0",
+        core.limits.output_bytes,
+        core.options.client_stall_ms.div_ceil(1_000),
+        core.world.subscriber_output_bytes
+    );
+    let texts: &[(&str, &dyn ToString)] = &[
+        ("appendfsync", &fsync),
+        ("appendonly", &"yes"),
+        ("save", &""),
+        ("cluster-enabled", &if options.local_scans { "yes" } else { "no" }),
+        ("databases", &if core.node.cluster_version() >= 2 { 16 } else { 1 }),
+        ("dir", &core.directory),
+        ("port", &port),
+        ("tcp-backlog", &platform::LISTEN_BACKLOG),
+        ("proto-max-bulk-len", &config.value_limit_bytes),
+        ("client-query-buffer-limit", &core.options.input_bytes),
+        ("client-output-buffer-limit", &output_limits),
+        (EVICTION, &eviction(core, id)),
+        (NOTIFICATIONS, &core.node.notifications()),
+        (LOCAL_SCANS, &if options.local_scans { "yes" } else { "no" }),
+        ("keypact-cluster", &config.cluster),
+        ("keypact-node", &config.id.0),
+        ("keypact-zone", &options.location.zone()),
+        ("keypact-reads", &config.reads.name()),
+        ("keypact-heartbeat-ms", &config.heartbeat_ms),
+        ("keypact-election-timeout-ms", &config.election_timeout_ms),
+        ("keypact-command-timeout-ms", &options.command_timeout_ms),
+    ];
+    let mut all: BTreeMap<_, _> =
+        texts.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())).collect();
+    all.extend(NUMERIC.map(|(name, _, _, get, _)| (name.to_owned(), get(core).to_string())));
+    for (name, value) in &core.tunables.thresholds {
+        all.extend(
+            [(*name).to_owned(), name.replace("listpack", "ziplist")].map(|name| (name, value.to_string())),
+        );
+    }
+    all
+}
+
+pub(super) fn get(core: &Core, id: SessionId, command: &Command) -> Value {
+    if command.arguments().len() - 2 > PATTERNS_MAX {
+        return Value::error("ERR", format!("CONFIG GET takes at most {PATTERNS_MAX} patterns"));
+    }
+    let patterns: Vec<String> = (2..command.arguments().len()).map(|at| keyword(command, at)).collect();
+    let is_wanted =
+        |name: &str| patterns.iter().any(|pattern| glob::matches(pattern.as_bytes(), name.as_bytes()));
+    let found = parameters(core, id).into_iter().filter(|(name, _)| is_wanted(name));
+    Value::Map(found.map(|(name, value)| (Value::bulk(name), Value::bulk(value))).collect())
+}
+
+/// A validated assignment.
+enum Change {
+    Numeric(fn(&mut Core, i64), i64),
+    Threshold(&'static str, i64),
+    LocalScans(bool),
+    Notifications(String),
+    /// The `KEYSPACE ALTER` that sets the eviction policy.
+    Eviction(Command),
+    Nothing,
+}
+
+pub(super) fn sets_eviction(command: &Command) -> bool {
+    command.arguments().iter().step_by(2).any(|name| name.eq_ignore_ascii_case(EVICTION.as_bytes()))
+}
+
+/// Changes nothing unless all assignments are valid. Returns a command that the node must run to complete them.
+pub(super) fn set(core: &mut Core, id: SessionId, command: &Command) -> Result<Option<Command>, ErrorReply> {
+    if !command.arguments().len().is_multiple_of(2) {
+        return Err(SYNTAX);
+    }
+    let (current, mut changes) = (parameters(core, id), BTreeMap::new());
+    for at in (2..command.arguments().len()).step_by(2) {
+        let (written, value) = (quotable(argument(command, at)), quotable(argument(command, at + 1)));
+        let name = keyword(command, at).replace("ziplist", "listpack");
+        let failed = |why: &str| {
+            ErrorReply::err(format!("CONFIG SET failed (possibly related to argument '{written}') - {why}"))
+        };
+        let change = match current.get(&name) {
+            None => {
+                return Err(ErrorReply::err(format!(
+                    "Unknown option or number of arguments for CONFIG SET - '{written}'"
+                )));
+            }
+            Some(present) if *present == value => Change::Nothing,
+            Some(_) => parse(core, id, &name, &value).map_err(|why| failed(&why))?,
+        };
+        if changes.insert(name, change).is_some() {
+            return Err(failed("duplicate parameter"));
+        }
+    }
+    let mut delegated = None;
+    for (name, change) in changes {
+        match change {
+            Change::Numeric(set, number) => set(core, number),
+            Change::Threshold(name, number) => core.tunables.thresholds.extend([(name, number)]),
+            Change::LocalScans(is_on) => core.node.set_local_scans(is_on),
+            Change::Notifications(classes) => {
+                core.node.set_notifications(&classes, core.context, &mut core.world)?
+            }
+            Change::Eviction(command) => delegated = Some(command),
+            Change::Nothing => continue,
+        }
+        tracing::info!(parameter = name, "CONFIG SET");
+    }
+    Ok(delegated)
+}
+
+fn parse(core: &Core, id: SessionId, name: &str, value: &str) -> Result<Change, String> {
+    if let Some((_, min, max, _, set)) = NUMERIC.iter().find(|row| row.0 == name) {
+        return Ok(Change::Numeric(*set, parse_number(name, value, *min, *max)?));
+    }
+    if let Some((name, default)) = THRESHOLDS.iter().find(|row| row.0 == name) {
+        let min = if *default < 0 { i32::MIN.into() } else { 0 };
+        return Ok(Change::Threshold(name, parse_number(name, value, min, i64::MAX)?));
+    }
+    match (name, value.to_ascii_lowercase().as_str()) {
+        (LOCAL_SCANS, switch @ ("yes" | "no")) => Ok(Change::LocalScans(switch == "yes")),
+        (LOCAL_SCANS, _) => Err("argument must be 'yes' or 'no'".to_owned()),
+        (NOTIFICATIONS, _) if EventClasses::parse(value.as_bytes()).is_some() => {
+            Ok(Change::Notifications(value.to_owned()))
+        }
+        (NOTIFICATIONS, _) => Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned()),
+        (EVICTION, policy) => {
+            let policy = Eviction::from_name(policy).ok_or(
+                "argument(s) must be one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, \
+                 allkeys-lru, allkeys-lfu, allkeys-random, noeviction",
+            )?;
+            let (keyspace, _) =
+                keyspace(core, id).ok_or("the selected database has no keyspace yet: write a key first")?;
+            let words = ["KEYSPACE", "ALTER", keyspace, "EVICTION", policy.name()].map(str::as_bytes);
+            Command::from_parts(&words).map(Change::Eviction).map_err(|error| error.to_string())
+        }
+        _ => Err("can't set immutable config".to_owned()),
+    }
+}
+
+fn parse_number(name: &str, value: &str, min: i64, max: i64) -> Result<i64, String> {
+    let parsed = match name == "maxmemory" || name.ends_with("-bytes") || name.ends_with("-value") {
+        true => parse_bytes(value)
+            .and_then(|bytes| bytes.try_into().ok())
+            .ok_or("argument must be a memory value")?,
+        false => number(value.as_bytes()).ok_or("argument couldn't be parsed into an integer")?,
+    };
+    match (min..=max).contains(&parsed) {
+        true => Ok(parsed),
+        false => Err(format!("argument must be between {min} and {max} inclusive")),
+    }
+}

@@ -1,0 +1,269 @@
+//! `INFO` and `ROLE`. Figures about data describe this node's replicas; what is not measured is left out.
+
+use std::collections::BTreeMap;
+use std::fmt::{Display, Write};
+
+use keypact_data::Command;
+use keypact_node::{GroupStatus, Node, Role, SessionId, Status};
+use keypact_resp::Value;
+
+use super::statistics::KeyCounters;
+use super::{REDIS_VERSION, config, integer};
+use crate::platform::{self, clock};
+use crate::runtime::Core;
+
+struct Info<'a> {
+    core: &'a Core,
+    caller: SessionId,
+    status: Status,
+    text: String,
+}
+
+/// Title, whether it is shown by default, and its writer.
+type Section = (&'static str, bool, fn(&mut Info<'_>));
+
+const SECTIONS: [Section; 13] = [
+    ("Server", true, server),
+    ("Clients", true, clients),
+    ("Memory", true, memory),
+    ("Persistence", true, persistence),
+    ("Stats", true, stats),
+    ("Replication", true, replication),
+    ("CPU", true, cpu),
+    ("Commandstats", false, command_stats),
+    ("Errorstats", true, error_stats),
+    ("Latencystats", false, latency_stats),
+    ("Cluster", true, cluster),
+    ("Keyspace", true, keyspace),
+    ("Keypact", true, keypact),
+];
+
+impl Info<'_> {
+    fn put(&mut self, name: &str, value: &dyn Display) {
+        write!(self.text, "{name}:{value}\r\n").expect("a string grows");
+    }
+
+    /// Writes `name` and `name_human`.
+    fn put_bytes(&mut self, name: &str, bytes: u64) {
+        self.put(name, &bytes);
+        let human = match (bytes.max(1).ilog2() / 10).min(4) as usize {
+            0 => format!("{bytes}B"),
+            power => format!(
+                "{:.2}{}",
+                bytes as f64 / (1u64 << (10 * power)) as f64,
+                ["K", "M", "G", "T"][power - 1]
+            ),
+        };
+        self.put(&format!("{name}_human"), &human);
+    }
+}
+
+pub(super) fn info(core: &Core, caller: SessionId, command: &Command) -> String {
+    let names = |name: &str| {
+        command.arguments().iter().skip(1).any(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    let wants_all = names("all") || names("everything");
+    let wants_default = command.arguments().len() == 1 || names("default");
+    let mut info = Info { core, caller, status: core.node.status(), text: String::new() };
+    for (title, is_default, section) in SECTIONS {
+        if wants_all || (is_default && wants_default) || names(title) {
+            let separator = if info.text.is_empty() { "" } else { "\r\n" };
+            info.text.extend([separator, "# ", title, "\r\n"]);
+            section(&mut info);
+        }
+    }
+    info.text
+}
+
+/// Every node accepts writes, so to a client each is a master.
+pub(super) fn role(core: &Core) -> Value {
+    Value::Array(vec![Value::bulk("master"), integer(offset(&core.node.status())), Value::Array(Vec::new())])
+}
+
+/// Entries applied by the local data replicas.
+fn offset(status: &Status) -> u64 {
+    status.groups.iter().filter(|group| group.name != "catalog").map(|group| group.applied).sum()
+}
+
+pub(super) fn key_counters(node: &Node) -> KeyCounters {
+    node.partitions().fold([0; 4], |[hits, misses, expired, evicted], (_, partition)| {
+        let more = partition.statistics();
+        [hits + more.hits, misses + more.misses, expired + more.expired, evicted + more.evicted]
+    })
+}
+
+fn server(info: &mut Info<'_>) {
+    let core = info.core;
+    let up_seconds = clock::now_ns().saturating_sub(core.started_ns) / 1_000_000_000;
+    info.put("redis_version", &REDIS_VERSION);
+    info.put("keypact_version", &env!("CARGO_PKG_VERSION"));
+    info.put("redis_mode", &"standalone");
+    info.put("os", &std::env::consts::OS);
+    info.put("arch_bits", &usize::BITS);
+    info.put("process_id", &std::process::id());
+    info.put("run_id", &core.run_id);
+    info.put("tcp_port", &core.world.clients.get(info.caller).map_or(0, |c| c.local_address.port()));
+    info.put("server_time_usec", &clock::wall().as_micros());
+    info.put("uptime_in_seconds", &up_seconds);
+    info.put("uptime_in_days", &(up_seconds / 86_400));
+}
+
+fn clients(info: &mut Info<'_>) {
+    let (core, clients) = (info.core, &info.core.world.clients);
+    let paused = clients.iter().filter(|connection| clients.is_paused(connection)).count();
+    info.put("connected_clients", &clients.len());
+    info.put("maxclients", &core.max_clients());
+    info.put("client_recent_max_input_buffer", &clients.iter().map(|c| c.input_bytes().0).max().unwrap_or(0));
+    info.put("client_recent_max_output_buffer", &clients.iter().map(|c| c.output_bytes()).max().unwrap_or(0));
+    info.put("blocked_clients", &(core.node.session_stats().blocked_clients + paused));
+    info.put("pubsub_clients", &clients.iter().filter(|c| c.profile.is_subscribed).count());
+}
+
+fn memory(info: &mut Info<'_>) {
+    let (core, clients) = (info.core, &info.core.world.clients);
+    let (data, sessions) = (core.node.used_memory(), core.node.session_stats());
+    let tails: u64 = info.status.groups.iter().map(|group| group.tail_bytes).sum();
+    let buffers: usize =
+        clients.iter().map(|c| c.input_bytes().0 + c.input_bytes().1 + c.output_bytes()).sum();
+    info.put_bytes("used_memory", data);
+    info.put_bytes("used_memory_peak", clients.statistics.counters.peak_memory_bytes.max(data));
+    if let Some(usage) = platform::usage() {
+        info.put_bytes("used_memory_rss", usage.resident_bytes);
+        let accounted = (data + tails + buffers as u64).max(1);
+        info.put(
+            "mem_fragmentation_ratio",
+            &format_args!("{:.2}", usage.resident_bytes as f64 / accounted as f64),
+        );
+    }
+    info.put("used_memory_dataset", &data);
+    info.put_bytes("maxmemory", core.node.options().maxmemory_bytes);
+    info.put("maxmemory_policy", &config::eviction(core, info.caller));
+    info.put("mem_clients_normal", &buffers);
+    info.put("number_of_cached_scripts", &sessions.cached_scripts);
+    info.put("number_of_functions", &sessions.functions);
+    info.put("number_of_libraries", &sessions.libraries);
+    info.put("log_tail_bytes", &tails);
+}
+
+fn persistence(info: &mut Info<'_>) {
+    // A node answers only after recovery, always writes its log, and stops when a write fails.
+    info.put("loading", &0);
+    info.put("aof_enabled", &1);
+    info.put("aof_last_write_status", &"ok");
+    info.put("aof_current_size", &info.core.log.len_bytes());
+    info.put("checkpoints", &info.core.node.counters().checkpoints);
+}
+
+fn stats(info: &mut Info<'_>) {
+    let (core, statistics) = (info.core, &info.core.world.clients.statistics);
+    let (counters, [operations, input, output]) = (&statistics.counters, statistics.rates);
+    info.put("total_connections_received", &counters.connections);
+    info.put("total_commands_processed", &counters.commands);
+    info.put("instantaneous_ops_per_sec", &operations.round());
+    info.put("total_net_input_bytes", &counters.input_bytes);
+    info.put("total_net_output_bytes", &counters.output_bytes);
+    info.put("instantaneous_input_kbps", &format_args!("{:.2}", input / 1024.0));
+    info.put("instantaneous_output_kbps", &format_args!("{:.2}", output / 1024.0));
+    info.put("rejected_connections", &counters.rejected_connections);
+    let names = ["keyspace_hits", "keyspace_misses", "expired_keys", "evicted_keys"];
+    for (name, count) in names.into_iter().zip(key_counters(&core.node)) {
+        info.put(name, &count);
+    }
+    let sessions = core.node.session_stats();
+    info.put("pubsub_channels", &sessions.pubsub_channels);
+    info.put("pubsub_patterns", &sessions.pubsub_patterns);
+    info.put("pubsubshard_channels", &sessions.pubsub_shard_channels);
+    info.put("total_error_replies", &counters.error_replies);
+    info.put("client_query_buffer_limit_disconnections", &counters.input_limit_disconnections);
+    info.put("client_output_buffer_limit_disconnections", &counters.output_limit_disconnections);
+    info.put("log_syncs", &core.log.figures().sync_us.count());
+    info.put("peer_bytes_sent", &core.world.links.figures.bytes_out);
+    info.put("peer_bytes_received", &core.world.links.figures.bytes_in);
+}
+
+fn replication(info: &mut Info<'_>) {
+    let role = match info.status.nodes.iter().find(|node| node.id == info.status.node).map(|node| node.role) {
+        Some(Role::Leader) => "leader",
+        Some(Role::Candidate) => "candidate",
+        _ => "follower",
+    };
+    info.put("role", &"master");
+    info.put("connected_slaves", &0);
+    info.put("master_repl_offset", &offset(&info.status));
+    info.put("keypact_role", &role);
+}
+
+fn cpu(info: &mut Info<'_>) {
+    if let Some(usage) = platform::usage() {
+        info.put("used_cpu_sys", &format_args!("{:.6}", usage.system_seconds));
+        info.put("used_cpu_user", &format_args!("{:.6}", usage.user_seconds));
+    }
+}
+
+fn command_stats(info: &mut Info<'_>) {
+    for (spec, counts) in info.core.world.clients.statistics.commands() {
+        let (calls, usec) = (counts.calls, counts.nanoseconds / 1_000);
+        let line = format!(
+            "calls={calls},usec={usec},usec_per_call={:.2},rejected_calls={},failed_calls={}",
+            usec as f64 / calls.max(1) as f64,
+            counts.rejected,
+            counts.failed
+        );
+        info.put(&format!("cmdstat_{}", spec.name), &line);
+    }
+}
+
+fn error_stats(info: &mut Info<'_>) {
+    for (code, count) in &info.core.world.clients.statistics.counters.errors {
+        info.put(&format!("errorstat_{code}"), &format_args!("count={count}"));
+    }
+}
+
+fn latency_stats(info: &mut Info<'_>) {
+    for (spec, counts) in
+        info.core.world.clients.statistics.commands().filter(|(_, c)| c.latency_us.count() > 0)
+    {
+        let [p50, p99, p999] = [500, 990, 999].map(|permille| counts.latency_us.quantile_bound(permille));
+        let line = format!("p50={p50}.000,p99={p99}.000,p99.9={p999}.000");
+        info.put(&format!("latency_percentiles_usec_{}", spec.name), &line);
+    }
+}
+
+/// Some cluster clients refuse a server that says 0, and some plain clients one that says 1.
+fn cluster(info: &mut Info<'_>) {
+    info.put("cluster_enabled", &u8::from(info.core.node.options().local_scans));
+}
+
+fn keyspace(info: &mut Info<'_>) {
+    let node = &info.core.node;
+    let ttls: BTreeMap<u64, u64> =
+        node.partitions().map(|(group, p)| (group.0, p.statistics().average_ttl_ms)).collect();
+    let mut databases: BTreeMap<u8, (u64, u64, u128)> = BTreeMap::new();
+    for replica in node.replica_reports(info.core.context).into_iter().filter(|replica| replica.keys > 0) {
+        let (keys, expires, ttl_sum) = databases.entry(replica.database).or_default();
+        *keys += replica.keys;
+        *expires += replica.expires;
+        *ttl_sum += u128::from(replica.expires) * u128::from(*ttls.get(&replica.group).unwrap_or(&0));
+    }
+    for (database, (keys, expires, ttl_sum)) in databases {
+        let average = ttl_sum / u128::from(expires.max(1));
+        info.put(&format!("db{database}"), &format_args!("keys={keys},expires={expires},avg_ttl={average}"));
+    }
+}
+
+fn keypact(info: &mut Info<'_>) {
+    let (core, status) = (info.core, info.status.clone());
+    info.put("cluster", &status.cluster.escape_debug());
+    info.put("cluster_version", &core.node.cluster_version());
+    info.put("node", &status.node);
+    info.put("members", &status.nodes.len());
+    info.put("connected_peers", &core.world.links.connected());
+    info.put("ready", &u8::from(core.readiness().is_ok()));
+    info.put("platform", &if platform::is_portable() { "portable" } else { "linux" });
+    info.put("log_durable_lsn", &core.log.durable().0);
+    for GroupStatus { name, term, leader, commit, applied, lag, .. } in status.groups {
+        let line =
+            format!("term={term},leader={},commit={commit},applied={applied},lag={lag}", leader.unwrap_or(0));
+        info.put(&format!("group_{name}"), &line);
+    }
+}

@@ -1,0 +1,149 @@
+//! What the server answers itself: connection and server commands, statistics, and the admin HTTP routes.
+
+mod auth;
+mod clients;
+mod config;
+mod histogram;
+pub(crate) mod http;
+mod info;
+mod latency;
+mod monitor;
+mod operator;
+mod report;
+mod slow_log;
+mod statistics;
+
+use std::str::FromStr;
+
+use bytes::Bytes;
+use keypact_data::table::Spec;
+use keypact_data::{Command, describe};
+use keypact_node::SessionId;
+use keypact_resp::{ErrorReply, Value, Version};
+
+pub(crate) use config::Tunables;
+pub(crate) use histogram::Log2;
+pub(crate) use monitor::{feed_monitors, redacted};
+pub(crate) use statistics::Statistics;
+
+use crate::platform::clock;
+use crate::runtime::Core;
+
+/// The version of Redis whose behaviour is followed.
+const REDIS_VERSION: &str = "7.0.15";
+const SYNTAX: ErrorReply = ErrorReply::fixed("ERR", "syntax error");
+const NOT_AN_INTEGER: ErrorReply = ErrorReply::fixed("ERR", "value is not an integer or out of range");
+
+type Reply = Result<Value, ErrorReply>;
+
+pub(crate) enum Outcome {
+    Reply(Value),
+    /// The node runs this command instead, and its reply goes to the client.
+    Delegate(Command),
+}
+
+/// Whether [`execute`] answers this command.
+pub(crate) fn answers(spec: &Spec) -> bool {
+    (256..512).contains(&spec.id.0) || spec.name.ends_with("|help")
+}
+
+pub(crate) fn is_allowed_in_transaction(command: &Command) -> bool {
+    match command.spec().name {
+        "monitor" | "client|reply" => false,
+        "config|set" => !config::sets_eviction(command),
+        _ => true,
+    }
+}
+
+pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outcome {
+    let name = command.spec().name;
+    let reply = match name.split_once('|').unwrap_or((name, "")) {
+        ("ping", _) => ping(core, id, command),
+        ("echo", _) => Ok(copy(argument(command, 1))),
+        ("quit", _) => {
+            core.world.clients.current(id).close_after_replies();
+            Ok(Value::ok())
+        }
+        ("auth", _) => auth::auth(core, id, command),
+        ("hello", _) => auth::hello(core, id, command),
+        ("command", _) | (_, "help") => Ok(describe::answer(command)),
+        ("client", subcommand) => clients::execute(core, id, subcommand, command),
+        ("config", "get") => Ok(config::get(core, id, command)),
+        ("config", "set") => match config::set(core, id, command) {
+            Ok(Some(command)) => return Outcome::Delegate(command),
+            result => result.map(|_| Value::ok()),
+        },
+        ("config", "resetstat") => {
+            core.world.clients.statistics.reset();
+            core.node.reset_statistics();
+            Ok(Value::ok())
+        }
+        ("info", _) => Ok(verbatim(info::info(core, id, command))),
+        ("role", _) => Ok(info::role(core)),
+        ("time", _) => {
+            let now = clock::wall();
+            Ok(Value::Array(vec![
+                Value::bulk(now.as_secs().to_string()),
+                Value::bulk(now.subsec_micros().to_string()),
+            ]))
+        }
+        ("slowlog", subcommand) => core.world.clients.statistics.slow_log.execute(subcommand, command),
+        ("latency", subcommand) => latency::execute(&mut core.world.clients.statistics, subcommand, command),
+        ("monitor", _) => Ok(monitor::start(&mut core.world.clients, id)),
+        ("keypact", _) => operator::execute(core, command),
+        _ => Err(unsupported(command)),
+    };
+    Outcome::Reply(reply.unwrap_or_else(Value::Error))
+}
+
+fn ping(core: &mut Core, id: SessionId, command: &Command) -> Reply {
+    let profile = &core.world.clients.current(id).profile;
+    match command.arguments().len() {
+        3.. => Err(ErrorReply::err("wrong number of arguments for 'ping' command")),
+        _ if profile.is_subscribed && profile.version == Version::Resp2 => {
+            Ok(Value::Array(vec![Value::bulk("pong"), copy(argument(command, 1))]))
+        }
+        2 => Ok(copy(argument(command, 1))),
+        _ => Ok(Value::Simple("PONG")),
+    }
+}
+
+fn unsupported(command: &Command) -> ErrorReply {
+    ErrorReply::new("UNSUPPORTED", format!("'{}' is not supported", command.spec().name))
+}
+
+/// Empty if there is no such argument.
+fn argument(command: &Command, index: usize) -> &[u8] {
+    command.argument(index).unwrap_or_default()
+}
+
+/// An argument as a keyword: in lower case, and short enough to quote.
+fn keyword(command: &Command, index: usize) -> String {
+    quotable(argument(command, index)).to_ascii_lowercase()
+}
+
+/// The start of a client's text, for an error message.
+fn quotable(text: &[u8]) -> String {
+    String::from_utf8_lossy(&text[..text.len().min(128)]).into_owned()
+}
+
+/// An integer as Redis reads it: no plus sign, no leading zero.
+pub(crate) fn number<T: FromStr>(text: &[u8]) -> Option<T> {
+    match text {
+        [b'+', ..] | [b'0', _, ..] | [b'-', b'0', ..] => None,
+        _ => std::str::from_utf8(text).ok()?.parse().ok(),
+    }
+}
+
+fn integer(number: u64) -> Value {
+    Value::Integer(i64::try_from(number).unwrap_or(i64::MAX))
+}
+
+/// A bulk string that does not keep the connection's read buffer alive.
+fn copy(bytes: &[u8]) -> Value {
+    Value::Bulk(Bytes::copy_from_slice(bytes))
+}
+
+fn verbatim(text: String) -> Value {
+    Value::Verbatim { format: *b"txt", text: Bytes::from(text) }
+}

@@ -1,0 +1,78 @@
+//! `MONITOR`, and the removal of secrets from commands that are shown.
+
+use keypact_data::{Command, Flags};
+use keypact_node::SessionId;
+use keypact_resp::{Arguments, Value};
+
+use crate::client::Clients;
+use crate::platform::clock;
+use crate::runtime::World;
+
+/// Bytes of one command's arguments that are shown.
+const SHOWN_BYTES: usize = 1 << 20;
+
+pub(super) fn start(clients: &mut Clients, id: SessionId) -> Value {
+    if !std::mem::replace(&mut clients.current(id).profile.is_monitor, true) {
+        clients.monitors.push(id);
+    }
+    Value::ok()
+}
+
+/// A command's arguments without user names and passwords.
+pub(crate) fn redacted(command: &Command) -> Arguments {
+    let name = command.spec().name;
+    if !matches!(name, "auth" | "hello" | "config|set") {
+        return command.arguments().clone();
+    }
+    let words: Vec<&[u8]> = command.arguments().iter().collect();
+    let follows = |at: usize, distance: usize, word: &[u8]| {
+        at >= distance && words[at - distance].eq_ignore_ascii_case(word)
+    };
+    let is_secret = |at: usize| match name {
+        "auth" => at > 0,
+        "hello" => follows(at, 1, b"AUTH") || follows(at, 2, b"AUTH"),
+        _ => follows(at, 1, b"requirepass") || follows(at, 1, b"masterauth"),
+    };
+    let shown: Vec<&[u8]> =
+        (0..words.len()).map(|at| if is_secret(at) { b"(redacted)" } else { words[at] }).collect();
+    Arguments::from_parts(&shown)
+}
+
+/// Shows a client's command to all monitors.
+pub(crate) fn feed_monitors(world: &mut World, id: SessionId, command: &Command) {
+    if command.spec().flags.contains(Flags::ADMIN) {
+        return;
+    }
+    let (now, connection) = (clock::wall(), world.clients.current(id));
+    let (database, address) = (connection.profile.database, connection.address);
+    let mut line =
+        format!("{}.{:06} [{database} {address}]", now.as_secs(), now.subsec_micros()).into_bytes();
+    for word in redacted(command).iter() {
+        let room = SHOWN_BYTES.saturating_sub(line.len());
+        quote(&word[..word.len().min(room)], &mut line);
+        if word.len() > room {
+            quote(b"(truncated)", &mut line);
+            break;
+        }
+    }
+    let line = Value::Status(line.into());
+    for monitor in world.clients.monitors.clone() {
+        // A monitor that sends commands would take the line for its reply.
+        if monitor != id {
+            world.push_to_client(monitor, line.clone());
+        }
+    }
+}
+
+fn quote(word: &[u8], line: &mut Vec<u8>) {
+    line.extend_from_slice(b" \"");
+    for &byte in word {
+        match byte {
+            b'\'' => line.push(byte),
+            0x07 => line.extend_from_slice(b"\\a"),
+            0x08 => line.extend_from_slice(b"\\b"),
+            _ => line.extend(byte.escape_ascii()),
+        }
+    }
+    line.push(b'"');
+}

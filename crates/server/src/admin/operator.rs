@@ -1,0 +1,107 @@
+//! `KEYPACT`: what the command line asks of a node.
+
+use keypact_coordination::raft::ChangeRefusal;
+use keypact_data::Command;
+use keypact_node::{CATALOG, DEFAULT, Member, Order, OrderRefusal, ReplicaReport, Status};
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::{ErrorReply, Value};
+use serde::Serialize;
+
+use super::{Reply, keyword};
+use crate::platform::clock;
+use crate::runtime::Core;
+
+const NODE_USAGE: &str =
+    "try KEYPACT NODE ADD id incarnation resp peer http, REMOVE id, or TRANSFER group id";
+
+/// The JSON of `KEYPACT STATUS` and `/status`.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct FullStatus {
+    #[serde(flatten)]
+    pub(super) status: Status,
+    pub(super) cluster_version: u32,
+    /// Why `/ready` fails, if it does.
+    pub(super) not_ready: Option<String>,
+    pub(super) replicas: Vec<ReplicaReport>,
+}
+
+impl Core {
+    pub(super) fn readiness(&self) -> Result<(), String> {
+        match self.is_stopping {
+            true => Err("the node is stopping".to_owned()),
+            false => self.node.readiness(clock::context()),
+        }
+    }
+
+    pub(super) fn full_status(&self) -> FullStatus {
+        FullStatus {
+            status: self.node.status(),
+            cluster_version: self.node.cluster_version(),
+            not_ready: self.readiness().err(),
+            replicas: self.node.replica_reports(clock::context()),
+        }
+    }
+}
+
+pub(super) fn execute(core: &mut Core, command: &Command) -> Reply {
+    match keyword(command, 1).as_str() {
+        "status" => serde_json::to_vec(&core.full_status())
+            .map(Value::bulk)
+            .map_err(|error| ErrorReply::err(format!("cannot encode the status: {error}"))),
+        "verify" => {
+            let result = core.node.begin_verify(core.context, &mut core.world);
+            result.map(|()| Value::ok()).map_err(|why| ErrorReply::new("REFUSED", why))
+        }
+        "node" => {
+            let order = order(command)?;
+            let result = core.node.execute_order(&order, core.context, &mut core.world);
+            tracing::info!(?order, ?result, "operator command");
+            result.map(|()| Value::ok()).map_err(|why| refusal(&why))
+        }
+        _ => Err(ErrorReply::err("unknown subcommand. Try KEYPACT STATUS, VERIFY or NODE.")),
+    }
+}
+
+/// `KEYPACT NODE ADD id incarnation resp peer http | REMOVE id | TRANSFER group id`
+fn order(command: &Command) -> Result<Order, ErrorReply> {
+    let text = |at: usize| std::str::from_utf8(command.argument(at).unwrap_or_default()).ok();
+    let number = |at: usize| text(at).and_then(|text| text.parse::<u64>().ok());
+    let usage = || ErrorReply::err(NODE_USAGE);
+    let verb = text(2).unwrap_or_default().to_ascii_uppercase();
+    match (verb.as_str(), command.arguments().len()) {
+        ("ADD", 8) => {
+            let address = |at: usize| text(at).map(str::to_owned).ok_or_else(usage);
+            Ok(Order::Add(Member {
+                id: number(3).ok_or_else(usage)?,
+                incarnation: number(4).ok_or_else(usage)?,
+                resp: address(5)?,
+                peer: address(6)?,
+                http: address(7)?,
+            }))
+        }
+        ("REMOVE", 4) => Ok(Order::Remove(NodeId(number(3).ok_or_else(usage)?))),
+        ("TRANSFER", 5) => {
+            let group = match text(3) {
+                Some("catalog") => CATALOG,
+                Some("default") => DEFAULT,
+                _ => GroupId(number(3).ok_or_else(usage)?),
+            };
+            Ok(Order::Transfer { group, to: NodeId(number(4).ok_or_else(usage)?) })
+        }
+        _ => Err(usage()),
+    }
+}
+
+/// A refusal as a reply: `NOTLEADER` names the leader first, `TRYAGAIN` will pass, `REFUSED` will not by itself.
+fn refusal(refusal: &OrderRefusal) -> ErrorReply {
+    let text = refusal.to_string();
+    match refusal {
+        OrderRefusal::Group(ChangeRefusal::NotLeader { leader }) => {
+            ErrorReply::new("NOTLEADER", format!("{leader} {text}"))
+        }
+        OrderRefusal::Group(ChangeRefusal::NotReady | ChangeRefusal::UnderWay)
+        | OrderRefusal::UnderWay
+        | OrderRefusal::NotFounded => ErrorReply::new("TRYAGAIN", text),
+        _ => ErrorReply::new("REFUSED", text),
+    }
+}

@@ -1,0 +1,314 @@
+//! A node's figures at one moment, as Prometheus wants them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use keypact_node::{Counters, Role};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+
+use super::operator::FullStatus;
+use super::statistics::{self, KeyCounters};
+use super::{Log2, info};
+use crate::disk::LogFigures;
+use crate::peer::{Cut, LinkFigures};
+use crate::platform::{self, clock};
+use crate::runtime::Core;
+
+/// Error codes with a series of their own.
+const ERRORS: [&str; 9] =
+    ["ERR", "WRONGTYPE", "NOAUTH", "WRONGPASS", "CLUSTERDOWN", "TRYAGAIN", "UNCERTAIN", "OOM", "UNSUPPORTED"];
+
+/// A copy of everything that a node counts.
+#[derive(Clone, Debug)]
+pub(crate) struct Report {
+    pub(super) full: FullStatus,
+    counters: Counters,
+    clients: statistics::Counters,
+    key_counters: KeyCounters,
+    commands: Vec<(&'static str, u64)>,
+    latency_us: Log2,
+    links: LinkFigures,
+    connected_peers: u64,
+    log: LogFigures,
+    durable_lsn: u64,
+    connections: u64,
+    in_flight_bytes: u64,
+    clock_ahead_ms: i64,
+}
+
+impl Core {
+    /// O(members + groups + commands).
+    pub(crate) fn report(&self) -> Report {
+        let (clients, statistics) = (&self.world.clients, &self.world.clients.statistics);
+        let mut latency_us = Log2::default();
+        for (_, counts) in statistics.commands().filter(|(spec, _)| !super::answers(spec)) {
+            latency_us.add(&counts.latency_us);
+        }
+        Report {
+            full: self.full_status(),
+            counters: self.node.counters(),
+            clients: statistics.counters.clone(),
+            key_counters: info::key_counters(&self.node),
+            commands: statistics.commands().map(|(spec, counts)| (spec.name, counts.calls)).collect(),
+            latency_us,
+            links: self.world.links.figures.clone(),
+            connected_peers: self.world.links.connected() as u64,
+            log: self.log.figures(),
+            durable_lsn: self.log.durable().0,
+            connections: clients.len() as u64,
+            in_flight_bytes: clients.in_flight_bytes as u64,
+            clock_ahead_ms: self.node.clock_ahead_ms(clock::context()),
+        }
+    }
+}
+
+impl Report {
+    /// The OpenMetrics text.
+    pub(crate) fn encode(self: Box<Report>) -> String {
+        let mut registry = Registry::with_prefix("keypact");
+        registry.register_collector(self);
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &registry).expect("a string takes any text");
+        text
+    }
+
+    fn encode_node(&self, out: &mut Out<'_, '_>) -> fmt::Result {
+        let c = &self.counters;
+        for (name, help, value) in [
+            ("writes_applied", "Clients' writes applied", c.writes_applied),
+            ("reads_answered", "Reads answered", c.reads_answered),
+            ("forwarded", "Commands forwarded to another node", c.forwarded),
+            ("forwards_taken", "Forwarded commands taken from other nodes", c.forwards_taken),
+            ("redirects", "Forwarded commands refused for another node to take", c.redirects),
+            ("uncertain", "Commands answered uncertain", c.uncertain),
+            ("no_quorum", "Commands refused because no leader was found in time", c.no_quorum),
+            ("idle_ticks", "Empty entries proposed so that expired keys leave the memory", c.idle_ticks),
+            ("overloaded", "Commands refused because too much was under way", c.overloaded),
+            (
+                "waits_for_room",
+                "Times that a command waited because the log had no room before a checkpoint was written",
+                c.waits_for_room,
+            ),
+            ("checkpoints", "Checkpoints begun", c.checkpoints),
+            ("snapshots_installed", "Snapshots of peers installed", c.snapshots_installed),
+        ] {
+            out.counter(name, help, value)?;
+        }
+        out.seconds(
+            "clock_ahead_seconds",
+            "How far this node's wall clock is ahead of the latest time that a majority of the members' clocks have reached",
+            self.clock_ahead_ms,
+        )?;
+        out.gauge("ready", "1 if /ready succeeds", self.full.not_ready.is_none().into())?;
+        out.gauge("cluster_version", "The cluster version in effect", self.full.cluster_version.into())?;
+        if let Some(usage) = platform::usage() {
+            out.gauge("resident_bytes", "Resident memory of the process", usage.resident_bytes)?;
+        }
+        out.gauge("keys", "Keys in keyspace default, as applied here", self.full.status.keys)?;
+        out.gauge("data_bytes", "Bytes of keys and values, as applied here", self.full.status.memory_bytes)
+    }
+
+    fn encode_groups(&self, out: &mut Out<'_, '_>) -> fmt::Result {
+        let groups = &self.full.status.groups;
+        type Field = fn(&keypact_node::GroupStatus) -> u64;
+        let fields: [(&str, &str, Field); 6] = [
+            ("group_term", "Term", |g| g.term),
+            ("group_leader", "Node id of the leader, 0 if none is known", |g| g.leader.unwrap_or(0)),
+            ("group_commit_index", "Index up to which the group's log is committed", |g| g.commit),
+            ("group_applied_index", "Index up to which it is applied here", |g| g.applied),
+            (
+                "group_lag_entries",
+                "Entries that the slowest member lacks, or that are not applied here",
+                |g| g.lag,
+            ),
+            ("group_tail_bytes", "Bytes of the log held in memory", |g| g.tail_bytes),
+        ];
+        for (name, help, field) in fields {
+            let rows = groups.iter().map(|g| (g.name.clone(), field(g)));
+            out.gauges(name, help, "group", rows)?;
+        }
+        let own = self.full.status.nodes.iter().find(|n| n.id == self.full.status.node).map(|n| n.role);
+        let rows = [("leader", Role::Leader), ("follower", Role::Follower), ("candidate", Role::Candidate)];
+        let rows = rows.map(|(name, role)| (name.to_owned(), u64::from(own == Some(role))));
+        out.gauges("role", "1 for this node's part in group default", "role", rows.into_iter())
+    }
+
+    fn encode_keyspaces(&self, out: &mut Out<'_, '_>) -> fmt::Result {
+        let mut totals: BTreeMap<&str, [u64; 3]> = BTreeMap::new();
+        for replica in self.full.replicas.iter().filter(|replica| replica.group != keypact_node::CATALOG.0) {
+            let total = totals.entry(&replica.keyspace).or_default();
+            *total = [total[0] + replica.keys, total[1] + replica.expires, total[2] + replica.bytes];
+        }
+        let gauges = [
+            ("keyspace_keys", "Keys in the local replicas"),
+            ("keyspace_expiring_keys", "Keys with an expiry time in the local replicas"),
+            ("keyspace_bytes", "Memory used by the data of the local replicas"),
+        ];
+        for (at, (name, help)) in gauges.into_iter().enumerate() {
+            out.gauges(
+                name,
+                help,
+                "keyspace",
+                totals.iter().map(|(name, total)| ((*name).to_owned(), total[at])),
+            )?;
+        }
+        let [hits, misses, expired, evicted] = self.key_counters;
+        out.counter("key_hits", "Reads that found their key", hits)?;
+        out.counter("key_misses", "Reads that did not find their key", misses)?;
+        out.counter("keys_expired", "Keys removed because they expired", expired)?;
+        out.counter("keys_evicted", "Keys removed to free memory", evicted)
+    }
+
+    fn encode_clients(&self, out: &mut Out<'_, '_>) -> fmt::Result {
+        let c = &self.clients;
+        out.gauge("connections", "Client connections", self.connections)?;
+        out.gauge("in_flight_bytes", "Bytes of commands in flight", self.in_flight_bytes)?;
+        let over_limit = c.input_limit_disconnections + c.output_limit_disconnections;
+        for (name, help, value) in [
+            ("connections_accepted", "Client connections accepted", c.connections),
+            (
+                "connections_refused",
+                "Client connections refused because of their number",
+                c.rejected_connections,
+            ),
+            ("connections_over_limit", "Client connections closed at a buffer limit", over_limit),
+            ("protocol_errors", "Client connections closed after a protocol error", c.protocol_errors),
+            ("client_received_bytes", "Bytes from clients", c.input_bytes),
+            ("client_sent_bytes", "Bytes sent to clients", c.output_bytes),
+        ] {
+            out.counter(name, help, value)?;
+        }
+        let commands = self.commands.iter().map(|(name, count)| ((*name).to_owned(), *count));
+        out.counters("commands", "Commands received, by name", "command", commands)?;
+        let codes = ERRORS.map(|code| (code.to_owned(), *c.errors.get(code).unwrap_or(&0)));
+        let other = ("other".to_owned(), c.error_replies - codes.iter().map(|(_, count)| count).sum::<u64>());
+        out.counters("errors", "Error replies, by code", "code", codes.into_iter().chain([other]))?;
+        out.histogram(
+            "command_seconds",
+            "From a data command's dispatch to its reply",
+            &self.latency_us,
+            1e-6,
+        )?;
+        out.histogram("batch_seconds", "Duration of one turn of the event loop", &c.batch_us, 1e-6)?;
+        out.histogram("batch_inputs", "Inputs per batch", &c.batch_inputs, 1.0)
+    }
+
+    fn encode_log(&self, out: &mut Out<'_, '_>) -> fmt::Result {
+        out.gauge("log_durable_lsn", "Log sequence number up to which the log is on disk", self.durable_lsn)?;
+        out.gauge("log_bytes", "Bytes of log segments that hold records", self.log.bytes)?;
+        out.histogram("log_batch_bytes", "Bytes per write to the log", &self.log.batch_bytes, 1.0)?;
+        out.histogram("log_sync_seconds", "Write and sync of a frame of the log", &self.log.sync_us, 1e-6)
+    }
+
+    fn encode_links(&self, out: &mut Out<'_, '_>) -> fmt::Result {
+        let l = &self.links;
+        out.gauge("peers_connected", "Peers to which both connections are up", self.connected_peers)?;
+        for (name, help, value) in [
+            ("peer_messages_sent", "Messages sent to peers", l.messages_out),
+            ("peer_sent_bytes", "Bytes sent to peers", l.bytes_out),
+            ("peer_messages_received", "Messages from peers", l.messages_in),
+            ("peer_received_bytes", "Bytes from peers", l.bytes_in),
+            ("peer_connects", "Connections made to peers", l.connects),
+            ("peer_disconnects", "Connections to peers that broke", l.disconnects),
+        ] {
+            out.counter(name, help, value)?;
+        }
+        let dropped = [
+            ("unconnected", l.dropped_unconnected),
+            ("queue-full", l.dropped_full),
+            ("too-long", l.dropped_long),
+        ];
+        let dropped = dropped.map(|(reason, count)| (reason.to_owned(), count));
+        out.counters(
+            "peer_messages_dropped",
+            "Messages to peers not sent, by reason",
+            "reason",
+            dropped.into_iter(),
+        )?;
+        let cuts = Cut::ALL.iter().zip(l.cuts).map(|(cut, count)| (cut.name().to_owned(), count));
+        out.counters("peer_cuts", "Peers and strangers cut off, by reason", "reason", cuts)
+    }
+}
+
+impl Collector for Report {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let out = &mut Out { encoder: &mut encoder };
+        self.encode_node(out)?;
+        self.encode_groups(out)?;
+        self.encode_keyspaces(out)?;
+        self.encode_clients(out)?;
+        self.encode_log(out)?;
+        self.encode_links(out)
+    }
+}
+
+struct Out<'a, 'e> {
+    encoder: &'a mut DescriptorEncoder<'e>,
+}
+
+impl Out<'_, '_> {
+    fn metric(
+        &mut self,
+        name: &str,
+        help: &str,
+        kind: MetricType,
+        write: impl FnOnce(MetricEncoder<'_>) -> fmt::Result,
+    ) -> fmt::Result {
+        write(self.encoder.encode_descriptor(name, help, None, kind)?)
+    }
+
+    fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        self.metric(name, help, MetricType::Counter, |encoder| ConstCounter::new(value).encode(encoder))
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        let value = i64::try_from(value).unwrap_or(i64::MAX);
+        self.metric(name, help, MetricType::Gauge, |encoder| ConstGauge::new(value).encode(encoder))
+    }
+
+    fn seconds(&mut self, name: &str, help: &str, ms: i64) -> fmt::Result {
+        let value = ms as f64 / 1e3;
+        self.metric(name, help, MetricType::Gauge, |encoder| ConstGauge::new(value).encode(encoder))
+    }
+
+    fn counters(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        mut rows: impl Iterator<Item = (String, u64)>,
+    ) -> fmt::Result {
+        self.metric(name, help, MetricType::Counter, |mut encoder| {
+            rows.try_for_each(|(value, count)| {
+                ConstCounter::new(count).encode(encoder.encode_family(&[(label, value.as_str())])?)
+            })
+        })
+    }
+
+    fn gauges(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        mut rows: impl Iterator<Item = (String, u64)>,
+    ) -> fmt::Result {
+        self.metric(name, help, MetricType::Gauge, |mut encoder| {
+            rows.try_for_each(|(value, number)| {
+                let number = i64::try_from(number).unwrap_or(i64::MAX);
+                ConstGauge::new(number).encode(encoder.encode_family(&[(label, value.as_str())])?)
+            })
+        })
+    }
+
+    fn histogram(&mut self, name: &str, help: &str, values: &Log2, unit: f64) -> fmt::Result {
+        let (sum, count, buckets) = values.buckets(unit);
+        self.metric(name, help, MetricType::Histogram, |mut encoder| {
+            encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
+        })
+    }
+}

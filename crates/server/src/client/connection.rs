@@ -1,0 +1,387 @@
+//! One client connection: its settings, its commands in flight, and its buffers.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use keypact_data::{Command, CommandId};
+use keypact_node::SessionId;
+use keypact_resp::{Value, Version};
+use tokio::net::TcpStream;
+use tokio::task::AbortHandle;
+
+use super::dispatch::FollowUp;
+use super::input::Input;
+use super::output::{Output, reply_bytes};
+use super::transaction::Transaction;
+use crate::settings::Limits;
+
+/// Bytes written to one connection in one batch.
+const WRITE_BYTES: usize = 1 << 20;
+
+/// `CLIENT REPLY`.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) enum ReplyMode {
+    #[default]
+    On,
+    Off,
+    /// The current command, `CLIENT REPLY SKIP`, and the next one get no reply.
+    SkipTwo,
+    SkipOne,
+}
+
+/// What a client has set for its connection. `RESET` restores the defaults.
+#[derive(Default, Debug)]
+pub(crate) struct Profile {
+    pub(crate) name: Bytes,
+    pub(crate) version: Version,
+    pub(crate) is_authenticated: bool,
+    pub(crate) database: u8,
+    /// The last `SELECT` failed, so the client may believe that it uses another database.
+    pub(crate) is_select_refused: bool,
+    pub(crate) is_subscribed: bool,
+    pub(crate) is_monitor: bool,
+    pub(crate) no_evict: bool,
+    pub(crate) reply_mode: ReplyMode,
+}
+
+/// A command that the node is executing.
+pub(super) struct Request {
+    pub(super) id: CommandId,
+    /// The command in RESP, for the slow log.
+    pub(super) text: Bytes,
+    pub(super) started_ns: u64,
+    /// The clock is read for its reply, because it may take long.
+    pub(super) is_timed: bool,
+}
+
+/// A position in the order of replies.
+struct Slot {
+    state: SlotState,
+    /// `None`: the client wants no reply.
+    version: Option<Version>,
+}
+
+enum SlotState {
+    Running(Request),
+    /// With its [`reply_bytes`].
+    Answered(Value, usize),
+}
+
+/// Whether commands are taken.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Phase {
+    Open,
+    /// The node is stopping; the pipeline that is partly executed may finish.
+    Draining,
+    /// No more commands run. The connection closes once its replies are sent.
+    Closing,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Written {
+    /// Nothing more can be written now.
+    Done,
+    /// More can be written in the next batch.
+    Partly,
+    /// The socket has just become full.
+    Full,
+}
+
+/// Invariant: the first slot is not answered.
+pub(crate) struct Connection {
+    pub(crate) id: SessionId,
+    /// `CLIENT ID`.
+    pub(crate) number: u64,
+    pub(crate) address: SocketAddr,
+    pub(crate) local_address: SocketAddr,
+    pub(crate) profile: Profile,
+    /// Name and version, from `CLIENT SETINFO`.
+    pub(crate) library: (Bytes, Bytes),
+    pub(crate) created_ns: u64,
+    /// When bytes were last received or sent.
+    pub(crate) active_ns: u64,
+    pub(crate) last_command: &'static str,
+    pub(crate) socket: Rc<TcpStream>,
+    pub(super) input: Input,
+    pub(super) output: Output,
+    pub(super) phase: Phase,
+    /// A parsed command that waits for earlier replies or for the end of a pause.
+    pub(super) held: Option<Command>,
+    /// No further command runs until the one with this number is answered.
+    pub(super) awaited: Option<(u64, FollowUp)>,
+    pub(super) transaction: Option<Box<Transaction>>,
+    /// Dispatch stopped with input possibly left, and resumes when [`Connection::can_dispatch`].
+    pub(super) is_waiting: bool,
+    /// The socket may hold bytes of which the system will not notify again.
+    pub(super) is_readable: bool,
+    /// The client has closed its side; reading goes on until the end of input.
+    pub(super) has_hung_up: bool,
+    pub(super) is_at_eof: bool,
+    /// In the queue of connections to be served.
+    pub(super) is_scheduled: bool,
+    /// In the list of connections to be written.
+    pub(super) is_touched: bool,
+    /// The socket is full, and `waiter` waits for it.
+    pub(crate) is_full: bool,
+    /// Replies are discarded. What the client sent before it left still runs.
+    is_broken: bool,
+    pub(super) watcher: Option<AbortHandle>,
+    pub(super) waiter: Option<AbortHandle>,
+    /// Number of the first slot.
+    first: u64,
+    slots: VecDeque<Slot>,
+    running_bytes: usize,
+    answered_bytes: usize,
+    /// Size of the last reply, as an estimate for those to come.
+    last_reply_bytes: usize,
+}
+
+impl Connection {
+    pub(super) fn new(
+        socket: TcpStream,
+        address: SocketAddr,
+        input: Input,
+        now_ns: u64,
+    ) -> io::Result<Connection> {
+        Ok(Connection {
+            id: SessionId(0),
+            number: 0,
+            address,
+            local_address: socket.local_addr()?,
+            profile: Profile::default(),
+            library: (Bytes::new(), Bytes::new()),
+            created_ns: now_ns,
+            active_ns: now_ns,
+            last_command: "NULL",
+            socket: Rc::new(socket),
+            input,
+            output: Output::default(),
+            phase: Phase::Open,
+            held: None,
+            awaited: None,
+            transaction: None,
+            is_waiting: false,
+            is_readable: false,
+            has_hung_up: false,
+            is_at_eof: false,
+            is_scheduled: false,
+            is_touched: false,
+            is_full: false,
+            is_broken: false,
+            watcher: None,
+            waiter: None,
+            first: 0,
+            slots: VecDeque::new(),
+            running_bytes: 0,
+            answered_bytes: 0,
+            last_reply_bytes: 0,
+        })
+    }
+
+    /// Commands from the first unanswered one on.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub(crate) fn in_flight_bytes(&self) -> usize {
+        self.running_bytes
+    }
+
+    /// Unparsed input, and the spare capacity behind it.
+    pub(crate) fn input_bytes(&self) -> (usize, usize) {
+        (self.input.len(), self.input.spare_bytes())
+    }
+
+    pub(crate) fn output_bytes(&self) -> usize {
+        self.output.len() + self.answered_bytes
+    }
+
+    /// Length and capacity of the send buffer, and the number of buffers and large replies behind it.
+    pub(crate) fn output_layout(&self) -> (usize, usize, usize) {
+        self.output.layout()
+    }
+
+    /// Number and bytes of the commands queued since `MULTI`.
+    pub(crate) fn queued(&self) -> Option<(usize, usize)> {
+        self.transaction.as_ref().map(|transaction| transaction.size())
+    }
+
+    /// Runs no further command, and closes once the replies are sent.
+    pub(crate) fn close_after_replies(&mut self) {
+        self.phase = Phase::Closing;
+        self.held = None;
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.phase == Phase::Closing && self.slots.is_empty() && self.output.is_empty()
+    }
+
+    pub(super) fn is_in_blocking_command(&self) -> bool {
+        matches!(self.awaited, Some((_, FollowUp::Blocking)))
+    }
+
+    pub(super) fn mark_wait_cancelled(&mut self) {
+        self.awaited = self.awaited.map(|(seq, _)| (seq, FollowUp::Cancelled));
+    }
+
+    /// Whether the next command may be dispatched. A connection with nothing in flight is exempt from the limits on that.
+    #[inline]
+    pub(super) fn can_dispatch(&self, limits: &Limits, all_in_flight_bytes: usize) -> bool {
+        self.output_bytes() + self.slots.len() * self.last_reply_bytes < limits.output_bytes
+            && (self.slots.is_empty()
+                || (self.held.is_none()
+                    && self.awaited.is_none()
+                    && self.slots.len() < limits.in_flight
+                    && self.running_bytes < limits.in_flight_bytes
+                    && all_in_flight_bytes < limits.all_in_flight_bytes))
+    }
+
+    /// Whether to read the socket. While the connection waits for the node, TCP slows the client down. While it waits for the
+    /// client or without a deadline, it must be read: the client may send everything before it reads, or may have left.
+    pub(super) fn wants_input(&self) -> bool {
+        !self.is_at_eof && (!self.is_waiting || self.slots.is_empty() || self.is_in_blocking_command())
+    }
+
+    #[inline]
+    fn next_reply_version(&mut self) -> Option<Version> {
+        self.profile.reply_mode = match self.profile.reply_mode {
+            ReplyMode::On => return Some(self.profile.version),
+            ReplyMode::Off => ReplyMode::Off,
+            ReplyMode::SkipTwo => ReplyMode::SkipOne,
+            ReplyMode::SkipOne => ReplyMode::On,
+        };
+        None
+    }
+
+    /// Reserves the next position in the order of replies, and returns its number.
+    #[inline]
+    pub(super) fn begin(&mut self, request: Request) -> u64 {
+        self.running_bytes += request.text.len();
+        let version = self.next_reply_version();
+        self.slots.push_back(Slot { state: SlotState::Running(request), version });
+        self.first + self.slots.len() as u64 - 1
+    }
+
+    /// Answers the command that [`Connection::begin`] numbered `seq`.
+    #[inline]
+    pub(super) fn answer(&mut self, seq: u64, value: Value) -> Request {
+        let bytes = reply_bytes(&value);
+        self.last_reply_bytes = bytes;
+        let state = if seq == self.first {
+            let slot = self.slots.pop_front().expect("only commands in flight are answered");
+            self.release(value, slot.version, bytes);
+            while let Some(Slot { state: SlotState::Answered(value, bytes), version }) =
+                self.slots.pop_front_if(|slot| matches!(slot.state, SlotState::Answered(..)))
+            {
+                self.answered_bytes -= bytes;
+                self.release(value, version, bytes);
+            }
+            slot.state
+        } else {
+            let at = seq.checked_sub(self.first).expect("a command is answered once");
+            self.answered_bytes += bytes;
+            std::mem::replace(&mut self.slots[at as usize].state, SlotState::Answered(value, bytes))
+        };
+        let SlotState::Running(request) = state else { unreachable!("a command is answered once") };
+        self.running_bytes -= request.text.len();
+        request
+    }
+
+    /// Answers a command that did not go to the node.
+    pub(super) fn answer_now(&mut self, value: Value) {
+        let (version, bytes) = (self.next_reply_version(), reply_bytes(&value));
+        if self.slots.is_empty() {
+            return self.release(value, version, bytes);
+        }
+        self.answered_bytes += bytes;
+        self.slots.push_back(Slot { state: SlotState::Answered(value, bytes), version });
+    }
+
+    #[inline]
+    fn release(&mut self, value: Value, version: Option<Version>, bytes: usize) {
+        self.first += 1;
+        if let Some(version) = version.filter(|_| !self.is_broken) {
+            self.output.push(value, version, bytes);
+        }
+    }
+
+    /// Appends a message that answers no command.
+    pub(super) fn push(&mut self, value: Value) {
+        if !self.is_broken {
+            let bytes = reply_bytes(&value);
+            self.output.push(value, self.profile.version, bytes);
+        }
+    }
+
+    /// Drops the reply to the last command.
+    pub(super) fn mute_last(&mut self) {
+        if let Some(slot) = self.slots.back_mut() {
+            slot.version = None;
+        }
+    }
+
+    /// The number of the first unanswered command.
+    pub(super) fn first_unanswered(&self) -> Option<u64> {
+        (!self.slots.is_empty()).then_some(self.first)
+    }
+
+    /// What can be sent now.
+    #[inline]
+    pub(super) fn unsent(&self) -> Option<&[u8]> {
+        Some(self.output.front()).filter(|bytes| !bytes.is_empty() && !self.is_full)
+    }
+
+    /// Writes without waiting, up to about `budget` bytes. Returns how many were written.
+    pub(super) fn write(&mut self, budget: usize) -> (usize, Written) {
+        let mut total = 0;
+        while !self.output.is_empty() && !self.is_full {
+            if total >= budget.min(WRITE_BYTES) {
+                return (total, Written::Partly);
+            }
+            self.output.fill();
+            if self.output.is_empty() {
+                break;
+            }
+            match self.socket.try_write(self.output.front()) {
+                Ok(bytes @ 1..) => {
+                    self.output.advance(bytes);
+                    total += bytes;
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.is_full = true;
+                    return (total, Written::Full);
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                _ => self.discard_output(),
+            }
+        }
+        (total, Written::Done)
+    }
+
+    /// Drops all replies from now on.
+    pub(super) fn discard_output(&mut self) {
+        self.is_broken = true;
+        self.output = Output::default();
+    }
+
+    /// Frees the buffers that an idle connection does not need.
+    pub(super) fn shrink(&mut self) {
+        self.input.shrink();
+        if self.slots.is_empty() && self.output.is_empty() {
+            (self.slots, self.output) = (VecDeque::new(), Output::default());
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        // These tasks share the socket.
+        [&self.watcher, &self.waiter].into_iter().flatten().for_each(AbortHandle::abort);
+    }
+}
+
+#[cfg(test)]
+mod tests;

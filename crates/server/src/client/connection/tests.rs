@@ -1,0 +1,95 @@
+//! Flow control, the order of replies, and the end of a connection.
+
+use std::future::pending;
+
+use tokio::runtime::Runtime;
+
+use super::*;
+use crate::client::Clients;
+use crate::testing::{ends, runtime};
+
+fn connection(runtime: &Runtime) -> (Connection, std::net::TcpStream) {
+    let (ours, theirs) = ends(runtime).unwrap();
+    let input = Input::new(keypact_resp::Limits::default());
+    (Connection::new(ours, theirs.local_addr().unwrap(), input, 1).unwrap(), theirs)
+}
+
+fn request(bytes: usize) -> Request {
+    Request { id: CommandId(1), text: vec![0; bytes].into(), started_ns: 1, is_timed: false }
+}
+
+#[test]
+fn each_limit_stops_dispatch() {
+    let runtime = runtime();
+    let limits = Limits {
+        in_flight: 3,
+        in_flight_bytes: 100,
+        all_in_flight_bytes: 1_000,
+        output_bytes: 50,
+        ..Limits::default()
+    };
+    // Unsent replies of 5 bytes; bytes of commands in flight here, and on all connections; whether dispatch stops.
+    let table: [(usize, &[usize], usize, bool); 9] = [
+        (0, &[], 0, false),
+        (0, &[10, 10], 20, false),
+        (0, &[10, 10, 10], 30, true),
+        (0, &[99], 99, false),
+        (0, &[100], 100, true),
+        (0, &[10], 1_000, true),
+        (0, &[], 1_000, false),
+        (9, &[], 0, false),
+        (10, &[], 0, true),
+    ];
+    for (replies, commands, all, stops) in table {
+        let (mut connection, _theirs) = connection(&runtime);
+        (0..replies).for_each(|_| connection.answer_now(Value::ok()));
+        let numbers: Vec<u64> = commands.iter().map(|bytes| connection.begin(request(*bytes))).collect();
+        let row = format!("{replies} replies, {commands:?} of {all}");
+        connection.is_waiting = !connection.can_dispatch(&limits, all);
+        assert_eq!(connection.is_waiting, stops, "{row}");
+        assert_eq!(connection.wants_input(), !stops || commands.is_empty(), "{row}");
+        numbers.into_iter().for_each(|seq| drop(connection.answer(seq, Value::ok())));
+        assert_eq!(connection.write(usize::MAX).1, Written::Done, "{row}");
+        assert!(connection.can_dispatch(&limits, 0), "{row}");
+    }
+}
+
+#[test]
+fn replies_leave_in_request_order_and_pushes_do_not_wait() {
+    let runtime = runtime();
+    let (mut connection, _theirs) = connection(&runtime);
+    let (first, second) = (connection.begin(request(1)), connection.begin(request(1)));
+    connection.answer_now(Value::Integer(3));
+    connection.answer(second, Value::Integer(2));
+    connection.push(Value::Integer(0));
+    connection.close_after_replies();
+    connection.answer(first, Value::Integer(1));
+    assert_eq!(connection.unsent(), Some(&b":0\r\n:1\r\n:2\r\n:3\r\n"[..]));
+    assert!(!connection.is_finished());
+    assert_eq!(connection.write(usize::MAX), (16, Written::Done));
+    assert!(connection.is_finished());
+    assert_eq!((connection.in_flight_bytes(), connection.output_bytes()), (0, 0));
+}
+
+#[test]
+fn a_connection_ends_its_tasks() {
+    let runtime = runtime();
+    let (mut connection, _theirs) = connection(&runtime);
+    let (watcher, waiter) = (runtime.spawn(pending::<()>()), runtime.spawn(pending::<()>()));
+    (connection.watcher, connection.waiter) = (Some(watcher.abort_handle()), Some(waiter.abort_handle()));
+    drop(connection);
+    for task in [watcher, waiter] {
+        assert!(runtime.block_on(task).unwrap_err().is_cancelled());
+    }
+}
+
+#[test]
+fn a_late_reply_cannot_reach_the_next_connection() {
+    let runtime = runtime();
+    let mut clients = Clients::new(7);
+    let first = clients.insert(connection(&runtime).0);
+    assert!(clients.remove(first).is_some() && clients.remove(first).is_none());
+    let second = clients.insert(connection(&runtime).0);
+    assert_eq!(first.0 as u16, second.0 as u16, "the index is reused");
+    assert!(clients.get(first).is_none() && clients.get(second).is_some() && clients.len() == 1);
+}

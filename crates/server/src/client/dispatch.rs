@@ -1,0 +1,396 @@
+//! Decides when a connection's next command runs, and who answers it: the node or the server.
+
+use bytes::{Bytes, BytesMut};
+use keypact_data::table::{self, Spec};
+use keypact_data::{Command, Flags};
+use keypact_node::{Event, SessionId};
+use keypact_resp::{Arguments, ErrorReply, Limits as RespLimits, Value, Version};
+
+use super::Pause;
+use super::connection::{Connection, Profile, Request};
+use crate::admin::{self, Outcome};
+use crate::platform::clock;
+use crate::runtime::Core;
+
+const SELECT_REFUSED: &str =
+    "the last SELECT on this connection failed, so this command was not run; SELECT a valid database first";
+const MULTI_REFUSED: &str = "MULTI failed, so no command runs until EXEC or DISCARD";
+const EXEC_ABORTED: ErrorReply =
+    ErrorReply::fixed("EXECABORT", "Transaction discarded because of previous errors.");
+
+/// How the dispatcher treats a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Class {
+    /// Goes to the node and takes constant time.
+    Fast,
+    /// Goes to the node.
+    Data,
+    /// Goes to the node and may wait without a deadline.
+    Blocking,
+    /// The server answers it, independently of earlier commands.
+    Immediate,
+    /// The server answers it once earlier commands are answered.
+    Server,
+    Select,
+    Subscription,
+    Multi,
+    Exec,
+    Discard,
+    Watch,
+    Reset,
+    Quit,
+}
+
+/// The [`Class`] of each command id.
+pub(crate) struct Classes(Vec<Class>);
+
+impl Classes {
+    pub(crate) fn new() -> Classes {
+        let mut classes = vec![Class::Data; table::MAX_IDS];
+        for spec in table::TABLE.iter() {
+            classes[usize::from(spec.id.0)] = classify(spec);
+        }
+        Classes(classes)
+    }
+
+    #[inline]
+    fn of(&self, command: &Command) -> Class {
+        match self.0[usize::from(command.id().0)] {
+            Class::Blocking
+                if command.spec().name.starts_with("xread")
+                    && !command.arguments().iter().any(|word| word.eq_ignore_ascii_case(b"BLOCK")) =>
+            {
+                Class::Data
+            }
+            class => class,
+        }
+    }
+}
+
+fn classify(spec: &Spec) -> Class {
+    match spec.name {
+        "ping" | "echo" => Class::Immediate,
+        "select" => Class::Select,
+        "multi" => Class::Multi,
+        "exec" => Class::Exec,
+        "discard" => Class::Discard,
+        "watch" => Class::Watch,
+        "reset" => Class::Reset,
+        "quit" => Class::Quit,
+        "set" => Class::Fast,
+        "wait" => Class::Blocking,
+        name if name.ends_with("subscribe") => Class::Subscription,
+        _ if admin::answers(spec) => Class::Server,
+        _ if spec.flags.contains(Flags::BLOCKING) => Class::Blocking,
+        _ if spec.flags.contains(Flags::FAST) => Class::Fast,
+        _ => Class::Data,
+    }
+}
+
+/// What the dispatcher does with the reply to an awaited command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum FollowUp {
+    None,
+    Blocking,
+    /// A blocking command of a client that has left or has to leave.
+    Cancelled,
+    Select(u8),
+    Subscription,
+    Multi,
+    Exec,
+    /// The node was given `DISCARD` in place of `EXEC`.
+    Abort,
+}
+
+fn may_write(command: &Command) -> bool {
+    command.spec().is_write() || command.spec().flags.contains(Flags::MAY_REPLICATE)
+}
+
+pub(super) fn is_paused(pause: Pause, connection: &Connection, command: &Command) -> bool {
+    match command.spec().name {
+        // Operators can always inspect the node and end the pause.
+        "keypact" | "auth" | "client|unpause" => false,
+        _ if pause.is_total => true,
+        "exec" => connection.transaction.as_ref().is_some_and(|transaction| transaction.has_writes),
+        _ => may_write(command),
+    }
+}
+
+/// Why the connection's state forbids a command.
+#[inline]
+fn refusal(profile: &Profile, spec: &Spec, class: Class) -> Option<ErrorReply> {
+    if !profile.is_authenticated && !spec.flags.contains(Flags::NO_AUTH) {
+        return Some(ErrorReply::fixed("NOAUTH", "Authentication required."));
+    }
+    if profile.is_subscribed
+        && profile.version == Version::Resp2
+        && !matches!(class, Class::Subscription | Class::Reset | Class::Quit)
+        && spec.name != "ping"
+    {
+        return Some(ErrorReply::err(format!(
+            "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+            spec.name
+        )));
+    }
+    let uses_data = matches!(class, Class::Fast | Class::Data | Class::Blocking | Class::Watch);
+    (profile.is_select_refused && uses_data).then(|| ErrorReply::err(SELECT_REFUSED))
+}
+
+/// The command in RESP; without a copy unless it was an inline command.
+#[inline]
+fn resp_text(arguments: &Arguments) -> Bytes {
+    if arguments.buffer.first() == Some(&b'*') {
+        return arguments.buffer.clone();
+    }
+    let mut text = BytesMut::new();
+    keypact_resp::encode_command(&arguments.iter().collect::<Vec<_>>(), &mut text);
+    text.freeze()
+}
+
+/// The database that a `SELECT` chooses if it succeeds.
+fn database_of(select: &Command) -> u8 {
+    select.argument(1).and_then(admin::number).unwrap_or(0)
+}
+
+fn finish_select(profile: &mut Profile, database: u8, reply: &Value) {
+    profile.is_select_refused = !reply.is_ok();
+    if reply.is_ok() {
+        profile.database = database;
+    }
+}
+
+impl Core {
+    /// The bounds on a connection's commands.
+    pub(super) fn resp_limits(&self, is_authenticated: bool) -> RespLimits {
+        match is_authenticated {
+            true => {
+                RespLimits { max_bulk_bytes: self.node.config().value_limit_bytes, ..RespLimits::default() }
+            }
+            false => RespLimits::before_authentication(),
+        }
+    }
+
+    pub(crate) fn set_authenticated(&mut self, id: SessionId, is_authenticated: bool) {
+        let limits = self.resp_limits(is_authenticated);
+        let connection = self.world.clients.current(id);
+        connection.profile.is_authenticated = is_authenticated;
+        connection.input.set_limits(limits);
+    }
+
+    /// Runs a command that has just been parsed.
+    #[inline]
+    pub(super) fn dispatch_arguments(&mut self, id: SessionId, arguments: Arguments) {
+        let is_select = arguments.get(0).is_some_and(|name| name.eq_ignore_ascii_case(b"SELECT"));
+        match Command::parse(arguments) {
+            Ok(command) => self.dispatch(id, command),
+            Err(error) => self.reject(id, error, is_select),
+        }
+    }
+
+    #[cold]
+    fn reject(&mut self, id: SessionId, error: ErrorReply, is_select: bool) {
+        let connection = self.world.clients.current(id);
+        connection.profile.is_select_refused |= is_select;
+        if let Some(transaction) = &mut connection.transaction {
+            transaction.is_aborted = true;
+        }
+        self.world.clients.reply_now(id, Value::Error(error));
+    }
+
+    /// Runs a command, or leaves it in [`Connection::held`].
+    #[inline]
+    pub(super) fn dispatch(&mut self, id: SessionId, mut command: Command) {
+        let (spec, class) = (command.spec(), self.classes.of(&command));
+        let pause = self.world.clients.pause;
+        let connection = self.world.clients.current(id);
+        connection.last_command = spec.name;
+        if let Some(error) = refusal(&connection.profile, spec, class) {
+            self.world.clients.statistics.count_rejection(spec.id);
+            return self.reject(id, error, class == Class::Select);
+        }
+        let is_barrier = matches!(class, Class::Server | Class::Select | Class::Subscription | Class::Reset);
+        if (is_barrier && connection.in_flight() > 0)
+            || pause.is_some_and(|p| is_paused(p, connection, &command))
+        {
+            connection.held = Some(command);
+            return;
+        }
+        if connection.profile.version == Version::Resp3 {
+            command.set_resp3(true);
+        }
+        let is_in_transaction = connection.transaction.is_some();
+        self.world.clients.statistics.count_call(spec.id);
+        if !self.world.clients.monitors.is_empty() {
+            admin::feed_monitors(&mut self.world, id, &command);
+        }
+        let follow_up = match class {
+            Class::Reset => return self.reset(id, command),
+            Class::Quit => return self.serve(id, &command),
+            _ if is_in_transaction => return self.dispatch_in_transaction(id, command, class),
+            Class::Immediate | Class::Server => return self.serve(id, &command),
+            Class::Fast | Class::Data | Class::Exec | Class::Discard | Class::Watch => None,
+            Class::Blocking => Some(FollowUp::Blocking),
+            Class::Select => Some(FollowUp::Select(database_of(&command))),
+            Class::Subscription => Some(FollowUp::Subscription),
+            Class::Multi => Some(FollowUp::Multi),
+        };
+        self.submit(id, command, class != Class::Fast, follow_up);
+    }
+
+    /// Gives a command to the node. With a follow-up, the connection waits for the reply.
+    #[inline]
+    fn submit(&mut self, id: SessionId, command: Command, is_timed: bool, follow_up: Option<FollowUp>) {
+        let clients = &mut self.world.clients;
+        if is_timed {
+            clients.now_ns = clock::now_ns();
+        }
+        let text = resp_text(command.arguments());
+        clients.in_flight_bytes += text.len();
+        let request = Request { id: command.id(), text, started_ns: clients.now_ns, is_timed };
+        let connection = clients.current(id);
+        let seq = connection.begin(request);
+        connection.awaited = follow_up.map(|follow_up| (seq, follow_up));
+        self.step(Event::Command { session: id, seq, command });
+        if follow_up.is_some() {
+            self.complete_awaited();
+        }
+    }
+
+    /// Runs a command that the server answers.
+    fn serve(&mut self, id: SessionId, command: &Command) {
+        match self.execute_timed(id, command) {
+            Outcome::Reply(value) => self.world.clients.reply_now(id, value),
+            Outcome::Delegate(command) => self.submit(id, command, true, Some(FollowUp::None)),
+        }
+    }
+
+    fn execute_timed(&mut self, id: SessionId, command: &Command) -> Outcome {
+        let started_ns = clock::now_ns();
+        let outcome = admin::execute(self, id, command);
+        let clients = &mut self.world.clients;
+        clients.now_ns = clock::now_ns();
+        let has_failed = matches!(outcome, Outcome::Reply(Value::Error(_)));
+        let elapsed_ns = clients.now_ns - started_ns;
+        if clients.statistics.count_completion(command.id(), elapsed_ns, has_failed) {
+            clients.log_slow(id, &resp_text(&admin::redacted(command)), elapsed_ns);
+        }
+        outcome
+    }
+
+    fn reset(&mut self, id: SessionId, command: Command) {
+        self.world.clients.monitors.retain(|monitor| *monitor != id);
+        let connection = self.world.clients.current(id);
+        (connection.profile, connection.transaction) = (Profile::default(), None);
+        self.set_authenticated(id, self.password.is_none());
+        self.submit(id, command, false, Some(FollowUp::None));
+    }
+
+    fn dispatch_in_transaction(&mut self, id: SessionId, command: Command, class: Class) {
+        let connection = self.world.clients.current(id);
+        let transaction = connection.transaction.as_mut().expect("the caller has checked");
+        match class {
+            Class::Exec | Class::Discard if transaction.is_refused => {
+                connection.transaction = None;
+                let reply = if class == Class::Exec { Value::Error(EXEC_ABORTED) } else { Value::ok() };
+                return self.world.clients.reply_now(id, reply);
+            }
+            _ if transaction.is_refused => {
+                return self.reject(id, ErrorReply::err(MULTI_REFUSED), class == Class::Select);
+            }
+            Class::Exec if transaction.is_aborted => {
+                let discard = Command::from_parts(&[b"DISCARD"]).expect("it is in the table");
+                return self.submit(id, discard, false, Some(FollowUp::Abort));
+            }
+            Class::Exec if !transaction.deferred.is_empty() => {
+                return self.submit(id, command, true, Some(FollowUp::Exec));
+            }
+            Class::Exec | Class::Discard => connection.transaction = None,
+            // The node answers these with an error and keeps the transaction.
+            Class::Multi | Class::Watch => {}
+            Class::Immediate | Class::Server | Class::Select | Class::Subscription => {
+                if !admin::is_allowed_in_transaction(&command) {
+                    return self.reject(
+                        id,
+                        ErrorReply::err("Command not allowed inside a transaction"),
+                        false,
+                    );
+                }
+                if !transaction.defer(&command) {
+                    return self.reject(
+                        id,
+                        ErrorReply::err("the transaction is too large"),
+                        class == Class::Select,
+                    );
+                }
+                transaction.count(&command);
+                if matches!(class, Class::Immediate | Class::Server) {
+                    return self.world.clients.reply_now(id, Value::Simple("QUEUED"));
+                }
+            }
+            _ => {
+                transaction.has_writes |= may_write(&command);
+                transaction.count(&command);
+            }
+        }
+        self.submit(id, command, false, None);
+    }
+
+    /// Handles the replies to awaited commands, and lets their connections continue.
+    pub(crate) fn complete_awaited(&mut self) {
+        for (id, mut value) in std::mem::take(&mut self.world.clients.completed) {
+            let Some(connection) = self.world.clients.get_mut(id) else { continue };
+            let Some((seq, follow_up)) = connection.awaited.take() else {
+                self.world.push_to_client(id, value);
+                continue;
+            };
+            match follow_up {
+                // A null would claim that the timeout has passed.
+                FollowUp::Cancelled if value.is_null() => {
+                    connection.mute_last();
+                    connection.close_after_replies();
+                }
+                FollowUp::None | FollowUp::Blocking | FollowUp::Cancelled => {}
+                FollowUp::Select(database) => finish_select(&mut connection.profile, database, &value),
+                FollowUp::Subscription => self.refresh_subscribed(id),
+                FollowUp::Multi => connection.transaction.insert(Box::default()).is_refused = !value.is_ok(),
+                FollowUp::Exec => value = self.finish_exec(id, value),
+                FollowUp::Abort => value = self.finish_exec(id, Value::Error(EXEC_ABORTED)),
+            }
+            self.world.clients.deliver(id, seq, value, Some(follow_up));
+        }
+    }
+
+    fn refresh_subscribed(&mut self, id: SessionId) {
+        let state = self.node.client_state(id);
+        self.world.clients.current(id).profile.is_subscribed =
+            state.channels + state.patterns + state.shard_channels > 0;
+    }
+
+    /// Runs the transaction's server commands, and inserts their replies among the node's.
+    fn finish_exec(&mut self, id: SessionId, reply: Value) -> Value {
+        let connection = self.world.clients.current(id);
+        let deferred = connection.transaction.take().expect("EXEC ends a transaction").deferred;
+        let Value::Array(from_node) = reply else {
+            let selects = deferred.iter().any(|(_, command)| self.classes.of(command) == Class::Select);
+            connection.profile.is_select_refused |= selects && !reply.is_null();
+            return reply;
+        };
+        let (mut from_node, mut replies) = (from_node.into_iter(), Vec::new());
+        for (position, command) in deferred {
+            replies.extend(from_node.by_ref().take(position - replies.len()));
+            match self.classes.of(&command) {
+                Class::Select => {
+                    let reply = from_node.as_slice().first().unwrap_or(&Value::Null);
+                    finish_select(&mut self.world.clients.current(id).profile, database_of(&command), reply);
+                }
+                Class::Subscription => self.refresh_subscribed(id),
+                _ => match self.execute_timed(id, &command) {
+                    Outcome::Reply(value) => replies.push(value),
+                    Outcome::Delegate(_) => unreachable!("such commands are not allowed in a transaction"),
+                },
+            }
+        }
+        replies.extend(from_node);
+        Value::Array(replies)
+    }
+}

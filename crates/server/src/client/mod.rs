@@ -1,0 +1,16 @@
+//! Client connections: reading, parsing, dispatch to the node, and replies in request order.
+
+mod connection;
+mod dispatch;
+mod input;
+mod intake;
+mod output;
+mod pause;
+mod registry;
+mod tasks;
+mod transaction;
+
+pub(crate) use connection::{Connection, ReplyMode};
+pub(crate) use dispatch::Classes;
+pub(crate) use pause::Pause;
+pub(crate) use registry::{CONNECTIONS_MAX, Clients};

@@ -1,0 +1,236 @@
+//! A connection's unsent replies. Small ones are encoded at once. Large ones are encoded as the client reads them, so they
+//! neither stall the event loop nor copy the data that they share with the store.
+
+use std::collections::VecDeque;
+use std::fmt::Write;
+use std::{mem, vec};
+
+use bytes::{Buf, Bytes, BytesMut};
+use keypact_resp::{Value, Version};
+
+/// A buffer takes no further reply beyond this length.
+const BUFFER_BYTES: usize = 256 << 10;
+/// Replies up to this size are encoded at once.
+const SMALL_BYTES: usize = 32 << 10;
+/// An empty buffer up to this capacity is reused.
+const KEPT_BYTES: usize = 64 << 10;
+/// Estimated bytes of one value's framing.
+const FRAMING_BYTES: usize = 16;
+
+enum Queued {
+    Encoded(BytesMut),
+    Large { value: Value, version: Version, bytes: usize },
+}
+
+/// What remains of the large reply that is being encoded.
+enum Part {
+    Value(Value),
+    Raw(Bytes),
+    Items(vec::IntoIter<Value>),
+    Pairs(vec::IntoIter<(Value, Value)>),
+}
+
+/// Sent in this order: `buffer`, `parts` from the top of the stack, `queue`.
+#[derive(Default)]
+pub(super) struct Output {
+    buffer: BytesMut,
+    parts: Vec<Part>,
+    parts_version: Version,
+    parts_bytes: usize,
+    queue: VecDeque<Queued>,
+    queue_bytes: usize,
+}
+
+/// The approximate encoded length of a reply. O(elements).
+#[inline]
+pub(super) fn reply_bytes(value: &Value) -> usize {
+    FRAMING_BYTES
+        + match value {
+            Value::Bulk(text) | Value::Status(text) | Value::Verbatim { text, .. } => text.len(),
+            Value::Bulks(bulks) => bulks.text().len(),
+            Value::Array(items) | Value::Set(items) | Value::Push(items) => {
+                items.iter().map(reply_bytes).sum()
+            }
+            Value::Map(pairs) => pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum(),
+            _ => 0,
+        }
+}
+
+impl Output {
+    /// Approximate bytes that are not sent yet.
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.buffer.len() + self.parts_bytes + self.queue_bytes
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.buffer.is_empty() && !self.has_backlog()
+    }
+
+    #[inline]
+    fn has_backlog(&self) -> bool {
+        !self.parts.is_empty() || !self.queue.is_empty()
+    }
+
+    pub(super) fn layout(&self) -> (usize, usize, usize) {
+        (self.buffer.len(), self.buffer.capacity(), self.queue.len())
+    }
+
+    /// Appends a reply of [`reply_bytes`] `bytes`.
+    #[inline]
+    pub(super) fn push(&mut self, value: Value, version: Version, bytes: usize) {
+        if bytes > SMALL_BYTES {
+            self.queue_bytes += bytes;
+            self.queue.push_back(Queued::Large { value, version, bytes });
+        } else if self.buffer.len() < BUFFER_BYTES && !self.has_backlog() {
+            value.encode(version, &mut self.buffer);
+        } else {
+            self.enqueue_small(&value, version);
+        }
+    }
+
+    fn enqueue_small(&mut self, value: &Value, version: Version) {
+        let has_room = |last: &BytesMut| last.len() < BUFFER_BYTES - SMALL_BYTES;
+        if !matches!(self.queue.back(), Some(Queued::Encoded(last)) if has_room(last)) {
+            self.queue.push_back(Queued::Encoded(BytesMut::new()));
+        }
+        if let Some(Queued::Encoded(last)) = self.queue.back_mut() {
+            let before = last.len();
+            value.encode(version, last);
+            self.queue_bytes += last.len() - before;
+        }
+    }
+
+    /// The next bytes to send.
+    #[inline]
+    pub(super) fn front(&self) -> &[u8] {
+        &self.buffer
+    }
+
+    /// Removes bytes that were sent.
+    #[inline]
+    pub(super) fn advance(&mut self, bytes: usize) {
+        if bytes < self.buffer.len() {
+            return self.buffer.advance(bytes);
+        }
+        self.buffer.clear();
+        if !self.has_backlog() && self.buffer.try_reclaim(KEPT_BYTES + 1) {
+            *self = Output::default();
+        }
+    }
+
+    /// Refills an empty [`Output::front`].
+    pub(super) fn fill(&mut self) {
+        if !self.buffer.is_empty() {
+            return;
+        }
+        while self.buffer.len() < BUFFER_BYTES {
+            if let Some(part) = self.parts.pop() {
+                self.encode_part(part);
+                continue;
+            }
+            match self.queue.pop_front() {
+                None => break,
+                Some(Queued::Encoded(encoded)) => {
+                    self.queue_bytes -= encoded.len();
+                    self.buffer.unsplit(encoded);
+                }
+                Some(Queued::Large { value, version, bytes }) => {
+                    self.queue_bytes -= bytes;
+                    (self.parts_version, self.parts_bytes) = (version, bytes);
+                    self.parts.push(Part::Value(value));
+                }
+            }
+        }
+        let remaining = mem::take(&mut self.parts_bytes).saturating_sub(self.buffer.len());
+        if !self.parts.is_empty() {
+            self.parts_bytes = remaining;
+        }
+    }
+
+    fn encode_part(&mut self, part: Part) {
+        match part {
+            Part::Value(value) => self.encode_value(value),
+            Part::Raw(mut raw) => {
+                self.buffer.extend_from_slice(&raw.split_to(raw.len().min(BUFFER_BYTES)));
+                self.parts.extend((!raw.is_empty()).then_some(Part::Raw(raw)));
+            }
+            Part::Items(mut items) => {
+                let Some(item) = items.next() else { return };
+                self.parts.push(Part::Items(items));
+                self.encode_value(item);
+            }
+            Part::Pairs(mut pairs) => {
+                let Some((key, value)) = pairs.next() else { return };
+                self.parts.extend([Part::Pairs(pairs), Part::Value(value)]);
+                self.encode_value(key);
+            }
+        }
+    }
+
+    fn encode_value(&mut self, value: Value) {
+        let is_resp3 = self.parts_version == Version::Resp3;
+        let (kind, length, rest) = match value {
+            Value::Bulk(text) if text.len() > SMALL_BYTES => {
+                self.parts.push(Part::Raw(Bytes::from_static(b"\r\n")));
+                ('$', text.len(), Part::Raw(text))
+            }
+            Value::Set(items) if is_resp3 => ('~', items.len(), Part::Items(items.into_iter())),
+            Value::Push(items) if is_resp3 => ('>', items.len(), Part::Items(items.into_iter())),
+            Value::Array(items) | Value::Set(items) | Value::Push(items) => {
+                ('*', items.len(), Part::Items(items.into_iter()))
+            }
+            Value::Map(pairs) if is_resp3 => ('%', pairs.len(), Part::Pairs(pairs.into_iter())),
+            Value::Map(pairs) => ('*', 2 * pairs.len(), Part::Pairs(pairs.into_iter())),
+            Value::Bulks(bulks) => return self.parts.push(Part::Raw(bulks.into_reply().freeze())),
+            small => return small.encode(self.parts_version, &mut self.buffer),
+        };
+        write!(self.buffer, "{kind}{length}\r\n").expect("the buffer grows");
+        self.parts.push(rest);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn replies() -> Vec<Value> {
+        let large = Value::bulk(vec![b'v'; 1 << 20]);
+        let mut bulks = keypact_resp::Bulks::default();
+        bulks.push(&vec![b'k'; 600_000]);
+        let nested = vec![Value::NullArray, large.clone(), Value::Array(Vec::new()), Value::Double(1.5)];
+        let mut replies = vec![
+            Value::ok(),
+            large.clone(),
+            Value::Null,
+            Value::Map(vec![(large, Value::Set(nested.clone())), (Value::Integer(1), Value::Bulks(bulks))]),
+            Value::Push(nested),
+            Value::Array((0..50_000).map(Value::Integer).collect()),
+        ];
+        replies.extend((0..50_000).map(Value::Integer));
+        replies
+    }
+
+    #[test]
+    fn incremental_encoding_gives_the_same_bytes_in_bounded_memory() {
+        for (version, piece) in [(Version::Resp2, usize::MAX), (Version::Resp3, 7_001)] {
+            let (mut output, mut expected, mut sent) = (Output::default(), BytesMut::new(), Vec::new());
+            for value in replies() {
+                value.encode(version, &mut expected);
+                let bytes = reply_bytes(&value);
+                output.push(value, version, bytes);
+            }
+            while !output.is_empty() {
+                output.fill();
+                assert!(output.front().len() <= 2 * BUFFER_BYTES);
+                let bytes = piece.min(output.front().len());
+                sent.extend_from_slice(&output.front()[..bytes]);
+                output.advance(bytes);
+            }
+            assert!(sent == expected);
+            assert_eq!(output.len(), 0);
+            assert!(!output.buffer.try_reclaim(KEPT_BYTES + 1), "a large buffer is released");
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! All client connections, and the queues of those that need attention.
+
+use std::collections::VecDeque;
+use std::os::fd::AsFd;
+use std::rc::Rc;
+
+use keypact_node::SessionId;
+use keypact_resp::Value;
+use tokio::net::TcpStream;
+
+use super::Pause;
+use super::connection::{Connection, Phase};
+use super::dispatch::FollowUp;
+use crate::admin::Statistics;
+use crate::platform::clock;
+use crate::platform::sockets::Call;
+
+const INDEX_BITS: u32 = 16;
+/// Upper bound on connections, whatever the settings say.
+pub(crate) const CONNECTIONS_MAX: usize = 1 << INDEX_BITS;
+/// Cheap commands share one reading of the clock.
+const REPLIES_PER_CLOCK_READING: u32 = 16;
+
+#[derive(Default)]
+pub(crate) struct Clients {
+    /// By the low bits of the id.
+    table: Vec<Option<Box<Connection>>>,
+    free: Vec<usize>,
+    /// The high bits of ids count up from the start time, so that they are not reused after a restart either.
+    first_serial: u64,
+    pub(crate) accepted: u64,
+    /// To be read and dispatched. May name closed connections, as may the other lists.
+    pub(super) scheduled: VecDeque<SessionId>,
+    /// To be written.
+    pub(super) touched: Vec<SessionId>,
+    /// How many of `touched` have had their send in this batch.
+    pub(super) sent: usize,
+    /// Replies to awaited commands, which the dispatcher sees before the client does.
+    pub(super) completed: Vec<(SessionId, Value)>,
+    /// Connections that need a task to wait for their full socket.
+    pub(super) newly_full: Vec<SessionId>,
+    /// Sockets that need a task to close them gracefully.
+    pub(super) to_linger: Vec<Rc<TcpStream>>,
+    /// How many such tasks run.
+    pub(super) lingering: usize,
+    pub(crate) monitors: Vec<SessionId>,
+    pub(super) pause: Option<Pause>,
+    pub(crate) in_flight_bytes: usize,
+    /// A recent reading of the monotonic clock.
+    pub(crate) now_ns: u64,
+    replies: u32,
+    /// The node is stopping, and the server has answered all commands itself.
+    pub(super) ignores_replies: bool,
+    pub(crate) statistics: Statistics,
+}
+
+fn index_of(id: SessionId) -> usize {
+    id.0 as usize % CONNECTIONS_MAX
+}
+
+#[inline]
+fn find(table: &mut [Option<Box<Connection>>], id: SessionId) -> Option<&mut Connection> {
+    table.get_mut(index_of(id))?.as_deref_mut().filter(|connection| connection.id == id)
+}
+
+impl Clients {
+    pub(crate) fn new(wall_ms: u64) -> Clients {
+        Clients { first_serial: wall_ms, ..Clients::default() }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.table.len() - self.free.len()
+    }
+
+    /// Whether every socket is closed.
+    pub(crate) fn are_closed(&self) -> bool {
+        self.len() + self.to_linger.len() + self.lingering == 0
+    }
+
+    /// Whether another batch is needed without any new event.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.scheduled.is_empty() || !self.touched.is_empty() || !self.completed.is_empty()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection> {
+        self.table.iter().filter_map(Option::as_deref)
+    }
+
+    pub(super) fn ids(&self) -> Vec<SessionId> {
+        self.iter().map(|connection| connection.id).collect()
+    }
+
+    pub(super) fn insert(&mut self, mut connection: Connection) -> SessionId {
+        let index = self.free.pop().unwrap_or(self.table.len());
+        assert!(index < CONNECTIONS_MAX, "the limit on connections is validated");
+        if index == self.table.len() {
+            self.table.push(None);
+        }
+        self.accepted += 1;
+        let id = SessionId((self.first_serial + self.accepted) << INDEX_BITS | index as u64);
+        (connection.id, connection.number) = (id, self.accepted);
+        self.table[index] = Some(Box::new(connection));
+        id
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, id: SessionId) -> Option<&Connection> {
+        self.table.get(index_of(id))?.as_deref().filter(|connection| connection.id == id)
+    }
+
+    #[inline]
+    pub(crate) fn get_mut(&mut self, id: SessionId) -> Option<&mut Connection> {
+        find(&mut self.table, id)
+    }
+
+    /// The connection whose command is being dispatched.
+    #[inline]
+    pub(crate) fn current(&mut self, id: SessionId) -> &mut Connection {
+        self.get_mut(id).expect("a connection outlives the dispatch of its command")
+    }
+
+    pub(super) fn remove(&mut self, id: SessionId) -> Option<Box<Connection>> {
+        self.in_flight_bytes -= self.get(id)?.in_flight_bytes();
+        self.monitors.retain(|monitor| *monitor != id);
+        self.free.push(index_of(id));
+        self.table[index_of(id)].take()
+    }
+
+    /// Has a connection read and dispatched by the next batch.
+    pub(super) fn schedule(&mut self, id: SessionId) {
+        if let Some(connection) = self.get_mut(id).filter(|connection| !connection.is_scheduled) {
+            connection.is_scheduled = true;
+            self.scheduled.push_back(id);
+        }
+    }
+
+    /// Has a connection written at the end of the batch.
+    #[inline]
+    pub(super) fn touch(&mut self, id: SessionId) {
+        if let Some(connection) = self.get_mut(id).filter(|connection| !connection.is_touched) {
+            connection.is_touched = true;
+            self.touched.push(id);
+        }
+    }
+
+    /// Takes the node's reply to a command.
+    #[inline]
+    pub(crate) fn reply(&mut self, id: SessionId, seq: u64, value: Value) {
+        match self.get(id).map(|connection| connection.awaited) {
+            Some(Some((awaited, _))) if awaited == seq => self.completed.push((id, value)),
+            Some(_) if !self.ignores_replies => self.deliver(id, seq, value, None),
+            _ => {}
+        }
+    }
+
+    #[inline]
+    pub(super) fn deliver(&mut self, id: SessionId, seq: u64, value: Value, follow_up: Option<FollowUp>) {
+        let Some(connection) = find(&mut self.table, id) else { return };
+        let has_failed = self.statistics.count_reply(&value);
+        let request = connection.answer(seq, value);
+        self.in_flight_bytes -= request.text.len();
+        self.replies = self.replies.wrapping_add(1);
+        if request.is_timed || self.replies.is_multiple_of(REPLIES_PER_CLOCK_READING) {
+            self.now_ns = clock::now_ns();
+        }
+        // The wait of a blocking command is not latency.
+        let elapsed_ns = match follow_up {
+            Some(FollowUp::Blocking | FollowUp::Cancelled) => 0,
+            _ => self.now_ns.saturating_sub(request.started_ns),
+        };
+        if self.statistics.count_completion(request.id, elapsed_ns, has_failed) {
+            self.statistics.slow_log.record(&request.text, elapsed_ns, connection);
+        }
+        self.touch(id);
+    }
+
+    pub(super) fn log_slow(&mut self, id: SessionId, text: &[u8], elapsed_ns: u64) {
+        if let Some(connection) = find(&mut self.table, id) {
+            self.statistics.slow_log.record(text, elapsed_ns, connection);
+        }
+    }
+
+    /// Answers a command that did not go to the node.
+    pub(super) fn reply_now(&mut self, id: SessionId, value: Value) {
+        self.statistics.count_reply(&value);
+        self.current(id).answer_now(value);
+        self.touch(id);
+    }
+
+    /// Sends a message to a subscriber or monitor, or disconnects it if `limit_bytes` are unread.
+    pub(crate) fn push(&mut self, id: SessionId, value: Value, limit_bytes: usize) {
+        // The confirmation of a subscription precedes its first message.
+        if self.completed.iter().any(|(other, _)| *other == id) {
+            return self.completed.push((id, value));
+        }
+        let Some(connection) = self.get_mut(id) else { return };
+        if connection.output.len() > limit_bytes {
+            tracing::warn!(client = %connection.address, limit_bytes, "closing a client: unread messages exceed subscriber_output_bytes");
+            connection.discard_output();
+            connection.close_after_replies();
+            self.statistics.counters.output_limit_disconnections += 1;
+        } else if connection.phase != Phase::Closing || connection.in_flight() > 0 {
+            connection.push(value);
+        }
+        self.touch(id);
+    }
+
+    pub(crate) fn is_touched(&self, id: SessionId) -> bool {
+        self.get(id).is_some_and(|connection| connection.is_touched)
+    }
+
+    /// Connections with new output that have not had their send in this batch.
+    pub(crate) fn unsent_count(&self) -> usize {
+        self.touched.len() - self.sent
+    }
+
+    /// One send for each touched connection with output; for all of them if `again`.
+    pub(crate) fn sends(&self, again: bool) -> impl Iterator<Item = Call<'_>> {
+        self.touched[if again { 0 } else { self.sent }..].iter().filter_map(|id| {
+            let connection = self.get(*id)?;
+            Some(Call::Send(connection.socket.as_fd(), connection.unsent()?))
+        })
+    }
+
+    /// Takes the results of [`Clients::sends`].
+    pub(crate) fn complete_sends(&mut self, again: bool, results: &mut dyn Iterator<Item = usize>) {
+        for id in &self.touched[if again { 0 } else { self.sent }..] {
+            if let Some(connection) = find(&mut self.table, *id).filter(|c| c.unsent().is_some()) {
+                let bytes = results.next().expect("each send has a result");
+                connection.output.advance(bytes);
+                connection.active_ns = self.now_ns;
+                self.statistics.counters.output_bytes += bytes as u64;
+            }
+        }
+        self.sent = self.touched.len();
+    }
+
+    pub(crate) fn pause(&mut self, pause: Pause) {
+        self.pause = Some(pause.merge(self.pause));
+    }
+
+    pub(crate) fn paused_until_ns(&self) -> Option<u64> {
+        self.pause.map(|pause| pause.until_ns)
+    }
+
+    pub(crate) fn unpause(&mut self) {
+        if self.pause.take().is_some() {
+            self.ids().into_iter().for_each(|id| self.schedule(id));
+        }
+    }
+
+    /// Whether `CLIENT PAUSE` holds this connection's next command.
+    pub(crate) fn is_paused(&self, connection: &Connection) -> bool {
+        let (Some(pause), Some(command)) = (self.pause, &connection.held) else { return false };
+        super::dispatch::is_paused(pause, connection, command)
+    }
+}

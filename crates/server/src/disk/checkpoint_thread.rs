@@ -1,0 +1,272 @@
+//! Checkpoints' own thread: writes them, reads them for peers, takes those that come from peers; at a limited rate, so that the log's
+//! syncs need not wait behind many megabytes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use keypact_node::Event;
+use keypact_protocol::{GroupId, NodeId, SnapshotChunk};
+use keypact_storage::{CheckpointWriter, Checkpoints, Disk, Folder, RateLimit, StorageError};
+use tokio::sync::mpsc;
+
+/// Bytes that may be written at once.
+const BURST_BYTES: u64 = 256 << 10;
+
+/// Reads that may wait; for more the node is told that they failed, and asks again later.
+const READS: usize = 128;
+/// Answers that may wait for the node; then the thread waits.
+pub(crate) const ANSWERS: usize = 64;
+
+/// What the node asks. Each is answered.
+#[derive(Debug)]
+pub(crate) enum Job {
+    Begin { group: GroupId, meta: Bytes },
+    Chunk { group: GroupId, bytes: Bytes },
+    Finish { group: GroupId },
+    Read { group: GroupId, to: NodeId, chunk: u32 },
+    Incoming { group: GroupId, chunk: SnapshotChunk },
+    Delete { group: GroupId },
+    RaiseFormat { version: u32 },
+}
+
+/// An answer for the node, or what ends it.
+pub(crate) type Answer = Result<Event, StorageError>;
+
+/// The node's end.
+#[derive(Debug)]
+pub(crate) struct CheckpointThread {
+    jobs: Option<Sender<Job>>,
+    /// Reads that wait.
+    reads: Arc<AtomicUsize>,
+    /// See [`CheckpointThread::hurry`].
+    hurries: Arc<AtomicBool>,
+    files: Arc<AtomicUsize>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl CheckpointThread {
+    /// Starts the thread; at most `bytes_per_second` are written on average.
+    pub(crate) fn spawn<D>(
+        checkpoints: Checkpoints<D>,
+        folder: Folder<D>,
+        bytes_per_second: u64,
+        answers: mpsc::Sender<Answer>,
+    ) -> io::Result<CheckpointThread>
+    where
+        D: Disk + Send + 'static,
+        D::File: Send + Sync,
+    {
+        let (jobs, queue) = channel();
+        let reads = Arc::new(AtomicUsize::new(0));
+        let hurries = Arc::new(AtomicBool::new(false));
+        let files = Arc::new(AtomicUsize::new(0));
+        let writer = Writer {
+            checkpoints,
+            folder,
+            files: files.clone(),
+            own: BTreeMap::new(),
+            incoming: BTreeMap::new(),
+            rate: RateLimit::new(bytes_per_second, BURST_BYTES),
+            began: Instant::now(),
+            later: Vec::new(),
+            reads: reads.clone(),
+            hurries: hurries.clone(),
+            answers,
+        };
+        let thread =
+            std::thread::Builder::new().name("checkpoint".to_owned()).spawn(move || writer.run(&queue))?;
+        Ok(CheckpointThread { jobs: Some(jobs), reads, hurries, files, thread: Some(thread) })
+    }
+
+    /// Queues a job. The node bounds their number.
+    pub(crate) fn ask(&self, job: Job) {
+        // If the thread has ended, the node learns it from the closed channel of answers.
+        let _ = self.jobs.as_ref().expect("open until it is dropped").send(job);
+    }
+
+    /// How many files the checkpoints keep open.
+    pub(crate) fn open_files(&self) -> usize {
+        self.files.load(Ordering::Relaxed)
+    }
+
+    /// Whether checkpoints are written as fast as the disk takes them: until one is done the log can't get shorter.
+    pub(crate) fn hurry(&self, hurries: bool) {
+        self.hurries.store(hurries, Ordering::Relaxed);
+    }
+
+    /// Asks for a chunk for a peer, unless too many such wait; whether it was asked for.
+    pub(crate) fn read(&self, group: GroupId, to: NodeId, chunk: u32) -> bool {
+        if self.reads.load(Ordering::Relaxed) >= READS {
+            return false;
+        }
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.ask(Job::Read { group, to, chunk });
+        true
+    }
+}
+
+impl Drop for CheckpointThread {
+    /// The folder's lock lives as long as the thread: it must be gone when whoever dropped this goes on.
+    fn drop(&mut self) {
+        self.jobs = None;
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+struct Writer<D: Disk> {
+    checkpoints: Checkpoints<D>,
+    folder: Folder<D>,
+    own: BTreeMap<GroupId, CheckpointWriter<D>>,
+    incoming: BTreeMap<GroupId, CheckpointWriter<D>>,
+    rate: RateLimit,
+    began: Instant,
+    /// Answers that the rate holds back.
+    later: Vec<(Instant, Event)>,
+    reads: Arc<AtomicUsize>,
+    hurries: Arc<AtomicBool>,
+    files: Arc<AtomicUsize>,
+    answers: mpsc::Sender<Answer>,
+}
+
+impl<D: Disk> Writer<D> {
+    fn run(mut self, jobs: &Receiver<Job>) {
+        loop {
+            self.answer_due();
+            let files = self.checkpoints.groups().count() + self.own.len() + self.incoming.len();
+            self.files.store(files, Ordering::Relaxed);
+            let next = self.later.iter().map(|(at, _)| *at).min();
+            let job = match next {
+                Some(at) => jobs.recv_timeout(at.saturating_duration_since(Instant::now())),
+                None => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            };
+            match job {
+                Ok(job) => {
+                    if let Err(error) = self.take(job) {
+                        // If nobody listens the node is stopping anyway.
+                        let _ = self.answers.blocking_send(Err(error));
+                        return;
+                    }
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+        }
+    }
+
+    fn answer_due(&mut self) {
+        let now = Instant::now();
+        let (due, later): (Vec<_>, Vec<_>) = self.later.drain(..).partition(|(at, _)| *at <= now);
+        self.later = later;
+        due.into_iter().for_each(|(_, input)| self.answer(input));
+    }
+
+    fn answer(&self, input: Event) {
+        let _ = self.answers.blocking_send(Ok(input));
+    }
+
+    /// Answers at once, but after all delayed answers: a late one could be mistaken for that of another snapshot or replica.
+    fn answer_in_order(&mut self, input: Event) {
+        std::mem::take(&mut self.later).into_iter().for_each(|(_, delayed)| self.answer(delayed));
+        self.answer(input);
+    }
+
+    /// Answers once so many bytes may have been written.
+    fn answer_at_rate(&mut self, bytes: usize, input: Event) {
+        if self.hurries.load(Ordering::Relaxed) {
+            return self.answer_in_order(input);
+        }
+        let now = Instant::now();
+        let now_ns = u64::try_from(now.duration_since(self.began).as_nanos()).unwrap_or(u64::MAX);
+        match self.rate.permit(now_ns, bytes as u64) {
+            0 => self.answer(input),
+            wait_ns => self.later.push((now + Duration::from_nanos(wait_ns), input)),
+        }
+    }
+
+    fn take(&mut self, job: Job) -> Result<(), StorageError> {
+        match job {
+            Job::Begin { group, meta } => {
+                // No group writes a checkpoint while it takes a snapshot: what there is of one was given up.
+                self.incoming.remove(&group);
+                self.own.insert(group, self.checkpoints.begin(group, &meta)?);
+                self.answer(Event::CheckpointChunkWanted(group));
+            }
+            Job::Chunk { group, bytes } => {
+                let writer = self.own.get_mut(&group).expect("a checkpoint begins before its chunks");
+                writer.chunk(&bytes)?;
+                self.answer_at_rate(bytes.len(), Event::CheckpointChunkWanted(group));
+            }
+            Job::Finish { group } => {
+                let writer = self.own.remove(&group).expect("a checkpoint begins before it ends");
+                self.checkpoints.finish(writer)?;
+                self.answer(Event::Checkpointed(group));
+            }
+            Job::Read { group, to, chunk } => {
+                self.reads.fetch_sub(1, Ordering::Relaxed);
+                let chunk = self.read(group, chunk).unwrap_or_else(|error| {
+                    // What the node has in memory is sound: it lives on, and writes another.
+                    tracing::error!(%group, ?error, "a checkpoint can't be read: another will take its place");
+                    self.answer(Event::LogLong(group));
+                    None
+                });
+                self.answer(Event::CheckpointRead { group, to, chunk });
+            }
+            Job::Incoming { group, chunk } => self.incoming(group, &chunk)?,
+            Job::Delete { group } => {
+                self.own.remove(&group);
+                self.incoming.remove(&group);
+                self.checkpoints.forget(group)?;
+                self.answer_in_order(Event::CheckpointDeleted(group));
+            }
+            Job::RaiseFormat { version } => {
+                self.folder.raise_version(version)?;
+                self.answer(Event::FormatRaised(version));
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&self, group: GroupId, index: u32) -> Result<Option<SnapshotChunk>, StorageError> {
+        let Some(newest) = self.checkpoints.newest(group) else { return Ok(None) };
+        let bytes = match newest.chunk(index) {
+            Ok(bytes) => bytes,
+            Err(StorageError::BadChunk { .. } | StorageError::NoCheckpoint { .. }) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let last = index + 1 == newest.chunk_count();
+        Ok(Some(SnapshotChunk { meta: newest.meta(), chunk: index, bytes, last }))
+    }
+
+    fn incoming(&mut self, group: GroupId, chunk: &SnapshotChunk) -> Result<(), StorageError> {
+        if chunk.chunk == 0 {
+            self.incoming.insert(group, self.checkpoints.begin_incoming(group, &chunk.meta)?);
+        }
+        // One that was given up is not asked for any more.
+        let Some(writer) = self.incoming.get_mut(&group) else { return Ok(()) };
+        if let Err(error) = writer.chunk_at(chunk.chunk, &chunk.bytes) {
+            if !matches!(error, StorageError::BadChunk { .. }) {
+                return Err(error);
+            }
+            tracing::warn!(%group, %error, "a peer's snapshot is given up");
+            self.incoming.remove(&group);
+            return Ok(());
+        }
+        if chunk.last {
+            let writer = self.incoming.remove(&group).expect("it was just written to");
+            self.checkpoints.finish(writer)?;
+        }
+        self.answer_at_rate(chunk.bytes.len(), Event::IncomingTaken { group, chunk: chunk.chunk });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,12 @@
+//! The data directory: identity, recovery, and the threads that write the log and the checkpoints.
+
+mod checkpoint_thread;
+mod identity;
+mod log_thread;
+mod recovery;
+
+pub(crate) use checkpoint_thread::{ANSWERS, Answer, CheckpointThread, Job};
+pub(crate) use identity::read_identity;
+pub use identity::{Identity, identity_of, init, peek_identity};
+pub(crate) use log_thread::{LogFigures, LogThread};
+pub(crate) use recovery::{Opened, recover};

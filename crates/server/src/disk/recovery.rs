@@ -1,0 +1,79 @@
+//! Rebuilds a node from its directory.
+
+use keypact_node::{Node, NodeOptions, NodeRecovery, StartError};
+use keypact_protocol::Incarnation;
+use keypact_storage::{Checkpoints, FileDisk, Folder, Recovered, Wal, WalOptions, Witness};
+
+use crate::platform::{clock, random};
+use crate::{Identity, ServeError, Settings};
+
+/// What the directory held.
+pub(crate) struct Opened {
+    pub(crate) node: Node,
+    pub(crate) recovered: Recovered<FileDisk>,
+    pub(crate) checkpoints: Checkpoints<FileDisk>,
+    pub(crate) folder: Folder<FileDisk>,
+    pub(crate) witness: Witness<FileDisk>,
+}
+
+/// Loads the checkpoints and replays the log. Missing or truncated files are found here, before the node can vote.
+pub(crate) fn recover(
+    settings: &Settings,
+    identity: &Identity,
+    options: NodeOptions,
+    disk: &FileDisk,
+    folder: Folder<FileDisk>,
+) -> Result<Opened, ServeError> {
+    let began_ns = clock::now_ns();
+    let had_log = folder.expect_log()?;
+    let bad = |source| ServeError::Recovery { folder: settings.folder.display().to_string(), source };
+    let mut recovery = NodeRecovery::begin_with(options, random::number()).map_err(bad)?;
+    let witness = Witness::open(disk.clone())?;
+    let checkpoints = Checkpoints::open(disk.clone())?;
+    let groups: Vec<_> = checkpoints.groups().collect();
+    for group in groups {
+        let Some(reader) = checkpoints.newest(group) else { continue };
+        recovery.checkpoint(group, reader.meta()).map_err(bad)?;
+        for chunk in reader.chunks() {
+            recovery.checkpoint_chunk(group, chunk?).map_err(bad)?;
+        }
+        recovery.checkpoint_end(group).map_err(bad)?;
+    }
+    let options = WalOptions {
+        segment_bytes: settings.limits.segment_bytes,
+        // What is kept takes no more room than the log may.
+        spares_max: usize::try_from(settings.limits.log_bytes / settings.limits.segment_bytes)
+            .unwrap_or(usize::MAX),
+        // Another one for each folder, the same in each life.
+        seed: identity.node
+            ^ u64::from_le_bytes(*identity.cluster_id.first_chunk().expect("it has 16 bytes")),
+        had_log,
+        durable_at_least: witness.synced(),
+        ..WalOptions::default()
+    };
+    let mut replayed: Result<(), StartError> = Ok(());
+    let recovered = Wal::recover(disk.clone(), options, |record| {
+        if replayed.is_ok() {
+            replayed = recovery.replay(record.lsn, record.group, record.body);
+        }
+    })?;
+    replayed.map_err(bad)?;
+    let durable = recovered.wal.durable();
+    let node = recovery.finish(durable).map_err(bad)?;
+    assert!(durable == recovered.wal.written(), "what was recovered is durable");
+    folder.log_was_made()?;
+    witness.begin_boot(Incarnation(identity.incarnation), random::number(), durable)?;
+    tracing::info!(
+        node = identity.node,
+        cluster = identity.cluster,
+        directory = ?settings.folder,
+        records = recovered.report.records,
+        cut_bytes = recovered.report.cut_bytes,
+        milliseconds = (clock::now_ns() - began_ns) / 1_000_000,
+        "recovered"
+    );
+    if let Some(reason) = disk.direct_io_fallback() {
+        tracing::info!(reason, "direct I/O is unavailable: the log is written through the page cache");
+    }
+    Ok(Opened { node, recovered, checkpoints, folder, witness })
+}

@@ -1,0 +1,90 @@
+//! Settings beyond [`crate::Settings`].
+
+use keypact_node::{Location, Policy};
+
+use crate::ServeError;
+
+/// Further settings for [`crate::run_with`]. Start from [`Options::default`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The node's zone and host, by which replicas are spread.
+    pub location: Location,
+    /// The policy of keyspace `default`. Used only when the cluster is founded.
+    pub default_policy: Option<Policy>,
+    /// Memory for this node's data; 0 for no limit.
+    pub maxmemory_bytes: u64,
+    /// Whether `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` cover only the partitions that this node leads.
+    pub local_scans: bool,
+    /// A command that does not block is answered within this time.
+    pub command_timeout_ms: u64,
+    /// How long a stopping node waits for commands in flight, and for clients to read the replies.
+    pub drain_ms: u64,
+    /// Both connections to a peer are reset when either is silent for this long.
+    pub peer_silence_ms: u64,
+    /// A client held up by its own unread replies is disconnected after this long without reading or sending.
+    pub client_stall_ms: u64,
+    /// A client with more received commands waiting than this is disconnected.
+    pub input_bytes: usize,
+    /// A subscriber or monitor with more unread output than this is disconnected.
+    pub subscriber_output_bytes: usize,
+    /// Called once a second on the node's thread, for the allocator to return free memory to the system.
+    pub release_memory: Option<fn()>,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            location: Location::new("", ""),
+            default_policy: None,
+            maxmemory_bytes: 0,
+            local_scans: false,
+            command_timeout_ms: 10_000,
+            drain_ms: 4_000,
+            peer_silence_ms: 5_000,
+            client_stall_ms: 60_000,
+            input_bytes: 1 << 30,
+            subscriber_output_bytes: 32 << 20,
+            release_memory: None,
+        }
+    }
+}
+
+impl Options {
+    pub(crate) fn validate(&self) -> Result<(), ServeError> {
+        let is_sane = |ms: u64| (100..=3_600_000).contains(&ms);
+        let checks = [
+            (is_sane(self.command_timeout_ms), "command_timeout_ms must be from 100 to 3600000"),
+            (is_sane(self.drain_ms), "drain_ms must be from 100 to 3600000"),
+            (is_sane(self.client_stall_ms), "client_stall_ms must be from 100 to 3600000"),
+            (
+                (1_000..=3_600_000).contains(&self.peer_silence_ms),
+                "peer_silence_ms must be from 1000 to 3600000",
+            ),
+            (self.input_bytes >= 1 << 20, "input_bytes must be at least 1 MiB"),
+            (self.subscriber_output_bytes > 0, "subscriber_output_bytes must be at least 1"),
+        ];
+        checks
+            .into_iter()
+            .find(|(holds, _)| !holds)
+            .map_or(Ok(()), |(_, what)| Err(ServeError::Limits { what }))
+    }
+}
+
+/// Parses a size as Redis writes it: `k`, `m` and `g` are powers of 1,000; `kb`, `mb` and `gb` (or `KiB`, `MiB`, `GiB`) of 1,024.
+#[must_use]
+pub fn parse_bytes(text: &str) -> Option<u64> {
+    let text = text.trim();
+    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let factor = match unit.trim_start().to_ascii_lowercase().as_str() {
+        "" | "b" => 1,
+        "k" => 1_000,
+        "m" => 1_000_000,
+        "g" => 1_000_000_000,
+        "kb" | "ki" | "kib" => 1 << 10,
+        "mb" | "mi" | "mib" => 1 << 20,
+        "gb" | "gi" | "gib" => 1 << 30,
+        _ => return None,
+    };
+    digits.parse::<u64>().ok()?.checked_mul(factor)
+}

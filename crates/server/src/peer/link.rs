@@ -1,0 +1,396 @@
+//! The peers and their send queues. A message without a connection or without room is dropped and counted: the protocols
+//! tolerate loss.
+
+use std::collections::VecDeque;
+use std::io;
+use std::os::fd::AsFd;
+use std::rc::Rc;
+
+use keypact_node::{Member, PeerFrame, Traffic};
+use keypact_protocol::{Incarnation, Lsn, NodeId};
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio::task::AbortHandle;
+
+use super::{Cut, frame};
+use crate::platform::sockets::Call;
+use crate::settings::Limits;
+
+/// A segment of a send queue takes no further message beyond this length, so that a long queue is never moved.
+const SEGMENT_BYTES: usize = 1 << 20;
+/// Bytes written to one connection in one batch.
+const WRITE_BYTES: usize = 4 << 20;
+/// Replies to clients may queue up to this multiple of the limit, because nobody resends them.
+const REPLY_FACTOR: usize = 16;
+pub(super) const CLASSES: [Traffic; 2] = [Traffic::Control, Traffic::Bulk];
+
+/// Totals over all connections.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LinkFigures {
+    pub(crate) messages_out: u64,
+    pub(crate) bytes_out: u64,
+    pub(crate) messages_in: u64,
+    pub(crate) bytes_in: u64,
+    pub(crate) dropped_unconnected: u64,
+    pub(crate) dropped_full: u64,
+    pub(crate) dropped_long: u64,
+    pub(crate) connects: u64,
+    pub(crate) disconnects: u64,
+    /// In the order of [`Cut::ALL`].
+    pub(crate) cuts: [u64; Cut::ALL.len()],
+}
+
+/// Names one connection; a later one to the same peer has another number.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct LinkId {
+    pub(super) peer: NodeId,
+    pub(super) traffic: Traffic,
+    number: u64,
+}
+
+pub(super) struct Link {
+    id: LinkId,
+    pub(super) socket: Rc<OwnedWriteHalf>,
+    pub(super) reader: Option<AbortHandle>,
+    /// The task that waits while the socket is full.
+    pub(super) waiter: Option<AbortHandle>,
+    /// Whether the peer sends and understands probes. Version 0.1.0 does not.
+    has_probes: bool,
+    /// Counted in ticks rather than read from the clock, so that a pause of this process is not held against the peer.
+    pub(super) silent_ms: u64,
+    has_sent_since_tick: bool,
+    announced: Lsn,
+    /// Complete segments, sent before `tail`.
+    segments: VecDeque<Vec<u8>>,
+    segment_bytes: usize,
+    tail: Vec<u8>,
+    /// Bytes already sent of the first segment, or else of `tail`.
+    written: usize,
+    is_full: bool,
+}
+
+struct Peer {
+    id: NodeId,
+    /// Empty if unknown.
+    address: String,
+    /// Distinguishes a node that left and returned.
+    number: u64,
+    has_dialler: bool,
+    links: [Option<Link>; 2],
+    is_touched: bool,
+}
+
+pub(crate) struct Links {
+    me: NodeId,
+    peers: Vec<Peer>,
+    next_number: u64,
+    frame_bytes: usize,
+    queue_bytes: [usize; 2],
+    /// How far this node's log is synced. Announced ahead of any message that may rest on it.
+    pub(crate) synced: Lsn,
+    /// Connections that need a task to wait for their full socket.
+    pub(super) newly_full: Vec<LinkId>,
+    pub(crate) figures: LinkFigures,
+}
+
+fn index(traffic: Traffic) -> usize {
+    match traffic {
+        Traffic::Control => 0,
+        Traffic::Bulk => 1,
+    }
+}
+
+impl Links {
+    pub(crate) fn new(me: NodeId, members: &[Member], limits: &Limits) -> Links {
+        let mut links = Links {
+            me,
+            peers: Vec::new(),
+            next_number: 0,
+            frame_bytes: limits.frame_bytes,
+            queue_bytes: [limits.control_bytes, limits.bulk_bytes],
+            synced: Lsn::ZERO,
+            newly_full: Vec::new(),
+            figures: LinkFigures::default(),
+        };
+        links.add(members);
+        links
+    }
+
+    /// Adds members and updates their addresses.
+    pub(crate) fn add(&mut self, members: &[Member]) {
+        for member in members {
+            // What still runs at a member's former address is not that member.
+            if let Some(peer) = self.entry(member.node_id()).filter(|peer| peer.address != member.peer) {
+                peer.address.clone_from(&member.peer);
+                peer.links = [None, None];
+            }
+        }
+    }
+
+    /// Lets removed nodes connect whose votes are still needed. Their addresses may be unknown.
+    pub(super) fn expect(&mut self, needed: &[(NodeId, Incarnation)]) {
+        for (id, _) in needed {
+            self.entry(*id);
+        }
+    }
+
+    /// Forgets removed nodes, unless they are needed, or are connected and can learn of their removal.
+    pub(super) fn keep(&mut self, members: &[Member], needed: &[(NodeId, Incarnation)]) {
+        let is_needed = |id: NodeId| needed.iter().any(|(other, _)| *other == id);
+        let is_member = |id: NodeId| members.iter().any(|member| member.node_id() == id);
+        self.peers.retain(|peer| {
+            peer.links.iter().any(Option::is_some) || is_member(peer.id) || is_needed(peer.id)
+        });
+    }
+
+    fn entry(&mut self, id: NodeId) -> Option<&mut Peer> {
+        if id != self.me && self.peer(id).is_none() {
+            self.next_number += 1;
+            let (address, number) = (String::new(), self.next_number);
+            self.peers.push(Peer {
+                id,
+                address,
+                number,
+                has_dialler: false,
+                links: [None, None],
+                is_touched: false,
+            });
+        }
+        self.peer(id)
+    }
+
+    fn peer(&mut self, id: NodeId) -> Option<&mut Peer> {
+        self.peers.iter_mut().find(|peer| peer.id == id)
+    }
+
+    pub(super) fn link(&mut self, id: LinkId) -> Option<&mut Link> {
+        self.peer(id.peer)?.links[index(id.traffic)].as_mut().filter(|link| link.id == id)
+    }
+
+    /// Peers with an id above `above` that need a dialling task, each with its number.
+    pub(super) fn take_undialled(&mut self, above: NodeId) -> Vec<(NodeId, u64)> {
+        let known = self.peers.iter_mut().filter(|peer| peer.id > above && !peer.address.is_empty());
+        known
+            .filter_map(|peer| {
+                (!std::mem::replace(&mut peer.has_dialler, true)).then_some((peer.id, peer.number))
+            })
+            .collect()
+    }
+
+    pub(super) fn address(&mut self, peer: NodeId, number: u64) -> Option<String> {
+        self.peer(peer).filter(|peer| peer.number == number).map(|peer| peer.address.clone())
+    }
+
+    pub(super) fn has(&self, peer: NodeId, traffic: Traffic) -> bool {
+        self.peers.iter().any(|other| other.id == peer && other.links[index(traffic)].is_some())
+    }
+
+    /// Peers to which both connections are up.
+    pub(crate) fn connected(&self) -> usize {
+        self.peers.iter().filter(|peer| peer.links.iter().all(Option::is_some)).count()
+    }
+
+    /// Takes a new connection; `None` if the peer is unknown.
+    pub(super) fn connect(
+        &mut self,
+        peer: NodeId,
+        traffic: Traffic,
+        socket: Rc<OwnedWriteHalf>,
+        has_probes: bool,
+    ) -> Option<LinkId> {
+        self.next_number += 1;
+        let id = LinkId { peer, traffic, number: self.next_number };
+        self.peer(peer)?.links[index(traffic)] = Some(Link {
+            id,
+            socket,
+            reader: None,
+            waiter: None,
+            has_probes,
+            silent_ms: 0,
+            has_sent_since_tick: false,
+            announced: Lsn::ZERO,
+            segments: VecDeque::new(),
+            segment_bytes: 0,
+            tail: Vec::new(),
+            written: 0,
+            is_full: false,
+        });
+        self.figures.connects += 1;
+        Some(id)
+    }
+
+    /// Closes both connections to a peer. Returns how many were open.
+    pub(super) fn reset(&mut self, peer: NodeId) -> usize {
+        let closed = self.peer(peer).map_or(0, |peer| peer.links.iter_mut().filter_map(Option::take).count());
+        self.figures.disconnects += closed as u64;
+        closed
+    }
+
+    /// Probes idle connections, and returns those that have been silent for `limit_ms`.
+    pub(super) fn tick(&mut self, elapsed_ms: u64, limit_ms: u64) -> Vec<LinkId> {
+        let mut silent = Vec::new();
+        for peer in &mut self.peers {
+            for link in peer.links.iter_mut().flatten() {
+                if !std::mem::take(&mut link.has_sent_since_tick) && link.queued_bytes() == 0 {
+                    link.tail = Vec::new();
+                    link.probe(self.synced);
+                    peer.is_touched = true;
+                }
+                if link.has_probes && link.silent_ms >= limit_ms {
+                    silent.push(link.id);
+                }
+                link.silent_ms += elapsed_ms;
+            }
+        }
+        silent
+    }
+
+    /// Queues a message.
+    pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, message: &PeerFrame) {
+        let figures = &mut self.figures;
+        let peer = self.peers.iter_mut().find(|peer| peer.id == to);
+        let Some((Some(link), is_touched)) =
+            peer.map(|peer| (&mut peer.links[index(traffic)], &mut peer.is_touched))
+        else {
+            figures.dropped_unconnected += 1;
+            return;
+        };
+        let factor = if message.is_reply() { REPLY_FACTOR } else { 1 };
+        if link.queued_bytes() >= self.queue_bytes[index(traffic)].saturating_mul(factor) {
+            figures.dropped_full += 1;
+            return;
+        }
+        if link.announced < self.synced {
+            link.probe(self.synced);
+        }
+        *is_touched = true;
+        let Some(bytes) = frame::encode_message(message, self.frame_bytes, &mut link.tail) else {
+            figures.dropped_long += 1;
+            return tracing::warn!(peer = %to, "dropped a message that is longer than frame_bytes");
+        };
+        if link.tail.len() >= SEGMENT_BYTES {
+            link.segment_bytes += link.tail.len();
+            link.segments.push_back(std::mem::take(&mut link.tail));
+        }
+        link.has_sent_since_tick = true;
+        figures.messages_out += 1;
+        figures.bytes_out += bytes as u64;
+    }
+
+    /// One send for each connection with output.
+    pub(crate) fn sends(&self) -> impl Iterator<Item = Call<'_>> {
+        let links =
+            self.peers.iter().filter(|peer| peer.is_touched).flat_map(|peer| peer.links.iter().flatten());
+        links.filter_map(|link| Some(Call::Send((*link.socket).as_ref().as_fd(), link.unsent()?)))
+    }
+
+    /// Takes the results of [`Links::sends`].
+    pub(crate) fn complete_sends(&mut self, results: &mut dyn Iterator<Item = usize>) {
+        let touched = self.peers.iter_mut().filter(|peer| peer.is_touched);
+        for link in
+            touched.flat_map(|peer| peer.links.iter_mut().flatten()).filter(|link| link.unsent().is_some())
+        {
+            link.advance(results.next().expect("each send has a result"));
+        }
+    }
+
+    /// Writes what the batched send has left. Returns the connections that failed.
+    pub(super) fn write(&mut self) -> Vec<(LinkId, io::Error)> {
+        let mut failed = Vec::new();
+        for peer in self.peers.iter_mut().filter(|peer| peer.is_touched) {
+            peer.is_touched = false;
+            for link in peer.links.iter_mut().flatten() {
+                match link.write() {
+                    Ok(()) => peer.is_touched |= link.unsent().is_some(),
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                        link.is_full = true;
+                        self.newly_full.push(link.id);
+                    }
+                    Err(error) => failed.push((link.id, error)),
+                }
+            }
+        }
+        failed
+    }
+
+    /// Whether another batch is needed to write more.
+    pub(crate) fn has_work(&self) -> bool {
+        self.peers.iter().any(|peer| peer.is_touched)
+    }
+
+    pub(super) fn mark_writable(&mut self, id: LinkId) {
+        if let Some(link) = self.link(id) {
+            link.is_full = false;
+        }
+        if let Some(peer) = self.peer(id.peer) {
+            peer.is_touched = true;
+        }
+    }
+
+    /// Counts a refused connection, and logs the first ten for each reason and ever fewer after them.
+    pub(super) fn cut(&mut self, who: &str, cut: Cut) {
+        let at = Cut::ALL.iter().position(|other| *other == cut).expect("ALL is complete");
+        self.figures.cuts[at] += 1;
+        let count = self.figures.cuts[at];
+        if count <= 10 || count.is_power_of_two() {
+            tracing::warn!(peer = who, reason = cut.name(), count, "cut off: {cut}");
+        }
+    }
+}
+
+impl Link {
+    fn queued_bytes(&self) -> usize {
+        self.segment_bytes + self.tail.len() - self.written
+    }
+
+    fn probe(&mut self, synced: Lsn) {
+        self.announced = synced;
+        if self.has_probes {
+            frame::encode_probe(synced, &mut self.tail);
+        }
+    }
+
+    fn unsent(&self) -> Option<&[u8]> {
+        let unsent = &self.segments.front().unwrap_or(&self.tail)[self.written..];
+        (!unsent.is_empty() && !self.is_full).then_some(&unsent[..unsent.len().min(WRITE_BYTES)])
+    }
+
+    fn advance(&mut self, bytes: usize) {
+        self.written += bytes;
+        if self.written < self.segments.front().unwrap_or(&self.tail).len() {
+            return;
+        }
+        self.written = 0;
+        match self.segments.pop_front() {
+            Some(segment) => self.segment_bytes -= segment.len(),
+            None => self.tail.clear(),
+        }
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        let mut total = 0;
+        while total < WRITE_BYTES
+            && let Some(unsent) = self.unsent()
+        {
+            match self.socket.try_write(unsent) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(bytes) => {
+                    self.advance(bytes);
+                    total += bytes;
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        // These tasks share the socket.
+        [&self.reader, &self.waiter].into_iter().flatten().for_each(AbortHandle::abort);
+    }
+}
+
+#[cfg(test)]
+mod tests;

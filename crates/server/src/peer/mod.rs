@@ -1,0 +1,13 @@
+//! Connections between nodes: two per pair, control and bulk, so that a vote never queues behind a snapshot.
+//!
+//! The node with the lower id dials. Both connections are probed, and when either fails both are reset: otherwise heartbeats could
+//! keep a leader in office whose entries no longer arrive.
+
+mod frame;
+mod handshake;
+mod link;
+mod resolver;
+mod tasks;
+
+pub(crate) use handshake::{Credentials, Cut};
+pub(crate) use link::{LinkFigures, Links};

@@ -1,0 +1,37 @@
+//! The two clocks of a [`Context`].
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use keypact_protocol::Context;
+use rustix::time::{ClockId, Timespec, clock_gettime};
+
+fn monotonic() -> Timespec {
+    #[cfg(target_os = "linux")]
+    if !super::is_portable() {
+        return super::linux::boot_time();
+    }
+    clock_gettime(ClockId::Monotonic)
+}
+
+/// Monotonic nanoseconds.
+pub(crate) fn now_ns() -> u64 {
+    let time = monotonic();
+    let seconds = u64::try_from(time.tv_sec).expect("the machine was started in the past");
+    let nanoseconds = u64::try_from(time.tv_nsec).expect("nanoseconds are positive");
+    seconds * 1_000_000_000 + nanoseconds
+}
+
+/// Time since the Unix epoch.
+pub(crate) fn wall() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Unix milliseconds.
+pub(crate) fn wall_ms() -> u64 {
+    u64::try_from(wall().as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Both clocks. Sample them only after the inputs that they apply to have arrived.
+pub(crate) fn context() -> Context {
+    Context { now_ns: now_ns(), wall_ms: wall_ms() }
+}

@@ -1,0 +1,31 @@
+//! Linux-only calls, except `io_uring`.
+
+use std::io;
+
+use rustix::time::{ClockId, Timespec, clock_gettime};
+use tokio::net::TcpStream;
+
+use super::Usage;
+
+/// A monotonic clock that keeps running in suspend, as leases require.
+pub(super) fn boot_time() -> Timespec {
+    clock_gettime(ClockId::Boottime)
+}
+
+/// Breaks the connection when sent data stays unacknowledged this long.
+pub(super) fn set_user_timeout(stream: &TcpStream, timeout_ms: u64) -> io::Result<()> {
+    Ok(rustix::net::sockopt::set_tcp_user_timeout(stream, u32::try_from(timeout_ms).unwrap_or(u32::MAX))?)
+}
+
+pub(super) fn usage() -> Option<Usage> {
+    /// The unit of times in `/proc` (`USER_HZ`).
+    const TICKS_PER_SECOND: f64 = 100.0;
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let resident_kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // Fields 14 and 15; field 2, the name in parentheses, may contain spaces.
+    let mut times = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let mut seconds = || Some(times.next()?.parse::<f64>().ok()? / TICKS_PER_SECOND);
+    Some(Usage { resident_bytes: resident_kib << 10, user_seconds: seconds()?, system_seconds: seconds()? })
+}

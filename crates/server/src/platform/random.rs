@@ -1,0 +1,16 @@
+//! Randomness from the operating system: secrets, nonces, seeds, jitter.
+
+/// `N` bytes that nobody can guess.
+///
+/// # Panics
+/// If the operating system has none to give; nothing safe can be done then.
+pub(crate) fn bytes<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).expect("the operating system provides random bytes");
+    bytes
+}
+
+/// 64 random bits.
+pub(crate) fn number() -> u64 {
+    u64::from_le_bytes(bytes())
+}

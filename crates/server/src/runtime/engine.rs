@@ -1,0 +1,242 @@
+//! The thread that owns sockets, parsing, protocol and replies: one tokio `LocalRuntime`, whose tasks call the node directly.
+//!
+//! Whoever has something for the node, a client's socket that is ready or a peer's message, says so and marks the node as touched; the first to do
+//! so wakes the task that runs batches. The runtime runs tasks in the order in which they were woken, and one poll of the operating system wakes
+//! all that are ready before any of them runs. So the batch comes after all of them, without a timer and without counting.
+
+use std::cell::{Cell, RefCell};
+use std::future::pending;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keypact_node::Event;
+use keypact_storage::StorageError;
+use tokio::sync::{Notify, mpsc};
+use tokio::task::{AbortHandle, spawn_local};
+
+use super::Core;
+use crate::ServeError;
+use crate::admin::http::Question;
+use crate::disk::Answer;
+use crate::peer::Credentials;
+use crate::platform::clock;
+
+/// A leader that expects more writes polls for this long before it sleeps.
+const AWAKE_NS: u64 = 50_000;
+/// After a batch this long, sockets and timers are polled before the next one.
+const LONG_BATCH_NS: u64 = 1_000_000;
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What all tasks of the node's thread share.
+pub(crate) struct Engine {
+    pub(crate) credentials: Credentials,
+    pub(crate) core: RefCell<Core>,
+    is_touched: Cell<bool>,
+    touched: Notify,
+    /// When the timer task will look next; `u64::MAX`: when it is told to.
+    armed_ns: Cell<u64>,
+    rearm: Notify,
+    failure: RefCell<Option<ServeError>>,
+    failed: Notify,
+}
+
+impl Engine {
+    pub(crate) fn new(core: Core, credentials: Credentials) -> Rc<Engine> {
+        Rc::new(Engine {
+            credentials,
+            core: RefCell::new(core),
+            is_touched: Cell::new(false),
+            touched: Notify::new(),
+            armed_ns: Cell::new(u64::MAX),
+            rearm: Notify::new(),
+            failure: RefCell::new(None),
+            failed: Notify::new(),
+        })
+    }
+
+    /// The node and its world, once all tasks have ended.
+    pub(crate) fn into_core(self) -> Core {
+        self.core.into_inner()
+    }
+
+    /// There is something for a batch.
+    #[inline]
+    pub(crate) fn touch(&self) {
+        if !self.is_touched.replace(true) {
+            self.touched.notify_one();
+        }
+    }
+
+    /// Puts an input into the inbox.
+    pub(crate) fn input(&self, input: Event) {
+        self.core.borrow_mut().inbox.push(input);
+        self.touch();
+    }
+
+    /// The node can't go on.
+    pub(crate) fn fail(&self, error: ServeError) {
+        self.failure.borrow_mut().get_or_insert(error);
+        self.failed.notify_one();
+    }
+
+    /// Starts a task. If it panics, which is a bug, the node stops: it does not go on with half of itself.
+    pub(crate) fn spawn(
+        self: &Rc<Self>,
+        name: &'static str,
+        task: impl Future<Output = ()> + 'static,
+    ) -> AbortHandle {
+        let guard = PanicGuard { engine: self.clone(), name };
+        spawn_local(async move {
+            let _guard = guard;
+            task.await;
+        })
+        .abort_handle()
+    }
+
+    /// Waits until the node can't go on.
+    pub(crate) async fn failure(&self) -> ServeError {
+        loop {
+            if let Some(error) = self.failure.borrow_mut().take() {
+                return error;
+            }
+            self.failed.notified().await;
+        }
+    }
+
+    /// Runs batches until the node fails.
+    pub(super) async fn run_batches(self: Rc<Self>) {
+        loop {
+            self.touched.notified().await;
+            self.is_touched.set(false);
+            if self.failure.borrow().is_some() {
+                return;
+            }
+            let result = self.core.borrow_mut().batch();
+            if let Err(error) = result {
+                return self.fail(error);
+            }
+            if self.after_batch() {
+                // Otherwise one busy client could keep peers and timers from being heard.
+                tokio::task::yield_now().await;
+            } else if self.core.borrow().expects_writes() {
+                self.stay_awake().await;
+            }
+        }
+    }
+
+    /// Does what a batch has asked for. Returns whether other tasks must run before the next one.
+    fn after_batch(self: &Rc<Self>) -> bool {
+        if self.core.borrow().world.has_new_roster {
+            self.follow_roster();
+        }
+        self.spawn_client_tasks();
+        self.spawn_link_tasks();
+        let core = self.core.borrow();
+        let has_work = core.world.clients.has_work() || core.world.links.has_work();
+        if has_work || !core.inbox.is_empty() {
+            self.touch();
+        }
+        if core.wake_at_ns() < self.armed_ns.get() {
+            self.rearm.notify_one();
+        }
+        has_work || core.world.clients.statistics.last_batch_ns > LONG_BATCH_NS
+    }
+
+    /// Once a second: frees idle memory and samples rates.
+    pub(super) async fn maintain(self: Rc<Self>) {
+        loop {
+            tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+            let core = &mut *self.core.borrow_mut();
+            let now_ns = clock::now_ns();
+            core.sweep_clients(now_ns);
+            core.world.clients.statistics.sample(now_ns, core.node.used_memory());
+            core.inbox.shrink_to(1_024);
+            if let Some(release_memory) = core.options.release_memory {
+                release_memory();
+            }
+            self.touch();
+        }
+    }
+
+    /// Looks at the sockets for a moment instead of going to sleep: clients that were just answered are about to ask again, and each that
+    /// had to wake this thread would pay for it.
+    async fn stay_awake(&self) {
+        let until_ns = clock::now_ns() + AWAKE_NS;
+        while !self.is_touched.get() && clock::now_ns() < until_ns {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Wakes the node when it wants to be woken. One timer for the whole node, which is set anew only for an earlier wish: a later one is
+    /// found when the timer fires.
+    pub(crate) async fn run_timer(self: Rc<Self>) {
+        loop {
+            let wish_ns = self.core.borrow().wake_at_ns();
+            self.armed_ns.set(wish_ns);
+            let now_ns = clock::now_ns();
+            if wish_ns <= now_ns {
+                // Sockets are looked at first. A node that works in slices has its next wish due when a slice ends, and would hear of no
+                // peer until `BATCH_TASKS` of them are done.
+                tokio::task::yield_now().await;
+                self.core.borrow_mut().fire_timer(now_ns);
+                self.armed_ns.set(u64::MAX);
+                self.touch();
+                self.rearm.notified().await;
+                continue;
+            }
+            let sleep = async {
+                match wish_ns {
+                    u64::MAX => pending().await,
+                    _ => tokio::time::sleep(Duration::from_nanos(wish_ns - now_ns)).await,
+                }
+            };
+            tokio::select! {
+                () = sleep => {}
+                () = self.rearm.notified() => {}
+            }
+        }
+    }
+
+    /// The log's thread has news.
+    pub(crate) async fn hear_log(self: Rc<Self>, news: Arc<Notify>) {
+        loop {
+            news.notified().await;
+            self.touch();
+        }
+    }
+
+    /// The checkpoints' thread answers.
+    pub(crate) async fn hear_checkpoints(self: Rc<Self>, mut answers: mpsc::Receiver<Answer>) {
+        loop {
+            match answers.recv().await {
+                Some(Ok(input)) => self.input(input),
+                Some(Err(error)) => return self.fail(error.into()),
+                None => return self.fail(StorageError::Failed.into()),
+            }
+        }
+    }
+
+    /// The admin HTTP asks.
+    pub(crate) async fn answer_http(self: Rc<Self>, mut questions: mpsc::Receiver<Question>) {
+        while let Some(question) = questions.recv().await {
+            let answer = self.core.borrow().report();
+            // Whoever asked may have gone.
+            let _ = question.answer.send(Box::new(answer));
+        }
+    }
+}
+
+/// Tells the engine of a task that panicked.
+struct PanicGuard {
+    engine: Rc<Engine>,
+    name: &'static str,
+}
+
+impl Drop for PanicGuard {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.engine.fail(ServeError::Panicked { task: self.name });
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Binds the three listeners, and refuses to expose a node without authentication.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+
+use crate::{Identity, Listeners, ServeError, Settings, platform};
+
+const PURPOSES: [&str; 3] = ["clients", "peers", "admin HTTP"];
+
+pub(super) fn listen(settings: &mut Settings, identity: &Identity) -> Result<Listeners, ServeError> {
+    let listeners = match settings.bind.listeners.take() {
+        Some(listeners) => listeners,
+        None => bind_all(settings, identity)?,
+    };
+    for (listener, use_for) in [&listeners.resp, &listeners.peer, &listeners.http].into_iter().zip(PURPOSES) {
+        let address = platform::prepare_listener(listener).and_then(|()| listener.local_addr());
+        refuse_exposed(
+            settings,
+            identity,
+            address.map_err(super::system("prepare a listening socket"))?,
+            use_for,
+        )?;
+    }
+    Ok(listeners)
+}
+
+fn bind_all(settings: &Settings, identity: &Identity) -> Result<Listeners, ServeError> {
+    let (bind, me) = (&settings.bind, identity.me());
+    let names = [(&bind.resp, &me.resp), (&bind.peer, &me.peer), (&bind.http, &me.http)]
+        .map(|(configured, advertised)| configured.as_ref().unwrap_or(advertised));
+    // In parallel, because each look-up may take seconds.
+    let resolved = std::thread::scope(|scope| {
+        names
+            .map(|name| scope.spawn(move || resolve(name)))
+            .map(|thread| thread.join().expect("a look-up does not panic"))
+    });
+    let mut addresses = Vec::new();
+    for ((result, name), use_for) in resolved.into_iter().zip(names).zip(PURPOSES) {
+        let address =
+            result.map_err(|source| ServeError::Address { address: name.clone(), use_for, source })?;
+        refuse_exposed(settings, identity, address, use_for)?;
+        addresses.push(address);
+    }
+    let bind = |at: usize| {
+        let (address, use_for) = (addresses[at], PURPOSES[at]);
+        TcpListener::bind(address).map_err(|source| ServeError::Bind {
+            address: address.to_string(),
+            use_for,
+            source,
+        })
+    };
+    Ok(Listeners { resp: bind(0)?, peer: bind(1)?, http: bind(2)? })
+}
+
+/// Prefers IPv4: `localhost` often resolves to `::1` first, while clients default to `127.0.0.1`.
+fn resolve(name: &str) -> io::Result<SocketAddr> {
+    let address = name.to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6);
+    address.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address"))
+}
+
+fn refuse_exposed(
+    settings: &Settings,
+    identity: &Identity,
+    address: SocketAddr,
+    use_for: &'static str,
+) -> Result<(), ServeError> {
+    let missing = if address.ip().is_loopback() {
+        return Ok(());
+    } else if settings.password.as_deref().unwrap_or_default().is_empty() {
+        "there is no password"
+    } else if identity.secret == [0; 32] {
+        "the cluster has no secret"
+    } else {
+        return Ok(());
+    };
+    Err(ServeError::Exposed { address: address.to_string(), use_for, missing })
+}

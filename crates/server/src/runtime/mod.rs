@@ -1,0 +1,168 @@
+//! Start-up, the event loop, and shutdown.
+
+mod batch;
+mod engine;
+mod listeners;
+mod shutdown;
+mod world;
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keypact_node::Node;
+use keypact_protocol::{Incarnation, NodeId};
+use keypact_storage::{FileDisk, Folder};
+use tokio::net::TcpListener;
+use tokio::runtime::LocalOptions;
+use tokio::sync::{Notify, mpsc};
+
+pub(crate) use batch::Core;
+pub(crate) use engine::Engine;
+pub use shutdown::Shutdown;
+pub(crate) use world::World;
+
+use crate::admin::http;
+use crate::disk::{self, CheckpointThread, LogThread, Opened};
+use crate::peer::{Credentials, Links};
+use crate::{Identity, Listeners, Options, ServeError, Settings, platform};
+
+/// How long a listener rests after `accept` failed, usually for lack of file descriptors.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Tasks run between two polls of the system. Polling more often only makes batches smaller.
+const BATCH_TASKS: u32 = 512;
+
+/// What a node did until it was stopped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Served {
+    /// Client connections taken.
+    pub connections: u64,
+    /// Commands taken.
+    pub commands: u64,
+}
+
+/// [`run_with`] the default [`Options`].
+///
+/// # Errors
+/// As [`run_with`].
+pub fn run(settings: Settings, shutdown: &Shutdown) -> Result<Served, ServeError> {
+    run_with(settings, Options::default(), shutdown)
+}
+
+/// Runs the node of a directory on the calling thread until `shutdown` is requested or the node fails.
+///
+/// # Errors
+/// [`ServeError`]. After a disk error nothing more was acknowledged.
+///
+/// # Panics
+/// If an invariant is violated, which is a bug. The process should end then; acknowledged writes are on disk.
+pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -> Result<Served, ServeError> {
+    if cfg!(feature = "plant") {
+        return Err(ServeError::Planted);
+    }
+    let not_initialised = ServeError::NotInitialised { folder: settings.folder.display().to_string() };
+    // `FileDisk` would create it, and a refused start should leave nothing behind.
+    if !settings.folder.is_dir() {
+        return Err(not_initialised);
+    }
+    let files = FileDisk::open(&settings.folder)?;
+    let folder = Folder::open(files.clone())?;
+    let identity = disk::read_identity(&folder, &settings.folder)?.ok_or(not_initialised)?;
+    // Before recovery, which can take long.
+    options.validate()?;
+    let node_options = settings.node_options(&identity, &options, folder.version())?;
+    let listeners = listeners::listen(&mut settings, &identity)?;
+    if platform::is_portable() {
+        tracing::info!("using the portable platform path: no io_uring, direct I/O or CLOCK_BOOTTIME");
+    }
+    let opened = disk::recover(&settings, &identity, node_options, &files, folder)?;
+    let credentials = credentials(&identity, &opened.node);
+    serve(settings, options, opened, credentials, listeners, shutdown)
+}
+
+fn system(operation: &'static str) -> impl Fn(io::Error) -> ServeError {
+    move |source| ServeError::System { operation, source }
+}
+
+/// Starts the threads and runs the event loop.
+fn serve(
+    settings: Settings,
+    options: Options,
+    opened: Opened,
+    credentials: Credentials,
+    listeners: Listeners,
+    shutdown: &Shutdown,
+) -> Result<Served, ServeError> {
+    let Opened { node, recovered, checkpoints, folder, witness } = opened;
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().event_interval(BATCH_TASKS).build_local(LocalOptions::default());
+    let runtime = runtime.map_err(system("start the runtime"))?;
+    let _saver = witness.spawn_saver().map_err(system("start the witness thread"))?;
+    let news = Arc::new(Notify::new());
+    let log = LogThread::spawn(recovered.wal, news.clone()).map_err(system("start the log thread"))?;
+    let (answers, checkpoint_answers) = mpsc::channel(disk::ANSWERS);
+    let checkpoints =
+        CheckpointThread::spawn(checkpoints, folder, settings.limits.checkpoint_bytes_per_second, answers)
+            .map_err(system("start the checkpoint thread"))?;
+    let (questions, http_questions) = mpsc::channel(http::QUESTIONS);
+    let http_shutdown = Shutdown::new();
+    tell_addresses(&listeners);
+    let http = http::password_for(&listeners.http, settings.password.as_deref())
+        .and_then(|password| http::spawn(listeners.http, questions, password, http_shutdown.clone()))
+        .map_err(system("start the admin HTTP server"))?;
+    let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
+    let world = World::new(links, recovered.appender, checkpoints, &options);
+    let engine = Engine::new(Core::new(node, world, log, witness, settings, options), credentials);
+    let result = runtime.block_on(async {
+        let resp = TcpListener::from_std(listeners.resp).map_err(system("watch the client socket"))?;
+        let peer = TcpListener::from_std(listeners.peer).map_err(system("watch the peer socket"))?;
+        engine.core.borrow_mut().step_inbox();
+        engine.spawn("batches", engine.clone().run_batches());
+        engine.spawn("timer", engine.clone().run_timer());
+        engine.spawn("maintenance", engine.clone().maintain());
+        engine.spawn("log", engine.clone().hear_log(news));
+        engine.spawn("checkpoints", engine.clone().hear_checkpoints(checkpoint_answers));
+        engine.spawn("http", engine.clone().answer_http(http_questions));
+        let acceptor = engine.spawn("clients", engine.clone().accept_clients(resp));
+        engine.start_links(peer);
+        engine.touch();
+        tokio::select! {
+            () = async {
+                shutdown.asked().await;
+                acceptor.abort();
+                engine.drain().await;
+            } => Ok(()),
+            error = engine.failure() => Err(error),
+        }
+    });
+    http_shutdown.stop();
+    drop(runtime);
+    // A panic of that thread has been printed.
+    let _ = http.join();
+    result?;
+    let core = Rc::into_inner(engine).expect("the tasks ended with the runtime").into_core();
+    let clients = &core.world.clients;
+    let served = Served { connections: clients.accepted, commands: clients.statistics.lifetime_commands };
+    core.finish()?;
+    Ok(served)
+}
+
+fn tell_addresses(Listeners { resp, peer, http }: &Listeners) {
+    let [clients_at, peers_at, http_at] = [resp, peer, http].map(|listener| {
+        listener.local_addr().map_or_else(|error| error.to_string(), |address| address.to_string())
+    });
+    tracing::info!(clients_at, peers_at, http_at, "listens");
+}
+
+fn credentials(identity: &Identity, node: &Node) -> Credentials {
+    Credentials {
+        cluster: identity.cluster_id,
+        node: NodeId(identity.node),
+        incarnation: Incarnation(identity.incarnation),
+        secret: identity.secret,
+        roster: RefCell::new(node.roster().clone()),
+        needed: RefCell::new(node.needed()),
+    }
+}

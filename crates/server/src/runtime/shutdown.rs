@@ -1,0 +1,107 @@
+//! Graceful shutdown. Clients resend a command whose reply is lost, so every command that has run must be answered.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+
+use super::{Core, Engine};
+use crate::platform::clock;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Longest wait for leadership to move.
+const TRANSFER_MAX: Duration = Duration::from_secs(3);
+/// A former leader stays this long, to redirect peers that have not heard of its successor.
+const REDIRECT_TIME: Duration = Duration::from_millis(50);
+/// Clients get at least this long to read their last replies.
+const CLOSE_MIN: Duration = Duration::from_millis(500);
+
+/// Asks a running node to stop, from any thread.
+#[derive(Clone, Default)]
+pub struct Shutdown {
+    shared: Arc<(AtomicBool, Notify)>,
+}
+
+impl fmt::Debug for Shutdown {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Shutdown({})", self.shared.0.load(Ordering::Acquire))
+    }
+}
+
+impl Shutdown {
+    /// A new one; nothing is asked yet.
+    #[must_use]
+    pub fn new() -> Shutdown {
+        Shutdown::default()
+    }
+
+    /// The node takes no new commands, answers those in flight, transfers leadership, closes its connections and its log, and returns.
+    pub fn stop(&self) {
+        self.shared.0.store(true, Ordering::Release);
+        self.shared.1.notify_waiters();
+    }
+
+    /// Waits until it is asked.
+    pub(crate) async fn asked(&self) {
+        loop {
+            let notified = self.shared.1.notified();
+            tokio::pin!(notified);
+            notified.as_mut().enable();
+            if self.shared.0.load(Ordering::Acquire) {
+                return;
+            }
+            notified.await;
+        }
+    }
+}
+
+impl Engine {
+    /// Runs after the client listener is closed.
+    pub(super) async fn drain(&self) {
+        let began = Instant::now();
+        let limit = Duration::from_millis(self.core.borrow().options.drain_ms);
+        self.core.borrow_mut().is_stopping = true;
+        tracing::info!(
+            clients = self.core.borrow().world.clients.len(),
+            "stopping: answering the commands in flight"
+        );
+        if !self.poll_until(limit, &mut |core| core.drain_clients(began.elapsed() < limit / 2)).await {
+            tracing::warn!("stopping: commands still in flight after drain_ms are answered with UNCERTAIN");
+            self.core.borrow_mut().abandon_commands();
+        }
+        let mut has_led = false;
+        let mut transfer = |core: &mut Core| {
+            let is_under_way = core.node.transfer_leadership(core.context, &mut core.world);
+            has_led |= is_under_way;
+            !is_under_way
+        };
+        if !self.poll_until(TRANSFER_MAX, &mut transfer).await {
+            tracing::warn!("stopping: leadership could not be transferred in time");
+        }
+        let stay_until = Instant::now() + if has_led { REDIRECT_TIME } else { Duration::ZERO };
+        let mut is_done = |core: &mut Core| {
+            // Leadership may come back while clients are closing.
+            !core.node.transfer_leadership(core.context, &mut core.world)
+                && core.world.clients.are_closed()
+                && Instant::now() >= stay_until
+        };
+        self.poll_until(limit.saturating_sub(began.elapsed()).max(CLOSE_MIN), &mut is_done).await;
+    }
+
+    /// Runs batches until `is_done`, and returns whether that happened within `limit`.
+    async fn poll_until(&self, limit: Duration, is_done: &mut dyn FnMut(&mut Core) -> bool) -> bool {
+        let deadline = Instant::now() + limit;
+        loop {
+            let is_late = Instant::now() >= deadline;
+            self.core.borrow_mut().context = clock::context();
+            let is_done = is_done(&mut self.core.borrow_mut());
+            self.touch();
+            if is_done || is_late {
+                return is_done;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
