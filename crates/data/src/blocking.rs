@@ -14,8 +14,8 @@ use crate::{Command, Family, Flags, Partition, float};
 pub(crate) fn parse_timeout(text: &[u8]) -> Result<u64, ErrorReply> {
     let seconds = float::parse(text).ok_or(error("timeout is not a float or out of range"))?;
     let milliseconds = (seconds * 1000.0).ceil();
-    require(milliseconds >= 0.0, "timeout is negative")?;
-    require(milliseconds < i64::MAX as f64, "timeout is out of range")?;
+    // Redis 7.0 also calls a timeout negative if it overflows.
+    require((0.0..i64::MAX as f64).contains(&milliseconds), "timeout is negative")?;
     Ok(milliseconds as u64)
 }
 

@@ -194,9 +194,11 @@ fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
     let has = |flag| spec.flags.contains(flag);
     let runs = !has(Flags::CONTAINER) || spec.arity == -1;
     let of = |family| runs && spec.family == family;
+    let of_connection =
+        ["command", "readonly", "readwrite", "wait", "asking"].iter().any(|name| spec.name.starts_with(name));
     let sorts = spec.name.starts_with("sort");
     let all = [
-        ((of(Family::Generic) && !sorts) || spec.is_keyspace_wide(), "@keyspace"),
+        ((of(Family::Generic) && !sorts && !of_connection) || spec.is_keyspace_wide(), "@keyspace"),
         (has(Flags::READONLY) && !of(Family::Scripting), "@read"),
         (has(Flags::WRITE), "@write"),
         (of(Family::Set) || sorts, "@set"),
@@ -209,12 +211,12 @@ fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
         (of(Family::Geo), "@geo"),
         (of(Family::Stream), "@stream"),
         (has(Flags::PUBSUB), "@pubsub"),
-        (has(Flags::ADMIN), "@admin"),
+        (has(Flags::ADMIN) || spec.name == "role", "@admin"),
         (has(Flags::FAST), "@fast"),
         (!has(Flags::FAST), "@slow"),
         (has(Flags::BLOCKING), "@blocking"),
         (has(Flags::DANGEROUS), "@dangerous"),
-        (of(Family::Connection) || spec.name.starts_with("command"), "@connection"),
+        (of(Family::Connection) || of_connection, "@connection"),
         (of(Family::Transactions), "@transaction"),
         (of(Family::Scripting), "@scripting"),
     ];

@@ -236,6 +236,9 @@ impl Store {
 
     /// Removes everything. O(buckets): the memory is freed later.
     pub(crate) fn clear(&mut self) {
+        if self.contents.len() == 0 {
+            return;
+        }
         let flushed = core::mem::take(&mut self.contents);
         self.watches.invalidate_where(&|key| flushed.find(self.hasher.locate(key), key).is_some());
         self.changed = true;

@@ -71,9 +71,9 @@ fn unit_meters(word: &[u8]) -> Result<f64, ErrorReply> {
 }
 
 fn point_reply(resp3: bool, point: Point) -> Value {
-    array([point.longitude, point.latitude].map(|degrees| match resp3 {
-        true => Value::Double(degrees),
-        false => copied(float::trim_zeros(&format!("{degrees:.17}")).as_bytes()),
+    array([point.longitude, point.latitude].map(|degrees| format!("{degrees:.17}")).map(|text| match resp3 {
+        true => Value::Double(text.parse().expect("a formatted number")),
+        false => copied(float::trim_zeros(&text).as_bytes()),
     }))
 }
 

@@ -197,10 +197,7 @@ fn xsetid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
             return Err(NO_SUCH_KEY);
         }
         let old = stream.header();
-        require(
-            last >= old.max_deleted,
-            "The ID specified in XSETID is smaller than current max_deleted_entry_id",
-        )?;
+
         require(
             stream.ranks_after(last).is_empty(),
             "The ID specified in XSETID is smaller than the target stream top item",

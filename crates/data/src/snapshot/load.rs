@@ -12,6 +12,7 @@ use super::{
 };
 use crate::partition::{Limits, Partition};
 use crate::store::Store;
+use crate::store::watches::Watches;
 
 /// Type byte and hash.
 const END_BYTES: usize = 9;
@@ -74,6 +75,7 @@ pub struct Loader {
     /// The part of the stream that is not yet understood.
     rest: BytesMut,
     last_seen: bool,
+    watches: Watches,
 }
 
 impl Default for Loader {
@@ -85,7 +87,13 @@ impl Default for Loader {
 impl Loader {
     /// Before the first chunk.
     pub fn new() -> Loader {
-        Loader { state: State::Head, sequence: 0, rest: BytesMut::new(), last_seen: false }
+        Loader {
+            state: State::Head,
+            sequence: 0,
+            rest: BytesMut::new(),
+            last_seen: false,
+            watches: Watches::default(),
+        }
     }
 
     /// What state the snapshot has, once its first chunk is in.
@@ -115,7 +123,8 @@ impl Loader {
     /// [`LoadError`] if chunks are missing or were refused.
     pub fn finish(self) -> Result<Partition, LoadError> {
         match self.state {
-            State::Ended { meta, store } if self.last_seen && self.rest.is_empty() => {
+            State::Ended { meta, mut store } if self.last_seen && self.rest.is_empty() => {
+                store.watches = self.watches;
                 Ok(Partition::restored(store, meta.applied_index, meta.applied_stamp_ms))
             }
             State::Failed => Err(LoadError::Failed),
@@ -183,7 +192,7 @@ impl Loader {
                     check_lengths(&self.rest, meta.limits)?;
                     let Some(record) = Record::parse(&self.rest) else { return Ok(()) };
                     if record.tag == SECTION {
-                        sections::load(store, record).ok_or(LoadError::Version)?;
+                        sections::load(store, &mut self.watches, record).ok_or(LoadError::Version)?;
                     } else if (record.tag == STRING || store.changed_index.is_some()) && record.load(store) {
                         *hash_sum = hash_sum.wrapping_add(record.hash());
                     } else {

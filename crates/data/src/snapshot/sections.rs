@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use super::records::{Record, SECTION};
 use crate::store::Store;
 use crate::store::scope::{encode_slots, order_name, parse_order, parse_slots};
+use crate::store::watches::Watches;
 use crate::types::{Item, packed, u64_at};
 
 /// Named fields: the clock, and which keys the partition owns.
@@ -35,14 +36,15 @@ pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
     section(WATCHES, &mut store.watches.0.iter());
 }
 
-/// `None` if the section is malformed or unknown.
-pub(super) fn load(store: &mut Store, section: Record<'_>) -> Option<()> {
+/// `None` if the section is malformed or unknown. Watches stay outside the store until its keys are loaded, which
+/// would otherwise invalidate them.
+pub(super) fn load(store: &mut Store, watches: &mut Watches, section: Record<'_>) -> Option<()> {
     packed::count(section.value)?;
     let mut items = packed::Reader(section.value);
     match section.number {
         // The descriptor decides how keys are indexed, so it comes before them.
         DESCRIPTOR if store.contents.len() == 0 => items.try_for_each(|field| load_field(store, field))?,
-        WATCHES => store.watches.0 = items.collect(),
+        WATCHES => watches.0 = items.collect(),
         _ => return None,
     }
     Some(())

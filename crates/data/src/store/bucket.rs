@@ -17,8 +17,6 @@ pub(crate) struct Bucket {
     len: u32,
 }
 
-pub(super) static EMPTY: Bucket = Bucket { slots: Vec::new(), homes: 0, len: 0 };
-
 impl Bucket {
     pub(crate) fn len(&self) -> usize {
         self.len as usize

@@ -2,7 +2,7 @@
 
 use keypact_partitioning::range::KeyOrder;
 
-use super::bucket::{self, Bucket};
+use super::bucket::Bucket;
 use super::deadlines::Deadlines;
 use super::scope::{position, prefix_of};
 use super::slot::Slot;
@@ -15,9 +15,7 @@ const ENTRY_BYTES: u64 = 96;
 const DEADLINE_BYTES: u64 = 32;
 const PREFIX_CLASSES: usize = 256;
 
-#[derive(Default)]
 pub(crate) struct Contents {
-    /// Empty until the first key, so that an unused partition is small.
     pub(super) buckets: Vec<Bucket>,
     pub(crate) deadlines: Deadlines,
     /// In a range partition, the position of every key.
@@ -37,6 +35,19 @@ fn prefix_class(key: &[u8]) -> Option<usize> {
     prefix_of(key).map(|prefix| xxhash_rust::xxh3::xxh3_64(prefix) as usize % PREFIX_CLASSES)
 }
 
+impl Default for Contents {
+    fn default() -> Contents {
+        Contents {
+            buckets: (0..BUCKETS).map(|_| Bucket::default()).collect(),
+            deadlines: Deadlines::default(),
+            ordered: Tree::default(),
+            prefix_counts: vec![0; PREFIX_CLASSES],
+            len: 0,
+            payload_bytes: 0,
+        }
+    }
+}
+
 impl Contents {
     pub(crate) fn len(&self) -> usize {
         self.len
@@ -49,13 +60,13 @@ impl Contents {
 
     #[inline]
     pub(crate) fn bucket(&self, index: usize) -> &Bucket {
-        self.buckets.get(index).unwrap_or(&bucket::EMPTY)
+        &self.buckets[index]
     }
 
     /// The entry of `key`, expired or not.
     #[inline]
     pub(crate) fn find(&self, at: Location, key: &[u8]) -> Option<&Slot> {
-        self.buckets.get(usize::from(at.bucket))?.find(at.tag, key)
+        self.buckets[usize::from(at.bucket)].find(at.tag, key)
     }
 
     /// The entries from `start` on, by location and key.
@@ -78,7 +89,7 @@ impl Contents {
     }
 
     pub(crate) fn has_prefix(&self, prefix: &[u8], at_ms: u64) -> bool {
-        prefix_class(prefix).is_none_or(|class| self.prefix_counts.get(class).is_some_and(|count| *count > 0))
+        prefix_class(prefix).is_none_or(|class| self.prefix_counts[class] > 0)
             && self.iter().any(|slot| slot.key().starts_with(prefix) && slot.is_visible(at_ms))
     }
 
@@ -92,12 +103,8 @@ impl Contents {
     ) -> Option<Slot> {
         let (exists, deadline) = (new.is_some(), new.as_ref().and_then(Slot::deadline));
         let old = match new {
-            None => Some(self.buckets.get_mut(usize::from(at.bucket))?.remove(at.tag, key)?),
+            None => Some(self.buckets[usize::from(at.bucket)].remove(at.tag, key)?),
             Some(slot) => {
-                if self.buckets.is_empty() {
-                    self.buckets.resize_with(BUCKETS, Bucket::default);
-                    self.prefix_counts.resize(PREFIX_CLASSES, 0);
-                }
                 self.payload_bytes += slot.payload_bytes();
                 self.buckets[usize::from(at.bucket)].insert(slot.with_tag(at.tag))
             }
@@ -126,7 +133,7 @@ impl Contents {
         key: &[u8],
         change: impl FnOnce(&mut Slot) -> T,
     ) -> Option<T> {
-        let slot = self.buckets.get_mut(usize::from(at.bucket))?.find_mut(at.tag, key)?;
+        let slot = self.buckets[usize::from(at.bucket)].find_mut(at.tag, key)?;
         let (bytes, deadline) = (slot.payload_bytes(), slot.deadline());
         let result = change(slot);
         self.payload_bytes = self.payload_bytes - bytes + slot.payload_bytes();

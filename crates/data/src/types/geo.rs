@@ -112,6 +112,11 @@ impl Shape {
         let latitude = centre.latitude.abs();
         let finest =
             doublings.saturating_sub(1 + u32::from(latitude > 66.0) + u32::from(latitude > 80.0)).min(BITS);
+        // Redis takes a coarser grid where the neighbours wrap around, which shows in the order of unsorted results.
+        let wraps = |degrees, max| !(1..(1 << finest) - 1).contains(&cell(degrees, max, finest));
+        let finest = finest.saturating_sub(
+            (wraps(centre.longitude, MAX_LONGITUDE) || wraps(centre.latitude, MAX_LATITUDE)).into(),
+        );
         let north = (north / EARTH_RADIUS_METERS).to_degrees();
         let east = (east / EARTH_RADIUS_METERS / cos((latitude + north).min(MAX_LATITUDE).to_radians()))
             .to_degrees();

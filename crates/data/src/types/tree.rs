@@ -409,3 +409,6 @@ impl DoubleEndedIterator for Iter<'_> {
         self.ranks.next_back().and_then(|rank| self.item(rank))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,10 +1,10 @@
 //! The stories in `tests/commands` against our partition. Their replies are Redis 7.0's own (see `redis.rs`), so this
 //! guards every reply and error text. UPDATE=1 rewrites them with ours; commit only what you can explain.
 
-mod story;
-
 use keypact_data::{Command, Limits, Partition, Place, describe};
 use keypact_resp::{Arguments, Value};
+
+use crate::story;
 
 const START_MS: u64 = 1_700_000_000_000;
 

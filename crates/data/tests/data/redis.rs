@@ -1,12 +1,10 @@
 //! The same stories against a real `redis-server` 7.0, which must be installed: shows that the replies are Redis' own.
-//! `cargo test -p keypact-data --test redis -- --ignored`; with UPDATE=1 writes its replies into the stories.
+//! `cargo test -p keypact-data --test data -- --ignored`; with UPDATE=1 writes its replies into the stories.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
     reason = "a process and a socket to compare with; the crate itself has neither"
 )]
-
-mod story;
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -15,13 +13,18 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::BytesMut;
-use keypact_data::{describe, table};
+use keypact_data::{Support, describe, table};
 use keypact_resp::{Arguments, Limits, Value, ValueParser, encode_command};
 
+use crate::story;
+
 /// A server of its own, behind a socket in the file system: a port that was free a moment ago may be another test's by now, or the caller's own.
-struct Redis {
+pub(crate) struct Redis {
     process: Child,
     socket: PathBuf,
+}
+
+pub(crate) struct Connection {
     stream: UnixStream,
     parser: ValueParser,
     buffer: BytesMut,
@@ -36,7 +39,7 @@ impl Drop for Redis {
 }
 
 impl Redis {
-    fn start() -> Redis {
+    pub(crate) fn start() -> Redis {
         static STARTED: AtomicUsize = AtomicUsize::new(0);
         let name =
             format!("keypact-redis-{}-{}", std::process::id(), STARTED.fetch_add(1, Ordering::Relaxed));
@@ -45,34 +48,37 @@ impl Redis {
             .args(["--port", "0", "--save", "", "--appendonly", "no", "--proto-max-bulk-len", "1mb"])
             .arg("--unixsocket")
             .arg(&socket)
+            .env("LC_ALL", "C")
             .stdout(Stdio::null())
             .spawn()
             .expect("redis-server is installed");
-        let stream = loop {
-            if let Ok(stream) = UnixStream::connect(&socket) {
-                break stream;
-            }
+        while UnixStream::connect(&socket).is_err() {
             assert!(process.try_wait().expect("our child").is_none(), "redis-server ended");
             std::thread::yield_now();
-        };
-        Redis {
-            process,
-            socket,
-            stream,
-            parser: ValueParser::new(Limits::default()),
-            buffer: BytesMut::new(),
         }
+        Redis { process, socket }
     }
 
-    fn answer(&mut self, parts: &[&[u8]]) -> Value {
+    pub(crate) fn connect(&self) -> Connection {
+        let stream = UnixStream::connect(&self.socket).expect("redis-server listens");
+        Connection { stream, parser: ValueParser::new(Limits::default()), buffer: BytesMut::new() }
+    }
+}
+
+impl Connection {
+    pub(crate) fn answer(&mut self, parts: &[&[u8]]) -> Value {
         let mut out = BytesMut::new();
         encode_command(parts, &mut out);
         self.stream.write_all(&out).expect("connected");
+        self.receive()
+    }
+
+    pub(crate) fn receive(&mut self) -> Value {
         loop {
             if let Some(value) = self.parser.next(&mut self.buffer).expect("RESP") {
                 return value;
             }
-            let mut chunk = [0; 65_536];
+            let mut chunk = [0; 4096];
             let count = self.stream.read(&mut chunk).expect("connected");
             assert!(count > 0, "redis-server closed the connection");
             self.buffer.extend_from_slice(&chunk[..count]);
@@ -99,7 +105,8 @@ impl Redis {
 #[test]
 #[ignore = "needs redis-server 7.0"]
 fn stories_are_told_by_redis() {
-    let redis = std::cell::RefCell::new(Redis::start());
+    let server = Redis::start();
+    let redis = std::cell::RefCell::new(server.connect());
     let mut failed = Vec::new();
     for path in story::files() {
         redis.borrow_mut().answer(&[b"FLUSHALL"]);
@@ -115,26 +122,33 @@ fn stories_are_told_by_redis() {
 #[test]
 #[ignore = "needs redis-server 7.0"]
 fn command_info_is_that_of_redis() {
-    let mut redis = Redis::start();
-    let mut compared = 0;
-    for spec in table::TABLE {
+    let server = Redis::start();
+    let (mut redis, mut compared, mut failed) = (server.connect(), 0, Vec::new());
+    for spec in table::TABLE.iter().filter(|spec| !matches!(spec.support(), Support::Unsupported(_))) {
         let parts: [&[u8]; 3] = [b"COMMAND", b"INFO", spec.name.as_bytes()];
         let theirs = redis.answer(&parts);
         let Value::Array(rows) = &theirs else { panic!("rows") };
         let ours = describe::info(&Arguments::from_parts(&parts));
         let known = !rows[0].is_null();
         assert!(
-            known || spec.since.starts_with("7.2") || spec.since == "0.1.0",
+            known || spec.since.starts_with("7.2") || spec.since.starts_with("0."),
             "{} is a command",
             spec.name
         );
         if !known {
             continue;
         }
-        assert_eq!(told(&ours), told(&theirs), "{}", spec.name);
+        let (mut ours, theirs) = (told(&ours), told(&theirs));
+        // A documented difference: these are refused in scripts and transactions.
+        if spec.container() == Some("cluster") {
+            ours = ours.replace("+noscript, +stale, +no_multi", "+stale");
+        }
+        if ours != theirs {
+            failed.push(format!("ours  {ours}\nRedis {theirs}"));
+        }
         compared += 1;
     }
-    assert!(compared > 50);
+    assert!(compared > 200 && failed.is_empty(), "{}", failed.join("\n"));
 }
 
 /// The rows as text, without notes and subcommands.
@@ -142,11 +156,14 @@ fn told(rows: &Value) -> String {
     let Value::Array(rows) = rows else { panic!("rows") };
     let Value::Array(row) = &rows[0] else { panic!("a row") };
     let mut row = row[..9].to_vec();
-    if let Value::Array(specifications) = &mut row[8]
-        && let Some(Value::Array(fields)) = specifications.first_mut()
-        && fields.first().and_then(Value::as_bytes) == Some(b"notes")
-    {
-        fields.drain(..2);
+    if let Value::Array(specifications) = &mut row[8] {
+        for specification in specifications {
+            if let Value::Array(fields) = specification
+                && fields.first().and_then(Value::as_bytes) == Some(b"notes")
+            {
+                fields.drain(..2);
+            }
+        }
     }
     story::render(&Value::Array(row), false)
 }

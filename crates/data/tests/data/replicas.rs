@@ -5,7 +5,7 @@ use keypact_data::{Command, Loader, Partition, Place, table};
 use keypact_resp::{Arguments, Value};
 use proptest::prelude::*;
 
-const START_MS: u64 = 1_700_000_000_000;
+use crate::replica::{START_MS, restore};
 
 /// Every write, and how deadlines and numbers get into it. K is a key, V a value, N a small number.
 const WRITES: &[&str] = &[
@@ -213,14 +213,4 @@ proptest! {
         prop_assert!(loader.chunk(bytes.into()).is_err());
         prop_assert!(loader.finish().is_err());
     }
-}
-
-fn restore(chunks: &[Bytes]) -> Partition {
-    let mut loader = Loader::new();
-    for chunk in chunks {
-        loader.chunk(chunk.clone()).expect("a good chunk");
-    }
-    let partition = loader.finish().expect("a whole snapshot");
-    partition.assert_invariants();
-    partition
 }

@@ -1,0 +1,180 @@
+//! Seeded random commands against a real `redis-server` 7.0: replies and keyspace events must agree, in RESP2 and RESP3.
+
+use std::collections::BTreeSet;
+
+use bytes::BytesMut;
+use keypact_data::{EventClasses, Flags, Support, table};
+use keypact_resp::{Limits, Value, ValueParser, Version};
+
+use crate::redis::{Connection, Redis};
+use crate::replica::{Replica, parse};
+use crate::workload::{Workload, seeds};
+
+const COMMANDS_PER_SEED: usize = 1500;
+/// `XINFO` fields that depend on the time or on Redis's data structures.
+const VARYING: [&[u8]; 3] = [b"idle", b"radix-tree-keys", b"radix-tree-nodes"];
+
+fn children(value: &mut Value) -> Vec<&mut Value> {
+    match value {
+        Value::Array(items) | Value::Set(items) => items.iter_mut().collect(),
+        Value::Map(pairs) => pairs.iter_mut().flat_map(|(key, value)| [key, value]).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn visit(value: &mut Value, change: &dyn Fn(&mut Value)) {
+    change(value);
+    children(value).into_iter().for_each(|child| visit(child, change));
+}
+
+/// Sorts the children in groups of `width`.
+fn sort(value: &mut Value, width: usize) {
+    let items: Vec<Value> = children(value).into_iter().map(|child| child.clone()).collect();
+    let mut groups: Vec<&[Value]> = items.chunks(width).collect();
+    groups.sort_by_key(|group| group[0].as_bytes());
+    children(value).into_iter().zip(groups.concat()).for_each(|(child, sorted)| *child = sorted);
+}
+
+/// Removes what Redis leaves open: hash order, random choices, times. Also the sign of a zero score, which differs.
+fn normalize(name: &str, mut reply: Value) -> Value {
+    match name {
+        "KEYS" | "HKEYS" | "HVALS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" => sort(&mut reply, 1),
+        "HGETALL" => sort(&mut reply, 2),
+        "SCAN" | "SSCAN" => children(&mut reply).into_iter().for_each(|part| sort(part, 1)),
+        "HSCAN" | "ZSCAN" => children(&mut reply).into_iter().for_each(|part| sort(part, 2)),
+        _ => {}
+    }
+    visit(&mut reply, &|value| match value {
+        Value::Bulk(text) if name.contains("RAND") || (name.contains('Z') && text == "-0") => {
+            *text = "0".into()
+        }
+        Value::Double(score) if name.contains("RAND") => *score = 0.0,
+        Value::Integer(time @ 1_000_000_000..) if name == "XINFO" => *time = 0,
+        Value::Array(row) if name == "XPENDING" => {
+            if let [_, _, Value::Integer(idle), _] = &mut row[..] {
+                *idle = i64::from(*idle > 5_000_000);
+            }
+        }
+        _ if name == "XINFO" => {
+            for pair in children(value).chunks_exact_mut(2) {
+                if pair[0].as_bytes().is_some_and(|field| VARYING.contains(&field)) {
+                    *pair[1] = Value::Null;
+                }
+            }
+        }
+        _ => {}
+    });
+    reply
+}
+
+fn as_received(reply: Value, resp3: bool) -> Value {
+    let mut bytes = BytesMut::new();
+    reply.encode(if resp3 { Version::Resp3 } else { Version::Resp2 }, &mut bytes);
+    ValueParser::new(Limits::default()).next(&mut bytes).expect("RESP").expect("a whole reply")
+}
+
+/// The events published since the last call, as `name key`.
+fn events(subscriber: &mut Connection) -> Vec<String> {
+    let (mut events, mut message) = (Vec::new(), subscriber.answer(&[b"PING"]));
+    while let [_, _, Value::Bulk(channel), Value::Bulk(key)] = &children(&mut message)[..] {
+        events.push(format!("{} {}", channel["__keyevent@0__:".len()..].escape_ascii(), key.escape_ascii()));
+        message = subscriber.receive();
+    }
+    events
+}
+
+/// Redis's reply to a command to which ours was `ours`.
+fn ask(redis: &mut Connection, words: &[String], ours: &Value) -> Value {
+    let parts: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+    if parse(words).is_ok_and(|command| command.spec().flags.contains(Flags::BLOCKING)) {
+        redis.answer(&[b"MULTI"]);
+        redis.answer(&parts);
+        return children(&mut redis.answer(&[b"EXEC"]))[0].clone();
+    }
+    let popped = match ours {
+        Value::Bulk(_) if words[0] == "SPOP" => core::slice::from_ref(ours),
+        Value::Array(members) | Value::Set(members) if words[0] == "SPOP" && !members.is_empty() => members,
+        _ => return redis.answer(&parts),
+    };
+    // Redis must lose the same members: as many as it would have chosen, all of which it has.
+    let expected =
+        children(&mut redis.answer(&[b"SRANDMEMBER", parts[1], parts.get(2).unwrap_or(&&b"1"[..])])).len();
+    let removal: Vec<&[u8]> =
+        [b"SREM", parts[1]].into_iter().chain(popped.iter().filter_map(Value::as_bytes)).collect();
+    assert_eq!((redis.answer(&removal), popped.len()), (Value::Integer(expected as i64), expected));
+    ours.clone()
+}
+
+fn compare(seed: u64, redis: &mut Connection, subscriber: &mut Connection) -> Result<(), String> {
+    let (mut workload, mut replica) = (Workload::new(seed, false), Replica::new());
+    replica.partition.set_notifications(EventClasses::parse(b"EA").expect("classes"));
+    redis.answer(&[b"FLUSHALL"]);
+    for step in 0..COMMANDS_PER_SEED {
+        let resp3 = step / 100 % 2 == 1;
+        if step % 100 == 0 {
+            redis.answer(&[b"HELLO", if resp3 { b"3" } else { b"2" }]);
+        }
+        let words = workload.command();
+        let ours = parse(&words).map_or_else(Value::Error, |mut command| {
+            command.set_resp3(resp3);
+            replica.apply(&command)
+        });
+        let ours = as_received(ours, resp3);
+        let theirs = (normalize(&words[0], ask(redis, &words, &ours)), events(subscriber));
+        let our_events = replica
+            .partition
+            .take_events()
+            .into_iter()
+            .map(|event| format!("{} {}", event.name.replace("spop", "srem"), event.key.escape_ascii()));
+        let ours = (normalize(&words[0], ours), our_events.collect());
+        // Cursors are each server's own, so only whole scans can be compared.
+        let partial_scan = words[0].ends_with("SCAN")
+            && !words.join(" ").contains(" 0 COUNT 60000")
+            && matches!((&ours.0, &theirs.0), (Value::Array(_), Value::Array(_)));
+        if ours != theirs && !partial_scan {
+            let [words, ours, theirs] = [format!("{words:?}"), format!("{ours:?}"), format!("{theirs:?}")];
+            let same =
+                ours.bytes().zip(theirs.bytes()).take_while(|(a, b)| a == b).count().saturating_sub(100);
+            return Err(format!(
+                "seed {seed}, step {step}: {words:.300}\n  ours  {:.300}\n  Redis {:.300}",
+                &ours[same..],
+                &theirs[same..]
+            ));
+        }
+    }
+    replica.partition.assert_invariants();
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs redis-server 7.0"]
+fn random_commands_get_the_replies_and_events_of_redis() {
+    let server = Redis::start();
+    let (mut redis, mut subscriber) = (server.connect(), server.connect());
+    redis.answer(&[b"CONFIG", b"SET", b"notify-keyspace-events", b"EA"]);
+    subscriber.answer(&[b"PSUBSCRIBE", b"*"]);
+    let failures: Vec<String> =
+        seeds(32).filter_map(|seed| compare(seed, &mut redis, &mut subscriber).err()).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Version 1 commands have the recorded replies in `tests/commands`. Those left out here are in `entries.rs`.
+#[test]
+fn the_workload_reaches_every_version_2_command() {
+    let mut succeeded = BTreeSet::new();
+    for seed in 0..8 {
+        let (mut workload, mut replica) = (Workload::new(seed, false), Replica::new());
+        for command in (0..COMMANDS_PER_SEED).filter_map(|_| parse(&workload.command()).ok()) {
+            if !matches!(replica.apply(&command), Value::Error(_)) {
+                succeeded.insert(command.id());
+            }
+        }
+    }
+    for spec in table::TABLE.iter().filter(|spec| spec.min_cluster_version() == 2) {
+        let left_out = ["object", "memory", "keyrange"].iter().any(|name| spec.name.starts_with(name));
+        assert!(
+            succeeded.contains(&spec.id) || left_out || matches!(spec.support(), Support::Unsupported(_)),
+            "{spec:?}"
+        );
+    }
+}

@@ -1,0 +1,13 @@
+//! The crate's integration tests, in one binary.
+
+mod allocations;
+mod commands;
+mod differential;
+mod document;
+mod entries;
+mod redis;
+mod replica;
+mod replicas;
+mod story;
+mod typed_replicas;
+mod workload;
