@@ -256,10 +256,10 @@ class Cluster:
         return self
 
     def leader(self, group="default"):
-        def find():
-            return next((n for n in self.nodes if n.running and n.group(group)["role"] == "leader"), None)
+        def leads(node):
+            return node.running and any(g["name"] == group and g["leader"] == node.id for g in node.status()["groups"])
 
-        return wait_for(find, f"a leader of {group}")
+        return wait_for(lambda: next(filter(leads, self.nodes), None), f"a leader of {group}")
 
     def followers(self, group="default"):
         leader = self.leader(group)
