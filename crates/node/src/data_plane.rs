@@ -173,7 +173,6 @@ impl DataPlane {
                 if previous.is_some_and(|previous| previous != boot_id) {
                     self.router.on_peer_lost(from, &mut self.groups, env);
                     env.notify_all(Notice::Unreachable(from));
-                    env.notify_all(Notice::Reachable(from));
                 }
             }
             Signal::Busy { bytes } => _ = self.allow_for_bytes(bytes, env),
@@ -215,7 +214,6 @@ impl DataPlane {
             if env.shared.catalog.version() >= 2 {
                 env.shared.peers.ping(peer, env.context.wall_ms, env.io);
             }
-            env.notify_all(Notice::Reachable(peer));
         }
     }
 
@@ -257,9 +255,7 @@ impl DataPlane {
             return false;
         }
         self.allowance = (bytes, now_ns);
-        for group in self.groups.ids().collect::<Vec<_>>() {
-            self.groups.get_mut(group).expect("it was just listed").allow_for_bytes(bytes, now_ns);
-        }
+        self.groups.unordered_mut().for_each(|replica| replica.allow_for_bytes(bytes, now_ns));
         true
     }
 
@@ -271,6 +267,12 @@ impl DataPlane {
         self.next_ping_ns = now_ns + timeout_ns / 3;
         env.shared.timers.set(TimerKey::Ping, self.next_ping_ns);
         env.shared.peers.ping_round(version, env.context.wall_ms, env.io);
+        if env.shared.options.maxmemory_bytes > 0 {
+            // An idle cache must make room for the other keyspaces.
+            self.groups.schedule_flush(env.shared, &|replica| {
+                replica.leads() && replica.bytes_to_evict(env.shared) > 0
+            });
+        }
         if version < 2 || !is_on_time {
             return;
         }

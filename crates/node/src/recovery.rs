@@ -267,14 +267,8 @@ impl NodeRecovery {
                     .described
                     .group(group)
                     .ok_or_else(|| bad(String::from("the manifest does not describe the group")))?;
-                let setup = Setup {
-                    options,
-                    group,
-                    descriptor,
-                    generation: Incarnation(entry.generation),
-                    seed,
-                    is_new: false,
-                };
+                let setup =
+                    Setup { options, group, descriptor, generation: Incarnation(entry.generation), seed };
                 Protocol::Described(replica::begin(&setup, meta).map_err(bad)?)
             });
         }

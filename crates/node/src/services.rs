@@ -44,7 +44,7 @@ pub(crate) enum Notice {
         from: NodeId,
         bytes: Bytes,
     },
-    Reachable(NodeId),
+    /// The peer disconnected, restarted or was removed.
     Unreachable(NodeId),
     /// The catalog's applied index changed.
     CatalogChanged,
@@ -410,7 +410,8 @@ impl Services<'_> {
         self.request(group, tag, None);
     }
 
-    fn request(&mut self, group: GroupId, tag: u64, draft: Option<Draft>) {
+    /// Proposes an encoded entry; without one, passes a read barrier.
+    pub(crate) fn request(&mut self, group: GroupId, tag: u64, draft: Option<Draft>) {
         let replica = self.plane.groups.activate(group, self.env.shared);
         match (replica.filter(|replica| replica.adapter().own_state().is_none()), draft) {
             (Some(replica), Some(draft)) => replica.propose_for(self.module, tag, draft, &mut self.env),

@@ -54,10 +54,6 @@ impl Timers {
         assert!(self.order.len() == self.at_ns.len(), "each timer has one place");
     }
 
-    pub(crate) fn is_set(&self, key: TimerKey) -> bool {
-        self.at_ns.contains_key(&key)
-    }
-
     /// Sets the timer unless it is already due sooner.
     pub(crate) fn set_no_later(&mut self, key: TimerKey, at_ns: u64) {
         if self.at_ns.get(&key).is_none_or(|due_ns| *due_ns > at_ns) {

@@ -150,6 +150,11 @@ impl NodeConfig {
         self.validate_any_size()
     }
 
+    /// The largest encoded command: one value of the largest size, with its key and options.
+    pub(crate) fn command_limit_bytes(&self) -> usize {
+        self.value_limit_bytes.saturating_add(64 * 1024)
+    }
+
     /// The checks that do not depend on the cluster version.
     pub(super) fn validate_any_size(&self) -> Result<(), ConfigError> {
         let me = self.members.iter().filter(|m| m.id == self.id.0).count();

@@ -238,7 +238,7 @@ fn start(group: GroupId, entry: Entry, groups: &mut Groups, env: &mut Env<'_>) -
     let descriptor = env.shared.catalog.group(group).ok_or("the catalog does not describe it")?;
     let (options, generation) = (&env.shared.options, Incarnation(entry.generation));
     let seed = group_seed(env.shared.boot_id, group).wrapping_add(entry.generation);
-    let setup = Setup { options, group, descriptor, generation, seed, is_new: true };
+    let setup = Setup { options, group, descriptor, generation, seed };
     let adapter = replica::begin(&setup, None)?.finish(groups.durable())?;
     let partition = replica::empty_partition(group, Some(descriptor), &options.config);
     groups.insert(Replica::new(group, generation, groups.durable(), adapter, partition, &options.config));

@@ -141,6 +141,18 @@ impl Groups {
         }
     }
 
+    /// Has the selected replicas check what maintenance they need. O(groups).
+    pub(crate) fn schedule_flush(&mut self, shared: &Shared, select: &dyn Fn(&Replica) -> bool) {
+        let selected: Vec<GroupId> =
+            self.iter().filter(|replica| select(replica)).map(Replica::group).collect();
+        selected.into_iter().for_each(|group| _ = self.activate(group, shared));
+    }
+
+    /// For changes that have no effect outside the replica.
+    pub(crate) fn unordered_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
+        self.slots.values_mut().map(|slot| &mut slot.replica)
+    }
+
     pub(crate) fn durable(&self) -> Lsn {
         self.durable
     }

@@ -168,10 +168,16 @@ impl Node {
         self.plane.groups.has_long_log()
     }
 
-    /// How far this node's wall clock is ahead of the latest time that a majority of the catalog's voters have reached.
+    /// How far this node's wall clock is ahead of the latest time that a majority of the voters have reached.
     #[must_use]
     pub fn clock_ahead_ms(&self, context: Context) -> i64 {
-        self.plane.groups.get(CATALOG).map_or(0, |replica| replica.clock_ahead_ms(context))
+        // A replica's readings are as old as its last input.
+        let is_current =
+            self.raft(DEFAULT).is_some_and(|raft| !raft.is_quiesced() || raft.lease_holds(context.now_ns));
+        self.plane
+            .groups
+            .get(if is_current { DEFAULT } else { CATALOG })
+            .map_or(0, |replica| replica.clock_ahead_ms(context))
     }
 
     fn default_groups(&self) -> &[GroupId] {

@@ -65,6 +65,7 @@ impl Node {
 
     /// Sends and writes what the events of a batch have gathered, and checks invariants.
     pub fn end_batch(&mut self, context: Context, io: &mut dyn NodeIo) {
+        self.detect_clock_jump(context, io);
         // A flush can release commands, whose proposals must not wait for the next batch.
         while self.shared.fatal.is_none() {
             self.follow_changes(context, io);
@@ -80,6 +81,18 @@ impl Node {
             }
             self.plane.groups.flush(&mut Env { shared: &mut self.shared, io, context });
             self.settle(context, io);
+        }
+    }
+
+    fn detect_clock_jump(&mut self, context: Context, io: &mut dyn NodeIo) {
+        let Some(before) = self.last_context.replace(context) else { return };
+        let expected_ms = before.wall_ms.saturating_add(context.now_ns.saturating_sub(before.now_ns) / MS);
+        let jump_ms = context.wall_ms.abs_diff(expected_ms);
+        if jump_ms > self.config().clock_skew_bound_ms.max(100) {
+            let direction = if context.wall_ms > expected_ms { "forward" } else { "back" };
+            let message = format!("the wall clock jumped {direction} by {jump_ms} ms");
+            Env { shared: &mut self.shared, io, context }.log(LogLevel::Warn, "clock", None, message);
+            self.plane.groups.schedule_flush(&self.shared, &Replica::leads);
         }
     }
 
@@ -112,20 +125,6 @@ impl Node {
             env.shared.completions.is_empty() && env.shared.calls.is_empty(),
             "a batch leaves no work queued"
         );
-        if let Some(before) = self.last_context.replace(context) {
-            let expected_ms =
-                before.wall_ms.saturating_add(context.now_ns.saturating_sub(before.now_ns) / MS);
-            let jump_ms = context.wall_ms.abs_diff(expected_ms);
-            if jump_ms > env.config().clock_skew_bound_ms.max(100) {
-                let direction = if context.wall_ms > expected_ms { "forward" } else { "back" };
-                env.log(
-                    LogLevel::Warn,
-                    "clock",
-                    None,
-                    format!("the wall clock jumped {direction} by {jump_ms} ms"),
-                );
-            }
-        }
         self.plane.announce_large_payload(env);
         self.plane.groups.release_log(|| self.plane.lifecycle.oldest_needed_lsn(), env);
         env.shared.peers.send_heartbeats(context.wall_ms, env.io);
@@ -241,9 +240,7 @@ impl Node {
     /// Changes [`NodeOptions::maxmemory_bytes`](crate::NodeOptions::maxmemory_bytes). Evictions start with the next batch.
     pub fn set_maxmemory(&mut self, bytes: u64) {
         self.shared.options.maxmemory_bytes = bytes;
-        for group in self.plane.groups.ids().collect::<Vec<_>>() {
-            self.plane.groups.activate(group, &self.shared);
-        }
+        self.plane.groups.schedule_flush(&self.shared, &Replica::leads);
     }
 
     /// Changes [`NodeOptions::local_scans`](crate::NodeOptions::local_scans).
@@ -253,11 +250,8 @@ impl Node {
 
     /// Resets the hit, miss, expiry and eviction counts of all local partitions.
     pub fn reset_statistics(&mut self) {
-        for group in self.plane.groups.ids().collect::<Vec<_>>() {
-            if let Some(partition) = self.plane.groups.get_mut(group).and_then(Replica::partition_mut) {
-                partition.reset_statistics();
-            }
-        }
+        let partitions = self.plane.groups.unordered_mut().filter_map(Replica::partition_mut);
+        partitions.for_each(|partition| partition.reset_statistics());
     }
 }
 

@@ -25,8 +25,6 @@ pub(crate) struct Setup<'a> {
     pub(crate) generation: Incarnation,
     /// Differs for every group and boot.
     pub(crate) seed: u64,
-    /// Whether the replica is being created rather than recovered.
-    pub(crate) is_new: bool,
 }
 
 /// A protocol that is reading its checkpoint and log records.

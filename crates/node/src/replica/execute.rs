@@ -3,7 +3,7 @@
 //! Invariant: a write is reported as applied only after its entry was delivered, and as not applied only if it had no effect.
 
 use keypact_data::{Command, Partition, entry, is_listing};
-use keypact_protocol::{Bug, Draft, ReadLevel, Refusal, Reply, Request, RequestId};
+use keypact_protocol::{Bug, Draft, DraftArena, ReadLevel, Refusal, Reply, Request, RequestId};
 use keypact_resp::Value;
 
 use super::Replica;
@@ -17,6 +17,9 @@ use crate::{errors, session};
 
 /// How often a read goes through the protocol although it need not, so that a group that is only read keeps its lease.
 const KEEP_AWAKE_NS: u64 = 100 * MS;
+
+/// A larger command gets its own buffer, which the shared arena would keep alive.
+const ARENA_BYTES_MAX: usize = 64 << 10;
 
 /// What a read must see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -227,7 +230,14 @@ impl Replica {
     pub(crate) fn give_back(&mut self, id: RequestId, command: Command, env: &mut Env<'_>) {
         let is_owned = self.partition().is_none_or(|partition| command.keys().all(|key| partition.owns(key)));
         let ending = if is_owned { Ending::Retry } else { Ending::WrongPartition };
+        let Some(&mut Pending::Write { ticket, .. }) = self.requests.at(id) else { return };
         self.fail(id, Some(ending(Box::new(command))), env);
+        // Later reads must not be answered before the write is retried.
+        while is_owned
+            && let Some((ticket, read)) = self.requests.pop_unconfirmed(ticket.origin, RequestId(u64::MAX))
+        {
+            self.complete(ticket, Ending::Retry(Box::new(read)), env);
+        }
     }
 
     pub(super) fn on_applied(
@@ -408,5 +418,8 @@ impl Replica {
 pub(crate) fn draft(command: &Command, env: &mut Env<'_>) -> Draft {
     let bytes = command.encoded_len();
     env.shared.note_payload(bytes);
+    if bytes > ARENA_BYTES_MAX {
+        return DraftArena::default().draft(bytes, |buffer| command.encode(buffer));
+    }
     env.shared.arena.draft(bytes, |buffer| command.encode(buffer))
 }

@@ -20,6 +20,8 @@ const TICK_DELAY_NS: u64 = 1_000 * MS;
 const BACKLOG_GAP_NS: u64 = 10 * MS;
 /// A later expiry time is checked again after this long, because the wall clock may be set.
 const EXPIRY_HORIZON_MS: u64 = 60_000;
+/// How often a leader whose clock is behind the log checks whether a majority agrees.
+const REBASE_CHECK_NS: u64 = 200 * MS;
 const SLICE_GAP_NS: u64 = 100_000;
 const FREE_GAP_NS: u64 = MS;
 /// Entries freed in one slice: about half a millisecond.
@@ -61,6 +63,11 @@ impl Maintenance {
     }
 }
 
+/// A limit of 0 means none.
+fn excess(used: u64, limit: u64) -> u64 {
+    if limit == 0 { 0 } else { used.saturating_sub(limit) }
+}
+
 impl Replica {
     pub(crate) fn memory_bytes(&self) -> u64 {
         match &self.partition {
@@ -72,9 +79,20 @@ impl Replica {
     /// By how much the keyspace's or the node's memory limit is exceeded.
     #[inline]
     fn excess_bytes(&self, shared: &Shared) -> u64 {
-        let excess = |used: u64, limit: u64| if limit == 0 { 0 } else { used.saturating_sub(limit) };
         let of_keyspace = excess(self.maintenance.accounted_bytes, self.maintenance.memory_limit);
         of_keyspace.max(excess(shared.used_memory, shared.options.maxmemory_bytes))
+    }
+
+    /// Caches keep the node a twentieth below its limit, so that keyspaces without eviction can still grow. Each evicts its share.
+    pub(crate) fn bytes_to_evict(&self, shared: &Shared) -> u64 {
+        let Maintenance { evicts: true, accounted_bytes, memory_limit, .. } = self.maintenance else {
+            return 0;
+        };
+        let of_node =
+            excess(shared.used_memory, shared.options.maxmemory_bytes - shared.options.maxmemory_bytes / 20);
+        let share = (u128::from(of_node) * u128::from(accounted_bytes))
+            .div_ceil(u128::from(shared.used_memory.max(1)));
+        excess(accounted_bytes, memory_limit).max(share as u64).max(of_node.min(1))
     }
 
     /// Whether a limit is exceeded and eviction cannot help.
@@ -123,10 +141,9 @@ impl Replica {
     }
 
     fn evict(&mut self, env: &mut Env<'_>) -> bool {
-        let excess = self.excess_bytes(env.shared);
+        let excess = self.bytes_to_evict(env.shared);
         self.maintenance.has_nothing_to_evict = false;
-        let Some(partition) = self.partition.as_ref().filter(|_| excess > 0 && self.maintenance.evicts)
-        else {
+        let Some(partition) = self.partition.as_ref().filter(|_| excess > 0) else {
             return false;
         };
         let eviction = partition.plan_eviction(partition.memory_bytes().saturating_sub(excess));
@@ -136,10 +153,16 @@ impl Replica {
 
     /// Stamps never decrease, so after clocks that were ahead are corrected, nothing would expire until they caught up.
     fn rebase_clock(&mut self, env: &mut Env<'_>) -> bool {
-        let stamp_ms = self.partition().map_or(0, Partition::applied_stamp_ms);
-        let ahead_ms = stamp_ms.saturating_sub(self.context(env.context).wall_ms);
+        let Some(partition) = &self.partition else { return false };
+        let time_ms = partition.applied_stamp_ms().saturating_sub(partition.clock_offset_ms());
+        let ahead_ms = time_ms.saturating_sub(env.context.wall_ms);
         // Two successive leaders may be a bound away from the majority, in opposite directions.
-        if ahead_ms <= 2 * env.config().clock_skew_bound_ms || !self.clocks.majority_agrees(env.context) {
+        if ahead_ms <= 2 * env.config().clock_skew_bound_ms {
+            return false;
+        }
+        if !self.clocks.majority_agrees(env.context) {
+            let key = TimerKey::Replica(self.group, ReplicaTimer::Background);
+            env.shared.timers.set_no_later(key, env.context.now_ns + REBASE_CHECK_NS);
             return false;
         }
         let is_accepted = self.propose_maintenance(Some(&entry::rebase_clock(env.context.wall_ms)), env);

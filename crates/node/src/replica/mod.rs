@@ -21,6 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use keypact_coordination::raft::{Body, ChangeRefusal, Message, Raft};
 use keypact_data::{Command, ListingId, Partition, Place, entry};
+use keypact_partitioning::Position;
+use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{Context, Delivery, GroupId, Incarnation, Lsn, NodeId, RequestId};
 use keypact_resp::Value;
 
@@ -46,7 +48,6 @@ pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Re
         Replication::LeaderFollower => leader_follower::begin(setup, meta),
         Replication::Raft => raft::begin(setup, meta),
         Replication::Gossip => gossip::begin(setup, meta),
-        other => Err(format!("this build does not serve {} replication", other.name())),
     }
 }
 
@@ -62,9 +63,11 @@ pub(crate) fn empty_partition(
     let mut partition = Box::new(Partition::new(config.hash_key));
     // Only what never changes is taken from the descriptor, so replicas created at different times start out equal.
     let span = descriptor.and_then(|descriptor| match &descriptor.span {
-        Span::Range { start, .. } => {
-            Some(entry::set_range(descriptor.policy.order.into(), Some(start), None))
-        }
+        Span::Range { start, .. } => Some(entry::set_range(
+            descriptor.policy.order.into(),
+            Some(start).filter(|start| **start != RangeKey::first()),
+            None,
+        )),
         Span::Slots { start, end } => {
             (descriptor.policy.partitions > 1).then(|| entry::set_slots(*start, *end))
         }

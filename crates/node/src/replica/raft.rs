@@ -43,7 +43,7 @@ fn config(node: &NodeConfig, incarnation: Incarnation, members: Vec<(NodeId, Inc
     config.max_append_bytes = APPEND_BYTES;
     config.gather_us = GATHER_US;
     config.spare_us = SPARE_US;
-    config.max_command_bytes = node.value_limit_bytes.saturating_add(64 * 1024);
+    config.max_command_bytes = node.command_limit_bytes();
     config
 }
 

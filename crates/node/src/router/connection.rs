@@ -1,6 +1,6 @@
 //! Assigns a connection's commands to groups, in order.
 
-use keypact_data::{Command, Partition, Place};
+use keypact_data::{Command, Family, Partition, Place, entry};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
@@ -168,6 +168,9 @@ impl Connection {
     /// Continues the barrier, if there is one, and then routes what can be routed.
     fn advance(&mut self, scope: &mut Scope<'_, '_>) {
         while self.follow_catalog(scope.env.shared) && self.advance_barrier(scope) && self.route_next(scope) {
+        }
+        if self.queue.unrouted.is_empty() {
+            self.queue.unrouted.shrink_to(4);
         }
         if self.is_idle() && core::mem::take(&mut self.queue.notifies_idle) {
             scope.env.notify(Module::Session, Notice::Idle(self.queue.session));
@@ -354,6 +357,14 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
     if let Some(group) = pinned_to.filter(|_| matches!(header.recipient, Recipient::Module(_))) {
         return Plan::Group(group);
     }
+    // Checked here too, so that it is never forwarded.
+    let limit = shared.options.config.command_limit_bytes();
+    if header.is_write && command.arguments().buffer.len() > limit && command.encoded_len() > limit {
+        return Plan::Refuse(errors::too_large);
+    }
+    if spec.family() == Family::Internal && catalog.groups().len() > 1 && flushes_all(command) {
+        return Plan::Refuse(errors::cross_partition);
+    }
     if FanOut::is_needed(command, header.database, shared) {
         return Plan::Barrier;
     }
@@ -361,6 +372,13 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
         Some(group) => Plan::Group(pinned_to.unwrap_or(group)),
         None => plan_by_keys(command, header.database, pinned_to, shared),
     }
+}
+
+/// Whether it is a transaction with a `FLUSHALL`, which one partition cannot carry out.
+fn flushes_all(command: &Command) -> bool {
+    command.covers_keyspace()
+        && entry::unpack_batch(command)
+            .is_some_and(|(_, commands)| commands.iter().any(|inner| inner.spec().name == "flushall"))
 }
 
 fn plan_by_keys(command: &Command, database: u8, pinned_to: Option<GroupId>, shared: &Shared) -> Plan {

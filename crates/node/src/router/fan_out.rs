@@ -139,7 +139,7 @@ impl FanOut {
         let (shared, spec) = (&*scope.env.shared, self.command.spec());
         let databases =
             if spec.name == "flushall" { 0..DATABASES as u8 } else { self.database..self.database + 1 };
-        // Every gossip replica takes writes, so the first live one stands for the group.
+        // Every gossip replica takes writes, so the first reachable one stands for the group.
         let is_led_here = |group: &GroupId| match shared
             .catalog
             .group(*group)
@@ -147,13 +147,19 @@ impl FanOut {
         {
             Some(gossip) => {
                 let mut members = gossip.replicas.iter().map(|placement| placement.node);
-                members.find(|node| *node == scope.env.id() || shared.peers.is_alive(*node))
+                members.find(|node| *node == scope.env.id() || shared.peers.is_reachable(*node))
                     == Some(scope.env.id())
             }
             None => scope.groups.get(*group).is_some_and(|replica| replica.leads()),
         };
         let groups = databases.flat_map(|database| shared.catalog.database_groups(database)).copied();
-        groups.filter(|group| spec.is_write() || !shared.options.local_scans || is_led_here(group)).collect()
+        let is_local = shared.options.local_scans && self.database == 0 && !spec.is_write();
+        let Some(default) = shared.catalog.database(0).filter(|_| is_local) else { return groups.collect() };
+        // Cluster clients ask only the leaders of `default`, so the first of those answers for the other keyspaces.
+        let covers_others = default.groups.first().is_some_and(is_led_here);
+        let is_default =
+            |group: &GroupId| shared.catalog.group(*group).is_some_and(|group| group.keyspace == default.id);
+        groups.filter(|group| if is_default(group) { is_led_here(group) } else { covers_others }).collect()
     }
 
     fn advance_broadcast(&mut self, mut replies: Vec<Value>, scope: &Scope<'_, '_>) -> Progress {

@@ -66,7 +66,8 @@ impl Sender {
     }
 
     fn redirect(self, place: u64, groups: &Groups, env: &mut Env<'_>) {
-        let leader = groups.get(self.key.group).and_then(|replica| replica.view().leader);
+        let view = groups.get(self.key.group).map(|replica| replica.view());
+        let leader = view.filter(|view| !view.paused).and_then(|view| view.leader);
         self.reply(place, Resolution::Redirect { leader }, None, env);
     }
 }

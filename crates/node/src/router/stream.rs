@@ -25,6 +25,9 @@ const BACKOFF_NS: u64 = 20 * MS;
 /// How long a deposed leader may take to report on the commands that it was sent.
 const DEPOSED_GRACE_NS: u64 = 200 * MS;
 
+/// The commands for which an idle stream keeps memory.
+const IDLE_CAPACITY: usize = 128;
+
 #[derive(Debug)]
 struct Sent {
     request: Request,
@@ -311,6 +314,11 @@ impl Stream {
             self.token = Some(Token::default());
         }
         queue.answer(self.group, header, value, env);
+        if self.len() == 0 {
+            self.waiting.shrink_to(IDLE_CAPACITY);
+            self.local.shrink_to(IDLE_CAPACITY);
+            self.sent.shrink_to(IDLE_CAPACITY);
+        }
     }
 
     /// A command ended at the local replica.

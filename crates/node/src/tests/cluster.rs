@@ -9,8 +9,8 @@ use keypact_protocol::{Context, GroupId, Incarnation, Lsn, NodeId, SnapshotChunk
 use keypact_resp::{Arguments, Value, Version};
 
 use crate::{
-    DEFAULT, Member, Node, NodeConfig, NodeInput, NodeRecovery, Outside, PeerMessage, Reads, Roster,
-    SessionId, StartError, Traffic,
+    DEFAULT, Event, LogEvent, Member, Node, NodeConfig, NodeInput, NodeIo, NodeOptions, NodeRecovery,
+    Outside, PeerFrame, PeerMessage, Reads, Roster, SessionId, StartError, Traffic,
 };
 
 /// A checkpoint: its meta and its chunks.
@@ -27,7 +27,12 @@ pub(super) struct World {
     incoming: BTreeMap<GroupId, Checkpoint>,
     sends: Vec<(NodeId, PeerMessage)>,
     replies: Vec<(SessionId, u64, Value)>,
-    answers: VecDeque<NodeInput>,
+    answers: VecDeque<Event>,
+    frames: Vec<(NodeId, PeerFrame)>,
+    pub(super) pushes: Vec<(SessionId, Value)>,
+    pub(super) logged: Vec<LogEvent>,
+    /// The version that the directory was raised to.
+    pub(super) format: u32,
     /// What the node last said of who belongs to the cluster.
     pub(super) roster: Roster,
     wake_at_ns: Option<u64>,
@@ -65,19 +70,19 @@ impl Outside for World {
     fn checkpoint_begin(&mut self, group: GroupId, meta: Bytes) {
         let before = self.writing.insert(group, (meta, Vec::new()));
         assert!(before.is_none(), "one checkpoint of a group at a time");
-        self.answers.push_back(NodeInput::CheckpointChunkWanted(group));
+        self.answers.push_back(Event::CheckpointChunkWanted(group));
     }
 
     fn checkpoint_chunk(&mut self, group: GroupId, chunk: Bytes) {
         assert!(chunk.len() <= 256 * 1024, "chunks have a limit");
         self.writing.get_mut(&group).expect("it was begun").1.push(chunk);
-        self.answers.push_back(NodeInput::CheckpointChunkWanted(group));
+        self.answers.push_back(Event::CheckpointChunkWanted(group));
     }
 
     fn checkpoint_finish(&mut self, group: GroupId) {
         let written = self.writing.remove(&group).expect("it was begun");
         self.checkpoints.insert(group, written);
-        self.answers.push_back(NodeInput::Checkpointed(group));
+        self.answers.push_back(Event::Checkpointed(group));
     }
 
     fn checkpoint_read(&mut self, group: GroupId, to: NodeId, chunk: u32) {
@@ -86,7 +91,7 @@ impl Outside for World {
             let last = chunk as usize + 1 == chunks.len();
             Some(SnapshotChunk { meta: meta.clone(), chunk, bytes, last })
         });
-        self.answers.push_back(NodeInput::CheckpointRead { group, to, chunk });
+        self.answers.push_back(Event::CheckpointRead { group, to, chunk });
     }
 
     fn incoming_chunk(&mut self, group: GroupId, chunk: SnapshotChunk) {
@@ -100,7 +105,7 @@ impl Outside for World {
             let whole = self.incoming.remove(&group).expect("just written to");
             self.checkpoints.insert(group, whole);
         }
-        self.answers.push_back(NodeInput::IncomingTaken { group, chunk: chunk.chunk });
+        self.answers.push_back(Event::IncomingTaken { group, chunk: chunk.chunk });
     }
 
     fn drop_log_before(&mut self, lsn: Lsn) {
@@ -110,6 +115,79 @@ impl Outside for World {
 
     fn roster_changed(&mut self, roster: &Roster) {
         self.roster = roster.clone();
+    }
+}
+
+impl NodeIo for World {
+    fn append_raft(&mut self, group: GroupId, record: &raft::Record) -> Lsn {
+        Outside::append(self, group, record)
+    }
+
+    fn append(&mut self, group: GroupId, encode: &dyn Fn(&mut Vec<u8>)) -> Lsn {
+        let mut record = Vec::new();
+        encode(&mut record);
+        self.log.push((group, record.into()));
+        Lsn(self.log.len() as u64)
+    }
+
+    fn send(&mut self, to: NodeId, _: Traffic, frame: PeerFrame) {
+        self.frames.push((to, frame));
+    }
+
+    fn push(&mut self, session: SessionId, value: Value) {
+        self.pushes.push((session, value));
+    }
+
+    fn checkpoint_delete(&mut self, group: GroupId) {
+        for files in [&mut self.checkpoints, &mut self.writing, &mut self.incoming] {
+            files.remove(&group);
+        }
+        self.answers.push_back(Event::CheckpointDeleted(group));
+    }
+
+    fn raise_format(&mut self, version: u32) {
+        self.format = version;
+        self.answers.push_back(Event::FormatRaised(version));
+    }
+
+    fn log(&mut self, event: LogEvent) {
+        self.logged.push(event);
+    }
+
+    fn reply(&mut self, session: SessionId, seq: u64, value: Value) {
+        Outside::reply(self, session, seq, value);
+    }
+
+    fn wake_at(&mut self, at_ns: u64) {
+        Outside::wake_at(self, at_ns);
+    }
+
+    fn checkpoint_begin(&mut self, group: GroupId, meta: Bytes) {
+        Outside::checkpoint_begin(self, group, meta);
+    }
+
+    fn checkpoint_chunk(&mut self, group: GroupId, chunk: Bytes) {
+        Outside::checkpoint_chunk(self, group, chunk);
+    }
+
+    fn checkpoint_finish(&mut self, group: GroupId) {
+        Outside::checkpoint_finish(self, group);
+    }
+
+    fn checkpoint_read(&mut self, group: GroupId, to: NodeId, chunk: u32) {
+        Outside::checkpoint_read(self, group, to, chunk);
+    }
+
+    fn incoming_chunk(&mut self, group: GroupId, chunk: SnapshotChunk) {
+        Outside::incoming_chunk(self, group, chunk);
+    }
+
+    fn drop_log_before(&mut self, lsn: Lsn) {
+        Outside::drop_log_before(self, lsn);
+    }
+
+    fn roster_changed(&mut self, roster: &Roster) {
+        Outside::roster_changed(self, roster);
     }
 }
 
@@ -144,6 +222,7 @@ pub(super) struct Packet {
     pub(super) message: PeerMessage,
 }
 
+type FrameRule = Box<dyn FnMut(u64, u64, &PeerFrame) -> bool>;
 type Rule = Box<dyn FnMut(&Packet) -> Fate>;
 
 /// One to three nodes and all between them.
@@ -151,6 +230,12 @@ pub(super) struct Cluster {
     pub(super) nodes: BTreeMap<u64, Node>,
     pub(super) worlds: BTreeMap<u64, World>,
     pub(super) configs: BTreeMap<u64, NodeConfig>,
+    /// Nodes listed here use the current API and exchange frames. The others use that of version 1, and their messages are packets.
+    pub(super) options: BTreeMap<u64, NodeOptions>,
+    frames: VecDeque<(u64, u64, Bytes)>,
+    /// Whether a frame from one node to another is lost.
+    pub(super) loses: FrameRule,
+    pub(super) sent_bytes: usize,
     pub(super) now_ns: u64,
     pub(super) wall_ms: u64,
     packets: VecDeque<Packet>,
@@ -205,6 +290,28 @@ impl Cluster {
         cluster
     }
 
+    /// A new cluster at the current version, with all nodes ready.
+    pub(super) fn current(count: u64, set: impl Fn(&mut NodeOptions)) -> Cluster {
+        let mut cluster = Cluster::asleep(count, |_| ());
+        for id in 1..=count {
+            set(cluster.options.entry(id).or_insert(NodeOptions::new(cluster.configs[&id].clone())));
+            cluster.start(id);
+        }
+        cluster.until_ready();
+        cluster
+    }
+
+    pub(super) fn until_ready(&mut self) {
+        self.until(|cluster| cluster.nodes.values().all(|node| node.readiness(cluster.context()).is_ok()));
+    }
+
+    /// Asks, and lets time pass until the reply comes.
+    pub(super) fn call(&mut self, node: u64, session: u64, text: &str) -> Value {
+        let asked = self.ask(node, session, text);
+        self.until(|cluster| cluster.answers.contains_key(&asked));
+        self.answers[&asked].clone()
+    }
+
     /// Nodes that are not started.
     pub(super) fn asleep(count: u64, set: impl Fn(&mut NodeConfig)) -> Cluster {
         let configs = (1..=count).map(|id| {
@@ -217,6 +324,10 @@ impl Cluster {
             nodes: BTreeMap::new(),
             worlds: (1..=count).map(|id| (id, World::default())).collect(),
             configs: configs.collect(),
+            options: BTreeMap::new(),
+            frames: VecDeque::new(),
+            loses: Box::new(|_, _, _| false),
+            sent_bytes: 0,
             now_ns: 1_000_000_000,
             wall_ms: 1_700_000_000_000,
             packets: VecDeque::new(),
@@ -239,7 +350,13 @@ impl Cluster {
         self.lives += 1;
         let seed = self.lives * 1_000 + id;
         let world = &self.worlds[&id];
-        let mut recovery = NodeRecovery::begin(self.configs[&id].clone(), seed)?;
+        let mut recovery = match self.options.get(&id).cloned() {
+            Some(options) => NodeRecovery::begin_with(
+                NodeOptions { format: options.format.max(world.format), ..options },
+                seed,
+            )?,
+            None => NodeRecovery::begin(self.configs[&id].clone(), seed)?,
+        };
         for (group, (meta, chunks)) in &world.checkpoints {
             recovery.checkpoint(*group, meta.clone())?;
             for chunk in chunks {
@@ -267,9 +384,10 @@ impl Cluster {
         self.nodes.remove(&id).expect("it was running");
         let world = self.worlds.get_mut(&id).expect("every node has a folder");
         world.log.truncate(usize::try_from(world.durable).expect("logs of stories are short"));
-        let World { log, durable, dropped_before, checkpoints, .. } = core::mem::take(world);
-        *world = World { log, durable, dropped_before, checkpoints, ..World::default() };
+        let World { log, durable, dropped_before, checkpoints, format, .. } = core::mem::take(world);
+        *world = World { log, durable, dropped_before, checkpoints, format, ..World::default() };
         self.packets.retain(|packet| packet.from != id && packet.to != id);
+        self.frames.retain(|(from, to, _)| *from != id && *to != id);
         if noticed {
             for other in self.nodes.keys().copied().collect::<Vec<_>>() {
                 self.input(other, NodeInput::Unreachable(NodeId(id)));
@@ -288,20 +406,33 @@ impl Cluster {
         self.packets.extend(self.waiting.drain(..));
     }
 
-    pub(super) fn input(&mut self, id: u64, input: NodeInput) {
-        self.inputs(id, vec![input]);
+    pub(super) fn input(&mut self, id: u64, input: impl Into<Event>) {
+        self.batch(id, vec![input.into()]);
     }
 
     /// One batch.
     pub(super) fn inputs(&mut self, id: u64, inputs: Vec<NodeInput>) {
+        self.batch(id, inputs.into_iter().map(Event::from).collect());
+    }
+
+    fn batch(&mut self, id: u64, inputs: Vec<Event>) {
         let mut context = self.context();
         context.wall_ms = context.wall_ms.saturating_add_signed(self.skews_ms.get(&id).copied().unwrap_or(0));
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let world = self.worlds.get_mut(&id).expect("every node has a folder");
         for input in inputs {
-            node.handle(input, context, world);
+            node.step(input, context, world);
         }
-        node.flush(context, world);
+        node.end_batch(context, world);
+        for (to, frame) in world.frames.drain(..) {
+            if !self.options.contains_key(&id) {
+                world.sends.push((to, frame.into_message().expect("version 1 has only messages")));
+            } else if !(self.loses)(id, to.0, &frame) {
+                let bytes = encoded(&frame);
+                self.sent_bytes += bytes.len();
+                self.frames.push_back((id, to.0, bytes));
+            }
+        }
         for (session, seq, value) in world.replies.drain(..) {
             let asked = Asked { node: id, session: session.0, seq };
             let before = self.answers.insert(asked, value);
@@ -375,6 +506,18 @@ impl Cluster {
     }
 
     fn settle_step(&mut self) -> bool {
+        if let Some(at) = self.frames.iter().position(|(_, to, _)| !self.paused.contains(to)) {
+            let (from, to, bytes) = self.frames.remove(at).expect("its position was just found");
+            let frame = match self.options.contains_key(&to) {
+                true => PeerFrame::decode(bytes),
+                false => PeerMessage::decode(bytes).map(PeerFrame::from),
+            };
+            self.input(
+                to,
+                Event::Peer { from: NodeId(from), frame: frame.expect("the receiver understands it") },
+            );
+            return true;
+        }
         if let Some(at) = self.packets.iter().position(|packet| !self.paused.contains(&packet.to)) {
             let packet = self.packets.remove(at).expect("its position was just found");
             self.deliver(packet);

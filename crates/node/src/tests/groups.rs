@@ -1,0 +1,121 @@
+//! Many groups on a node: lifecycle, recovery, compaction, idleness.
+
+use keypact_protocol::Lsn;
+use keypact_resp::Value;
+
+use super::cluster::Cluster;
+use crate::errors::has_code;
+use crate::{CATALOG, DEFAULT, Event, MANIFEST};
+
+fn restart(cluster: &mut Cluster, id: u64) {
+    cluster.crash(id, true);
+    cluster.start(id);
+    cluster.until_ready();
+}
+
+/// Asks node 1, and crashes it after `steps` checkpoint jobs.
+fn crash_during(cluster: &mut Cluster, command: &str, steps: usize) {
+    cluster.worlds.values_mut().for_each(|world| world.checkpoints_hang = true);
+    cluster.ask(1, 7, command);
+    for _ in 0..steps {
+        cluster.advance(100);
+        cluster.answer_one(1);
+    }
+    restart(cluster, 1);
+    cluster.advance(3_000);
+}
+
+#[test]
+fn a_crash_at_any_step_of_create_or_drop_is_recovered() {
+    for steps in 1..10 {
+        let mut cluster = Cluster::current(1, |_| ());
+        crash_during(&mut cluster, "KEYSPACE CREATE a PARTITIONS 2", steps);
+        assert_eq!(cluster.nodes[&1].partitions().count(), 3, "after {steps} steps");
+        cluster.call(1, 1, "INCR a:n");
+        cluster.input(1, Event::LogSize { bytes: u64::MAX });
+        cluster.call(1, 1, "INCR a:n");
+        restart(&mut cluster, 1);
+        assert_eq!(cluster.call(1, 1, "INCR a:n"), Value::Integer(3));
+        crash_during(&mut cluster, "KEYSPACE DROP a", steps);
+        assert_eq!(cluster.call(1, 1, "GET a:n"), Value::Null);
+        assert!(
+            cluster.worlds[&1].checkpoints.keys().eq(&[MANIFEST, CATALOG, DEFAULT]),
+            "after {steps} steps"
+        );
+    }
+}
+
+#[test]
+fn a_missing_manifest_is_refused() {
+    let mut cluster = Cluster::current(1, |_| ());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE a").is_ok());
+    cluster.crash(1, false);
+    cluster.worlds.values_mut().for_each(|world| _ = world.checkpoints.remove(&MANIFEST));
+    assert!(cluster.recover(1).expect_err("group 3 is unknown").to_string().contains("manifest"));
+}
+
+#[test]
+fn idle_groups_release_the_log_with_few_checkpoints_at_once() {
+    let mut cluster = Cluster::current(1, |_| ());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE a PARTITIONS 20").is_ok());
+    cluster.advance(2_000);
+    let written = Lsn(cluster.worlds[&1].durable);
+    cluster.input(1, Event::LogSize { bytes: 64 << 20 });
+    assert_eq!(cluster.worlds[&1].owed_answers(), 4);
+    cluster.settle();
+    assert!(cluster.worlds[&1].dropped_before > written);
+}
+
+#[test]
+fn idle_groups_send_nothing_and_still_fail_over() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let idle_bytes = |cluster: &mut Cluster| {
+        cluster.advance(15_000);
+        cluster.sent_bytes = 0;
+        cluster.advance(2_000);
+        cluster.sent_bytes
+    };
+    let with_one = idle_bytes(&mut cluster);
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE a PARTITIONS 40").is_ok());
+    let with_many = idle_bytes(&mut cluster);
+    assert!(with_many < with_one * 3 / 2, "{with_many} bytes against {with_one}");
+    cluster.crash(1, false);
+    cluster.advance(2_000);
+    assert!(cluster.nodes[&2].status().groups.iter().all(|group| group.leader > Some(1)));
+}
+
+#[test]
+fn a_shutdown_hands_over_every_group() {
+    let mut cluster = Cluster::current(3, |_| ());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE a PARTITIONS 12").is_ok());
+    cluster.advance(10_000);
+    assert!(!cluster.nodes[&1].only_follows());
+    let is_finished = (0..20).any(|_| {
+        cluster.input(1, Event::Wake);
+        cluster.advance(10);
+        let context = cluster.context();
+        let (node, world) =
+            cluster.nodes.values_mut().zip(cluster.worlds.values_mut()).next().expect("node 1");
+        !node.transfer_leadership(context, world)
+    });
+    assert!(is_finished && cluster.nodes[&1].only_follows());
+}
+
+#[test]
+fn a_full_cache_evicts_only_its_own_keys() {
+    let mut cluster = Cluster::current(3, |_| ());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE cache MAXMEMORY 1mb EVICTION allkeys-lru").is_ok());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE store MAXMEMORY 1mb").is_ok());
+    let mut stored = 0;
+    for key in 0..30 {
+        assert_eq!(cluster.call(2, 1, &format!("SETRANGE cache:{key} 99999 x")), Value::Integer(100_000));
+        stored += i64::from(!has_code(&cluster.call(2, 1, &format!("SETRANGE store:{key} 99999 x")), "OOM"));
+    }
+    cluster.advance(200);
+    assert!((9..=11).contains(&stored), "{stored} values of 100 kB fit in 1 MiB");
+    assert!(cluster.nodes.values().all(|node| node.used_memory() < 2_300_000));
+    assert_eq!(cluster.call(3, 1, "DEL store:0 store:1"), Value::Integer(2));
+    assert!(cluster.call(3, 1, "SET store:0 v").is_ok());
+    cluster.nodes.values_mut().for_each(|node| node.set_maxmemory(1));
+    assert!(has_code(&cluster.call(1, 1, "SET k v"), "OOM"));
+}

@@ -1,0 +1,149 @@
+//! Routing between keyspaces, databases and partitions.
+
+use std::collections::BTreeSet;
+
+use keypact_resp::Value;
+
+use super::cluster::Cluster;
+use crate::errors::has_code;
+use crate::wire::Frame;
+use crate::{DEFAULT, PeerMessage};
+
+fn cluster_with(nodes: u64, keyspaces: &[&str]) -> Cluster {
+    let mut cluster = Cluster::current(nodes, |_| ());
+    for keyspace in keyspaces {
+        assert_eq!(cluster.call(1, 1, &format!("KEYSPACE CREATE {keyspace}")), Value::ok());
+    }
+    cluster
+}
+
+fn text(value: &Value) -> String {
+    match value {
+        Value::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(" "),
+        value => value
+            .as_bytes()
+            .map_or_else(|| format!("{value:?}"), |bytes| String::from_utf8_lossy(bytes).into_owned()),
+    }
+}
+
+#[test]
+fn nodes_without_a_replica_serve_keys_across_a_failover() {
+    let mut cluster = cluster_with(5, &["a REPLICAS 3"]);
+    for id in 1..=5 {
+        assert_eq!(cluster.call(id, 1, "INCR a:n"), Value::Integer(id.cast_signed()));
+    }
+    let group = cluster.nodes[&1].catalog().resolve(0, b"a:n").expect("it exists");
+    let leader = cluster.nodes.values().find_map(|node| node.raft(group)?.leader()).expect("it has a leader");
+    let outsider =
+        cluster.nodes.values().find(|node| node.raft(group).is_none()).expect("two have none").id().0;
+    cluster.crash(leader.0, true);
+    assert_eq!(cluster.call(outsider, 1, "INCR a:n"), Value::Integer(6));
+    assert_eq!(cluster.call(outsider, 1, "WAIT 2 300"), Value::Integer(1));
+}
+
+#[test]
+fn a_pipeline_keeps_its_order_while_its_prefix_becomes_a_keyspace() {
+    let mut cluster = cluster_with(3, &[]);
+    let created = cluster.ask(1, 9, "KEYSPACE CREATE a");
+    // Node 3 hears nothing from the catalog, so it still routes the prefix to `default`.
+    cluster.paused.insert(3);
+    cluster.until_told(&[created]);
+    let asked: Vec<_> =
+        (0..10).flat_map(|_| ["INCR a:n", "GET a:n"]).map(|command| cluster.ask(3, 1, command)).collect();
+    cluster.paused.clear();
+    let expected: Vec<String> = (1..=10).flat_map(|n| [format!(":{n}"), n.to_string()]).collect();
+    assert_eq!(cluster.until_told(&asked), expected);
+    assert!(cluster.nodes[&1].partition().is_empty());
+}
+
+#[test]
+fn fan_out_covers_the_selected_database() {
+    let mut cluster = cluster_with(3, &["a PARTITIONS 4 REPLICAS 1"]);
+    assert!(cluster.call(2, 2, "SELECT 5").is_ok());
+    assert_eq!(cluster.call(2, 2, "DBSIZE"), Value::Integer(0));
+    assert_eq!(cluster.call(2, 2, "GET a:0"), Value::Null);
+    assert_eq!(cluster.nodes[&2].catalog().keyspaces().len(), 2, "reads create no database");
+    assert_eq!(cluster.call(2, 2, "SET a:0 other"), Value::ok());
+    (0..20).for_each(|key| _ = cluster.ask(1, 1, &format!("SET a:{key} v")));
+    assert_eq!(cluster.call(1, 1, "DBSIZE"), Value::Integer(20), "it waits for the pipeline before it");
+    assert!(matches!(cluster.call(3, 1, "KEYS a:1*"), Value::Bulks(keys) if keys.len() == 11));
+    assert!(text(&cluster.call(3, 1, "RANDOMKEY")).starts_with("a:"));
+    assert!(cluster.call(3, 1, "FLUSHDB").is_ok());
+    assert_eq!(
+        (cluster.call(1, 1, "GET a:0"), cluster.call(2, 2, "GET a:0")),
+        (Value::Null, Value::bulk("other"))
+    );
+    assert!(cluster.call(3, 1, "FLUSHALL").is_ok());
+    assert_eq!(cluster.call(2, 2, "GET a:0"), Value::Null);
+}
+
+#[test]
+fn a_scan_misses_no_key_while_keyspaces_are_dropped_and_split() {
+    let mut cluster = cluster_with(3, &["a PARTITIONS 2", "r PARTITIONING range"]);
+    let keys: BTreeSet<String> = (10..70).map(|key| format!("r:{key}")).collect();
+    keys.iter().for_each(|key| _ = cluster.ask(1, 1, &format!("SET {key} v")));
+    assert_eq!(cluster.call(1, 1, "DBSIZE"), Value::Integer(60));
+    let (mut cursor, mut found, mut changes) = (String::from("0"), BTreeSet::new(), Vec::new());
+    for round in 0.. {
+        let reply = text(&cluster.call(round % 3 + 1, 1, &format!("SCAN {cursor} COUNT 2")));
+        let mut words = reply.split_whitespace().map(str::to_owned);
+        cursor = words.next().filter(|cursor| cursor.parse::<u64>().is_ok()).expect(&reply);
+        found.extend(words);
+        match round {
+            _ if cursor == "0" => break,
+            2 => changes
+                .extend(["KEYSPACE DROP a", "KEYSPACE SPLIT r r:40"].map(|change| cluster.ask(1, 9, change))),
+            _ => cluster.advance(100),
+        }
+    }
+    assert_eq!(changes.iter().map(|change| cluster.told(*change)).collect::<Vec<_>>(), ["+OK"; 2]);
+    assert_eq!(found, keys);
+    assert_eq!(text(&cluster.call(2, 1, "KEYRANGE r (r:37 + COUNT 4")), "r:38 r:39 r:40 r:41");
+    assert_eq!(text(&cluster.call(2, 1, "KEYRANGE r [r:39 [r:40 REV")), "r:40 r:39");
+}
+
+#[test]
+fn commands_span_partitions_only_where_the_contract_allows() {
+    let mut cluster = cluster_with(3, &["a PARTITIONS 8", "g REPLICATION gossip PARTITIONS 8"]);
+    for refused in ["MSET a:1 v a:2 v a:3 v", "MGET a:1 k", "RENAME k a:k", "MSET g:1 v g:2 v g:3 v"] {
+        assert!(has_code(&cluster.call(2, 1, refused), "CROSSSLOT"), "{refused}");
+    }
+    assert!(cluster.call(2, 1, "MSET a:{t}1 v a:{t}2 v").is_ok());
+    (1..4).for_each(|key| _ = cluster.ask(2, 1, &format!("SET g:{key} {key}")));
+    assert_eq!(text(&cluster.call(2, 1, "MGET g:3 g:0 g:1 a:{t}1 g:3")), "3 Null 1 v 3");
+    assert_eq!(cluster.call(2, 1, "DEL g:0 g:1 g:2 g:3"), Value::Integer(3));
+}
+
+#[test]
+fn a_session_token_carries_a_write_to_a_lagging_follower() {
+    let mut cluster = cluster_with(3, &[]);
+    cluster.advance(5_000);
+    let (leader, follower) = cluster.pair();
+    cluster.loses = Box::new(move |_, to, frame| {
+        to == follower && matches!(frame.0, Frame::Message(PeerMessage::Group { group: DEFAULT, .. }))
+    });
+    assert!(cluster.call(leader, 1, "SET k v").is_ok() && cluster.call(follower, 2, "READONLY").is_ok());
+    assert_eq!(cluster.call(follower, 2, "GET k"), Value::Null);
+    let token = text(&cluster.call(leader, 1, "SESSION GET"));
+    assert!(has_code(&cluster.call(follower, 2, "SESSION SET s1-2.x"), "ERR"));
+    assert!(cluster.call(follower, 2, &format!("SESSION SET {token}")).is_ok());
+    assert_eq!(cluster.call(follower, 2, "GET k"), Value::bulk("v"));
+    assert_eq!(cluster.call(follower, 2, "WAIT 2 100"), Value::Integer(1));
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.call(leader, 1, "WAIT 2 0"), Value::Integer(2));
+}
+
+#[test]
+fn local_scans_count_each_key_on_one_node() {
+    let mut cluster = Cluster::current(3, |options| {
+        (options.local_scans, options.default_policy) = (true, "PARTITIONS 3 REPLICAS 1".parse().ok());
+    });
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE a PARTITIONS 3 REPLICAS 1").is_ok());
+    for key in (0..10).flat_map(|n| [format!("{n}"), format!("a:{n}")]) {
+        assert!(cluster.call(1, 1, &format!("SET {key} v")).is_ok());
+    }
+    let counts = [1, 2, 3].map(|id| cluster.ask(id, 1, "DBSIZE"));
+    let counts: Vec<u64> =
+        cluster.until_told(&counts).iter().map(|count| count[1..].parse().expect("a count")).collect();
+    assert!(counts.iter().sum::<u64>() == 20 && !counts.contains(&0), "{counts:?}");
+}

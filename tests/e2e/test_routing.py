@@ -1,0 +1,63 @@
+"""Routing across many groups, on real nodes."""
+
+import threading
+
+import pytest
+from harness import Error, encode, wait_for
+
+
+def pipeline(node, commands):
+    with node.connect() as connection:
+        connection.socket.sendall(b"".join(encode(*command) for command in commands))
+        return [connection.read() for _ in commands]
+
+
+@pytest.mark.parametrize("replication", ["raft", "chain", "leader-follower", "gossip"])
+def test_pipelines_keep_their_order_on_nodes_with_and_without_a_replica(shared_cluster, replication):
+    options = ("REPLICATION", replication, "REPLICAS", 2, "PARTITIONS", 3)
+    assert shared_cluster.nodes[0]("KEYSPACE", "CREATE", replication, *options) == "OK"
+    for node in shared_cluster.nodes:
+        keys = [f"{replication}:{node.id}:{n}" for n in range(10)]
+        commands = [(name, key) for _ in range(10) for key in keys for name in ("INCR", "GET")]
+        assert list(map(int, pipeline(node, commands))) == [n for n in range(1, 11) for _ in range(20)]
+    client = shared_cluster.nodes[1].client()
+    wait_for(lambda: len(client.keys(f"{replication}:*")) == 30, "all keys to be listed")
+    assert len(set(client.scan_iter(f"{replication}:*", count=3))) == 30
+
+
+def test_every_node_gives_the_same_nested_nulls(shared_cluster):
+    expected = b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n*-1\r\n$-1\r\n"
+    for node in shared_cluster.nodes:
+        with node.connect() as connection:
+            for command in (("MULTI",), ("BLPOP", "none", 0), ("GET", "none"), ("EXEC",)):
+                connection.send(*command)
+            assert connection.input.read(len(expected)) == expected
+
+
+def test_writers_notice_no_split(shared_cluster):
+    first, second, _ = shared_cluster.nodes
+    assert first("KEYSPACE", "CREATE", "r", "PARTITIONING", "range") == "OK"
+    keys, splits = [f"r:{n}" for n in range(10, 50)], []
+    splitter = threading.Thread(target=lambda: splits.extend(first("KEYSPACE", "SPLIT", "r", n) for n in (30, 20)))
+    splitter.start()
+    count = 0
+    while splitter.is_alive():
+        replies = pipeline(second, [("INCR", key) for key in keys * 2] + [("KEYRANGE", "r", "-", "+", "COUNT", 99)])
+        assert replies == [count + 1] * 40 + [count + 2] * 40 + [[key.encode() for key in keys]]
+        count += 2
+    assert splits == ["OK", "OK"] and count > 0
+
+
+def test_a_partition_is_served_after_a_restart_without_a_catalog_quorum(cluster):
+    node = cluster.nodes[0]
+    assert node("KEYSPACE", "CREATE", "one", "REPLICAS", 1, "PARTITIONS", 6) == "OK"
+    increments = [("INCR", f"one:{n}") for n in range(60)]
+    assert pipeline(node, increments) == [1] * 60
+    hosted = node.status()["keys"]
+    for member in cluster.nodes:
+        member.kill()
+    node.start()
+    replies = wait_for(lambda: pipeline(node, increments), "the node to accept connections")
+    assert 0 < replies.count(2) == hosted < 60
+    assert all(reply == 2 or (isinstance(reply, Error) and reply.startswith("CLUSTERDOWN")) for reply in replies)
+    assert "is the leader in term" in node.log()
