@@ -77,6 +77,9 @@ impl<'a> Edit<'a> {
 
     /// The budgeted size of deleting a key.
     pub(super) fn removal_bytes(&self, key: &[u8]) -> usize {
+        if self.items().of_key(key, Section::Deadline).nth(1).is_none() {
+            return REMOVAL_BYTES;
+        }
         let end = self.items().section_ranks(key, Section::Set).end;
         REMOVAL_BYTES * (end - self.items().section_ranks(key, Section::Deadline).start)
     }

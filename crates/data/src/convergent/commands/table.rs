@@ -113,6 +113,9 @@ fn difference(name: &str) -> Option<&'static str> {
 
 /// Why a command without a handler is refused.
 pub(super) fn reason(spec: &Spec) -> &'static str {
+    if let Support::Unsupported(everywhere) = spec.support() {
+        return everywhere;
+    }
     match (spec.name, spec.family()) {
         ("setnx" | "msetnx" | "hsetnx" | "renamenx" | "watch", _) => CONDITIONAL,
         ("incrbyfloat" | "hincrbyfloat", _) => "Only integer counters are merged.",
