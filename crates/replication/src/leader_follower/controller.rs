@@ -373,16 +373,31 @@ impl Controller {
     }
 
     fn transfer_plan(&self, leader: NodeId) -> Plan {
-        Plan { leader, members: self.group.config.members.clone(), acks: self.group.config.acks }
+        Plan { leader, members: self.group.config.members.clone(), acks: self.due_acks() }
     }
 
-    /// Adding members and lowering `acks` come first. Removing members and raising `acks` wait until enough replicas have caught up.
+    /// The desired `acks`, except that writes are not made to wait for replicas that are still joining.
+    fn due_acks(&self) -> usize {
+        let config = &self.group.config;
+        let established =
+            |replica: &&Placement| replica.phase != Phase::Joining && config.members.contains(&replica.node);
+        let followers = self.replicas().iter().filter(established).count().saturating_sub(1);
+        self.target.as_ref().map_or(config.acks, |target| target.acks.min(followers.max(config.acks)))
+    }
+
+    /// Whether the group still has to switch to the desired `acks`. An unplanned failover switches with its promotion.
+    #[must_use]
+    pub fn is_changing_acks(&self) -> bool {
+        self.due_acks() != self.group.config.acks && (self.leader().is_some() || self.plan.is_some())
+    }
+
+    /// Adding members and changing `acks` come first. Removing members waits until enough replicas have caught up.
     fn next_plan(&self) -> Option<Plan> {
         let (target, config, leader) = (self.target.as_ref()?, &self.group.config, self.leader()?);
         let missing = self.staying().filter(|node| !config.members.contains(node));
         let members: Vec<NodeId> = config.members.iter().copied().chain(missing).take(MEMBERS_MAX).collect();
-        if members.len() > config.members.len() || target.acks < config.acks {
-            return Some(Plan { leader, members, acks: config.acks.min(target.acks) });
+        if members.len() > config.members.len() || self.due_acks() != config.acks {
+            return Some(Plan { leader, members, acks: self.due_acks() });
         }
         let members: Vec<NodeId> = self.staying().filter(|node| config.members.contains(node)).collect();
         let differs = members.len() < config.members.len() || target.acks > config.acks;

@@ -86,6 +86,17 @@ fn an_asynchronous_failover_waits_for_the_most_advanced_follower() {
 }
 
 #[test]
+fn acks_are_raised_even_while_a_follower_is_down() {
+    let mut controller = group(0, Durability::Synced);
+    controller.set_target(active(&[1, 2, 3]), 2, Durability::Synced, 0);
+    controller.report(NodeId(1), &Frame::signal(1, Signal::Progress { synced: [1, 2].into() }), 0);
+    controller.report(NodeId(1), &Frame::signal(1, Signal::Drained), 0);
+    assert!(controller.is_changing_acks());
+    sealed(&mut controller, 1, 10, true, 0);
+    assert_eq!((controller.succession().config().acks, controller.is_changing_acks()), (2, false));
+}
+
+#[test]
 fn a_replaced_replica_does_not_count_towards_the_quorum() {
     let mut controller = group(1, Durability::Synced);
     let mut replicas = active(&[1, 2]);
