@@ -3,6 +3,7 @@
 //! [`run`] is all that `keypact sim` needs: a scenario's name and seeds in, a [`SimReport`] out.
 
 pub mod claims;
+mod cluster;
 mod node_clients;
 mod node_disk;
 mod node_driver;

@@ -66,8 +66,8 @@ pub(crate) struct World {
     writers: Vec<CheckpointWriter<MemoryDisk>>,
     /// Peers' snapshots that are being written, one a group at most.
     incoming: Vec<CheckpointWriter<MemoryDisk>>,
-    /// A reader of the checkpoint that is being sent, so that it stays while a newer one comes.
-    reader: Option<CheckpointReader<MemoryFile>>,
+    /// The checkpoint of each group that is being sent, so that it stays while a newer one comes.
+    readers: BTreeMap<GroupId, CheckpointReader<MemoryFile>>,
     jobs: VecDeque<(u64, Job)>,
     next_token: u64,
     /// Peers whose address it knows; as the server, it reaches nobody else.
@@ -79,6 +79,7 @@ pub(crate) struct World {
     wake_at_ns: Option<u64>,
     failed: bool,
     logged: BTreeMap<&'static str, u64>,
+    log_lines: Vec<String>,
     needs: Lsn,
 }
 
@@ -126,7 +127,7 @@ fn recover(
         checkpoints,
         writers: Vec::new(),
         incoming: Vec::new(),
-        reader: None,
+        readers: BTreeMap::new(),
         jobs: VecDeque::new(),
         next_token: 0,
         links: node.roster().nodes().iter().map(Member::node_id).collect(),
@@ -136,6 +137,7 @@ fn recover(
         wake_at_ns: None,
         failed: false,
         logged: BTreeMap::new(),
+        log_lines: Vec::new(),
         needs: Lsn::ZERO,
     };
     Ok((node, world))
@@ -218,6 +220,7 @@ impl NodeDriver {
             self.world.start_write();
         }
         let world = &mut self.world;
+        world.log_lines.drain(..).for_each(|line| out.log(line));
         for (to, traffic, message) in world.sends.drain(..) {
             out.send(to, traffic, wrap(message));
         }
@@ -335,7 +338,7 @@ impl World {
                 self.jobs.retain(|(_, job)| !matches!(job, Job::Checkpoint(job) if job.group() == group));
                 self.take_writer(group);
                 self.incoming.retain(|writer| writer.group() != group);
-                self.reader = None;
+                self.readers.remove(&group);
                 self.checkpoints.forget(group).ok()?;
                 Some(Event::CheckpointDeleted(group))
             }
@@ -353,10 +356,10 @@ impl World {
     }
 
     fn read_chunk(&mut self, group: GroupId, chunk: u32) -> Option<SnapshotChunk> {
-        if chunk == 0 || self.reader.as_ref().is_none_or(|reader| reader.group() != group) {
-            self.reader = self.checkpoints.newest(group);
+        if chunk == 0 || !self.readers.contains_key(&group) {
+            self.readers.insert(group, self.checkpoints.newest(group)?);
         }
-        let reader = self.reader.as_ref()?;
+        let reader = &self.readers[&group];
         let bytes = reader.chunk(chunk).ok()?;
         Some(SnapshotChunk { meta: reader.meta(), chunk, bytes, last: chunk + 1 == reader.chunk_count() })
     }
@@ -400,6 +403,8 @@ impl NodeIo for World {
 
     fn log(&mut self, event: LogEvent) {
         *self.logged.entry(event.kind).or_default() += 1;
+        let group = event.group.map(|group| format!(" {group}")).unwrap_or_default();
+        self.log_lines.push(format!("{}{group}: {}", event.kind, event.message));
     }
 
     fn append_raft(&mut self, group: GroupId, record: &raft::Record) -> Lsn {

@@ -71,6 +71,11 @@ pub trait Process: Sized {
         true
     }
 
+    /// Lines about its state, printed at the end of a trace.
+    fn describe(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// A cheap digest of the state, for the trace hash. Called after every step.
     fn fingerprint(&self) -> u64 {
         0
@@ -188,6 +193,7 @@ impl DiskWork {
 /// What a process wants done. Filled by the process, emptied by the world.
 #[derive(Debug)]
 pub struct Effects<P: Process> {
+    pub(crate) log_lines: Vec<String>,
     pub(crate) sends: Vec<(NodeId, Traffic, P::Message)>,
     pub(crate) replies: Vec<(ClientId, P::Reply)>,
     pub(crate) jobs: Vec<(u64, DiskWork)>,
@@ -200,6 +206,7 @@ pub struct Effects<P: Process> {
 impl<P: Process> Default for Effects<P> {
     fn default() -> Self {
         Effects {
+            log_lines: Vec::new(),
             sends: Vec::new(),
             replies: Vec::new(),
             jobs: Vec::new(),
@@ -211,6 +218,11 @@ impl<P: Process> Default for Effects<P> {
 }
 
 impl<P: Process> Effects<P> {
+    /// Adds a line to the trace, if one is printed.
+    pub fn log(&mut self, line: String) {
+        self.log_lines.push(line);
+    }
+
     /// Sends to a peer.
     #[inline]
     pub fn send(&mut self, to: NodeId, traffic: Traffic, message: P::Message) {

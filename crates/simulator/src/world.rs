@@ -153,6 +153,12 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         let result = catch(|| self.run_phases());
         for node in &mut self.nodes {
             if let Some(process) = node.process.take() {
+                if let Some(printer) = &mut self.printer {
+                    process
+                        .describe()
+                        .iter()
+                        .for_each(|line| printer(format_args!("{} ends with {line}", node.id)));
+                }
                 process.count(&mut self.counters);
                 self.observer.ended(node.id, &process);
             }

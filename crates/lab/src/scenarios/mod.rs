@@ -29,6 +29,7 @@ mod two_phase_commit;
 
 use std::ops::Range;
 
+use crate::cluster::ClusterScenario;
 use crate::sim::{Options, SimReport, run_scenario};
 
 pub use beyond::BeyondScenario;
@@ -51,6 +52,7 @@ pub use leader_follower::{
     Assigner, LeaderFollowerClients, LeaderFollowerScenario, LeaderFollowerSeat, LeaderFollowerWatch,
 };
 pub use node::NodeScenario;
+pub(crate) use node::members;
 pub use raft::{
     Member, MemberConfig, MemberMessage, MemberRecord, MemberRecovering, MemberTimer, MemberWatch,
     RaftScenario,
@@ -98,6 +100,11 @@ pub(crate) static ENTRIES: &[Entry] = &[
     entry("node", "whole nodes with clients, on simulated disks", |seeds, options| {
         run_scenario(&NodeScenario, seeds, options)
     }),
+    entry(
+        "cluster",
+        "whole nodes with keyspaces of every replication, which are created, moved, split and dropped",
+        |seeds, options| run_scenario(&ClusterScenario, seeds, options),
+    ),
     entry(
         "leader-follower",
         "leader-follower alone, with a small catalog that changes leaders",

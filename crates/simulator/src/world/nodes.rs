@@ -239,6 +239,10 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
 
     /// Carries out what the process wants.
     fn carry_out(&mut self, index: usize) -> Result<(), Violation> {
+        for line in std::mem::take(&mut self.effects.log_lines) {
+            let id = self.nodes[index].id;
+            self.print(format_args!("{id} logs {line}"));
+        }
         let mut effects = std::mem::take(&mut self.effects);
         let speaks = !effects.sends.is_empty();
         let worked = std::mem::take(&mut effects.worked);

@@ -1,0 +1,181 @@
+//! The administrator: creates, alters, moves, splits and drops keyspaces through `KEYSPACE` commands, and audits them at the end.
+
+use std::collections::VecDeque;
+
+use keypact_resp::Value;
+use keypact_simulator::{Counters, Random};
+
+use super::history::{Outcome, field, items};
+use super::keyspace::{Keyspace, Replication, State};
+
+/// One request. The numbers are indices of a keyspace and of a key in it.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Task {
+    Create(usize),
+    /// Asks what became of a `CREATE` that was not acknowledged.
+    Inspect(usize),
+    Drop(usize),
+    /// A change that may be refused, with the counter of its successes.
+    Change(&'static str),
+    /// Every move must end, unless it needs a node that stays down.
+    AwaitMoves,
+    FinalRead(usize, usize),
+    /// Every key must be listed once, however often it has moved.
+    ListKeys(usize),
+    Losses(usize),
+    /// Nothing that was written before the `DROP` may be left.
+    ReadDropped(usize, usize),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Admin {
+    pub(super) nodes: u64,
+    /// Keyspaces to create before anything else.
+    pub(super) wanted: Vec<Replication>,
+    /// What further keyspaces may use. If this is empty, nothing is changed after the first ones.
+    pub(super) replications: Vec<Replication>,
+    pub(super) loses_disks: bool,
+    /// Each of these is repeated until its reply is satisfactory.
+    pub(super) audit: Option<VecDeque<Task>>,
+    pub(super) counters: Counters,
+}
+
+/// The request that advances a creation or a drop.
+pub(super) fn unfinished(keyspaces: &[Keyspace]) -> Option<(Task, String)> {
+    keyspaces.iter().enumerate().find_map(|(at, Keyspace { name, options, state, .. })| match state {
+        State::Planned => Some((Task::Create(at), format!("KEYSPACE CREATE {name} {options}"))),
+        State::Creating => Some((Task::Inspect(at), format!("KEYSPACE INFO {name}"))),
+        State::Dropping => Some((Task::Drop(at), format!("KEYSPACE DROP {name}"))),
+        State::Active | State::Dropped => None,
+    })
+}
+
+fn has_state(row: &Value, state: &str) -> bool {
+    field(row, "state").and_then(Value::as_bytes) == Some(state.as_bytes())
+}
+
+impl Admin {
+    /// A random change.
+    pub(super) fn draw(
+        &mut self,
+        keyspaces: &mut Vec<Keyspace>,
+        now_ns: u64,
+        random: &mut Random,
+    ) -> Option<(Task, String)> {
+        if let Some(replication) = self.wanted.pop() {
+            keyspaces.push(Keyspace::draw(keyspaces.len(), replication, self.loses_disks, random));
+            return unfinished(keyspaces);
+        }
+        if self.replications.is_empty() {
+            return None;
+        }
+        let active: Vec<usize> =
+            (0..keyspaces.len()).filter(|at| keyspaces[*at].state == State::Active).collect();
+        let at = random.pick(&active);
+        let keyspace = &mut keyspaces[at];
+        let (name, [from, to]) = (&keyspace.name, [(); 2].map(|()| random.between(1, self.nodes)));
+        let (counter, words) = match random.below(20) {
+            0 if at > 0 => {
+                (keyspace.state, keyspace.dropped_ns) = (State::Dropping, now_ns);
+                self.wanted.push(random.pick(&self.replications));
+                return unfinished(keyspaces);
+            }
+            1..=8 if keyspace.can_split => ("split", format!("SPLIT {name} k{}", random.between(1, 3))),
+            9 | 10 => {
+                let replicas = random.between(2 + u64::from(self.loses_disks), self.nodes.min(4));
+                ("replicas-altered", format!("ALTER {name} REPLICAS {replicas}"))
+            }
+            11 | 12 => ("manual-failover", format!("FAILOVER {name}")),
+            13 => ("rebalanced", "REBALANCE".to_owned()),
+            14 if self.nodes > 4 => ("drained", format!("DRAIN 1 {}", random.pick(&["", "CANCEL"]))),
+            _ => ("move-accepted", format!("MOVE {name} {} {from} {to}", random.pick(&[0, 0, 1]))),
+        };
+        Some((Task::Change(counter), format!("KEYSPACE {words}")))
+    }
+
+    /// The next request of the audit; `None` when it is complete.
+    pub(super) fn next_audit(&mut self, keyspaces: &[Keyspace]) -> Option<(Task, String)> {
+        let task = *self.audit.get_or_insert_with(|| plan_audit(keyspaces)).front()?;
+        let command = match task {
+            Task::FinalRead(at, key) | Task::ReadDropped(at, key) => keyspaces[at].keys[key].read_command(),
+            Task::ListKeys(at) => format!("KEYS {}:*", keyspaces[at].name),
+            Task::Losses(at) => format!("KEYSPACE LOSSES {}", keyspaces[at].name),
+            Task::AwaitMoves => "KEYSPACE MOVES".to_owned(),
+            other => unreachable!("{other:?} is not part of the audit"),
+        };
+        Some((task, command))
+    }
+
+    pub(super) fn answered(&mut self, task: Task, reply: &Value, keyspaces: &mut [Keyspace]) {
+        let is_error = matches!(reply, Value::Error(_));
+        let is_unknown =
+            matches!(reply, Value::Error(error) if error.message.starts_with("no such keyspace"));
+        match task {
+            Task::Create(at) | Task::Inspect(at) if reply.is_ok() || has_state(reply, "active") => {
+                keyspaces[at].state = State::Active;
+                self.counters.add("keyspace-created", 1);
+            }
+            Task::Create(at) => keyspaces[at].state = State::Creating,
+            Task::Inspect(at) if is_unknown => keyspaces[at].state = State::Planned,
+            Task::Drop(at) if reply.is_ok() || is_unknown => {
+                keyspaces[at].state = State::Dropped;
+                self.counters.add("keyspace-dropped", 1);
+            }
+            Task::Change(counter) => self.counters.add(counter, u64::from(!is_error)),
+            _ if !is_error && passes_audit(task, reply, keyspaces) => {
+                self.audit.as_mut().and_then(VecDeque::pop_front);
+            }
+            _ => {}
+        }
+    }
+}
+
+fn plan_audit(keyspaces: &[Keyspace]) -> VecDeque<Task> {
+    let mut tasks = VecDeque::from([Task::AwaitMoves]);
+    for (at, keyspace) in keyspaces.iter().enumerate() {
+        let keys = 0..keyspace.keys.len();
+        if keyspace.state == State::Dropped {
+            tasks.extend(keys.map(|key| Task::ReadDropped(at, key)));
+            continue;
+        }
+        tasks.extend(keys.map(|key| Task::FinalRead(at, key)));
+        let may_lose = keyspace.replication == Replication::Asynchronous;
+        tasks.push_back(if may_lose { Task::Losses(at) } else { Task::ListKeys(at) });
+    }
+    tasks
+}
+
+fn passes_audit(task: Task, reply: &Value, keyspaces: &mut [Keyspace]) -> bool {
+    match task {
+        Task::AwaitMoves => items(reply).is_some_and(|rows| rows.iter().all(|row| has_state(row, "blocked"))),
+        // A gossip replica may need more time.
+        Task::FinalRead(at, key) => {
+            keyspaces[at].replication != Replication::Gossip || keyspaces[at].keys[key].missing().is_empty()
+        }
+        Task::ListKeys(at) => {
+            let listed = if let Value::Bulks(keys) = reply {
+                Some(keys.len())
+            } else {
+                items(reply).map(<[Value]>::len)
+            };
+            listed == Some(keyspaces[at].keys.len())
+        }
+        Task::Losses(at) => {
+            keyspaces[at].losses = reply.clone();
+            true
+        }
+        Task::ReadDropped(at, key) => {
+            // A write that overlapped the drop may have gone to `default`.
+            let key = keyspaces[at].keys[key].until(keyspaces[at].dropped_ns);
+            let late: Vec<u64> = key
+                .operations
+                .iter()
+                .filter(|op| op.outcome == Outcome::Unknown)
+                .filter_map(|op| op.element)
+                .collect();
+            let Some(Outcome::Read(size, elements)) = key.outcome(false, reply) else { return false };
+            size <= late.len() as u64 && elements.iter().all(|element| late.contains(element))
+        }
+        Task::Create(_) | Task::Inspect(_) | Task::Drop(_) | Task::Change(_) => false,
+    }
+}

@@ -1,0 +1,176 @@
+//! Scenario `cluster`: whole nodes serve keyspaces of every replication, which are created, moved, split and dropped under faults.
+//!
+//! | keyspace | judged by |
+//! |---|---|
+//! | any | reads show only writes that were sent and not refused, once each; replicas converge; a drop leaves nothing |
+//! | Raft, chain, leader-follower with `ACKS 1` | linearizability, and the order of each connection |
+//! | leader-follower with `ACKS 0` | every lost write is covered by `KEYSPACE LOSSES` |
+//! | gossip | every acknowledged write reaches every replica |
+//!
+//! As a control, asynchronous histories also go to the linearizability check, which must reject some of them.
+
+mod admin;
+mod clients;
+mod history;
+mod judge;
+mod keyspace;
+mod process;
+#[cfg(test)]
+mod tests;
+
+use keypact_node::{NodeConfig, NodeOptions};
+use keypact_protocol::NodeId;
+use keypact_simulator::{
+    FaultKind, FaultSet, Judged, Limits, MILLISECOND_NS, Random, SECOND_NS, Scenario, Setup, Swarm,
+    Violation, World,
+};
+use keypact_storage::WalOptions;
+
+use crate::node_disk::NodeDisk;
+use crate::scenarios::members;
+use admin::Admin;
+use clients::{ClusterClients, Workload};
+use keyspace::{Keyspace, Replication};
+use process::{ClusterProcess, ClusterWatch};
+
+type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
+
+/// Faults that destroy synced data, and the two that [`NodeDisk`] does not model.
+const DAMAGE: FaultSet =
+    FaultSet::of(&[FaultKind::BitRot, FaultKind::DiskLost, FaultKind::MisdirectedWrite, FaultKind::DiskFull]);
+
+const SOMETIMES: [&str; 20] = [
+    Replication::Raft.counter(),
+    Replication::Chain.counter(),
+    Replication::Synchronous.counter(),
+    Replication::Asynchronous.counter(),
+    Replication::Gossip.counter(),
+    "keyspace-created",
+    "keyspace-dropped",
+    "move-accepted",
+    "split",
+    "replicas-altered",
+    "manual-failover",
+    "rebalanced",
+    "drained",
+    "forwarded",
+    "snapshot-installed",
+    "quiesced",
+    "lost-disk-rebuilt",
+    "traffic-class-cut",
+    "asynchronous-write-lost",
+    "asynchronous-not-linearizable",
+];
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClusterScenario;
+
+/// Nodes with the default settings and small log segments.
+fn assemble(swarm: Swarm, clients: ClusterClients) -> ClusterSetup {
+    let wal = WalOptions { segment_bytes: 128 << 10, ..WalOptions::default() };
+    let config = |id| (NodeOptions::new(NodeConfig::new(NodeId(id), members(swarm.nodes))), wal);
+    let configs = (1..=swarm.nodes as u64).map(config).collect();
+    let disks = (0..swarm.nodes).map(|_| NodeDisk::current()).collect();
+    Setup { swarm, configs, disks, clients, observer: ClusterWatch::default() }
+}
+
+/// One seed's faults, and the replications whose contracts hold under them.
+fn draw_faults(random: &mut Random) -> (Swarm, Vec<Replication>) {
+    let limits = Limits {
+        nodes: vec![3, 4, 4, 5, 5, 8],
+        faults: FaultSet::ALL.without(DAMAGE),
+        safety_ns: (6 * SECOND_NS, 12 * SECOND_NS),
+        liveness_ns: 40 * SECOND_NS,
+        fault_max_ns: 5 * SECOND_NS,
+        ..Limits::default()
+    };
+    let mut swarm = Swarm::draw(&limits, random);
+    // A cluster sends many more messages than one group, and needs some quiet to finish a change.
+    swarm.crash_after_send_ppm /= 20;
+    swarm.fault_gap_ns *= 3;
+    let mut replications = Replication::ALL.to_vec();
+    match random.below(8) {
+        0 | 1 => {
+            // Outages long enough for a failover.
+            swarm.faults =
+                FaultSet::of(&[FaultKind::Partition, FaultKind::OneWay, FaultKind::Pause, FaultKind::Crash]);
+            (swarm.fault_gap_ns, swarm.fault_max_ns, swarm.active_max) =
+                (SECOND_NS / 2, limits.fault_max_ns, 1);
+        }
+        2 => {
+            // With at most four nodes the simulator damages one disk.
+            swarm.nodes = swarm.nodes.min(4);
+            let damage = random.pick(&[FaultKind::DiskLost, FaultKind::DiskLost, FaultKind::BitRot]);
+            if damage == FaultKind::DiskLost && random.chance(500_000) {
+                let faults = FaultSet::of(&[damage]);
+                let Swarm { safety_ns, liveness_ns, nodes, .. } = swarm;
+                swarm = Swarm {
+                    faults,
+                    fault_gap_ns: safety_ns / 2,
+                    safety_ns,
+                    liveness_ns,
+                    ..Swarm::calm(nodes)
+                };
+            } else {
+                swarm.faults =
+                    FaultSet::of(&[damage, FaultKind::Crash, FaultKind::Partition, FaultKind::Pause]);
+                swarm.fault_gap_ns = SECOND_NS;
+                // Other faults can shorten a chain to the one member whose disk is then damaged.
+                replications.retain(|replication| *replication != Replication::Chain);
+            }
+        }
+        _ => {}
+    }
+    (swarm, replications)
+}
+
+impl Scenario for ClusterScenario {
+    type Process = ClusterProcess;
+    type Clients = ClusterClients;
+    type Observer = ClusterWatch;
+
+    fn name(&self) -> &'static str {
+        "cluster"
+    }
+
+    fn setup(&self, random: &mut Random) -> ClusterSetup {
+        let (swarm, mut replications) = draw_faults(random);
+        random.shuffle(&mut replications);
+        let admin = Admin {
+            nodes: swarm.nodes as u64,
+            wanted: replications[random.index(replications.len() - 1)..].to_vec(),
+            replications,
+            loses_disks: swarm.faults.and(DAMAGE) != FaultSet::NONE,
+            ..Admin::default()
+        };
+        let workload = Workload {
+            clients: random.between(3, 8) as u32,
+            pipeline: random.pick(&[1, 3, 6]),
+            think_max_ns: random.pick(&[60, 150, 600]) * MILLISECOND_NS,
+            admin_max_ns: random.pick(&[100, 400, 2_000]) * MILLISECOND_NS,
+        };
+        let checkpoint_after_bytes = random.pick(&[2_000, 20_000]);
+        let log_limit_bytes = random.pick(&[512 << 10, 8 << 20]);
+        let quiesce_after_ms = random.pick(&[100, 1_000]);
+        let mut setup = assemble(swarm, ClusterClients::new(workload, admin, vec![Keyspace::initial()]));
+        for (options, _) in &mut setup.configs {
+            options.config.checkpoint_after_bytes = checkpoint_after_bytes;
+            (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
+            options.log_limit_bytes = log_limit_bytes;
+            options.quiesce_after_ms = quiesce_after_ms;
+        }
+        setup
+    }
+
+    /// The clients have judged each keyspace by now.
+    fn judge(
+        &self,
+        world: &World<ClusterProcess, ClusterClients, ClusterWatch>,
+    ) -> Result<Judged, Violation> {
+        Ok(Judged::all_right(world.clients().keyspaces.len() as u64))
+    }
+
+    fn sometimes(&self) -> &'static [&'static str] {
+        &SOMETIMES
+    }
+}

@@ -1,0 +1,170 @@
+//! A node with any number of replicas as a simulated process, and the invariants that span nodes.
+
+use std::collections::BTreeMap;
+
+use keypact_node::{CATALOG, Event, Node, NodeOptions, PeerFrame, ReplicaReport};
+use keypact_protocol::{Context, GroupId, NodeId};
+use keypact_simulator::{
+    Applied, Counters, Effects, Observer, Process, ProcessInput, StartRefused, Violation,
+};
+use keypact_storage::WalOptions;
+
+use crate::node_disk::NodeDisk;
+use crate::node_driver::NodeDriver;
+use crate::node_process::{NodeReply, NodeRequest};
+
+/// States are compared at applied indices that are multiples of this.
+const COMPARED_EVERY: u64 = 8;
+
+pub(crate) struct ClusterProcess {
+    driver: NodeDriver,
+    /// The clocks at its last step.
+    context: Context,
+}
+
+impl ClusterProcess {
+    pub(super) fn node(&self) -> &Node {
+        &self.driver.node
+    }
+
+    pub(super) fn data_replicas(&self) -> impl Iterator<Item = ReplicaReport> {
+        self.node().replica_reports(self.context).into_iter().filter(|report| report.group != CATALOG.0)
+    }
+}
+
+impl Process for ClusterProcess {
+    type Config = (NodeOptions, WalOptions);
+    type Disk = NodeDisk;
+    type Message = PeerFrame;
+    type Request = NodeRequest;
+    type Reply = NodeReply;
+
+    fn start(
+        (options, wal): &Self::Config,
+        _id: NodeId,
+        disk: &mut NodeDisk,
+        seed: u64,
+        context: Context,
+        out: &mut Effects<Self>,
+    ) -> Result<Self, StartRefused> {
+        let mut driver = NodeDriver::start(options.clone(), *wal, disk, seed, context)
+            .map_err(|why| StartRefused { why })?;
+        driver.end_batch(context, |frame| frame, out);
+        Ok(ClusterProcess { driver, context })
+    }
+
+    fn step(
+        &mut self,
+        batch: &mut Vec<ProcessInput<Self>>,
+        disk: &mut NodeDisk,
+        context: Context,
+        out: &mut Effects<Self>,
+    ) {
+        self.context = context;
+        for input in batch.drain(..) {
+            match input {
+                ProcessInput::Peer { from, message } => _ = self.driver.receive(from, message, context),
+                ProcessInput::Client { client, request } => _ = self.driver.client(client, request, context),
+                ProcessInput::WakeUp => self.driver.step(Event::Wake, context),
+                ProcessInput::Unreachable(peer) => self.driver.step(Event::Unreachable(peer), context),
+                ProcessInput::DiskDone { token, ok } => {
+                    if self.driver.disk_done(token, ok, disk, context).is_none() {
+                        return out.stop("a disk job failed");
+                    }
+                }
+            }
+        }
+        self.driver.end_batch(context, |frame| frame, out);
+    }
+
+    fn connection_of(request: &NodeRequest) -> Option<u64> {
+        Some(request.connection)
+    }
+
+    fn applied_by_group(&self) -> Vec<(GroupId, Applied)> {
+        // A node without a replica of `default` keeps an empty one that knows no members.
+        let is_member = |report: &ReplicaReport| {
+            self.node().raft(GroupId(report.group)).is_none_or(|raft| !raft.membership().members().is_empty())
+        };
+        let data = self.data_replicas().filter(is_member).map(|report| {
+            let group = GroupId(report.group);
+            let index = if report.replication == "gossip" { 0 } else { report.applied };
+            (group, Applied { index, digest: self.node().state_hash(group).unwrap_or_default() })
+        });
+        data.chain([(CATALOG, Applied { index: self.node().catalog().applied_index(), digest: 0 })]).collect()
+    }
+
+    /// Never, so that a run damages one disk at most: no single node knows when all groups have their copies again.
+    fn caught_up(&self) -> bool {
+        false
+    }
+
+    fn fingerprint(&self) -> u64 {
+        self.driver.wal().written().0 ^ self.node().catalog().applied_index() << 32
+    }
+
+    fn describe(&self) -> Vec<String> {
+        self.node().replica_reports(self.context).iter().map(|report| format!("{report:?}")).collect()
+    }
+
+    fn count(&self, counters: &mut Counters) {
+        let node = self.node().counters();
+        counters.add("forwarded", node.forwarded);
+        counters.add("checkpoint", node.checkpoints);
+        counters.add("snapshot-installed", node.snapshots_installed);
+        let is_replaced = self.node().config().incarnation.0 > 1;
+        counters.add("lost-disk-rebuilt", u64::from(is_replaced && self.node().is_settled()));
+        let rafts = self.data_replicas().filter_map(|report| self.node().raft(GroupId(report.group)));
+        counters.add("quiesced", rafts.filter(|raft| raft.is_quiesced()).count() as u64);
+    }
+}
+
+/// Checks that a restart keeps what was synced, and that the replicas of a Raft group pass through the same states.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterWatch {
+    states: BTreeMap<(GroupId, u64), u64>,
+    compared: BTreeMap<(NodeId, GroupId), u64>,
+}
+
+impl Observer<ClusterProcess> for ClusterWatch {
+    fn started(
+        &mut self,
+        _: u64,
+        node: NodeId,
+        process: &ClusterProcess,
+        disk: &NodeDisk,
+    ) -> Result<(), Violation> {
+        let (has, had) = (process.driver.wal().durable(), disk.durable());
+        if has < had {
+            return Err(Violation::new(
+                "acknowledged-is-durable",
+                format!("{node} recovered {has} of {had}"),
+            ));
+        }
+        Ok(())
+    }
+
+    fn stepped(
+        &mut self,
+        _: u64,
+        node: NodeId,
+        process: &ClusterProcess,
+        _: &NodeDisk,
+    ) -> Result<(), Violation> {
+        for (group, partition) in process.node().partitions() {
+            let index = partition.applied_index();
+            let is_due =
+                index > 0 && index.is_multiple_of(COMPARED_EVERY) && process.node().raft(group).is_some();
+            if is_due && self.compared.insert((node, group), index) != Some(index) {
+                let state = partition.state_hash();
+                if *self.states.entry((group, index)).or_insert(state) != state {
+                    return Err(Violation::new(
+                        "equal-states",
+                        format!("{node} differs in {group} at index {index}"),
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! Clusters without random faults.
+
+use keypact_node::CATALOG;
+use keypact_simulator::Costs;
+
+use super::keyspace::State;
+use super::*;
+
+type Cluster = World<ClusterProcess, ClusterClients, ClusterWatch>;
+
+/// A cluster in which these keyspaces have been created.
+fn calm(nodes: usize, clients: u32, policies: &[(Replication, String)]) -> Cluster {
+    let keyspaces = policies.iter().enumerate().map(|(number, (replication, options))| Keyspace {
+        options: options.clone(),
+        ..Keyspace::draw(number, *replication, false, &mut Random::new(1))
+    });
+    let workload = Workload {
+        clients,
+        pipeline: 1,
+        think_max_ns: 50 * MILLISECOND_NS,
+        admin_max_ns: 10 * MILLISECOND_NS,
+    };
+    let clients =
+        ClusterClients::new(workload, Admin { nodes: nodes as u64, ..Admin::default() }, keyspaces.collect());
+    let swarm = Swarm { costs: Costs { count_bytes: true, ..Costs::default() }, ..Swarm::calm(nodes) };
+    let mut world = World::new(assemble(swarm, clients), 1);
+    world.begin().unwrap();
+    while world.clients().keyspaces.iter().any(|keyspace| keyspace.state != State::Active) {
+        assert!(world.now_ns() < 30 * SECOND_NS, "the keyspaces were not created");
+        run(&mut world, 1);
+    }
+    world
+}
+
+fn run(world: &mut Cluster, seconds: u64) {
+    world.run_until(world.now_ns() + seconds * SECOND_NS).unwrap();
+}
+
+#[test]
+fn isolating_the_leader_breaks_linearizability_only_without_acknowledgements() {
+    for (replication, acks) in [(Replication::Asynchronous, 0), (Replication::Synchronous, 1)] {
+        let mut world = calm(3, 12, &[(replication, format!("REPLICATION leader-follower ACKS {acks}"))]);
+        let replica = world.process(NodeId(1)).unwrap().data_replicas().last().unwrap();
+        let (leader, others): (Vec<_>, Vec<_>) =
+            (1..=3).map(NodeId).partition(|id| Some(id.0) == replica.leader);
+        world.cut_between(&leader, &others);
+        run(&mut world, 4);
+        world.mend();
+        run(&mut world, 3);
+        let verdict = world.clients().keyspaces[0].check_linearizable();
+        assert_eq!(verdict.is_ok(), replication.is_linearizable(), "{verdict:?}");
+    }
+}
+
+/// Prints the table of `docs/simulation.md`. Every node holds about twelve replicas, three of each replication.
+#[test]
+fn idle_work_per_node_at_3_12_and_100_nodes() {
+    const SECONDS: u64 = 5;
+    for nodes in [3, 12, 100] {
+        let policies = [
+            (Replication::Raft, "raft"),
+            (Replication::Chain, "chain"),
+            (Replication::Synchronous, "leader-follower"),
+            (Replication::Gossip, "gossip"),
+        ];
+        let mut world = calm(
+            nodes,
+            0,
+            &policies.map(|(kind, name)| (kind, format!("REPLICATION {name} PARTITIONS {nodes}"))),
+        );
+        run(&mut world, 5);
+        let entries = |world: &Cluster| world.process(NodeId(1)).unwrap().node().catalog().applied_index();
+        let (created, before) =
+            (entries(&world), (1..=nodes as u64).map(|id| world.work(NodeId(id))).collect::<Vec<_>>());
+        run(&mut world, SECONDS);
+        let rate = |(id, before): (u64, &keypact_simulator::Work)| {
+            let after = world.work(NodeId(id));
+            ((after.messages - before.messages) / SECONDS, (after.bytes - before.bytes) / SECONDS)
+        };
+        let mut rates: Vec<_> = (1..).zip(&before).map(rate).collect();
+        let leader = world.process(NodeId(1)).unwrap().node().raft(CATALOG).unwrap().leader().unwrap();
+        let at_leader = rates.remove(leader.0 as usize - 1);
+        rates.sort_unstable();
+        let (median, idle) = (rates[rates.len() / 2], entries(&world) - created);
+        println!(
+            "| {nodes} | {} | {} | {} | {} | {created} | {idle} |",
+            median.0, median.1, at_leader.0, at_leader.1
+        );
+        assert_eq!(idle, 0, "an idle cluster writes nothing to its catalog");
+    }
+}
