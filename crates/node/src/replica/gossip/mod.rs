@@ -175,7 +175,7 @@ impl Adapter for GossipAdapter {
 
     fn flush(&mut self, fx: &mut Effects<'_>) {
         // A threshold proportional to the state bounds write amplification.
-        let threshold = self.checkpoint_min_bytes.max(self.store().memory_bytes() / 4);
+        let threshold = self.checkpoint_min_bytes.max(self.store().memory_bytes() / 8);
         self.host.protocol_mut().set_checkpoint_after_bytes(threshold);
         let checkpoints = self.host.protocol().counters().checkpoints;
         self.host.flush(fx);
