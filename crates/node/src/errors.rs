@@ -50,7 +50,7 @@ pub(crate) fn repartitioning() -> Value {
 
 /// Internal: makes the router resolve the keys again.
 pub(crate) fn wrong_partition() -> Value {
-    Value::error("WRONGPARTITION", "the partition map has changed; nothing was applied")
+    Value::error("WRONGPARTITION", "the key has moved to another partition; nothing was executed")
 }
 
 pub(crate) fn too_large() -> Value {
