@@ -114,7 +114,12 @@ fn deposed_leaders(swarm: &mut Swarm, workload: &mut Workload, random: &mut Rand
 fn disruptive_candidates(swarm: &mut Swarm, workload: &mut Workload, config: &mut Config) {
     swarm.faults = FaultSet::of(&[FaultKind::Partial, FaultKind::OneWay]);
     swarm.active_max = 2;
-    workload.reads_ppm = 995_000;
+    // The election must end, and a read arrive, before the old leader's next heartbeat.
+    (swarm.delay_spread_ns, swarm.sync_ns) = (MILLISECOND_NS / 5, MILLISECOND_NS / 10);
+    (swarm.fault_gap_ns, swarm.fault_max_ns) = (200 * MILLISECOND_NS, 2 * SECOND_NS);
+    config.heartbeat_ms = 50;
+    workload.levels = vec![ReadLevel::Lease];
+    workload.reads_ppm = 999_000;
     workload.operations = 10_000;
     config.pre_vote = false;
 }
@@ -225,7 +230,7 @@ impl Scenario for RaftScenario {
         let operator_ms = if operated { random.pick(&[20, 100, 400]) } else { 0 };
         let mut drawn = draw_config(ids[0], &members, swarm.drift_max_ppm, random);
         if theme == Theme::DeposedLeaders {
-            if random.chance(300_000) {
+            if random.chance(400_000) {
                 disruptive_candidates(&mut swarm, &mut workload, &mut drawn);
             }
             drawn.lease = true;
