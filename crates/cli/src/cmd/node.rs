@@ -59,7 +59,7 @@ Examples:
   keypact node drain 3 && keypact node remove 3
   keypact node drain 3 --cancel && keypact rebalance
 
-A drained node still answers clients and keeps its vote in the catalog. The moves continue if this command is interrupted; run it again to \
+A drained node still answers clients and votes in the catalog unless another node can take its place. The moves continue if this command is interrupted; run it again to \
 see the progress.";
 
 const TRANSFER_AFTER: &str = "\

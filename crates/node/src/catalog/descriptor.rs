@@ -1,7 +1,7 @@
 //! What the catalog records about nodes, keyspaces and groups.
 
 use keypact_partitioning::Position;
-use keypact_partitioning::hash::{SLOTS, Slot};
+use keypact_partitioning::hash::SLOTS;
 use keypact_partitioning::range::{KeyOrder, RangeKey};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
@@ -180,11 +180,6 @@ impl GroupDescriptor {
         self.replicas.iter().find(|placement| placement.node == node)
     }
 
-    /// Whether this replica may bootstrap the group. Any other starts empty and waits to be added.
-    pub(crate) fn is_founder(&self, placement: &Placement) -> bool {
-        self.founders.contains(&(placement.node, placement.generation))
-    }
-
     /// The replicas that remain when the current move ends.
     pub(crate) fn staying(&self) -> impl Iterator<Item = &Placement> {
         self.replicas.iter().filter(|placement| placement.state != PlacementState::Leaving)
@@ -193,22 +188,6 @@ impl GroupDescriptor {
     pub(crate) fn is_moving(&self) -> bool {
         self.replicas.iter().any(|placement| placement.state != PlacementState::Active)
     }
-
-    /// Whether a key of this group's keyspace lies in its span.
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        match &self.span {
-            Span::Slots { start, end } => (*start..*end).contains(&Slot::of(key).number()),
-            Span::Range { start, end } => {
-                let position = (KeyOrder::from(self.policy.order).number(key), key);
-                sort_key(start) <= position && end.as_ref().is_none_or(|end| position < sort_key(end))
-            }
-        }
-    }
-}
-
-/// A form of `bound` that compares with a borrowed key.
-pub(super) fn sort_key(bound: &RangeKey) -> (Option<i64>, &[u8]) {
-    (bound.number(), bound.bytes())
 }
 
 /// A range split in progress: the keys of `target`'s span are copied out of `source`.

@@ -12,6 +12,8 @@ mod records;
 pub(crate) mod repr;
 mod routes;
 mod snapshot;
+#[cfg(test)]
+pub(crate) mod tests;
 mod topology;
 mod update;
 

@@ -6,7 +6,7 @@ use keypact_partitioning::hash::{SLOTS, Slot};
 use keypact_partitioning::range::{KeyOrder, RangeKey};
 use keypact_protocol::GroupId;
 
-use super::descriptor::{DEFAULT_KEYSPACE, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Span, sort_key};
+use super::descriptor::{DEFAULT_KEYSPACE, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Span};
 use super::topology::Topology;
 use super::{DATABASES, NAME_BYTES_MAX};
 use crate::DEFAULT;
@@ -42,7 +42,7 @@ impl Route {
             usize::from(Slot::of(key).number()) * self.groups.len() / usize::from(SLOTS)
         } else {
             let position = (self.order.number(key), key);
-            self.ends.partition_point(|end| sort_key(end) <= position)
+            self.ends.partition_point(|end| (end.number(), end.bytes()) <= position)
         };
         self.groups.get(index).copied()
     }

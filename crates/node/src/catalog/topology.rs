@@ -203,6 +203,10 @@ impl Topology {
                 self.plan.retain(|_, nodes| !nodes.contains(&node));
             }
             Change::Drain(node, false) => _ = self.draining.remove(&node.0),
+            Change::Voters(nodes) => {
+                let voters = members(&nodes, roster).ok_or("the cluster's members changed")?;
+                self.voters = voters.iter().map(|member| member.id).collect();
+            }
             Change::Ring(ring) => self.ring = ring,
             Change::Plan(moves) => {
                 self.plan.extend(moves.into_iter().filter(|(id, _)| self.groups.contains_key(&id.0)))

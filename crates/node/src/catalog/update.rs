@@ -86,6 +86,8 @@ pub(crate) enum Change {
     /// Routes keys to this target group.
     SwitchSplit(#[serde(with = "repr")] GroupId),
     FinishSplit(#[serde(with = "repr")] GroupId),
+    /// The nodes that are to vote in the catalog's own group.
+    Voters(#[serde(with = "repr")] Vec<NodeId>),
 }
 
 impl Update {

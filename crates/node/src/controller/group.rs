@@ -1,6 +1,5 @@
 //! The interface of the per-group controllers that assign roles in chain, leader-follower and gossip groups.
 
-use std::collections::BTreeSet;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use bytes::Bytes;
@@ -58,8 +57,6 @@ pub(crate) struct GroupContext<'a> {
     pub(crate) descriptor: &'a GroupDescriptor,
     pub(crate) config: &'a NodeConfig,
     pub(crate) now_ns: u64,
-    pub(crate) wall_ms: u64,
-    pub(super) alive: &'a BTreeSet<NodeId>,
     pub(super) effects: GroupEffects,
 }
 
@@ -77,10 +74,5 @@ impl GroupContext<'_> {
     /// Writes a line to the node's log.
     pub(crate) fn log(&mut self, line: String) {
         self.effects.log.push(line);
-    }
-
-    /// Whether the catalog's leader has heard from this node recently.
-    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
-        self.alive.contains(&node)
     }
 }

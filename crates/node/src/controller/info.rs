@@ -107,12 +107,9 @@ fn bound(key: &RangeKey) -> Value {
 
 fn replica(group: &GroupDescriptor, placement: &Placement, statuses: &Statuses) -> Value {
     let status = statuses.replica(group.id, placement.node);
-    let lag =
-        status.zip(statuses.freshest(group.id)).map(|(status, freshest)| match group.policy.replication {
-            // Gossip replicas share no log whose indexes could be compared.
-            Replication::Gossip => status.lag,
-            _ => freshest.applied.saturating_sub(status.applied),
-        });
+    // Gossip replicas share no log whose indexes could be compared.
+    let freshest = statuses.freshest(group.id).filter(|_| group.policy.replication != Replication::Gossip);
+    let lag = status.zip(freshest).map(|(status, freshest)| freshest.applied.saturating_sub(status.applied));
     let state = match placement.state {
         PlacementState::Joining => "joining",
         PlacementState::Active => "active",

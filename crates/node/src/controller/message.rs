@@ -89,6 +89,8 @@ impl Message {
 pub(super) struct Heartbeat {
     pub(super) incarnation: u64,
     pub(super) location: Location,
+    /// The node is shutting down, and is to get no new replica or leadership.
+    pub(super) is_leaving: bool,
     pub(super) catalog_index: u64,
     /// The catalog revision whose replicas this node has started.
     pub(super) started_revision: u64,
@@ -119,7 +121,6 @@ pub(super) struct ReplicaStatus {
     pub(super) leads: bool,
     pub(super) term: u64,
     pub(super) applied: u64,
-    pub(super) lag: u64,
     pub(super) staleness_ms: Option<u64>,
     pub(super) keys: u64,
     pub(super) bytes: u64,

@@ -21,7 +21,7 @@ const TOKENS_PER_NODE: u32 = 16;
 /// 2^64 divided by the golden ratio: any number of its multiples is spread evenly around the ring.
 const POINT_STRIDE: u64 = 0x9E37_79B9_7F4A_7C15;
 /// Each pass only improves the placement; few are needed.
-const PASSES_MAX: usize = 8;
+const PASSES_MAX: usize = 16;
 
 /// The nodes that groups are to have, the preferred leader first.
 pub(super) type Moves = Vec<(GroupId, Vec<NodeId>)>;
@@ -57,8 +57,8 @@ struct Partition {
     wanted: usize,
     /// Nodes that are giving this partition up, and cannot take it until they have.
     barred: Vec<usize>,
-    /// Ring partitioning: each candidate's distance from the partition's point.
-    ring_order: Option<Vec<u32>>,
+    /// A rank for each candidate, which replaces its load. On a ring, the distance from the partition's point.
+    order: Option<Vec<u32>>,
     /// Whether the controller can move its leadership.
     has_movable_leader: bool,
 }
@@ -154,6 +154,22 @@ impl<'a> Planner<'a> {
         ring
     }
 
+    /// Other nodes for a group that was bootstrapped before any location was known, if they separate its failure domains better or replace
+    /// drained nodes. Load is no reason.
+    pub(super) fn separate(&self, current: &[NodeId]) -> Option<Vec<NodeId>> {
+        let order = Some(vec![0; self.nodes()]);
+        let mut partition = Partition {
+            nodes: self.indexes(current.to_vec()),
+            wanted: current.len(),
+            order,
+            ..Partition::default()
+        };
+        self.resize(&mut partition);
+        self.improve(&mut partition, &|_| true);
+        Some(self.ids(&partition))
+            .filter(|nodes| nodes.len() == current.len() && nodes.iter().any(|node| !current.contains(node)))
+    }
+
     /// Places a new keyspace.
     pub(super) fn layout(mut self, name: &str, policy: Policy) -> Layout {
         self.begin_keyspace(&[]);
@@ -161,7 +177,7 @@ impl<'a> Planner<'a> {
         for index in 0..policy.partitions as usize {
             let mut partition = Partition {
                 wanted: wanted_replicas(&policy, DEFAULT_REPLICAS),
-                ring_order: self.ring_order(name, &policy, index),
+                order: self.ring_order(name, &policy, index),
                 ..Partition::default()
             };
             self.resize(&mut partition);
@@ -173,16 +189,16 @@ impl<'a> Planner<'a> {
     }
 
     /// The moves that give every partition its number of replicas, on nodes that may hold them.
-    pub(super) fn repair(self) -> Moves {
+    pub(super) fn repair(&mut self) -> Moves {
         self.plan(false)
     }
 
     /// The moves that also separate failure domains, and even out replicas and leaders.
-    pub(super) fn rebalance(self) -> Moves {
+    pub(super) fn rebalance(&mut self) -> Moves {
         self.plan(true)
     }
 
-    fn plan(mut self, optimize: bool) -> Moves {
+    fn plan(&mut self, optimize: bool) -> Moves {
         let (catalog, mut moves) = (self.catalog, Moves::new());
         for keyspace in
             catalog.topology().keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active)
@@ -206,16 +222,21 @@ impl<'a> Planner<'a> {
     fn plan_keyspace(&mut self, keyspace: &KeyspaceDescriptor, partitions: &mut [Partition], optimize: bool) {
         self.begin_keyspace(partitions);
         for (index, partition) in partitions.iter_mut().enumerate() {
-            partition.ring_order = self.ring_order(&keyspace.name, &keyspace.policy, index);
+            partition.order = self.ring_order(&keyspace.name, &keyspace.policy, index);
         }
-        for _ in 0..PASSES_MAX {
+        // While that helps, only the fullest nodes give replicas up. Otherwise one could give too many and need others back.
+        let mut fullest_only = optimize && keyspace.policy.partitioning != Partitioning::Ring;
+        for pass in 0..PASSES_MAX {
             let mut changed = false;
             for partition in partitions.iter_mut() {
                 let before = partition.nodes.clone();
+                let most = self.candidates.iter().map(|candidate| candidate.replicas).max();
+                let fullest =
+                    before.iter().copied().find(|node| Some(self.candidates[*node].replicas) == most);
                 self.count(&before, -1);
                 self.resize(partition);
                 if optimize {
-                    self.improve(partition);
+                    self.improve(partition, &|node| !fullest_only || Some(node) == fullest);
                 }
                 if partition.has_movable_leader && (optimize || partition.nodes != before) {
                     self.choose_leader(partition);
@@ -223,9 +244,10 @@ impl<'a> Planner<'a> {
                 self.count(&partition.nodes, 1);
                 changed |= partition.nodes != before;
             }
-            if !changed {
+            if !changed && !fullest_only {
                 return;
             }
+            fullest_only &= changed && pass < PASSES_MAX / 2;
         }
     }
 
@@ -238,7 +260,7 @@ impl<'a> Planner<'a> {
             nodes: self.indexes(nodes),
             wanted: wanted_replicas(&group.policy, automatic).min(self.nodes()),
             barred: self.indexes(leaving.map(|placement| placement.node).collect()),
-            ring_order: None,
+            order: None,
             has_movable_leader: has_movable_leader(group),
         }
     }
@@ -267,7 +289,7 @@ impl<'a> Planner<'a> {
         let others =
             || partition.nodes.iter().filter(|other| **other != node).map(|other| &self.candidates[*other]);
         let load = partition
-            .ring_order
+            .order
             .as_ref()
             .map_or(candidate.replicas, |order| Load { keyspace: order[node], total: 0 });
         let in_zone = others().filter(|other| other.zone == candidate.zone).count();
@@ -294,9 +316,11 @@ impl<'a> Planner<'a> {
     }
 
     /// Replaces replicas by strictly better ones, the worst first. A node that is down keeps its replicas: it may only be restarting.
-    fn improve(&self, partition: &mut Partition) {
+    fn improve(&self, partition: &mut Partition, may_give: &dyn Fn(usize) -> bool) {
         let mut places: Vec<usize> = (0..partition.nodes.len()).collect();
-        places.retain(|place| self.candidates[partition.nodes[*place]].is_alive);
+        places.retain(|place| {
+            self.candidates[partition.nodes[*place]].is_alive && may_give(partition.nodes[*place])
+        });
         places.sort_by_key(|place| self.cost(partition, partition.nodes[*place]));
         for place in places.into_iter().rev() {
             let current = partition.nodes.remove(place);
@@ -350,3 +374,6 @@ impl<'a> Planner<'a> {
 fn wanted_replicas(policy: &Policy, automatic: usize) -> usize {
     policy.replicas.map_or(automatic.max(usize::from(policy.acks) + 1), usize::from)
 }
+
+#[cfg(test)]
+mod tests;

@@ -108,10 +108,27 @@ fn steps_to_roster(cx: &Services<'_>, membership: &Membership) -> Vec<Change> {
     let nodes = cx.catalog().nodes().iter().map(|member| (member.node_id(), Incarnation(member.incarnation)));
     let voters =
         nodes.filter(|&(node, incarnation)| cx.catalog().is_voter(node) && !is_over(cx, node, incarnation));
+    let has_surplus = membership.voters() > voters.clone().count();
     let additions = voters.filter_map(|(node, incarnation)| membership.step_towards(node, incarnation));
-    let removed =
-        membership.members().iter().filter(|member| cx.roster().is_gone(member.id, member.incarnation));
+    // A former voter keeps its replica and its log, so it can be added again under the same incarnation.
+    let is_replaced =
+        |member: &Member| !cx.catalog().is_voter(member.id) && (has_surplus || member.seat == Seat::Learner);
+    let removed = membership
+        .members()
+        .iter()
+        .filter(|member| cx.roster().is_gone(member.id, member.incarnation) || is_replaced(member));
+    let replaced = membership
+        .members()
+        .iter()
+        .find(|member| !cx.catalog().is_voter(member.id) && member.seat == Seat::Voter);
+    let additions = additions.flat_map(|step| alone_or_swapped(step, replaced));
     additions.chain(removed.map(|member| Change::default().remove(member.id))).collect()
+}
+
+/// A group with the most voters takes a promotion only together with a removal.
+fn alone_or_swapped(step: Change, replaced: Option<&Member>) -> impl Iterator<Item = Change> + use<> {
+    let swap = replaced.filter(|_| step.promoted().next().is_some()).map(|old| step.clone().remove(old.id));
+    [step].into_iter().chain(swap)
 }
 
 fn steps_to_descriptor(
@@ -140,10 +157,7 @@ fn steps_to_descriptor(
         descriptor.staying().filter(|placement| !is_over(cx, placement.node, placement.incarnation))
     {
         let Some(step) = membership.step_towards(placement.node, placement.generation) else { continue };
-        // Promoting and removing together keeps the number of voters, which a full group requires.
-        let swap =
-            replaced.filter(|_| step.promoted().next().is_some()).map(|old| step.clone().remove(old.id));
-        steps.extend([step].into_iter().chain(swap));
+        steps.extend(alone_or_swapped(step, replaced));
     }
     let is_replaced = all_staying_vote(membership, descriptor);
     let removable = membership.members().iter().filter(|member| {

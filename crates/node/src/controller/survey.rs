@@ -105,7 +105,6 @@ pub(super) fn local_statuses(cx: &Services<'_>, groups: &[GroupId]) -> Vec<Repli
         leads: report.leader == Some(cx.id().0),
         term: report.term,
         applied: report.applied,
-        lag: report.lag,
         staleness_ms: report.staleness_ms,
         keys: report.keys,
         bytes: report.bytes,

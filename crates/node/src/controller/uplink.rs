@@ -99,8 +99,15 @@ impl Uplink {
         self.heartbeat_due_ns = cx.now_ns() + heartbeat_interval_ns(cx);
         let (catalog_index, started_revision) = self.acknowledged;
         let (incarnation, location) = (cx.options().config.incarnation.0, cx.options().location.clone());
-        Message::Heartbeat(Heartbeat { incarnation, location, catalog_index, started_revision, led })
-            .send(cx, leader.node);
+        Message::Heartbeat(Heartbeat {
+            incarnation,
+            location,
+            is_leaving: cx.is_leaving(),
+            catalog_index,
+            started_revision,
+            led,
+        })
+        .send(cx, leader.node);
     }
 
     pub(super) fn take_snapshot_chunk(

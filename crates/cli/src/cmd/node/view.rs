@@ -74,9 +74,14 @@ impl View {
         let newest =
             told.iter().max_by_key(|answer| answer.group("catalog").map_or(0, |group| group.applied));
         let newest = newest.copied().unwrap_or(first);
+        // With a policy of its own, `default` is any number of groups, which `keypact keyspace info` shows.
+        let mut replicas = told.iter().flat_map(|answer| &answer.replicas);
+        let has_own_policy = replicas
+            .any(|replica| replica.keyspace == DEFAULT_GROUP && replica.group != keypact_node::DEFAULT.0);
+        let best = |name: &str| best_view(name, &told).filter(|_| name != DEFAULT_GROUP || !has_own_policy);
         let rows = newest.nodes.iter().map(|member| {
             let part = |name: &str| {
-                let group = best_view(name, &told);
+                let group = best(name);
                 let seats = group.into_iter().flat_map(|group| &group.members);
                 let mut seats =
                     seats.filter(|seat| seat.node == member.id && seat.incarnation == member.incarnation);
@@ -102,7 +107,7 @@ impl View {
         asking.dedup();
         asking.retain(|id| !newest.nodes.iter().any(|member| member.id == *id));
         let seated = GROUPS.map(|name| {
-            let seats = best_view(name, &told).into_iter().flat_map(|group| &group.members);
+            let seats = best(name).into_iter().flat_map(|group| &group.members);
             (name, seats.map(|seat| seat.node).collect())
         });
         let (cluster, gone) = (newest.cluster.clone(), newest.gone.clone());

@@ -99,6 +99,10 @@ fn valid_name(name: &[u8]) -> Result<String, String> {
             quoted(name)
         ));
     }
+    // Status and metrics name groups after their keyspaces.
+    if name == b"catalog" {
+        return Err("the name 'catalog' is reserved".to_owned());
+    }
     Ok(String::from_utf8_lossy(name).into_owned())
 }
 
@@ -241,7 +245,7 @@ fn failover(
         if let Some(successor) = successor {
             shared.transfers.begin(cx, group, successor);
         } else if let Some(Err(reason)) =
-            shared.roles.with(cx, &shared.nodes, group, |controller, cx| controller.failover(to, force, cx))
+            shared.roles.with(cx, group, |controller, cx| controller.failover(to, force, cx))
         {
             return Err(if begun == 0 {
                 reason
@@ -340,7 +344,7 @@ fn drain(catalog: &Catalog, shared: &Shared, node: NodeId, mode: Mode) -> Result
     if mode == Mode::Cancel {
         return Ok(Decision::change(Change::Drain(node, false), Goal::Committed));
     }
-    let planner = shared.planner(catalog, Some(node));
+    let mut planner = shared.planner(catalog, Some(node));
     let remaining = planner.nodes();
     for keyspace in catalog.topology().keyspaces() {
         let needed = usize::from(keyspace.policy.replicas.unwrap_or(keyspace.policy.acks + 1));

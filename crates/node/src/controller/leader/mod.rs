@@ -92,6 +92,9 @@ impl Leader {
     }
 
     pub(super) fn heartbeat(&mut self, cx: &Services<'_>, from: NodeId, heartbeat: Heartbeat) {
+        if self.shared.nodes.location(from).is_none() {
+            self.mover.check_again();
+        }
         if self.shared.nodes.hear(cx, from, heartbeat) {
             self.shared.transfers.node_returned(cx, from);
         }
@@ -100,7 +103,7 @@ impl Leader {
     pub(super) fn reports(&mut self, cx: &mut Services<'_>, from: NodeId, reports: Vec<Envelope>) {
         self.follow_catalog(cx);
         for report in reports {
-            self.shared.roles.report(cx, &self.shared.nodes, from, report);
+            self.shared.roles.report(cx, from, report);
         }
     }
 
@@ -121,7 +124,7 @@ impl Leader {
         self.follow_catalog(cx);
         let Shared { calls, nodes, roles, transfers } = &mut self.shared;
         nodes.expire(cx);
-        roles.tick(cx, nodes, calls);
+        roles.tick(cx, calls);
         transfers.tick(cx, nodes, roles);
         // A plan made now could overwrite one that an operator's request is committing.
         if !self.operations.is_changing_topology() {
@@ -148,7 +151,7 @@ impl Leader {
         }
         self.revision = cx.catalog().revision();
         self.shared.nodes.forget_dropped_groups(cx);
-        self.shared.roles.follow_catalog(cx, &self.shared.nodes);
+        self.shared.roles.follow_catalog(cx);
         self.keyspaces.follow_catalog(cx);
         self.mover.follow_catalog(cx);
         self.mover.restore_leaders(cx, &mut self.shared);

@@ -11,7 +11,7 @@ use keypact_protocol::{GroupId, NodeId, Wire};
 use super::Shared;
 use super::calls::Call;
 use crate::catalog::{Catalog, Change, GroupDescriptor, Location, Partitioning, PlacementState, Replication};
-use crate::controller::placement::Moves;
+use crate::controller::placement::{Moves, target_nodes};
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::services::Services;
 use crate::{DEFAULT, LogLevel};
@@ -47,6 +47,9 @@ impl Mover {
             self.running.entry(group.id).or_insert(cx.now_ns());
             self.started.insert(group.id);
         }
+    }
+
+    pub(super) fn check_again(&mut self) {
         self.checked_index = 0;
     }
 
@@ -147,7 +150,7 @@ pub(super) fn new_locations(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
 }
 
 fn repairs(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
-    let planner = shared.planner(catalog, None);
+    let mut planner = shared.planner(catalog, None);
     if catalog.topology().keyspaces().any(|keyspace| keyspace.policy.partitioning == Partitioning::Ring) {
         let mut ring = Vec::new();
         planner.ring().encode(&mut ring);
@@ -155,5 +158,14 @@ fn repairs(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
             return vec![Change::Ring(ring.into())];
         }
     }
-    queue(&planner.repair())
+    let mut changes = queue(&planner.repair());
+    let members = || catalog.nodes().iter().map(|member| member.node_id());
+    if changes.is_empty() && members().all(|node| shared.nodes.location(node).is_some()) {
+        let voters: Vec<NodeId> = members().filter(|node| catalog.is_voter(*node)).collect();
+        changes.extend(planner.separate(&voters).map(Change::Voters));
+        let founded = catalog.group(DEFAULT).filter(|group| group.version == 1);
+        let separated = founded.and_then(|group| planner.separate(&target_nodes(catalog, group)));
+        changes.extend(separated.map(|nodes| Change::Plan(vec![(DEFAULT, nodes)])));
+    }
+    changes
 }

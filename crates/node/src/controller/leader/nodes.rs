@@ -1,6 +1,6 @@
 //! What the catalog's leader learns from heartbeats: which nodes are alive, how far they have followed the catalog, who leads each group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use keypact_protocol::{GroupId, NodeId};
 
@@ -26,8 +26,8 @@ pub(super) struct Sample {
 
 #[derive(Debug, Default)]
 pub(super) struct Nodes {
+    /// The nodes that are alive.
     peers: BTreeMap<NodeId, Peer>,
-    alive: BTreeSet<NodeId>,
     samples: BTreeMap<GroupId, Sample>,
 }
 
@@ -35,10 +35,9 @@ impl Nodes {
     /// A connected node counts as alive until it has had time to send a heartbeat.
     pub(super) fn new(cx: &Services<'_>) -> Nodes {
         let members = cx.roster().nodes().iter().map(|member| member.node_id());
-        let alive: BTreeSet<NodeId> =
-            members.filter(|node| *node == cx.id() || cx.is_reachable(*node)).collect();
-        let peers = alive.iter().map(|node| (*node, Peer { heard_ns: cx.now_ns(), last: None })).collect();
-        Nodes { peers, alive, samples: BTreeMap::new() }
+        let alive = members.filter(|node| *node == cx.id() || cx.is_reachable(*node));
+        let peers = alive.map(|node| (node, Peer { heard_ns: cx.now_ns(), last: None })).collect();
+        Nodes { peers, samples: BTreeMap::new() }
     }
 
     /// Returns whether the node was considered dead until now.
@@ -49,11 +48,14 @@ impl Nodes {
                 self.samples.insert(status.group, Sample { leader: from, at_ns: cx.now_ns(), status });
             }
         }
+        if heartbeat.is_leaving {
+            self.peers.remove(&from);
+            return false;
+        }
         if cx.roster().node(from).is_none_or(|member| member.incarnation != heartbeat.incarnation) {
             return false;
         }
-        self.peers.insert(from, Peer { heard_ns: cx.now_ns(), last: Some(heartbeat) });
-        self.alive.insert(from)
+        self.peers.insert(from, Peer { heard_ns: cx.now_ns(), last: Some(heartbeat) }).is_none()
     }
 
     /// Forgets nodes that are silent or disconnected.
@@ -62,19 +64,14 @@ impl Nodes {
         self.peers.retain(|node, peer| {
             *node == cx.id() || (cx.is_reachable(*node) && cx.now_ns() < peer.heard_ns + limit_ns)
         });
-        self.alive.retain(|node| self.peers.contains_key(node));
     }
 
     pub(super) fn forget_dropped_groups(&mut self, cx: &Services<'_>) {
         self.samples.retain(|group, _| cx.catalog().group(*group).is_some());
     }
 
-    pub(super) fn alive(&self) -> &BTreeSet<NodeId> {
-        &self.alive
-    }
-
     pub(super) fn is_alive(&self, node: NodeId) -> bool {
-        self.alive.contains(&node)
+        self.peers.contains_key(&node)
     }
 
     pub(super) fn location(&self, node: NodeId) -> Option<&Location> {

@@ -223,11 +223,7 @@ fn failover_progress(
     to: &mut Option<NodeId>,
 ) -> Option<Result<(), String>> {
     if to.is_none() {
-        match shared
-            .roles
-            .with(cx, &shared.nodes, group, |controller, _| controller.failover_result())
-            .flatten()?
-        {
+        match shared.roles.with(cx, group, |controller, _| controller.failover_result()).flatten()? {
             Ok(leader) => *to = Some(leader),
             Err(reason) => return Some(Err(reason)),
         }

@@ -10,11 +10,10 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::calls::{Call, Calls};
-use super::nodes::Nodes;
 use crate::catalog::{ControllerState, GroupDescriptor, Replication, Update};
-use crate::controller::{failover, gossip};
 use crate::controller::group::{GroupContext, GroupController, GroupEffects};
 use crate::controller::message::{Envelope, Message, send_batched};
+use crate::controller::{failover, gossip};
 use crate::services::Services;
 use crate::{CATALOG, LogLevel};
 
@@ -51,13 +50,13 @@ pub(super) struct Roles {
 
 impl Roles {
     /// Starts the controllers of new groups and stops those of dropped ones.
-    pub(super) fn follow_catalog(&mut self, cx: &mut Services<'_>, nodes: &Nodes) {
+    pub(super) fn follow_catalog(&mut self, cx: &mut Services<'_>) {
         self.controllers.retain(|group, _| cx.catalog().group(*group).is_some());
         let managed = cx.catalog().groups().filter(|group| group.policy.replication != Replication::Raft);
         let new: Vec<GroupId> =
             managed.map(|group| group.id).filter(|id| !self.controllers.contains_key(id)).collect();
         for group in new {
-            let Some(mut context) = context(cx, nodes, group) else { continue };
+            let Some(mut context) = context(cx, group) else { continue };
             let saved = cx.catalog().controller_state(group);
             let controller = match context.descriptor.policy.replication {
                 Replication::Gossip => gossip::new(&mut context, saved),
@@ -80,19 +79,18 @@ impl Roles {
     pub(super) fn with<T>(
         &mut self,
         cx: &mut Services<'_>,
-        nodes: &Nodes,
         group: GroupId,
         call: impl FnOnce(&mut dyn GroupController, &mut GroupContext<'_>) -> T,
     ) -> Option<T> {
-        let mut context = context(cx, nodes, group)?;
+        let mut context = context(cx, group)?;
         let result = call(self.controllers.get_mut(&group)?.as_mut(), &mut context);
         let effects = context.effects;
         self.absorb(cx, group, effects);
         Some(result)
     }
 
-    pub(super) fn report(&mut self, cx: &mut Services<'_>, nodes: &Nodes, from: NodeId, report: Envelope) {
-        self.with(cx, nodes, report.group, |controller, context| {
+    pub(super) fn report(&mut self, cx: &mut Services<'_>, from: NodeId, report: Envelope) {
+        self.with(cx, report.group, |controller, context| {
             if context
                 .descriptor
                 .placement(from)
@@ -103,14 +101,14 @@ impl Roles {
         });
     }
 
-    pub(super) fn tick(&mut self, cx: &mut Services<'_>, nodes: &Nodes, calls: &mut Calls) {
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>, calls: &mut Calls) {
         // Without a lease this node has probably stalled or been cut off, and must not blame the silence on the replicas.
         self.ticks_without_lease = if has_lease(cx) { 0 } else { self.ticks_without_lease + 1 };
         if (1..=TICKS_SKIPPED_MAX).contains(&self.ticks_without_lease) {
             return;
         }
         for group in self.controllers.keys().copied().collect::<Vec<_>>() {
-            self.with(cx, nodes, group, |controller, context| controller.tick(context));
+            self.with(cx, group, |controller, context| controller.tick(context));
         }
         if let Some(saving) = self.saving.as_mut().filter(|saving| saving.call.is_none()) {
             saving.call = Some(calls.propose(cx, &saving.entry));
@@ -203,13 +201,11 @@ fn has_lease(cx: &Services<'_>) -> bool {
     cx.raft(CATALOG).is_some_and(|raft| raft.lease_holds(cx.now_ns()))
 }
 
-fn context<'a>(cx: &'a Services<'_>, nodes: &'a Nodes, group: GroupId) -> Option<GroupContext<'a>> {
+fn context<'a>(cx: &'a Services<'_>, group: GroupId) -> Option<GroupContext<'a>> {
     Some(GroupContext {
         descriptor: cx.catalog().group(group)?,
         config: &cx.options().config,
         now_ns: cx.now_ns(),
-        wall_ms: cx.wall_ms(),
-        alive: nodes.alive(),
         effects: GroupEffects::default(),
     })
 }

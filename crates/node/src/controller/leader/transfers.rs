@@ -91,9 +91,7 @@ impl Transfers {
             self.running.iter_mut().filter(|(_, transfer)| !transfer.is_delegated).take(BATCH)
         {
             let to = transfer.to;
-            match roles
-                .with(cx, nodes, group, |controller, context| controller.failover(Some(to), false, context))
-            {
+            match roles.with(cx, group, |controller, context| controller.failover(Some(to), false, context)) {
                 Some(result) => transfer.is_delegated = result.is_ok(),
                 None => nodes
                     .sample(group)

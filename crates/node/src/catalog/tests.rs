@@ -1,0 +1,211 @@
+//! Policies, routing, generations and snapshots.
+
+use keypact_partitioning::hash::Slot;
+
+use super::*;
+use crate::DEFAULT;
+
+pub(crate) fn member(id: u64, incarnation: u64) -> Member {
+    let address = |port| format!("host{id}:{port}");
+    Member { id, incarnation, resp: address(1), peer: address(2), http: address(3) }
+}
+
+impl Catalog {
+    pub(crate) fn of_nodes(count: u64) -> Catalog {
+        let mut catalog = Catalog::default();
+        let nodes = (1..=count).map(|id| member(id, 1)).collect();
+        catalog.commit(
+            &Update::Found { cluster: "test".to_owned(), nodes, reads: "lease".to_owned(), default: None }
+                .encode(),
+        );
+        catalog
+    }
+
+    pub(crate) fn commit(&mut self, entry: &[u8]) -> Value {
+        self.apply_entry(self.applied_index + 1, entry).expect("a valid entry")
+    }
+
+    pub(crate) fn change(&mut self, change: Change) {
+        assert_eq!(self.commit(&Update::Topology(change).encode()), Value::ok());
+    }
+
+    pub(crate) fn add_keyspace(&mut self, name: &str, database: u8, layout: Layout) -> KeyspaceDescriptor {
+        self.change(Change::Create { name: name.to_owned(), database, layout });
+        let keyspace = self.keyspace_named(name.as_bytes()).expect("just created").clone();
+        self.change(Change::Activate(keyspace.id));
+        keyspace
+    }
+
+    pub(crate) fn complete_move(&mut self, group: GroupId, nodes: Vec<NodeId>) {
+        self.change(Change::Plan(vec![(group, nodes)]));
+        self.change(Change::StartMoves(vec![group]));
+        self.change(Change::FinishMove(group, self.group(group).expect("it exists").version));
+    }
+}
+
+fn on_node_1(options: &str) -> Layout {
+    let policy: Policy = options.parse().expect("a legal policy");
+    Layout { nodes: vec![vec![NodeId(1)]; policy.partitions as usize], policy }
+}
+
+#[test]
+fn illegal_policies_are_refused_with_the_reason() {
+    let cases = [
+        ("REPLICATION paxos", "must be one of raft"),
+        ("REPLICATION", "needs a value"),
+        ("COLOUR red", "unknown option 'COLOUR'"),
+        ("REPLICAS 1 replicas 2", "given twice"),
+        ("REPLICATION gossip PARTITIONING range", "gossip cannot use range"),
+        ("REPLICATION gossip MAXMEMORY 1mb", "neither MAXMEMORY"),
+        ("REPLICATION chain DURABILITY none", "requires DURABILITY always"),
+        ("ACKS 0", "fixed quorum"),
+        ("REPLICATION leader-follower REPLICAS 2 ACKS 2", "less than REPLICAS"),
+        ("READS tail", "READS for raft"),
+        ("PARTITIONS 0", "between 1 and 1024"),
+        ("PARTITIONS 99999999999999999999", "between 1 and 1024"),
+        ("REPLICAS 8", "between 1 and 7"),
+        ("MAXMEMORY 99999999999gb", "must be a size"),
+        ("MAXMEMORY -1", "must be a size"),
+        ("SPLIT a", "needs PARTITIONING range"),
+        ("PARTITIONING range SPLIT a b a", "given twice"),
+        ("PARTITIONING range PARTITIONS 4", "exactly 3 SPLIT points"),
+        ("PARTITIONING range ORDER integer SPLIT ten", "must be an integer"),
+    ];
+    for (options, reason) in cases {
+        let error = options.parse::<Policy>().expect_err(options).to_string();
+        assert!(error.contains(reason), "{options}: {error}");
+    }
+}
+
+#[test]
+fn a_policy_survives_its_text_form() {
+    let cases = [
+        "",
+        "replication Master-Slave reads any durability none maxmemory 2gb eviction lru",
+        "REPLICATION peer-to-peer PARTITIONING consistent-hashing PARTITIONS 8 ACKS 1",
+        r"PARTITIONING range SPLIT acks b\x20c \xff\x5cx41 SPLITSIZE 0 REPLICAS 2",
+    ];
+    for options in cases {
+        let policy: Policy = options.parse().expect(options);
+        assert_eq!(policy.to_string().parse(), Ok(policy));
+    }
+}
+
+#[test]
+fn a_key_goes_to_the_keyspace_of_its_prefix_or_database() {
+    let mut catalog = Catalog::of_nodes(1);
+    let cart = catalog.add_keyspace("cart", 0, on_node_1("")).groups[0];
+    let jobs = catalog.add_keyspace("jobs", 3, on_node_1("")).groups[0];
+    for (key, group) in [
+        ("cart:1", cart),
+        ("cart:", cart),
+        ("cart", DEFAULT),
+        ("carts:1", DEFAULT),
+        ("jobs:1", DEFAULT),
+        ("", DEFAULT),
+    ] {
+        assert_eq!(catalog.resolve(0, key.as_bytes()), Some(group), "{key}");
+    }
+    assert_eq!([3, 4, 200].map(|database| catalog.resolve(database, b"cart:1")), [Some(jobs), None, None]);
+}
+
+#[test]
+fn routes_agree_with_slot_spans() {
+    for partitions in [3, 7, 1000] {
+        let mut catalog = Catalog::of_nodes(1);
+        catalog.add_keyspace("k", 1, on_node_1(&format!("PARTITIONS {partitions}")));
+        for key in (0..=u16::MAX).map(u16::to_le_bytes) {
+            let group = catalog
+                .resolve(1, &key)
+                .and_then(|group| catalog.group(group))
+                .expect("every key has a group");
+            assert!(
+                matches!(group.span, Span::Slots { start, end } if (start..end).contains(&Slot::of(&key).number()))
+            );
+        }
+    }
+}
+
+#[test]
+fn a_split_point_belongs_to_the_upper_range() {
+    let cases = [
+        ("SPLIT t k:g", ["k:", "k:fz", "k:g", "k:s", "k:t"]),
+        ("ORDER integer SPLIT 100 -5", ["k:word", "k:-6", "k:-5", "k:99", "k:100"]),
+    ];
+    for (options, keys) in cases {
+        let mut catalog = Catalog::of_nodes(1);
+        let groups = catalog.add_keyspace("k", 0, on_node_1(&format!("PARTITIONING range {options}"))).groups;
+        assert_eq!(
+            keys.map(|key| catalog.resolve(0, key.as_bytes())),
+            [0, 0, 1, 1, 2].map(|index| Some(groups[index]))
+        );
+    }
+}
+
+#[test]
+fn a_returning_replica_gets_a_generation_that_no_older_catalog_retires() {
+    let mut catalog = Catalog::of_nodes(2);
+    let other = catalog.add_keyspace("k", 0, on_node_1("")).groups[0];
+    let node = NodeId(1);
+    for (group, incarnation) in [(DEFAULT, 2), (other, 3)] {
+        let generation = |catalog: &Catalog| {
+            catalog.group(group).and_then(|group| group.placement(node)).expect("it is placed").generation
+        };
+        let first = generation(&catalog);
+        catalog.complete_move(group, vec![NodeId(2)]);
+        let stale = catalog.clone();
+        catalog.complete_move(group, vec![node]);
+        let second = generation(&catalog);
+        catalog.commit(&CatalogCommand::Admit { member: member(1, incarnation) }.encode());
+        let all = [first, second, generation(&catalog)];
+        assert!(all[0] < all[1] && all[1] < all[2]);
+        assert_eq!(all.map(|generation| stale.is_retired(group, node, generation)), [true, false, false]);
+        assert_eq!(all.map(|generation| catalog.is_retired(group, node, generation)), [true, true, false]);
+    }
+}
+
+#[test]
+fn a_large_catalog_takes_several_chunks() {
+    let mut catalog = Catalog::of_nodes(12);
+    catalog.add_keyspace("k", 0, on_node_1("PARTITIONING range SPLIT a b"));
+    let small = catalog.to_chunk();
+    assert!((0..small.len()).all(|length| Catalog::from_chunk(&small[..length]).is_err()));
+    let put =
+        RecordChange::Put { table: Table::Scripts, key: "digest".into(), value: vec![7; 600 << 10].into() };
+    catalog.commit(&Update::Records(vec![put]).encode());
+    let (chunks, mut loader) = (catalog.to_chunks(), CatalogLoader::default());
+    assert_eq!(chunks.len(), 3);
+    chunks.iter().for_each(|chunk| loader.chunk(chunk).expect("within the limit"));
+    assert!(loader.finish() == Ok(catalog));
+}
+
+#[test]
+fn an_upgrade_is_void_if_a_node_joined_meanwhile() {
+    let mut catalog = Catalog::default();
+    catalog.commit(
+        &CatalogCommand::Found {
+            cluster: "test".to_owned(),
+            nodes: vec![member(1, 1)],
+            keyspaces: Vec::new(),
+        }
+        .encode(),
+    );
+    catalog.commit(&CatalogCommand::Admit { member: member(2, 1) }.encode());
+    catalog.commit(&Update::Upgrade { nodes: vec![member(1, 1)] }.encode());
+    assert_eq!(catalog.version(), 1);
+    catalog.commit(&Update::Upgrade { nodes: catalog.nodes().to_vec() }.encode());
+    assert_eq!((catalog.version(), catalog.resolve(0, b"key")), (2, Some(DEFAULT)));
+    assert!(catalog.apply_entry(9, b"\x7f\x7f").is_err(), "an unknown entry is never skipped");
+}
+
+#[test]
+fn a_failed_expectation_undoes_the_whole_change() {
+    let (mut catalog, table) = (Catalog::of_nodes(1), Table::Functions);
+    for value in ["first", "second"] {
+        let put = RecordChange::Put { table, key: "key".into(), value: value.into() };
+        let result =
+            catalog.commit(&Update::Records(vec![put, RecordChange::Expect { table, revision: 0 }]).encode());
+        assert_eq!(result.is_ok(), value == "first");
+        assert_eq!(catalog.record(table, b"key"), Some(&Bytes::from("first")));
+    }
+}

@@ -1,0 +1,182 @@
+//! Creating, dropping, moving and splitting on whole nodes, with the catalog's leader cut off at each point.
+
+use keypact_coordination::raft::Role;
+use keypact_protocol::NodeId;
+use keypact_resp::Value;
+
+use crate::catalog::KeyspaceState;
+use crate::tests::cluster::Cluster;
+use crate::{CATALOG, Node, Order};
+
+fn catalog_leader(cluster: &Cluster) -> Option<u64> {
+    let leads = |node: &Node| node.raft(CATALOG).is_some_and(|raft| raft.role() == Role::Leader);
+    cluster.nodes.iter().find(|(_, node)| leads(node)).map(|(id, _)| *id)
+}
+
+fn ok(cluster: &mut Cluster, node: u64, text: &str) {
+    assert_eq!(cluster.call(node, 1, text), Value::ok(), "{text}");
+}
+
+fn until_quiet(cluster: &mut Cluster) {
+    cluster.until(|cluster| {
+        let Some(catalog) = catalog_leader(cluster).map(|leader| cluster.nodes[&leader].catalog()) else {
+            return false;
+        };
+        let topology = catalog.topology();
+        cluster.nodes.values().all(|node| node.catalog() == catalog)
+            && topology.keyspaces().all(|keyspace| keyspace.state == KeyspaceState::Active)
+            && topology.split().is_none()
+            && topology.plan().is_empty()
+            && !catalog.groups().any(|group| group.is_moving())
+    });
+}
+
+/// Runs a command at the catalog's leader, which is cut off once it has sent `frames` frames. It keeps running, so what it had under way
+/// arrives late.
+fn interrupted(cluster: &mut Cluster, text: &str, mut frames: usize) -> Value {
+    let leader = catalog_leader(cluster).expect("the cluster is quiet");
+    cluster.loses = Box::new(move |from, to, _| {
+        frames = frames.saturating_sub(usize::from(from == leader));
+        frames == 0 && (from == leader || to == leader)
+    });
+    let reply = cluster.call(leader, 1, text);
+    cluster.advance(1_500);
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(1_500);
+    until_quiet(cluster);
+    reply
+}
+
+#[test]
+fn an_interrupted_create_or_drop_leaves_the_prefix_with_one_owner() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let mut resumed = 0;
+    for frames in (1..100).step_by(3) {
+        for (text, frames, wanted) in
+            [("KEYSPACE CREATE k", frames, true), ("KEYSPACE DROP k", frames / 3, false)]
+        {
+            let reply = interrupted(&mut cluster, text, frames);
+            if cluster.nodes[&1].catalog().keyspace_named(b"k").is_some() == wanted {
+                resumed += usize::from(!reply.is_ok());
+            } else {
+                assert!(!reply.is_ok(), "{text} was acknowledged");
+                ok(&mut cluster, 1, text);
+            }
+            ok(&mut cluster, 1, "SET k:1 v");
+            assert_eq!(cluster.call(2, 1, "DEL k:1"), Value::Integer(1), "{text} after {frames} frames");
+        }
+    }
+    assert!(resumed >= 10, "only {resumed} operations were finished by the next leader");
+}
+
+#[test]
+fn an_interrupted_split_keeps_every_key() {
+    for replication in ["raft", "chain", "leader-follower"] {
+        let mut cluster = Cluster::current(3, |_| ());
+        let mut resumed = 0;
+        for frames in (1..120).step_by(7) {
+            ok(&mut cluster, 1, &format!("KEYSPACE CREATE k REPLICATION {replication} PARTITIONING range"));
+            ok(&mut cluster, 1, "MSET k:a a k:m m k:z z");
+            let reply = interrupted(&mut cluster, "KEYSPACE SPLIT k m", frames);
+            resumed +=
+                usize::from(!reply.is_ok() && cluster.nodes[&1].catalog().keyspaces()[1].partitions == 2);
+            for key in ["a", "m", "z"] {
+                assert_eq!(
+                    cluster.call(2, 1, &format!("GET k:{key}")),
+                    Value::bulk(key),
+                    "{replication} {frames}"
+                );
+            }
+            assert_eq!(cluster.call(3, 1, "DBSIZE"), Value::Integer(3));
+            ok(&mut cluster, 1, "KEYSPACE DROP k");
+        }
+        assert!(resumed >= 3, "{replication}: only {resumed} splits were finished by the next leader");
+    }
+}
+
+#[test]
+fn the_only_replica_moves_with_its_keys() {
+    for replication in ["raft", "chain", "leader-follower", "gossip"] {
+        let mut cluster = Cluster::current(3, |_| ());
+        ok(&mut cluster, 1, &format!("KEYSPACE CREATE k REPLICATION {replication} REPLICAS 1"));
+        let holder = |cluster: &Cluster| {
+            cluster.nodes[&1].catalog().groups().last().expect("created").replicas[0].node.0
+        };
+        for (count, frames) in (1..).zip((8..80).step_by(8)) {
+            assert_eq!(cluster.call(1, 1, "INCR k:n"), Value::Integer(count), "{replication}");
+            let from = holder(&cluster);
+            interrupted(&mut cluster, &format!("KEYSPACE MOVE k 0 {from} {}", from % 3 + 1), frames);
+            assert_eq!(holder(&cluster), from % 3 + 1, "{replication} {frames}");
+        }
+    }
+}
+
+#[test]
+fn a_split_of_default_keeps_its_fences() {
+    let mut cluster =
+        Cluster::current(3, |options| options.default_policy = "PARTITIONING range".parse().ok());
+    ok(&mut cluster, 1, "KEYSPACE CREATE x");
+    ok(&mut cluster, 2, "KEYSPACE SPLIT default m");
+    let upper_owns = |cluster: &mut Cluster| {
+        cluster.advance(200);
+        cluster.nodes[&1].partitions().last().expect("the new partition").1.owns(b"x:1")
+    };
+    assert!(!upper_owns(&mut cluster));
+    ok(&mut cluster, 3, "KEYSPACE DROP x");
+    assert!(upper_owns(&mut cluster));
+}
+
+#[test]
+fn nodes_without_a_vote_follow_the_catalog_and_replace_a_removed_voter() {
+    let mut cluster = Cluster::current(9, |_| ());
+    let voters = |cluster: &Cluster| {
+        cluster.nodes.values().filter(|node| node.seat(CATALOG).is_some_and(|seat| seat.votes())).count()
+    };
+    assert_eq!(voters(&cluster), 5);
+    cluster.crash(9, true);
+    ok(&mut cluster, 8, "KEYSPACE CREATE k PARTITIONS 4");
+    ok(&mut cluster, 7, "SET k:1 v");
+    // Restarted voters no longer have the entries that node 9 missed, so it needs a snapshot.
+    for id in 1..=5 {
+        cluster.crash(id, true);
+        cluster.start(id);
+    }
+    cluster.start(9);
+    until_quiet(&mut cluster);
+    assert_eq!(cluster.call(9, 1, "GET k:1"), Value::bulk("v"));
+    let (leader, context) = (catalog_leader(&cluster).expect("quiet"), cluster.context());
+    let removed = leader % 5 + 1;
+    cluster.crash(removed, true);
+    let (node, world) = cluster.nodes.get_mut(&leader).zip(cluster.worlds.get_mut(&leader)).expect("running");
+    node.execute_order(&Order::Remove(NodeId(removed)), context, world).expect("a majority remains");
+    cluster.until(|cluster| voters(cluster) == 5);
+    until_quiet(&mut cluster);
+    let replicas: Vec<usize> =
+        cluster.nodes[&9].catalog().groups().map(|group| group.replicas.len()).collect();
+    assert_eq!(replicas, [5, 3, 3, 3, 3]);
+}
+
+#[test]
+fn the_catalog_and_default_leave_a_zone_that_held_their_majority() {
+    let mut cluster = Cluster::current(9, |options| {
+        options.location = crate::Location::new(&options.config.id.0.div_ceil(3).to_string(), "")
+    });
+    ok(&mut cluster, 1, "SET key v");
+    cluster.advance(5_000);
+    until_quiet(&mut cluster);
+    cluster.until_ready();
+    (1..=3).for_each(|id| cluster.crash(id, true));
+    cluster.advance(3_000);
+    assert_eq!(cluster.call(9, 1, "GET key"), Value::bulk("v"));
+    ok(&mut cluster, 9, "KEYSPACE CREATE k");
+    // The former voters return, and are needed again.
+    (1..=3).for_each(|id| cluster.start(id));
+    for id in 4..=7 {
+        assert!(matches!(cluster.call(9, 1, &format!("KEYSPACE DRAIN {id}")), Value::Array(_)));
+    }
+    cluster.advance(5_000);
+    (4..=9).for_each(|id| cluster.crash(id, true));
+    cluster.advance(3_000);
+    assert_eq!(cluster.call(1, 1, "GET key"), Value::bulk("v"));
+    ok(&mut cluster, 1, "KEYSPACE DROP k");
+}
