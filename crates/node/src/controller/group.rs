@@ -23,6 +23,11 @@ pub(crate) trait GroupController: Send + Sync + UnwindSafe + RefUnwindSafe {
     /// Whether every joining replica has caught up and every leaving one is out.
     fn is_settled(&self, descriptor: &GroupDescriptor) -> bool;
 
+    /// Whether writes may still be acknowledged under an earlier `ACKS`.
+    fn is_changing_acks(&self, _descriptor: &GroupDescriptor) -> bool {
+        false
+    }
+
     /// Begins a manual change of leader.
     fn failover(
         &mut self,

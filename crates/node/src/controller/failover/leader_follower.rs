@@ -117,6 +117,10 @@ impl GroupController for LeaderFollowerController {
         self.version == Some(descriptor.version) && self.controller.is_settled()
     }
 
+    fn is_changing_acks(&self, descriptor: &GroupDescriptor) -> bool {
+        self.version != Some(descriptor.version) || self.controller.is_changing_acks()
+    }
+
     fn failover(&mut self, to: Option<NodeId>, force: bool, cx: &mut GroupContext<'_>) -> Result<(), String> {
         self.follow(cx);
         let transfer = Transfer::new(self.leader(), to, cx.now_ns);

@@ -26,6 +26,7 @@ pub(super) enum Goal {
         failure: Option<String>,
     },
     Dropped(KeyspaceId),
+    Altered(KeyspaceId),
     /// The split of this group has ended.
     Split(GroupId),
     Failover(Vec<(GroupId, Option<NodeId>)>),
@@ -182,7 +183,7 @@ fn alter(
     }
     Ok(Decision::change(
         Change::Alter { keyspace: keyspace.id, policy, sets_reads: options.has("READS") },
-        Goal::Committed,
+        Goal::Altered(keyspace.id),
     ))
 }
 

@@ -199,6 +199,10 @@ fn progress(
             *failure = failure.take().or_else(|| keyspaces.failure(keyspace.id).cloned());
             (keyspace.state == KeyspaceState::Active).then_some(Ok(()))
         }
+        Goal::Altered(keyspace) => {
+            let mut groups = catalog.groups().filter(|group| group.keyspace == *keyspace);
+            groups.all(|group| !shared.roles.is_changing_acks(group)).then_some(Ok(()))
+        }
         Goal::Dropped(keyspace) => catalog.keyspace(*keyspace).is_none().then_some(Ok(())),
         Goal::Split(source) => {
             catalog.topology().split().is_none_or(|split| split.source != *source).then_some(Ok(()))

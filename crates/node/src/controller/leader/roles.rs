@@ -123,6 +123,10 @@ impl Roles {
             && self.controllers.get(group).is_some_and(|controller| controller.is_settled(descriptor))
     }
 
+    pub(super) fn is_changing_acks(&self, descriptor: &GroupDescriptor) -> bool {
+        self.controllers.get(&descriptor.id).is_some_and(|controller| controller.is_changing_acks(descriptor))
+    }
+
     pub(super) fn losses(&self, group: GroupId) -> Vec<Value> {
         self.controllers.get(&group).map_or_else(Vec::new, |controller| controller.losses())
     }
