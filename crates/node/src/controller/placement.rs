@@ -199,33 +199,48 @@ impl<'a> Planner<'a> {
     }
 
     fn plan(&mut self, optimize: bool) -> Moves {
-        let (catalog, mut moves) = (self.catalog, Moves::new());
-        for keyspace in
-            catalog.topology().keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active)
-        {
-            let groups: Vec<&GroupDescriptor> =
-                keyspace.groups.iter().filter_map(|id| catalog.group(*id)).collect();
-            let mut partitions: Vec<Partition> = groups.iter().map(|group| self.partition(group)).collect();
-            if optimize || partitions.iter().any(|partition| partition.nodes.len() != partition.wanted) {
-                self.plan_keyspace(keyspace, &mut partitions, optimize);
-            }
-            for (group, partition) in groups.into_iter().zip(&partitions) {
-                let nodes = self.ids(partition);
-                if !nodes.is_empty() && nodes != target_nodes(catalog, group) {
-                    moves.push((group.id, nodes));
+        let catalog = self.catalog;
+        let groups =
+            |keyspace: &'a KeyspaceDescriptor| keyspace.groups.iter().filter_map(|id| catalog.group(*id));
+        let active =
+            catalog.topology().keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
+        let mut keyspaces: Vec<(_, Vec<Partition>)> = active
+            .map(|keyspace| (keyspace, groups(keyspace).map(|group| self.partition(group)).collect()))
+            .collect();
+        // Wide keyspaces must spread anyway. Narrow ones then move only for the imbalance that remains.
+        keyspaces.sort_by_key(|(_, partitions)| core::cmp::Reverse(partitions.len()));
+        for _ in 0..PASSES_MAX {
+            let mut changed = false;
+            for (keyspace, partitions) in &mut keyspaces {
+                if optimize || partitions.iter().any(|partition| partition.nodes.len() != partition.wanted) {
+                    changed |= self.plan_keyspace(keyspace, partitions, optimize);
                 }
             }
+            if !changed {
+                break;
+            }
         }
-        moves
+        let all = keyspaces.iter().flat_map(|(keyspace, partitions)| groups(keyspace).zip(partitions));
+        let placed = all.map(|(group, partition)| (group, self.ids(partition)));
+        let moved =
+            placed.filter(|(group, nodes)| !nodes.is_empty() && *nodes != target_nodes(catalog, group));
+        moved.map(|(group, nodes)| (group.id, nodes)).collect()
     }
 
-    fn plan_keyspace(&mut self, keyspace: &KeyspaceDescriptor, partitions: &mut [Partition], optimize: bool) {
+    /// Returns whether anything changed.
+    fn plan_keyspace(
+        &mut self,
+        keyspace: &KeyspaceDescriptor,
+        partitions: &mut [Partition],
+        optimize: bool,
+    ) -> bool {
         self.begin_keyspace(partitions);
         for (index, partition) in partitions.iter_mut().enumerate() {
             partition.order = self.ring_order(&keyspace.name, &keyspace.policy, index);
         }
         // While that helps, only the fullest nodes give replicas up. Otherwise one could give too many and need others back.
         let mut fullest_only = optimize && keyspace.policy.partitioning != Partitioning::Ring;
+        let mut any_changed = false;
         for pass in 0..PASSES_MAX {
             let mut changed = false;
             for partition in partitions.iter_mut() {
@@ -244,11 +259,13 @@ impl<'a> Planner<'a> {
                 self.count(&partition.nodes, 1);
                 changed |= partition.nodes != before;
             }
+            any_changed |= changed;
             if !changed && !fullest_only {
-                return;
+                break;
             }
             fullest_only &= changed && pass < PASSES_MAX / 2;
         }
+        any_changed
     }
 
     fn partition(&self, group: &GroupDescriptor) -> Partition {

@@ -5,7 +5,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use crate::catalog::KeyspaceState;
-use crate::tests::cluster::Cluster;
+use crate::tests::cluster::{Cluster, World};
 use crate::{CATALOG, Node, Order};
 
 fn catalog_leader(cluster: &Cluster) -> Option<u64> {
@@ -179,4 +179,27 @@ fn the_catalog_and_default_leave_a_zone_that_held_their_majority() {
     cluster.advance(3_000);
     assert_eq!(cluster.call(1, 1, "GET key"), Value::bulk("v"));
     ok(&mut cluster, 1, "KEYSPACE DROP k");
+}
+
+#[test]
+fn every_directory_can_be_replaced_in_turn() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let names = ["raft", "chain", "leader-follower", "gossip", "plain"];
+    names[..4]
+        .iter()
+        .for_each(|name| ok(&mut cluster, 1, &format!("KEYSPACE CREATE {name} REPLICATION {name}")));
+    names.iter().for_each(|name| ok(&mut cluster, 1, &format!("SET {name}:1 v")));
+    cluster.advance(1_000);
+    for id in 1..=3 {
+        cluster.crash(id, true);
+        cluster.worlds.insert(id, World::default());
+        let config = &mut cluster.options.get_mut(&id).expect("a current node").config;
+        (config.founder, config.incarnation.0, config.members[id as usize - 1].incarnation) = (false, 2, 2);
+        cluster.start(id);
+        cluster.until_ready();
+        until_quiet(&mut cluster);
+    }
+    for name in names {
+        assert_eq!(cluster.call(1, 1, &format!("GET {name}:1")), Value::bulk("v"), "{name}");
+    }
 }
