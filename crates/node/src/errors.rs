@@ -48,7 +48,7 @@ pub(crate) fn repartitioning() -> Value {
     Value::error("TRYAGAIN", "the key is moving to another partition; nothing was applied; try again")
 }
 
-/// Internal: makes the router resolve the keys again.
+/// Internal: makes the router resolve the keys again. It must equal a partition's own error, text included.
 pub(crate) fn wrong_partition() -> Value {
     Value::error("WRONGPARTITION", "the key has moved to another partition; nothing was executed")
 }

@@ -254,10 +254,14 @@ impl Groups {
         let is_over_limit = bytes >= env.shared.options.log_limit_bytes;
         let small_bytes = SMALL_GROUP_BYTES.min(env.shared.options.log_segment_bytes as usize);
         let middle = Lsn(self.dropped_before.0.midpoint(self.durable.0));
+        // Compaction writes a few records per group, which must not trigger the next round.
+        let recent = Lsn(self.durable.0.saturating_sub(4 * self.ids.len() as u64));
         let is_due = |replica: &&Replica| {
             let is_small =
                 replica.memory_bytes() < small_bytes as u64 && replica.view().log_bytes < small_bytes / 8;
-            replica.group() == CATALOG || is_small || (is_over_limit && replica.oldest_needed_lsn() <= middle)
+            let is_cheap = replica.group() == CATALOG || is_small;
+            let needed = replica.oldest_needed_lsn();
+            if needed <= middle { is_cheap || is_over_limit } else { is_cheap && needed < recent }
         };
         let mut due: Vec<(Lsn, GroupId)> = self
             .iter()

@@ -66,6 +66,22 @@ fn idle_groups_release_the_log_with_few_checkpoints_at_once() {
     assert!(cluster.worlds[&1].dropped_before > written);
 }
 
+/// With segments of one page, each compaction's own records fill a segment.
+#[test]
+fn compaction_does_not_trigger_itself_while_a_checkpoint_is_slow() {
+    let mut cluster = Cluster::current(1, |options| options.log_segment_bytes = 4_096);
+    (0..20).for_each(|_| _ = cluster.call(1, 1, "INCR n"));
+    cluster.input(1, Event::LogLong(CATALOG));
+    cluster.settle();
+    cluster.worlds.values_mut().for_each(|world| world.checkpoints_hang = true);
+    let records = cluster.worlds[&1].log.len();
+    for segments in 1..10 {
+        cluster.input(1, Event::LogSize { bytes: segments * 4_096 });
+        cluster.settle();
+    }
+    assert_eq!(cluster.worlds[&1].log.len(), records);
+}
+
 #[test]
 fn idle_groups_send_nothing_and_still_fail_over() {
     let mut cluster = Cluster::current(3, |_| ());

@@ -7,7 +7,7 @@ use keypact_resp::Value;
 use super::cluster::Cluster;
 use crate::errors::has_code;
 use crate::wire::Frame;
-use crate::{DEFAULT, PeerMessage};
+use crate::{DEFAULT, Event, PeerMessage, SessionId};
 
 fn cluster_with(nodes: u64, keyspaces: &[&str]) -> Cluster {
     let mut cluster = Cluster::current(nodes, |_| ());
@@ -43,17 +43,24 @@ fn nodes_without_a_replica_serve_keys_across_a_failover() {
 
 #[test]
 fn a_pipeline_keeps_its_order_while_its_prefix_becomes_a_keyspace() {
-    let mut cluster = cluster_with(3, &[]);
-    let created = cluster.ask(1, 9, "KEYSPACE CREATE a");
-    // Node 3 hears nothing from the catalog, so it still routes the prefix to `default`.
-    cluster.paused.insert(3);
-    cluster.until_told(&[created]);
-    let asked: Vec<_> =
-        (0..10).flat_map(|_| ["INCR a:n", "GET a:n"]).map(|command| cluster.ask(3, 1, command)).collect();
-    cluster.paused.clear();
-    let expected: Vec<String> = (1..=10).flat_map(|n| [format!(":{n}"), n.to_string()]).collect();
-    assert_eq!(cluster.until_told(&asked), expected);
-    assert!(cluster.nodes[&1].partition().is_empty());
+    for is_forwarded in [false, true] {
+        let mut cluster = cluster_with(3, &[]);
+        cluster.advance(5_000);
+        let (leader, follower) = cluster.pair();
+        // The prefix is fenced before the catalog routes it to the new keyspace.
+        let fence = keypact_data::entry::fence(b"a:", 0);
+        cluster.input(leader, Event::Command { session: SessionId(8), seq: 0, command: fence });
+        cluster.advance(20);
+        let origin = if is_forwarded { follower } else { leader };
+        let commands = (0..10).flat_map(|_| ["INCR a:n", "GET a:n"]);
+        let asked: Vec<_> = commands.map(|command| cluster.ask(origin, 1, command)).collect();
+        cluster.advance(200);
+        assert!(asked.iter().all(|asked| cluster.told(*asked) == "nothing"));
+        assert!(cluster.call(1, 9, "KEYSPACE CREATE a").is_ok());
+        let expected: Vec<String> = (1..=10).flat_map(|n| [format!(":{n}"), n.to_string()]).collect();
+        assert_eq!(cluster.until_told(&asked), expected);
+        assert!(cluster.nodes[&1].partition().is_empty());
+    }
 }
 
 #[test]
