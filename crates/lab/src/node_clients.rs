@@ -213,7 +213,10 @@ impl NodeClients {
             let key = Arc::from(format!("passing{}", random.below(3)));
             let work = match random.below(2) {
                 0 => Work::ReadPassing,
-                _ => Work::SetPassing(random.pick(&[10, 700, 3_000]), random.between(1, 2_000)),
+                _ => {
+                    let longest_ms = random.pick(&[40, 2_000]);
+                    Work::SetPassing(random.pick(&[10, 700, 3_000]), random.between(1, longest_ms))
+                }
             };
             return (key, work);
         }

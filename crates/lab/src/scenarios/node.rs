@@ -94,6 +94,13 @@ enum Theme {
     DeposedLeaders,
 }
 
+/// Writes are sparse, so that keys are read after their expiry time and before any entry has passed it.
+fn expiring_keys(workload: &mut NodeWorkload) {
+    (workload.clients, workload.pipeline, workload.operations) = (3, 1, 300);
+    (workload.passing_ppm, workload.reads_ppm) = (800_000, 800_000);
+    workload.think_max_ns = 100 * MILLISECOND_NS;
+}
+
 /// Processes die while their log is being written, again and again: records of several sectors, slow syncs, little else.
 fn torn_writes(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Random) {
     swarm.faults = FaultSet::of(&[FaultKind::Crash, FaultKind::Torn]);
@@ -225,6 +232,7 @@ impl Scenario for NodeScenario {
             anything, anything, anything, torn, torn, rotten, rotten, members, folders, deposed, deposed,
         ]);
         match theme {
+            Theme::Anything if random.chance(300_000) => expiring_keys(&mut workload),
             Theme::Anything => {}
             Theme::ChangingMembers => changing_members(&mut swarm, &mut workload, random),
             Theme::LostFolders => lost_folders(&mut swarm, &mut workload, random),
