@@ -52,7 +52,7 @@ fn isolating_the_leader_breaks_linearizability_only_without_acknowledgements() {
     }
 }
 
-/// Prints the table of `docs/simulation.md`. Every node holds about twelve replicas, three of each replication.
+/// Prints the table of `docs/cluster-simulation.md`. Every node holds about twelve replicas, three of each replication.
 #[test]
 fn idle_work_per_node_at_3_12_and_100_nodes() {
     const SECONDS: u64 = 5;
