@@ -14,7 +14,7 @@ pub(in crate::claims) const CLAIM: Claim = Claim {
     part: "replication",
     text: "Chain replication is strongly consistent",
     how: "seeds of scenario `chain`, with all faults: every history must be linearizable, reads at every member included, and nothing \
-          acknowledged lost; and ten readers each at the head and in the middle, beside a writer: none may miss what somebody had been told. Control: members that answer from what they have applied, without asking the tail",
+          acknowledged lost; and ten readers at each of three members, beside a writer: none may miss what somebody had been told. Control: members that answer from what they have applied, without asking the tail",
     measure,
 };
 
@@ -27,14 +27,15 @@ fn number(sample: &Sample) -> Option<i64> {
     }
 }
 
-/// At each of two members.
+/// At each member.
 const READERS: usize = 10;
 
-/// Reads at the head and in the middle, and those that miss what a write or read had been told before they began.
+/// Reads at all members, and those that miss what a write or read had been told before they began.
 fn stale_reads(level: ReadLevel, seed: u64) -> (u64, u64) {
     let reader = |node| Role::new(Aim::At(NodeId(node)), Task::Read(1, level)).every(700 * MICROSECOND_NS);
     let writer = Role::new(Aim::Leader, Task::Increment(1)).every(MILLISECOND_NS);
-    let readers = [[reader(1); READERS], [reader(2); READERS]].concat();
+    // The tail applies a write first, so its readers are the ones who reveal a stale read elsewhere.
+    let readers = [[reader(1); READERS], [reader(2); READERS], [reader(3); READERS]].concat();
     let mut world = chain(priced(3), NodeId(1), Load::new([writer].into_iter().chain(readers)), seed);
     let order = aim_by_position(&mut world);
     expect(world.run_until(WARM_NS + 5 * COUNT_NS));
@@ -76,12 +77,12 @@ fn measure(effort: Effort) -> Finding {
             Figure::new("seeds", seeds as f64, "seeds"),
             Figure::new("acknowledged operations", report.operations.ok as f64, "operations"),
             Figure::new("seeds that break a property", violations as f64, "seeds"),
-            Figure::new("stale reads at head and middle", asked.1 as f64, "reads"),
+            Figure::new("stale reads", asked.1 as f64, "reads"),
         ],
         control: Control {
             what: "members answer from what they have applied".into(),
             figures: vec![
-                Figure::new("reads at head and middle", bare.0 as f64, "reads"),
+                Figure::new("reads", bare.0 as f64, "reads"),
                 Figure::new("stale", bare.1 as f64, "reads"),
             ],
             differs: bare.1 > 0,
