@@ -12,14 +12,20 @@ use crate::replica::requests::{Completion, Origin};
 use crate::router::inbound::Inbound;
 use crate::router::{Input, Router};
 use crate::services::{Module, Notice};
-use crate::timers::TimerKey;
+use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::{Frame, Signal, Token};
-use crate::{DEFAULT, ForwardReply, LogLevel, PeerMessage, SessionId, Traffic};
+use crate::{CATALOG, DEFAULT, ForwardReply, LogLevel, PeerMessage, SessionId, Traffic};
 
 /// A command or reply from this size on extends failure-detection timeouts,
 const LARGE_BYTES: usize = 1 << 20;
 /// for this long.
 const ALLOWANCE_LASTS_NS: u64 = 5_000 * MS;
+/// The extension per MiB, as in Raft.
+const ALLOWANCE_NS_PER_MIB: u64 = 100 * MS;
+/// From this many replicas on, elections are rationed, and late timers extend the timeouts too,
+const MANY_GROUPS: usize = 128;
+/// by this multiple of the delay.
+const LATENESS_FACTOR: u64 = 8;
 
 pub(crate) struct DataPlane {
     pub(crate) groups: Groups,
@@ -259,14 +265,33 @@ impl DataPlane {
         true
     }
 
+    pub(crate) fn on_replica_timer(&mut self, group: GroupId, timer: ReplicaTimer, env: &mut Env<'_>) {
+        let is_rationed =
+            timer == ReplicaTimer::Protocol && group != CATALOG && self.groups.len() >= MANY_GROUPS;
+        let is_leaderless =
+            || self.groups.get(group).and_then(Replica::raft).is_some_and(|raft| raft.leader().is_none());
+        if !is_rationed || !is_leaderless() || env.shared.budgets.may_campaign(group) {
+            self.with_replica(group, env, |replica, env| replica.on_timer(timer, env));
+        }
+    }
+
     pub(crate) fn ping_round(&mut self, env: &mut Env<'_>) {
         let (now_ns, version) = (env.now_ns(), env.shared.catalog.version());
         let timeout_ns = env.config().election_timeout_ms * MS;
         // If this node was itself stalled, the peers' pings may still be unread.
         let is_on_time = now_ns < self.next_ping_ns + timeout_ns / 3;
+        if self.next_ping_ns > 0 && self.groups.len() >= MANY_GROUPS {
+            // If an overloaded node timed out in all its groups, the elections would keep it overloaded.
+            let late_ns = now_ns.saturating_sub(self.next_ping_ns).min(ALLOWANCE_LASTS_NS);
+            env.shared
+                .note_payload((LATENESS_FACTOR * late_ns / ALLOWANCE_NS_PER_MIB) as usize * LARGE_BYTES);
+        }
         self.next_ping_ns = now_ns + timeout_ns / 3;
         env.shared.timers.set(TimerKey::Ping, self.next_ping_ns);
         env.shared.peers.ping_round(version, env.context.wall_ms, env.io);
+        for group in env.shared.budgets.next_campaigns() {
+            self.with_replica(group, env, |replica, env| replica.on_timer(ReplicaTimer::Protocol, env));
+        }
         if env.shared.options.maxmemory_bytes > 0 {
             // An idle cache must make room for the other keyspaces.
             self.groups.schedule_flush(env.shared, &|replica| {
@@ -278,7 +303,7 @@ impl DataPlane {
         }
         let (bytes, since_ns) = self.allowance;
         let extra_ns = if now_ns < since_ns + ALLOWANCE_LASTS_NS {
-            (bytes / LARGE_BYTES).min(30) as u64 * 100 * MS
+            (bytes / LARGE_BYTES).min(30) as u64 * ALLOWANCE_NS_PER_MIB
         } else {
             0
         };

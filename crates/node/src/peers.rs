@@ -13,6 +13,8 @@ use crate::{Member, NodeIo, NodeOptions, PeerFrame, PeerMessage, Roster, Traffic
 
 /// Peers that share no group with this node get one ping in this many rounds.
 const RARE_PING_ROUNDS: u64 = 10;
+/// A clock reading that is later than expected by at most this much is ignored.
+const CLOCK_JITTER_MS: u64 = 5;
 
 #[derive(Debug, Default)]
 struct Peer {
@@ -113,8 +115,12 @@ impl Peers {
     pub(crate) fn record_clock(&mut self, id: NodeId, wall_ms: u64, now_ns: u64) {
         let offset = |reading: Context| reading.wall_ms.wrapping_sub(reading.now_ns / MS);
         let reading = Context { now_ns, wall_ms };
-        let previous = self.peers.entry(id).or_default().clock.replace(reading);
-        self.clock_revision += u64::from(previous.map(offset) != Some(offset(reading)));
+        let clock = &mut self.peers.entry(id).or_default().clock;
+        // Every replica recomputes its bound after a change. Keeping a slightly earlier reading is safe, and absorbs network jitter.
+        if clock.is_none_or(|known| offset(reading).wrapping_sub(offset(known)) > CLOCK_JITTER_MS) {
+            *clock = Some(reading);
+            self.clock_revision += 1;
+        }
     }
 
     pub(crate) fn clock(&self, id: NodeId) -> Option<Context> {

@@ -1,4 +1,4 @@
-//! Node-wide limits on checkpoints and snapshot transfers.
+//! Node-wide limits on elections, checkpoints and snapshot transfers.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,6 +15,9 @@ const SNAPSHOTS_MAX: usize = 8;
 /// A transfer that read no chunk for this long no longer counts.
 const SNAPSHOT_IDLE_NS: u64 = 2_000 * MS;
 
+/// Campaigns of leaderless groups per round of pings. Each would otherwise retry once per heartbeat.
+const CAMPAIGNS_MAX: usize = 32;
+
 #[derive(Debug, Default)]
 pub(crate) struct Budgets {
     writing: Vec<GroupId>,
@@ -22,6 +25,8 @@ pub(crate) struct Budgets {
     /// When each transfer last read a chunk.
     transfers: BTreeMap<(NodeId, GroupId), u64>,
     is_log_released: bool,
+    campaigns: usize,
+    deferred_campaigns: VecDeque<GroupId>,
 }
 
 impl Budgets {
@@ -62,6 +67,21 @@ impl Budgets {
 
     pub(crate) fn end_snapshot(&mut self, group: GroupId, to: NodeId) {
         self.transfers.remove(&(to, group));
+    }
+
+    /// If not, the group gets its turn in a later round.
+    pub(crate) fn may_campaign(&mut self, group: GroupId) -> bool {
+        self.campaigns += 1;
+        if self.campaigns > CAMPAIGNS_MAX && !self.deferred_campaigns.contains(&group) {
+            self.deferred_campaigns.push_back(group);
+        }
+        self.campaigns <= CAMPAIGNS_MAX
+    }
+
+    /// Starts a round, and returns the groups that have waited longest.
+    pub(crate) fn next_campaigns(&mut self) -> Vec<GroupId> {
+        self.campaigns = self.deferred_campaigns.len().min(CAMPAIGNS_MAX);
+        self.deferred_campaigns.drain(..self.campaigns).collect()
     }
 
     /// A group needs less of the write-ahead log than before.

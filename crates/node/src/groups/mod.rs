@@ -103,6 +103,10 @@ impl Groups {
         Some(&mut slot.replica)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.ids.len()
+    }
+
     pub(crate) fn ids(&self) -> impl Iterator<Item = GroupId> {
         self.ids.iter().copied()
     }

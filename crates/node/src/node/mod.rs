@@ -312,9 +312,7 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
     for _ in 0..env.shared.timers.len() {
         let Some(key) = env.shared.timers.pop_due(env.context.now_ns) else { break };
         match key {
-            TimerKey::Replica(group, timer) => {
-                _ = plane.with_replica(group, env, |replica, env| replica.on_timer(timer, env))
-            }
+            TimerKey::Replica(group, timer) => plane.on_replica_timer(group, timer, env),
             TimerKey::Module(module, tag) => env.notify(module, Notice::Timer(tag)),
             TimerKey::Sweep => plane.router.sweep(&mut plane.groups, env),
             TimerKey::SweepInbound => plane.inbound.sweep(env),
