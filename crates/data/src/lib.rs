@@ -24,6 +24,7 @@ mod float;
 pub mod glob;
 mod integer;
 mod partition;
+mod rdb;
 pub mod script;
 mod snapshot;
 mod store;

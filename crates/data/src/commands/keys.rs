@@ -1,5 +1,6 @@
 //! Commands on keys of any type.
 
+mod dump;
 mod object;
 mod sort;
 
@@ -102,6 +103,14 @@ pub(crate) const ROWS: &[Spec] = &[
         .differs("The figure that counts towards memory limits. `SAMPLES` has no effect."),
     row!(243 "memory|help" 2, ALWAYS, NONE &[], Server "4.0.0" "O(1)",
         "Lists the subcommands of MEMORY.", "", &[], Node),
+    row!(246 "dump" 2, Flags::READONLY, ONE LOOK, Generic "2.6.0" "O(N)",
+        "Serializes a value in Redis's format.", "key", &[VARIES], Read(dump::dump))
+        .differs("The payload is not compressed. Redis 7.0 restores it."),
+    row!(247 "restore" -4, GROW.and(Flags::DANGEROUS), ONE REPLACE, Generic "2.6.0" "O(N log N)",
+        "Creates a key from the result of DUMP.",
+        "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
+        &[], Mutate(dump::restore))
+        .differs("Reads RDB versions up to 11, except the ziplists of Redis 6 and module values."),
     // Refused as reads, so that they cost no log entry.
     row!(244 "move" 3, READ_FAST, ONE STEP, Generic "1.0.0" "O(1)",
         "Moves a key to another database.", "key db", &[], Read(across_databases)).unsupported(ACROSS_DATABASES),

@@ -12,7 +12,7 @@ use crate::types::packed::Reader;
 use crate::types::stream::{Group, Header, Id, Pending, id_text};
 use parse::{any_id, end_id, start_id, strict_id};
 
-const APPROXIMATE: &str = "Trimming with `~` removes multiples of 100 entries.";
+const APPROXIMATE: &str = "Trimming with `~` always works in blocks of 100 entries.";
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[

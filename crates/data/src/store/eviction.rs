@@ -110,6 +110,19 @@ impl Local {
 }
 
 impl Store {
+    /// Sets whichever of a key's idle time and access counter the policy tracks.
+    pub(crate) fn restore_access(&self, key: &[u8], idle_seconds: Option<u64>, frequency: Option<u8>) {
+        let Some(slot) = self.find(key) else { return };
+        match (self.local.policy.is_lfu(), idle_seconds, frequency) {
+            (true, _, Some(count)) => slot.set_access(slot.access() & !0xff | u32::from(count)),
+            // Half the clock's range, so that the key does not soon look new again.
+            (false, Some(idle), _) => {
+                slot.set_access(slot.access().wrapping_sub(idle.min((ACCESS_MASK / 2).into()) as u32))
+            }
+            _ => {}
+        }
+    }
+
     /// The best candidates for freeing `excess` bytes, the very best first.
     pub(crate) fn victims(&self, excess: u64) -> Vec<&[u8]> {
         let average = self.contents.memory_bytes() / self.contents.len().max(1) as u64;

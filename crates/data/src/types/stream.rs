@@ -241,7 +241,7 @@ impl Collection<'_> {
     }
 
     /// How many entries were ever added up to `id`, where the header is enough to tell.
-    fn added_until(&self, id: Id) -> Option<u64> {
+    pub(crate) fn added_until(&self, id: Id) -> Option<u64> {
         let (header, first) = (self.header(), self.first_id());
         if header.added == 0 || id == header.last || (self.is_empty() && id < header.last) {
             return Some(header.added);

@@ -1,10 +1,6 @@
 //! What the hot path allocates: nothing for GET nor for SET over a value of the same length, at most two for SET of a new key.
 #![allow(unsafe_code, reason = "counting allocations takes an allocator, which is unsafe to write")]
-#![allow(
-    clippy::disallowed_macros,
-    clippy::disallowed_types,
-    reason = "counts of this thread only, as the test harness has its own"
-)]
+#![allow(clippy::disallowed_types, reason = "counts of this thread only, as the test harness has its own")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

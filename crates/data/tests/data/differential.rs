@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
-use keypact_data::{EventClasses, Flags, Support, table};
+use keypact_data::{Command, EventClasses, Flags, Support, table};
 use keypact_resp::{Limits, Value, ValueParser, Version};
 
 use crate::redis::{Connection, Redis};
@@ -105,6 +105,46 @@ fn ask(redis: &mut Connection, words: &[String], ours: &Value) -> Value {
     ours.clone()
 }
 
+/// Each side restores the other's dump of every key, which must leave the contents as they were.
+fn exchange_dumps(replica: &mut Replica, redis: &mut Connection) {
+    redis.answer(&[b"HELLO", b"2"]);
+    let mut ours =
+        |parts: &[&[u8]]| as_received(replica.apply(&Command::from_parts(parts).expect("a command")), false);
+    // The bytes of a HyperLogLog, and the last bits of a stored distance, may differ.
+    let comparable = |key: &&[u8]| !key.starts_with(b"hll") && *key != b"near";
+    for key in
+        children(&mut ours(&[b"KEYS", b"*"])).iter().filter_map(|key| key.as_bytes()).filter(comparable)
+    {
+        let contents = |server: &mut dyn FnMut(&[&[u8]]) -> Value| {
+            [
+                "GET K",
+                "LRANGE K 0 -1",
+                "SMEMBERS K",
+                "HGETALL K",
+                "ZRANGE K 0 -1 WITHSCORES",
+                "XINFO STREAM K FULL COUNT 0",
+            ]
+            .map(|line| {
+                let words: Vec<&str> = line.split(' ').collect();
+                let parts: Vec<_> =
+                    words.iter().map(|word| if *word == "K" { key } else { word.as_bytes() }).collect();
+                normalize(words[0], server(&parts))
+            })
+        };
+        let (before, dumps) = (contents(&mut ours), [ours(&[b"DUMP", key]), redis.answer(&[b"DUMP", key])]);
+        let restore =
+            |side: usize| [b"RESTORE", key, b"0", dumps[side].as_bytes().expect("a payload"), b"REPLACE"];
+        assert_eq!(
+            (redis.answer(&restore(0)), ours(&restore(1))),
+            (Value::ok(), Value::ok()),
+            "{}",
+            key.escape_ascii()
+        );
+        assert_eq!(contents(&mut ours), before);
+        assert_eq!(contents(&mut |parts| redis.answer(parts)), before);
+    }
+}
+
 fn compare(seed: u64, redis: &mut Connection, subscriber: &mut Connection) -> Result<(), String> {
     let (mut workload, mut replica) = (Workload::new(seed, false), Replica::new());
     replica.partition.set_notifications(EventClasses::parse(b"EA").expect("classes"));
@@ -142,6 +182,8 @@ fn compare(seed: u64, redis: &mut Connection, subscriber: &mut Connection) -> Re
             ));
         }
     }
+    exchange_dumps(&mut replica, redis);
+    events(subscriber);
     replica.partition.assert_invariants();
     Ok(())
 }
@@ -151,14 +193,14 @@ fn compare(seed: u64, redis: &mut Connection, subscriber: &mut Connection) -> Re
 fn random_commands_get_the_replies_and_events_of_redis() {
     let server = Redis::start();
     let (mut redis, mut subscriber) = (server.connect(), server.connect());
-    redis.answer(&[b"CONFIG", b"SET", b"notify-keyspace-events", b"EA"]);
+    redis.answer(&[b"CONFIG", b"SET", b"notify-keyspace-events", b"EA", b"sanitize-dump-payload", b"yes"]);
     subscriber.answer(&[b"PSUBSCRIBE", b"*"]);
     let failures: Vec<String> =
         seeds(32).filter_map(|seed| compare(seed, &mut redis, &mut subscriber).err()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// Version 1 commands have the recorded replies in `tests/commands`. Those left out here are in `entries.rs`.
+/// Version 1 commands have the recorded replies in `tests/commands`. Those left out here have their own tests.
 #[test]
 fn the_workload_reaches_every_version_2_command() {
     let mut succeeded = BTreeSet::new();
@@ -171,7 +213,9 @@ fn the_workload_reaches_every_version_2_command() {
         }
     }
     for spec in table::TABLE.iter().filter(|spec| spec.min_cluster_version() == 2) {
-        let left_out = ["object", "memory", "keyrange"].iter().any(|name| spec.name.starts_with(name));
+        let left_out = ["object", "memory", "keyrange", "dump", "restore"]
+            .iter()
+            .any(|name| spec.name.starts_with(name));
         assert!(
             succeeded.contains(&spec.id) || left_out || matches!(spec.support(), Support::Unsupported(_)),
             "{spec:?}"

@@ -271,8 +271,8 @@ fn a_large_set_is_scanned_hashed_and_freed_in_steps() {
 #[test]
 fn approximate_trimming_removes_hundreds() {
     let mut replica = Replica::new();
-    (0..450).for_each(|_| drop(replica.run("XADD s * f v")));
+    (0..450).for_each(|_| drop(replica.run("XADD s MAXLEN 440 * f v")));
     let trims =
         ["400", "10 LIMIT 150", "120", "0"].map(|rest| replica.run(&format!("XTRIM s MAXLEN ~ {rest}")));
-    assert_eq!(trims, [":0", ":100", ":200", ":150"]);
+    assert_eq!(trims, [":0", ":90", ":200", ":150"]);
 }

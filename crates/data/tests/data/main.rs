@@ -1,4 +1,5 @@
 //! The crate's integration tests, in one binary.
+#![allow(clippy::disallowed_macros, reason = "allocations are counted per thread")]
 
 mod allocations;
 mod commands;

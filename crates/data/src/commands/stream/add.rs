@@ -95,7 +95,9 @@ impl Options {
         if self.approximate {
             excess = excess.min(self.limit.map_or(DEFAULT_TRIM_LIMIT, zero_is_all));
             if excess < stream.len() {
-                excess -= excess % TRIM_UNIT;
+                // Units are counted from the first entry ever added.
+                let gone = stream.header().added.saturating_sub(stream.len() as u64) % TRIM_UNIT as u64;
+                excess = excess.saturating_sub((gone as usize + excess) % TRIM_UNIT);
             }
         }
         stream.remove(0..excess);

@@ -1,0 +1,57 @@
+//! `DUMP` and `RESTORE`.
+
+use super::*;
+use crate::rdb;
+
+pub(super) fn dump(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let slot = view.slot(argument(arguments, 1)).filter(|slot| view.charge(slot.payload_bytes() as usize));
+    Ok(slot.map_or(Value::Null, |slot| Value::bulk(rdb::dump(slot, view.store))))
+}
+
+#[derive(Default)]
+struct Options {
+    replace: bool,
+    absolute: bool,
+    idle_seconds: Option<u64>,
+    frequency: Option<u8>,
+}
+
+fn parse_options(mut words: Words<'_>) -> Result<Options, ErrorReply> {
+    let mut options = Options::default();
+    while !words.is_empty() {
+        if options.frequency.is_none() && words.keyword("idletime", 1) {
+            options.idle_seconds = words.integer()?.try_into().ok();
+            require(options.idle_seconds.is_some(), "Invalid IDLETIME value, must be >= 0")?;
+        } else if options.idle_seconds.is_none() && words.keyword("freq", 1) {
+            options.frequency = words.integer()?.try_into().ok();
+            require(options.frequency.is_some(), "Invalid FREQ value, must be >= 0 and <= 255")?;
+        } else if either(words.value()?, ["replace", "absttl"])? {
+            options.absolute = true;
+        } else {
+            options.replace = true;
+        }
+    }
+    Ok(options)
+}
+
+pub(super) fn restore(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (key, options) = (argument(arguments, 1), parse_options(Words::new(arguments, 4))?);
+    if !options.replace && write.exists(key) {
+        return Err(ErrorReply::fixed("BUSYKEY", "Target key name already exists."));
+    }
+    let ttl_ms =
+        u64::try_from(integer_at(arguments, 2)?).map_err(|_| error("Invalid TTL value, must be >= 0"))?;
+    let body =
+        rdb::verify(argument(arguments, 3)).ok_or(error("DUMP payload version or checksum are wrong"))?;
+    let slot = rdb::restore(key, body, write.store).ok_or(error("Bad data format"))?;
+    let base_ms = if options.absolute { write.store.clock_offset_ms } else { write.stamp_ms };
+    let slot = slot.with_deadline((ttl_ms > 0).then(|| ttl_ms.saturating_add(base_ms).min(i64::MAX as u64)));
+    if slot.is_visible(write.stamp_ms) {
+        write.store.replace(write.store.locate(key), key, Some(slot));
+        write.store.restore_access(key, options.idle_seconds, options.frequency);
+        write.store.notify(Class::Generic, "restore", key);
+    } else {
+        write.delete(key);
+    }
+    Ok(Value::ok())
+}

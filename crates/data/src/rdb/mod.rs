@@ -1,0 +1,189 @@
+//! Single values in Redis's RDB format, for `DUMP` and `RESTORE`: type, value, version u16, CRC-64.
+//!
+//! A payload is client input. Values are rebuilt through the ordinary operations of their type, so no payload can
+//! produce an inconsistent one. Every reader returns `None` for malformed or oversize input.
+
+mod codec;
+mod listpack;
+mod stream;
+
+use std::borrow::Cow;
+
+use crate::float;
+use crate::store::Store;
+use crate::store::slot::Slot;
+use crate::types::Kind;
+use crate::types::collection::Collection;
+use codec::{Reader, crc64, put_length, put_string};
+
+/// The version of Redis 7.0.
+const VERSION: u16 = 10;
+const MAX_VERSION: u16 = 11;
+/// The most that a payload may expand to.
+const MAX_RESTORED_BYTES: usize = 64 * 1024 * 1024;
+
+const STRING: u8 = 0;
+const LIST: u8 = 1;
+const SET: u8 = 2;
+const HASH: u8 = 4;
+const SORTED_SET: u8 = 5;
+const INTSET: u8 = 11;
+const STREAM_1: u8 = 15;
+const HASH_LISTPACK: u8 = 16;
+const SORTED_SET_LISTPACK: u8 = 17;
+const QUICKLIST: u8 = 18;
+const STREAM_2: u8 = 19;
+const SET_LISTPACK: u8 = 20;
+const STREAM_3: u8 = 21;
+
+type Element<'a> = Cow<'a, [u8]>;
+
+pub(crate) fn dump(slot: &Slot, store: &Store) -> Vec<u8> {
+    let (kind, value) = (slot.kind(), slot.collection());
+    let mut out = vec![[STRING, LIST, SET, HASH, SORTED_SET, STREAM_2][kind as usize]];
+    if !matches!(kind, Kind::String | Kind::Stream) {
+        put_length(&mut out, value.len() as u64);
+    }
+    match kind {
+        Kind::String => put_string(&mut out, &slot.text().whole()),
+        Kind::List => value.iter().for_each(|(element, _)| put_string(&mut out, element)),
+        Kind::Set => value.fields().for_each(|(member, _)| put_string(&mut out, member)),
+        Kind::Hash => value.fields().flat_map(<[_; 2]>::from).for_each(|part| put_string(&mut out, part)),
+        Kind::SortedSet => value.scored(0..value.len(), false).for_each(|(member, score)| {
+            put_string(&mut out, member);
+            out.extend(score.to_le_bytes());
+        }),
+        Kind::Stream => stream::write(&value, store.clock_offset_ms, &mut out),
+    }
+    out.extend(VERSION.to_le_bytes());
+    out.extend(crc64(&out).to_le_bytes());
+    out
+}
+
+/// The type and value of a payload whose version and checksum are right.
+pub(crate) fn verify(payload: &[u8]) -> Option<&[u8]> {
+    let (checked, checksum) = payload.split_last_chunk()?;
+    let (body, version) = checked.split_last_chunk()?;
+    (u16::from_le_bytes(*version) <= MAX_VERSION && u64::from_le_bytes(*checksum) == crc64(checked))
+        .then_some(body)
+}
+
+pub(crate) fn restore(key: &[u8], body: &[u8], store: &Store) -> Option<Slot> {
+    let mut reader = Reader::new(body, store.limits.max_value_bytes as usize);
+    let value = match reader.byte()? {
+        STRING => return Some(Slot::inline(key, Kind::String, &[&reader.string()?])),
+        tag @ (STREAM_1 | STREAM_2 | STREAM_3) => stream::read(&mut reader, tag, store.clock_offset_ms)?,
+        tag => read_collection(&mut reader, tag)?,
+    };
+    value.exists().then(|| Slot::of_collection(key, value))
+}
+
+fn read_collection(reader: &mut Reader<'_>, tag: u8) -> Option<Collection<'static>> {
+    let mut value = Collection::new(match tag {
+        LIST | QUICKLIST => Kind::List,
+        SET | INTSET | SET_LISTPACK => Kind::Set,
+        HASH | HASH_LISTPACK => Kind::Hash,
+        SORTED_SET | SORTED_SET_LISTPACK => Kind::SortedSet,
+        _ => return None,
+    });
+    match tag {
+        LIST | SET | HASH => (0..reader.length()?).try_for_each(|_| add(&mut value, &mut || reader.string())),
+        SORTED_SET => (0..reader.length()?)
+            .try_for_each(|_| add_scored(&mut value, &reader.string()?, f64::from_le_bytes(reader.array()?))),
+        // A node is either one large element or a listpack.
+        QUICKLIST => (0..reader.length()?).try_for_each(|_| match reader.length()? {
+            1 => add(&mut value, &mut || reader.string()),
+            2 => add_listpack(&mut value, &reader.string()?),
+            _ => None,
+        }),
+        INTSET => add_intset(&mut value, &reader.string()?),
+        _ => add_listpack(&mut value, &reader.string()?),
+    }?;
+    Some(value)
+}
+
+fn check_size(value: &Collection<'_>) -> Option<()> {
+    (value.memory_bytes() <= MAX_RESTORED_BYTES).then_some(())
+}
+
+/// Adds one item, taking one or two elements for it. A repeated field or member is malformed.
+fn add<'a>(value: &mut Collection<'_>, next: &mut dyn FnMut() -> Option<Element<'a>>) -> Option<()> {
+    let first = next()?;
+    match value.kind() {
+        Kind::List => value.insert(value.len(), (&first, &[])),
+        Kind::SortedSet => add_scored(value, &first, float::parse_lenient(&next()?)?)?,
+        Kind::Hash => value.set_field(&first, &next()?).then_some(())?,
+        _ => value.set_field(&first, &[]).then_some(())?,
+    }
+    check_size(value)
+}
+
+fn add_scored(value: &mut Collection<'_>, member: &[u8], score: f64) -> Option<()> {
+    (!score.is_nan() && value.score(member).is_none()).then(|| value.set_score(member, None, score))?;
+    check_size(value)
+}
+
+fn add_listpack(value: &mut Collection<'_>, bytes: &[u8]) -> Option<()> {
+    let mut elements = listpack::Elements::new(bytes)?;
+    while !elements.is_empty() {
+        add(value, &mut || elements.element())?;
+    }
+    Some(())
+}
+
+fn add_intset(value: &mut Collection<'_>, bytes: &[u8]) -> Option<()> {
+    let mut reader = Reader::new(bytes, 0);
+    let (width @ (2 | 4 | 8), count) = (reader.signed(4)?, reader.signed(4)?) else { return None };
+    (0..count).try_for_each(|_| add(value, &mut || reader.signed(width as usize).map(codec::decimal)))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::store::local::Counter;
+    use crate::{Command, Partition};
+
+    /// The checksum is no protection here, since a client can compute it.
+    #[test]
+    fn damaged_values_are_refused_or_restored_consistently() {
+        let (mut partition, random) = (Partition::new([0; 16]), Counter::default());
+        let lines = [
+            "SET a text",
+            "RPUSH b x 1",
+            "SADD c x y",
+            "HSET d f v g w",
+            "ZADD e 1 x inf y",
+            "XADD f 1 f v",
+            "XADD f 2 g 300",
+            "XGROUP CREATE f g 0",
+            "XREADGROUP GROUP g c STREAMS f >",
+        ];
+        for (line, index) in lines.iter().zip(1..) {
+            let parts: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+            partition.apply(index, 1, 0, &Command::from_parts(&parts).unwrap());
+        }
+        let (store, mut refused) = (&partition.store, 0);
+        let body = |slot: &_| super::verify(&super::dump(slot, store)).unwrap().to_vec();
+        let mut bodies: Vec<_> = store.contents.iter().map(body).collect();
+        // Forms that only Redis writes: an LZF string, an intset, a quicklist.
+        let foreign: [&[u8]; 3] = [
+            b"\0\xc3\x05\x0c\0a\xe0\x02\0",
+            b"\x0b\x0a\x02\0\0\0\x01\0\0\0\x07\0",
+            b"\x12\x01\x02\x0a\x0a\0\0\0\x01\0\xdf\xff\x02\xff",
+        ];
+        bodies.extend(foreign.map(<[u8]>::to_vec));
+        assert!(bodies.iter().all(|body| super::restore(b"k", body, store).is_some()));
+        for mut damaged in bodies.into_iter().cycle().take(20_000) {
+            for _ in 0..=random.draw(3) {
+                let at = random.draw(damaged.len());
+                damaged[at] = random.draw(256) as u8;
+            }
+            match super::restore(b"k", &damaged, store) {
+                Some(slot) => {
+                    assert_eq!(body(&super::restore(b"k", &body(&slot), store).unwrap()), body(&slot))
+                }
+                None => refused += 1,
+            }
+        }
+        assert!((2000..18_000).contains(&refused), "{refused}");
+    }
+}
