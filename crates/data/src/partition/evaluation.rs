@@ -45,6 +45,10 @@ impl Partition {
     /// Executes a client's partition command, a batch, a watch or an unwatch on top of the earlier ones.
     pub fn evaluate(&mut self, command: &Command) -> Value {
         if !entry::can_evaluate(command) {
+            // A script whose declared keys have moved away is routed again.
+            if !command.keys().all(|key| self.owns(key)) {
+                return super::context::WRONG_PARTITION.into();
+            }
             return Value::error("ERR", "This Redis command is not allowed from script");
         }
         let met_deadline =
