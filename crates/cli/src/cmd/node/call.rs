@@ -5,7 +5,7 @@ use std::time::Duration;
 use keypact_client::{Connection, Timeouts, Value};
 use serde_json::Value as Json;
 
-use super::Target;
+use super::{PORT, Target};
 use crate::cmd::keyspace::render::to_json;
 use crate::failure::Failure;
 
@@ -28,10 +28,10 @@ impl Target {
 
     /// A RESP3 connection to the node that was named, or once that is gone, to another member of its cluster.
     fn connect(&self) -> Result<Connection, Failure> {
-        if self.known.borrow().is_empty() {
-            self.first_answer().map_err(|failure| Failure::cannot(failure.text))?;
-        }
-        let named = self.port.map(|port| format!("{}:{port}", self.host));
+        // A node that is too busy to report its status in time may still take the command.
+        let is_first = self.known.borrow().is_empty();
+        let is_alone = is_first && self.first_answer().is_err();
+        let named = self.port.or(is_alone.then_some(PORT)).map(|port| format!("{}:{port}", self.host));
         let mut cause = String::new();
         for address in named.iter().chain(self.known.borrow().iter()) {
             let connection = Connection::open(address, TIMEOUTS).and_then(|mut connection| {
@@ -40,9 +40,11 @@ impl Target {
             });
             match connection {
                 Ok(connection) => return Ok(connection),
-                Err(error) => cause = error.to_string(),
+                Err(error) => cause = format!("{address}: {error}"),
             }
         }
-        Err(Failure::cannot(format!("no node of the cluster answers: {cause}")))
+        Err(Failure::cannot(format!(
+            "no node of the cluster answers ({cause}); name one with --host and --port"
+        )))
     }
 }
