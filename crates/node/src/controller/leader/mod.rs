@@ -20,7 +20,7 @@ use keypact_resp::Value;
 use super::message::{Envelope, Heartbeat, Request};
 use super::placement::Planner;
 use super::{MILLISECOND_NS, SECOND_NS, silence_limit_ns};
-use crate::catalog::{Catalog, CatalogCommand, Keyspace, Replication, Update};
+use crate::catalog::{Catalog, CatalogCommand, Keyspace, Update};
 use crate::services::Services;
 use calls::{Call, Calls};
 use keyspaces::Keyspaces;
@@ -156,10 +156,7 @@ impl Leader {
         self.mover.follow_catalog(cx);
         self.mover.restore_leaders(cx, &mut self.shared);
         if !core::mem::take(&mut self.bootstrap).is_empty() {
-            // `default` is active from the first entry, so no creation task spreads its leaders.
-            for group in cx.catalog().groups().filter(|group| group.policy.replication == Replication::Raft) {
-                self.shared.transfers.restore(cx, &self.shared.nodes, group.id);
-            }
+            self.shared.transfers.cluster_founded(cx);
         }
     }
 

@@ -15,6 +15,7 @@ use crate::services::Services;
 const TRANSFER_NS: u64 = 5 * SECOND_NS;
 /// A node that returns gets its Raft leaderships back once it has stayed up this long.
 const STABLE_NS: u64 = 30 * SECOND_NS;
+const AT_ONCE: u64 = 0;
 /// The most transfers requested per tick.
 const BATCH: usize = 256;
 
@@ -29,7 +30,7 @@ struct Transfer {
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
     running: BTreeMap<GroupId, Transfer>,
-    /// When each node came back.
+    /// When each node is to get the leaderships that prefer it, if it is alive by then.
     returned: BTreeMap<NodeId, u64>,
 }
 
@@ -67,13 +68,21 @@ impl Transfers {
     }
 
     pub(super) fn node_returned(&mut self, cx: &Services<'_>, node: NodeId) {
-        self.returned.insert(node, cx.now_ns());
+        let due_ns = self.returned.entry(node).or_insert(u64::MAX);
+        if *due_ns != AT_ONCE {
+            *due_ns = cx.now_ns() + STABLE_NS;
+        }
+    }
+
+    /// `default` is active from the first entry, so no creation spreads its leaders. Each founder gets its share as soon as it runs.
+    pub(super) fn cluster_founded(&mut self, cx: &Services<'_>) {
+        self.returned = cx.catalog().nodes().iter().map(|member| (member.node_id(), AT_ONCE)).collect();
     }
 
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, nodes: &Nodes, roles: &mut Roles) {
         let now_ns = cx.now_ns();
         let stable: Vec<(NodeId, u64)> =
-            self.returned.extract_if(.., |_, since_ns| now_ns >= *since_ns + STABLE_NS).collect();
+            self.returned.extract_if(.., |node, due_ns| now_ns >= *due_ns && nodes.is_alive(*node)).collect();
         for (node, _) in stable {
             let raft_groups =
                 cx.catalog().groups().filter(|group| group.policy.replication == Replication::Raft);
