@@ -45,6 +45,8 @@ pub(crate) struct Groups {
     dropped_before: Lsn,
     /// The log size at which compaction is next considered.
     next_compaction_bytes: u64,
+    /// No group has logged data since the last round of compaction.
+    is_compacted: bool,
     unsynced_bytes: usize,
     /// Records up to here may no longer wait for a sync.
     sync_due: Lsn,
@@ -186,6 +188,8 @@ impl Groups {
             }
             if slot.replica.last_lsn() > self.durable {
                 self.last_lsn = self.last_lsn.max(slot.replica.last_lsn());
+                self.is_compacted &=
+                    log_bytes <= slot.log_bytes && slot.replica.adapter().own_state().is_none();
                 self.unsynced_bytes += log_bytes.saturating_sub(slot.log_bytes);
                 if !core::mem::replace(&mut slot.awaits_sync, true) {
                     self.awaiting_sync.push(group);
@@ -254,18 +258,19 @@ impl Groups {
             self.next_compaction_bytes = self.next_compaction_bytes.min(next_bytes);
             return;
         }
+        // Compaction writes records of its own, which must not trigger the next round.
+        if core::mem::replace(&mut self.is_compacted, true) {
+            return;
+        }
         self.next_compaction_bytes = next_bytes;
         let is_over_limit = bytes >= env.shared.options.log_limit_bytes;
         let small_bytes = SMALL_GROUP_BYTES.min(env.shared.options.log_segment_bytes as usize);
         let middle = Lsn(self.dropped_before.0.midpoint(self.durable.0));
-        // Compaction writes a few records per group, which must not trigger the next round.
-        let recent = Lsn(self.durable.0.saturating_sub(4 * self.ids.len() as u64));
         let is_due = |replica: &&Replica| {
             let is_small =
                 replica.memory_bytes() < small_bytes as u64 && replica.view().log_bytes < small_bytes / 8;
             let is_cheap = replica.group() == CATALOG || is_small;
-            let needed = replica.oldest_needed_lsn();
-            if needed <= middle { is_cheap || is_over_limit } else { is_cheap && needed < recent }
+            is_cheap || (is_over_limit && replica.oldest_needed_lsn() <= middle)
         };
         let mut due: Vec<(Lsn, GroupId)> = self
             .iter()

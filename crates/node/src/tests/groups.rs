@@ -74,8 +74,9 @@ fn compaction_does_not_trigger_itself_while_a_checkpoint_is_slow() {
     cluster.input(1, Event::LogLong(CATALOG));
     cluster.settle();
     cluster.worlds.values_mut().for_each(|world| world.checkpoints_hang = true);
+    cluster.input(1, Event::LogSize { bytes: 4_096 });
     let records = cluster.worlds[&1].log.len();
-    for segments in 1..10 {
+    for segments in 2..10 {
         cluster.input(1, Event::LogSize { bytes: segments * 4_096 });
         cluster.settle();
     }
