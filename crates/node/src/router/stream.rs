@@ -68,6 +68,8 @@ pub(super) struct Stream {
     sent: VecDeque<Sent>,
     route: Option<Route>,
     refusal: Option<Refusal>,
+    /// When a replica last answered. A pipeline that makes progress is bounded only by the command timeout.
+    answered_ns: u64,
     /// The connection's last write to this group.
     pub(super) token: Option<Token>,
 }
@@ -75,7 +77,7 @@ pub(super) struct Stream {
 impl Stream {
     pub(super) fn new(group: GroupId) -> Stream {
         let (waiting, local, sent) = Default::default();
-        Stream { group, waiting, local, sent, route: None, refusal: None, token: None }
+        Stream { group, waiting, local, sent, route: None, refusal: None, answered_ns: 0, token: None }
     }
 
     pub(super) fn group(&self) -> GroupId {
@@ -307,6 +309,7 @@ impl Stream {
         queue: &mut Queue,
         env: &mut Env<'_>,
     ) {
+        self.answered_ns = env.now_ns();
         // A loss is reported once; the session then continues from the surviving history.
         self.token = if errors::has_code(&value, "LOST") { None } else { token.or(self.token) };
         if header.is_write && self.token.is_none() {
@@ -424,7 +427,7 @@ impl Stream {
     pub(super) fn sweep(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
         let hold_ms = scope.env.config().hold_ms;
         while let Some(request) = self.waiting.pop_front_if(|request| {
-            scope.has_passed(request.header.routed_ns, hold_ms)
+            scope.has_passed(request.header.routed_ns.max(self.answered_ns), hold_ms)
                 || scope.is_past_deadline(request.header.arrived_ns)
         }) {
             let leader = scope.common.leaders.leader(self.group, scope.groups, scope.env.shared);
@@ -461,6 +464,7 @@ impl Stream {
         // Replies may be queued behind a large one that is still arriving.
         let progress_ns = scope.env.shared.peers.part_received_ns(route.target.node);
         let is_late = |sent: &&Sent| {
+            let progress_ns = if sent.is_overtaken { progress_ns } else { progress_ns.max(self.answered_ns) };
             is_given_up
                 || scope.has_passed(sent.sent_ns.max(progress_ns), scope.env.config().forward_timeout_ms)
                 || scope.is_past_deadline(sent.request.header.arrived_ns)
