@@ -2,6 +2,10 @@
 
 use super::*;
 
+const SLOWLOG: Flags = ALWAYS.and(Flags::ADMIN).and(Flags::DANGEROUS);
+const NODES: &str = "request_policy:all_nodes";
+const SPECIAL: &str = "response_policy:special";
+
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(256 "ping" -1, Flags::FAST, NONE &[], Connection "1.0.0" "O(1)",
@@ -20,8 +24,8 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(263 "info" -1, ALWAYS.and(Flags::DANGEROUS), NONE &[], Server "1.0.0" "O(1)",
         "Tells of the server.", "[section ...]", &[VARIES, SHARDS, "response_policy:special"], Node),
     row!(264 "time" 1, ALWAYS_FAST, NONE &[], Server "2.6.0" "O(1)",
-        "Returns this node's wall clock.", "", &[], Node),
-    row!(265 "role" 1, CONNECTION.and(Flags::FAST), NONE &[], Server "2.8.12" "O(N) in local replicas",
+        "Returns this node's wall clock.", "", &[VARIES], Node),
+    row!(265 "role" 1, CONNECTION.and(Flags::FAST).and(Flags::DANGEROUS), NONE &[], Server "2.8.12" "O(N) in local replicas",
         "Returns the replication role.", "", &[], Node)
         .differs("Always `master` without replicas, because every node accepts writes."),
     row!(266 "monitor" 1, OPERATOR, NONE &[], Server "1.0.0" "O(1)",
@@ -40,7 +44,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(275 "client|info" 2, CONNECTION, NONE &[], Connection "6.2.0" "O(1)",
         "Tells of the connection.", "", &[VARIES], Node),
     row!(310 "client|list" -2, OPERATOR, NONE &[], Connection "2.4.0" "O(N) in clients",
-        "Lists this node's clients.", "[TYPE type] [ID client-id ...]", &[], Node),
+        "Lists this node's clients.", "[TYPE type] [ID client-id ...]", &[VARIES], Node),
     row!(311 "client|kill" -3, OPERATOR, NONE &[], Connection "2.4.0" "O(N) in clients",
         "Closes connections to this node.", "[ID client-id] [TYPE type] [USER username] [ADDR address] [LADDR address] [SKIPME yes-or-no]", &[], Node),
     row!(312 "client|unblock" -3, OPERATOR, NONE &[], Connection "5.0.0" "O(N) in clients",
@@ -79,7 +83,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(291 "config|get" -3, OPERATOR, NONE &[], Server "2.0.0" "O(N) in settings",
         "Answers settings by pattern.", "parameter ...", &[], Node),
     row!(293 "config|set" -4, OPERATOR, NONE &[], Server "2.0.0" "O(N) in parameters",
-        "Changes parameters.", "parameter value [parameter value ...]", &[], Node)
+        "Changes parameters.", "parameter value [parameter value ...]", &[NODES, ALL_OK], Node)
         .differs("Takes the parameters listed in [Configuration](configuration.md); encoding thresholds have no effect."),
     row!(294 "config|resetstat" 2, OPERATOR, NONE &[], Server "2.0.0" "O(1)",
         "Resets this node's statistics.", "", &[], Node),
@@ -87,32 +91,32 @@ pub(crate) const ROWS: &[Spec] = &[
         "Lists the subcommands of CONFIG.", "", &[], Node),
     row!(320 "slowlog" -2, Flags::CONTAINER, NONE &[], Server "2.2.12" "as its subcommands",
         "This node's log of slow commands.", "", &[], Node),
-    row!(321 "slowlog|get" -2, OPERATOR, NONE &[], Server "2.2.12" "O(N) in entries",
-        "Returns the newest entries.", "[count]", &[], Node)
+    row!(321 "slowlog|get" -2, SLOWLOG, NONE &[], Server "2.2.12" "O(N) in entries",
+        "Returns the newest entries.", "[count]", &[NODES, VARIES], Node)
         .differs("Durations include forwarding, replication and the disk."),
-    row!(322 "slowlog|len" 2, OPERATOR, NONE &[], Server "2.2.12" "O(1)",
-        "Counts the entries.", "", &[], Node),
-    row!(323 "slowlog|reset" 2, OPERATOR, NONE &[], Server "2.2.12" "O(N) in entries",
-        "Removes all entries.", "", &[], Node),
+    row!(322 "slowlog|len" 2, SLOWLOG, NONE &[], Server "2.2.12" "O(1)",
+        "Counts the entries.", "", &[NODES, SUM, VARIES], Node),
+    row!(323 "slowlog|reset" 2, SLOWLOG, NONE &[], Server "2.2.12" "O(N) in entries",
+        "Removes all entries.", "", &[NODES, ALL_OK], Node),
     row!(324 "slowlog|help" 2, ALWAYS, NONE &[], Server "6.2.0" "O(1)",
         "Lists the subcommands of SLOWLOG.", "", &[], Node),
     row!(330 "latency" -2, Flags::CONTAINER, NONE &[], Server "2.8.13" "as its subcommands",
         "This node's latency monitor.", "", &[], Node),
     row!(331 "latency|latest" 2, OPERATOR, NONE &[], Server "2.8.13" "O(1)",
-        "Returns the last spike of each event.", "", &[], Node)
+        "Returns the last spike of each event.", "", &[VARIES, NODES, SPECIAL], Node)
         .differs("The events are `command` and `event-loop`."),
     row!(332 "latency|history" 3, OPERATOR, NONE &[], Server "2.8.13" "O(1)",
-        "Returns an event's spikes.", "event", &[], Node),
+        "Returns an event's spikes.", "event", &[VARIES, NODES, SPECIAL], Node),
     row!(333 "latency|reset" -2, OPERATOR, NONE &[], Server "2.8.13" "O(1)",
-        "Forgets the spikes of some or all events.", "[event ...]", &[], Node),
+        "Forgets the spikes of some or all events.", "[event ...]", &[NODES, ALL_OK], Node),
     row!(334 "latency|graph" 3, OPERATOR, NONE &[], Server "2.8.13" "O(1)",
-        "Draws an event's spikes.", "event", &[], Node)
+        "Draws an event's spikes.", "event", &[VARIES, NODES, SPECIAL], Node)
         .differs("The bars are horizontal."),
     row!(335 "latency|doctor" 2, OPERATOR, NONE &[], Server "2.8.13" "O(1)",
-        "Summarizes the spikes.", "", &[], Node)
+        "Summarizes the spikes.", "", &[VARIES, NODES, SPECIAL], Node)
         .differs("Gives no advice."),
     row!(336 "latency|histogram" -2, OPERATOR, NONE &[], Server "7.0.0" "O(N) in commands",
-        "Returns latency distributions by command.", "[command ...]", &[], Node),
+        "Returns latency distributions by command.", "[command ...]", &[VARIES, NODES, SPECIAL], Node),
     row!(337 "latency|help" 2, ALWAYS, NONE &[], Server "2.8.13" "O(1)",
         "Lists the subcommands of LATENCY.", "", &[], Node),
     row!(300 "keypact" -2, Flags::ADMIN.and(ALWAYS), NONE &[], Server "0.1.0" "as its subcommand",
