@@ -51,6 +51,8 @@ def test_client_reply(server):
     with server.connect() as client:
         client.socket.sendall(b"CLIENT REPLY OFF\nINCR r\nNOSUCH\nCLIENT REPLY ON\nCLIENT REPLY SKIP\nINCR r\nINCR r\n")
         assert (client.read(), client.read()) == ("OK", 3)
+        client.send("CLIENT", "REPLY", "OFF")
+        assert client("SUBSCRIBE", "c") == [b"subscribe", b"c", 1]
 
 
 def test_server_commands_keep_their_position_in_a_transaction(server):

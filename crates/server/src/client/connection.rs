@@ -303,6 +303,8 @@ impl Connection {
     #[inline]
     fn release(&mut self, value: Value, version: Option<Version>, bytes: usize) {
         self.first += 1;
+        // `CLIENT REPLY` does not silence the confirmation of a subscription.
+        let version = version.or_else(|| matches!(value, Value::Push(_)).then_some(self.profile.version));
         if let Some(version) = version.filter(|_| !self.is_broken) {
             self.output.push(value, version, bytes);
         }
