@@ -73,8 +73,8 @@ def test_a_burst_of_connections_fits_the_backlog(node):
 def test_memory_returns_to_the_system(node):
     with node.connect() as client:
         for key in range(3000):
-            client.send("SETRANGE", key, 100_000, "x")
-        assert all(client.read() == 100_001 for _ in range(3000))
+            client.send("SET", key, b"x" * 100_000)
+        assert all(client.read() == "OK" for _ in range(3000))
         assert client("SET", "large", b"x" * 16 * MIB) == "OK"
         assert len(client("MGET", *["large"] * 8)) == 8
         full = info(node)["used_memory_rss"]
