@@ -84,6 +84,9 @@ def test_status_verify_and_ready_follow_the_health_of_the_cluster(cluster):
     groups = json.loads(leader.cli("verify", "--json").stdout)["groups"]
     assert [(group["result"], len(group["hashes"])) for group in groups] == [("equal", 3)] * 5
     assert "election" in leader.log()
+    assert len(json.loads(leader.cli("status", "--json").stdout)["groups"]) == 6
+    series = [line.split()[0] for line in leader.http("/metrics")[1].splitlines() if not line.startswith("#")]
+    assert len(series) == len(set(series))
 
     first.kill()
     wait_for(lambda: all(leader("INCR", "n") in range(1000) for _ in range(10)), "writes")

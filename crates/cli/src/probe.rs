@@ -295,7 +295,8 @@ pub(crate) fn all_serve(answers: &[Result<Answer, String>]) -> bool {
         let Some(answer) = answer.as_ref().ok().filter(|answer| answer.not_ready.is_none()) else {
             return false;
         };
-        for group in &answer.groups {
+        for (at, group) in answer.groups.iter().enumerate() {
+            let key = (&group.name, answer.replicas.get(at).map(|replica| replica.group));
             // Every node lists the catalog, also one that has no seat in it.
             let is_outside =
                 group.name == "catalog" && group.members.iter().all(|seat| seat.node != answer.node);
@@ -304,7 +305,7 @@ pub(crate) fn all_serve(answers: &[Result<Answer, String>]) -> bool {
             {
                 continue;
             }
-            if group.leader.is_none() || *leaders.entry(&group.name).or_insert(group.leader) != group.leader {
+            if group.leader.is_none() || *leaders.entry(key).or_insert(group.leader) != group.leader {
                 return false;
             }
         }

@@ -103,7 +103,9 @@ struct Node {
 impl Status {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let (asking, first) = self.target.connect()?;
-        let view = View::new(&first, &asking.ask_cluster(&first));
+        let mut answers = asking.ask_cluster(&first);
+        name_partitions(&mut answers);
+        let view = View::new(&first, &answers);
         match self.json {
             true => say_json(&view)?,
             false => view.say(),
@@ -123,6 +125,21 @@ impl Status {
         match view.problems.first().filter(|_| self.check) {
             Some(problem) => Err(Failure::wrong(format!("the cluster is not healthy: {problem}"))),
             None => Ok(()),
+        }
+    }
+}
+
+/// Partitions share their keyspace's name. Where there are several, appends the group id.
+fn name_partitions(answers: &mut BTreeMap<u64, Result<Answer, String>>) {
+    let mut ids: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
+    for replica in answers.values().flatten().flat_map(|answer| &answer.replicas) {
+        ids.entry(replica.keyspace.clone()).or_default().insert(replica.group);
+    }
+    for answer in answers.values_mut().flatten() {
+        for (group, replica) in answer.groups.iter_mut().zip(&answer.replicas) {
+            if ids[&replica.keyspace].len() > 1 {
+                group.name = format!("{}/{}", group.name, replica.group);
+            }
         }
     }
 }
@@ -182,7 +199,7 @@ fn problems(answers: &BTreeMap<u64, Result<Answer, String>>, groups: &[GroupRow]
 impl View {
     fn new(first: &Answer, answers: &BTreeMap<u64, Result<Answer, String>>) -> View {
         let told: Vec<&Answer> = answers.values().flatten().collect();
-        let default = best_view(DEFAULT_GROUP, &told);
+        let default = best_view(DEFAULT_GROUP, &told).or_else(|| best_view("catalog", &told));
         let mut seen = BTreeSet::new();
         let names = told
             .iter()

@@ -261,7 +261,7 @@ fn keypact(info: &mut Info<'_>) {
     info.put("ready", &u8::from(core.readiness().is_ok()));
     info.put("platform", &if platform::is_portable() { "portable" } else { "linux" });
     info.put("log_durable_lsn", &core.log.durable().0);
-    for GroupStatus { name, term, leader, commit, applied, lag, .. } in status.groups {
+    for GroupStatus { name, term, leader, commit, applied, lag, .. } in core.full_status().labelled_groups() {
         let line =
             format!("term={term},leader={},commit={commit},applied={applied},lag={lag}", leader.unwrap_or(0));
         info.put(&format!("group_{name}"), &line);

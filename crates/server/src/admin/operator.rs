@@ -2,7 +2,7 @@
 
 use keypact_coordination::raft::ChangeRefusal;
 use keypact_data::Command;
-use keypact_node::{CATALOG, DEFAULT, Member, Order, OrderRefusal, ReplicaReport, Status};
+use keypact_node::{CATALOG, DEFAULT, GroupStatus, Member, Order, OrderRefusal, ReplicaReport, Status};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 use serde::Serialize;
@@ -23,6 +23,17 @@ pub(super) struct FullStatus {
     /// Why `/ready` fails, if it does.
     pub(super) not_ready: Option<String>,
     pub(super) replicas: Vec<ReplicaReport>,
+}
+
+impl FullStatus {
+    /// The groups under unique names. Partitions share their keyspace's name, so all but the two original groups get their id.
+    pub(super) fn labelled_groups(&self) -> Vec<GroupStatus> {
+        let mut groups = self.status.groups.clone();
+        for (group, replica) in groups.iter_mut().zip(&self.replicas).filter(|(_, r)| r.group > DEFAULT.0) {
+            group.name = format!("{}/{}", group.name, replica.group);
+        }
+        groups
+    }
 }
 
 impl Core {

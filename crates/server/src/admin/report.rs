@@ -114,7 +114,7 @@ impl Report {
     }
 
     fn encode_groups(&self, out: &mut Out<'_, '_>) -> fmt::Result {
-        let groups = &self.full.status.groups;
+        let groups = self.full.labelled_groups();
         type Field = fn(&keypact_node::GroupStatus) -> u64;
         let fields: [(&str, &str, Field); 6] = [
             ("group_term", "Term", |g| g.term),
