@@ -397,7 +397,7 @@ fn a_founder_whose_log_is_gone_does_not_start() {
     let left = files().count();
     node.start();
     let error = node.stop().expect_err("its log is gone");
-    assert!(error.exit_code() == 3 && error.to_string().contains("deleted in part"), "{error}");
+    assert!(error.exit_code() == 3 && error.to_string().contains("the file is missing"), "{error}");
     assert_eq!(files().count(), left, "nothing was made");
 }
 

@@ -24,6 +24,10 @@ fn start_on(
     (thread, answered)
 }
 
+fn checkpoint_files(disk: &MemoryDisk) -> Vec<String> {
+    disk.list().expect("a list").into_iter().filter(|name| name != "inventory").collect()
+}
+
 fn next(answers: &mut mpsc::Receiver<Answer>) -> Event {
     answers.blocking_recv().expect("the thread lives").expect("the disk is good")
 }
@@ -123,7 +127,7 @@ fn a_checkpoint_that_cant_be_read_is_written_anew() {
     let mut disk = MemoryDisk::new();
     let (thread, mut answers) = start_on(&disk, u64::MAX, ANSWERS);
     write(&thread, &mut answers, 1, 1_000);
-    let [name] = &disk.list().expect("a list")[..] else { panic!("one file") };
+    let [name] = &checkpoint_files(&disk)[..] else { panic!("one file") };
     let content = disk.content(name).expect("it is there");
     let chunk_at = content.windows(9).position(|bytes| bytes == [7; 9]).expect("it has a chunk");
     assert!(disk.rot(name, chunk_at as u64 + 500, 1));
@@ -146,9 +150,9 @@ fn a_snapshot_that_was_given_up_keeps_no_room() {
     let (thread, mut answers) = start_on(&disk, u64::MAX, ANSWERS);
     give(&thread, 0, 9);
     assert!(matches!(next(&mut answers), Event::IncomingTaken { chunk: 0, .. }));
-    assert_eq!(disk.list().expect("a list").len(), 1);
+    assert_eq!(checkpoint_files(&disk).len(), 1);
     write(&thread, &mut answers, 1, 10);
-    assert_eq!(disk.list().expect("a list").len(), 1, "that of the node itself");
+    assert_eq!(checkpoint_files(&disk).len(), 1, "that of the node itself");
 }
 
 /// Guards a snapshot from being installed before it is durable: an answer about another's chunk, held back by the rate, came after it had begun.
