@@ -1,0 +1,154 @@
+// Node applications, used as their manuals say and with their default settings: apps.js NAME.
+const { deepStrictEqual: same, rejects } = require('node:assert');
+const { once } = require('node:events');
+const http = require('node:http');
+
+const host = '127.0.0.1';
+const port = Number(process.env.PORT);
+const run = require('node:crypto').randomBytes(4).toString('hex');
+const [a, b] = [`user:${run}`, `cart:${run}`];
+
+function fail(error) {
+  console.log(`FAILED ${String(error).replace(/\s+/g, ' ')}\n`, error);
+  process.exit(1);
+}
+process.on('uncaughtException', fail);
+
+const ioredis = () => new (require('ioredis'))(port, host).on('error', fail);
+const nodeRedis = () => require('redis').createClient({ url: `redis://${host}:${port}` }).on('error', fail).connect();
+
+async function listen(server, index = 0) {
+  const first = Number(process.env.LISTEN_PORT);
+  await once(server.listen(first && first + index, host), 'listening');
+  return `http://${host}:${server.address().port}`;
+}
+
+const apps = {
+  async ioredis() {
+    const r = ioredis();
+    same(await r.set(a, 1, 'EX', 100), 'OK');
+    same(await r.pipeline().incr(a).mget(a, b).exec(), [[null, 2], [null, ['2', null]]]);
+    same((await r.scanStream({ match: `${a}*` }).toArray()).flat(), [a]);
+    same(await r.quit(), 'OK');
+  },
+
+  async 'ioredis-multi'() {
+    same(await ioredis().multi().incr(a).hset(b, 'f', 'v').hgetall(b).exec(), [[null, 1], [null, 1], [null, { f: 'v' }]]);
+  },
+
+  async 'node-redis'() {
+    const r = await nodeRedis();
+    same(await r.set(a, '1', { EX: 100 }), 'OK');
+    same(await Promise.all([r.incr(a), r.mGet([a, b])]), [2, ['2', null]]);
+    const found = [];
+    for await (const keys of r.scanIterator({ MATCH: `${a}*` })) found.push(...keys);
+    same(found, [a]);
+    await r.close();
+  },
+
+  async 'node-redis-multi'() {
+    const r = await nodeRedis();
+    same(await r.multi().incr(a).hSet(b, 'f', 'v').hGet(b, 'f').exec(), [1, 1, 'v']);
+  },
+
+  async 'connect-redis'() {
+    const store = new (await import('connect-redis')).RedisStore({ client: await nodeRedis() });
+    const app = require('express')();
+    app.use(require('express-session')({ store, secret: run, resave: false, saveUninitialized: false }));
+    app.get('/count', (q, s) => s.json((q.session.count = (q.session.count ?? 0) + 1)));
+    app.get('/look', (q, s) => s.json(q.session.count ?? 0));
+    app.get('/leave', (q, s) => q.session.destroy(() => s.json(0)));
+    const url = await listen(http.createServer(app));
+    let cookie = '';
+    const get = async (path) => {
+      const reply = await fetch(url + path, { headers: { cookie } });
+      cookie = reply.headers.get('set-cookie')?.split(';')[0] ?? cookie;
+      return reply.json();
+    };
+    await store.clear();
+    same([await get('/count'), await get('/count'), await get('/look')], [1, 2, 2]);
+    same((await store.all()).map((session) => session.count), [2]);
+    same([await get('/leave'), await get('/look'), await store.length()], [0, 0, 0]);
+  },
+
+  async 'socket-io'() {
+    const start = async (index) => {
+      const [pub, sub, server] = [await nodeRedis(), await nodeRedis(), http.createServer()];
+      const adapter = require('@socket.io/redis-adapter').createAdapter(pub, sub);
+      const io = new (require('socket.io').Server)(server, { adapter });
+      io.on('connection', (socket) => socket.join(run));
+      await sub.ping();
+      return { io, url: await listen(server, index) };
+    };
+    const [one, two] = [await start(0), await start(1)];
+    const client = require('socket.io-client').io(two.url);
+    await once(client, 'connect');
+    one.io.to(run).emit('news', 'hello');
+    same(await once(client, 'news'), ['hello']);
+    same((await one.io.in(run).fetchSockets()).map((socket) => socket.id), [client.id]);
+  },
+
+  async bullmq() {
+    const { FlowProducer, Queue, QueueEvents, Worker } = require('bullmq');
+    const options = { connection: { host, port } };
+    const queue = new Queue(run, options).on('error', fail);
+    const plain = await queue.add('double', { n: 1 });
+    const events = new QueueEvents(run, { ...options, lastEventId: '0' }).on('error', fail);
+    const worker = new Worker(run, async (job) => {
+      if (job.name === 'bad') throw new Error('as planned');
+      if (job.name === 'sum') return Object.values(await job.getChildrenValues()).reduce((x, y) => x + y);
+      return job.data.n * 2;
+    }, options).on('error', fail);
+    const result = (job) => job.waitUntilFinished(events, 15000);
+    same(await result(plain), 2);
+    same(await result(await queue.add('double', { n: 2 }, { delay: 300 })), 4);
+    same(await result(await queue.add('double', { n: 3 }, { priority: 1 })), 6);
+    await rejects(result(await queue.add('bad', {}, { attempts: 2, backoff: 100 })), /as planned/);
+    const children = [4, 5].map((n) => ({ name: 'double', queueName: run, data: { n } }));
+    same(await result((await new FlowProducer(options).add({ name: 'sum', queueName: run, children })).job), 18);
+    same(await queue.getJobCounts('completed', 'failed'), { completed: 6, failed: 1 });
+    await worker.close();
+    await queue.obliterate();
+  },
+
+  // Kills the process LEADER_PID under load. Every job whose `add` was acknowledged must complete.
+  async 'bullmq-failover'() {
+    const { Queue, Worker } = require('bullmq');
+    const leader = Number(process.env.LEADER_PID);
+    same(leader > 1, true);
+    const options = { connection: { host, port } };
+    const report = (error) => console.log(error.message);
+    const queue = new Queue(run, options).on('error', report);
+    // Short intervals, so that a job whose fetch ended in UNCERTAIN is recovered in seconds instead of a minute.
+    const recovery = { lockDuration: 3000, stalledInterval: 1000, runRetryDelay: 500, maxStalledCount: 10 };
+    new Worker(run, async (job) => job.data * 2, { ...options, ...recovery, concurrency: 8 }).on('error', report);
+    const acknowledged = new Map();
+    let next = 1;
+    const produce = async () => {
+      while (acknowledged.size < 600) {
+        const n = next++;
+        const job = await queue.add('double', n).catch(report);
+        if (!job) continue;
+        same(acknowledged.has(job.id), false);
+        if (acknowledged.set(job.id, n).size === 300) process.kill(leader, 'SIGKILL');
+      }
+    };
+    await Promise.all(Array.from({ length: 8 }, produce));
+    while (await queue.getJobCountByTypes('waiting', 'active', 'delayed', 'failed')) {
+      // BullMQ marks a job as failed when the write that completes it gets an error.
+      for (const job of await queue.getFailed()) {
+        same(/^(UNCERTAIN|TRYAGAIN|CLUSTERDOWN) /.test(job.failedReason) || job.failedReason, true);
+        await job.retry();
+      }
+      await new Promise((resolve) => setTimeout(resolve, 100));
+    }
+    const jobs = await Promise.all([...acknowledged.keys()].map((id) => queue.getJob(id)));
+    const results = new Map(jobs.map((job) => [job?.id, job?.returnvalue]));
+    same([...acknowledged].filter(([id, n]) => results.get(id) !== n * 2), []);
+  },
+};
+
+apps[process.argv[2]]().then(() => {
+  console.log('PASSED');
+  process.exit(0);
+}, fail);

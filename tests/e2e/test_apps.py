@@ -1,0 +1,27 @@
+"""Unmodified client libraries and frameworks, through a follower. The cases are in tests/apps."""
+
+import os
+import subprocess
+
+import pytest
+from harness import ROOT
+
+pytestmark = pytest.mark.long
+
+
+def run_apps(node, *names, **env):
+    command = [ROOT / "tests/apps/run", str(node.port), *names]
+    env = os.environ | {"CLUSTER_PORT": str(node.port)} | env
+    done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=1800)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_applications_run_unchanged(cluster):
+    assert "18 passed, 0 failed" in run_apps(cluster.followers()[0])
+
+
+def test_bullmq_completes_every_acknowledged_job_when_the_leader_is_killed(cluster):
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    run_apps(follower, "bullmq-failover", LEADER_PID=str(leader.process.pid))
+    assert not leader.running

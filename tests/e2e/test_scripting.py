@@ -1,0 +1,81 @@
+"""Lua compared byte for byte with Redis 7.0, and the limits of scripts. scripts.txt holds one script per line."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+from harness import Connection, encode, free_port, wait_for
+
+SCRIPTS = [line.replace("\\n", "\n") for line in Path(__file__).with_name("scripts.txt").read_text().splitlines()]
+HEADERS = ["x", "#!lua", "#!foo name=a", "#!lua name=a name=b", "#!lua name=a x=b", "#!lua name=a-b", "#!lua name=a"]
+REGISTRATIONS = [
+    *["()", "('a')", "('a', 'b')", "({}, 'b')", "('a-', function() end)", "(math.pi)", "(redis.call('ping'))"],
+    *["{function_name = 'a'}", "{callback = function() end}", "{description = {}}", "{flags = {'a'}}", "{x = 1}"],
+    "('f', function() error('x') end)",
+    "{function_name = 'f', description = 'd', flags = {'no-writes'}, callback = function(k, a) return {k, a} end}",
+]
+COMMANDS = """FCALL f x; FCALL f -1; FCALL f 3; FCALL g 0; EVAL x y; EVAL x 2 a; EVALSHA x 0; FUNCTION LIST WITHCODE;
+    FUNCTION LIST x; FUNCTION LIST LIBRARYNAME; FUNCTION STATS; FUNCTION KILL; FUNCTION FLUSH x; function flush sync x;
+    SCRIPT FLUSH x; FUNCTION DELETE z; FUNCTION RESTORE x; FUNCTION RESTORE x y; FUNCTION LOAD x y; SCRIPT KILL;
+    pubsub channels a b; UNSUBSCRIBE; PUNSUBSCRIBE a; EXEC; DISCARD; BLPOP k -1; BLPOP k x; BRPOPLPUSH a b 0.01"""
+
+
+@pytest.fixture
+def reference(tmp_path):
+    port = free_port()
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--dir", tmp_path]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        try:
+            with wait_for(lambda: Connection("127.0.0.1", port), "redis-server") as connection:
+                yield connection
+        finally:
+            process.kill()
+
+
+def raw(connection, *command):
+    connection.socket.sendall(encode(*command) + encode("ECHO", "the end"))
+    reply = b""
+    while (line := connection.input.readline()) != b"the end\r\n":
+        assert line, f"closed after {command}"
+        reply += line
+    return reply
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_replies_match_redis(shared_cluster, reference, protocol):
+    commands = [("FLUSHALL",), ("FUNCTION", "FLUSH")]
+    commands += [("EVAL", script, 1, "key", "argument") for script in SCRIPTS]
+    commands += [("FUNCTION", "LOAD", f"{header}\nreturn") for header in HEADERS]
+    for arguments in REGISTRATIONS:
+        commands.append(("FUNCTION", "LOAD", "REPLACE", f"#!lua name=a\nredis.register_function{arguments}"))
+        commands += [(verb, "f", 1, "key", "argument") for verb in ("FCALL", "FCALL_RO")]
+    commands += [("FUNCTION", "LOAD", f"#!lua name={n}\nredis.register_function('f', function() end)") for n in "ab"]
+    commands += [command.split() for command in COMMANDS.split(";")]
+    with shared_cluster.followers()[0].connect() as client:
+        for connection in (client, reference):
+            raw(connection, "HELLO", protocol)
+        replies = [(command, raw(client, *command), raw(reference, *command)) for command in commands]
+    different = [f"{command}\n  ours  {ours}\n  Redis {theirs}" for command, ours, theirs in replies if ours != theirs]
+    assert not different, "\n".join(different)
+
+
+def test_runaway_scripts_apply_nothing_and_cause_no_election(cluster):
+    leader = cluster.leader()
+    term = leader.group()["term"]
+    scripts = [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "while true do redis.call('incr', 'k') end",
+        "pcall(string.find, ('a'):rep(99), ('a*'):rep(20) .. 'b')",
+        "local t = {} while true do pcall(function() t[#t + 1] = ('x'):rep(1e5) .. #t end) end",
+        "local s, t = ('x'):rep(1e6) " + "t = s .. s " * 20_000,
+    ]
+    with leader.connect() as client:
+        client.socket.sendall(b"".join(encode("EVAL", f"redis.call('set', 'k', 1) {code}", 0) for code in scripts))
+        for code in scripts:
+            assert "Script exceeded the" in client.read(), code[:80]
+        for _ in range(4):
+            client.send("FUNCTION", "LOAD", "#!lua name=slow\nwhile true do end")
+        assert all("time limit" in client.read() for _ in range(4))
+        assert client("EVAL", "return redis.call('exists', 'k')", 0) == 0
+    assert [node.group()["term"] for node in cluster.nodes] == [term] * 3
