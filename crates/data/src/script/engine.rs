@@ -6,11 +6,11 @@ use std::sync::Arc;
 use keypact_resp::{ErrorReply, Value};
 
 use super::call::{Request, is_call};
-use super::host::{Environment, Host};
+use super::host::{Environment, Host, OUT_OF_MEMORY};
 use super::limits::{Budget, Limits};
 use super::source::{Digest, Library};
 use super::vm::Vm;
-use crate::{Command, Partition, entry};
+use crate::{Command, Flags, Partition, entry};
 
 /// A batch takes no further request after this much time or output.
 const BATCH_NS: u64 = 5_000_000;
@@ -153,6 +153,10 @@ fn run_transaction(
 ) -> Result<Value, ErrorReply> {
     if watch.is_some() && host.partition.evaluate(&entry::batch(watch, &[])).is_null() {
         return Ok(Value::NullArray);
+    }
+    let grows = |command: &Command| command.spec().flags.contains(Flags::DENYOOM);
+    if host.environment.is_out_of_memory() && commands.iter().any(grows) {
+        return Err(OUT_OF_MEMORY);
     }
     let mut replies = Vec::with_capacity(commands.len());
     for command in commands {

@@ -5,7 +5,7 @@ use keypact_resp::{Arguments, ErrorReply, Value};
 use super::source::ScriptFlags;
 use crate::{Command, Flags, Partition, Place, blocking, entry, table};
 
-const OUT_OF_MEMORY: ErrorReply =
+pub(super) const OUT_OF_MEMORY: ErrorReply =
     ErrorReply::fixed("OOM", "command not allowed when used memory > 'maxmemory'.");
 const NOT_ALLOWED: ErrorReply = ErrorReply::fixed("ERR", "This Redis command is not allowed from script");
 const OTHER_PARTITION: ErrorReply = ErrorReply::fixed(
@@ -79,7 +79,7 @@ impl Host<'_> {
         if spec.flags.contains(Flags::NOSCRIPT) {
             return Err(NOT_ALLOWED);
         }
-        if spec.flags.contains(Flags::BLOCKING) && blocking::timeout_ms(&command)?.is_some() {
+        if spec.name.starts_with("xread") && blocking::timeout_ms(&command)?.is_some() {
             return Err(ErrorReply::err(format!(
                 "{} command is not allowed with BLOCK option from scripts",
                 spec.name

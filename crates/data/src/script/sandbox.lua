@@ -26,7 +26,7 @@ local function strict(names)
 end
 
 local env = pick(_G, [[assert error gcinfo getmetatable ipairs next pairs rawequal rawget rawset select
-    setmetatable tonumber type]])
+    tonumber type]])
 env._G, env._VERSION = env, "Lua 5.1"
 env.bit, env.cjson, env.cmsgpack, env.struct = native.bit, native.cjson, native.cmsgpack, native.struct
 
@@ -89,6 +89,11 @@ function env.unpack(list, first, last)
         error("too many results to unpack", 2)
     end
     return unpack(list, first, last)
+end
+
+function env.setmetatable(object, metatable)
+    if type(object) == "table" and table.isfrozen(object) then error("Attempt to modify a readonly table", 2) end
+    return setmetatable(object, metatable)
 end
 
 function env.loadstring(source) return native.compile(source, env) end

@@ -208,7 +208,7 @@ impl Sessions {
                 if matches!(spec.name, "eval" | "eval_ro") {
                     self.scripts.cache(command.argument(1).unwrap_or_default()).ok();
                 }
-                return transaction.queue(command).map(Started::Answered);
+                return transaction.queue(cx, client.database, command).map(Started::Answered);
             }
             ("multi", None) => client.transaction = Some(Transaction::default()),
             ("watch", None) => return self.watches.watch(cx, caller, client.database, &command),
@@ -365,6 +365,8 @@ impl Sessions {
     pub(crate) fn flush(&mut self, cx: &mut Services<'_>) {
         self.blocking.flush(cx);
         self.evaluator.flush(cx, self.scripts.lua(), &self.pubsub);
+        // Starts a pause now instead of when the next script arrives.
+        self.scripts.lua().is_ready(cx);
     }
 }
 

@@ -3,6 +3,7 @@
 use keypact_data::script::{Engine, Limits};
 
 use super::tag;
+use crate::env::MS;
 use crate::services::Services;
 
 /// Time in Lua after which a batch of events starts no further script.
@@ -24,14 +25,18 @@ impl PacedEngine {
     /// Whether Lua may run now. If not, timer [`tag::EVALUATOR`] fires when it may.
     pub(super) fn is_ready(&mut self, cx: &mut Services<'_>) -> bool {
         self.busy_ns += self.engine.take_busy_ns();
-        if self.busy_ns >= SLICE_NS {
-            self.resumes_ns = self.batch_ns + self.busy_ns + self.busy_ns / 2;
-            cx.set_timer(tag::EVALUATOR, self.resumes_ns);
-        }
+        let is_slow = self.busy_ns >= SLICE_NS;
+        // The pause counts from the next batch, since undoing a script's writes also takes time.
         if std::mem::replace(&mut self.batch_ns, cx.now_ns()) != cx.now_ns() {
-            self.busy_ns = 0;
+            let busy_ns = std::mem::take(&mut self.busy_ns);
+            if is_slow {
+                self.resumes_ns = cx.now_ns() + busy_ns.min(cx.options().config.election_timeout_ms * MS / 2);
+            }
         }
-        cx.now_ns() >= self.resumes_ns
+        if is_slow {
+            cx.set_timer(tag::EVALUATOR, self.resumes_ns.max(cx.now_ns() + 1));
+        }
+        !is_slow && cx.now_ns() >= self.resumes_ns
     }
 
     pub(super) fn engine(&mut self) -> &mut Engine {

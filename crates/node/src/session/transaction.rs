@@ -13,6 +13,8 @@ use crate::services::{Routing, Services};
 
 /// Largest transaction, the sources of its scripts included.
 const MAX_BYTES: usize = 32 << 20;
+const OUT_OF_MEMORY: ErrorReply =
+    ErrorReply::fixed("OOM", "command not allowed when used memory > 'maxmemory'.");
 const TOO_LARGE: ErrorReply = ErrorReply::fixed("ERR", "the transaction is larger than 32 MiB");
 pub(super) const CROSS_PARTITION: ErrorReply = ErrorReply::fixed(
     "CROSSSLOT",
@@ -45,6 +47,13 @@ fn is_for_partition(command: &Command) -> bool {
     command.spec().place() == Place::Partition || scripts::is_invocation(command)
 }
 
+/// Only the leader knows. Elsewhere the command is queued, and the leader refuses the whole transaction.
+fn lacks_memory(cx: &Services<'_>, database: u8, command: &Command) -> bool {
+    let key = command.keys().next().filter(|_| command.spec().flags.contains(Flags::DENYOOM));
+    let group = key.and_then(|key| cx.locate(database, key));
+    group.is_some_and(|group| super::leads(cx, group) && cx.is_out_of_memory(group))
+}
+
 impl Transaction {
     pub(super) fn len(&self) -> usize {
         self.commands.len()
@@ -54,10 +63,17 @@ impl Transaction {
         !self.commands.iter().all(is_for_partition)
     }
 
-    pub(super) fn queue(&mut self, command: Command) -> Result<Value, ErrorReply> {
+    pub(super) fn queue(
+        &mut self,
+        cx: &Services<'_>,
+        database: u8,
+        command: Command,
+    ) -> Result<Value, ErrorReply> {
         self.bytes += command.encoded_len();
         let refusal = if command.spec().flags.contains(Flags::NO_MULTI) || command.spec().name == "keyrange" {
             ErrorReply::err("Command not allowed inside a transaction")
+        } else if lacks_memory(cx, database, &command) {
+            OUT_OF_MEMORY
         } else if self.bytes > MAX_BYTES {
             TOO_LARGE
         } else {
@@ -78,6 +94,12 @@ impl Transaction {
     ) -> Result<Plan, Value> {
         if self.has_failed {
             return Err(Value::error("EXECABORT", "Transaction discarded because of previous errors."));
+        }
+        if self.commands.iter().any(|command| lacks_memory(cx, selected, command)) {
+            return Err(Value::error(
+                "EXECABORT",
+                format!("Transaction discarded because of: {OUT_OF_MEMORY}"),
+            ));
         }
         let (mut sources, mut commands, mut bytes) = (VecDeque::new(), Vec::new(), 0);
         let mut database = watch.map(Watch::database);
