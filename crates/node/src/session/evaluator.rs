@@ -84,6 +84,7 @@ impl Evaluator {
             if !super::leads(cx, group) {
                 queue.give_back(cx, group);
             } else if is_settled(cx, group)
+                && is_routed(cx.catalog(), group)
                 && let length @ 1.. = queue.next_batch(cx, group)
                 && is_settled(cx, group)
                 && lua.is_ready(cx)
@@ -123,6 +124,12 @@ impl Evaluator {
             }
         }
     }
+}
+
+/// Another node may learn first that a new group is active. Until this one has too, the group's keys would look foreign to a script.
+fn is_routed(catalog: &Catalog, group: GroupId) -> bool {
+    let keyspace = catalog.group(group).and_then(|descriptor| catalog.keyspace(descriptor.keyspace));
+    keyspace.is_none_or(|keyspace| catalog.database_groups(keyspace.database).contains(&group))
 }
 
 fn evaluate(
