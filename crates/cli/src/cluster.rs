@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use keypact_node::{Member, Reads};
+use keypact_node::{Member, Policy, Reads};
 use keypact_server::Identity;
 
 use crate::config::Template;
@@ -84,6 +84,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) members: &'a [Member],
     /// How it answers reads.
     pub(crate) reads: Reads,
+    /// The policy of keyspace `default`; `None`: one Raft partition.
+    pub(crate) policy: Option<Policy>,
     /// What clients must say; `None`: nothing.
     pub(crate) password: Option<&'a str>,
 }
@@ -145,7 +147,9 @@ fn write_node(place: &Place, identity: &Identity, plan: &Plan<'_>) -> Result<(),
         reads: plan.reads,
         password: plan.password,
     };
-    write_private(&place.config(), &template.text())
+    let policy = plan.policy.as_ref().map(Policy::to_string);
+    let extra = policy.as_deref().map(|policy| ("default_keyspace", policy));
+    write_private(&place.config(), &template.text_with(extra.as_slice()))
 }
 
 /// A folder that only its owner can look into: a node's identity holds the cluster's secret.

@@ -8,6 +8,7 @@ mod address;
 mod cluster;
 mod cmd;
 mod config;
+mod default_keyspace;
 mod failure;
 mod fleet;
 mod load;

@@ -12,8 +12,8 @@ use crate::random;
 pub(crate) const PEER_OFFSET: u16 = 100;
 /// The admin HTTP listens so far above the clients' port.
 pub(crate) const HTTP_OFFSET: u16 = 200;
-/// Most nodes of a cluster.
-pub(crate) const NODES_MAX: u16 = 7;
+/// Most nodes on consecutive ports: one more would take the first node's peer port.
+pub(crate) const NODES_MAX: u16 = PEER_OFFSET;
 
 /// Members on `host`, with clients' ports from `port` upwards.
 ///

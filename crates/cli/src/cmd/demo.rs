@@ -10,7 +10,7 @@ use clap::Args;
 use keypact_checker::format::write_jsonl;
 use keypact_checker::report::Judgement;
 use keypact_checker::{History, Limits, ModelKind, Operation, Outcome, Report, Value, check_history};
-use keypact_node::Reads;
+use keypact_node::{Policy, Reads, Replication};
 use serde::Serialize;
 
 use crate::cluster::{self, Plan};
@@ -23,12 +23,13 @@ use crate::{ports, probe, random, signals};
 const AFTER: &str = "\
 Examples:
   keypact demo
+  keypact demo --replication chain
   keypact demo --json
   keypact demo --seconds 20 --clients 64
 
-Three nodes run in a temporary folder (TMPDIR chooses the disk) on free ports. Clients read and write; the leader is killed with \
-SIGKILL and later started again; at the end all keys are read back. The verdict is the checker's, on everything the clients were told: \
-exit code 0 if that is linearizable and no acknowledged write is missing, else 1, and the folder is kept.";
+Three nodes run in a temporary directory (TMPDIR chooses the disk) on free ports. Clients read and write while the leader (a chain's \
+head, or one gossip replica) is killed with SIGKILL and later restarted. The exit code is 0 if no acknowledged write is missing and the \
+history is linearizable (gossip: if the replicas converge). Otherwise it is 1, and the directory is kept.";
 
 const NODES: u16 = 3;
 /// How long the checker may take.
@@ -52,17 +53,27 @@ pub(crate) struct Demo {
     /// How many clients
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
     clients: u16,
-    /// How reads are answered: lease or read-index (stale reads are not linearizable, and would be found out)
+    /// How Raft answers reads: lease or read-index (stale reads are not linearizable, and would be found out)
     #[arg(long, default_value = "lease", value_parser = crate::cmd::init::parse_reads)]
     reads: Reads,
+    /// raft, chain, leader-follower (with one follower's acknowledgement) or gossip
+    #[arg(long, value_name = "NAME", default_value = "raft", value_parser = parse_replication)]
+    replication: Replication,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
+fn parse_replication(text: &str) -> Result<Replication, String> {
+    Replication::from_name(text).ok_or_else(|| format!("one of {}", Replication::NAMES.join(", ")))
+}
+
 /// What was seen.
 #[derive(Debug, Serialize)]
 struct Figures {
+    replication: &'static str,
+    /// For gossip: whether all nodes gave the same values at the end.
+    converged: Option<bool>,
     /// Asked by clients, the reads at the end among them.
     operations: u64,
     /// Of those: told that it was done.
@@ -97,7 +108,9 @@ impl Demo {
         })?;
         let folder = Temporary::new()?;
         let members = ports::free_members(NODES)?;
-        let plan = Plan { name: "demo", members: &members, reads: self.reads, password: None };
+        let policy = Policy::parse(&["REPLICATION", self.replication.name()]).map_err(Failure::cannot)?;
+        let policy = (self.replication != Replication::Raft).then_some(policy);
+        let plan = Plan { name: "demo", members: &members, reads: self.reads, policy, password: None };
         let places = cluster::form(&folder.path, &plan)?;
         let mut fleet = Fleet::new(places, sender)?;
         for index in 0..usize::from(NODES) {
@@ -128,7 +141,8 @@ impl Demo {
             self.clients, self.seconds
         ));
         let addresses: Vec<String> = fleet.places().map(|place| place.member.resp.clone()).collect();
-        let load = Load::new(addresses.clone(), fleet.asking.password.clone(), OPERATIONS_MAX);
+        let mut load = Load::new(addresses.clone(), fleet.asking.password.clone(), OPERATIONS_MAX);
+        load.appends = self.replication != Replication::Gossip;
         let seed = random::number().map_err(|error| Failure::cannot(format!("no random number: {error}")))?;
         let (told, recorded) = thread::scope(|scope| {
             let client = |index: usize| {
@@ -144,6 +158,9 @@ impl Demo {
         });
         let killed = told?;
         let mut seen = Seen::new(recorded?, killed, load.now_ns());
+        if self.replication == Replication::Gossip {
+            seen.converged = Some(converges(&load, &seen.keys(), events)?);
+        }
         seen.read_back(&load, addresses.len())?;
         Ok(seen)
     }
@@ -159,14 +176,20 @@ impl Demo {
         let third = Duration::from_secs(self.seconds) / 3;
         pass(events, third)?;
         let answers = fleet.asking.ask_all(addresses);
-        let leader = probe::leader(answers.iter().flatten()).map(|answer| answer.node);
+        let leader = probe::best_view(probe::DEFAULT_GROUP, &answers.iter().flatten().collect::<Vec<_>>())
+            .and_then(|group| group.leader);
         let node = leader.ok_or_else(|| Failure::wrong("no node leads, although all of them live"))?;
         let index = fleet.places().position(|place| place.member.id == node).expect("the leader is a member");
         let pid = fleet.pid(index).ok_or_else(|| Failure::wrong("the leader's process ended by itself"))?;
         let killed_ns = load.now_ns();
         fleet.kill(index)?;
+        let role = match self.replication {
+            Replication::Chain => "the head",
+            Replication::Gossip => "one replica",
+            _ => "the leader",
+        };
         self.tell(format!(
-            "killed node {node}, the leader (process {pid}), after {} operations",
+            "killed node {node}, {role} (process {pid}), after {} operations",
             grouped(load.operations())
         ));
         wait_for_end(fleet, events, index, pid)?;
@@ -201,8 +224,9 @@ impl Demo {
         let report = report.inspect_err(|_| folder.keep()).map_err(|error| {
             Failure::wrong(format!("the recorded history holds what no node should say: {error}"))
         });
-        let right =
-            report.as_ref().is_ok_and(|report| lost == 0 && report.verdict == Judgement::Linearizable);
+        let right = report.as_ref().is_ok_and(|report| {
+            lost == 0 && seen.converged.unwrap_or(report.verdict == Judgement::Linearizable)
+        });
         let kept = if right { None } else { Some(keep(folder, &history)?) };
         let report = report?;
         let figures = seen.figures(self, &history, lost, &report, kept);
@@ -223,6 +247,20 @@ impl Demo {
             kept.display()
         )))
     }
+}
+
+/// Whether all nodes come to give the same values for these keys.
+fn converges(load: &Load, keys: &[String], events: &Receiver<Event>) -> Result<bool, Failure> {
+    let deadline = Instant::now() + READ_BACK_LIMIT;
+    let values = |node| load.read_back(node, keys).map(|(values, _)| values);
+    while Instant::now() < deadline {
+        let first = values(0);
+        if first.is_ok() && (1..usize::from(NODES)).all(|node| values(node) == first) {
+            return Ok(true);
+        }
+        pass(events, Duration::from_millis(100))?;
+    }
+    Ok(false)
 }
 
 /// Writes the history down, and keeps the folder.
@@ -264,6 +302,7 @@ struct Killed {
 
 /// All that the clients saw.
 struct Seen {
+    converged: Option<bool>,
     operations: Vec<Operation>,
     latencies_us: Vec<u64>,
     writes_ns: Vec<u64>,
@@ -277,6 +316,7 @@ struct Seen {
 impl Seen {
     fn new(recorded: Vec<Recorded>, killed: Killed, end_ns: u64) -> Seen {
         let mut seen = Seen {
+            converged: None,
             operations: Vec::new(),
             latencies_us: Vec::new(),
             writes_ns: Vec::new(),
@@ -294,11 +334,15 @@ impl Seen {
         seen
     }
 
+    fn keys(&self) -> Vec<String> {
+        let keys: std::collections::BTreeSet<&str> =
+            self.operations.iter().map(|operation| &*operation.key).collect();
+        keys.into_iter().map(str::to_owned).collect()
+    }
+
     /// Reads every key, from one node after the other until one answers for all.
     fn read_back(&mut self, load: &Load, nodes: usize) -> Result<(), Failure> {
-        let keys: std::collections::BTreeSet<String> =
-            self.operations.iter().map(|operation| operation.key.to_string()).collect();
-        let keys: Vec<String> = keys.into_iter().collect();
+        let keys = self.keys();
         let deadline = Instant::now() + READ_BACK_LIMIT;
         for node in (0..nodes).cycle() {
             match load.read_back(node, &keys) {
@@ -328,6 +372,8 @@ impl Seen {
             |of: fn(&Outcome) -> bool| history.operations.iter().filter(|o| of(&o.outcome)).count() as u64;
         let gap_ns = longest_gap_ns(&mut self.writes_ns, self.killed.from_ns, self.end_ns);
         Figures {
+            replication: demo.replication.name(),
+            converged: self.converged,
             operations: history.operations.len() as u64,
             acknowledged: count(|outcome| matches!(outcome, Outcome::Ok(_))),
             lost,
@@ -358,6 +404,7 @@ fn verdict_text(verdict: Judgement) -> &'static str {
 impl Figures {
     fn say(&self) {
         let rows = [
+            ("replication", self.replication.to_owned()),
             ("operations", grouped(self.operations)),
             ("  acknowledged", grouped(self.acknowledged)),
             ("  not applied", grouped(self.not_applied)),
@@ -373,6 +420,10 @@ impl Figures {
         let rows: Vec<Vec<String>> =
             rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
         say(table(&["what", "seen"], &["seen"], &rows));
+        if let Some(converged) = self.converged {
+            let outcome = if converged { "converged" } else { "did NOT converge" };
+            say(format!("Gossip promises convergence, not linearizability: the replicas {outcome}."));
+        }
     }
 }
 

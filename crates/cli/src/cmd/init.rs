@@ -3,13 +3,15 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use keypact_node::{Member, Reads};
+use keypact_node::{CLUSTER_NODES_MAX, Member, Reads};
 
 use crate::address;
 use crate::cluster::{self, Plan};
+use crate::cmd::keyspace::PolicyArgs;
+use crate::default_keyspace;
 use crate::failure::Failure;
 use crate::output::say;
-use crate::ports::{self, HTTP_OFFSET, NODES_MAX, PEER_OFFSET};
+use crate::ports::{self, HTTP_OFFSET, PEER_OFFSET};
 use crate::random;
 
 const AFTER: &str = "\
@@ -17,26 +19,24 @@ Examples:
   keypact init --nodes db1:7001,db2:7001,db3:7001 --out cluster
   keypact init --nodes 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --out cluster --name shop
 
-For each node it writes DIR/node-N with its configuration (keypact.toml) and its identity (data). Copy each folder to its host, and \
-run `keypact serve --config node-N/keypact.toml` there. The folders hold the secret by which nodes know each other: keep them private.
-A cluster is formed once: to form it again, use a new folder.";
+Writes DIR/node-N for each node, with its configuration (keypact.toml) and data directory. Move each to its host, and run \
+`keypact serve --config node-N/keypact.toml` there. Deploy each directory once, and keep it private: it holds the cluster's secret.";
 
-/// Write the folders of a new cluster's nodes, for several hosts
+/// Create the node directories of a new cluster, for several hosts
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Init {
     /// Where clients will reach each node; peers use the port 100 above, the admin HTTP 200 above
     #[arg(long, value_name = "HOST:PORT,..", num_args = 1.., required = true)]
     nodes: Vec<String>,
-    /// Folder to write; it must be empty or missing
+    /// Directory to write; it must be empty or missing
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// The cluster's name
     #[arg(long, default_value = "keypact", value_parser = parse_name)]
     name: String,
-    /// How reads are answered: lease, read-index or stale
-    #[arg(long, default_value = "lease", value_parser = parse_reads)]
-    reads: Reads,
+    #[command(flatten, next_help_heading = default_keyspace::HEADING)]
+    policy: PolicyArgs,
 }
 
 /// A level of reads from the command line.
@@ -61,8 +61,8 @@ impl Init {
                 random::password().map_err(|error| Failure::cannot(format!("no random bytes: {error}")))?,
             ),
         };
-        let plan =
-            Plan { name: &self.name, members: &members, reads: self.reads, password: password.as_deref() };
+        let (reads, policy) = default_keyspace::from_flags(&self.policy, members.len())?;
+        let plan = Plan { name: &self.name, members: &members, reads, policy, password: password.as_deref() };
         let places = cluster::form(&self.out, &plan)?;
         say(format!("Cluster {} of {} nodes, in {}:", self.name, members.len(), self.out.display()));
         for place in &places {
@@ -95,10 +95,8 @@ fn members(nodes: &[String]) -> Result<Vec<Member>, Failure> {
     if nodes.is_empty() {
         return Err(Failure::cannot("--nodes: name at least one host:port"));
     }
-    if nodes.len() > usize::from(NODES_MAX) {
-        return Err(Failure::cannot(format!(
-            "--nodes: at most {NODES_MAX}, since each write waits for a majority"
-        )));
+    if nodes.len() > CLUSTER_NODES_MAX {
+        return Err(Failure::cannot(format!("--nodes: a cluster has at most {CLUSTER_NODES_MAX} nodes")));
     }
     let mut members = Vec::with_capacity(nodes.len());
     for (id, node) in (1..).zip(nodes) {
@@ -149,7 +147,7 @@ mod tests {
             ("db1:0", "is not of the form host:port"),
             ("db1:65400", "must be at most 65335"),
             ("a:7001,a:7001", "a:7001 would be used twice"),
-            ("a:1,b:1,c:1,d:1,e:1,f:1,g:1,h:1", "at most 7"),
+            (&"a:1,".repeat(129), "at most 128"),
         ];
         for (nodes, said) in rows {
             let error = parsed(nodes).unwrap_err();

@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 
 use clap::Args;
-use keypact_node::Reads;
+use keypact_node::{CLUSTER_NODES_MAX, Reads};
 use serde::Serialize;
 
 use crate::cluster::{self, Found, Place, Plan};
-use crate::cmd::init::parse_reads;
+use crate::cmd::keyspace::PolicyArgs;
 use crate::config;
+use crate::default_keyspace;
 use crate::failure::Failure;
 use crate::fleet::{Event, Fleet};
 use crate::output::{note, say, say_json, table};
@@ -25,11 +26,12 @@ Examples:
   keypact up                                  three nodes; clients on 7001, 7002, 7003
   keypact up --nodes 5 --dir five --port 7601
   keypact up --no-restart                     a node that you kill stays down
+  keypact up --replication chain --partitions 4
 
-The first start forms the cluster in the folder; later starts go on with its data, ports and number of nodes.
-Peers listen 100 above the clients' port, the admin HTTP 200 above. Ctrl-C stops all nodes cleanly.
-A node whose folder is lost gets an empty one, and gets everything from the others before it votes again. `keypact node` adds and removes.
-With KEYPACT_PASSWORD set, clients must say that password.";
+The first start creates the cluster; later starts keep its data, ports, nodes and policies.
+Peer ports are 100 above the client ports, admin HTTP ports 200 above. Ctrl-C stops all nodes cleanly.
+A node whose data directory is lost gets an empty one, and catches up before it votes again. `keypact node` adds and removes nodes.
+If KEYPACT_PASSWORD is set, clients must authenticate with it.";
 
 /// Said when those that are left do not serve.
 const TOO_FEW: &str = "
@@ -46,21 +48,20 @@ pub(crate) struct Up {
     /// How many nodes a new cluster gets [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
-    /// The cluster's folder
+    /// The cluster's directory
     #[arg(long, default_value = "./keypact-data", value_name = "DIR")]
     dir: PathBuf,
     /// Clients' port of node 1 in a new cluster; the others follow [default: 7001]
     #[arg(long)]
     port: Option<u16>,
-    /// How a new cluster answers reads: lease, read-index or stale [default: lease]
-    #[arg(long, value_parser = parse_reads)]
-    reads: Option<Reads>,
-    /// Leave a node that ends alone, instead of starting it again
+    /// Do not restart nodes that exit
     #[arg(long)]
     no_restart: bool,
-    /// Say what serves as one line of JSON instead of the table
+    /// Print the nodes as one line of JSON instead of the table
     #[arg(long)]
     json: bool,
+    #[command(flatten, next_help_heading = default_keyspace::HEADING)]
+    policy: PolicyArgs,
 }
 
 impl Up {
@@ -137,8 +138,8 @@ impl Up {
             let members =
                 ports::members("127.0.0.1", self.port.unwrap_or(PORT), self.nodes.unwrap_or(NODES))?;
             ports::check_free(&members, "Stop what uses it, or choose other ports with --port.")?;
-            let reads = self.reads.unwrap_or(Reads::Lease);
-            let plan = Plan { name: "keypact", members: &members, reads, password: None };
+            let (reads, policy) = default_keyspace::from_flags(&self.policy, members.len())?;
+            let plan = Plan { name: "keypact", members: &members, reads, policy, password: None };
             note(format!("a new cluster, without data, in {}", self.place()));
             if members.len() == 2 {
                 note(ports::TWO_NODES);
@@ -173,8 +174,10 @@ impl Up {
                 places.len()
             ));
         }
-        if let Some(reads) = self.reads.filter(|reads| places.iter().any(|place| !answers_by(place, *reads)))
-        {
+        let (reads, policy) = default_keyspace::from_flags(&self.policy, CLUSTER_NODES_MAX)?;
+        if policy.is_some() {
+            note(format!("the cluster in {shown} keeps its policy: see `keypact keyspace info default`"));
+        } else if self.policy.reads.is_some() && places.iter().any(|place| !answers_by(place, reads)) {
             note(format!(
                 "--reads {} is for a new cluster; for the one in {shown} it is `reads` in each node's {}",
                 reads.name(),
@@ -217,9 +220,7 @@ impl Up {
         if let Some(leader) = nodes.iter().find(|node| node.role == "leader")
             && let Some(pid) = leader.pid
         {
-            say(format!(
-                "  kill -9 {pid}                            the leader; nothing acknowledged is lost"
-            ));
+            say(format!("  kill -9 {pid}                            the leader; another node takes over"));
         }
         say(format!("  {binary} status --port {first}"));
         say(format!("Data and logs are in {}. Ctrl-C stops all nodes.", self.place()));

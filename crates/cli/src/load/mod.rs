@@ -29,6 +29,8 @@ pub(crate) struct Load {
     password: Option<String>,
     /// Set to end the clients.
     pub(crate) stop: AtomicBool,
+    /// Whether clients use `APPEND`, which gossip keyspaces refuse.
+    pub(crate) appends: bool,
     start: Instant,
     next_process: AtomicU64,
     operations: AtomicU64,
@@ -136,6 +138,7 @@ impl Load {
             addresses,
             password,
             stop: AtomicBool::new(false),
+            appends: true,
             start: Instant::now(),
             next_process: AtomicU64::new(0),
             operations: AtomicU64::new(0),
@@ -185,7 +188,7 @@ impl Load {
                 break;
             }
             number += 1;
-            let step = step(&mut dice, total / OPERATIONS_PER_GENERATION, client, number);
+            let step = step(&mut dice, total / OPERATIONS_PER_GENERATION, client, number, self.appends);
             let asked = self.now_ns();
             let result = open.call(&step.arguments());
             let outcome = recorded.take(process, step, asked, self.now_ns(), &result);
@@ -268,7 +271,7 @@ fn operation(process: u64, key: &str, call: Call, outcome: Told, asked: u64, tol
 }
 
 /// The next thing to do: 40 % reads, 20 % overwrites, 15 % increments, 15 % appends, 10 % keys set once.
-fn step(dice: &mut Dice, generation: u64, client: usize, number: u64) -> Step {
+fn step(dice: &mut Dice, generation: u64, client: usize, number: u64, appends: bool) -> Step {
     let register = format!("register-{generation}-{}", dice.below(REGISTERS));
     let counter = format!("counter-{generation}-{}", dice.below(REGISTERS / 2));
     let text = format!("text-{generation}-{}", dice.below(REGISTERS / 2));
@@ -279,7 +282,7 @@ fn step(dice: &mut Dice, generation: u64, client: usize, number: u64) -> Step {
         30..40 => Step::new(text, Call::Read, "GET", None),
         40..60 => Step::new(register, Call::Write(Kept::text(&value)), "SET", Some(&value)),
         60..75 => Step::new(counter, Call::Add(1), "INCR", None),
-        75..90 => {
+        75..90 if appends => {
             let word = format!("{value};");
             Step::new(text, Call::Append(word.as_str().into()), "APPEND", Some(&word))
         }

@@ -3,7 +3,6 @@
 mod commands;
 mod edges;
 mod faults;
-#[expect(dead_code, reason = "the tests use a part of the demo's clients")]
 #[path = "../../src/load/mod.rs"]
 mod load;
 mod members;

@@ -108,8 +108,13 @@ fn an_addition_whose_answer_got_lost_keeps_the_folder() {
         let dir = std::env::temp_dir().join(format!("keypact-node-orders-{}-{number}", std::process::id()));
         let port = leader(false, deeds);
         let members = ports::members("127.0.0.1", port, 1).expect("a port that has others above it");
-        let plan =
-            cluster::Plan { name: "c", members: &members, reads: keypact_node::Reads::Lease, password: None };
+        let plan = cluster::Plan {
+            name: "c",
+            members: &members,
+            reads: keypact_node::Reads::Lease,
+            policy: None,
+            password: None,
+        };
         let places = cluster::form(&dir, &plan).expect("a new folder");
         let member = Member {
             id: 2,
