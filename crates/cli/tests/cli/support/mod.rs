@@ -104,7 +104,8 @@ pub(crate) struct Up {
     /// What it said once all served.
     pub(crate) json: Json,
     pub(crate) port: u16,
-    out: BufReader<ChildStdout>,
+    /// Keeps the pipe open.
+    _out: BufReader<ChildStdout>,
 }
 
 impl Up {
@@ -126,7 +127,7 @@ impl Up {
             panic!("up ended: {:?}: {said}", child.wait());
         }
         let json = serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"));
-        Up { child, json, port, out }
+        Up { child, json, port, _out: out }
     }
 
     /// Node `index` (from 0) as `up` announced it.
