@@ -32,12 +32,7 @@ pub(crate) struct Template<'a> {
 }
 
 impl Template<'_> {
-    /// The text of the file, with all defaults as comments.
-    pub(crate) fn text(&self) -> String {
-        self.text_with(&[])
-    }
-
-    /// The same, with values for some of the optional keys.
+    /// The text of the file, with values for some optional keys and all defaults as comments.
     pub(crate) fn text_with(&self, values: &[(&str, &str)]) -> String {
         let (id, cluster, reads) = (self.id, self.cluster.escape_debug(), self.reads.name());
         let [resp, peer, http] = self.addresses.map(toml::Value::from);

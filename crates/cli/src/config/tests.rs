@@ -113,7 +113,7 @@ fn what_we_write_we_read() {
         reads: Reads::Stale,
         password: Some("quote\" and \\ line\n"),
     };
-    let config = read(&template.text()).unwrap();
+    let config = read(&template.text_with(&[])).unwrap();
     assert_eq!((config.id, config.settings.node.reads), (3, Reads::Stale));
     assert_eq!(config.settings.password.as_deref(), Some("quote\" and \\ line\n"));
 }
@@ -128,7 +128,7 @@ fn the_defaults_in_the_comments_are_the_defaults() {
         reads: Reads::Lease,
         password: None,
     };
-    let text = template.text();
+    let text = template.text_with(&[]);
     let keys: Vec<&str> = numbers().into_iter().map(|row| row.0).collect();
     let mut shown = 0;
     let mut lines = Vec::new();

@@ -9,7 +9,8 @@ use crate::repository::Repository;
 
 /// Pinned, because each version reads only a few versions of rustdoc's JSON format.
 const CHECKER: &str = "cargo-semver-checks@0.51.0";
-const DOCUMENT: &[&str] = &["doc", "--quiet", "--workspace", "--lib", "--no-deps", "--all-features"];
+const DOCUMENT: &[&str] =
+    &["doc", "--quiet", "--workspace", "--lib", "--no-deps", "--features=keypact-recovery/tower"];
 
 /// Fails if any library has a change that would need a new major version.
 pub(super) fn check(context: &Context) -> Result<String, Failure> {
@@ -34,12 +35,9 @@ pub(super) fn check(context: &Context) -> Result<String, Failure> {
     Ok(format!("{checked} crates against {}", release::COMMIT))
 }
 
-/// JSON output is unstable, so it is enabled for our crates the way the checker itself does it.
 fn as_json(repository: &Repository, task: Task) -> Task {
-    let crates: Vec<String> =
-        repository.packages.iter().map(|package| package.name.replace('-', "_")).collect();
     let flags = "-Z unstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";
-    task.variable("RUSTC_BOOTSTRAP", crates.join(",")).variable("RUSTDOCFLAGS", flags)
+    task.variable("RUSTDOC", repository.root.join(".ci/unstable-rustdoc")).variable("RUSTDOCFLAGS", flags)
 }
 
 /// Unoptimized, because compiling the checker takes longer than running it.
@@ -47,6 +45,7 @@ fn install(repository: &Repository) -> Result<PathBuf, Failure> {
     let root = repository.target.join("tools");
     Task::cargo(repository, ["install", "--quiet", "--debug", "--locked", CHECKER, "--root"])
         .argument(&root)
+        .arguments(["--config", r#"profile.dev.package."*".opt-level=0"#])
         .variable("CARGO_PROFILE_DEV_DEBUG", "false")
         .run()?;
     Ok(root.join("bin/cargo-semver-checks"))

@@ -217,7 +217,10 @@ fn peers(context: &Context) -> Result<String, Failure> {
 }
 
 fn docs(context: &Context) -> Result<String, Failure> {
-    let task = Task::cargo(context.repository, ["doc", "--quiet", "--workspace", "--no-deps"]);
+    let task = Task::cargo(
+        context.repository,
+        ["doc", "--quiet", "--workspace", "--no-deps", "--features=keypact-recovery/tower"],
+    );
     task.variable("RUSTDOCFLAGS", "-D warnings").run()?;
     Ok(String::new())
 }

@@ -45,8 +45,11 @@ pub(super) fn check(context: &Context) -> Result<String, Failure> {
     }
     none_found(missing)?;
     let (python, _) = python.expect("a missing one was reported");
-    // Without naming packages, so that what `cargo test` built is reused.
-    let tests = Task::cargo(repository, ["test", "--quiet", "--tests", "--", "--ignored"]);
+    // Without naming packages, so that what `cargo test` built is reused. `one_seed` is a debugging aid that checks nothing.
+    let tests = Task::cargo(
+        repository,
+        ["test", "--quiet", "--tests", "--", "--ignored", "--skip", "world::one_seed"],
+    );
     let passed = passed_tests(tests.variable(PYTHON_VARIABLE, &python))?;
     Ok(format!("{passed} tests"))
 }
