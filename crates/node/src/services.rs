@@ -437,6 +437,11 @@ impl Services<'_> {
         self.plane.with_replica(group, &mut self.env, |replica, env| replica.resume(id, command, env));
     }
 
+    /// Ends an intercepted write that the partition refused with `WRONGPARTITION`.
+    pub(crate) fn reroute(&mut self, group: GroupId, id: RequestId, command: Command) {
+        self.plane.with_replica(group, &mut self.env, |replica, env| replica.reroute(id, command, env));
+    }
+
     /// Has an intercepted write routed again. Unless the partition does not own its keys, all later ones must be given back too.
     pub(crate) fn give_back(&mut self, group: GroupId, id: RequestId, command: Command) {
         self.plane.with_replica(group, &mut self.env, |replica, env| replica.give_back(id, command, env));

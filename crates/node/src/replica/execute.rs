@@ -226,6 +226,11 @@ impl Replica {
         self.on_applied(id, value, None, env);
     }
 
+    /// Returns a write that the partition refused. Later writes of its stream may have been applied.
+    pub(crate) fn reroute(&mut self, id: RequestId, command: Command, env: &mut Env<'_>) {
+        self.fail(id, Some(Ending::WrongPartition(Box::new(command))), env);
+    }
+
     /// Returns a write that was not applied to its router.
     pub(crate) fn give_back(&mut self, id: RequestId, command: Command, env: &mut Env<'_>) {
         let is_owned = self.partition().is_none_or(|partition| command.keys().all(|key| partition.owns(key)));

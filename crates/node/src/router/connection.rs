@@ -191,6 +191,11 @@ impl Connection {
     fn route_next(&mut self, scope: &mut Scope<'_, '_>) -> bool {
         let Some(next) = self.queue.unrouted.front() else { return false };
         let (plan, header) = (plan(&next.request, next.pinned_to, scope.env.shared), next.request.header);
+        let plan = match plan {
+            // The fan-out would include the group that has already executed a later command.
+            Plan::Barrier if next.is_overtaken => Plan::Refuse(errors::repartitioning),
+            plan => plan,
+        };
         let must_wait = match plan {
             Plan::Group(group) => next.is_overtaken && next.rejected_by == Some(group),
             Plan::Barrier => self.queue.routed > 0,

@@ -118,7 +118,7 @@ impl Evaluator {
         }
         for ((id, command), reply) in queue.requests.drain(..batch.replies.len()).zip(batch.replies) {
             if entry::is_wrong_partition(&reply) {
-                cx.give_back(group, id, command);
+                cx.reroute(group, id, command);
             } else {
                 cx.finish(group, id, reply);
             }
