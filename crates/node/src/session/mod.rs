@@ -387,7 +387,7 @@ fn selected_database(cx: &Services<'_>, select: &Command) -> Result<u8, ErrorRep
 
 /// Refuses a feature while the cluster may contain nodes that do not know it.
 pub(crate) fn require_upgrade(cx: &Services<'_>) -> Result<(), ErrorReply> {
-    if cx.cluster_version() < 2 && cx.options().format < 2 {
+    if cx.cluster_version() < 2 && (cx.options().format < 2 || cx.catalog().is_founded()) {
         return Err(ErrorReply::fixed(
             "UNSUPPORTED",
             "this command needs cluster version 2: upgrade all nodes first",
