@@ -247,6 +247,12 @@ impl Core {
                 tracing::warn!(client = %connection.address, unread_bytes, idle_ms = patience_ms, "closing a client: it does not read its replies");
                 self.world.clients.statistics.counters.output_limit_disconnections += 1;
                 self.close(id);
+            } else if connection.is_at_eof
+                && connection.is_in_blocking_command()
+                && idle_ns / 1_000_000 >= patience_ms
+            {
+                // `WAIT` cannot be cancelled, and may have no timeout.
+                self.close(id);
             } else if (1..=idle_ns / 1_000_000_000).contains(&self.tunables.idle_timeout_seconds)
                 && !(connection.is_waiting
                     || connection.profile.is_subscribed

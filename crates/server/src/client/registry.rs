@@ -171,6 +171,10 @@ impl Clients {
         if self.statistics.count_completion(request.id, elapsed_ns, has_failed) {
             self.statistics.slow_log.record(&request.text, elapsed_ns, connection);
         }
+        // A blocking command that was queued behind this one could not be cancelled until now.
+        if connection.is_in_blocking_command() {
+            self.schedule(id);
+        }
         self.touch(id);
     }
 
