@@ -128,6 +128,12 @@ impl<'a> Services<'a> {
         self.env.id()
     }
 
+    /// Extends the failure-detection timeouts, here and at the peers, as a payload of this size does.
+    pub(crate) fn announce_load(&mut self, bytes: usize) {
+        self.env.shared.note_payload(bytes);
+        self.plane.announce_large_payload(&mut self.env);
+    }
+
     pub(crate) fn boot_id(&self) -> u64 {
         self.env.shared.boot_id
     }

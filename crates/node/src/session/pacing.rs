@@ -8,6 +8,8 @@ use crate::services::Services;
 
 /// Time in Lua after which a batch of events starts no further script.
 const SLICE_NS: u64 = 20_000_000;
+/// Slow scripts tend to come in runs. They are announced like a payload of this size, which extends election timeouts by 2 s.
+const SLOW_BATCH_BYTES: usize = 20 << 20;
 
 pub(super) struct PacedEngine {
     engine: Engine,
@@ -34,6 +36,7 @@ impl PacedEngine {
             }
         }
         if is_slow {
+            cx.announce_load(SLOW_BATCH_BYTES);
             cx.set_timer(tag::EVALUATOR, self.resumes_ns.max(cx.now_ns() + 1));
         }
         !is_slow && cx.now_ns() >= self.resumes_ns
