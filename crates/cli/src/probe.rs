@@ -335,12 +335,6 @@ fn expected(answer: Answer, id: u64, cluster: &str) -> Result<Answer, String> {
     }
 }
 
-/// The leader of `default`: the node that says so of itself; of two, the one with the higher term.
-pub(crate) fn leader<'a>(answers: impl Iterator<Item = &'a Answer>) -> Option<&'a Answer> {
-    let leads = |answer: &&Answer| answer.role() == Some("leader");
-    answers.filter(leads).max_by_key(|answer| answer.group(DEFAULT_GROUP).map_or(0, |group| group.term))
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
@@ -405,9 +399,9 @@ pub(crate) mod tests {
     #[test]
     fn of_two_leaders_the_one_with_the_higher_term_counts() {
         let (old, new) = (answer(1, "leader", 2, Some(1)), answer(3, "leader", 5, Some(3)));
-        assert_eq!(leader([&old, &new].into_iter()).map(|answer| answer.node), Some(3));
-        assert_eq!(leader([&new, &old].into_iter()).map(|answer| answer.node), Some(3));
-        assert!(leader([&answer(2, "follower", 5, Some(3))].into_iter()).is_none());
+        for answers in [[&old, &new], [&new, &old]] {
+            assert_eq!(best_view(DEFAULT_GROUP, &answers).unwrap().leader, Some(3));
+        }
     }
 
     #[test]
