@@ -209,6 +209,11 @@ class Node:
         env = os.environ | ({"KEYPACT_PASSWORD": self.password} if self.password else {})
         return keypact(*args, "--host", self.host, "--port", self.port, env=env, **options)
 
+    def lead(self):
+        """Makes this node the leader of `default`."""
+        done = self.cli("node", "transfer", self.id, check=False)
+        assert done.returncode == 0 or "leads already" in done.stderr, done.stderr
+
     def http(self, path):
         """Status code and body."""
         connection = HTTPConnection(self.host, self.port + HTTP_OFFSET, timeout=10)

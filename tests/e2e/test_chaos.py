@@ -188,5 +188,5 @@ def test_every_keyspace_keeps_its_contract(network, make_cluster):
         counts = {outcome: len(numbers) for outcome, numbers in workload.outcomes.items()}
         print(workload.name, counts, workload.judge(cluster))
     assert administrator.result() == {"CREATE", "ALTER", "DROP"}
-    assert len(fields(cluster.nodes[0]("KEYSPACE", "INFO", "ranged"))["partitions"]) > 1, "no split happened"
+    assert fields(cluster.nodes[0]("KEYSPACE", "INFO", "ranged"))["partitions"] > 1, "no split happened"
     cluster.nodes[0].cli("verify")

@@ -12,7 +12,7 @@ def test_writes_resume_after_peer_traffic_is_dropped(network, make_cluster):
     cluster = make_cluster(network=network)
     one, two, three = cluster.nodes
     # The node with the highest id accepts both of its peer connections and dials none.
-    one.cli("node", "transfer", 3)
+    three.lead()
     writer = three.connect()
     assert writer("SET", "a", 1) == "OK"
     network.partition([one], [two, three])
@@ -77,7 +77,7 @@ def test_a_node_without_its_checkpoint_refuses_to_start(node):
 
 def test_a_truncated_log_does_not_vote(cluster):
     one, two, three = cluster.nodes
-    one.cli("node", "transfer", 1)
+    one.lead()
     three.stop()
     client, keys = one.connect(), [f"k{i}" for i in range(1000)]
     assert all(client("SET", key, "v" * 4000) == "OK" for key in keys)

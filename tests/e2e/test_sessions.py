@@ -2,6 +2,7 @@
 
 import itertools
 import re
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -242,3 +243,13 @@ def test_a_job_queue_survives_its_leader(cluster, connect, replication):
     assert transact(dirty, "INCR y") is None
     clean("RPUSH", "idle", "first", "second")
     assert [waiter.read()[1] for waiter in idle] == [b"first", b"second"]
+
+
+def test_a_pop_queued_by_a_closed_connection_takes_nothing(node):
+    with node.connect() as client:
+        client.socket.sendall(encode("WATCH", "k") + encode("BLPOP", "queue", 0))
+        client.socket.shutdown(socket.SHUT_WR)
+        assert client.read() == "OK"
+        client.input.read()
+    assert node("RPUSH", "queue", "job") == 1
+    assert node("LPOP", "queue") == b"job"

@@ -118,7 +118,9 @@ def test_a_follower_stops_when_a_leader_lacks_its_committed_entries(make_cluster
         node.stop()
         shutil.copytree(node.data, tmp_path / str(node.id))
     increment(cluster.start().node(1), 100)
-    for node in cluster.nodes:
+    intact.kill()
+    last_term = max(node.group()["term"] for node in others)
+    for node in others:
         node.stop()
     for node in others:
         restore(node, tmp_path / str(node.id))
@@ -127,6 +129,10 @@ def test_a_follower_stops_when_a_leader_lacks_its_committed_entries(make_cluster
     for node in others:
         node.start()
     assert others[0].wait_ready()("SET", "n", "other") == "OK"
+    # Logs are compared by term, so the contradiction is certain to show only in a term that was not used before.
+    for node in others * 10:
+        if node.group()["term"] <= last_term + 1:
+            node.lead()
     assert_refused(intact, "contradicts")
 
 

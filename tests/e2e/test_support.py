@@ -15,6 +15,7 @@ ROW = re.compile(
 )
 TABLE = {name: cells for name, *cells in ROW.findall((ROOT / "docs/commands.md").read_text())}
 SCRIPT = b"return(1)"
+DUMP = bytes.fromhex("0001760a009108ceb219388ace")  # The string "v".
 LIBRARY = """#!lua name=support
 redis.register_function{function_name='one', callback=function() return 1 end, flags={'no-writes'}}"""
 PREPARE = """FLUSHDB; MSET s hello t help; SET n 7 EXAT 9000000000; HSET h f 1; SADD a 1 2; SADD b 1; RPUSH l 1 2
@@ -35,7 +36,7 @@ EXAMPLES = dict(read_examples())
 
 def run(connection, script):
     """The reply to the last of some commands."""
-    commands = [line.split() for line in script.split(";")]
+    commands = [[DUMP if word == "$dump" else word for word in line.split()] for line in script.split(";")]
     connection.socket.sendall(b"".join(encode(*command) for command in commands))
     reply = [connection.read() for _ in commands][-1]
     return sorted(reply) if commands[-1][0] in UNORDERED and isinstance(reply, list) else reply

@@ -62,7 +62,7 @@ def test_a_rolling_upgrade_under_load_loses_nothing(make_cluster):
         try:
             progress()
             restart(one, BINARY)
-            one.cli("node", "transfer", 1)
+            one.lead()
             progress()
             assert "version" in one("HSET", "h", "f", "v"), "old nodes could not apply it"
             restart(one, released)
