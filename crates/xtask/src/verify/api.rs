@@ -24,6 +24,8 @@ pub(super) fn check(context: &Context) -> Result<String, Failure> {
     for package in repository.packages.iter().filter(|package| package.is_library()) {
         let json = format!("doc/{}.json", package.name.replace('-', "_"));
         let task = Task::new(repository, &checker)
+            // Unoptimized code has large stack frames.
+            .variable("RUST_MIN_STACK", "67108864")
             .arguments(["semver-checks", "--release-type", "minor", "--baseline-rustdoc"])
             .argument(release_target.join(&json))
             .argument("--current-rustdoc")
