@@ -21,7 +21,8 @@ Exit codes: 0 done; 1 refused, nothing has changed; 2 the cluster could not be r
 const CREATE_AFTER: &str = "\
 Examples:
   keypact keyspace create cart --replication gossip
-  keypact keyspace create cache --replication leader-follower --acks 0 --durability none --maxmemory 1gb --eviction allkeys-lru
+  keypact keyspace create cache --replication leader-follower --acks 0 --durability none
+  keypact keyspace create pages --maxmemory 1gb --eviction allkeys-lru
   keypact keyspace create order --partitioning range --order integer --split 1000 --split 2000
 
 The keyspace owns the keys that begin with `NAME:`, or with --database all keys of that database.";

@@ -20,7 +20,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("resp", &[]),
     ("checker", &[]),
     ("xtask", &[]),
-    ("data", &["crdt", "recovery", "ordering", "resp"]),
+    ("data", &["crdt", "partitioning", "recovery", "ordering", "resp"]),
     ("node", &["data", "replication", "coordination", "partitioning", "ordering", "crdt", "recovery", "log"]),
     ("storage", &["protocol"]),
     ("simulator", &["protocol"]),

@@ -164,7 +164,7 @@ fn all_are_killed_and_recover_from_checkpoint_and_log() {
     });
     for index in 0..3 {
         let said = nodes.said(index);
-        let lives: Vec<&str> = said.lines().filter(|line| line.contains("recovered from")).collect();
+        let lives: Vec<&str> = said.lines().filter(|line| line.contains("recovered node=")).collect();
         assert_eq!(lives.len(), 2, "{said}");
         let records = lives[1].split("records=").nth(1).and_then(|rest| rest.split_whitespace().next());
         let records: u64 = records.and_then(|number| number.parse().ok()).expect("it tells how many");

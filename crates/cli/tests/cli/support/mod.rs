@@ -71,7 +71,9 @@ pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = (std::process::id() % 150) as u16;
     for _ in 0..160 {
-        let port = 31_300 + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % 160 * 7;
+        // Fourteen clusters per 300 ports, so that no cluster's client ports are another's peer or HTTP ports.
+        let slot = (start + NEXT.fetch_add(1, Ordering::Relaxed)) % 56;
+        let port = 31_300 + slot / 14 * 300 + slot % 14 * 7;
         let needed = (0..5).flat_map(|node| [port + node, port + 100 + node, port + 200 + node]);
         if needed.map(|port| TcpListener::bind(("127.0.0.1", port))).all(|bound| bound.is_ok()) {
             return port;
