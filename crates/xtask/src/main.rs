@@ -33,6 +33,8 @@ struct Arguments {
 enum TaskName {
     /// Checks everything that must hold; prints a table, exits 1 if any step failed.
     Verify(verify::Options),
+    /// Compiles the tools that `verify` needs. CI runs this in the background.
+    Prepare,
     /// Formats, applies clippy's own repairs, and writes improved style figures down.
     #[command(after_help = "Example:\n  cargo xtask fix")]
     Fix,
@@ -125,6 +127,7 @@ fn run(task: &TaskName) -> Result<(), Failure> {
     let repository = Repository::find()?;
     match task {
         TaskName::Verify(options) => verify::verify(&repository, options),
+        TaskName::Prepare => verify::prepare(&repository),
         TaskName::Fix => fix(&repository),
         TaskName::Plant => {
             let binary = repository.keypact(Build::Plant)?;

@@ -43,10 +43,12 @@ fn as_json(repository: &Repository, task: Task) -> Task {
 }
 
 /// Unoptimized, because compiling the checker takes longer than running it.
-fn install(repository: &Repository) -> Result<PathBuf, Failure> {
+pub(super) fn install(repository: &Repository) -> Result<PathBuf, Failure> {
     let root = repository.target.join("tools");
     Task::cargo(repository, ["install", "--quiet", "--debug", "--locked", CHECKER, "--root"])
         .argument(&root)
+        .argument("--target-dir")
+        .argument(root.join("build"))
         .arguments(["--config", r#"profile.dev.package."*".opt-level=0"#])
         .variable("CARGO_PROFILE_DEV_DEBUG", "false")
         .run()?;

@@ -159,6 +159,12 @@ pub(crate) fn verify(repository: &Repository, options: &Options) -> Result<(), F
     }
 }
 
+/// Compiles what the `peers` and `api` steps need, in target directories of their own.
+pub(crate) fn prepare(repository: &Repository) -> Result<(), Failure> {
+    peers(&Context { repository, long: false })?;
+    api::install(repository).map(drop)
+}
+
 fn is_chosen(name: &str, options: &Options) -> bool {
     (options.only.is_empty() || options.only.iter().any(|only| only == name))
         && !options.skip.iter().any(|skip| skip == name)

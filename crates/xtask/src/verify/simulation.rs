@@ -33,7 +33,8 @@ const FIRST_SEEDS: u64 = 10;
 /// For one seed in so many, a history may be too hard for the checker.
 const UNDECIDED_PART: u64 = 20;
 /// Seeds whose traces are compared.
-const TRACED_SEEDS: u64 = 50;
+const TRACED_SEEDS: u64 = 10;
+const TRACED_SEEDS_LONG: u64 = 50;
 
 /// What `keypact sim --json` prints. Fields that are not judged here are left out.
 #[derive(Debug, Deserialize)]
@@ -268,22 +269,22 @@ pub(super) fn determinism(context: &Context) -> Result<String, Failure> {
     let processes: [(&str, &PathBuf); 3] =
         [("release", &release), ("release again", &release), ("debug", &debug)];
     let first = first_seed(repository)?;
+    let count = if context.long { TRACED_SEEDS_LONG } else { TRACED_SEEDS };
     let scenarios = listed(repository, &release, "--scenario", "scenarios")?;
     let mut found = Vec::new();
     for scenario in &scenarios {
         let mut hashes = Vec::new();
         for (name, binary) in processes {
-            let seeds = (first, first + TRACED_SEEDS);
+            let seeds = (first, first + count);
             let limit = FRESH_LONG.time;
             let run = Run { binary, scenario: Some(scenario), plant: None, seeds, limit };
             hashes.push((name, run.report(repository)?.trace_hash));
         }
-        found.extend(
-            unequal(&hashes).map(|wrong| format!("{scenario}, {TRACED_SEEDS} seeds from {first}: {wrong}")),
-        );
+        found
+            .extend(unequal(&hashes).map(|wrong| format!("{scenario}, {count} seeds from {first}: {wrong}")));
     }
     none_found(found)?;
-    Ok(format!("{} scenarios, {TRACED_SEEDS} seeds from {first}", scenarios.len()))
+    Ok(format!("{} scenarios, {count} seeds from {first}", scenarios.len()))
 }
 
 /// Names the hashes if they differ, or are none at all.
