@@ -100,7 +100,13 @@ impl NodeDisk {
         let Some(content) = self.disk.content(name) else { return false };
         let whole = content.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1);
         let end = if name == last { *end } else { whole };
-        end > 0 && self.disk.rot(name, random.below(end), 1 << random.below(8))
+        if end == 0 {
+            return false;
+        }
+        // Most of the log is padding, so prefer a byte that is not zero.
+        let offsets = [(); 32].map(|()| random.below(end));
+        let in_use = offsets.iter().find(|at| content.get(**at as usize).is_some_and(|byte| *byte != 0));
+        self.disk.rot(name, *in_use.unwrap_or(&offsets[0]), 1 << random.below(8))
     }
 }
 

@@ -119,6 +119,19 @@ fn draw_faults(random: &mut Random) -> (Swarm, Vec<Replication>) {
                 replications.retain(|replication| *replication != Replication::Chain);
             }
         }
+        3 => {
+            // Asynchronous leaders are cut off while they acknowledge writes, for long enough to be replaced.
+            swarm = Swarm {
+                faults: FaultSet::of(&[FaultKind::Partition]),
+                fault_gap_ns: SECOND_NS / 2,
+                fault_max_ns: limits.fault_max_ns,
+                active_max: 1,
+                safety_ns: 20 * SECOND_NS,
+                liveness_ns: limits.liveness_ns,
+                ..Swarm::calm(3)
+            };
+            replications.fill(Replication::Asynchronous);
+        }
         _ => {}
     }
     (swarm, replications)

@@ -129,8 +129,8 @@ fn rotten_logs(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Rand
     swarm.crash_after_send_ppm = 0;
     swarm.safety_ns = 6 * SECOND_NS;
     (swarm.loss_ppm, swarm.duplicate_ppm, swarm.reorder_ppm, swarm.client_loss_ppm) = (0, 0, 0, 0);
-    workload.operations = 1_000;
-    workload.think_max_ns = random.pick(&[2, 10]) * MILLISECOND_NS;
+    workload.operations = 100;
+    workload.think_max_ns = random.pick(&[60, 150]) * MILLISECOND_NS;
 }
 
 /// Leaders stand still or are cut off while commands are under way on many connections, and lead no longer when they go on.
@@ -244,6 +244,13 @@ impl Scenario for NodeScenario {
         if theme == Theme::DeposedLeaders {
             // The next leader is there before a connection falls silent.
             configs.iter_mut().for_each(|config| config.election_timeout(150));
+        }
+        if theme == Theme::RottenLogs {
+            // Every sync fills a page, so a short log would drop the damaged segment before a restart reads it.
+            for config in &mut configs {
+                (config.wal.segment_bytes, config.log_long_bytes) = (256 << 10, 16 << 20);
+                config.node.checkpoint_after_bytes = 1 << 20;
+            }
         }
         let mut founders = swarm.nodes;
         if matches!(theme, Theme::ChangingMembers | Theme::LostFolders) {
