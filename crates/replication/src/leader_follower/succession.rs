@@ -371,7 +371,13 @@ impl Succession {
     pub(super) fn register_first(&mut self, node: NodeId, token: u64) -> bool {
         let is_first = self.replaced.iter().all(|replaced| replaced.node != node);
         if is_first {
-            self.remember(Replaced { node, token, epoch: 0 });
+            // A removed leader returns with an empty log, which says nothing about what its old one held.
+            let after_losses = self.losses.iter().filter_map(|loss| match loss.extent {
+                Extent::Unknown { led, .. } if loss.member == node => Some(led + 1),
+                _ => None,
+            });
+            let epoch = after_losses.max().unwrap_or(0);
+            self.remember(Replaced { node, token, epoch });
         }
         is_first
     }

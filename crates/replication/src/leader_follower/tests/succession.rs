@@ -294,3 +294,22 @@ mod laws {
         }
     }
 }
+
+#[test]
+fn a_loss_stays_reported_when_its_leader_is_removed_and_added_again() {
+    let mut group = group(0);
+    group.register_first(A, 1);
+    group.renewed(A, 1, 5);
+    promote(&mut group, &[(B, (5, 1)), (C, (5, 1))], Choice::Forced).unwrap();
+    assert_eq!(losses(&group), [(1, 5, 100, false)]);
+    for members in [vec![B, C], vec![A, B, C]] {
+        let last = place(group.current().after.index + 1, group.current().epoch);
+        let epoch = group.begin_sealing();
+        group.sealed(B, epoch, last, 0);
+        let plan = super::super::succession::Plan { leader: B, members, acks: 0 };
+        group.choose_planned(Choice::Safe, Some(&plan)).unwrap();
+    }
+    assert!(group.register_first(A, 2));
+    group.sealed(A, group.current().epoch, Position::default(), 0);
+    assert_eq!(losses(&group), [(1, 5, 100, false)]);
+}
