@@ -1,0 +1,1 @@
+//! Backup files in a directory or on S3.
