@@ -48,7 +48,9 @@ enum Command {
     Rebalance(cmd::rebalance::Rebalance),
     Verify(cmd::verify::Verify),
     Demo(cmd::demo::Demo),
+    #[cfg(feature = "lab")]
     Sim(cmd::sim::Sim),
+    #[cfg(feature = "lab")]
     Lab(cmd::lab::Lab),
     Init(cmd::init::Init),
     Serve(cmd::serve::Serve),
@@ -65,7 +67,9 @@ fn main() -> ExitCode {
         Command::Rebalance(rebalance) => rebalance.run(),
         Command::Verify(verify) => verify.run(),
         Command::Demo(demo) => demo.run(),
+        #[cfg(feature = "lab")]
         Command::Sim(sim) => sim.run(),
+        #[cfg(feature = "lab")]
         Command::Lab(lab) => lab.run(),
         Command::Init(init) => init.run(),
         Command::Serve(serve) => serve.run(),

@@ -5,10 +5,12 @@ pub(crate) mod completions;
 pub(crate) mod demo;
 pub(crate) mod init;
 pub(crate) mod keyspace;
+#[cfg(feature = "lab")]
 pub(crate) mod lab;
 pub(crate) mod node;
 pub(crate) mod rebalance;
 pub(crate) mod serve;
+#[cfg(feature = "lab")]
 pub(crate) mod sim;
 pub(crate) mod status;
 pub(crate) mod up;
