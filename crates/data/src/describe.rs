@@ -102,14 +102,24 @@ fn find_keys(arguments: &Arguments, with_flags: bool) -> Result<Value, ErrorRepl
         command.keys().next().is_some() || spec.flags.contains(Flags::NO_MANDATORY_KEYS),
         "Invalid arguments specified for command",
     )?;
-    let flags = |nth: usize| match spec.name {
-        "set" if parts[3..].iter().any(|part| part.eq_ignore_ascii_case(b"get")) => &spec.key_flags[..3],
+    let flags = |nth| flag_set(key_flags(&command, nth));
+    let key = |(nth, key)| if with_flags { array([copied(key), flags(nth)]) } else { copied(key) };
+    Ok(array(command.keys().enumerate().map(key)))
+}
+
+/// How a command uses its `nth` key, as in `COMMAND GETKEYSANDFLAGS`: `access` reads the value; `insert`, `update` and
+/// `delete` write it; `not_key` marks a shard channel.
+pub fn key_flags(command: &Command, nth: usize) -> &'static [&'static str] {
+    let spec = command.spec();
+    let has = |from, word: &[u8]| command.arguments().iter().skip(from).any(|a| a.eq_ignore_ascii_case(word));
+    match spec.name {
+        "bitfield" if !has(2, b"set") && !has(2, b"incrby") => &["RO", "access"],
+        "bitfield" => &["RW", "access", "update"],
+        "set" if has(3, b"get") => &spec.key_flags[..3],
         "set" => &["OW", "update"],
         _ if nth > 0 && !spec.other_key_flags.is_empty() => spec.other_key_flags,
         _ => spec.key_flags,
-    };
-    let key = |(nth, key)| if with_flags { array([copied(key), flag_set(flags(nth))]) } else { copied(key) };
-    Ok(array(command.keys().enumerate().map(key)))
+    }
 }
 
 fn flag_set(flags: &[&'static str]) -> Value {
@@ -190,7 +200,7 @@ fn flag_names(spec: &Spec) -> Vec<&'static str> {
 }
 
 /// The ACL categories, which family and flags decide.
-fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
+pub fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
     let has = |flag| spec.flags.contains(flag);
     let runs = !has(Flags::CONTAINER) || spec.arity == -1;
     let of = |family| runs && spec.family == family;

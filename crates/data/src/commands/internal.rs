@@ -41,7 +41,8 @@ pub(crate) const ROWS: &[Spec] = &[
     internal(SET_SLOTS, "entry-set-slots", 2, Flags::WRITE, NONE, Mutate(entry::apply_set_slots)),
 ];
 
-const fn internal(
+/// The row of an entry that no client can name.
+pub(super) const fn internal(
     id: CommandId,
     name: &'static str,
     arity: i16,

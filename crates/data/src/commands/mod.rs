@@ -1,6 +1,6 @@
 //! One module per command family, each with its table rows and handlers.
 //!
-//! Ids 1 to 255 and 1024 to 2047 are partition commands; those in between are answered by the node or server.
+//! Ids 1 to 255 and 1024 to 2047 are partition commands. Each module with ids in between names its range.
 
 use keypact_resp::{Arguments, ErrorReply, Value};
 
@@ -88,6 +88,8 @@ macro_rules! row {
     };
 }
 
+pub(crate) mod acl;
+pub(crate) mod backup;
 mod bitmap;
 mod cluster;
 pub(crate) mod expire;
@@ -109,6 +111,8 @@ mod set;
 mod sorted_set;
 pub(crate) mod stream;
 pub(crate) mod string;
+pub(crate) mod topic;
+pub(crate) mod txn;
 
 /// All rows, by family.
 pub(crate) const FAMILIES: &[&[Spec]] = &[
@@ -127,4 +131,8 @@ pub(crate) const FAMILIES: &[&[Spec]] = &[
     server::ROWS,
     session::ROWS,
     cluster::ROWS,
+    txn::ROWS,
+    topic::ROWS,
+    backup::ROWS,
+    acl::ROWS,
 ];
