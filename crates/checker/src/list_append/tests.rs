@@ -79,6 +79,15 @@ fn each_anomaly_has_its_name() {
     }
 }
 
+/// The first transaction reads its own append, so the second one's is a later write, not one that it missed.
+#[test]
+fn a_read_of_ones_own_append_orders_the_writes() {
+    assert_eq!(
+        names(&concurrent(&["append x 1; r x 1; r y 1", "append x 2; r y", "append y 1"])),
+        ["G-single"]
+    );
+}
+
 #[test]
 fn right_histories_have_none() {
     let cases: [&[&str]; 6] = [

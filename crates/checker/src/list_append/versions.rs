@@ -17,6 +17,8 @@ pub(super) struct Key<'a> {
     places: HashMap<&'a Value, usize>,
     /// All external reads: the transaction, and the list without what the transaction itself had appended before.
     reads: Vec<(usize, &'a [Value])>,
+    /// Reads that end with the reader's own appends. They show the order of those too.
+    own_reads: Vec<(usize, &'a [Value])>,
 }
 
 /// What one transaction has seen of others in one key's list, if it has read it, and what it has appended itself.
@@ -104,6 +106,9 @@ impl<'a> Versions<'a> {
             let begins_right = seen.is_none_or(|seen| list[..outside] == *seen);
             if ends_right && begins_right {
                 *seen = Some(&list[..outside]);
+                if !appended.is_empty() {
+                    self.keys.entry(key).or_default().own_reads.push((index, list));
+                }
                 continue;
             }
             let text = format!(
@@ -138,7 +143,9 @@ impl<'a> Versions<'a> {
                 }
                 told.elements(*index, list, of_key, applied);
             }
-            for (place, element) in longest.iter().enumerate() {
+            let extensions = of_key.own_reads.iter().copied().filter(|(_, list)| list.starts_with(longest));
+            of_key.longest = extensions.max_by_key(|(_, list)| list.len()).or(of_key.longest);
+            for (place, element) in of_key.order().iter().enumerate() {
                 of_key.places.entry(element).or_insert(place);
             }
         }
