@@ -39,4 +39,4 @@ pub use list_append::{
     check_list_file,
 };
 pub use model::ModelKind;
-pub use report::{Initial, Options, Report, Row, check_expected, check_file, check_history};
+pub use report::{Initial, Options, Report, Row, check_expected, check_file, check_file_with, check_history};

@@ -1,6 +1,6 @@
 //! Is a history linearizable? (Herlihy and Wing, 1990.) Each key by itself, which their locality theorem allows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -107,7 +107,7 @@ pub struct Checked {
 
 /// Checks a history against a model that holds `initial` at first (under every key).
 ///
-/// Keys that are hard are tried again after all others, with what is left of the limits. So an easy violation is found
+/// Keys that are hard are tried again after all others, with more steps. So an easy violation is found
 /// although another key can't be decided.
 ///
 /// # Errors
@@ -118,11 +118,26 @@ pub fn check(
     initial: &Value,
     limits: &Limits,
 ) -> Result<Checked, HistoryError> {
+    check_with(history, kind, initial, limits, &mut |_| {})
+}
+
+/// As [`check`]. Calls `on_violation` with the failing key before it searches for a witness.
+pub(crate) fn check_with(
+    history: &History,
+    kind: &ModelKind,
+    initial: &Value,
+    limits: &Limits,
+    on_violation: &mut dyn FnMut(&str),
+) -> Result<Checked, HistoryError> {
     let initial = initial.clone();
     match kind {
-        ModelKind::Register => check_model(history, &Register { initial, compare_and_set: false }, limits),
-        ModelKind::CasRegister => check_model(history, &Register { initial, compare_and_set: true }, limits),
-        ModelKind::Kv => check_model(history, &Kv { initial }, limits),
+        ModelKind::Register => {
+            check_keys(history, &Register { initial, compare_and_set: false }, limits, on_violation)
+        }
+        ModelKind::CasRegister => {
+            check_keys(history, &Register { initial, compare_and_set: true }, limits, on_violation)
+        }
+        ModelKind::Kv => check_keys(history, &Kv { initial }, limits, on_violation),
         ModelKind::Counter => {
             let initial = match initial {
                 Value::Integer(number) => number,
@@ -132,7 +147,7 @@ pub fn check(
                     return Err(HistoryError::at(0, 0, Problem::BadField { field, found, wanted }));
                 }
             };
-            check_model(history, &Counter { initial }, limits)
+            check_keys(history, &Counter { initial }, limits, on_violation)
         }
     }
 }
@@ -142,6 +157,15 @@ pub fn check(
 /// # Errors
 /// The first operation that the model does not have.
 pub fn check_model<M: Model>(history: &History, model: &M, limits: &Limits) -> Result<Checked, HistoryError> {
+    check_keys(history, model, limits, &mut |_| {})
+}
+
+fn check_keys<M: Model>(
+    history: &History,
+    model: &M,
+    limits: &Limits,
+    on_violation: &mut dyn FnMut(&str),
+) -> Result<Checked, HistoryError> {
     let keys = history.by_key();
     let mut checked =
         Checked { verdict: Verdict::Linearizable, operations: 0, unknown: 0, keys: keys.len(), steps: 0 };
@@ -153,13 +177,13 @@ pub fn check_model<M: Model>(history: &History, model: &M, limits: &Limits) -> R
         partitions.insert(key, Partition::new(model, operations)?);
     }
     let mut budget = limits.budget();
-    checked.verdict = check_partitions(model, &partitions, &mut budget);
+    checked.verdict = check_partitions(model, &partitions, &mut budget, on_violation);
     checked.steps = budget.steps_spent;
     Ok(checked)
 }
 
-/// Steps for one beginning of a history, when the first operation that can't be explained is looked for.
-const STEPS_PER_PREFIX: u64 = 500_000;
+/// Each round gives the remaining keys this many times the steps of the previous one.
+const ROUND_GROWTH: u64 = 32;
 
 /// What a key gets in the first round: more than any key needs that is not hard.
 fn first_round_steps(operations: usize) -> u64 {
@@ -170,21 +194,24 @@ fn check_partitions<M: Model>(
     model: &M,
     partitions: &BTreeMap<Arc<str>, Partition<'_, M>>,
     budget: &mut Budget,
+    on_violation: &mut dyn FnMut(&str),
 ) -> Verdict {
-    let mut hard = Vec::new();
-    for (key, partition) in partitions {
-        let steps = first_round_steps(partition.operations.len());
+    let mut queue: VecDeque<_> = partitions
+        .iter()
+        .map(|(key, partition)| (key, partition, first_round_steps(partition.operations.len())))
+        .collect();
+    let mut undecided = None;
+    while let Some((key, partition, steps)) = queue.pop_front() {
+        let steps = if queue.is_empty() { u64::MAX } else { steps };
         match budget.within(steps, |budget| partition.search(model, budget)) {
             Found::Linearization(_) => {}
-            Found::Stuck { at } => return partition.violation(model, key, at, budget),
-            Found::Exhausted(_) => hard.push((key, partition)),
-        }
-    }
-    let mut undecided = None;
-    for (key, partition) in hard {
-        match partition.search(model, budget) {
-            Found::Linearization(_) => {}
-            Found::Stuck { at } => return partition.violation(model, key, at, budget),
+            Found::Stuck { at } => {
+                on_violation(key);
+                return partition.violation(model, key, at, budget);
+            }
+            Found::Exhausted(Exhausted::Steps) if budget.steps > 0 => {
+                queue.push_back((key, partition, steps.saturating_mul(ROUND_GROWTH)));
+            }
             Found::Exhausted(why) => {
                 let why = match why {
                     Exhausted::Steps => LimitReached::Steps,
@@ -249,7 +276,7 @@ impl<'a, M: Model> Partition<'a, M> {
     }
 
     fn violation(&self, model: &M, key: &Arc<str>, stuck_at: usize, spent: &mut Budget) -> Verdict {
-        let mut budget = spent.to_explain();
+        let mut budget = spent.to_explain(self.operations.len());
         let (first, exact) = self.first_unexplained(model, stuck_at, &mut budget);
         let returned = self.spans[first].returned.expect("only what returned needs an explanation");
         // Nothing happens at the return itself but that the answer is known: the position before will do.
@@ -257,6 +284,7 @@ impl<'a, M: Model> Partition<'a, M> {
             Found::Linearization(order) => order,
             Found::Stuck { .. } | Found::Exhausted(_) => Vec::new(),
         };
+        let mut budget = budget.to_explain(self.operations.len());
         let witness = witness::shrink(model, self, returned, &mut budget);
         spent.steps_spent = budget.steps_spent;
         Verdict::NotLinearizable(Box::new(Violation {
@@ -286,7 +314,9 @@ impl<'a, M: Model> Partition<'a, M> {
         while low < high {
             let probe = (low + stride).min(low + (high - low) / 2);
             let position = returns[probe].0;
-            match budget.within(STEPS_PER_PREFIX, |budget| self.search_until(model, position, budget)) {
+            match budget.within(first_round_steps(self.operations.len()), |budget| {
+                self.search_until(model, position, budget)
+            }) {
                 Found::Stuck { .. } => high = probe,
                 Found::Linearization(_) => low = probe + 1,
                 Found::Exhausted(_) => (low, exact) = (probe + 1, false),

@@ -9,7 +9,7 @@ use crate::error::CheckError;
 use crate::expected::{self, Expectation};
 use crate::format::{FailedCas, Format, ReadOptions, read_file};
 use crate::history::{Answer, Call, History, Operation, Outcome, Value};
-use crate::linearizable::{Checked, LimitReached, Limits, Verdict, Violation, check};
+use crate::linearizable::{Checked, LimitReached, Limits, Verdict, Violation, check, check_with};
 use crate::model::ModelKind;
 use crate::render;
 
@@ -275,16 +275,27 @@ pub fn check_history(
 /// # Errors
 /// The file can't be read, is malformed, or uses operations that the model does not have.
 pub fn check_file(path: &Path, options: &Options) -> Result<Report, CheckError> {
+    check_file_with(path, options, &mut |_| {})
+}
+
+/// As [`check_file`]. Calls `on_violation` as soon as a key is known not to be linearizable, before the search for a witness.
+///
+/// # Errors
+/// As [`check_file`].
+pub fn check_file_with(
+    path: &Path,
+    options: &Options,
+    on_violation: &mut dyn FnMut(&str),
+) -> Result<Report, CheckError> {
     let (format, history) = read_file(path, &options.read)?;
     if history.operations.is_empty() {
         return Err(crate::text::whole_file_error(path, crate::Problem::Empty));
     }
     let initial = options.initial.value(&options.model, format, &history);
-    let report = check_history(&history, &options.model, &initial, &options.limits);
-    let mut report = report.map_err(|error| match error {
-        CheckError::History(error) => CheckError::History(error.in_file(path)),
-        other => other,
-    })?;
+    let start = Instant::now();
+    let checked = check_with(&history, &options.model, &initial, &options.limits, on_violation);
+    let checked = checked.map_err(|error| CheckError::History(error.in_file(path)))?;
+    let mut report = Report::new(&options.model, &initial, &checked, start.elapsed().as_secs_f64() * 1e3);
     report.path = Some(path.to_path_buf());
     report.format = Some(format);
     Ok(report)

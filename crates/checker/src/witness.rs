@@ -50,7 +50,9 @@ pub struct WitnessOperation {
 }
 
 /// Steps for one part: one that is hard to judge must not keep us from trying others.
-const STEPS_PER_PART: u64 = 1_000_000;
+fn steps_for(operations: usize) -> u64 {
+    5_000 + 200 * operations as u64
+}
 
 type Part<Op> = Vec<(usize, Span<Op>)>;
 
@@ -156,7 +158,7 @@ impl<M: Model> Shrinking<'_, M> {
         }
         let spans: Vec<Span<M::Op>> = part.iter().map(|(_, span)| span.clone()).collect();
         let judged = |budget: &mut Budget| search_pruned(self.model, &spans, budget);
-        match self.budget.within(STEPS_PER_PART, judged) {
+        match self.budget.within(steps_for(part.len()), judged) {
             Found::Stuck { .. } => true,
             Found::Linearization(_) => false,
             Found::Exhausted(why) => {

@@ -43,13 +43,13 @@ impl Budget {
         }
     }
 
-    /// A budget for explaining a verdict that is already known: people wait for it, so it is small, but it is there however
-    /// much the verdict took. It counts on from this one.
-    pub(crate) fn to_explain(&self) -> Budget {
-        const STEPS: u64 = 20_000_000;
-        const TIME: Duration = Duration::from_secs(10);
+    /// A budget for one phase of explaining a known violation, in proportion to the key's operations. It is independent of what the
+    /// verdict took, and continues this one's count of steps.
+    pub(crate) fn to_explain(&self, operations: usize) -> Budget {
+        const TIME: Duration = Duration::from_secs(2);
+        let steps = (50_000 + 500 * operations as u64).min(10_000_000);
         let deadline = self.deadline.and_then(|_| Instant::now().checked_add(TIME));
-        Budget { steps: STEPS, deadline, memory_bytes: self.memory_bytes, steps_spent: self.steps_spent }
+        Budget { steps, deadline, memory_bytes: self.memory_bytes, steps_spent: self.steps_spent }
     }
 
     /// Runs `search` with at most `steps`; the rest stays.

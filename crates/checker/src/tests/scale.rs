@@ -2,7 +2,7 @@
 
 use super::generate::{Random, Shape, linearizable};
 use crate::history::{Answer, Call, Outcome, Value};
-use crate::linearizable::{Checked, LimitReached, Limits, Verdict, check};
+use crate::linearizable::{Checked, LimitReached, Limits, Verdict, check, check_with};
 use crate::model::ModelKind;
 
 fn shape(operations: usize, keys: u64, unknown_one_in: u64) -> Shape {
@@ -75,4 +75,32 @@ fn too_few_steps_are_undecided() {
     let no_time = Limits { time: Some(std::time::Duration::ZERO), ..Limits::default() };
     let checked = check(&history, &shape.model, &Value::Nil, &no_time).unwrap();
     assert!(matches!(checked.verdict, Verdict::Undecided { why: LimitReached::Time, .. }));
+}
+
+/// Without the reads between them, which a witness tries to drop, concurrent appends have exponentially many orders.
+#[test]
+fn a_violation_is_reported_early_and_its_explanation_is_bounded() {
+    let event = |process: u32, kind: &str, call: &str, value: String| {
+        format!("{{:process {process}, :type :{kind}, :f :{call}, :key \"k\", :value {value}}}\n")
+    };
+    let read = |value: &str| {
+        event(2, "invoke", "get", "nil".to_owned()) + &event(2, "ok", "get", format!("{value:?}"))
+    };
+    let (mut text, mut value) = (String::new(), String::new());
+    for round in 0..30 {
+        for kind in ["invoke", "ok"] {
+            text.extend(
+                [0, 1].map(|process| event(process, kind, "append", format!("\"{round}.{process},\""))),
+            );
+        }
+        value += &format!("{round}.0,{round}.1,");
+        text += &read(&value);
+    }
+    text += &read("0.0,0.1,");
+    let (_, history) = crate::read_text(&text, &crate::ReadOptions::default()).unwrap();
+    let (limits, mut failed) = (Limits::steps(100_000), Vec::new());
+    let mut report = |key: &str| failed.push(key.to_owned());
+    let checked = check_with(&history, &ModelKind::Kv, &Value::text(""), &limits, &mut report).unwrap();
+    assert_eq!(failed, ["k"]);
+    assert!(checked.steps < 250_000, "{} steps", checked.steps);
 }

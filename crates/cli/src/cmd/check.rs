@@ -10,7 +10,7 @@ use keypact_checker::{
     CheckError, DeliveryOrder, DeliveryReport, Initial, Limits, ListReport, ModelKind, Options, ReadOptions,
     Report, Row,
 };
-use keypact_checker::{check_delivery_file, check_expected, check_file, check_list_file, read_file};
+use keypact_checker::{check_delivery_file, check_expected, check_file_with, check_list_file, read_file};
 
 use crate::failure::Failure;
 use crate::output::{grouped, note, say, say_json, table};
@@ -121,7 +121,12 @@ impl Check {
             if let Some(out) = &self.to_edn {
                 write_as_edn(file, out, &options.read)?;
             }
-            let report = check_file(file, &options).map_err(Failure::cannot)?;
+            let mut on_violation = |_: &str| {
+                if !self.json {
+                    say(format!("{}: {}", file.display(), judgement(Judgement::NotLinearizable)));
+                }
+            };
+            let report = check_file_with(file, &options, &mut on_violation).map_err(Failure::cannot)?;
             if !self.json {
                 say_report(file, &report);
             }
@@ -261,11 +266,13 @@ fn row_cells(row: &Row) -> Vec<String> {
 }
 
 fn say_report(file: &Path, report: &Report) {
+    // A violation was announced when it was found.
+    if report.violation.is_none() {
+        let reason = report.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+        say(format!("{}: {}{reason}", file.display(), judgement(report.verdict)));
+    }
     say(format!(
-        "{}: {}{}\n  {} operations ({} of unknown outcome) on {} keys, model {}, at first {}, {}, {:.1} ms",
-        file.display(),
-        judgement(report.verdict),
-        report.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default(),
+        "  {} operations ({} of unknown outcome) on {} keys, model {}, initially {}, {}, {:.1} ms",
         grouped(report.operations as u64),
         grouped(report.unknown as u64),
         grouped(report.keys as u64),
