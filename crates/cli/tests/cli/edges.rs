@@ -20,14 +20,16 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("resp", &[]),
     ("checker", &[]),
     ("xtask", &[]),
+    ("backup", &[]),
+    ("etcd", &[]),
     ("data", &["crdt", "partitioning", "recovery", "ordering", "resp"]),
     ("node", &["data", "replication", "coordination", "partitioning", "ordering", "crdt", "recovery", "log"]),
     ("storage", &["protocol"]),
     ("simulator", &["protocol"]),
-    ("server", &["node", "storage", "resp"]),
+    ("server", &["node", "storage", "resp", "etcd"]),
     ("client", &["recovery", "partitioning", "resp"]),
     ("lab", &["node", "storage", "simulator", "checker"]),
-    ("cli", &["server", "client", "lab", "checker"]),
+    ("cli", &["server", "client", "lab", "checker", "backup"]),
 ];
 
 /// Crates on which nothing may depend, tests included.
