@@ -1,12 +1,16 @@
 //! One connection to one node.
 
-use std::io::{self, ErrorKind, Read, Write};
+mod stream;
+
+use std::io::{self, ErrorKind};
 use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use keypact_resp::{Limits, Value, ValueParser, encode_command};
 
+use self::stream::Stream;
 use crate::ClientError;
 
 /// Commands that may wait for their answers at a time.
@@ -35,7 +39,7 @@ impl Default for Timeouts {
 /// A blocking connection: commands go out in order, and answers come back in the same order.
 #[derive(Debug)]
 pub struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     answer: Duration,
     parser: ValueParser,
     input: BytesMut,
@@ -66,9 +70,34 @@ impl Connection {
         Err(connect(last))
     }
 
+    /// As [`Connection::open`], with TLS. The server's certificate must name the host of `address`.
+    ///
+    /// # Errors
+    /// [`ClientError::Address`]; [`ClientError::Connect`], also if the handshake fails.
+    pub fn open_tls(
+        address: &str,
+        timeouts: Timeouts,
+        config: Arc<rustls::ClientConfig>,
+    ) -> Result<Connection, ClientError> {
+        let failed = |source| ClientError::Connect { address: address.to_owned(), source };
+        let mut connection = Connection::open(address, timeouts)?;
+        connection.stream.socket.set_read_timeout(Some(timeouts.answer)).map_err(failed)?;
+        connection.stream.start_tls(address, config).map_err(failed)?;
+        Ok(connection)
+    }
+
+    /// Changes [`Timeouts::answer`].
+    ///
+    /// # Errors
+    /// [`ClientError::Lost`] if the socket refuses the timeout, as it does zero.
+    pub fn set_reply_timeout(&mut self, timeout: Duration) -> Result<(), ClientError> {
+        self.answer = timeout;
+        self.stream.socket.set_write_timeout(Some(timeout)).map_err(|error| self.end(error))
+    }
+
     fn on(stream: TcpStream, answer: Duration) -> Connection {
         Connection {
-            stream,
+            stream: Stream::new(stream),
             answer,
             parser: ValueParser::new(Limits::default()),
             input: BytesMut::new(),
@@ -78,12 +107,24 @@ impl Connection {
         }
     }
 
-    /// Says the password.
+    /// Authenticates as the default user.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with the node's words; otherwise as [`Connection::call`].
+    /// [`ClientError::Refused`] with the node's reply; otherwise as [`Connection::call`].
     pub fn auth(&mut self, password: &str) -> Result<(), ClientError> {
-        match self.call(&[b"AUTH", password.as_bytes()])? {
+        self.authenticate(&[b"AUTH", password.as_bytes()])
+    }
+
+    /// Authenticates as an ACL user.
+    ///
+    /// # Errors
+    /// As [`Connection::auth`].
+    pub fn auth_user(&mut self, user: &str, password: &str) -> Result<(), ClientError> {
+        self.authenticate(&[b"AUTH", user.as_bytes(), password.as_bytes()])
+    }
+
+    fn authenticate(&mut self, command: &[&[u8]]) -> Result<(), ClientError> {
+        match self.call(command)? {
             Value::Error(reply) => Err(ClientError::Refused(reply)),
             _ => Ok(()),
         }
@@ -194,7 +235,7 @@ impl Connection {
         if left.is_zero() {
             return Err(self.end(ErrorKind::TimedOut.into()));
         }
-        self.stream.set_read_timeout(Some(left)).map_err(|error| self.end(error))?;
+        self.stream.socket.set_read_timeout(Some(left)).map_err(|error| self.end(error))?;
         let mut chunk = [0; READ_BYTES];
         match self.stream.read(&mut chunk) {
             Ok(0) => Err(self.end(io::Error::new(ErrorKind::UnexpectedEof, "closed by the node"))),
