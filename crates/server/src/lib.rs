@@ -27,6 +27,6 @@ mod testing;
 
 pub use disk::{Identity, identity_of, init, peek_identity};
 pub use error::ServeError;
-pub use options::{Options, parse_bytes};
+pub use options::{Options, TlsFiles, parse_bytes};
 pub use runtime::{Served, Shutdown, run, run_with};
 pub use settings::{Bind, Limits, Listeners, Settings};

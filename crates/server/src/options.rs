@@ -1,5 +1,7 @@
 //! Settings beyond [`crate::Settings`].
 
+use std::path::PathBuf;
+
 use keypact_node::{Location, Policy};
 
 use crate::ServeError;
@@ -30,6 +32,32 @@ pub struct Options {
     pub subscriber_output_bytes: usize,
     /// Called once a second on the node's thread, for the allocator to return free memory to the system.
     pub release_memory: Option<fn()>,
+    /// With certificates, all three ports accept only TLS.
+    pub tls: Option<TlsFiles>,
+    /// Writes are refused while the data directory's file system has less space than this. `None` chooses by its size.
+    pub disk_reserve_bytes: Option<u64>,
+}
+
+/// A node's PEM files. They are reloaded when they change.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct TlsFiles {
+    /// The node's certificate, followed by any intermediate ones. It is presented as server and, to peers, as client.
+    pub cert: PathBuf,
+    /// Its private key, unencrypted.
+    pub key: PathBuf,
+    /// The authorities that sign the certificates of peers and clients.
+    pub ca: PathBuf,
+    /// Whether the client port requires a certificate. The peer port always does.
+    pub client_auth: bool,
+}
+
+impl TlsFiles {
+    /// Files for a node that does not ask clients for certificates.
+    #[must_use]
+    pub fn new(cert: PathBuf, key: PathBuf, ca: PathBuf) -> TlsFiles {
+        TlsFiles { cert, key, ca, client_auth: false }
+    }
 }
 
 impl Default for Options {
@@ -46,6 +74,8 @@ impl Default for Options {
             input_bytes: 1 << 30,
             subscriber_output_bytes: 32 << 20,
             release_memory: None,
+            tls: None,
+            disk_reserve_bytes: None,
         }
     }
 }
