@@ -147,6 +147,9 @@ struct Alterable {
     /// Leader-follower and gossip: other replicas that hold a write before it is acknowledged
     #[arg(long, value_name = "N")]
     acks: Option<String>,
+    /// Keyspaces without transactions: `partition` lets MSET and MULTI span partitions, atomic in each [default: global]
+    #[arg(long, value_name = "SCOPE")]
+    atomicity: Option<String>,
     /// Memory limit of the keyspace, such as 512mb; 0 for none
     #[arg(long, value_name = "SIZE")]
     maxmemory: Option<String>,
@@ -170,6 +173,7 @@ impl Alterable {
         [
             option("REPLICAS", self.replicas.as_ref()),
             option("ACKS", self.acks.as_ref()),
+            option("ATOMICITY", self.atomicity.as_ref()),
             option("MAXMEMORY", self.maxmemory.as_ref()),
             option("EVICTION", self.eviction.as_ref()),
             option("SPLITSIZE", self.split_size.as_ref()),

@@ -67,6 +67,10 @@ pub(crate) struct KeyspaceDescriptor {
 }
 
 impl KeyspaceDescriptor {
+    pub(crate) fn is_system(&self) -> bool {
+        self.database == super::SYSTEM_DATABASE
+    }
+
     /// The prefix that it claims in database 0.
     pub(crate) fn prefix(&self) -> Option<String> {
         (self.database == 0 && self.id != DEFAULT_KEYSPACE).then(|| format!("{}:", self.name))

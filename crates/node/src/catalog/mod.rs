@@ -12,6 +12,7 @@ mod records;
 pub(crate) mod repr;
 mod routes;
 mod snapshot;
+mod system;
 #[cfg(test)]
 pub(crate) mod tests;
 mod topology;
@@ -32,10 +33,11 @@ pub(crate) use descriptor::{
 pub(crate) use options::{Options, number, quoted};
 pub(crate) use policy::SPLIT_POINT_BYTES_MAX;
 pub use policy::{
-    Durability, Eviction, KeyOrdering, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
+    Atomicity, Durability, Eviction, KeyOrdering, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
 pub(crate) use records::{RecordChange, Table};
 pub(crate) use snapshot::CatalogLoader;
+pub(crate) use system::{SYSTEM_DATABASE, System};
 pub(crate) use update::{Change, ControllerState, Layout, Update};
 
 use crate::Member;
@@ -158,7 +160,7 @@ impl Catalog {
                 return Err("the entry is out of date".to_owned());
             }
             _ if self.version() == 1 => return Err("the cluster is at version 1".to_owned()),
-            Update::Records(changes) => return Ok(self.records.apply(changes)),
+            Update::Records(changes) => return Ok(self.change_records(changes)),
             Update::Controllers(states) => {
                 states.into_iter().for_each(|state| self.topology.save_controller(state))
             }
@@ -170,9 +172,20 @@ impl Catalog {
         Ok(Value::ok())
     }
 
+    fn change_records(&mut self, changes: Vec<RecordChange>) -> Value {
+        let revisions = |catalog: &Catalog| Table::NEEDED_AT_START.map(|table| catalog.table_revision(table));
+        let before = revisions(self);
+        let result = self.records.apply(changes);
+        if revisions(self) != before {
+            self.topology.raise_revision();
+        }
+        result
+    }
+
     fn rebuild_routes(&mut self) {
         *self.routes = Routes::new(&self.topology);
-        let active = self.topology.keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
+        let active =
+            self.topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
         let summaries = active.map(|KeyspaceDescriptor { name, policy, .. }| Keyspace {
             name: name.clone(),
             replication: policy.replication.name().to_owned(),
@@ -255,7 +268,7 @@ impl Catalog {
         self.routes.groups(database)
     }
 
-    /// Rises whenever the version, a keyspace, a span, a policy or a placement changes. 0 at version 1.
+    /// Rises whenever the version, a keyspace, a span, a policy, a placement or a table needed at the start changes. 0 at version 1.
     pub(crate) fn revision(&self) -> u64 {
         self.topology.revision()
     }
@@ -282,9 +295,9 @@ impl Catalog {
         self.topology.keyspace(id)
     }
 
-    /// The keyspace with this name, in any state. O(keyspaces).
+    /// The user's keyspace with this name, in any state. O(keyspaces).
     pub(crate) fn keyspace_named(&self, name: &[u8]) -> Option<&KeyspaceDescriptor> {
-        self.topology.keyspaces().find(|keyspace| keyspace.name.as_bytes() == name)
+        self.topology.user_keyspaces().find(|keyspace| keyspace.name.as_bytes() == name)
     }
 
     pub(crate) fn keyspace_of(&self, database: u8, key: &[u8]) -> Option<&KeyspaceDescriptor> {

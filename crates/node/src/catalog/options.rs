@@ -6,13 +6,14 @@ use core::str::FromStr;
 use super::DATABASES;
 use super::descriptor::Span;
 use super::policy::{
-    Durability, Eviction, KeyOrdering, PARTITIONS_MAX, Partitioning, Policy, PolicyError, REPLICAS_MAX,
-    ReadPolicy, Replication,
+    Atomicity, DEFAULT_ACKS, Durability, Eviction, KeyOrdering, PARTITION_ATOMICITY, PARTITIONS_MAX,
+    Partitioning, Policy, PolicyError, REPLICAS_MAX, ReadPolicy, Replication,
 };
 
 const FIXED: [&str; 7] =
     ["REPLICATION", "PARTITIONING", "PARTITIONS", "DURABILITY", "DATABASE", "ORDER", "SPLIT"];
-const ALTERABLE: [&str; 7] = ["REPLICAS", "ACKS", "READS", "MAXMEMORY", "EVICTION", "SPLITSIZE", "SPLITLOAD"];
+const ALTERABLE: [&str; 8] =
+    ["REPLICAS", "ACKS", "READS", "ATOMICITY", "MAXMEMORY", "EVICTION", "SPLITSIZE", "SPLITLOAD"];
 const RANGE_ONLY: [&str; 4] = ["ORDER", "SPLIT", "SPLITSIZE", "SPLITLOAD"];
 /// Below this, a partition's fixed overhead exceeds its data.
 const SPLIT_BYTES_MIN: u64 = 16 << 10;
@@ -73,7 +74,7 @@ impl<'a> Options<'a> {
             policy.reads = policy.replication.read_policies()[0];
         }
         self.apply(&mut policy)?;
-        if policy.default_acks && policy.replication == Replication::LeaderFollower {
+        if policy.has(DEFAULT_ACKS) && policy.replication == Replication::LeaderFollower {
             policy.acks = u8::from(policy.replicas != Some(1));
         }
         policy.validate()?;
@@ -129,9 +130,13 @@ fn set(policy: &mut Policy, option: &str, value: &[u8]) -> Result<(), PolicyErro
         "REPLICAS" => policy.replicas = Some(number(option, value, 1, REPLICAS_MAX.into())? as u8),
         "ACKS" => {
             policy.acks = number(option, value, 0, u64::from(REPLICAS_MAX) - 1)? as u8;
-            policy.default_acks = false;
+            policy.set(DEFAULT_ACKS, false);
         }
         "READS" => policy.reads = reads(policy.replication, value)?,
+        "ATOMICITY" => {
+            let atomicity = named(option, value, Atomicity::from_name, Atomicity::NAMES)?;
+            policy.set(PARTITION_ATOMICITY, atomicity == Atomicity::Partition);
+        }
         "DURABILITY" => policy.durability = named(option, value, Durability::from_name, Durability::NAMES)?,
         "ORDER" => policy.order = named(option, value, KeyOrdering::from_name, KeyOrdering::NAMES)?,
         "SPLIT" => policy.split_points.push(value.to_vec()),
@@ -247,10 +252,13 @@ impl fmt::Display for Policy {
         if let Some(replicas) = self.replicas {
             write!(f, " REPLICAS {replicas}")?;
         }
-        if !self.default_acks {
+        if !self.has(DEFAULT_ACKS) {
             write!(f, " ACKS {}", self.acks)?;
         }
         write!(f, " READS {} DURABILITY {}", self.reads.name(), self.durability.name())?;
+        if self.atomicity() == Atomicity::Partition {
+            f.write_str(" ATOMICITY partition")?;
+        }
         if self.max_memory > 0 || self.eviction != Eviction::NoEviction {
             write!(f, " MAXMEMORY {} EVICTION {}", self.max_memory, self.eviction.name())?;
         }

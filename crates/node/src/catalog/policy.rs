@@ -14,6 +14,11 @@ pub(crate) const REPLICAS_MAX: u8 = 7;
 /// The longest split point, in bytes.
 pub(crate) const SPLIT_POINT_BYTES_MAX: usize = 512;
 
+/// Flag: `acks` is a default, which a cluster of one node lowers to 0.
+pub(super) const DEFAULT_ACKS: u8 = 1;
+/// Flag: [`Atomicity::Partition`].
+pub(super) const PARTITION_ATOMICITY: u8 = 2;
+
 /// Declares an enum with a canonical name and optional aliases per variant. Variants are stored by position: only append.
 macro_rules! named_enum {
     ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $text:literal $(| $alias:literal)*,)* }) => {
@@ -138,6 +143,16 @@ named_enum! {
     }
 }
 
+named_enum! {
+    /// What happens to a write that spans partitions, in a keyspace that cannot take part in transactions.
+    Atomicity {
+        /// It must be atomic as a whole, so it is refused.
+        Global = "global",
+        /// Each partition's share is atomic on its own.
+        Partition = "partition",
+    }
+}
+
 impl Replication {
     /// The read policies it supports, its default first.
     #[must_use]
@@ -214,8 +229,7 @@ pub struct Policy {
     pub max_memory: u64,
     /// What happens at the memory limit.
     pub eviction: Eviction,
-    /// `acks` is a default, which a cluster of one node lowers to 0.
-    pub(super) default_acks: bool,
+    pub(super) flags: u8,
 }
 
 impl Default for Policy {
@@ -235,12 +249,32 @@ impl Default for Policy {
             split_load: split.requests_per_s_max,
             max_memory: 0,
             eviction: Eviction::NoEviction,
-            default_acks: true,
+            flags: DEFAULT_ACKS,
         }
     }
 }
 
 impl Policy {
+    pub(super) fn has(&self, flag: u8) -> bool {
+        self.flags & flag != 0
+    }
+
+    pub(super) fn set(&mut self, flag: u8, is_set: bool) {
+        self.flags = if is_set { self.flags | flag } else { self.flags & !flag };
+    }
+
+    /// The option `ATOMICITY`. It has no effect while the keyspace [supports transactions](Policy::supports_transactions).
+    #[must_use]
+    pub fn atomicity(&self) -> Atomicity {
+        if self.has(PARTITION_ATOMICITY) { Atomicity::Partition } else { Atomicity::Global }
+    }
+
+    /// Whether its partitions can take part in two-phase commit.
+    #[must_use]
+    pub fn supports_transactions(&self) -> bool {
+        self.replication != Replication::Gossip && self.is_synchronous()
+    }
+
     /// Checks that the fields fit together.
     ///
     /// # Errors
@@ -257,7 +291,7 @@ impl Policy {
             "gossip cannot use range partitioning, because a split needs an agreed order of writes; \
              use hash or ring"
                 .to_owned()
-        } else if !self.replication.is_tunable() && (self.acks > 0 || !self.default_acks) {
+        } else if !self.replication.is_tunable() && (self.acks > 0 || !self.has(DEFAULT_ACKS)) {
             format!("{replication} has a fixed quorum; ACKS applies to leader-follower and gossip")
         } else if !self.replication.is_tunable() && self.durability != Durability::Always {
             format!("{replication} requires DURABILITY always; leader-follower and gossip allow less")
@@ -280,7 +314,7 @@ impl Policy {
     /// # Errors
     /// [`PolicyError`] if it needs more nodes.
     pub fn for_cluster(mut self, nodes: usize) -> Result<Policy, PolicyError> {
-        if self.default_acks && nodes <= 1 {
+        if self.has(DEFAULT_ACKS) && nodes <= 1 {
             self.acks = 0;
         }
         let (option, value, needed) = match self.replicas {

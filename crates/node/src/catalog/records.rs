@@ -16,6 +16,16 @@ pub(crate) enum Table {
     Scripts,
     Functions,
     Settings,
+    Users,
+    Topics,
+    Backup,
+    /// By node id, the ticket with which its current data directory joined.
+    Joins,
+}
+
+impl Table {
+    /// The tables that a node must know after a restart, before it reaches the catalog. It stores them with its manifest.
+    pub(super) const NEEDED_AT_START: [Table; 3] = [Table::Users, Table::Topics, Table::Backup];
 }
 
 /// One part of an atomic change.
@@ -40,6 +50,14 @@ pub(crate) enum RecordChange {
     Expect {
         table: Table,
         revision: u64,
+    },
+    /// Fails likewise unless the row has this value; `None` stands for no row.
+    ExpectValue {
+        table: Table,
+        #[serde(with = "repr")]
+        key: Bytes,
+        #[serde(with = "repr")]
+        value: Option<Bytes>,
     },
 }
 
@@ -85,10 +103,22 @@ impl Records {
                     let rows = self.0.entry(table).or_default();
                     *rows = Rows { revision: rows.revision + 1, ..Rows::default() };
                 }
-                RecordChange::Expect { .. } => {}
+                RecordChange::Expect { .. } | RecordChange::ExpectValue { .. } => {}
             }
         }
         Value::ok()
+    }
+
+    fn contradicts(&self, change: &RecordChange) -> bool {
+        match change {
+            RecordChange::Expect { table, revision } => {
+                self.table(*table).map_or(0, |rows| rows.revision) != *revision
+            }
+            RecordChange::ExpectValue { table, key, value } => {
+                self.table(*table).and_then(|table| table.rows.get(key)) != value.as_ref()
+            }
+            RecordChange::Put { .. } | RecordChange::Delete { .. } | RecordChange::Clear { .. } => false,
+        }
     }
 
     /// Rows that the same change replaces or deletes still count towards the limit.
@@ -101,15 +131,13 @@ impl Records {
                     *sizes.entry(*table).or_default() += key.len() + value.len()
                 }
                 RecordChange::Clear { table } => *sizes.entry(*table).or_default() = 0,
-                RecordChange::Expect { table, revision }
-                    if self.table(*table).map_or(0, |rows| rows.revision) != *revision =>
-                {
+                _ if self.contradicts(change) => {
                     return Some(Value::error(
                         "TRYAGAIN",
                         "CONFLICT with a concurrent change; nothing was applied",
                     ));
                 }
-                RecordChange::Expect { .. } | RecordChange::Delete { .. } => {}
+                _ => {}
             }
         }
         let (table, _) = sizes.into_iter().find(|(_, bytes)| *bytes > TABLE_BYTES_MAX)?;

@@ -89,7 +89,7 @@ impl Routes {
     /// O(groups · log groups).
     pub(super) fn new(topology: &Topology) -> Routes {
         let mut routes = Routes::empty();
-        for keyspace in topology.keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active) {
+        for keyspace in topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active) {
             let route = Route::new(keyspace, topology);
             let database = &mut routes.databases[usize::from(keyspace.database)];
             database.groups.extend(&keyspace.groups);

@@ -14,7 +14,7 @@ use super::descriptor::{
 };
 use super::policy::{PARTITIONS_MAX, Policy, ReadPolicy, Replication};
 use super::update::{Change, ControllerState, Layout};
-use super::{DATABASES, GROUPS_MAX, KEYSPACES_MAX, VOTERS, founders, repr};
+use super::{GROUPS_MAX, KEYSPACES_MAX, SYSTEM_DATABASE, VOTERS, founders, repr};
 use crate::{DEFAULT, Member, Roster};
 
 /// Allocated generations begin here, above the directory incarnations that group 2 starts with.
@@ -110,9 +110,22 @@ impl Topology {
         self.revision
     }
 
+    pub(super) fn raise_revision(&mut self) {
+        self.revision += 1;
+    }
+
     /// All keyspaces in the order of their creation, including those being created or dropped.
     pub(crate) fn keyspaces(&self) -> impl Iterator<Item = &KeyspaceDescriptor> {
         self.keyspaces.values()
+    }
+
+    /// The same without the system's.
+    pub(crate) fn user_keyspaces(&self) -> impl Iterator<Item = &KeyspaceDescriptor> {
+        self.keyspaces().filter(|keyspace| !keyspace.is_system())
+    }
+
+    pub(crate) fn keyspace_named(&self, name: &str) -> Option<&KeyspaceDescriptor> {
+        self.keyspaces().find(|keyspace| keyspace.name == name)
     }
 
     pub(super) fn keyspace(&self, id: KeyspaceId) -> Option<&KeyspaceDescriptor> {
@@ -170,8 +183,7 @@ impl Topology {
     /// Whether a decoded topology is safe to index.
     pub(super) fn is_consistent(&self) -> bool {
         let is_whole = |keyspace: &KeyspaceDescriptor| {
-            usize::from(keyspace.database) < DATABASES
-                && keyspace.groups.iter().all(|id| self.group(*id).is_some())
+            keyspace.database <= SYSTEM_DATABASE && keyspace.groups.iter().all(|id| self.group(*id).is_some())
         };
         self.revision > 0
             && self.keyspaces.contains_key(&DEFAULT_KEYSPACE)
@@ -233,7 +245,7 @@ impl Topology {
 
     /// Checks that a keyspace with this name, database and number of partitions can be added.
     pub(crate) fn check_create(&self, name: &str, database: u8, partitions: u32) -> Result<(), String> {
-        if let Some(existing) = self.keyspaces().find(|keyspace| keyspace.name == name) {
+        if let Some(existing) = self.keyspace_named(name) {
             return Err(match existing.state {
                 KeyspaceState::Dropping => format!("keyspace '{name}' is still being dropped"),
                 KeyspaceState::Creating | KeyspaceState::Active => {
@@ -241,7 +253,9 @@ impl Topology {
                 }
             });
         }
-        if let Some(owner) = self.keyspaces().find(|keyspace| database > 0 && keyspace.database == database) {
+        if let Some(owner) =
+            self.user_keyspaces().find(|keyspace| database > 0 && keyspace.database == database)
+        {
             return Err(format!("database {database} is already keyspace '{}'", owner.name));
         }
         if database == 0
@@ -266,7 +280,7 @@ impl Topology {
         let state = KeyspaceState::Creating;
         let mut keyspace = KeyspaceDescriptor { id, name, database, policy, state, groups: Vec::new() };
         let spans = Span::initial(&keyspace.policy, keyspace.prefix().unwrap_or_default().as_bytes())?;
-        if spans.len() != nodes.len() || usize::from(database) >= DATABASES {
+        if spans.len() != nodes.len() || database > SYSTEM_DATABASE {
             return Err("the placement does not match the policy".to_owned());
         }
         let members: Option<Vec<_>> = nodes.iter().map(|nodes| members(nodes, roster)).collect();
@@ -308,7 +322,7 @@ impl Topology {
         policy.validate()?;
         let splitting = self.split.and_then(|split| self.group(split.source));
         if !policy.is_synchronous() && splitting.is_some_and(|group| group.keyspace == id) {
-            return Err("a split is under way; try again".to_owned());
+            return Err("a split is in progress; try again".to_owned());
         }
         let reads = policy.reads;
         self.advance(id, KeyspaceState::Active)?.policy = policy;
@@ -390,7 +404,7 @@ impl Topology {
         } else if group.policy.partitions >= PARTITIONS_MAX || self.groups.len() >= GROUPS_MAX {
             Err(format!("a keyspace has at most {PARTITIONS_MAX} partitions, and a cluster {GROUPS_MAX}"))
         } else if is_busy || self.split.is_some() || group.is_moving() {
-            Err("another split, move, creation or drop is under way; try again".to_owned())
+            Err("another split, move, creation or drop is in progress; try again".to_owned())
         } else {
             Ok(group)
         }

@@ -5,7 +5,7 @@ use keypact_data::{Support, convergent};
 use keypact_resp::Value;
 
 use super::reply::{map, text};
-use crate::catalog::{Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
+use crate::catalog::{Atomicity, Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
 
 pub(super) fn contract(name: &str, policy: &Policy, replicas: usize) -> Value {
     let mut fields = vec![
@@ -158,10 +158,18 @@ fn atomicity(policy: &Policy) -> String {
         _ if policy.partitions == 1 => " This keyspace has a single partition.",
         _ => " Keys with the same {tag} share a partition.",
     };
-    let is_per_key = policy.replication == Replication::Gossip || !policy.is_synchronous();
-    let exception =
-        if is_per_key { ", except MGET, DEL, UNLINK, EXISTS and TOUCH, which run key by key" } else { "" };
-    format!("{within}{layout} Commands whose keys span partitions are refused with CROSSSLOT{exception}.")
+    let across = match (policy.supports_transactions(), policy.atomicity()) {
+        (true, _) => "multi-key commands and MULTI are strictly serializable, by two-phase commit",
+        (false, Atomicity::Partition) => {
+            "each partition's share of MSET, MULTI, MGET, DEL, UNLINK, EXISTS and TOUCH runs on its own"
+        }
+        (false, Atomicity::Global) => {
+            "MGET, DEL, UNLINK, EXISTS and TOUCH run key by key, and other commands get UNSUPPORTED"
+        }
+    };
+    format!(
+        "{within}{layout} Across partitions, {across}. Scripts and blocking commands cannot span partitions."
+    )
 }
 
 fn memory(policy: &Policy) -> String {

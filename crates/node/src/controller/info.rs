@@ -44,6 +44,7 @@ fn summary(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Vec<(&'static st
         ("acks", optional(policy.replication.is_tunable().then_some(policy.acks.into()))),
         ("reads", text(policy.reads.name())),
         ("durability", text(policy.durability.name())),
+        ("atomicity", text(policy.atomicity().name())),
         ("maxmemory", integer(policy.max_memory)),
         ("eviction", text(policy.eviction.name())),
     ];
@@ -56,7 +57,9 @@ fn summary(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Vec<(&'static st
 }
 
 pub(super) fn list(cx: &Services<'_>) -> Value {
-    Value::Array(cx.catalog().topology().keyspaces().map(|keyspace| map(summary(cx, keyspace))).collect())
+    Value::Array(
+        cx.catalog().topology().user_keyspaces().map(|keyspace| map(summary(cx, keyspace))).collect(),
+    )
 }
 
 /// The totals are null if no replica of some partition answered.

@@ -6,8 +6,8 @@ use keypact_resp::{Limits, Value, ValueParser, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::Traffic;
-use crate::catalog::Location;
 use crate::catalog::repr::{self, Repr};
+use crate::catalog::{Location, System};
 use crate::services::Services;
 
 /// Longer messages take the bulk connection, so that they delay no vote.
@@ -167,6 +167,8 @@ pub(super) enum Request {
     Database(u8),
     /// An encoded change of the catalog's records.
     Records(#[serde(with = "repr")] Bytes),
+    /// Creates this keyspace, unless it exists.
+    System(System),
 }
 
 impl Repr for Value {

@@ -26,7 +26,7 @@ use keypact_partitioning::hash::Slot;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
-use crate::catalog::{RecordChange, Table, Update};
+use crate::catalog::{RecordChange, System, Table, Update};
 use crate::services::{Notice, Outcome, Services};
 use crate::{CATALOG, Member, NodeOptions, Order, OrderRefusal, SessionId};
 use cluster::SlotMap;
@@ -154,12 +154,8 @@ impl Controller {
             }
             Notice::Report { group, bytes } => self.uplink.report(cx, group, bytes),
             Notice::CatalogRequest { tag, bytes } => {
-                // A script is stored under its digest, so storing it twice does no harm.
-                let is_script =
-                    |change: &RecordChange| matches!(change, RecordChange::Put { table: Table::Scripts, .. });
-                let is_idempotent =
-                    Update::decode_records(&bytes).is_some_and(|changes| changes.iter().all(is_script));
-                self.requests.push(cx, Origin::Session(tag), Request::Records(bytes), is_idempotent);
+                let (request, is_idempotent) = module_request(bytes);
+                self.requests.push(cx, Origin::Session(tag), request, is_idempotent);
             }
             Notice::Done { tag: members::PROPOSAL_TAG, .. } => self.members.proposal_ended(),
             Notice::Done { tag, outcome, .. } => self.complete(cx, tag, outcome),
@@ -245,6 +241,17 @@ impl Controller {
             (Message::SurveyReply { id, replicas }, _) => self.surveys.take_reply(from, id, replicas),
         }
     }
+}
+
+/// The request behind [`Services::change_catalog`], and whether it is idempotent.
+fn module_request(bytes: Bytes) -> (Request, bool) {
+    if let Some(system) = System::ALL.into_iter().find(|system| system.request() == bytes) {
+        return (Request::System(system), true);
+    }
+    // A script is stored under its digest, so storing it twice does no harm.
+    let is_script = |change: &RecordChange| matches!(change, RecordChange::Put { table: Table::Scripts, .. });
+    let is_idempotent = Update::decode_records(&bytes).is_some_and(|changes| changes.iter().all(is_script));
+    (Request::Records(bytes), is_idempotent)
 }
 
 /// Answers a command that does not need the catalog's leader.

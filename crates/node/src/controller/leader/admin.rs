@@ -9,7 +9,8 @@ use super::transfers::{current_leader, displaced_leader};
 use super::{Shared, moves};
 use crate::catalog::{
     Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
-    NAME_BYTES_MAX, Options, PlacementState, Policy, Replication, Span, number, quoted,
+    NAME_BYTES_MAX, Options, PlacementState, Policy, Replication, SYSTEM_DATABASE, Span, System, number,
+    quoted,
 };
 use crate::controller::info::find_keyspace;
 use crate::controller::members::removal_obstacle;
@@ -169,6 +170,14 @@ pub(super) fn create_database(cx: &Services<'_>, shared: &Shared, database: u8) 
     let mut policy = Policy::default();
     policy.reads = cx.options().config.reads.into();
     create(catalog, shared, name, database, policy)
+}
+
+pub(super) fn create_system(catalog: &Catalog, shared: &Shared, system: System) -> Result<Decision, String> {
+    let name = system.name().to_owned();
+    if catalog.topology().keyspace_named(&name).is_some() {
+        return Ok(Decision { goal: Goal::Active { name, failure: None }, ..Decision::reply(Value::ok()) });
+    }
+    create(catalog, shared, name, SYSTEM_DATABASE, Policy::default())
 }
 
 fn alter(

@@ -122,6 +122,7 @@ impl Operation {
                 admin::decide(cx, shared, &words.iter().map(Vec::as_slice).collect::<Vec<_>>())
             }
             Request::Database(database) => admin::create_database(cx, shared, *database),
+            Request::System(system) => admin::create_system(cx.catalog(), shared, *system),
             // An entry that cannot be decoded would stop every node.
             Request::Records(entry) if Update::decode_records(entry).is_none() => {
                 Err("malformed catalog change".to_owned())
@@ -192,7 +193,7 @@ fn progress(
         Goal::Committed => Some(Ok(())),
         Goal::Active { name, failure } => {
             // A refusal is given only once the keyspace is gone again, so that it has changed nothing.
-            let Some(keyspace) = catalog.keyspace_named(name.as_bytes()) else {
+            let Some(keyspace) = catalog.topology().keyspace_named(name) else {
                 let reason = failure.as_deref().unwrap_or("it was dropped meanwhile");
                 return Some(Err(format!("keyspace '{name}' was not created: {reason}")));
             };

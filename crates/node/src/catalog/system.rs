@@ -1,0 +1,42 @@
+//! Keyspaces for the cluster's own state. They are placed, repaired and moved like any other, but no client can address them.
+
+use bytes::Bytes;
+use keypact_protocol::GroupId;
+use serde::{Deserialize, Serialize};
+
+use super::{Catalog, DATABASES, KeyspaceState};
+
+/// The database of all system keyspaces, which `SELECT` cannot reach.
+pub(crate) const SYSTEM_DATABASE: u8 = DATABASES as u8;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum System {
+    /// The log of all totally ordered topics.
+    Topics,
+}
+
+impl System {
+    pub(crate) const ALL: [System; 1] = [System::Topics];
+
+    /// No user's keyspace can have such a name.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            System::Topics => "$topics",
+        }
+    }
+
+    /// The argument of `Services::change_catalog` that creates the keyspace unless it exists.
+    pub(crate) fn request(self) -> Bytes {
+        Bytes::from_static(self.name().as_bytes())
+    }
+}
+
+impl Catalog {
+    /// The groups of a system keyspace; none until it is active. O(keyspaces).
+    pub(crate) fn system_groups(&self, system: System) -> &[GroupId] {
+        let keyspace = self.topology.keyspace_named(system.name());
+        keyspace
+            .filter(|keyspace| keyspace.state == KeyspaceState::Active)
+            .map_or(&[], |keyspace| &keyspace.groups)
+    }
+}
