@@ -116,6 +116,7 @@ impl DataPlane {
                 self.inbound.receive(from, group, forward, Some(conditions), &mut self.groups, env)
             }
             Frame::Reply { group, token, reply } => self.receive_reply(from, group, token, reply, env),
+            Frame::Driver(_) => {}
             Frame::Part(part) => {
                 if let Some(frame) = env.shared.peers.assemble(from, &part, env.context.now_ns) {
                     self.receive(from, frame, env);

@@ -31,10 +31,10 @@ pub(crate) enum Resume {
     Connection(SessionId),
 }
 
-/// A call into the session module or the controller.
+/// A call into a module.
 pub(crate) enum Call {
     Notice(Module, Notice),
-    AdminCommand { session: SessionId, seq: u64, command: keypact_data::Command },
+    AdminCommand { module: Module, session: SessionId, seq: u64, command: keypact_data::Command },
     EnsureDatabase(u8),
 }
 
@@ -136,7 +136,9 @@ impl Env<'_> {
     }
 
     pub(crate) fn notify_all(&mut self, notice: Notice) {
-        self.notify(Module::Controller, notice.clone());
+        for module in [Module::Controller, Module::Backup, Module::Acl] {
+            self.notify(module, notice.clone());
+        }
         self.notify(Module::Session, notice);
     }
 

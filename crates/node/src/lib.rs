@@ -15,7 +15,9 @@
 //! Invariant: a write is acknowledged only after its group committed it, and reported as not applied only if it had no effect. Every other
 //! outcome is `UNCERTAIN`.
 
+mod acl;
 mod api;
+mod backup;
 mod catalog;
 mod compat;
 mod controller;

@@ -1,6 +1,6 @@
-//! What the node offers to the session module and the controller.
+//! What the node offers to each [`Module`].
 //!
-//! Neither is ever called from inside a service. Results come later, usually in the same batch, as [`Notice`]s.
+//! No module is ever called from inside a service. Results come later, usually in the same batch, as [`Notice`]s.
 
 use bytes::Bytes;
 use keypact_coordination::raft::{Body, ChangeRefusal, Raft};
@@ -24,6 +24,8 @@ use crate::{
 pub(crate) enum Module {
     Session,
     Controller,
+    Backup,
+    Acl,
 }
 
 /// How a proposal or read barrier ended.
@@ -34,7 +36,7 @@ pub(crate) enum Outcome {
     Uncertain,
 }
 
-/// An input to the session module or the controller.
+/// An input to a module.
 #[derive(Clone, Debug)]
 pub(crate) enum Notice {
     Start,
@@ -114,8 +116,8 @@ pub(crate) struct Routing {
 
 pub(crate) struct Services<'a> {
     module: Module,
-    plane: &'a mut DataPlane,
-    env: Env<'a>,
+    pub(crate) plane: &'a mut DataPlane,
+    pub(crate) env: Env<'a>,
 }
 
 /// The node and its peers.
@@ -243,7 +245,7 @@ impl Services<'_> {
     pub(crate) fn reply(&mut self, session: SessionId, seq: u64, value: Value) {
         match self.module {
             Module::Session => self.env.io.reply(session, seq, value),
-            Module::Controller => self.plane.router.admin_reply(session, seq, value, &mut self.env),
+            _ => self.plane.router.admin_reply(session, seq, value, &mut self.env),
         }
     }
 

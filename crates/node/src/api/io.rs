@@ -62,6 +62,10 @@ pub trait NodeIo {
     fn reply(&mut self, session: SessionId, seq: u64, value: Value);
     /// Sends an out-of-band message to a client, after the replies given so far.
     fn push(&mut self, session: SessionId, value: Value);
+    /// Sends an error to a client, then closes its connection.
+    fn disconnect(&mut self, session: SessionId, reason: Value) {
+        self.push(session, reason);
+    }
     /// Asks for `Wake` at this time, replacing the previous request.
     fn wake_at(&mut self, at_ns: u64);
     /// Starts a checkpoint. Answered by `CheckpointChunkWanted`.

@@ -4,6 +4,8 @@ mod inspect;
 
 use keypact_protocol::{Context, NodeId};
 
+use crate::acl::Acl;
+use crate::backup::Backups;
 use crate::controller::Controller;
 use crate::data_plane::DataPlane;
 use crate::env::{Call, Env, MS, Shared};
@@ -22,6 +24,8 @@ pub struct Node {
     plane: DataPlane,
     sessions: Sessions,
     controller: Controller,
+    pub(crate) backups: Backups,
+    pub(crate) acl: Acl,
     /// The catalog's applied index and cluster version when the modules were last told of a change.
     announced_catalog: (u64, u32),
     /// The clocks at the end of the last batch.
@@ -43,6 +47,8 @@ impl Node {
             plane: DataPlane::new(groups, lifecycle),
             sessions: Sessions::new(&shared.options, shared.boot_id),
             controller: Controller::new(&shared.options, shared.boot_id),
+            backups: Backups::default(),
+            acl: Acl::default(),
             announced_catalog: (0, shared.catalog.version()),
             last_context: None,
             shared,
@@ -144,14 +150,21 @@ impl Node {
     }
 
     fn call(&mut self, call: Call, context: Context, io: &mut dyn NodeIo) {
-        let module = if let Call::Notice(module, _) = call { module } else { Module::Controller };
+        let module = match call {
+            Call::Notice(module, _) | Call::AdminCommand { module, .. } => module,
+            Call::EnsureDatabase(_) => Module::Controller,
+        };
         let cx = &mut Services::new(module, &mut self.plane, Env { shared: &mut self.shared, io, context });
         match call {
             Call::Notice(Module::Session, notice) => self.sessions.notice(cx, notice),
             Call::Notice(Module::Controller, notice) => self.controller.notice(cx, notice),
-            Call::AdminCommand { session, seq, command } => {
-                self.controller.command(cx, session, seq, command)
-            }
+            Call::Notice(Module::Backup, notice) => self.backups.notice(cx, notice),
+            Call::Notice(Module::Acl, notice) => self.acl.notice(cx, notice),
+            Call::AdminCommand { module, session, seq, command } => match module {
+                Module::Backup => self.backups.command(cx, session, seq, command),
+                Module::Acl => self.acl.command(cx, session, seq, command),
+                _ => self.controller.command(cx, session, seq, command),
+            },
             Call::EnsureDatabase(database) => self.controller.ensure_database(cx, database),
         }
     }
@@ -185,6 +198,18 @@ impl Node {
     ) -> R {
         let env = Env { shared: &mut self.shared, io, context };
         let result = act(&mut self.controller, &mut Services::new(Module::Controller, &mut self.plane, env));
+        self.settle(context, io);
+        result
+    }
+
+    pub(crate) fn with_acl<R>(
+        &mut self,
+        context: Context,
+        io: &mut dyn NodeIo,
+        act: impl FnOnce(&mut Acl, &mut Services<'_>) -> R,
+    ) -> R {
+        let env = Env { shared: &mut self.shared, io, context };
+        let result = act(&mut self.acl, &mut Services::new(Module::Acl, &mut self.plane, env));
         self.settle(context, io);
         result
     }

@@ -13,8 +13,15 @@ use crate::env::{Call, Env, Resume, Shared};
 use crate::services::{Module, Notice, Routing};
 use crate::{CATALOG, DEFAULT, SessionId, errors};
 
-/// The command ids that the controller answers.
-const ADMIN_COMMANDS: core::ops::Range<u16> = 640..768;
+/// The module that answers a command, if the router does not.
+fn module_of(command: &Command) -> Option<Module> {
+    match command.id().0 {
+        640..768 => Some(Module::Controller),
+        832..864 => Some(Module::Backup),
+        864..896 => Some(Module::Acl),
+        _ => matches!(command.spec().name, "acl|setuser" | "acl|deluser").then_some(Module::Acl),
+    }
+}
 
 /// What to do with a command.
 enum Plan {
@@ -31,7 +38,7 @@ enum Plan {
 enum Barrier {
     FanOut(FanOut),
     Wait(Wait),
-    /// The controller has the command, and enforces its deadline.
+    /// A module has the command, and enforces its deadline.
     Admin,
 }
 
@@ -234,8 +241,9 @@ impl Connection {
         if command.spec().place() == Place::Partition {
             return FanOut::new(command, header.database).map(Barrier::FanOut);
         }
-        if ADMIN_COMMANDS.contains(&command.id().0) {
+        if let Some(module) = module_of(&command) {
             scope.env.shared.calls.push_back(Call::AdminCommand {
+                module,
                 session: self.queue.session,
                 seq: header.seq,
                 command,

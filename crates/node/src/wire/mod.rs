@@ -21,6 +21,7 @@ const MODULE: u8 = 7;
 const FORWARD: u8 = 8;
 const REPLY: u8 = 9;
 const PART: u8 = 10;
+const DRIVER: u8 = 11;
 
 /// A message between nodes. Its first encoded byte is below 64.
 #[derive(Clone, Debug)]
@@ -107,9 +108,22 @@ pub(crate) enum Frame {
         reply: ForwardReply,
     },
     Part(parts::Part),
+    Driver(Bytes),
 }
 
 impl PeerFrame {
+    /// A frame from one driver to another, which the node ignores. Only for cluster version 2 and later.
+    #[must_use]
+    pub fn for_driver(payload: Bytes) -> PeerFrame {
+        PeerFrame(Frame::Driver(payload))
+    }
+
+    /// The payload of a frame made by [`PeerFrame::for_driver`].
+    #[must_use]
+    pub fn driver_payload(&self) -> Option<&Bytes> {
+        if let Frame::Driver(payload) = &self.0 { Some(payload) } else { None }
+    }
+
     /// Whether it is a reply to a forwarded command, or a part of one. A driver should queue these rather than drop them.
     #[must_use]
     pub fn is_reply(&self) -> bool {
@@ -158,6 +172,10 @@ impl Wire for PeerFrame {
                 encode_head(&(REPLY, group.0, token), out);
                 message::encode_reply(reply, value::encode, out);
             }
+            Frame::Driver(payload) => {
+                out.push(DRIVER);
+                out.extend_from_slice(payload);
+            }
             Frame::Part(part) => {
                 encode_head(&(PART, part.id, part.offset, part.total), out);
                 out.extend_from_slice(&part.bytes);
@@ -190,6 +208,7 @@ impl Wire for PeerFrame {
                     reply: message::decode_reply(bytes, value::decode)?,
                 }
             }
+            DRIVER => Frame::Driver(bytes),
             PART => {
                 let (id, offset, total) = take_head(&mut bytes)?;
                 Frame::Part(parts::Part { id, offset, total, bytes })
