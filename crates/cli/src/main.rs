@@ -5,9 +5,11 @@
 //! `load` (clients that record what they were told), `signals`, `output`, `failure` (exit codes).
 
 mod address;
+mod certificates;
 mod cluster;
 mod cmd;
 mod config;
+mod connect;
 mod default_keyspace;
 mod failure;
 mod fleet;
@@ -53,6 +55,7 @@ enum Command {
     #[cfg(feature = "lab")]
     Lab(cmd::lab::Lab),
     Init(cmd::init::Init),
+    Cert(certificates::Cert),
     Serve(cmd::serve::Serve),
     Check(cmd::check::Check),
     Completions(cmd::completions::Completions),
@@ -72,6 +75,7 @@ fn main() -> ExitCode {
         #[cfg(feature = "lab")]
         Command::Lab(lab) => lab.run(),
         Command::Init(init) => init.run(),
+        Command::Cert(cert) => cert.run(),
         Command::Serve(serve) => serve.run(),
         Command::Check(check) => check.run(),
         Command::Completions(completions) => completions.run(),

@@ -9,6 +9,7 @@ use keypact_client::{Connection, Timeouts, Value};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{PASSWORD_VARIABLE, trim_secret};
+use crate::connect::Credentials;
 use crate::failure::Failure;
 use crate::output::note;
 
@@ -180,6 +181,10 @@ pub(crate) struct Asking {
 }
 
 impl Asking {
+    pub(crate) fn new(credentials: Credentials, timeout: Duration) -> Asking {
+        Asking { password: credentials.password, patience: timeout }
+    }
+
     /// Asks one node.
     ///
     /// # Errors

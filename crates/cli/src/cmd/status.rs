@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 
-use crate::config::PASSWORD_VARIABLE;
+use crate::connect::Connect;
 use crate::failure::Failure;
 use crate::output::{grouped, note, say, say_json, table};
 use crate::probe::{Answer, Asking, DEFAULT_GROUP, Group, best_view};
@@ -40,22 +40,15 @@ pub(crate) struct Status {
 
 #[derive(Args)]
 pub(super) struct Target {
-    /// Clients' port of any node
-    #[arg(long, default_value_t = 7001)]
-    port: u16,
-    /// Its host
-    #[arg(long, default_value = "127.0.0.1", value_parser = crate::address::host)]
-    host: String,
-    /// What to say in AUTH (better: the variable, which other users of this machine can't see)
-    #[arg(long, env = PASSWORD_VARIABLE, hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    connect: Connect,
 }
 
 impl Target {
     /// The answer of the named node or a neighbour.
     pub(super) fn connect(&self) -> Result<(Asking, Answer), Failure> {
-        let asking = Asking { password: self.password.clone(), patience: PATIENCE };
-        asking.ask_near(&self.host, self.port).map(|first| (asking, first))
+        let asking = self.connect.asking(PATIENCE)?;
+        self.connect.nearest_answer(&asking).map(|first| (asking, first))
     }
 }
 

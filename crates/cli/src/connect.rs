@@ -1,0 +1,209 @@
+//! How administrative commands reach a cluster: endpoints, credentials and TLS.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use keypact_client::{ClientError, Connection, Timeouts};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+
+use crate::address;
+use crate::config::{PASSWORD_VARIABLE, trim_secret};
+use crate::failure::Failure;
+use crate::probe::{Answer, Asking};
+
+const DEFAULT_HOST: &str = "127.0.0.1";
+const DEFAULT_PORT: u16 = 7001;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Where Debian, Red Hat and macOS keep their trusted certificates.
+const SYSTEM_ROOTS: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+const HEADING: &str = "Connection";
+
+// The connection flags of every administrative command.
+#[derive(Args, Clone)]
+pub(crate) struct Connect {
+    /// Client port of any node [default: 7001]
+    #[arg(long, help_heading = HEADING)]
+    port: Option<u16>,
+    /// Host of that node [default: 127.0.0.1]
+    #[arg(long, value_parser = address::host, help_heading = HEADING)]
+    host: Option<String>,
+    /// Nodes to try in order, as host:port,host:port; --host and --port take precedence
+    #[arg(long, alias = "endpoint", env = "KEYPACT_ENDPOINTS", value_name = "LIST", value_parser = endpoints, help_heading = HEADING)]
+    endpoints: Vec<Endpoints>,
+    /// ACL user [default: default]
+    #[arg(long, env = "KEYPACT_USER", help_heading = HEADING)]
+    user: Option<String>,
+    /// Password; prefer the variable, which other local users cannot see
+    #[arg(long, env = PASSWORD_VARIABLE, hide_env_values = true, help_heading = HEADING)]
+    password: Option<String>,
+    /// Connect with TLS; implied by --cacert, --cert and rediss:// endpoints
+    #[arg(long, help_heading = HEADING)]
+    tls: bool,
+    /// CA certificates to trust, PEM [default: the system's]
+    #[arg(long, alias = "tls-ca", env = "KEYPACT_TLS_CA", value_name = "FILE", help_heading = HEADING)]
+    cacert: Option<PathBuf>,
+    /// Client certificate, PEM, for nodes that require one
+    #[arg(long, alias = "tls-cert", env = "KEYPACT_TLS_CERT", value_name = "FILE", requires = "key", help_heading = HEADING)]
+    cert: Option<PathBuf>,
+    /// Private key of the client certificate, PEM
+    #[arg(long, alias = "tls-key", env = "KEYPACT_TLS_KEY", value_name = "FILE", requires = "cert", help_heading = HEADING)]
+    key: Option<PathBuf>,
+}
+
+#[derive(Clone, Default)]
+struct Endpoints {
+    addresses: Vec<String>,
+    needs_tls: bool,
+}
+
+fn endpoints(text: &str) -> Result<Endpoints, String> {
+    let mut list = Endpoints::default();
+    for item in address::split_list(text) {
+        let secure = item.strip_prefix("rediss://").map(|rest| format!("redis://{rest}"));
+        let (host, port) = address::parse(secure.as_deref().unwrap_or(item))?;
+        list.addresses.push(format!("{host}:{port}"));
+        list.needs_tls |= secure.is_some();
+    }
+    if list.addresses.is_empty() { Err("the list is empty".to_owned()) } else { Ok(list) }
+}
+
+impl Connect {
+    fn uses_endpoints(&self) -> bool {
+        self.host.is_none() && self.port.is_none() && !self.endpoints.is_empty()
+    }
+
+    fn host_and_port(&self) -> (&str, u16) {
+        (self.host.as_deref().unwrap_or(DEFAULT_HOST), self.port.unwrap_or(DEFAULT_PORT))
+    }
+
+    /// The nodes to try, in order. Never empty.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        if self.uses_endpoints() {
+            return self.endpoints.iter().flat_map(|list| list.addresses.clone()).collect();
+        }
+        let (host, port) = self.host_and_port();
+        vec![format!("{host}:{port}")]
+    }
+
+    /// Whether the user named a port. Adjacent ports may then belong to another cluster.
+    pub(crate) fn is_explicit(&self) -> bool {
+        self.port.is_some() || self.uses_endpoints()
+    }
+
+    pub(crate) fn credentials(&self) -> Result<Credentials, Failure> {
+        let identity = self.cert.as_deref().zip(self.key.as_deref());
+        let is_implied = self.cacert.is_some() || self.endpoints.iter().any(|list| list.needs_tls);
+        let tls = (self.tls || is_implied || identity.is_some())
+            .then(|| tls_config(self.cacert.as_deref(), identity));
+        Ok(Credentials { user: self.user.clone(), password: self.password.clone(), tls: tls.transpose()? })
+    }
+
+    /// An authenticated connection to the first endpoint that responds.
+    pub(crate) fn open(&self, reply_timeout: Duration) -> Result<Connection, Failure> {
+        let (credentials, addresses) = (self.credentials()?, self.addresses());
+        let mut causes = Vec::new();
+        for (index, address) in addresses.iter().enumerate() {
+            // A hung node still accepts connections. Only the last endpoint gets the full timeout.
+            let answer = if index + 1 == addresses.len() { reply_timeout } else { CONNECT_TIMEOUT };
+            let opened = credentials.open(address, Timeouts { connect: CONNECT_TIMEOUT, answer });
+            let checked = opened.and_then(|mut connection| {
+                connection.call(&[b"PING"])?;
+                connection.set_reply_timeout(reply_timeout).map(|()| connection)
+            });
+            match checked {
+                Ok(connection) => return Ok(connection),
+                Err(error @ ClientError::Connect { .. }) => causes.push(error.to_string()),
+                Err(error) => causes.push(format!("{address}: {error}")),
+            }
+        }
+        Err(Failure::cannot(causes.join("; ")))
+    }
+
+    pub(crate) fn asking(&self, timeout: Duration) -> Result<Asking, Failure> {
+        Ok(Asking::new(self.credentials()?, timeout))
+    }
+
+    /// The status of the first endpoint that responds. Adjacent ports are tried only if none was named.
+    pub(crate) fn first_answer(&self, asking: &Asking) -> Result<Answer, Failure> {
+        if !self.is_explicit() {
+            return self.nearest_answer(asking);
+        }
+        let mut causes = Vec::new();
+        for address in self.addresses() {
+            match asking.ask(&address) {
+                Ok(answer) => return Ok(answer),
+                Err(error) => causes.push(format!("{address} does not answer: {error}")),
+            }
+        }
+        Err(Failure::wrong(format!("{}; name a running node with --port or --endpoints", causes.join("; "))))
+    }
+
+    /// As [`Connect::first_answer`], but also tries the ports adjacent to `--port`. For read-only commands.
+    pub(crate) fn nearest_answer(&self, asking: &Asking) -> Result<Answer, Failure> {
+        let (host, port) = self.host_and_port();
+        if self.uses_endpoints() { self.first_answer(asking) } else { asking.ask_near(host, port) }
+    }
+}
+
+/// What it takes to connect to any node of one cluster.
+#[derive(Clone, Default)]
+pub(crate) struct Credentials {
+    pub(crate) user: Option<String>,
+    pub(crate) password: Option<String>,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+}
+
+impl Credentials {
+    pub(crate) fn open(&self, address: &str, timeouts: Timeouts) -> Result<Connection, ClientError> {
+        let mut connection = match &self.tls {
+            Some(config) => Connection::open_tls(address, timeouts, Arc::clone(config))?,
+            None => Connection::open(address, timeouts)?,
+        };
+        let password = self.password.as_deref().map(trim_secret).unwrap_or_default();
+        match self.user.as_deref().filter(|user| !user.is_empty()) {
+            Some(user) => connection.auth_user(user, password)?,
+            None if password.is_empty() => {}
+            None => connection.auth(password)?,
+        }
+        Ok(connection)
+    }
+}
+
+/// Trusts the certificates in `ca`, or else the system's. `identity` is a client certificate and its key.
+pub(crate) fn tls_config(
+    ca: Option<&Path>,
+    identity: Option<(&Path, &Path)>,
+) -> Result<Arc<ClientConfig>, Failure> {
+    let ca = ca
+        .map(Path::to_owned)
+        .or_else(|| std::env::var_os("SSL_CERT_FILE").map(PathBuf::from))
+        .or_else(|| SYSTEM_ROOTS.iter().map(PathBuf::from).find(|path| path.exists()))
+        .ok_or_else(|| Failure::cannot("this system has no trusted certificates: pass --cacert"))?;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates(&ca)?);
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds with a C compiler alone")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(Failure::cannot)?
+        .with_root_certificates(roots);
+    let Some((cert, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
+    // The parser's errors can quote the key.
+    let private = PrivateKeyDer::from_pem_file(key)
+        .map_err(|_| Failure::cannot(format!("cannot read an unencrypted PEM key from {}", key.display())))?;
+    let config = builder.with_client_auth_cert(certificates(cert)?, private);
+    config.map(Arc::new).map_err(|error| Failure::cannot(format!("{}: {error}", cert.display())))
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
+    match CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
+        Ok(found) if !found.is_empty() => Ok(found),
+        Ok(_) => Err(Failure::cannot(format!("{} contains no PEM certificate", path.display()))),
+        Err(error) => Err(Failure::cannot(format!("cannot read {}: {error}", path.display()))),
+    }
+}
