@@ -19,6 +19,9 @@ use keypact_storage::{
 use crate::node_disk::NodeDisk;
 use crate::node_process::{NodeReply, NodeRequest};
 
+/// The place of a reply that is a push. An error in this place ends the connection.
+pub(crate) const PUSH: u64 = u64::MAX;
+
 /// A disk job under way.
 #[derive(Debug)]
 enum Job {
@@ -389,8 +392,8 @@ impl NodeIo for World {
         self.appender.push_with(group, encode)
     }
 
-    fn push(&mut self, session: SessionId, _: Value) {
-        unreachable!("{session:?} got a push, but simulated clients do not subscribe");
+    fn push(&mut self, session: SessionId, value: Value) {
+        self.replies.push((session, PUSH, value));
     }
 
     fn checkpoint_delete(&mut self, group: GroupId) {
