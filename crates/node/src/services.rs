@@ -76,8 +76,9 @@ pub(crate) enum Notice {
         roster: Roster,
         joins: Option<Member>,
     },
-    /// Controller: the session module called [`Services::change_catalog`].
+    /// Controller: a module called [`Services::change_catalog`].
     CatalogRequest {
+        module: Module,
         tag: u64,
         bytes: Bytes,
     },
@@ -329,7 +330,7 @@ impl Services<'_> {
 
     /// Has the controller take an entry to the catalog's leader.
     pub(crate) fn change_catalog(&mut self, tag: u64, bytes: Bytes) {
-        self.env.notify(Module::Controller, Notice::CatalogRequest { tag, bytes });
+        self.env.notify(Module::Controller, Notice::CatalogRequest { module: self.module, tag, bytes });
     }
 }
 

@@ -153,9 +153,9 @@ impl Controller {
                 self.uplink.group_changed(group);
             }
             Notice::Report { group, bytes } => self.uplink.report(cx, group, bytes),
-            Notice::CatalogRequest { tag, bytes } => {
+            Notice::CatalogRequest { module, tag, bytes } => {
                 let (request, is_idempotent) = module_request(bytes);
-                self.requests.push(cx, Origin::Session(tag), request, is_idempotent);
+                self.requests.push(cx, Origin::Module(module, tag), request, is_idempotent);
             }
             Notice::Done { tag: members::PROPOSAL_TAG, .. } => self.members.proposal_ended(),
             Notice::Done { tag, outcome, .. } => self.complete(cx, tag, outcome),

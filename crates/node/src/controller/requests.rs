@@ -18,7 +18,7 @@ const RETRY_NS: u64 = 20 * MILLISECOND_NS;
 pub(super) enum Origin {
     Client(SessionId, u64),
     /// The session module, under this tag.
-    Session(u64),
+    Module(Module, u64),
     /// The router, which waits for this database to appear in the catalog.
     Database(u8),
 }
@@ -27,7 +27,7 @@ impl Origin {
     fn answer(self, cx: &mut Services<'_>, value: Value) {
         match self {
             Origin::Client(session, seq) => cx.reply(session, seq, value),
-            Origin::Session(tag) => cx.notify(Module::Session, Notice::Reply { tag, value }),
+            Origin::Module(module, tag) => cx.notify(module, Notice::Reply { tag, value }),
             Origin::Database(_) => {}
         }
     }
