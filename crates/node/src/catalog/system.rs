@@ -13,15 +13,18 @@ pub(crate) const SYSTEM_DATABASE: u8 = DATABASES as u8;
 pub(crate) enum System {
     /// The log of all totally ordered topics.
     Topics,
+    /// The coordinator of transactions across partitions.
+    Transactions,
 }
 
 impl System {
-    pub(crate) const ALL: [System; 1] = [System::Topics];
+    pub(crate) const ALL: [System; 2] = [System::Topics, System::Transactions];
 
     /// No user's keyspace can have such a name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             System::Topics => "$topics",
+            System::Transactions => "$transactions",
         }
     }
 
