@@ -19,8 +19,8 @@ use keypact_storage::{
 use crate::node_disk::NodeDisk;
 use crate::node_process::{NodeReply, NodeRequest};
 
-/// The place of a reply that is a push. An error in this place ends the connection.
-pub(crate) const PUSH: u64 = u64::MAX;
+/// The place of a connection's first push; later ones count up from it. A pushed error ends the connection.
+pub(crate) const PUSH: u64 = 1 << 63;
 
 /// A disk job under way.
 #[derive(Debug)]
@@ -78,6 +78,7 @@ pub(crate) struct World {
     /// Effects for the simulator.
     sends: Vec<(NodeId, Traffic, PeerFrame)>,
     replies: Vec<(SessionId, u64, Value)>,
+    last_push: BTreeMap<SessionId, u64>,
     disk_jobs: Vec<(u64, DiskWork)>,
     wake_at_ns: Option<u64>,
     failed: bool,
@@ -136,6 +137,7 @@ fn recover(
         links: node.roster().nodes().iter().map(Member::node_id).collect(),
         sends: Vec::new(),
         replies: Vec::new(),
+        last_push: BTreeMap::new(),
         disk_jobs: Vec::new(),
         wake_at_ns: None,
         failed: false,
@@ -393,7 +395,8 @@ impl NodeIo for World {
     }
 
     fn push(&mut self, session: SessionId, value: Value) {
-        self.replies.push((session, PUSH, value));
+        let place = self.last_push.entry(session).and_modify(|place| *place += 1).or_insert(PUSH);
+        self.replies.push((session, *place, value));
     }
 
     fn checkpoint_delete(&mut self, group: GroupId) {
