@@ -18,6 +18,7 @@
 extern crate alloc;
 
 mod arguments;
+pub mod binary;
 mod command;
 mod decode;
 mod double;
