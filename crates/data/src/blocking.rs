@@ -2,7 +2,7 @@
 //! the client would block. The node keeps the waiting clients.
 
 use bytes::Bytes;
-use keypact_resp::ErrorReply;
+use keypact_resp::{ErrorReply, Value};
 
 use crate::commands::parse::{error, require};
 use crate::commands::stream::parse::{ReadOptions, strict_id};
@@ -48,6 +48,15 @@ fn sources(command: &Command) -> impl Iterator<Item = &[u8]> {
 }
 
 impl Partition {
+    /// Whether a command may wait without a first attempt. It may not if that would fail, or would find nothing but
+    /// still have an effect, such as creating a consumer. Changes nothing.
+    pub fn can_defer(&mut self, command: &Command) -> bool {
+        self.begin_evaluation(0, 0);
+        let reply = self.evaluate(command);
+        let has_effect = self.end_evaluation().is_some();
+        if reply.is_null() { !has_effect } else { !matches!(reply, Value::Error(_)) }
+    }
+
     /// Whether a blocked client should make another attempt: data of the right type is there, its consumer group is
     /// gone, or a key has moved to another partition.
     pub fn can_serve(&self, command: &Command) -> bool {

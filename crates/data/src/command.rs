@@ -66,14 +66,20 @@ impl Command {
     /// keep their encoding.
     #[inline]
     pub fn set_resp3(&mut self, resp3: bool) {
-        self.resp3 = resp3 && self.spec.min_cluster_version() > 1;
+        self.resp3 = resp3 && (self.spec.min_cluster_version() > 1 || self.spec.name == "once");
     }
 
     /// A command of the internal family. `parts` does not include a name.
     pub(crate) fn internal(id: CommandId, parts: &[&[u8]]) -> Command {
+        let mut arguments = Arguments::from_parts(parts);
+        arguments.spans.insert(0, (0, 0));
+        Command::internal_with(id, arguments)
+    }
+
+    pub(crate) fn internal_with(id: CommandId, arguments: Arguments) -> Command {
         let spec =
-            table::by_id(id).filter(|spec| spec.takes(parts.len() + 1)).expect("a row with this arity");
-        Command { spec, arguments: Arguments::from_parts(&[&[&[][..]], parts].concat()), resp3: false }
+            table::by_id(id).filter(|spec| spec.takes(arguments.len())).expect("a row with this arity");
+        Command { spec, arguments, resp3: false }
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
@@ -101,9 +107,13 @@ impl Command {
         self.any_part(|part| part.spec.is_keyspace_wide())
     }
 
+    /// Whether `test` holds for the command, or for one inside its batch or `ONCE` envelope.
     #[inline]
-    fn any_part(&self, test: fn(&Command) -> bool) -> bool {
+    pub fn any_part(&self, test: fn(&Command) -> bool) -> bool {
         match self.spec.family {
+            table::Family::Internal if crate::once::is_wrapped(self) => {
+                crate::once::unwrap(self).is_some_and(|(_, inner)| inner.any_part(test))
+            }
             table::Family::Internal => {
                 crate::entry::unpack_batch(self).is_some_and(|(_, parts)| parts.iter().any(test))
             }

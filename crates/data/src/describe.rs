@@ -95,9 +95,10 @@ fn find_keys(arguments: &Arguments, with_flags: bool) -> Result<Value, ErrorRepl
         _ => Some(spec),
     });
     let spec = spec.ok_or(error("Invalid command specified"))?;
-    require(spec.has_keys(), "The command has no key arguments")?;
+    require(spec.has_keys() || spec.name == "once", "The command has no key arguments")?;
     let command = Command::from_parts(&parts)
         .map_err(|_| error("Invalid number of arguments specified for command"))?;
+    let command = crate::once::inner(&command).unwrap_or(command);
     require(
         command.keys().next().is_some() || spec.flags.contains(Flags::NO_MANDATORY_KEYS),
         "Invalid arguments specified for command",
@@ -190,7 +191,8 @@ fn flag_names(spec: &Spec) -> Vec<&'static str> {
         (Flags::NO_MULTI, "no_multi"),
         (Flags::ALLOW_BUSY, "allow_busy"),
     ];
-    let movable = (spec.movable != Movable::None || spec.name == "sort_ro").then_some("movablekeys");
+    let movable =
+        (spec.movable != Movable::None || matches!(spec.name, "sort_ro" | "once")).then_some("movablekeys");
     names
         .into_iter()
         .filter(|&(flag, _)| spec.flags.contains(flag))

@@ -23,6 +23,7 @@ mod extended;
 mod float;
 pub mod glob;
 mod integer;
+pub mod once;
 mod partition;
 mod rdb;
 pub mod script;

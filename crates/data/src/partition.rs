@@ -74,7 +74,8 @@ impl Partition {
         Partition::restored(Store::new(hash_key, limits), 0, 0)
     }
 
-    pub(crate) fn restored(store: Store, applied_index: u64, applied_stamp_ms: u64) -> Partition {
+    pub(crate) fn restored(mut store: Store, applied_index: u64, applied_stamp_ms: u64) -> Partition {
+        store.local.changes = 0;
         Partition {
             store,
             applied_index,
@@ -200,10 +201,14 @@ impl Partition {
         self.next_deadline_ms().is_some_and(|deadline| deadline <= at_ms)
     }
 
-    /// The earliest deadline among keys that are not yet removed. The node commits a tick when it has passed and nothing
+    /// The earliest deadline among keys and tokens that are not yet removed. The node commits a tick when it has passed and nothing
     /// else is proposed; each tick removes up to 256 expired keys.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.store.contents.deadlines.first()
+        let store = &self.store;
+        [store.contents.deadlines.first(), store.tokens.next_deadline_ms(), store.streams.deadline_ms]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Index of the last applied entry; 0 before the first.
@@ -247,12 +252,13 @@ impl Partition {
     /// Frees up to `entries` entries of what `FLUSHALL` has thrown away; whether there are more. `apply` does this too;
     /// an idle node may call it.
     pub fn reclaim(&mut self, entries: usize) -> bool {
-        self.store.garbage.free(entries)
+        self.store.tokens.free(entries);
+        self.store.garbage.free(entries) || self.store.tokens.has_expired()
     }
 
     /// Whether [`Partition::reclaim`] has something to free. O(1).
     pub fn has_discarded(&self) -> bool {
-        !self.store.garbage.is_empty()
+        !self.store.garbage.is_empty() || self.store.tokens.has_expired()
     }
 
     /// Starts a snapshot of the state as it is now. Reads and writes go on; what they change is kept aside until it has
@@ -268,6 +274,7 @@ impl Partition {
             limits: self.store.limits,
         };
         assert!(self.store.snapshot.is_none(), "one snapshot at a time");
+        self.store.local.changes = 0;
         self.store.snapshot = Some(Box::new(Snapshot::new(meta, &self.store)));
         meta
     }
@@ -326,6 +333,8 @@ impl Partition {
         self.applied_index = index;
         self.applied_stamp_ms = stamp_ms;
         self.store.changed = false;
+        self.store.tokens.expire(stamp_ms);
+        self.store.streams.expire(stamp_ms);
     }
 
     #[inline]
@@ -333,8 +342,12 @@ impl Partition {
         if let (true, Some(index)) = (self.store.changed, &mut self.store.changed_index) {
             *index = self.applied_index;
         }
-        if self.has_discarded() {
-            self.reclaim(FREED_PER_APPLY);
+        if !self.store.garbage.is_empty() {
+            self.store.garbage.free(FREED_PER_APPLY);
+        }
+        // Tokens are freed by the segment, which holds hundreds.
+        if self.store.tokens.has_expired() && self.applied_index.is_multiple_of(FREED_PER_APPLY as u64) {
+            self.store.tokens.free(2 * FREED_PER_APPLY);
         }
     }
 }

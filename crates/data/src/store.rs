@@ -28,6 +28,8 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_secret;
 
 use crate::events::{Class, KeyEvent};
+use crate::once::streams::Streams;
+use crate::once::table::Tokens;
 use crate::partition::Limits;
 use crate::snapshot::Snapshot;
 use crate::snapshot::records::Records;
@@ -92,6 +94,8 @@ pub(crate) struct Store {
     pub(crate) limits: Limits,
     hasher: KeyHasher,
     pub(crate) contents: Contents,
+    pub(crate) tokens: Tokens,
+    pub(crate) streams: Streams,
     pub(crate) scope: Scope,
     pub(crate) watches: Watches,
     /// Stamp time minus Unix time. Deadlines are in stamp time.
@@ -114,10 +118,13 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) fn new(hash_key: [u8; 16], limits: Limits) -> Store {
+        let hasher = KeyHasher::new(hash_key);
         Store {
             hash_key,
             limits,
-            hasher: KeyHasher::new(hash_key),
+            tokens: Tokens::new(hasher.clone()),
+            streams: Streams::default(),
+            hasher,
             contents: Contents::default(),
             scope: Scope::default(),
             watches: Watches::default(),
@@ -247,6 +254,7 @@ impl Store {
             return;
         }
         self.local.all_ready = self.local.tracks_ready;
+        self.local.changes += flushed.len() as u64;
         let flushed = Arc::new(flushed);
         self.walks().for_each(|walk| walk.keep_flushed(&flushed));
         self.garbage.add_contents(flushed);
@@ -262,6 +270,7 @@ impl Store {
     #[inline]
     fn mark_changed(&mut self, key: &[u8], kind: Option<Kind>) {
         self.changed = true;
+        self.local.changes += u64::from(!self.is_evaluating());
         if !self.watches.0.is_empty() {
             self.watches.invalidate(key);
         }

@@ -11,7 +11,7 @@ const CORRUPT: ErrorReply = ErrorReply::fixed("INVALIDOBJ", "Corrupted HLL objec
 pub(crate) const ROWS: &[Spec] = &[
     row!(210 "pfadd" -2, GROW_FAST, ONE INSERT, HyperLogLog "2.8.9" "O(1) per element",
         "Adds elements to a HyperLogLog.", "key [element ...]", &[], Mutate(pfadd)),
-    row!(211 "pfcount" -2, Flags::READONLY, REST &["RW", "access"], HyperLogLog "2.8.9" "O(1) per key",
+    row!(211 "pfcount" -2, Flags::READONLY.and(Flags::MAY_REPLICATE), REST &["RW", "access"], HyperLogLog "2.8.9" "O(1) per key",
         "Estimates the number of distinct elements.", "key [key ...]", &[], Read(pfcount))
         .differs("Does not cache the estimate in the value."),
     row!(212 "pfmerge" -2, GROW, REST &["RW", "access", "insert"], HyperLogLog "2.8.9" "O(1) per key",

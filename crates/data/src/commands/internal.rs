@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::entry::{self, range};
+use crate::once;
 use crate::table::Handler;
 
 pub(crate) const BATCH: CommandId = CommandId(1024);
@@ -21,6 +22,11 @@ pub(crate) const TRIM: CommandId = CommandId(1036);
 pub(crate) const EXPORT: CommandId = CommandId(1037);
 pub(crate) const SPLIT_POINT: CommandId = CommandId(1038);
 pub(crate) const SET_SLOTS: CommandId = CommandId(1039);
+pub(crate) const ONCE: CommandId = CommandId(1040);
+pub(crate) const GROWING_ONCE: CommandId = CommandId(1041);
+/// An envelope around a script call, which the leader evaluates.
+pub(crate) const ONCE_CALL: CommandId = CommandId(1042);
+pub(crate) const ONCE_RECORD: CommandId = CommandId(1043);
 
 pub(crate) const ROWS: &[Spec] = &[
     internal(BATCH, "entry-batch", -3, Flags::WRITE, COUNT_2, Mutate(entry::apply_batch)),
@@ -39,6 +45,10 @@ pub(crate) const ROWS: &[Spec] = &[
     internal(EXPORT, "entry-export", 3, Flags::READONLY, NONE, Read(range::read_export)),
     internal(SPLIT_POINT, "entry-split-point", 1, Flags::READONLY, NONE, Read(range::read_split_point)),
     internal(SET_SLOTS, "entry-set-slots", 2, Flags::WRITE, NONE, Mutate(entry::apply_set_slots)),
+    internal(ONCE, "entry-once", -4, Flags::WRITE, COUNT_2, Mutate(once::apply)),
+    internal(GROWING_ONCE, "entry-growing-once", -4, GROW, COUNT_2, Mutate(once::apply)),
+    internal(ONCE_CALL, "entry-once-call", -4, Flags::WRITE, COUNT_2, Mutate(once::apply)),
+    internal(ONCE_RECORD, "entry-once-record", -4, Flags::WRITE, COUNT_2, Mutate(once::apply_record)),
 ];
 
 /// The row of an entry that no client can name.

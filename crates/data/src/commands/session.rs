@@ -135,6 +135,10 @@ pub(crate) const ROWS: &[Spec] = &[
         "Makes later reads see the writes of a token.", "token", &[], Node),
     row!(561 "session|help" 2, ALWAYS, NONE &[], Connection "0.2.0" "O(1)",
         "Lists the subcommands.", "", &[], Node),
+    row!(562 "once" -2, Flags::NOSCRIPT.and(Flags::MAY_REPLICATE), NONE &[], Transactions "0.2.0" "That of the command",
+        "Runs a command or transaction at most once; a repeat returns the first reply.",
+        "token [EX seconds | PX milliseconds] [command [arg ...]]", &[], Node)
+        .differs("Not in Redis; see [Transactions](transactions.md)."),
     // A script on its way to the partition's leader. Only its effects are logged.
     row!(639 "script-call" -4, Flags::WRITE, COUNT_1 STEP, Internal "0.2.0" "Depends on the script",
         "Runs a script, or a transaction with scripts.", "", &[],

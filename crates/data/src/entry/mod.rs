@@ -19,7 +19,7 @@ use crate::table::keys::Movable;
 use crate::table::{CommandId, Family, Flags, Place};
 use crate::types::{join, u64_at, u128_at};
 
-const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "malformed internal entry");
+pub(crate) const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "malformed internal entry");
 const STALE: ErrorReply = ErrorReply::fixed("STALE", "data changed after the script was evaluated");
 
 /// Whether a reply says that the partition does not own a key. Nothing was executed; route the command again.
@@ -34,7 +34,8 @@ pub fn is_stale(reply: &Value) -> bool {
 
 /// Whether [`crate::Partition::evaluate`] accepts a command. Other internal entries cannot be undone.
 pub fn can_evaluate(command: &Command) -> bool {
-    is_client_command(command) || matches!(command.id(), BATCH | GROWING_BATCH | WATCH | UNWATCH)
+    is_client_command(command)
+        || matches!(command.id(), BATCH | GROWING_BATCH | WATCH | UNWATCH | ONCE | GROWING_ONCE | ONCE_RECORD)
 }
 
 fn is_client_command(command: &Command) -> bool {
@@ -68,12 +69,16 @@ pub fn batch(watch: Option<u128>, commands: &[Command]) -> Command {
 
 /// The inverse of [`batch`]; `None` for any other command.
 pub fn unpack_batch(command: &Command) -> Option<(Option<u128>, Vec<Command>)> {
-    matches!(command.id(), BATCH | GROWING_BATCH).then(|| parse_batch(command.arguments()).ok())?
+    is_batch(command).then(|| parse_batch(command.arguments()).ok())?
+}
+
+pub(crate) fn is_batch(command: &Command) -> bool {
+    matches!(command.id(), BATCH | GROWING_BATCH)
 }
 
 fn parse_batch(arguments: &Arguments) -> Result<(Option<u128>, Vec<Command>), ErrorReply> {
     let watch = argument(arguments, 1).first_chunk().map(|id| u128::from_be_bytes(*id));
-    Ok((watch, inner_commands(arguments, is_client_command)?))
+    Ok((watch, inner_commands(arguments, |part| is_client_command(part) || part.id() == ONCE_RECORD)?))
 }
 
 pub(crate) fn apply_batch(write: &mut Write<'_>, arguments: &Arguments) -> Reply {

@@ -1,5 +1,6 @@
 //! Splitting a range partition: the source narrows its range, the keys past the new end are copied to a new partition
-//! page by page, and the source deletes them. Each step is bounded and may be repeated.
+//! page by page, followed by their `ONCE` tokens, and the source deletes the keys.
+//! Each step is bounded and may be repeated.
 
 use core::ops::Range;
 
@@ -17,6 +18,8 @@ use crate::store::scope::{key_at, order_name, parse_order, position, position_of
 use crate::types::{join, packed, tail, u64_at};
 
 const PAGE_BYTES: usize = 256 * 1024;
+/// Starts a cursor into the token table. No record offset is this large.
+const TOKENS: [u8; 8] = [0xff; 8];
 const TRIMMED_PER_ENTRY: usize = 2048;
 
 /// Makes an empty partition own `start..end` and index its keys in `order`. Later calls may only lower `end`, which
@@ -63,12 +66,16 @@ pub fn export(end: &RangeKey, cursor: &[u8]) -> Command {
 pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
     check_end(view.store, argument(arguments, 2))?;
     let (cursor, ordered) = (argument(arguments, 1), &view.store.contents.ordered);
+    if cursor.starts_with(&TOKENS) {
+        return Ok(export_tokens(view.store, cursor));
+    }
     let (rank, found) = ordered.search(tail(cursor, 8));
     let (mut offset, expired) = match found {
         Some(_) => (u64_at(cursor, 0) as usize, &[][..]),
         None => (0, tail(cursor, 8)),
     };
-    let (mut records, mut next) = (BytesMut::new(), join(&[]));
+    let mut records = BytesMut::new();
+    let mut next = if view.store.tokens.records > 0 { join(&[&TOKENS]) } else { join(&[]) };
     'page: for (position, _) in ordered.range(rank.max(leaving(view.store).start)..ordered.len()) {
         let slot = view.store.find(key_at(position)).expect("the index names an entry");
         loop {
@@ -85,11 +92,31 @@ pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
             }
         }
     }
+    Ok(page(view.store, cursor, &next, expired, &records))
+}
+
+/// Scans about one page of the token table, and returns the records of the keys that have left.
+fn export_tokens(store: &Store, cursor: &[u8]) -> Value {
+    let (mut records, mut scanned, mut next) = (Vec::new(), 0, join(&[]));
+    for ((deadline, offset), record) in store.tokens.records_from((u64_at(cursor, 8), u64_at(cursor, 16))) {
+        if scanned > 0 && scanned + record.encoded_len() > PAGE_BYTES {
+            next = join(&[&TOKENS, &deadline.to_be_bytes(), &offset.to_be_bytes()]);
+            break;
+        }
+        scanned += record.encoded_len();
+        if !store.scope.owns(record.key) {
+            record.encode(&mut records);
+        }
+    }
+    page(store, cursor, &next, &[], &records)
+}
+
+fn page(store: &Store, cursor: &[u8], next: &[u8], expired: &[u8], records: &[u8]) -> Value {
     let mut page = Vec::new();
-    packed::push(&mut page, (cursor, &next));
-    packed::push(&mut page, (&view.store.clock_offset_ms.to_be_bytes(), expired));
-    page.extend_from_slice(&records);
-    Ok(Value::bulk(page))
+    packed::push(&mut page, (cursor, next));
+    packed::push(&mut page, (&store.clock_offset_ms.to_be_bytes(), expired));
+    page.extend_from_slice(records);
+    Value::bulk(page)
 }
 
 /// Adds a page from [`export`] if it is the next one. Replies with the cursor to export next, or null when complete.
@@ -103,7 +130,10 @@ pub(crate) fn apply_import(write: &mut Write<'_>, arguments: &Arguments) -> Repl
     if !store.scope.imported && cursor == store.scope.import_cursor {
         // To subscribers the keys are not new.
         let classes = core::mem::take(&mut store.local.classes);
-        let loaded = load_page(store, expired, page.0);
+        let loaded = match cursor.starts_with(&TOKENS) {
+            true => store.tokens.load(page.0, &|key| store.scope.owns(key)).ok_or(MALFORMED),
+            false => load_page(store, expired, page.0),
+        };
         store.local.classes = classes;
         loaded?;
         store.clock_offset_ms = u64_at(clock, 0);

@@ -35,7 +35,7 @@ pub(crate) struct View<'a> {
     pub(crate) now_ms: u64,
     pub(crate) resp3: bool,
     /// Whether lookups count as keyspace hits and misses.
-    pub(super) counted: bool,
+    pub(crate) counted: bool,
 }
 
 #[inline]

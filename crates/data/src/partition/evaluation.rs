@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use keypact_resp::Value;
 
-use super::{Partition, Write};
+use super::{Partition, View, Write};
 use crate::command::Command;
 use crate::entry;
 
@@ -68,6 +68,12 @@ impl Partition {
             evaluation.writes.push(command.to_bytes());
         }
         reply
+    }
+
+    /// The state as the evaluation sees it.
+    pub(crate) fn evaluation_view(&self) -> View<'_> {
+        let at_ms = self.evaluation.as_ref().expect(NOT_BEGUN).stamp_ms;
+        View { at_ms, ..self.view(at_ms) }
     }
 
     /// Marks the current state of the evaluation. O(1).

@@ -24,6 +24,12 @@ pub struct Statistics {
     pub expired: u64,
     /// Keys removed by eviction.
     pub evicted: u64,
+    /// Changes to keys since the last snapshot began.
+    pub changes: u64,
+    /// Stored `ONCE` tokens.
+    pub tokens: u64,
+    /// Their size, as counted against the table's limit.
+    pub token_bytes: u64,
 }
 
 impl Partition {
@@ -38,6 +44,9 @@ impl Partition {
             misses: local.misses.get(),
             expired: local.expired,
             evicted: local.evicted,
+            changes: local.changes,
+            tokens: self.store.tokens.records,
+            token_bytes: self.store.tokens.bytes,
         }
     }
 

@@ -1,8 +1,8 @@
 //! The internal command that carries a script to the partition's leader.
 //!
 //! ```text
-//! numkeys key... "rw"|"ro" digest source function argument...    a script (function is empty) or a function
-//! numkeys key... "multi"   watch  command...                     a transaction; watch is empty or 16 bytes
+//! numkeys key... "rw"|"ro" digest source user function argument...    a script (function is empty) or a function
+//! numkeys key... "multi"   watch  command...                          a transaction; watch is empty or 16 bytes
 //! ```
 
 use bytes::{Bytes, BytesMut};
@@ -17,7 +17,13 @@ const SCRIPT_CALL: CommandId = CommandId(639);
 /// Whether the command must be evaluated by an [`Engine`](super::Engine) instead of being logged.
 #[inline]
 pub fn is_call(command: &Command) -> bool {
-    command.id() == SCRIPT_CALL
+    matches!(command.id(), SCRIPT_CALL | crate::commands::internal::ONCE_CALL)
+}
+
+/// The source and the user of a call, which do not distinguish it from another. Empty for other commands.
+pub(crate) fn incidental_arguments(command: &Command) -> core::ops::Range<usize> {
+    let mode = (command.id() == SCRIPT_CALL).then(|| command.key_indices().count() + 2);
+    mode.filter(|&at| command.argument(at) != Some(b"multi")).map_or(0..0, |at| at + 2..at + 4)
 }
 
 /// The `numkeys` argument of `EVAL`, `FCALL` and their variants.
@@ -42,6 +48,7 @@ pub fn key_count(request: &Command) -> Result<usize, ErrorReply> {
 pub struct Call<'a> {
     pub(super) digest: &'a Digest,
     pub(super) source: &'a [u8],
+    pub(super) user: &'a [u8],
     /// Empty for a script.
     pub(super) function: &'a [u8],
     pub(super) read_only: bool,
@@ -60,6 +67,7 @@ impl<'a> Call<'a> {
         Ok(Call {
             digest,
             source,
+            user: &[],
             function: request.argument(1).filter(|_| name.starts_with("fcall")).unwrap_or_default(),
             read_only: name.ends_with("_ro"),
             keys: rest.by_ref().take(key_count(request)?).collect(),
@@ -67,10 +75,21 @@ impl<'a> Call<'a> {
         })
     }
 
+    /// Names the caller, for [`Environment::authorize`](super::Environment::authorize).
+    #[must_use]
+    pub fn with_user(self, user: &'a [u8]) -> Call<'a> {
+        Call { user, ..self }
+    }
+
     /// The command to route. Its keys are the declared keys.
     pub fn to_command(&self) -> Command {
-        let header =
-            [if self.read_only { &b"ro"[..] } else { b"rw" }, self.digest, self.source, self.function];
+        let header = [
+            if self.read_only { &b"ro"[..] } else { b"rw" },
+            self.digest,
+            self.source,
+            self.user,
+            self.function,
+        ];
         build(&self.keys, &header, &self.arguments)
     }
 }
@@ -115,6 +134,7 @@ impl Request<'_> {
         Some(Request::Call(Call {
             digest: rest.next()?.try_into().ok()?,
             source: rest.next()?,
+            user: rest.next()?,
             function: rest.next()?,
             read_only: mode == b"ro",
             keys,

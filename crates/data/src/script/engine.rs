@@ -3,18 +3,20 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use keypact_resp::{ErrorReply, Value};
+use keypact_resp::{ErrorReply, Value, binary};
 
 use super::call::{Request, is_call};
-use super::host::{Environment, Host, OUT_OF_MEMORY};
+use super::host::{Called, Environment, Host, OUT_OF_MEMORY};
 use super::limits::{Budget, Limits};
 use super::source::{Digest, Library};
 use super::vm::Vm;
-use crate::{Command, Flags, Partition, entry};
+use crate::{Command, Flags, Partition, entry, once};
 
 /// A batch takes no further request after this much time or output.
 const BATCH_NS: u64 = 5_000_000;
 const BATCH_BYTES: usize = 256 << 10;
+/// A longer reply of a script that wrote nothing is not worth logging.
+const OPTIONAL_REPLY_BYTES: usize = 1024;
 const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "malformed script call");
 
 /// Runs scripts. The interpreter is created on first use.
@@ -36,6 +38,8 @@ pub struct Evaluation {
     pub entry: Option<Command>,
     /// The `PUBLISH` and `SPUBLISH` commands of the scripts.
     pub messages: Vec<Command>,
+    /// The commands that the scripts ran.
+    pub called: Vec<Called>,
     /// Lines from `redis.log`, escaped.
     pub log: Vec<String>,
 }
@@ -86,16 +90,18 @@ impl Engine {
             wall_ms,
             seed,
             messages: Vec::new(),
+            called: Vec::new(),
+            traced_bytes: 0,
             output_bytes: 0,
             violation: None,
         };
         let ends_ns = self.budget.now_ns() + BATCH_NS;
-        let mut replies = Vec::new();
+        let (mut replies, mut optional_records) = (Vec::new(), Vec::new());
         for request in requests {
             // The partition itself refuses a call whose declared keys have moved away.
             let runs = is_call(request) && request.keys().all(|key| host.partition.owns(key));
             replies.push(if runs {
-                self.atomically(request, &mut host)
+                self.run(request, &mut host, &mut optional_records)
             } else {
                 host.partition.evaluate(request)
             });
@@ -103,23 +109,73 @@ impl Engine {
                 break;
             }
         }
+        if host.partition.effects_bytes() > 0 {
+            optional_records.iter().for_each(|record| drop(host.partition.evaluate(record)));
+        }
         let log = self.vm.as_deref().map(Vm::take_log).unwrap_or_default();
-        Evaluation { replies, entry: host.partition.end_evaluation(), messages: host.messages, log }
+        Evaluation {
+            replies,
+            entry: host.partition.end_evaluation(),
+            messages: host.messages,
+            called: host.called,
+            log,
+        }
+    }
+
+    /// Runs a call, unless its token is known. A forwarded script that only reads is recorded only if the batch needs
+    /// an entry anyway.
+    fn run(&mut self, request: &Command, host: &mut Host<'_>, optional_records: &mut Vec<Command>) -> Value {
+        let Some((token, call)) = once::unwrap(request) else {
+            return self.atomically(request, host).unwrap_or_else(Value::Error);
+        };
+        if let Some(reply) = once::check(&host.partition.evaluation_view(), &token) {
+            return reply;
+        }
+        let effects = |host: &Host<'_>| (host.partition.effects_bytes(), host.messages.len());
+        let before = effects(host);
+        let reply = match self.atomically(&call, host) {
+            Ok(reply) => reply,
+            Err(discarded) => return discarded.into(),
+        };
+        let has_written = effects(host) != before;
+        let is_required = has_written || !token.is_first_send();
+        if once::is_final(&call, &reply, has_written)
+            && (is_required || binary::size(&reply) <= OPTIONAL_REPLY_BYTES)
+        {
+            let record = once::record_call(&host.partition.evaluation_view(), &token, &call, &reply);
+            if is_required { drop(host.partition.evaluate(&record)) } else { optional_records.push(record) }
+        }
+        reply
+    }
+
+    /// The length of the sources that evaluating this request would have to compile.
+    pub fn uncompiled_bytes(&self, request: &Command) -> usize {
+        if let Some((_, call)) = once::unwrap(request) {
+            return self.uncompiled_bytes(&call);
+        }
+        let is_compiled =
+            |digest| self.vm.as_ref().is_some_and(|vm| !vm.is_full() && vm.has_compiled(digest));
+        match is_call(request).then(|| Request::parse(request)).flatten() {
+            Some(Request::Call(call)) if !is_compiled(call.digest) => call.source.len(),
+            Some(Request::Transaction { commands, .. }) => {
+                commands.iter().map(|part| self.uncompiled_bytes(part)).sum()
+            }
+            _ => 0,
+        }
     }
 
     /// An error in a script keeps its earlier writes, as in Redis. Exceeding a limit or leaving the partition
     /// discards the whole request.
-    fn atomically(&mut self, request: &Command, host: &mut Host<'_>) -> Value {
+    fn atomically(&mut self, request: &Command, host: &mut Host<'_>) -> Result<Value, ErrorReply> {
         let (savepoint, messages) = (host.partition.savepoint(), host.messages.len());
         let budget = Arc::clone(&self.budget);
         let result = self.limited(|vm| match Request::parse(request).ok_or(MALFORMED)? {
             Request::Call(call) => vm.call(&call, host),
             Request::Transaction { watch, commands } => run_transaction(vm, host, &budget, watch, &commands),
         });
-        host.violation.take().map_or(result, Err).unwrap_or_else(|error| {
+        host.violation.take().map_or(result, Err).inspect_err(|_| {
             host.partition.roll_back_to(savepoint);
             host.messages.truncate(messages);
-            error.into()
         })
     }
 

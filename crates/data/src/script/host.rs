@@ -2,16 +2,21 @@
 
 use keypact_resp::{Arguments, ErrorReply, Value};
 
+use super::call::Call;
 use super::source::ScriptFlags;
-use crate::{Command, Flags, Partition, Place, blocking, entry, table};
+use crate::commands::{integer_at, require};
+use crate::{Command, CommandId, Flags, Partition, Place, blocking, entry, table};
 
 pub(super) const OUT_OF_MEMORY: ErrorReply =
     ErrorReply::fixed("OOM", "command not allowed when used memory > 'maxmemory'.");
 const NOT_ALLOWED: ErrorReply = ErrorReply::fixed("ERR", "This Redis command is not allowed from script");
 const OTHER_PARTITION: ErrorReply = ErrorReply::fixed(
     "CROSSSLOT",
-    "Script attempted to access keys outside its partition; none of its writes were applied",
+    "Script attempted to access keys outside its partition (use {tags} and one database); none of its writes were applied",
 );
+
+/// The arguments that one batch keeps for `MONITOR`.
+const MAX_TRACED_BYTES: usize = 4 << 20;
 
 /// What scripts need to know about the node that evaluates them.
 pub trait Environment {
@@ -23,6 +28,41 @@ pub trait Environment {
     fn is_out_of_memory(&self) -> bool;
     /// The reply to a `PUBLISH` or `SPUBLISH`, which is sent only after the script commits.
     fn receivers(&self, publish: &Command) -> usize;
+
+    /// Checks a command against the permissions of the script's caller.
+    ///
+    /// # Errors
+    /// The error that `redis.call` raises.
+    fn authorize(&self, _user: &[u8], _command: &Command) -> Result<(), ErrorReply> {
+        Ok(())
+    }
+
+    /// Checks that a script may send this `PUBLISH` or `SPUBLISH`.
+    ///
+    /// # Errors
+    /// The error that `redis.call` raises.
+    fn check_publish(&self, _publish: &Command) -> Result<(), ErrorReply> {
+        Ok(())
+    }
+
+    /// Whether [`Called::command`] is wanted.
+    fn is_monitored(&self) -> bool {
+        false
+    }
+}
+
+/// A command that a script ran.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Called {
+    /// The command's id.
+    pub id: CommandId,
+    /// The database that the script had selected.
+    pub database: u8,
+    /// Whether the reply was an error.
+    pub has_failed: bool,
+    /// The whole command, while a client monitors the node.
+    pub command: Option<Box<Command>>,
 }
 
 /// The partition under evaluation, and what scripts have produced beside its writes.
@@ -32,16 +72,20 @@ pub(super) struct Host<'a> {
     pub(super) wall_ms: u64,
     pub(super) seed: u64,
     pub(super) messages: Vec<Command>,
+    pub(super) called: Vec<Called>,
+    pub(super) traced_bytes: usize,
     /// Of the messages and replies.
     pub(super) output_bytes: usize,
     /// Why the current request must be discarded.
     pub(super) violation: Option<ErrorReply>,
 }
 
-/// What one script may do.
-pub(super) struct Permissions {
-    writes: bool,
-    growth: bool,
+/// The state of one running script.
+pub(super) struct Caller<'a> {
+    user: &'a [u8],
+    database: u8,
+    may_write: bool,
+    may_grow: bool,
 }
 
 impl Host<'_> {
@@ -50,28 +94,29 @@ impl Host<'_> {
     }
 
     /// A script with flags is admitted or refused as a whole; one without is checked command by command.
-    pub(super) fn admit(
+    pub(super) fn admit<'c>(
         &self,
         flags: Option<ScriptFlags>,
-        read_only: bool,
-    ) -> Result<Permissions, ErrorReply> {
-        let growth = !self.environment.is_out_of_memory();
-        match flags {
-            None => Ok(Permissions { writes: !read_only, growth }),
-            Some(flags) if flags.no_writes() => Ok(Permissions { writes: false, growth }),
-            Some(_) if read_only => {
-                Err(ErrorReply::err("Can not execute a script with write flag using *_ro command."))
+        call: &Call<'c>,
+    ) -> Result<Caller<'c>, ErrorReply> {
+        let has_memory = !self.environment.is_out_of_memory();
+        let (may_write, may_grow) = match flags {
+            None => (!call.read_only, has_memory),
+            Some(flags) if flags.no_writes() => (false, has_memory),
+            Some(_) if call.read_only => {
+                return Err(ErrorReply::err("Can not execute a script with write flag using *_ro command."));
             }
-            Some(flags) if growth || flags.allows_oom() => Ok(Permissions { writes: true, growth: true }),
-            Some(_) => Err(OUT_OF_MEMORY),
-        }
+            Some(flags) if has_memory || flags.allows_oom() => (true, true),
+            Some(_) => return Err(OUT_OF_MEMORY),
+        };
+        Ok(Caller { user: call.user, database: self.environment.database(), may_write, may_grow })
     }
 
     pub(super) fn call(
         &mut self,
         arguments: Option<Arguments>,
         resp3: bool,
-        may: &mut Permissions,
+        caller: &mut Caller<'_>,
     ) -> Result<Value, ErrorReply> {
         let mut command = parse(arguments)?;
         command.set_resp3(resp3);
@@ -79,24 +124,43 @@ impl Host<'_> {
         if spec.flags.contains(Flags::NOSCRIPT) {
             return Err(NOT_ALLOWED);
         }
+        self.environment.authorize(caller.user, &command)?;
         if spec.name.starts_with("xread") && blocking::timeout_ms(&command)?.is_some() {
             return Err(ErrorReply::err(format!(
                 "{} command is not allowed with BLOCK option from scripts",
                 spec.name
             )));
         }
-        if !may.writes && (spec.is_write() || spec.flags.contains(Flags::MAY_REPLICATE)) {
+        if !caller.may_write && (spec.is_write() || spec.flags.contains(Flags::MAY_REPLICATE)) {
             return Err(ErrorReply::err("Write commands are not allowed from read-only scripts."));
         }
-        if !may.growth && spec.flags.contains(Flags::DENYOOM) {
+        if !caller.may_grow && spec.flags.contains(Flags::DENYOOM) {
             return Err(OUT_OF_MEMORY);
         }
         // As in Redis, a script that has written is not stopped halfway for lack of memory.
-        may.growth |= spec.is_write();
-        match spec.place() {
-            Place::Partition => Ok(self.evaluate(&command)),
-            Place::Node => self.answer(command),
-        }
+        caller.may_grow |= spec.is_write();
+        let is_traced = self.environment.is_monitored() && self.traced_bytes < MAX_TRACED_BYTES;
+        let traced = is_traced.then(|| {
+            self.traced_bytes += command.encoded_len();
+            Box::new(command.clone())
+        });
+        let reply = match spec.place() {
+            Place::Partition if caller.database == self.environment.database() => self.evaluate(&command),
+            Place::Partition => self.violation.insert(OTHER_PARTITION).clone().into(),
+            Place::Node => self.answer(command, caller)?,
+        };
+        let has_failed = matches!(reply, Value::Error(_));
+        self.called.push(Called { id: spec.id, database: caller.database, has_failed, command: traced });
+        Ok(reply)
+    }
+
+    /// `redis.acl_check_cmd`: 1 if the caller may run the command.
+    pub(super) fn check_permission(
+        &self,
+        arguments: Option<Arguments>,
+        caller: &Caller<'_>,
+    ) -> Result<Value, ErrorReply> {
+        Ok(Value::Integer(self.environment.authorize(caller.user, &parse(arguments)?).is_ok().into()))
     }
 
     pub(super) fn evaluate(&mut self, command: &Command) -> Value {
@@ -107,7 +171,7 @@ impl Host<'_> {
         })
     }
 
-    fn answer(&mut self, command: Command) -> Result<Value, ErrorReply> {
+    fn answer(&mut self, command: Command, caller: &mut Caller<'_>) -> Result<Value, ErrorReply> {
         let number = |number: u64| Value::bulk(number.to_string());
         match (command.spec().name, command.argument(1)) {
             ("ping", None) => Ok(Value::Simple("PONG")),
@@ -115,11 +179,15 @@ impl Host<'_> {
             ("time", _) => {
                 Ok(Value::Array(vec![number(self.wall_ms / 1000), number(self.wall_ms % 1000 * 1000)]))
             }
-            ("select", Some(index)) if index == self.environment.database().to_string().as_bytes() => {
+            ("select", _) => {
+                let index = integer_at(command.arguments(), 1)?;
+                require((0..16).contains(&index), "DB index is out of range")?;
+                caller.database = index as u8;
                 Ok(Value::ok())
             }
-            ("select", _) => Err(ErrorReply::err("a script cannot select another database")),
+            ("info", _) => Ok(super::info::info(&command, self.partition, self.environment.database())),
             ("publish" | "spublish", _) => {
+                self.environment.check_publish(&command)?;
                 let receivers = self.environment.receivers(&command);
                 self.output_bytes += command.encoded_len() + size_of::<Command>();
                 self.messages.push(command);

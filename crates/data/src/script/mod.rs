@@ -10,6 +10,7 @@ mod concat;
 mod convert;
 mod engine;
 mod host;
+mod info;
 mod json;
 mod limits;
 mod msgpack;
@@ -17,11 +18,12 @@ mod source;
 mod structs;
 mod vm;
 
+pub(crate) use call::incidental_arguments;
 pub use call::{Call, is_call, key_count, transaction};
 pub use engine::{Engine, Evaluation};
-pub use host::Environment;
+pub use host::{Called, Environment};
 pub use limits::Limits;
-pub use source::{Digest, FunctionInfo, Library, digest};
+pub use source::{Digest, FunctionInfo, Library, declares_no_writes, digest};
 
 #[cfg(test)]
 mod tests;

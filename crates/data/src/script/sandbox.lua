@@ -3,7 +3,7 @@
 local native = ...
 local type, error, rawget, select, pcall, xpcall = type, error, rawget, select, pcall, xpcall
 local find, format, freeze = string.find, string.format, table.freeze
-local MAX_RESULTS = 8000
+local MAX_RESULTS, MAX_CHUNK_BYTES, CHECK_ONLY = 8000, 65536, 0
 
 -- State of the current call.
 local host, protocol, registered
@@ -96,7 +96,11 @@ function env.setmetatable(object, metatable)
     return setmetatable(object, metatable)
 end
 
-function env.loadstring(source) return native.compile(source, env) end
+-- Compilation cannot be interrupted, and the node cannot warn its peers in the middle of a script.
+function env.loadstring(source)
+    if string.len(source) > MAX_CHUNK_BYTES then return nil, "the chunk is longer than 64 KiB" end
+    return native.compile(source, env)
+end
 
 function env.load(reader)
     local pieces = {}
@@ -104,7 +108,7 @@ function env.load(reader)
         if piece == "" then break end
         pieces[#pieces + 1] = piece
     end
-    return native.compile(table.concat(pieces), env)
+    return env.loadstring(table.concat(pieces))
 end
 
 function env.collectgarbage(option)
@@ -235,9 +239,12 @@ function redis.log(level, ...)
     native.log(table.concat(words, " "))
 end
 
-function redis.acl_check_cmd(name)
+function redis.acl_check_cmd(name, ...)
     if name == nil then fail("Please specify at least one argument for this redis lib call") end
-    return native.is_command(name) or fail("Invalid command passed to redis.acl_check_cmd()")
+    if not native.is_command(name) then fail("Invalid command passed to redis.acl_check_cmd()") end
+    local reply, failed = host(CHECK_ONLY, name, ...)
+    if failed then error(reply) end
+    return reply == 1
 end
 
 -- Libraries ----------------------------------------------------------------------------------------------

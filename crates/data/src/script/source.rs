@@ -88,6 +88,11 @@ pub(super) fn parse_script(source: &[u8]) -> Result<(Option<ScriptFlags>, &[u8])
     Ok((Some(flags), body))
 }
 
+/// Whether a script's `#!` line has the flag `no-writes`.
+pub fn declares_no_writes(source: &[u8]) -> bool {
+    matches!(parse_script(source), Ok((Some(flags), _)) if flags.no_writes())
+}
+
 /// A library's name and its code.
 pub(super) fn parse_library(source: &[u8]) -> Result<(String, &[u8]), ErrorReply> {
     let source = source.strip_prefix(b"#!").ok_or(ErrorReply::err("Missing library metadata"))?;

@@ -10,7 +10,7 @@ use mlua::{Error, Function, Lua, LuaString, MultiValue, Table, Value, VmState};
 
 use super::call::Call;
 use super::convert::{ToLua, ToReply, to_arguments, to_error};
-use super::host::{Host, Permissions};
+use super::host::{Caller, Host};
 use super::limits::{Budget, Exceeded, MAX_HEAP_BYTES, MAX_SOURCE_BYTES};
 use super::source::{self, Digest, FunctionInfo, Library, ScriptFlags};
 use super::{bit, concat, json, msgpack, structs};
@@ -20,6 +20,8 @@ const MAX_COMPILED: usize = 10_000;
 /// Lines of `redis.log` per batch, and bytes per line.
 const MAX_LOG_LINES: usize = 16;
 const MAX_LOG_BYTES: usize = 1024;
+/// In place of a protocol version: the script only asks whether it may run the command.
+const CHECK_ONLY: u8 = 0;
 
 #[derive(Default)]
 struct Log(Vec<String>);
@@ -52,6 +54,10 @@ impl Vm {
     /// Whether earlier scripts left so much behind that the next one should get a new interpreter.
     pub(super) fn is_full(&self) -> bool {
         self.compiled.len() > MAX_COMPILED || self.lua.used_memory() > MAX_HEAP_BYTES / 2
+    }
+
+    pub(super) fn has_compiled(&self, digest: &Digest) -> bool {
+        self.compiled.range((*digest, Vec::new())..).next().is_some_and(|((first, _), _)| first == digest)
     }
 
     pub(super) fn take_log(&self) -> Vec<String> {
@@ -112,9 +118,9 @@ impl Vm {
             }
         }
         let (body, flags) = self.compiled.get(&key).ok_or(ErrorReply::err("Function not found"))?;
-        let permissions = host.admit(*flags, call.read_only)?;
+        let caller = host.admit(*flags, call)?;
         self.lua.remove_app_data::<json::Settings>();
-        self.execute(body, call, host, permissions).map_err(|error| self.error("", &error))
+        self.execute(body, call, host, caller).map_err(|error| self.error("", &error))
     }
 
     fn execute(
@@ -122,7 +128,7 @@ impl Vm {
         body: &Function,
         call: &Call<'_>,
         host: &mut Host<'_>,
-        mut permissions: Permissions,
+        mut caller: Caller<'_>,
     ) -> mlua::Result<Reply> {
         let (lua, budget) = (&self.lua, &*self.budget);
         let inputs = ToLua { lua, budget, resp3: false };
@@ -132,7 +138,11 @@ impl Vm {
         let (ok, result, line, protocol): (bool, Value, i32, u8) = lua.scope(|scope| {
             let redis_call = scope.create_function_mut(|lua, (protocol, values): (u8, MultiValue)| {
                 let resp3 = protocol == 3;
-                let reply = host.call(to_arguments(&values, budget)?, resp3, &mut permissions);
+                let arguments = to_arguments(&values, budget)?;
+                let reply = match protocol {
+                    CHECK_ONLY => host.check_permission(arguments, &caller),
+                    _ => host.call(arguments, resp3, &mut caller),
+                };
                 let reply = reply.unwrap_or_else(Reply::Error);
                 budget.check_output(host.bytes())?;
                 Ok((ToLua { lua, budget, resp3 }.value(&reply)?, matches!(reply, Reply::Error(_))))

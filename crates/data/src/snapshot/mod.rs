@@ -80,13 +80,14 @@ impl Snapshot {
         if let Some(changed_index) = store.changed_index {
             sections::encode(store, changed_index, &mut piece);
         }
+        let pieces = sections::append_tokens(store, piece);
         Snapshot {
             records: Records::default(),
             magic: if store.changed_index.is_some() { MAGIC_2 } else { MAGIC_1 },
             entries,
-            pieces: VecDeque::new(),
-            pieces_bytes: 0,
-            piece,
+            pieces_bytes: pieces.iter().map(Bytes::len).sum(),
+            pieces,
+            piece: BytesMut::new(),
             sequence: 0,
             ended: false,
         }

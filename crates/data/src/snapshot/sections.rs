@@ -1,6 +1,8 @@
 //! The replicated state other than keys, as tagged sections of packed items. An unknown section or field is an error.
 
-use bytes::BytesMut;
+use std::collections::VecDeque;
+
+use bytes::{Bytes, BytesMut};
 
 use super::records::{Record, SECTION};
 use crate::store::Store;
@@ -11,6 +13,10 @@ use crate::types::{Item, packed, u64_at};
 /// Named fields: the clock, and which keys the partition owns.
 const DESCRIPTOR: u64 = 1;
 const WATCHES: u64 = 2;
+/// One segment of the token table, in that table's format.
+const TOKENS: u64 = 4;
+/// The replies kept for resent commands, after an item with their last deadline.
+const STREAMS: u64 = 5;
 
 pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
     let mut section = |number, items: &mut dyn Iterator<Item = Item<'_>>| {
@@ -33,17 +39,37 @@ pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
     let order = scope.order.map(|order| (&b"order"[..], order_name(order)));
     let fences = scope.fences.iter().map(|prefix| (&b"fence"[..], &prefix[..]));
     section(DESCRIPTOR, &mut fields.into_iter().chain(order).chain(fences));
+    if let Some(deadline) = store.streams.deadline_ms.map(u64::to_be_bytes) {
+        section(STREAMS, &mut [(&[][..], &deadline[..])].into_iter().chain(store.streams.replies.iter()));
+    }
     section(WATCHES, &mut store.watches.0.iter());
+}
+
+/// Returns `head` followed by the token table, whose segments are shared instead of copied.
+pub(super) fn append_tokens(store: &Store, mut head: BytesMut) -> VecDeque<Bytes> {
+    let mut pieces = VecDeque::from([head.split().freeze()]);
+    for segment in store.tokens.shared_segments() {
+        Record { tag: SECTION, key: &[], value: &segment, number: TOKENS }.encode_without_value(&mut head);
+        pieces.extend([head.split().freeze(), segment]);
+    }
+    pieces
 }
 
 /// `None` if the section is malformed or unknown. Watches stay outside the store until its keys are loaded, which
 /// would otherwise invalidate them.
 pub(super) fn load(store: &mut Store, watches: &mut Watches, section: Record<'_>) -> Option<()> {
+    if section.number == TOKENS {
+        return store.tokens.load(section.value, &|_| true);
+    }
     packed::count(section.value)?;
     let mut items = packed::Reader(section.value);
     match section.number {
         // The descriptor decides how keys are indexed, so it comes before them.
         DESCRIPTOR if store.contents.len() == 0 => items.try_for_each(|field| load_field(store, field))?,
+        STREAMS => {
+            store.streams.deadline_ms = Some(u64_at(items.next()?.1, 0));
+            store.streams.replies = items.collect();
+        }
         WATCHES => watches.0 = items.collect(),
         _ => return None,
     }

@@ -6,11 +6,15 @@ use super::Store;
 use super::contents::Contents;
 use super::walk::Saved;
 use super::watches::Watches;
+use crate::once::streams::Streams;
+use crate::types::tree::Tree;
 
 /// The changes since a savepoint or a flush.
 pub(super) struct Frame {
     pub(super) saved: Saved,
     watches: Watches,
+    tokens: Tree,
+    streams: Streams,
     /// What a flush removed just before this frame began.
     flushed: Option<Box<Contents>>,
 }
@@ -23,13 +27,20 @@ impl Store {
 
     /// Starts a frame and returns the depth to which [`Store::undo`] must go to revert it.
     pub(crate) fn push_frame(&mut self, flushed: Option<Box<Contents>>) -> usize {
-        self.journal.push(Frame { saved: Saved::default(), watches: self.watches.clone(), flushed });
+        self.journal.push(Frame {
+            saved: Saved::default(),
+            watches: self.watches.clone(),
+            tokens: self.tokens.trial.clone(),
+            streams: self.streams.clone(),
+            flushed,
+        });
         self.journal.len() - 1
     }
 
     pub(crate) fn undo(&mut self, depth: usize) {
         for frame in self.journal.split_off(depth).into_iter().rev() {
             self.watches = frame.watches;
+            (self.tokens.trial, self.streams) = (frame.tokens, frame.streams);
             if let Some(flushed) = frame.flushed {
                 self.garbage.add_contents(Arc::new(core::mem::replace(&mut self.contents, *flushed)));
                 continue;

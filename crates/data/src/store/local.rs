@@ -42,6 +42,10 @@ pub(crate) struct Local {
     pub(crate) misses: Counter,
     pub(crate) expired: u64,
     pub(crate) evicted: u64,
+    /// Changes to keys since the last snapshot began.
+    pub(crate) changes: u64,
+    /// An empty buffer for encoding replies.
+    pub(crate) scratch: Vec<u8>,
     /// The random source of commands, reseeded by every entry.
     pub(crate) random: Counter,
     /// The random source of eviction, which must not disturb the other.

@@ -6,6 +6,7 @@ mod commands;
 mod differential;
 mod document;
 mod entries;
+mod once;
 mod redis;
 mod replica;
 mod replicas;

@@ -16,7 +16,7 @@ pub fn support(spec: &Spec) -> Support {
         Place::Partition => handler(spec).is_some(),
         _ => !matches!(
             spec.name,
-            "wait" | "watch" | "eval" | "evalsha" | "eval_ro" | "evalsha_ro" | "fcall" | "fcall_ro"
+            "once" | "wait" | "watch" | "eval" | "evalsha" | "eval_ro" | "evalsha_ro" | "fcall" | "fcall_ro"
         ),
     };
     if served {
@@ -86,6 +86,9 @@ pub(super) fn handler(spec: &Spec) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
         "sinter" | "sintercard" | "sunion" | "sdiff" => scratch::read,
         "entry-batch" | "entry-growing-batch" => super::batch,
         "entry-watch" => |_| Err(super::unsupported("watch", CONDITIONAL)),
+        "entry-once" | "entry-growing-once" | "entry-once-call" => {
+            |_| Err(super::unsupported("once", CONDITIONAL))
+        }
         "entry-fence" => keys::check_prefix,
         "entry-unfence" | "entry-unwatch" => |_| Ok(Value::ok()),
         _ => return None,
@@ -117,7 +120,7 @@ pub(super) fn reason(spec: &Spec) -> &'static str {
         return everywhere;
     }
     match (spec.name, spec.family()) {
-        ("setnx" | "msetnx" | "hsetnx" | "renamenx" | "watch", _) => CONDITIONAL,
+        ("setnx" | "msetnx" | "hsetnx" | "renamenx" | "watch" | "once", _) => CONDITIONAL,
         ("incrbyfloat" | "hincrbyfloat", _) => "Only integer counters are merged.",
         ("wait", _) => "Set the keyspace's ACKS instead.",
         ("keyrange", _) => "It needs range partitioning.",

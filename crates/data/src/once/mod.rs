@@ -1,0 +1,220 @@
+//! Idempotent execution: `ONCE`, and the router's resending of commands after a leader is lost.
+//!
+//! A command travels in an envelope with a [`Token`]. Applying the envelope either finds the token and returns the
+//! stored reply, or executes the command and stores its reply in the same entry.
+//!
+//! ```text
+//! envelope   token, number of keys, the command's keys, the encoded command
+//! record     token, 0 or 1, the key that the token follows in a split, the encoded reply
+//! ```
+
+pub(crate) mod streams;
+pub(crate) mod table;
+mod token;
+
+use bytes::BytesMut;
+use keypact_resp::{Arguments, ErrorReply, Value, binary};
+use smallvec::SmallVec;
+
+use self::table::Record;
+use self::token::Kind;
+pub use self::token::{Token, inner, parse};
+use crate::commands::internal::{GROWING_ONCE, ONCE, ONCE_CALL, ONCE_RECORD};
+use crate::entry::{self, MALFORMED};
+use crate::partition::{Reply, View, Write, argument};
+use crate::{Command, Family, Flags, Partition, script};
+
+/// A key and a reply may together exceed the value limit by this much, so that any record fits one log entry.
+const RECORD_SLACK_BYTES: usize = 32 << 10;
+
+const MISMATCH: ErrorReply =
+    ErrorReply::fixed("ONCEMISMATCH", "the token was used with a different command; nothing was applied");
+const FULL: ErrorReply = ErrorReply::fixed(
+    "ONCEFULL",
+    "the partition's token table is full; nothing was applied; use shorter expiries or raise once_max_bytes",
+);
+const REPLY_NOT_STORED: ErrorReply =
+    ErrorReply::fixed("ONCEAPPLIED", "the command was already applied, but its reply was too large to store");
+
+/// Puts a partition command, a batch or a script call in an envelope with the same keys.
+pub fn wrap(token: &Token, command: &Command) -> Command {
+    let id = match command.spec().flags.contains(Flags::DENYOOM) {
+        _ if script::is_call(command) => ONCE_CALL,
+        true => GROWING_ONCE,
+        false => ONCE,
+    };
+    let (count, key_bytes) =
+        command.keys().fold((0u32, 0), |(count, bytes), key| (count + 1, bytes + key.len()));
+    let mut digits = itoa::Buffer::new();
+    let head = [&[], token.as_bytes(), digits.format(count).as_bytes()];
+    let mut buffer =
+        BytesMut::with_capacity(head[1].len() + head[2].len() + key_bytes + command.encoded_len());
+    let mut spans = SmallVec::new();
+    for part in head.into_iter().chain(command.keys()) {
+        spans.push((buffer.len() as u32, part.len() as u32));
+        buffer.extend_from_slice(part);
+    }
+    let start = buffer.len();
+    command.encode(&mut buffer);
+    spans.push((start as u32, (buffer.len() - start) as u32));
+    Command::internal_with(id, Arguments { buffer: buffer.freeze(), spans })
+}
+
+/// Whether [`wrap`] made the command.
+#[inline]
+pub fn is_wrapped(command: &Command) -> bool {
+    matches!(command.id(), ONCE | GROWING_ONCE | ONCE_CALL)
+}
+
+/// The inverse of [`wrap`]; `None` for any other command.
+#[inline]
+pub fn unwrap(command: &Command) -> Option<(Token, Command)> {
+    if is_wrapped(command) { open(command.arguments()) } else { None }
+}
+
+fn open(arguments: &Arguments) -> Option<(Token, Command)> {
+    let command = Command::decode(arguments.slice(arguments.len() - 1)).ok()?;
+    let is_valid = !is_wrapped(&command) && (entry::can_evaluate(&command) || script::is_call(&command));
+    Some((Token::from_bytes(argument(arguments, 1)).filter(|_| is_valid)?, command))
+}
+
+/// Whether the router should make a client's command safe to resend: scripts, transactions, and commands that
+/// take elements, whose lost reply would lose a job.
+#[inline]
+pub fn is_worth_resending(command: &Command) -> bool {
+    let spec = command.spec();
+    match spec.family() {
+        Family::Internal => entry::is_batch(command) || (script::is_call(command) && !is_wrapped(command)),
+        Family::List | Family::Set | Family::SortedSet => spec.key_flags.ends_with(&["access", "delete"]),
+        Family::Stream => spec.name == "xreadgroup",
+        _ => false,
+    }
+}
+
+pub(crate) fn apply(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (token, command) = open(arguments).ok_or(MALFORMED)?;
+    if let Some(reply) = check(&write.view(), &token) {
+        return Ok(reply);
+    }
+    let had_changed = core::mem::take(&mut write.store.changed);
+    let reply = write.execute(&command);
+    if is_final(&command, &reply, write.store.changed) {
+        store(write, &token, command.keys().next().unwrap_or_default(), &reply);
+    }
+    write.store.changed |= had_changed;
+    Ok(reply)
+}
+
+/// Whether a reply consumes the token. An aborted transaction and a temporary refusal do not.
+pub(crate) fn is_final(command: &Command, reply: &Value, has_written: bool) -> bool {
+    match reply {
+        Value::NullArray => command.spec().family() != Family::Internal,
+        Value::Error(error) => has_written || !matches!(&*error.code, "WRONGPARTITION" | "TRYAGAIN" | "OOM"),
+        _ => true,
+    }
+}
+
+fn find<'a>(view: &View<'a>, token: &Token) -> Option<Record<'a>> {
+    // After a split, the records of the keys that left stay here until they expire.
+    view.store.tokens.find(token.name(), view.at_ms, &view.store.scope)
+}
+
+/// The reply if the token's command must not run: the first reply, or a refusal.
+pub(crate) fn check(view: &View<'_>, token: &Token) -> Option<Value> {
+    if token.is_stream() {
+        return view.store.streams.check(token);
+    }
+    match find(view, token) {
+        Some(record) if record.fingerprint != token.identity() => Some(MISMATCH.into()),
+        Some(record) => Some(decode(record.reply).unwrap_or(REPLY_NOT_STORED.into())),
+        None => view.store.tokens.is_full(token.bound(), view.at_ms).then(|| FULL.into()),
+    }
+}
+
+fn decode(reply: &[u8]) -> Option<Value> {
+    binary::decode(bytes::Bytes::copy_from_slice(reply))
+}
+
+/// Appends nothing if the reply is too large to store.
+fn encode(view: &View<'_>, key: &[u8], reply: &Value, out: &mut Vec<u8>) {
+    if key.len() + binary::size(reply) <= view.store.limits.max_value_bytes as usize + RECORD_SLACK_BYTES {
+        binary::encode(reply, out);
+    }
+}
+
+/// Stores a reply, even in a full table. It replaces an earlier one under the same token.
+pub(crate) fn store(write: &mut Write<'_>, token: &Token, key: &[u8], reply: &Value) {
+    let mut encoded = core::mem::take(&mut write.store.local.scratch);
+    encode(&write.view(), key, reply, &mut encoded);
+    store_encoded(write, token, key, &encoded);
+    encoded.clear();
+    encoded.shrink_to(1024);
+    write.store.local.scratch = encoded;
+}
+
+fn store_encoded(write: &mut Write<'_>, token: &Token, key: &[u8], reply: &[u8]) {
+    let store = &mut *write.store;
+    store.changed = true;
+    let deadline_ms = match token.kind() {
+        Kind::FirstSend | Kind::Resend => return store.streams.insert(token, reply, write.stamp_ms),
+        Kind::Relative => write.stamp_ms.saturating_add(token.expiry_ms()),
+        Kind::Absolute => store.clock_offset_ms.saturating_add(token.expiry_ms()),
+    };
+    let record = Record {
+        deadline_ms,
+        granularity: table::granularity(deadline_ms.saturating_sub(write.stamp_ms)),
+        fingerprint: token.identity(),
+        name: token.name(),
+        key,
+        reply,
+    };
+    if store.is_evaluating() { store.tokens.insert_trial(record) } else { store.tokens.insert(record) }
+}
+
+/// An entry that stores `reply` under `token` in the partition of `key`, without executing anything.
+pub fn record(token: &Token, key: &[u8], reply: &Value) -> Command {
+    let mut encoded = Vec::new();
+    binary::encode(reply, &mut encoded);
+    record_entry(token, Some(key), &encoded)
+}
+
+fn record_entry(token: &Token, key: Option<&[u8]>, reply: &[u8]) -> Command {
+    match key {
+        Some(key) => Command::internal(ONCE_RECORD, &[token.as_bytes(), b"1", key, reply]),
+        None => Command::internal(ONCE_RECORD, &[token.as_bytes(), b"0", reply]),
+    }
+}
+
+/// The record that accompanies the effects of a script.
+pub(crate) fn record_call(view: &View<'_>, token: &Token, call: &Command, reply: &Value) -> Command {
+    let (key, mut encoded) = (call.keys().next().filter(|_| !token.is_stream()), Vec::new());
+    encode(view, key.unwrap_or_default(), reply, &mut encoded);
+    record_entry(token, key, &encoded)
+}
+
+pub(crate) fn apply_record(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let token = Token::from_bytes(argument(arguments, 1)).ok_or(MALFORMED)?;
+    let key = arguments.get(3).filter(|_| arguments.len() > 4).unwrap_or_default();
+    store_encoded(write, &token, key, argument(arguments, arguments.len() - 1));
+    Ok(Value::ok())
+}
+
+impl Partition {
+    /// Whether the command is an envelope whose token is known, so that applying it needs no memory.
+    pub fn is_repeat(&self, command: &Command, wall_ms: u64) -> bool {
+        let view = View { at_ms: wall_ms.max(self.applied_stamp_ms), ..self.view(wall_ms) };
+        unwrap(command).is_some_and(|(token, _)| check(&view, &token).is_some())
+    }
+
+    /// One keyed entry for each live token, which recreates it in another partition with the same Unix deadline.
+    pub fn token_entries(&self) -> impl Iterator<Item = Command> {
+        let records = self.store.tokens.records_from((0, 0)).map(|(_, record)| record);
+        records.filter(|record| record.deadline_ms > self.applied_stamp_ms && self.owns(record.key)).map(
+            |record| {
+                let unix_ms = record.deadline_ms.saturating_sub(self.store.clock_offset_ms);
+                let token = Token::new(Kind::Absolute, [unix_ms, record.fingerprint, 0], record.name);
+                record_entry(&token, Some(record.key), record.reply)
+            },
+        )
+    }
+}

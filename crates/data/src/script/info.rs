@@ -1,0 +1,30 @@
+//! `INFO` inside a script: the fields that scripts test, for the script's partition.
+
+use keypact_resp::Value;
+
+use crate::commands::is;
+use crate::{Command, Partition};
+
+pub(super) fn info(command: &Command, partition: &Partition, database: u8) -> Value {
+    let figures = partition.statistics();
+    let keyspace = match figures.keys {
+        0 => String::new(),
+        keys => format!(
+            "db{database}:keys={keys},expires={},avg_ttl={}\r\n",
+            figures.expires, figures.average_ttl_ms
+        ),
+    };
+    let sections = [
+        ("Server", "redis_version:7.0.15\r\n".to_owned()),
+        ("Memory", format!("used_memory:{}\r\n", partition.memory_bytes())),
+        ("Replication", "role:master\r\n".to_owned()),
+        ("Keyspace", keyspace),
+    ];
+    let is_named = |name| command.arguments().iter().skip(1).any(|word| is(word, name));
+    let wants_all =
+        command.arguments().len() == 1 || ["all", "default", "everything"].into_iter().any(is_named);
+    let wanted = sections.iter().filter(|(title, _)| wants_all || is_named(title));
+    Value::bulk(
+        wanted.map(|(title, fields)| format!("# {title}\r\n{fields}")).collect::<Vec<_>>().join("\r\n"),
+    )
+}
