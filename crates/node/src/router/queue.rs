@@ -1,6 +1,6 @@
 //! A connection's commands that are not yet assigned to a group, and the way back for all replies.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use keypact_data::Command;
 use keypact_protocol::GroupId;
@@ -9,6 +9,10 @@ use keypact_resp::Value;
 use crate::env::{Env, Resume};
 use crate::services::{Module, Notice};
 use crate::{SessionId, errors};
+
+const MAX_RESENDS: u8 = 4;
+/// Codes that say that one attempt was not applied. They say nothing of an earlier one.
+const REFUSALS: [&str; 4] = ["CLUSTERDOWN", "TRYAGAIN", "OOM", "WRONGPARTITION"];
 
 /// Who gets a reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,6 +76,8 @@ pub(super) struct Queue {
     pub(super) is_read_only: bool,
     /// `SESSION SET` was used.
     pub(super) has_session: bool,
+    /// The number of resends of each unanswered write that may already be applied, by its order.
+    resends: BTreeMap<u64, u8>,
 }
 
 impl Queue {
@@ -86,7 +92,20 @@ impl Queue {
             notifies_idle: false,
             is_read_only: false,
             has_session: false,
+            resends: BTreeMap::new(),
         }
+    }
+
+    #[inline]
+    pub(super) fn is_resent(&self, header: &Header) -> bool {
+        !self.resends.is_empty() && self.resends.contains_key(&header.order)
+    }
+
+    /// Notes that the write's outcome is unknown. Returns whether it may be sent once more.
+    pub(super) fn begin_resend(&mut self, header: &Header) -> bool {
+        let resends = self.resends.entry(header.order).or_default();
+        *resends += 1;
+        *resends <= MAX_RESENDS
     }
 
     #[inline]
@@ -102,7 +121,13 @@ impl Queue {
 
     /// Answers a command that was routed to `group`.
     #[inline]
-    pub(super) fn answer(&mut self, group: GroupId, header: &Header, value: Value, env: &mut Env<'_>) {
+    pub(super) fn answer(&mut self, group: GroupId, header: &Header, mut value: Value, env: &mut Env<'_>) {
+        if self.is_resent(header) {
+            self.resends.remove(&header.order);
+            if REFUSALS.iter().any(|code| errors::has_code(&value, code)) {
+                value = errors::uncertain(env.shared);
+            }
+        }
         for earlier in
             self.unrouted.iter_mut().take_while(|queued| queued.request.header.order < header.order)
         {
@@ -120,7 +145,8 @@ impl Queue {
         is_overtaken: bool,
         env: &mut Env<'_>,
     ) {
-        if request.header.is_pinned {
+        // Another partition would not know whether this one has applied a resent write.
+        if request.header.is_pinned || self.is_resent(&request.header) {
             return self.answer(group, &request.header, errors::wrong_partition(), env);
         }
         let at = self.unrouted.partition_point(|queued| queued.request.header.order < request.header.order);

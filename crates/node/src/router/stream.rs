@@ -2,7 +2,9 @@
 //!
 //! Invariant: a stream has commands in flight at one node only.
 //!
-//! Invariant: a write that may have entered a log is never sent again.
+//! Invariant: a write that may have entered a log is sent again only in an envelope that makes it idempotent ([`resend`]).
+
+mod resend;
 
 use std::collections::VecDeque;
 
@@ -35,6 +37,13 @@ struct Sent {
     sent_ns: u64,
     /// A later command was answered first. If retried, a read might see that command's effects.
     is_overtaken: bool,
+    has_envelope: bool,
+}
+
+impl Sent {
+    fn is_plain_write(&self) -> bool {
+        self.request.header.is_write && !self.has_envelope
+    }
 }
 
 /// One generation of forwarding. The receiver executes its commands in order of place, without gaps.
@@ -70,14 +79,29 @@ pub(super) struct Stream {
     refusal: Option<Refusal>,
     /// When a replica last answered. A pipeline that makes progress is bounded only by the command timeout.
     answered_ns: u64,
+    /// Distinguishes this stream's envelopes from those of an earlier connection or process.
+    epoch: Option<u64>,
+    /// The last command that the local replica got in an envelope, until it ends.
+    last_local: Option<Box<Request>>,
     /// The connection's last write to this group.
     pub(super) token: Option<Token>,
 }
 
 impl Stream {
     pub(super) fn new(group: GroupId) -> Stream {
-        let (waiting, local, sent) = Default::default();
-        Stream { group, waiting, local, sent, route: None, refusal: None, answered_ns: 0, token: None }
+        let (waiting, local, sent, epoch, last_local) = Default::default();
+        Stream {
+            group,
+            waiting,
+            local,
+            sent,
+            route: None,
+            refusal: None,
+            answered_ns: 0,
+            epoch,
+            last_local,
+            token: None,
+        }
     }
 
     pub(super) fn group(&self) -> GroupId {
@@ -137,6 +161,11 @@ impl Stream {
     /// Returns the request if it must wait.
     #[inline]
     fn start(&mut self, request: Request, queue: &mut Queue, scope: &mut Scope<'_, '_>) -> Option<Request> {
+        if queue.is_resent(&request.header) && scope.is_past_deadline(request.header.arrived_ns) {
+            // This process may have been paused for longer than the partition keeps the first reply.
+            queue.answer(self.group, &request.header, errors::uncertain(scope.env.shared), scope.env);
+            return None;
+        }
         if !scope.env.shared.completions.is_empty() {
             // One of them may hand back an earlier command.
             self.resume(queue, scope.env);
@@ -206,8 +235,9 @@ impl Stream {
             queue.answer(self.group, &header, value, env);
             return None;
         }
+        let command = self.prepare_local(request, queue, env);
         self.local.push_back(header);
-        replica.execute(Ticket { origin, number: header.order }, request.command, freshness, env);
+        replica.execute(Ticket { origin, number: header.order }, command, freshness, env);
         None
     }
 
@@ -238,6 +268,8 @@ impl Stream {
             .is_some_and(|descriptor| self.freshness(descriptor.policy.reads, queue) != Freshness::Policy);
         let conditions =
             Conditions { revision: queue.revision, after: self.last_write().filter(|_| is_relaxed) };
+        let envelope = self.envelope(&request, queue, scope.env);
+        let has_envelope = envelope.is_some();
         let route = match &mut self.route {
             Some(route) if route.target == target && !route.is_closed => route,
             _ if !self.sent.is_empty() => return Some(request),
@@ -258,7 +290,7 @@ impl Stream {
             term: target.boot_id.unwrap_or(target.term),
             generation: route.generation,
             place: route.next_place,
-            command: request.command.clone(),
+            command: envelope.unwrap_or_else(|| request.command.clone()),
         };
         route.next_place += 1;
         self.sent.push_back(Sent {
@@ -266,6 +298,7 @@ impl Stream {
             place: forward.place,
             sent_ns: scope.env.now_ns(),
             is_overtaken: false,
+            has_envelope,
         });
         scope.env.shared.counters.forwarded += 1;
         let frame = match target.boot_id {
@@ -338,21 +371,31 @@ impl Stream {
             Some(0) => self.local.pop_front(),
             at => at.and_then(|at| self.local.remove(at)),
         };
+        // Once a later command has ended, resending would break the order.
+        let kept = self.last_local.take_if(|kept| kept.header.order <= order);
         let Some(header) = header else { return };
         match ending {
             Ending::Reply(value, token) => self.answer(&header, value, token, queue, scope.env),
             Ending::Overloaded => {
                 queue.answer(self.group, &header, errors::overloaded(scope.env.shared), scope.env)
             }
-            Ending::Uncertain => queue.answer(self.group, &header, unanswered(&header, scope.env), scope.env),
-            Ending::WrongPartition(command) => {
-                queue.reroute(self.group, Request { header, command: *command }, false, scope.env)
+            Ending::Uncertain => {
+                match kept.filter(|kept| kept.header.order == order && self.local.is_empty()) {
+                    Some(request) if queue.begin_resend(&header) => self.put_back(*request),
+                    _ => queue.answer(self.group, &header, unanswered(&header, scope.env), scope.env),
+                }
             }
+            Ending::WrongPartition(command) => queue.reroute(
+                self.group,
+                Request { header, command: resend::without_envelope(*command) },
+                false,
+                scope.env,
+            ),
             Ending::Retry(command) => {
                 if scope.groups.get(self.group).is_some_and(Replica::leads) {
                     self.note_refusal(scope.env.id(), false, scope);
                 }
-                self.put_back(Request { header, command: *command });
+                self.put_back(Request { header, command: resend::without_envelope(*command) });
             }
         }
         if self.local.is_empty() && !self.waiting.is_empty() {
@@ -380,6 +423,13 @@ impl Stream {
                 self.note_refusal(from, leader == Some(from), scope);
             }
             self.sent.split_off(at).into_iter().rev().for_each(|sent| self.put_back(sent.request));
+        } else if matches!(reply.resolution, Resolution::Uncertain)
+            && self.sent[at].has_envelope
+            && !self.sent.iter().any(Sent::is_plain_write)
+        {
+            route.is_closed = true;
+            self.note_refusal(from, false, scope);
+            self.give_up(self.sent.len(), queue, scope);
         } else {
             self.sent.range_mut(..at).for_each(|earlier| earlier.is_overtaken = true);
             let Sent { request, is_overtaken, .. } =
@@ -427,7 +477,8 @@ impl Stream {
     pub(super) fn sweep(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
         let hold_ms = scope.env.config().hold_ms;
         while let Some(request) = self.waiting.pop_front_if(|request| {
-            scope.has_passed(request.header.routed_ns.max(self.answered_ns), hold_ms)
+            (scope.has_passed(request.header.routed_ns.max(self.answered_ns), hold_ms)
+                && !queue.is_resent(&request.header))
                 || scope.is_past_deadline(request.header.arrived_ns)
         }) {
             let leader = scope.common.leaders.leader(self.group, scope.groups, scope.env.shared);
@@ -476,23 +527,29 @@ impl Stream {
         // The receiver may wait forever for a lost command.
         route.is_closed = true;
         scope.common.leaders.redirected(self.group, route.target.node, None, scope.env.shared);
-        // If a read is retried, those after it must be too, or they would have seen less than it does.
-        let retries_read = self.last_sent_write().is_none_or(|last| last + 1 < late);
-        self.give_up(if retries_read { self.sent.len() } else { late }, queue, scope);
+        // If a command is retried, those after it must be too, or they would have seen less than it does.
+        let retries = self.sent.iter().rposition(Sent::is_plain_write).is_none_or(|last| last + 1 < late);
+        self.give_up(if retries { self.sent.len() } else { late }, queue, scope);
     }
 
-    fn last_sent_write(&self) -> Option<usize> {
-        self.sent.iter().rposition(|sent| sent.request.header.is_write)
-    }
-
-    /// Stops waiting for the first `count` forwarded commands. Writes are uncertain. Reads are retried, unless a later command may have run.
+    /// Stops waiting for the first `count` forwarded commands. Plain writes are uncertain. Reads and envelopes are retried,
+    /// unless that could put them after a later command.
     fn give_up(&mut self, count: usize, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
         let patience_ms = scope.env.config().hold_ms + scope.env.config().forward_timeout_ms;
-        let last_write = self.last_sent_write();
+        let last_write = self.sent.iter().rposition(|sent| sent.request.header.is_write);
+        let last_plain_write = self.sent.iter().rposition(Sent::is_plain_write);
         for at in 0..count {
-            let Sent { request, is_overtaken, .. } = self.sent.pop_front().expect("at most all are given up");
+            let Sent { request, is_overtaken, has_envelope, .. } =
+                self.sent.pop_front().expect("at most all are given up");
             let header = request.header;
-            if is_overtaken || last_write.is_some_and(|last| at <= last) {
+            if has_envelope
+                && !is_overtaken
+                && last_plain_write < Some(at)
+                && !scope.is_past_deadline(header.arrived_ns)
+                && queue.begin_resend(&header)
+            {
+                self.put_back(request);
+            } else if is_overtaken || last_write.is_some_and(|last| at <= last) {
                 queue.answer(self.group, &header, unanswered(&header, scope.env), scope.env);
             } else if scope.has_passed(header.routed_ns, patience_ms)
                 || scope.is_past_deadline(header.arrived_ns)

@@ -1,0 +1,61 @@
+//! Resending of pops, scripts and transactions whose leader was lost.
+//!
+//! They are sent in an envelope that names their stream and position. The partition stores the reply with the effect, so
+//! a second copy returns that reply instead of running again.
+
+use keypact_data::once::{self, Token};
+use keypact_data::{Command, Flags};
+
+use super::Stream;
+use crate::catalog::Replication;
+use crate::env::Env;
+use crate::router::queue::{Queue, Recipient, Request};
+
+/// Replies are kept this much longer than a command can wait, which covers clock differences between leaders.
+const RETENTION_MARGIN_MS: u64 = 20_000;
+
+impl Stream {
+    /// The envelope in which to forward a request; `None` if it will not be resent.
+    #[inline]
+    pub(super) fn envelope(&mut self, request: &Request, queue: &Queue, env: &Env<'_>) -> Option<Command> {
+        let (Request { header, command }, shared) = (request, &*env.shared);
+        let is_resendable = once::is_worth_resending(command)
+            && matches!(header.recipient, Recipient::Client | Recipient::Session)
+            // The envelope repeats the keys, and must still fit an entry.
+            && command.encoded_len() <= env.config().command_limit_bytes() / 4
+            && shared.catalog.group(self.group).is_some_and(|group| group.policy.replication != Replication::Gossip);
+        let is_resend = queue.is_resent(header);
+        if !is_resendable && !is_resend {
+            return None;
+        }
+        // A driver may reuse a session id, but not at the same instant.
+        let epoch = *self.epoch.get_or_insert(shared.boot_id.rotate_left(40) ^ env.now_ns());
+        let oldest =
+            self.local.front().or(self.sent.front().map(|sent| &sent.request.header)).unwrap_or(header);
+        let ttl_ms =
+            shared.options.command_timeout_ms + 2 * env.config().clock_skew_bound_ms + RETENTION_MARGIN_MS;
+        let stream = [epoch, queue.session.0, env.id().0];
+        let token = Token::in_stream(stream, header.order, oldest.order.min(header.order), ttl_ms, is_resend);
+        Some(once::wrap(&token, command))
+    }
+
+    /// The command to give the local leader. If that dies, so does the connection; in case it is only deposed,
+    /// blocking commands are worth an envelope here too.
+    #[inline]
+    pub(super) fn prepare_local(&mut self, request: Request, queue: &Queue, env: &Env<'_>) -> Command {
+        let is_kept = request.command.spec().flags.contains(Flags::BLOCKING)
+            && env.shared.peers.others().next().is_some();
+        if (is_kept || queue.is_resent(&request.header))
+            && let Some(envelope) = self.envelope(&request, queue, env)
+        {
+            self.last_local = Some(Box::new(request));
+            return envelope;
+        }
+        request.command
+    }
+}
+
+/// The client's command, from one that a local replica has returned.
+pub(super) fn without_envelope(command: Command) -> Command {
+    once::unwrap(&command).filter(|(token, _)| token.is_stream()).map_or(command, |(_, inner)| inner)
+}
