@@ -45,6 +45,7 @@ type Questions = mpsc::Sender<Question>;
 pub(crate) fn spawn(
     listener: TcpListener,
     questions: Questions,
+    console: Router,
     password: Option<String>,
     shutdown: Shutdown,
 ) -> io::Result<JoinHandle<()>> {
@@ -56,7 +57,7 @@ pub(crate) fn spawn(
                 Err(error) => return tracing::error!(%error, "no admin HTTP"),
             };
             tokio::select! {
-                result = axum::serve(listener, router(questions, password)).into_future() => {
+                result = axum::serve(listener, router(questions, console, password)).into_future() => {
                     tracing::error!(?result, "the admin HTTP ended");
                 }
                 () = shutdown.asked() => {}
@@ -72,8 +73,8 @@ pub(crate) fn password_for(listener: &TcpListener, password: Option<&str>) -> io
     Ok(password.filter(|_| is_exposed).map(str::to_owned))
 }
 
-fn router(questions: Questions, password: Option<String>) -> Router {
-    let mut guarded = Router::new().route("/metrics", get(metrics)).route("/status", get(status));
+fn router(questions: Questions, console: Router, password: Option<String>) -> Router {
+    let mut guarded = console.with_state(()).route("/metrics", get(metrics)).route("/status", get(status));
     if let Some(password) = password {
         let password: Arc<str> = password.into();
         guarded = guarded.route_layer(middleware::from_fn_with_state(password, authorize));
@@ -175,7 +176,7 @@ mod tests {
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
             let bounded = listener::Bounded::new(listener, 1, Duration::from_millis(50));
-            let serving = axum::serve(bounded, router(questions, None)).into_future();
+            let serving = axum::serve(bounded, router(questions, Router::new(), None)).into_future();
             let answered = tokio::task::spawn_blocking(|| asking.join().unwrap());
             tokio::select! {
                 _ = serving => panic!("it goes on"),
@@ -198,7 +199,8 @@ mod tests {
         // Whoever gets through is told that the node is gone.
         drop(nobody);
         let shutdown = Shutdown::new();
-        let thread = spawn(listener, questions, Some("secret".to_owned()), shutdown.clone()).unwrap();
+        let thread =
+            spawn(listener, questions, Router::new(), Some("secret".to_owned()), shutdown.clone()).unwrap();
         let rows = [
             ("/health", "", 200),
             ("/ready", "", 503),

@@ -3,6 +3,7 @@
 mod auth;
 mod clients;
 mod config;
+pub(crate) mod console;
 mod histogram;
 pub(crate) mod http;
 mod info;

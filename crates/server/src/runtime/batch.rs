@@ -136,7 +136,14 @@ impl Core {
     pub(crate) fn step_inbox(&mut self) -> u64 {
         let mut events = std::mem::take(&mut self.inbox);
         let count = events.len() as u64;
-        events.drain(..).for_each(|event| self.step(event));
+        for event in events.drain(..) {
+            match &event {
+                Event::Peer { from, frame } if let Some(payload) = frame.driver_payload() => {
+                    crate::admin::console::receive(self, *from, payload)
+                }
+                _ => self.step(event),
+            }
+        }
         self.inbox = events;
         count
     }

@@ -107,10 +107,11 @@ fn serve(
         CheckpointThread::spawn(checkpoints, folder, settings.limits.checkpoint_bytes_per_second, answers)
             .map_err(system("start the checkpoint thread"))?;
     let (questions, http_questions) = mpsc::channel(http::QUESTIONS);
+    let (console, console_requests) = crate::admin::console::routes();
     let http_shutdown = Shutdown::new();
     tell_addresses(&listeners);
     let http = http::password_for(&listeners.http, settings.password.as_deref())
-        .and_then(|password| http::spawn(listeners.http, questions, password, http_shutdown.clone()))
+        .and_then(|password| http::spawn(listeners.http, questions, console, password, http_shutdown.clone()))
         .map_err(system("start the admin HTTP server"))?;
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
     let world = World::new(links, recovered.appender, checkpoints, &options);
@@ -125,6 +126,7 @@ fn serve(
         engine.spawn("log", engine.clone().hear_log(news));
         engine.spawn("checkpoints", engine.clone().hear_checkpoints(checkpoint_answers));
         engine.spawn("http", engine.clone().answer_http(http_questions));
+        engine.spawn("console", engine.clone().serve_console(console_requests));
         let acceptor = engine.spawn("clients", engine.clone().accept_clients(resp));
         engine.start_links(peer);
         engine.touch();

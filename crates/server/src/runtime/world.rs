@@ -8,6 +8,7 @@ use keypact_resp::Value;
 use keypact_storage::Appender;
 
 use crate::Options;
+use crate::admin::console::Console;
 use crate::client::Clients;
 use crate::disk::{CheckpointThread, Job};
 use crate::peer::Links;
@@ -21,6 +22,7 @@ pub(crate) struct World {
     pub(crate) clients: Clients,
     pub(crate) links: Links,
     pub(crate) sockets: Sockets,
+    pub(crate) console: Console,
     pub(super) appender: Appender,
     pub(super) checkpoints: CheckpointThread,
     /// When the node wants to be woken; `u64::MAX` for never.
@@ -44,6 +46,7 @@ impl World {
             clients: Clients::new(clock::wall_ms()),
             links,
             sockets: Sockets::new(),
+            console: Console::new(),
             appender,
             checkpoints,
             wake_at_ns: u64::MAX,
@@ -90,6 +93,9 @@ impl NodeIo for World {
     }
 
     fn reply(&mut self, session: SessionId, seq: u64, value: Value) {
+        if Console::owns(session) {
+            return self.console.reply(session, value);
+        }
         // Before the reply, so that a pipeline's first reply does not leave alone.
         if self.clients.unsent_count() >= EARLY_SEND_CLIENTS && !self.clients.is_touched(session) {
             self.send_output(false);
@@ -136,7 +142,9 @@ impl NodeIo for World {
         self.checkpoints.ask(Job::RaiseFormat { version });
     }
 
-    fn log(&mut self, LogEvent { level, kind, group, message, .. }: LogEvent) {
+    fn log(&mut self, event: LogEvent) {
+        self.console.record(&event);
+        let LogEvent { level, kind, group, message, .. } = event;
         // A message may quote a client, who must not be able to forge a line.
         let (group, message) = (group.map(|group| group.0), message.replace(char::is_control, " "));
         match level {

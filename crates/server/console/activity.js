@@ -1,0 +1,85 @@
+// Moves, transactions in doubt, loss reports, topics and the event log.
+
+import { badge, card, html, keyspaceLink, loaded, nodeLabel, parameter, table, tabs } from "./dom.js";
+import { bytes, clock, count, heading, UNKNOWN } from "./format.js";
+import { read } from "./store.js";
+
+const COMMANDS_SHOWN = 5;
+/** @type {Map<string, string[]>} */
+const EVENT_KINDS = new Map([["elections", ["election", "failover"]], ["moves", ["move", "split", "membership", "snapshot"]]]);
+
+function moveCard() {
+  const headings = ["Keyspace", "#Partition", "State", "Add", "Remove", "Leader", "#To copy"];
+  return card("Moves", "", loaded(read("moves"), (moves) => table("moves", headings, moves, (move) => [
+    keyspaceLink(move.keyspace), move.partition, badge({ tone: move.state === "blocked" ? "bad" : "plain", label: move.state }),
+    move.add.map((node) => nodeLabel(node)), move.remove.map((node) => nodeLabel(node)),
+    move.leader === null ? UNKNOWN : nodeLabel(move.leader), bytes(move.bytes),
+  ], "No replica is moving.")));
+}
+
+/** @param {Keyspace[]} keyspaces */
+export function lossCard(keyspaces) {
+  const reports = keyspaces.filter(({ replication }) => replication === "leader-follower").map(({ name }) => ({ name, losses: read("losses", name) }));
+  const rows = reports.flatMap(({ name, losses }) => (losses.value ?? []).map((loss) => ({ name, loss })).toReversed());
+  const isKnown = rows.length > 0 || reports.every(({ losses }) => losses.value);
+  const error = reports.find(({ losses }) => losses.error)?.losses.error;
+  const headings = ["Keyspace", "#Partition", "#Epoch", "Former leader", "#Entries lost", "Commands"];
+  return card("Loss reports", "acknowledged writes that a failover discarded", loaded({ value: isKnown ? rows : undefined, error }, () =>
+    table("losses", headings, rows, ({ name, loss }) => [
+      keyspaceLink(name), loss.partition, loss.epoch, nodeLabel(loss.node), `${loss.count === "exact" ? "" : "at most "}${count(loss.entries)}`,
+      [
+        loss.commands.slice(0, COMMANDS_SHOWN).map((words) => html("div", {}, html("code", {}, words.join(" ")))),
+        loss.commands.length > COMMANDS_SHOWN && "KEYSPACE LOSSES lists the rest.",
+        loss.count !== "exact" && "Known once the node returns.",
+      ],
+    ], "No failover has lost a write.")));
+}
+
+/** @param {unknown} value @returns {string} */
+function plain(value) {
+  if (Array.isArray(value)) return value.map(plain).join(", ");
+  return value instanceof Object ? Object.values(value).map(plain).join(" ") : String(value ?? UNKNOWN);
+}
+
+/** A table with one column for each field of the reply. @param {string} title @param {"transactions" | "topics"} kind @param {string} empty */
+export function listCard(title, kind, empty) {
+  return card(title, "", loaded(read(kind), (rows) => {
+    const fields = Object.keys(rows[0] ?? {});
+    return table(kind, fields.map(heading), rows, (row) => fields.map((field) => plain(row[field])), empty);
+  }));
+}
+
+/** Newest first. What several nodes logged at about the same time is one row. @param {Cluster} cluster */
+function mergedEvents(cluster) {
+  const all = cluster.nodes.flatMap(({ id, events }) => events.map(({ time_ms, data }) =>
+    ({ ...data, time_ms, nodes: new Set([id]), message: data.message.replace("this node", `node ${id}`) })));
+  /** @type {Map<string, (typeof all)[number]>} */
+  const latest = new Map();
+  return all.toSorted((a, b) => b.time_ms - a.time_ms).filter((event) => {
+    const key = `${event.group} ${event.message}`;
+    const same = latest.get(key);
+    if (!same || same.time_ms - event.time_ms > 2000) return latest.set(key, event);
+    for (const node of event.nodes) same.nodes.add(node);
+    return false;
+  });
+}
+
+/** @param {Cluster} cluster */
+function eventCard(cluster) {
+  const filter = parameter("kind") ?? "all";
+  const events = mergedEvents(cluster).filter(({ kind, warning }) => (filter === "warnings" ? warning : (EVENT_KINDS.get(filter)?.includes(kind) ?? true)));
+  return card("Events", tabs("kind", [["all", "All"], ["elections", "Elections"], ["moves", "Moves"], ["warnings", "Warnings"]]),
+    table("events", ["Time", "Kind", "#Group", "Event", "Logged by"], events, (event) => [
+      [cluster.now_ms - event.time_ms > 43200000 && `${new Date(event.time_ms).toLocaleDateString()} `, clock(event.time_ms)],
+      badge({ tone: event.warning ? "warn" : "plain", label: event.kind }), event.group ?? UNKNOWN, event.message,
+      [...event.nodes].toSorted((a, b) => a - b).map((node) => nodeLabel(node)),
+    ], "No events."));
+}
+
+/** @param {Cluster} cluster @returns {Child} */
+export function activityPage(cluster) {
+  return [
+    html("h1", {}, "Activity"), moveCard(), listCard("Transactions in doubt", "transactions", "No transaction is in doubt."),
+    loaded(read("keyspaces"), lossCard), eventCard(cluster),
+  ];
+}

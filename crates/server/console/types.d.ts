@@ -1,0 +1,48 @@
+// The replies of /console/api.
+
+interface Entry<T> { sequence: number; time_ms: number; data: T }
+
+interface Sample {
+  commands_per_second: number; errors_per_second: number; p50_us: number | null; p99_us: number | null; lag: number;
+  replicas: number; leaders: number; keys: number; data_bytes: number; resident_bytes: number | null;
+  connections: number; uptime_s: number; not_ready: string | null;
+}
+
+interface LogEvent { kind: string; warning: boolean; group: number | null; message: string }
+
+interface Member { id: number; address: string; alive: boolean; sequence: number; samples: Entry<Sample>[]; events: Entry<LogEvent>[] }
+
+interface Cluster { cluster: string; version: string; node: number; now_ms: number; nodes: Member[] }
+
+interface Placement { node: number; zone: string; drained: boolean }
+
+interface Keyspace {
+  name: string; state: string; database: number; prefix: string | null; replication: string; partitioning: string;
+  partitions: number; replicas: number; acks: number | null; reads: string; durability: string;
+}
+
+interface Replica { node: number; role: string; state: string; lag: number | null; position?: number | null }
+
+interface Partition {
+  partition: number; group: number; start: string | number | null; end: string | number | null; leader: number | null;
+  term: number | null; keys: number | null; bytes: number | null; replicas: Replica[];
+}
+
+interface KeyspaceInfo extends Keyspace { keys: number | null; bytes: number | null; layout: Partition[] }
+
+interface Move { keyspace: string; partition: number; add: number[]; remove: number[]; leader: number | null; bytes: number; state: string }
+
+interface Loss { partition: number; epoch: number; node: number; count: string; entries: number; commands: string[][] }
+
+interface Replies {
+  keyspaces: Keyspace[]; nodes: Placement[]; moves: Move[]; transactions: Record<string, unknown>[]; topics: Record<string, unknown>[];
+  info: KeyspaceInfo; contract: Record<string, string>; losses: Loss[];
+}
+
+/** The latest reply, and the error of the latest attempt if that failed. */
+interface Resource<T> { value?: T; error?: string }
+
+type Child = Node | string | number | null | undefined | false | Child[];
+type Attributes = Record<string, string | number | false | undefined>;
+type Tone = "good" | "warn" | "bad" | "plain";
+interface Health { tone: Tone; label: string }

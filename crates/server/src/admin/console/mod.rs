@@ -1,0 +1,199 @@
+//! The web console's data. The page itself is in `crates/server/console`.
+//!
+//! `routes` runs on the HTTP thread and passes each [`Request`] to the node's thread. That answers from `history`, or runs a read-only
+//! command as a client would.
+
+mod history;
+mod json;
+mod routes;
+mod sampler;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use keypact_data::Command;
+use keypact_node::{Event, LogEvent, NodeIo, PeerFrame, SessionId, Traffic};
+use keypact_protocol::NodeId;
+use keypact_resp::Value;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::platform::clock;
+use crate::runtime::{Core, Engine};
+use history::History;
+pub(crate) use routes::routes;
+use sampler::Sampler;
+
+/// Set in the session ids of the console's commands, and in no connection's.
+const SESSION_BIT: u64 = 1 << 63;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Peers are polled at most this often, however many browsers watch.
+const POLL_INTERVAL_NS: u64 = 400_000_000;
+/// The most commands in flight.
+const QUERIES_MAX: usize = 256;
+
+pub(crate) enum Request {
+    /// Each node's history after the given sequence number.
+    Cluster(BTreeMap<u64, u64>, oneshot::Sender<Overview>),
+    Command(Command, oneshot::Sender<Value>),
+}
+
+#[derive(Serialize)]
+pub(crate) struct Overview {
+    cluster: String,
+    version: &'static str,
+    node: u64,
+    now_ms: u64,
+    nodes: Vec<NodeOverview>,
+}
+
+#[derive(Serialize)]
+struct NodeOverview {
+    id: u64,
+    address: String,
+    alive: bool,
+    #[serde(flatten)]
+    history: History,
+}
+
+/// Between the consoles of two nodes. Variants are encoded by position: only append.
+#[derive(Serialize, Deserialize)]
+enum Message {
+    Poll { after: u64 },
+    History { now_ms: u64, history: History },
+}
+
+pub(crate) struct Console {
+    own: History,
+    /// Copies of the peers' histories, kept current while a browser watches.
+    peers: BTreeMap<NodeId, History>,
+    polled_ns: u64,
+    queries: BTreeMap<SessionId, Option<oneshot::Sender<Value>>>,
+    last_session: u64,
+}
+
+impl Console {
+    pub(crate) fn new() -> Console {
+        // Both numbers must exceed those of this node's previous process.
+        let start = clock::wall_ms() << 10;
+        Console {
+            own: History::starting_at(start),
+            peers: BTreeMap::new(),
+            polled_ns: 0,
+            queries: BTreeMap::new(),
+            last_session: SESSION_BIT | start,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn owns(session: SessionId) -> bool {
+        session.0 & SESSION_BIT != 0
+    }
+
+    #[cold]
+    pub(crate) fn reply(&mut self, session: SessionId, value: Value) {
+        if let Some(answer) = self.queries.get_mut(&session).and_then(Option::take) {
+            // The browser may have left.
+            let _ = answer.send(value);
+        }
+    }
+
+    pub(crate) fn record(&mut self, event: &LogEvent) {
+        self.own.add_event(clock::wall_ms(), event);
+    }
+}
+
+impl Engine {
+    /// Samples this node's figures and answers the HTTP thread.
+    pub(crate) async fn serve_console(self: Rc<Self>, mut requests: mpsc::Receiver<Request>) {
+        let mut sampler = Sampler::new();
+        let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        loop {
+            let request = tokio::select! {
+                _ = ticks.tick() => None,
+                Some(request) = requests.recv() => Some(request),
+            };
+            let core = &mut *self.core.borrow_mut();
+            close_finished(core);
+            match request {
+                None => {
+                    let sample = sampler.sample(core);
+                    core.world.console.own.add_sample(clock::wall_ms(), sample);
+                }
+                Some(Request::Cluster(cursors, answer)) => _ = answer.send(overview(core, &cursors)),
+                Some(Request::Command(command, answer)) => submit(core, command, answer),
+            }
+            self.touch();
+        }
+    }
+}
+
+fn submit(core: &mut Core, command: Command, answer: oneshot::Sender<Value>) {
+    let console = &mut core.world.console;
+    if console.queries.len() < QUERIES_MAX {
+        console.last_session += 1;
+        let session = SessionId(console.last_session);
+        let previous = console.queries.insert(session, Some(answer));
+        assert!(previous.is_none() && Console::owns(session), "each query has a session of its own");
+        core.inbox.push(Event::Command { session, seq: 0, command });
+    }
+}
+
+/// Closes the sessions that were answered, or whose answer nobody awaits.
+fn close_finished(core: &mut Core) {
+    let queries = &mut core.world.console.queries;
+    let finished = queries.extract_if(.., |_, answer| answer.as_ref().is_none_or(oneshot::Sender::is_closed));
+    core.inbox.extend(finished.map(|(session, _)| Event::SessionClosed(session)));
+}
+
+fn overview(core: &mut Core, cursors: &BTreeMap<u64, u64>) -> Overview {
+    let status = core.node.status();
+    core.world.console.peers.retain(|id, _| status.nodes.iter().any(|node| node.id == id.0));
+    let now_ns = clock::now_ns();
+    if core.node.cluster_version() >= 2 && now_ns >= core.world.console.polled_ns + POLL_INTERVAL_NS {
+        core.world.console.polled_ns = now_ns;
+        for peer in status.nodes.iter().filter(|node| node.alive && node.id != status.node) {
+            let after = core.world.console.peers.get(&NodeId(peer.id)).map_or(0, History::last_sequence);
+            send(core, NodeId(peer.id), &Message::Poll { after });
+        }
+    }
+    let console = &core.world.console;
+    let nodes = status.nodes.into_iter().map(|node| {
+        let history =
+            if node.id == status.node { Some(&console.own) } else { console.peers.get(&NodeId(node.id)) };
+        let cursor = cursors.get(&node.id).copied().unwrap_or(0);
+        let history = history.map(|history| history.after(cursor)).unwrap_or_default();
+        NodeOverview { id: node.id, address: node.resp, alive: node.alive, history }
+    });
+    Overview {
+        cluster: status.cluster,
+        version: env!("CARGO_PKG_VERSION"),
+        node: status.node,
+        now_ms: clock::wall_ms(),
+        nodes: nodes.collect(),
+    }
+}
+
+fn send(core: &mut Core, to: NodeId, message: &Message) {
+    let bytes = postcard::to_allocvec(message).expect("a vector takes any length");
+    core.world.send(to, Traffic::Bulk, PeerFrame::for_driver(Bytes::from(bytes)));
+}
+
+/// Takes a message from a peer's console.
+#[cold]
+pub(crate) fn receive(core: &mut Core, from: NodeId, payload: &[u8]) {
+    match postcard::from_bytes(payload) {
+        Ok(Message::Poll { after }) => {
+            let history = core.world.console.own.after(after);
+            send(core, from, &Message::History { now_ms: clock::wall_ms(), history });
+        }
+        Ok(Message::History { now_ms, history }) => {
+            let skew_ms = clock::wall_ms().wrapping_sub(now_ms);
+            core.world.console.peers.entry(from).or_default().merge(history, skew_ms);
+        }
+        Err(error) => tracing::debug!(peer = from.0, %error, "ignored a console message"),
+    }
+}
