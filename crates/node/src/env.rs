@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId};
 
+use crate::backup::Holds;
 use crate::groups::budgets::Budgets;
 use crate::peers::Peers;
 use crate::replica::requests::{Completion, Origin};
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
     pub(crate) timers: Timers,
     pub(crate) counters: Counters,
     pub(crate) budgets: Budgets,
+    pub(crate) holds: Holds,
     pub(crate) arena: DraftArena,
     /// The memory used by all replicas' data, as of their last flush.
     pub(crate) used_memory: u64,
@@ -72,6 +74,7 @@ impl Shared {
             timers: Timers::default(),
             counters: Counters::default(),
             budgets: Budgets::default(),
+            holds: Holds::default(),
             arena: DraftArena::default(),
             used_memory: 0,
             completions: VecDeque::new(),

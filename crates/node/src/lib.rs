@@ -17,7 +17,7 @@
 
 mod acl;
 mod api;
-mod backup;
+pub mod backup;
 mod catalog;
 mod compat;
 mod controller;

@@ -1,8 +1,11 @@
 //! Backup and restore.
 
+mod holds;
+
 use keypact_data::Command;
 use keypact_resp::Value;
 
+pub(crate) use self::holds::{Holds, loading};
 use crate::SessionId;
 use crate::services::{Notice, Services};
 

@@ -146,6 +146,16 @@ pub(crate) trait Adapter: Any + Send {
         false
     }
 
+    /// The log since the last checkpoint, committed or not.
+    fn tail(&self) -> Option<&keypact_log::Tail> {
+        None
+    }
+
+    /// The data of a gossip replica.
+    fn convergent_store(&self) -> Option<&keypact_data::convergent::Store> {
+        None
+    }
+
     fn own_state(&self) -> Option<&dyn OwnState> {
         None
     }

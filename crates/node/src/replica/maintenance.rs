@@ -43,8 +43,8 @@ pub(super) struct Maintenance {
     pub(super) is_behind_on_evictions: bool,
     /// This replica's part of [`Shared::used_memory`].
     accounted_bytes: u64,
-    /// The hash of a protocol's own state, when last requested.
-    pub(super) own_hash: Option<u64>,
+    /// The index and hash of the catalog or of a protocol's own state, when last requested.
+    pub(super) own_hash: Option<(u64, u64)>,
 }
 
 impl Maintenance {
@@ -221,7 +221,14 @@ impl Replica {
 
     /// If this replica leads, logs an entry at which every replica hashes its state.
     pub(crate) fn begin_verify(&mut self, env: &mut Env<'_>) {
-        self.maintenance.own_hash = self.adapter.own_state().map(|state| state.state_hash());
+        self.maintenance.own_hash = self.adapter.own_state().map(|state| (0, state.state_hash()));
+        if self.group == crate::CATALOG {
+            let catalog = &env.shared.catalog;
+            let digest = keypact_data::script::digest(&catalog.to_chunk());
+            let digits = digest.iter().filter_map(|digit| char::from(*digit).to_digit(16));
+            let hash = digits.fold(0, |hash: u64, digit| hash << 4 | u64::from(digit));
+            self.maintenance.own_hash = Some((catalog.applied_index(), hash));
+        }
         if self.leads() && self.partition.is_some() {
             self.propose_maintenance(Some(&entry::state_hash()), env);
         }

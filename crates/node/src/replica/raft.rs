@@ -174,6 +174,10 @@ impl Adapter for RaftAdapter {
         }
     }
 
+    fn tail(&self) -> Option<&keypact_log::Tail> {
+        Some(self.raft().tail())
+    }
+
     fn view(&self) -> View {
         let raft = self.raft();
         let last = raft.last().index;

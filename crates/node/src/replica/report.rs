@@ -90,7 +90,7 @@ impl Replica {
             peers: peers.iter().map(peer_report).collect(),
             state_hash: match &self.partition {
                 Some(partition) => partition.finished_hash(),
-                None => self.maintenance.own_hash.map(|hash| (0, hash)),
+                None => self.maintenance.own_hash,
             },
         }
     }

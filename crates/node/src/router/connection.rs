@@ -370,6 +370,9 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
     if let Some(group) = pinned_to.filter(|_| matches!(header.recipient, Recipient::Module(_))) {
         return Plan::Group(group);
     }
+    if shared.holds.is_restoring {
+        return Plan::Refuse(crate::backup::loading);
+    }
     // Checked here too, so that it is never forwarded.
     let limit = shared.options.config.command_limit_bytes();
     if header.is_write && command.arguments().buffer.len() > limit && command.encoded_len() > limit {

@@ -1,0 +1,31 @@
+//! What a backup or a restore asks the rest of the node to put off.
+
+use keypact_resp::Value;
+
+use crate::services::Services;
+
+/// The deadlines are advisory and expire by themselves. A backup checks afterwards that nothing interfered.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Holds {
+    /// No cross-partition transaction starts before this.
+    pub(crate) transactions_until_ns: u64,
+    /// No automatic split starts before this.
+    pub(crate) splits_until_ns: u64,
+    /// No move drops a replica before this.
+    pub(crate) moves_until_ns: u64,
+    /// Clients' data commands are refused with [`loading`].
+    pub(crate) is_restoring: bool,
+}
+
+impl Services<'_> {
+    pub(crate) fn holds(&self) -> Holds {
+        self.env.shared.holds
+    }
+}
+
+pub(crate) fn loading() -> Value {
+    Value::error(
+        "LOADING",
+        "a restore is unfinished; if it was interrupted, run `keypact restore` again or with --abort",
+    )
+}
