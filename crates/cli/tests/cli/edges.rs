@@ -22,7 +22,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("xtask", &[]),
     ("backup", &[]),
     ("etcd", &[]),
-    ("data", &["crdt", "partitioning", "recovery", "ordering", "resp"]),
+    ("data", &["crdt", "partitioning", "recovery", "ordering", "resp", "coordination"]),
     ("node", &["data", "replication", "coordination", "partitioning", "ordering", "crdt", "recovery", "log"]),
     ("storage", &["protocol"]),
     ("simulator", &["protocol"]),
