@@ -35,9 +35,10 @@ pub(crate) fn test(repository: &Repository, long: bool) -> Result<String, Failur
     Ok(String::new())
 }
 
-/// Runs the chaos test alone, showing each fault as it is injected.
+/// Runs the chaos tests alone, showing each fault as it is injected.
 pub(crate) fn chaos(repository: &Repository, rounds: u32, seed: u64) -> Result<(), Failure> {
-    pytest(repository, "tests/e2e/test_chaos.py")?
+    pytest(repository, "tests/e2e")?
+        .arguments(["-k", "test_chaos", "-m", "long or not long"])
         .arguments(["--capture=no", &format!("--timeout={}", 300 * rounds)])
         .variable("KEYPACT_CHAOS_ROUNDS", rounds.to_string())
         .variable("KEYPACT_CHAOS_SEED", seed.to_string())
@@ -46,8 +47,8 @@ pub(crate) fn chaos(repository: &Repository, rounds: u32, seed: u64) -> Result<(
 
 /// Checks all Python files with ruff, and those that are not tests with mypy.
 pub(crate) fn lint(repository: &Repository) -> Result<String, Failure> {
-    tool(repository, "ruff")?.arguments(["check", "tests", "benches"]).run()?;
-    tool(repository, "ruff")?.arguments(["format", "--check", "tests", "benches"]).run()?;
-    tool(repository, "mypy")?.arguments(["--strict", "benches/compare.py"]).run()?;
+    tool(repository, "ruff")?.arguments(["check", "tests", "benches", "examples"]).run()?;
+    tool(repository, "ruff")?.arguments(["format", "--check", "tests", "benches", "examples"]).run()?;
+    tool(repository, "mypy")?.arguments(["--strict", "benches", "examples"]).run()?;
     Ok(String::new())
 }

@@ -21,7 +21,9 @@ pub(super) fn check(context: &Context) -> Result<String, Failure> {
     as_json(repository, document_release).run()?;
     as_json(repository, Task::cargo(repository, DOCUMENT.iter().copied())).run()?;
     let (mut broken, mut checked) = (Vec::new(), 0);
-    for package in repository.packages.iter().filter(|package| package.is_library()) {
+    let released = release::sources(repository)?.join("crates");
+    let libraries = repository.packages.iter().filter(|package| package.is_library());
+    for package in libraries.filter(|package| released.join(package.bare_name()).is_dir()) {
         let json = format!("doc/{}.json", package.name.replace('-', "_"));
         let task = Task::new(repository, &checker)
             // Unoptimized code has large stack frames.

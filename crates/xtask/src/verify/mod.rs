@@ -88,6 +88,7 @@ const STEPS: &[Step] = &[
     },
     Step { name: "programs", about: "tests that need redis, etcd and Python pass", run: programs::check },
     Step { name: "python", about: "Python files pass ruff and mypy", run: |c| e2e::lint(c.repository) },
+    Step { name: "console", about: "the console passes oxlint and tsc", run: console },
     Step {
         name: "e2e",
         about: "real processes serve real clients through faults, upgrades and a short chaos run",
@@ -197,6 +198,17 @@ fn clippy(context: &Context) -> Result<String, Failure> {
     // Planted code is compiled out above.
     let planted = ["clippy", "--quiet", "-p", "keypact-cli", "--features", "plant", "--", "-D", "warnings"];
     Task::cargo(context.repository, planted).run()?;
+    Ok(String::new())
+}
+
+fn console(context: &Context) -> Result<String, Failure> {
+    for tool in [["oxlint@1.99.0", "oxlint", "--deny-warnings"], ["typescript@7.1.2", "tsc", "--project"]] {
+        Task::new(context.repository, "npx")
+            .arguments(["--yes", "--package"])
+            .arguments(tool)
+            .argument("crates/server/console")
+            .run()?;
+    }
     Ok(String::new())
 }
 
