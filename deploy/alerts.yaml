@@ -1,0 +1,82 @@
+# Prometheus alert rules, for a scrape job named keypact.
+groups:
+  - name: keypact
+    rules:
+      - alert: KeypactNodeDown
+        expr: up{job="keypact"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer scrapes."
+      - alert: KeypactNodeNotReady
+        expr: keypact_ready == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready. Its /ready route gives the reason."
+      - alert: KeypactNoLeader
+        expr: count without (group) (keypact_group_leader == 0) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader for {{ $value }} groups."
+      - alert: KeypactFrequentElections
+        expr: max without (group) (changes(keypact_group_term[15m])) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} sees repeated elections. Check CPU, disk and network."
+      - alert: KeypactReplicaLagging
+        expr: max without (group) (keypact_group_lag_entries) > 10000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a replica {{ $value }} entries behind."
+      - alert: KeypactDiskFull
+        expr: keypact_disk_full == 1
+        for: 0m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes until disk space is freed."
+      - alert: KeypactDiskFilling
+        expr: predict_linear(keypact_disk_available_bytes[1h], 4 * 3600) < 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} will fill its disk within four hours."
+      - alert: KeypactSlowDisk
+        expr: histogram_quantile(0.99, rate(keypact_log_sync_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} takes over 100 ms to sync its log."
+      - alert: KeypactOutOfMemory
+        expr: rate(keypact_errors_total{code="OOM"}[5m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes at a memory limit."
+      - alert: KeypactUncertainWrites
+        expr: rate(keypact_errors_total{code="UNCERTAIN"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps answering writes with UNCERTAIN."
+      - alert: KeypactTransactionsInDoubt
+        expr: keypact_transactions_in_doubt > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has undecided transactions, whose keys are locked. See TXN LIST."
+      - alert: KeypactClockSkew
+        expr: abs(keypact_clock_ahead_seconds) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a clock that differs from the majority's by over a second."
+      - alert: KeypactCertificateExpiring
+        expr: keypact_tls_certificate_expiry_seconds - time() < 14 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a TLS certificate that expires within 14 days."

@@ -1,0 +1,119 @@
+# A three-node cluster. It needs the image of deploy/Dockerfile and the Secret `keypact`; see docs/deployment.md.
+apiVersion: v1
+kind: Service
+metadata:
+  name: keypact-peers
+spec:
+  clusterIP: None
+  # Nodes must find each other to become ready.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: keypact}
+  ports:
+    - {name: peer, port: 7101}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: keypact
+spec:
+  selector: {app.kubernetes.io/name: keypact}
+  ports:
+    - {name: client, port: 6379, targetPort: client}
+    - {name: admin, port: 7201, targetPort: admin}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: keypact
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: keypact}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: keypact
+spec:
+  serviceName: keypact-peers
+  replicas: 3
+  # No node is ready before a majority runs.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {app.kubernetes.io/name: keypact}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: keypact}
+    spec:
+      # Service links would set KEYPACT_PORT, which Keypact reads.
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: keypact}
+      containers:
+        - name: keypact
+          image: keypact:0.1.0
+          args:
+            - serve
+            - --dir=/data/node
+            - --advertise=$(POD_NAME).keypact-peers:7001
+            - --bootstrap
+            - --join=keypact-0.keypact-peers:7001,keypact-1.keypact-peers:7001,keypact-2.keypact-peers:7001
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: KEYPACT_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: keypact, key: password}
+            - name: KEYPACT_JOIN_TOKEN
+              valueFrom:
+                secretKeyRef: {name: keypact, key: join-token}
+            # Half of the memory limit: logs, snapshots and client buffers need the rest.
+            - {name: KEYPACT_MAXMEMORY, value: 1gb}
+          ports:
+            - {name: client, containerPort: 7001}
+            - {name: peer, containerPort: 7101}
+            - {name: admin, containerPort: 7201}
+          # HTTP starts after joining and log replay.
+          startupProbe:
+            httpGet: {path: /health, port: admin}
+            periodSeconds: 2
+            failureThreshold: 450
+          livenessProbe:
+            httpGet: {path: /health, port: admin}
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /ready, port: admin}
+            periodSeconds: 2
+            timeoutSeconds: 3
+          resources:
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
