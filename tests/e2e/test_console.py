@@ -1,0 +1,137 @@
+"""The web console in headless Chromium. KEYPACT_SCREENSHOTS names a directory to save pictures in."""
+
+import os
+import re
+import shutil
+from http.client import HTTPConnection
+
+import pytest
+from harness import HTTP_OFFSET, wait_for
+from playwright.sync_api import expect, sync_playwright
+from test_replication import Keyspace
+
+MARKUP = "<img src=x onerror=alert(1)>"
+expect.set_options(timeout=30_000)
+
+
+@pytest.fixture
+def visit():
+    """`visit(node, fragment)` opens a page. Script errors and requests to any other origin fail the test."""
+    chromium = shutil.which("chromium")
+    assert chromium, "apt-get install chromium"
+    problems, browsers = [], []
+    with sync_playwright() as playwright:
+
+        def open_page(node, fragment="", **options):
+            if not browsers:
+                flags = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--no-proxy-server"]
+                browsers.append(playwright.chromium.launch(executable_path=chromium, args=flags))
+            origin = f"http://{node.host}:{node.port + HTTP_OFFSET}/"
+            page = browsers[0].new_page(viewport={"width": 1280, "height": 800}, **options)
+            page.on("pageerror", lambda error: problems.append(error))
+            page.on("request", lambda request: request.url.startswith(origin) or problems.append(request.url))
+            page.goto(f"{origin}#{fragment}")
+            return page
+
+        yield open_page
+    assert problems == []
+
+
+def card(page, title):
+    return page.get_by_role("region", name=title, exact=True)
+
+
+def screenshot(page, name):
+    if directory := os.environ.get("KEYPACT_SCREENSHOTS"):
+        page.screenshot(path=f"{directory}/{name}.png", full_page=True)
+
+
+def test_plots_cover_every_node_and_a_killed_node_shows_within_two_seconds(cluster, visit):
+    leader, (server, other) = cluster.leader(), cluster.followers()
+    page = visit(server)
+    expect(card(page, "Nodes").get_by_text("live")).to_have_count(3)
+    for title in ("Throughput", "Latency"):
+        figure = card(page, title).locator(f".legend .node-{other.id} small")
+        wait_for(lambda figure=figure: other("INCR", "n") and re.match("[1-9]", figure.inner_text()), title)
+
+    page.get_by_role("link", name="Activity").click()
+    expect(card(page, "Transactions in doubt")).to_contain_text("No transaction")
+    leader.kill()
+    expect(page.get_by_role("alert")).to_have_text(f"Node {leader.id} is down.", timeout=2000)
+    page.get_by_role("link", name="Elections").click()
+    expect(card(page, "Events")).to_contain_text(f"default: node {cluster.leader().id} is the leader")
+    page.get_by_role("link", name="Overview").click()
+    expect(card(page, "Keyspaces")).to_contain_text("1 under-replicated")
+    screenshot(page, "node-down")
+
+    server.kill()
+    expect(page.get_by_role("alert")).to_contain_text("which serves this page, is unreachable", timeout=2000)
+    cluster.start()
+    expect(page.get_by_role("alert")).to_have_text("")
+
+
+def test_each_policy_is_drawn_and_keys_stay_text(cluster, visit):
+    node = cluster.nodes[0]
+    page = visit(node)
+    for name, policy, topology, arrows, layout, partitions in [
+        ("orders", ["raft", "PARTITIONS", 8], "leader and followers", 2, "hash slots", 8),
+        ("files", ["chain", "PARTITIONING", "range", "SPLIT", MARKUP, b"\xff"], "chain", 2, "key ranges", 3),
+        ("cart", ["gossip", "PARTITIONING", "ring", "PARTITIONS", 12], "gossip mesh", 6, "ring", 12),
+    ]:
+        assert node("KEYSPACE", "CREATE", name, "REPLICATION", *policy) == "OK"
+        page.get_by_role("link", name="Keyspaces").click()
+        page.get_by_role("link", name=name).click()
+        expect(page.get_by_role("img", name=topology).locator(".edge")).to_have_count(arrows)
+        expect(page.get_by_role("group", name=layout).locator(".partition")).to_have_count(partitions)
+        expect(card(page, "Contract")).to_contain_text(node("KEYSPACE", "CONTRACT", name)[5].decode())
+        if layout == "key ranges":
+            expect(card(page, "Partitions")).to_contain_text(f"[files:{MARKUP}, files:\\xff)")
+        screenshot(page, name)
+    page = visit(node, f"view=keyspaces&name={MARKUP}")
+    expect(page.get_by_role("main")).to_contain_text("no such keyspace")
+    expect(page.get_by_role("heading", level=1)).to_have_text(MARKUP)
+
+
+def test_a_thousand_partitions_are_mapped_and_paged(node, visit):
+    assert node("KEYSPACE", "CREATE", "wide", "PARTITIONS", 1000) == "OK"
+    page = visit(node, "view=keyspaces&name=wide")
+    expect(page.locator(".partition")).to_have_count(1000)
+    page.locator(".partition").nth(777).click()
+    expect(card(page, "Topology")).to_contain_text("partition 777")
+    page.get_by_role("link", name="Last").click()
+    expect(card(page, "Partitions")).to_contain_text("976–1000 of 1,000")
+    screenshot(page, "wide")
+
+
+def test_a_loss_report_shows_keys_but_no_values(make_cluster, visit):
+    keyspace = Keyspace(make_cluster(5), "leader-follower ACKS 0")
+    leader, followers = keyspace.leader(), keyspace.nodes("follower")
+    for node in followers:
+        node.kill()
+    wait_for(lambda: leader("SET", f"k:{MARKUP}", "private") == "OK", "a write without followers")
+    leader.kill()
+    for node in followers:
+        node.start().wait_ready()
+    page = visit(followers[0], "view=activity")
+    expect(card(page, "Loss reports")).to_contain_text("at most")
+    leader.start()
+    expect(card(page, "Loss reports")).to_contain_text(f"set k:{MARKUP}")
+    assert "private" not in followers[0].http("/console/api/losses/k")[1]
+    screenshot(page, "activity")
+
+
+def test_the_console_needs_the_password_and_changes_nothing(network, make_cluster, visit):
+    [node] = make_cluster(1, network=network).nodes
+
+    def status(method, path, **headers):
+        connection = HTTPConnection(node.host, node.port + HTTP_OFFSET, timeout=10)
+        connection.request(method, path, headers=headers)
+        return connection.getresponse().status
+
+    for path in ("/", "/console/main.js", "/console/api/cluster", "/console/api/info/default"):
+        assert (status("GET", path), node.http(path)[0]) == (401, 200), path
+        assert status("POST", path, Authorization=f"Bearer {node.password}") == 405
+    assert node.http("/console/api/drop/default")[0] == 404
+    assert node.http("/console/api/cluster?x")[0] == 400
+    page = visit(node, http_credentials={"username": "default", "password": node.password})
+    expect(card(page, "Keyspaces")).to_contain_text("healthy")
