@@ -29,7 +29,7 @@ export function keyspaceList() {
 function contract(name) {
   return card("Contract", "", loaded(read("contract", name), (terms) => html("dl", { class: "terms" },
     Object.entries(terms).filter(([term]) => term !== "keyspace" && term !== "replication").map(([term, text]) =>
-      [html("dt", {}, heading(term)), html("dd", {}, text || "Nothing.")]))));
+      [html("dt", {}, heading(term)), html("dd", {}, term === "refused" ? html("code", {}, text.toLowerCase() || "nothing") : text)]))));
 }
 
 /** @param {KeyspaceInfo} keyspace */

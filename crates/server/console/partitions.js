@@ -8,7 +8,7 @@ const [WIDTH, HEIGHT, SLOTS] = [560, 270, 16384];
 
 /** @param {Keyspace} keyspace @param {Partition} partition */
 export function span({ partitioning }, { start, end }) {
-  return partitioning === "range" ? `[${start ?? "−∞"}, ${end ?? "+∞"})` : `${start}–${end}`;
+  return partitioning === "range" ? `[${start ?? "−∞"}, ${end ?? "+∞"})` : `${start}–${Number(end) - 1}`;
 }
 
 /** The leader, or the first reachable gossip replica. @param {Keyspace} keyspace @param {Partition} partition */
