@@ -20,6 +20,8 @@ pub struct NodeOptions {
     pub command_timeout_ms: u64,
     /// The memory limit for the data of all local replicas; 0 means none.
     pub maxmemory_bytes: u64,
+    /// The size from which a partition's `ONCE` table refuses new tokens from this node's clients.
+    pub once_max_bytes: u64,
     /// Whether `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` cover only the partitions that this node leads, as cluster clients expect.
     pub local_scans: bool,
     /// Above this size of the write-ahead log, the groups that hold its oldest records are checkpointed.
@@ -48,6 +50,7 @@ impl NodeOptions {
             format: CLUSTER_VERSION,
             highest_version: CLUSTER_VERSION,
             maxmemory_bytes: 0,
+            once_max_bytes: 256 << 20,
             local_scans: false,
             log_limit_bytes: 1 << 30,
             log_segment_bytes: 64 << 20,
