@@ -75,6 +75,8 @@ pub struct World<P: Process, C, O> {
     observer: O,
     /// For each client and node their latest connection, and when the last request on it arrives.
     connections: BTreeMap<(ClientId, u16), (u64, u64)>,
+    /// Replaces the links' delay between clients and nodes.
+    client_delay_ns: Option<u64>,
     faulty: bool,
     active: Vec<Option<Active>>,
     /// Scratch space, kept to spare allocations.
@@ -114,6 +116,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             clients: setup.clients,
             observer: setup.observer,
             connections: BTreeMap::new(),
+            client_delay_ns: None,
             faulty: true,
             active: Vec::new(),
             batch: Vec::new(),
@@ -371,7 +374,8 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             self.faults.add(FaultKind::ClientLoss);
             return None;
         }
-        Some(self.now_ns + self.swarm.delay_min_ns + self.random.below(self.swarm.delay_spread_ns + 1))
+        let link_ns = || self.swarm.delay_min_ns + self.random.below(self.swarm.delay_spread_ns + 1);
+        Some(self.now_ns + self.client_delay_ns.unwrap_or_else(link_ns))
     }
 
     #[inline]

@@ -3,7 +3,7 @@
 use keypact_protocol::{NodeId, Wire};
 
 use super::{Event, World};
-use crate::{Clients, Loss, Observer, Process, Violation};
+use crate::{ClientId, Clients, Loss, Observer, Process, Violation};
 
 /// What a node has done since the beginning, over all its lives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -39,6 +39,16 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
     /// The clients, to be told what comes next. What they want from it they say at their next wake-up.
     pub fn clients_mut(&mut self) -> &mut C {
         &mut self.clients
+    }
+
+    /// Schedules a call of [`Clients::wake`] after this delay.
+    pub fn wake_client(&mut self, after_ns: u64, client: ClientId, token: u64) {
+        self.queue.push(self.now_ns + after_ns, Event::ClientWake { client, token });
+    }
+
+    /// Sets a constant one-way delay between clients and nodes, independent of the delay between nodes.
+    pub fn set_client_delay(&mut self, delay_ns: u64) {
+        self.client_delay_ns = Some(delay_ns);
     }
 
     /// Cuts both directions between each node of one side and each of the other, until [`World::mend`].
