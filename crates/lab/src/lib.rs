@@ -1,9 +1,19 @@
-//! Scenarios: what is run in the simulator, and which checker judges it; and the planted bugs that show that they would find one.
+//! Simulated tests and experiments.
 //!
-//! [`run`] is all that `keypact sim` needs: a scenario's name and seeds in, a [`SimReport`] out.
+//! | item | command | job |
+//! |---|---|---|
+//! | [`run`] | `sim` | runs a scenario under random faults and checks its properties |
+//! | [`testbed`] | | whole nodes under scripted load and faults, used by all of the following |
+//! | [`comparison`] | `lab compare` | one workload over each policy |
+//! | [`advice`] | `advise` | ranks the policies that meet given requirements |
+//! | [`claims`] | `lab claims`, `lab cap` | tests common claims about the patterns |
+//! | [`calibration`] | `lab calibrate` | the simulator's error against real processes |
 
+pub mod advice;
+pub mod calibration;
 pub mod claims;
 mod cluster;
+pub mod comparison;
 mod node_clients;
 mod node_disk;
 mod node_driver;
@@ -11,9 +21,11 @@ mod node_operator;
 mod node_process;
 mod node_watch;
 mod plants;
+pub mod report;
 mod scenarios;
 mod sim;
 mod stamps;
+pub mod testbed;
 mod watch;
 
 pub use node_clients::{NodeClients, NodeWorkload};
@@ -31,5 +43,5 @@ pub use scenarios::{
     Seat, SeatConfig, SeatRecord, SeatRecovering, SeatTimer, Service, TokenClients, Views, Way, Wishes,
     scenarios,
 };
-pub use sim::{Operations, Options, Progress, SimError, SimReport, SimViolation, run};
+pub use sim::{Operations, Options, Progress, SimError, SimReport, SimViolation, run, with_plant};
 pub use watch::{RAFT_SOMETIMES, RaftWatch};

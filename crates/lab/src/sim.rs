@@ -8,7 +8,7 @@ use std::time::Instant;
 use keypact_simulator::{Printer, Report, Scenario, Tally, run_seed, run_seeds};
 use serde::Serialize;
 
-use crate::plants::{PLANTS_BUILT_IN, Switched, plants};
+use crate::plants::{PLANTS_BUILT_IN, PlantInfo, Switched, plants};
 use crate::scenarios::{ENTRIES, scenarios};
 
 /// How to run.
@@ -172,6 +172,12 @@ pub fn run(scenario: Option<&str>, seeds: Range<u64>, options: Options<'_>) -> R
     // Until the run is over.
     let _switched = plant.as_ref().map(Switched::on);
     Ok((entry.run)(seeds, options))
+}
+
+/// Runs `work` with a bug injected into the whole process. `None` if this build has no injected bugs.
+pub fn with_plant<T>(plant: &PlantInfo, work: impl FnOnce() -> T) -> Option<T> {
+    let _switched = Switched::on(plant);
+    PLANTS_BUILT_IN.then(work)
 }
 
 pub(crate) fn run_scenario<S: Scenario>(scenario: &S, seeds: Range<u64>, options: Options<'_>) -> SimReport {

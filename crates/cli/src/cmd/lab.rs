@@ -1,69 +1,85 @@
-//! `keypact lab`: what the textbook claims of the patterns, measured.
+//! `keypact lab`: experiments that compare the patterns.
 
-use std::path::PathBuf;
+mod claims;
+mod live;
+mod relay;
+
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use keypact_lab::claims::{self, CLAIMS, CapEnd, CapRow, Effort, Figure, Measured, NOT_HERE, Side};
+use keypact_lab::calibration::Calibration;
+use keypact_lab::claims::{CapEnd, CapRow, Side};
+use keypact_lab::comparison::{Comparison, Selection};
+use keypact_lab::report::{self, Source, Table};
+use keypact_node::{Partitioning, Replication};
 
 use crate::failure::Failure;
 use crate::output::{note, say, say_json, table};
+use live::Processes;
 
 const AFTER: &str = "\
 Examples:
-  keypact lab claims                          all claims, one after the other
-  keypact lab claims 1 35                     two of them
-  keypact lab claims --html claims.html       a page with plots that opens without a network
-  keypact lab claims --list
-  keypact lab cap                             each replication, cut in two";
+  keypact lab compare                             one workload over each policy
+  keypact lab claims --seeds 1 --html lab.html    the comparison and all claims, with plots
+  keypact lab cap                                 each replication in a network partition
 
-const CLAIMS_AFTER: &str = "\
+To choose a policy from requirements, use `keypact advise`.";
+
+const COMPARE_AFTER: &str = "\
 Examples:
-  keypact lab claims 1 35                     two of them
-  keypact lab claims 35 --seeds 20            with more seeds
-  keypact lab claims --html claims.html       a page with plots that opens without a network
-  keypact lab claims --list
+  keypact lab compare
+  keypact lab compare --html compare.html
+  keypact lab compare --live --partitioning hash --json
 
-Exit codes: 0 measured, whatever the verdicts are; 1 a control did not come out otherwise, so that a measurement shows less than it \
-should; 2 can't be run.";
+Reports latency, throughput, staleness, availability during a crash and a network partition, acknowledged writes lost, and data moved \
+when a node joins. With --live, nodes run in a temporary directory (TMPDIR chooses the disk) on free loopback ports.";
 
 const CAP_AFTER: &str = "\
 Examples:
   keypact lab cap
   keypact lab cap --seed 7 --json
 
-Simulated: three nodes each of Raft, chain, leader-follower and gossip; node 1, which leads where somebody does, is cut off for 5 s. Equal seeds, equal answers.";
+Each replication runs on three simulated nodes. The leader, the head or one gossip replica is isolated for 5 s.";
 
-/// Measure what the textbook claims of the patterns
+const CALIBRATE_AFTER: &str = "\
+Examples:
+  keypact lab calibrate
+
+Takes about a minute, and needs an otherwise idle machine. Nodes run in a temporary directory (TMPDIR chooses the disk).";
+
+/// Compare the patterns, and test common claims about them
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Lab {
     #[command(subcommand)]
-    what: What,
+    experiment: Experiment,
 }
 
 #[derive(Subcommand)]
-enum What {
-    Claims(Claims),
+enum Experiment {
+    Compare(Compare),
+    Claims(claims::Claims),
     Cap(Cap),
+    Calibrate(Calibrate),
 }
 
-/// Measure the textbook's claims, each beside a control in which it should fail
+/// Run one workload over each replication and partitioning
 #[derive(Args)]
-#[command(after_help = CLAIMS_AFTER)]
-struct Claims {
-    /// Numbers of claims [default: all]
-    #[arg(value_name = "N")]
-    numbers: Vec<u8>,
-    /// List the claims and measure none
-    #[arg(long, conflicts_with_all = ["numbers", "html"])]
-    list: bool,
-    /// Seeds for each simulated figure; claims about safety take many for each
-    #[arg(long, value_name = "N", default_value_t = Effort::default().seeds)]
-    seeds: u64,
-    /// The first of them
-    #[arg(long, value_name = "N", default_value_t = Effort::default().first_seed)]
-    first_seed: u64,
-    /// Write a page with plots, which needs no network
+#[command(after_help = COMPARE_AFTER)]
+struct Compare {
+    /// Use real processes instead of the simulator; takes about 15 s for each of the 14 policies
+    #[arg(long)]
+    live: bool,
+    /// Only raft, chain, leader-follower or gossip
+    #[arg(long, value_name = "NAME", value_parser = |name: &str| Replication::from_name(name).ok_or_else(|| one_of(Replication::NAMES)))]
+    replication: Option<Replication>,
+    /// Only hash, range or ring
+    #[arg(long, value_name = "NAME", value_parser = |name: &str| Partitioning::from_name(name).ok_or_else(|| one_of(Partitioning::NAMES)))]
+    partitioning: Option<Partitioning>,
+    /// The simulation's seed
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "live")]
+    seed: u64,
+    /// Also write the table as a self-contained page
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
     /// Print JSON
@@ -71,11 +87,11 @@ struct Claims {
     json: bool,
 }
 
-/// Cut through a group of each replication, and show what each side answers, and how it ends
+/// Simulate a network partition: availability on each side, convergence time and lost writes
 #[derive(Args)]
 #[command(after_help = CAP_AFTER)]
 struct Cap {
-    /// The seed
+    /// The simulation's seed
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
     /// Print JSON
@@ -83,124 +99,101 @@ struct Cap {
     json: bool,
 }
 
+/// State the simulator's error against real processes on this machine
+#[derive(Args)]
+#[command(after_help = CALIBRATE_AFTER)]
+struct Calibrate {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
 impl Lab {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        match self.what {
-            What::Claims(claims) => claims.run(),
-            What::Cap(cap) => cap.run(),
+        match self.experiment {
+            Experiment::Compare(compare) => compare.run(),
+            Experiment::Claims(claims) => claims.run(),
+            Experiment::Cap(cap) => cap.run(),
+            Experiment::Calibrate(calibrate) => calibrate.run(),
         }
     }
 }
 
-impl Claims {
-    fn run(self) -> Result<(), Failure> {
-        if self.list {
-            return list(self.json);
-        }
-        let effort = Effort { seeds: self.seeds, first_seed: self.first_seed };
-        let mut shown = |measured: &Measured| {
-            if !self.json {
-                say(text(measured));
-            } else {
-                note(format!("claim {}: {}", measured.number, measured.finding.verdict.words()));
-            }
-        };
-        let report = claims::claims(&self.numbers, effort, &mut shown).map_err(Failure::cannot)?;
-        if let Some(path) = &self.html {
-            std::fs::write(path, claims::html(&report))
-                .map_err(|error| Failure::cannot(format!("cannot write {}: {error}", path.display())))?;
-            note(format!("wrote {}", path.display()));
-        }
-        if self.json {
-            say_json(&report)?;
-        }
-        let weak: Vec<_> = report.claims.iter().filter(|claim| !claim.finding.control.differs).collect();
-        if weak.is_empty() {
-            return Ok(());
-        }
-        let numbers: Vec<_> = weak.iter().map(|claim| claim.number.to_string()).collect();
-        let text = format!(
-            "the control of {} did not come out otherwise: that measurement shows less than it should",
-            numbers.join(", ")
-        );
-        Err(Failure::wrong(text))
-    }
+fn one_of(names: &[&str]) -> String {
+    format!("expected one of {}", names.join(", "))
 }
 
-fn list(json: bool) -> Result<(), Failure> {
-    if json {
-        let entry = |claim: &claims::Claim| serde_json::json!({ "number": claim.number, "part": claim.part, "claim": claim.text, "how": claim.how });
-        let entries: Vec<_> = CLAIMS.iter().map(entry).collect();
-        return say_json(&serde_json::json!({ "claims": entries, "not_here": NOT_HERE }));
-    }
-    let here =
-        CLAIMS.iter().map(|claim| [claim.number.to_string(), claim.part.into(), claim.text.into()].to_vec());
-    say(table(&["number", "part", "claim"], &["number"], &here.collect::<Vec<_>>()));
-    if !NOT_HERE.is_empty() {
-        let rest = NOT_HERE
-            .iter()
-            .map(|claim| [claim.number.to_string(), claim.claim.into(), claim.why.into()].to_vec());
-        say(table(&["number", "not measured here", "why"], &["number"], &rest.collect::<Vec<_>>()));
-    }
+pub(super) fn say_table(results: &Table) {
+    let cells = table(&results.header, &results.header[results.text_columns..], &results.rows);
+    say(format!("{}\n\n{cells}\n\n{}", results.caption, results.notes.join("\n")));
+}
+
+fn cannot_write(path: &Path, error: &std::io::Error) -> Failure {
+    Failure::cannot(format!("cannot write {}: {error}", path.display()))
+}
+
+/// Finds a bad path before a long run, and leaves the file as it was.
+fn check_writable(path: Option<&Path>) -> Result<(), Failure> {
+    let Some(path) = path else { return Ok(()) };
+    let existed = path.symlink_metadata().is_ok();
+    let opened = std::fs::OpenOptions::new().append(true).create(true).open(path);
+    opened
+        .and_then(|_| if existed { Ok(()) } else { std::fs::remove_file(path) })
+        .map_err(|error| cannot_write(path, &error))
+}
+
+fn write_page(path: &Path, page: &str) -> Result<(), Failure> {
+    std::fs::write(path, page).map_err(|error| cannot_write(path, &error))?;
+    note(format!("wrote {}", path.display()));
     Ok(())
 }
 
-/// A claim with its figures, for people.
-fn text(measured: &Measured) -> String {
-    let finding = &measured.finding;
-    let mut text = format!(
-        "{}. {}: {}\n   {}\n",
-        measured.number,
-        measured.claim,
-        finding.verdict.words().to_uppercase(),
-        finding.because
-    );
-    let mut add = |figures: &[Figure]| {
-        for figure in figures {
-            text.push_str(&format!("     {:<56} {:>14} {}\n", figure.name, shown(figure.value), figure.unit));
+impl Compare {
+    fn run(self) -> Result<(), Failure> {
+        check_writable(self.html.as_deref())?;
+        let mut selection = Selection::default();
+        (selection.replication, selection.partitioning) = (self.replication, self.partitioning);
+        let comparison = match self.live {
+            true => Processes::run(|launcher| Comparison::measure(&selection, launcher, &|step| note(step)))?,
+            false => {
+                Comparison::simulate(&selection, self.seed, &|step| note(step)).map_err(Failure::cannot)?
+            }
+        };
+        match self.json {
+            true => say_json(&comparison)?,
+            false => say_table(&comparison.table()),
         }
-    };
-    add(&finding.figures);
-    let failed = if finding.control.differs {
-        "it comes out otherwise, as it should"
-    } else {
-        "IT DOES NOT COME OUT OTHERWISE"
-    };
-    let control = format!("   control: {}; {failed}\n", finding.control.what);
-    let mut rest = String::new();
-    for figure in &finding.control.figures {
-        rest.push_str(&format!("     {:<56} {:>14} {}\n", figure.name, shown(figure.value), figure.unit));
+        self.html.map_or(Ok(()), |path| write_page(&path, &report::page(Some(&comparison), None)))
     }
-    text.push_str(&control);
-    text.push_str(&rest);
-    text.push_str(&format!("   {} seeds, {:.1} s; {}\n", finding.seeds, measured.seconds, measured.command));
-    text
 }
 
-/// A number with about three digits.
-fn shown(value: f64) -> String {
-    match value.abs() {
-        size if size == size.trunc() || size >= 1_000.0 => format!("{value:.0}"),
-        size if size >= 10.0 => format!("{value:.1}"),
-        size if size >= 1.0 => format!("{value:.2}"),
-        _ => format!("{value:.4}"),
+impl Calibrate {
+    fn run(self) -> Result<(), Failure> {
+        let calibration = Processes::run(|launcher| Calibration::run(launcher, &|step| note(step)))?;
+        if self.json {
+            return say_json(&calibration);
+        }
+        say_table(&calibration.table());
+        Ok(())
     }
 }
 
 impl Cap {
     fn run(self) -> Result<(), Failure> {
-        let report = claims::cap(self.seed);
+        let report = keypact_lab::claims::cap(self.seed);
         if self.json {
-            return say_json(&report);
+            let mut json = serde_json::json!(report);
+            json["source"] = Source::Simulated.name().into();
+            return say_json(&json);
         }
         say(format!(
-            "Node 1, which leads where somebody leads, is cut off from nodes 2 and 3 for {} s.\n",
+            "The leader, the head or one gossip replica is cut off from the other two nodes for {} s. All figures are simulated.\n",
             report.cut_s
         ));
         let seconds =
             |value: Option<f64>| value.map_or_else(|| String::from("-"), |value| format!("{value:.2} s"));
         let cells = |row: &CapRow| {
-            let side = if row.side == Side::One { "node 1" } else { "nodes 2, 3" };
+            let side = if row.side == Side::One { "isolated" } else { "majority" };
             [
                 row.replication.to_owned(),
                 side.to_owned(),
@@ -212,10 +205,17 @@ impl Cap {
             ]
             .to_vec()
         };
-        let head =
-            ["replication", "side", "asked", "answered", "stops after", "resumes after", "after healing"];
+        let head = [
+            "replication",
+            "side",
+            "operation",
+            "available",
+            "stops after",
+            "resumes after",
+            "after healing",
+        ];
         say(table(&head, &head[3..], &report.rows.iter().map(cells).collect::<Vec<_>>()));
-        say("If nobody writes after the healing:\n");
+        say("\nAfter the partition heals:\n");
         let cells = |end: &CapEnd| {
             [
                 end.replication.to_owned(),
@@ -225,7 +225,7 @@ impl Cap {
             ]
             .to_vec()
         };
-        let head = ["replication", "all agree after", "acknowledged", "of these lost"];
+        let head = ["replication", "converged after", "acknowledged", "lost"];
         say(table(&head, &head[1..], &report.ends.iter().map(cells).collect::<Vec<_>>()));
         Ok(())
     }

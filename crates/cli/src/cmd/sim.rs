@@ -18,12 +18,12 @@ Examples:
   keypact sim --scenario raft --seeds 1000
   keypact sim --scenario node --seeds 500..600 --json
   keypact sim --scenario raft --seed 42 --trace   one seed, every event
-  keypact sim --plant quorum-off-by-one         a known bug, found (after `cargo xtask plant`)
+  keypact sim --plant quorum-off-by-one         find an injected bug (after `cargo xtask plant`)
   keypact sim --scenario list
   keypact sim --plant list
 
-A seed decides everything; a failure prints the command that repeats it, which is valid for this commit.
-Exit codes: 0 all properties held; 1 one did not, or something that should happen never did in 100 seeds or more; 2 can't be run.";
+A seed determines the whole run. A failure prints the command that reproduces it on the same commit.
+Exit codes: 0 all properties held; 1 a violation, or a coverage counter stayed at 0 over 100 seeds or more; 2 invalid arguments.";
 
 /// Seeds unless told otherwise.
 const SEEDS: u64 = 100;
@@ -38,16 +38,16 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Sim {
-    /// What runs; `list` shows all [default: node; of a plant, where it must be found]
+    /// The scenario; `list` shows all [default: node, or the one that detects the injected bug]
     #[arg(long, value_name = "raft|node|..|list")]
     scenario: Option<String>,
-    /// How many seeds from a random one, or a range (its end is not run) [default: 100]
+    /// A number of seeds from a random start, or a range with an exclusive end [default: 100]
     #[arg(long, value_name = "N|A..B", value_parser = parse_seeds, conflicts_with = "seed")]
     seeds: Option<Seeds>,
     /// One seed
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// Switch on a known bug; `list` shows all
+    /// Inject a known bug; `list` shows all
     #[arg(long, value_name = "BUG|list")]
     plant: Option<String>,
     /// Print every event; needs --seed
@@ -119,7 +119,7 @@ impl Sim {
         }
         let cells = rows.iter().map(|row| [row.0, row.1, row.2].map(ToOwned::to_owned).to_vec());
         let scenario = if field == "plants" { "scenario" } else { "" };
-        say(table(&["name", scenario, "what"], &[], &cells.collect::<Vec<_>>()));
+        say(table(&["name", scenario, "description"], &[], &cells.collect::<Vec<_>>()));
         Ok(())
     }
 
@@ -174,15 +174,14 @@ impl Sim {
     }
 }
 
-fn known_plant(name: &str) -> Result<(), Failure> {
-    if keypact_lab::plants().any(|info| info.name == name) {
-        return Ok(());
-    }
-    Err(Failure::cannot(format!("no planted bug {name:?}: `keypact sim --plant list` shows all")))
+pub(super) fn known_plant(name: &str) -> Result<keypact_lab::PlantInfo, Failure> {
+    keypact_lab::plants().find(|info| info.name == name).ok_or_else(|| {
+        Failure::cannot(format!("no planted bug {name:?}: `keypact sim --plant list` shows all"))
+    })
 }
 
-/// This binary has no bugs planted in it, and must not: hands over to the one that has.
-fn run_planted() -> Result<(), Failure> {
+/// Passes the command line to the binary that was built with the injected bugs.
+pub(super) fn run_planted() -> Result<(), Failure> {
     let exe = std::env::current_exe().ok();
     let beside = exe.as_deref().and_then(|exe| exe.parent()?.parent()).map(|target| target.join("plant"));
     let places: Vec<PathBuf> = beside.into_iter().chain([PathBuf::from("target/plant")]).collect();
@@ -208,7 +207,7 @@ fn printer() -> Box<dyn FnMut(std::fmt::Arguments<'_>)> {
     Box::new(|event| say(event.to_string()))
 }
 
-/// What should happen at least once in so many seeds, and did not.
+/// The coverage counters that stayed at 0 in a long run.
 fn never(report: &SimReport) -> Vec<&str> {
     if report.seeds < SEEDS_FOR_SOMETIMES || report.plant.is_some() {
         return Vec::new();
@@ -220,7 +219,9 @@ fn judge(report: &SimReport, json: bool) -> Result<(), Failure> {
     let never = never(report);
     let text = match (report.violations.len(), never.is_empty()) {
         (0, true) => return Ok(()),
-        (0, false) => format!("these never happened in {} seeds: {}", report.seeds, never.join(", ")),
+        (0, false) => {
+            format!("coverage counters still at 0 after {} seeds: {}", report.seeds, never.join(", "))
+        }
         (count, _) => format!("{count} violations"),
     };
     Err(Failure { code: 1, text: if json { String::new() } else { text } })
@@ -244,15 +245,15 @@ fn say_report(report: &SimReport) {
         ("trace hash", report.trace_hash.clone()),
     ];
     if report.histories_undecided > 0 {
-        rows.push(("histories given up as too hard", grouped(report.histories_undecided)));
+        rows.push(("histories undecided", grouped(report.histories_undecided)));
     }
     let rows: Vec<_> = rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
-    say(table(&["what", "seen"], &[], &rows));
-    for (title, counts) in [("fault", &report.faults), ("sometimes", &report.sometimes)] {
+    say(table(&["result", "value"], &[], &rows));
+    for (title, counts) in [("fault", &report.faults), ("coverage", &report.sometimes)] {
         let rows: Vec<Vec<String>> =
             counts.iter().map(|(name, count)| vec![(*name).to_owned(), grouped(*count)]).collect();
         say("");
-        say(table(&[title, "times"], &["times"], &rows));
+        say(table(&[title, "count"], &["count"], &rows));
     }
     for violation in &report.violations {
         say(format!("\nseed {}, commit {}: {}", violation.seed, commit(), violation.property));

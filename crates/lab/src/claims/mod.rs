@@ -12,7 +12,6 @@ mod broadcasts;
 mod cap;
 mod claim;
 mod finding;
-mod html;
 mod list;
 mod load;
 mod partition;
@@ -28,9 +27,10 @@ use std::time::Instant;
 use keypact_simulator::{Report, Scenario, run_seeds};
 use serde::Serialize;
 
+use crate::report::Source;
+
 pub use cap::{CapEnd, CapReport, CapRow, Side, cap};
 pub use finding::{Control, Figure, Finding, Line, Plot, Verdict};
-pub use html::html;
 pub use list::{CLAIMS, NOT_HERE};
 
 /// How much is measured.
@@ -107,6 +107,54 @@ pub struct Measured {
     pub seconds: f64,
     /// The command that repeats it.
     pub command: String,
+}
+
+impl Measured {
+    /// The pattern that the claim is about.
+    #[must_use]
+    pub fn subject(&self) -> &'static str {
+        match self.number {
+            1..=4 => "Leader-follower replication",
+            5..=8 => "Gossip replication",
+            9..=13 => "Chain replication",
+            14..=17 => "Range partitioning",
+            18..=21 => "Hash partitioning",
+            22..=26 => "Ring partitioning",
+            27..=30 => "Two-phase commit",
+            31..=35 => "Raft",
+            36..=38 => "CRDTs",
+            39..=41 => "Idempotency",
+            42..=44 => "Retry",
+            45..=48 => "Circuit breaker",
+            49..=52 => "Message order",
+            _ => "Network partitions",
+        }
+    }
+
+    /// Whether it claims a `benefit`, a `drawback`, or a `rule` of the pattern.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match self.number {
+            2..=4 | 7 | 8 | 11 | 12 | 16 | 17 | 20 | 21 | 25 | 26 | 28..=30 | 33 | 52 | 53 => "drawback",
+            40..=42 | 44..=48 => "rule",
+            _ => "benefit",
+        }
+    }
+
+    /// Where its figures come from.
+    #[must_use]
+    pub fn source(&self) -> Source {
+        match self.number {
+            14 | 18 | 19 | 22 | 23 | 25 | 26 | 37 => Source::Measured,
+            _ => Source::Simulated,
+        }
+    }
+}
+
+/// The claims alone as a self-contained page. [`crate::report::page`] adds the comparison.
+#[must_use]
+pub fn html(report: &ClaimsReport) -> String {
+    crate::report::page(None, Some(report))
 }
 
 /// What `keypact lab claims --json` prints. Fields are added, never renamed.

@@ -1,0 +1,368 @@
+//! One workload over each replication and partitioning.
+
+use serde::Serialize;
+
+use crate::report::{Source, Table, rounded};
+use crate::testbed::history::{percentile, stale_percent};
+use crate::testbed::workload::{self, Fault, without};
+use crate::testbed::{
+    Client, Cluster, Error, Launcher, MS, Model, Result, SECOND, Simulator, admin, ensure, in_parallel,
+};
+
+const NODES: u64 = 3;
+const PARTITIONS: u64 = 12;
+pub(crate) const CLIENTS: usize = 48;
+/// Name, replication and further options.
+pub(crate) const REPLICATIONS: [(&str, &str, &str); 5] = [
+    ("raft", "raft", "READS lease"),
+    ("chain", "chain", "READS tail"),
+    ("leader-follower sync", "leader-follower", "ACKS 1"),
+    ("leader-follower async", "leader-follower", "ACKS 0 READS stale"),
+    ("gossip", "gossip", "ACKS 0"),
+];
+
+/// What one policy achieved.
+#[derive(Clone, PartialEq, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Figures {
+    /// Median `GET` latency with one client per node.
+    pub read_p50_ms: f64,
+    /// Its 99th percentile.
+    pub read_p99_ms: f64,
+    /// Median `SET` latency with one client per node.
+    pub write_p50_ms: f64,
+    /// Its 99th percentile.
+    pub write_p99_ms: f64,
+    /// Requests per second with 48 clients.
+    pub throughput_per_s: f64,
+    /// Reads of a frequently written key that missed an acknowledged write.
+    pub stale_reads_percent: f64,
+    /// The longest time for which a value had been outdated when it was read.
+    pub staleness_max_ms: f64,
+    /// Writes at the surviving nodes that were acknowledged in time while one node was down.
+    pub crash_availability_percent: f64,
+    /// The same while one node was cut off. `None` for a single node.
+    pub partition_majority_availability_percent: Option<f64>,
+    /// The same at the node that was cut off.
+    pub partition_minority_availability_percent: Option<f64>,
+    /// Writes acknowledged in the runs with faults.
+    pub acknowledged_writes: u64,
+    /// Those of them that were missing after recovery.
+    pub lost_writes: u64,
+    /// The share of all stored copies that moved when a node joined, if one did.
+    pub join_moved_percent: Option<f64>,
+    /// Their size.
+    pub join_moved_bytes: Option<u64>,
+    /// The duration of that rebalance.
+    pub join_ms: Option<f64>,
+}
+
+impl Figures {
+    pub(crate) const HEADER: [&str; 9] = [
+        "read\np50 ms",
+        "write\np50 ms",
+        "write\np99 ms",
+        "ops/s",
+        "stale\nreads %",
+        "stale\nmax ms",
+        "crash\navail %",
+        "partition\navail %",
+        "writes\nlost",
+    ];
+
+    pub(crate) fn cells(&self) -> Vec<String> {
+        let sides =
+            self.partition_majority_availability_percent.zip(self.partition_minority_availability_percent);
+        vec![
+            format!("{:.2}", self.read_p50_ms),
+            format!("{:.2}", self.write_p50_ms),
+            format!("{:.2}", self.write_p99_ms),
+            rounded(self.throughput_per_s),
+            format!("{:.1}", self.stale_reads_percent),
+            format!("{:.1}", self.staleness_max_ms),
+            format!("{:.0}", self.crash_availability_percent),
+            sides.map_or("-".to_owned(), |(majority, minority)| format!("{majority:.0} / {minority:.0}")),
+            self.lost_writes.to_string(),
+        ]
+    }
+}
+
+/// The conditions under which a policy is tried.
+#[derive(Clone, Copy)]
+pub(crate) struct Trial {
+    pub(crate) nodes: u64,
+    pub(crate) read_share: f64,
+    /// Whether clients send `READONLY`.
+    pub(crate) read_only: bool,
+    pub(crate) joins: bool,
+    /// Durations and deadlines grow with it.
+    pub(crate) rtt_ns: u64,
+    pub(crate) source: Source,
+}
+
+impl Trial {
+    pub(crate) fn standard(source: Source) -> Trial {
+        Trial { nodes: NODES, read_share: 0.5, read_only: false, joins: true, rtt_ns: 0, source }
+    }
+
+    fn deadline_ns(&self) -> u64 {
+        (200 * MS).max(5 * self.rtt_ns)
+    }
+
+    fn fault_ns(&self) -> u64 {
+        15 * self.deadline_ns()
+    }
+
+    /// Real processes are noisy and need longer runs.
+    fn load_ns(&self) -> u64 {
+        if self.source == Source::Measured { 500 * MS } else { 40 * MS }
+    }
+
+    pub(crate) fn legend(&self) -> Vec<String> {
+        vec![
+            format!("Latency is for one client per node, ops/s for {CLIENTS} clients with {} % GET and the rest SET, on 64-byte values.", rounded(self.read_share * 100.0)),
+            "Stale reads missed an acknowledged write to a frequently written key, without faults.".to_owned(),
+            format!("Availability is the share of writes acknowledged within {} ms while a leader's node is killed or cut off for {} s.", self.deadline_ns() / MS, rounded(self.fault_ns() as f64 / SECOND as f64)),
+            "For the partition it is given at the other nodes / at the isolated node. Lost writes are acknowledged SADDs.".to_owned(),
+        ]
+    }
+
+    pub(crate) fn run(&self, launcher: &dyn Launcher, options: &str) -> Result<Figures> {
+        let mut cluster = launcher.launch(self.nodes + u64::from(self.joins), false)?;
+        if self.joins {
+            admin::reserve(&mut *cluster, self.nodes + 1)?;
+        }
+        let mut figures = self.without_faults(&mut *cluster, options)?;
+        self.with_fault(&mut *cluster, Fault::Crash, &mut figures)?;
+        if self.joins {
+            let joined = admin::join(&mut *cluster, self.nodes + 1)?;
+            figures.join_moved_percent = Some(joined.moved_percent);
+            figures.join_moved_bytes = Some(joined.moved_bytes);
+            figures.join_ms = Some(joined.duration_ms);
+        }
+        drop(cluster);
+        if self.nodes > 1 {
+            let mut cluster = launcher.launch(self.nodes, true)?;
+            admin::create(&mut *cluster, options)?;
+            self.with_fault(&mut *cluster, Fault::Isolation, &mut figures)?;
+        }
+        Ok(figures)
+    }
+
+    /// Creates the keyspace, and measures latency, throughput and staleness.
+    pub(crate) fn without_faults(&self, cluster: &mut dyn Cluster, options: &str) -> Result<Figures> {
+        admin::create(cluster, options)?;
+        workload::fill(cluster)?;
+        let nodes: Vec<u64> = (1..=self.nodes).collect();
+        let mut run = |clients: Vec<Client>, duration_ns| {
+            let clients = clients.into_iter().map(|client| client.read_only(self.read_only));
+            workload::run(cluster, clients.collect(), duration_ns)
+        };
+        let long_ns = self.load_ns() + 40 * self.rtt_ns;
+        let light =
+            workload::mixed(&nodes, nodes.len(), 0.5).into_iter().map(|client| client.every(self.rtt_ns));
+        let light = run(light.collect(), long_ns)?;
+        let [reads, writes] = ["GET", "SET"].map(|name| light.all().filter(&|sample| sample.word(0) == name));
+        let counter = workload::counter_clients(1, &nodes, 5 * MS + self.rtt_ns);
+        let ages = run(counter, long_ns.max(200 * MS))?.all().read_ages_ms();
+        Ok(Figures {
+            read_p50_ms: reads.latency_ms(0.5),
+            read_p99_ms: reads.latency_ms(0.99),
+            write_p50_ms: writes.latency_ms(0.5),
+            write_p99_ms: writes.latency_ms(0.99),
+            stale_reads_percent: stale_percent(&ages),
+            staleness_max_ms: percentile(&ages, 1.0),
+            throughput_per_s: self.throughput(cluster, &nodes)?,
+            ..Figures::default()
+        })
+    }
+
+    /// Requests per second. A simulated client stops after 100 requests, since local and remote requests can differ in
+    /// latency by four orders of magnitude and no one duration suits both.
+    pub(crate) fn throughput(&self, cluster: &mut dyn Cluster, nodes: &[u64]) -> Result<f64> {
+        let clients = workload::mixed(nodes, CLIENTS, self.read_share);
+        if self.source == Source::Measured {
+            return Ok(workload::run(cluster, clients, self.load_ns())?.per_second());
+        }
+        let clients = clients.into_iter().map(|client| client.read_only(self.read_only).times(100));
+        let run = workload::run(cluster, clients.collect(), self.load_ns() + 30 * self.rtt_ns)?;
+        // Little's law.
+        let busy_ms: f64 = run.samples.iter().map(|sample| sample.latency_ms()).sum();
+        Ok(CLIENTS as f64 * 1e3 * run.all().ok().count() / busy_ms)
+    }
+
+    fn with_fault(&self, cluster: &mut dyn Cluster, fault: Fault, figures: &mut Figures) -> Result<()> {
+        let nodes: Vec<u64> = (1..=self.nodes).collect();
+        let victim = choose_victim(cluster, &nodes)?;
+        let others = without(&nodes, victim);
+        let run =
+            fault.run(cluster, victim, workload::probes(&nodes, self.deadline_ns()), self.fault_ns())?;
+        let witness = others.first().copied().unwrap_or(victim);
+        if witness != victim {
+            admin::confirm_unreachable(cluster, witness, victim)?;
+        }
+        fault.repair(cluster, victim)?;
+        admin::settle(cluster)?;
+        // Long enough for anti-entropy to reach the replicas that are not read below.
+        cluster.run_for(5 * self.deadline_ns())?;
+        figures.acknowledged_writes += run.all().ok().0.len() as u64;
+        figures.lost_writes += workload::lost_writes(cluster, &[witness, victim], &run.all())?;
+        let elsewhere =
+            run.counted().filter(&|sample| sample.node != victim || others.is_empty()).ok_percent();
+        if fault == Fault::Crash {
+            figures.crash_availability_percent = elsewhere;
+        } else {
+            figures.partition_majority_availability_percent = Some(elsewhere);
+            figures.partition_minority_availability_percent =
+                Some(run.counted().filter(&|sample| sample.node == victim).ok_percent());
+        }
+        Ok(())
+    }
+}
+
+/// The node that takes writes for the most partitions. The catalog's leader is spared if possible, so that all policies meet the same fault.
+fn choose_victim(cluster: &mut dyn Cluster, nodes: &[u64]) -> Result<u64> {
+    let (layout, spared) = (admin::settle(cluster)?, cluster.catalog_leader());
+    let led = |node: u64| layout.iter().filter(|partition| partition.takes_writes_at(node)).count();
+    let leaders = nodes.iter().copied().filter(|node| led(*node) > 0);
+    leaders
+        .max_by_key(|node| (Some(*node) != spared, led(*node)))
+        .ok_or_else(|| Error::new("no node takes writes"))
+}
+
+/// One policy of a comparison.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Row {
+    /// The replication and its variant.
+    pub name: &'static str,
+    /// As in `KEYSPACE CREATE`.
+    pub replication: &'static str,
+    /// As in `KEYSPACE CREATE`.
+    pub partitioning: &'static str,
+    /// All options of `KEYSPACE CREATE`.
+    pub options: String,
+    /// Where the figures come from.
+    pub source: Source,
+    /// The results.
+    #[serde(flatten)]
+    pub figures: Figures,
+}
+
+/// What `keypact lab compare --json` prints.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Comparison {
+    /// Where the figures come from.
+    pub source: Source,
+    /// The seed of a simulation.
+    pub seed: Option<u64>,
+    /// One for each policy.
+    pub rows: Vec<Row>,
+}
+
+/// Which policies to compare. The default is all.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Selection {
+    /// Only this replication.
+    pub replication: Option<keypact_node::Replication>,
+    /// Only this partitioning.
+    pub partitioning: Option<keypact_node::Partitioning>,
+}
+
+impl Selection {
+    fn rows(&self, source: Source) -> Result<Vec<Row>> {
+        let mut rows = Vec::new();
+        for (name, replication, rest) in REPLICATIONS {
+            for partitioning in ["hash", "range", "ring"] {
+                let options = format!(
+                    "REPLICATION {replication} {rest} {}",
+                    workload::partitioned(partitioning, PARTITIONS)
+                );
+                if self.replication.is_none_or(|only| only.name() == replication)
+                    && self.partitioning.is_none_or(|only| only.name() == partitioning)
+                    && (replication, partitioning) != ("gossip", "range")
+                {
+                    rows.push(Row {
+                        name,
+                        replication,
+                        partitioning,
+                        options,
+                        source,
+                        figures: Figures::default(),
+                    });
+                }
+            }
+        }
+        ensure(!rows.is_empty(), "a policy is selected, but gossip cannot use range partitioning")?;
+        Ok(rows)
+    }
+}
+
+fn run_row(rows: &[Row], index: usize, launcher: &dyn Launcher, progress: &dyn Fn(&str)) -> Result<Row> {
+    let row = &rows[index];
+    let name = format!("{}, {}", row.name, row.partitioning);
+    progress(&format!("[{}/{}] {name}", index + 1, rows.len()));
+    let figures = Trial::standard(row.source).run(launcher, &row.options);
+    Ok(Row { figures: figures.map_err(|error| Error::new(format!("{name}: {error}")))?, ..row.clone() })
+}
+
+impl Comparison {
+    /// Compares policies in the simulator. `progress` is called as each begins.
+    ///
+    /// # Errors
+    /// Nothing is selected, or a cluster did not start or recover.
+    pub fn simulate(
+        selection: &Selection,
+        seed: u64,
+        progress: &(dyn Fn(&str) + Sync),
+    ) -> Result<Comparison> {
+        let (rows, simulator) =
+            (selection.rows(Source::Simulated)?, Simulator { model: Model::default(), seed });
+        let rows = in_parallel(rows.len(), &|index| run_row(&rows, index, &simulator, progress));
+        Ok(Comparison {
+            source: Source::Simulated,
+            seed: Some(seed),
+            rows: rows.into_iter().collect::<Result<_>>()?,
+        })
+    }
+
+    /// Compares policies on real processes, one at a time.
+    ///
+    /// # Errors
+    /// As for [`Comparison::simulate`].
+    pub fn measure(
+        selection: &Selection,
+        launcher: &dyn Launcher,
+        progress: &dyn Fn(&str),
+    ) -> Result<Comparison> {
+        let rows = selection.rows(Source::Measured)?;
+        let rows = (0..rows.len()).map(|index| run_row(&rows, index, launcher, progress));
+        Ok(Comparison { source: Source::Measured, seed: None, rows: rows.collect::<Result<_>>()? })
+    }
+
+    /// The results, formatted.
+    #[must_use]
+    pub fn table(&self) -> Table {
+        let cells = |row: &Row| {
+            let moved = row.figures.join_moved_percent.map_or("-".to_owned(), |moved| format!("{moved:.0}"));
+            [vec![row.name.to_owned(), row.partitioning.to_owned()], row.figures.cells(), vec![moved]]
+                .concat()
+        };
+        let origin = match self.seed {
+            Some(seed) => format!("simulated (seed {seed})"),
+            None => "measured on real processes that share one machine".to_owned(),
+        };
+        let mut notes = Trial::standard(self.source).legend();
+        notes.push("Moved is the share of stored data copied by a rebalance onto a fourth node; 25 % is an even share.".to_owned());
+        notes.push("Leader-follower sync is ACKS 1; async is ACKS 0 READS stale. Gossip cannot use range partitioning.".to_owned());
+        Table {
+            caption: format!("{NODES} nodes, {PARTITIONS} partitions. All figures are {origin}."),
+            header: [&["replication", "partitioning"][..], &Figures::HEADER, &["join\nmoved %"]].concat(),
+            text_columns: 2,
+            rows: self.rows.iter().map(cells).collect(),
+            notes,
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! A simulated cluster of whole nodes with the server's default settings.
+
+use keypact_node::{CATALOG, NodeConfig, NodeOptions};
+use keypact_protocol::NodeId;
+use keypact_resp::Value;
+use keypact_simulator::{ClientId, Loss, Setup, World};
+
+use super::connections::{BEGIN, Connection, Connections};
+use super::process::TimedNode;
+use super::{Client, Cluster, Error, MS, Model, Result, Sample, admin, ensure};
+use crate::node_disk::NodeDisk;
+use crate::scenarios::members;
+
+pub(crate) struct Testbed {
+    world: World<TimedNode, Connections, ()>,
+    /// The connections that `stop_clients` ends.
+    background: Vec<usize>,
+}
+
+/// The election timeout that this round-trip time needs, if the default is too short.
+pub(crate) fn election_timeout_ms(rtt_ns: u64) -> Option<u64> {
+    Some(5 * rtt_ns / MS)
+        .filter(|needed| *needed > NodeConfig::new(NodeId(1), members(1)).election_timeout_ms)
+}
+
+impl Testbed {
+    pub(crate) fn with_model(nodes: u64, model: Model, seed: u64) -> Result<Testbed> {
+        let config = |id| {
+            let mut config = NodeConfig::new(NodeId(id), members(nodes as usize));
+            if let Some(timeout_ms) = election_timeout_ms(model.peer_rtt_ns) {
+                (config.election_timeout_ms, config.election_jitter_ms) = (timeout_ms, timeout_ms);
+            }
+            (NodeOptions::new(config), model)
+        };
+        let setup = Setup {
+            swarm: model.swarm(nodes as usize),
+            configs: (1..=nodes).map(config).collect(),
+            disks: (1..=nodes).map(|_| NodeDisk::current()).collect(),
+            clients: Connections::default(),
+            observer: (),
+        };
+        let mut bed = Testbed { world: World::new(setup, seed), background: Vec::new() };
+        bed.world.set_client_delay(model.client_rtt_ns / 2);
+        bed.world.begin().map_err(Error::new)?;
+        admin::wait_for_nodes(&mut bed)?;
+        Ok(bed)
+    }
+
+    pub(crate) fn nodes(&self) -> Vec<u64> {
+        (1..=self.world.swarm().nodes as u64).collect()
+    }
+
+    fn connect(&mut self, client: Client) -> usize {
+        let index = self.world.clients().all.len();
+        self.world.wake_client(client.offset_ns, ClientId(index as u32), BEGIN);
+        self.world.clients_mut().all.push(Connection::new(client));
+        index
+    }
+
+    /// Runs until these connections are done, which their timeouts guarantee.
+    fn collect(&mut self, connections: &[usize]) -> Result<Vec<Sample>> {
+        let mut samples = Vec::new();
+        for &index in connections {
+            while !self.world.clients().all[index].is_done() {
+                self.run_for(MS / 10)?;
+            }
+            samples.append(&mut self.world.clients_mut().all[index].samples);
+        }
+        Ok(samples)
+    }
+
+    /// Runs clients that have a limit of requests to their end.
+    pub(crate) fn complete(&mut self, clients: Vec<Client>) -> Result<Vec<Sample>> {
+        let connections: Vec<usize> = clients.into_iter().map(|client| self.connect(client)).collect();
+        self.collect(&connections)
+    }
+
+    /// Cuts the link between two nodes until `heal`.
+    pub(crate) fn cut(&mut self, one: u64, other: u64) {
+        self.world.cut_between(&[NodeId(one)], &[NodeId(other)]);
+    }
+}
+
+impl Cluster for Testbed {
+    fn now_ns(&self) -> u64 {
+        self.world.now_ns()
+    }
+
+    fn run_for(&mut self, duration_ns: u64) -> Result<()> {
+        self.world.run_until(self.now_ns() + duration_ns).map_err(Error::new)
+    }
+
+    fn call(&mut self, node: u64, command: &str) -> Result<Value> {
+        let sample = self.complete(vec![Client::repeating("call", node, command).times(1)])?.remove(0);
+        if !sample.is_ok() && sample.reply.is_null() {
+            return Err(Error::new(format!("node {node} did not answer {command}")));
+        }
+        Ok(sample.reply)
+    }
+
+    fn start_clients(&mut self, clients: Vec<Client>) {
+        for client in clients {
+            let index = self.connect(client);
+            self.background.push(index);
+        }
+    }
+
+    fn stop_clients(&mut self) -> Result<Vec<Sample>> {
+        let connections = std::mem::take(&mut self.background);
+        for &index in &connections {
+            self.world.clients_mut().all[index].is_stopped = true;
+        }
+        self.collect(&connections)
+    }
+
+    fn catalog_leader(&self) -> Option<u64> {
+        self.nodes().into_iter().find(|node| {
+            let reports = self
+                .world
+                .process(NodeId(*node))
+                .map(|process| process.node().replica_reports(process.context));
+            reports.into_iter().flatten().any(|report| report.group == CATALOG.0 && report.role == "leader")
+        })
+    }
+
+    fn kill(&mut self, node: u64) -> Result<()> {
+        ensure(self.world.process(NodeId(node)).is_some(), "the node to kill is running")?;
+        self.world.kill(NodeId(node), Loss::Nothing).map_err(Error::new)
+    }
+
+    fn restart(&mut self, node: u64) -> Result<()> {
+        self.world.revive(NodeId(node)).map_err(Error::new)
+    }
+
+    fn isolate(&mut self, node: u64) {
+        self.nodes().into_iter().filter(|other| *other != node).for_each(|other| self.cut(node, other));
+    }
+
+    fn heal(&mut self) {
+        self.world.mend();
+    }
+}
