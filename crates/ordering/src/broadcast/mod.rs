@@ -34,6 +34,7 @@ mod receiver;
 mod record;
 mod recovery;
 mod repair;
+mod retention;
 mod sender;
 mod status;
 mod store;
@@ -94,6 +95,8 @@ pub struct Broadcast<O: Order> {
     /// The name of the own stream.
     me: ReplicaId,
     view: View,
+    /// Members that repair does not wait for; see [`Broadcast::set_members`].
+    absent: Vec<NodeId>,
     joined: bool,
     delivered: VectorClock,
     /// How many messages were broadcast here.

@@ -135,7 +135,7 @@ impl<O: Order> Broadcast<O> {
         let (node, incarnation) = replica.life();
         let earlier = |holds: ReplicaId| holds.life().0 == node && holds.life().1 < incarnation;
         // Only members are peers: who left holds nothing that is waited for.
-        let held = self.peers.values().flat_map(|holds| holds.iter());
+        let held = self.present().filter_map(|member| self.peers.get(&member)).flat_map(|holds| holds.iter());
         held.filter(|(holds, _)| earlier(*holds)).all(|(holds, last)| self.delivered.get(holds) >= last)
     }
 

@@ -48,6 +48,7 @@ impl<O: Order> Recovering<O> {
             config,
             me,
             view: meta.view,
+            absent: Vec::new(),
             joined: meta.joined,
             own: 0,
             delivered: meta.delivered,

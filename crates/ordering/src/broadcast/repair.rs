@@ -47,6 +47,12 @@ impl<O: Order> Broadcast<O> {
     pub(super) fn on_status(&mut self, from: NodeId, holds: &VectorClock) -> Result<(), TooManyStreams> {
         assert!(from != self.config.id, "nobody tells itself");
         if !self.peers.entry(from).or_default().contains_all(holds) {
+            // A member that lacked a message may have received it since.
+            for (replica, (counter, members)) in &mut self.gone {
+                if (self.peers[&from].get(*replica) + 1..=holds.get(*replica)).contains(counter) {
+                    members.retain(|member| *member != from);
+                }
+            }
             self.note_held(from, holds)?;
             self.pace.quiet = 0;
         }
@@ -89,7 +95,7 @@ impl<O: Order> Broadcast<O> {
         if !self.is_member() {
             return;
         }
-        let mut members: Vec<NodeId> = self.others().collect();
+        let mut members: Vec<NodeId> = self.present().collect();
         if members.is_empty() {
             return;
         }
@@ -143,10 +149,10 @@ impl<O: Order> Broadcast<O> {
         assert!(noted.1.len() < MEMBERS_MAX, "only other members are noted");
         self.asked.remove(&dot.replica);
         self.pace.news = true;
-        if !self.others().all(|member| self.said_gone(member, dot.replica)) {
+        if !self.present().all(|member| self.said_gone(member, dot.replica)) {
             return Ok(None);
         }
-        let mut others = self.others().filter_map(|member| self.peers.get(&member));
+        let mut others = self.present().filter_map(|member| self.peers.get(&member));
         Ok(others.find(|holds| holds.contains(dot)).cloned())
     }
 

@@ -1,6 +1,6 @@
 //! Messages that were delivered here, kept for those who may lack them.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 
 use keypact_protocol::Lsn;
 
@@ -11,18 +11,26 @@ use crate::envelope::Envelope;
 #[derive(Debug, Default)]
 pub(super) struct Store {
     kept: BTreeMap<Dot, (Lsn, Envelope)>,
-    places: BTreeSet<Lsn>,
+    places: BTreeMap<Lsn, Dot>,
+    bytes: usize,
     /// How many are kept of each stream.
     counts: BTreeMap<ReplicaId, u64>,
+}
+
+/// An estimate of a kept message's memory, the maps' share included.
+fn weight(envelope: &Envelope) -> usize {
+    envelope.body.len() + 16 * envelope.after.len() + 256
 }
 
 impl Store {
     pub(super) fn insert(&mut self, lsn: Lsn, envelope: Envelope) {
         assert!(lsn > Lsn::ZERO, "what is kept stands in the log");
-        self.places.insert(lsn);
+        self.places.insert(lsn, envelope.dot);
+        self.bytes += weight(&envelope);
         let dot = envelope.dot;
         match self.kept.insert(dot, (lsn, envelope)) {
-            Some((before, _)) => {
+            Some((before, replaced)) => {
+                self.bytes -= weight(&replaced);
                 self.places.remove(&before);
             }
             None => *self.counts.entry(dot.replica).or_default() += 1,
@@ -47,8 +55,9 @@ impl Store {
             && dot.replica == replica
             && dot.counter <= last
         {
-            let (lsn, _) = self.kept.remove(&dot).expect("it was just seen");
-            assert!(self.places.remove(&lsn), "every kept message has its place");
+            let (lsn, envelope) = self.kept.remove(&dot).expect("it was just seen");
+            self.bytes -= weight(&envelope);
+            assert!(self.places.remove(&lsn).is_some(), "every kept message has its place");
             let count = self.counts.get_mut(&replica).expect("what is kept is counted");
             *count -= 1;
             if *count == 0 {
@@ -69,7 +78,15 @@ impl Store {
 
     /// The oldest record that is needed for a kept message.
     pub(super) fn first_place(&self) -> Option<Lsn> {
-        self.places.first().copied()
+        self.oldest().map(|(lsn, _)| lsn)
+    }
+
+    pub(super) fn oldest(&self) -> Option<(Lsn, Dot)> {
+        self.places.first_key_value().map(|(lsn, dot)| (*lsn, *dot))
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(super) fn len(&self) -> usize {

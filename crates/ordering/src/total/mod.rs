@@ -30,6 +30,7 @@ mod log;
 mod message;
 mod ordering;
 mod recovery;
+mod remote;
 mod sender;
 pub mod sequencer;
 mod sessions;
@@ -56,6 +57,7 @@ pub use invariants::{TotalInvariants, Violation};
 pub use log::{BySequencer, ReplicatedLog};
 pub use message::{ITEM_BYTES_MAX, Item, Message};
 pub use recovery::Recovering;
+pub use remote::{Progress, SenderTable, Submitter};
 pub use status::Counters;
 
 /// A timer of either; `T` are the log's.

@@ -148,8 +148,12 @@ impl Sender {
     /// Nothing came for a while: what waits is submitted again.
     pub(super) fn overdue(&mut self) {
         if !core::mem::take(&mut self.progress) {
-            (self.asked, self.submitted) = (false, 0);
+            self.rewind();
         }
+    }
+
+    pub(super) fn rewind(&mut self) {
+        (self.asked, self.submitted) = (false, 0);
     }
 
     /// What is to be submitted to this leader now, in batches of at most so many bytes. `present` is this node's open session.
