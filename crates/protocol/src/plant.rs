@@ -146,6 +146,10 @@ plants! {
     (VotesWhileLeaderHeard, "votes-while-leader-heard", "raft", "a member grants a vote although it has just heard from a leader"),
     (CommitsPastMatch, "commits-past-match", "raft", "a follower commits entries that it has not matched against the leader's log"),
     (ExpiredReadWithoutTick, "expired-read-without-tick", "node", "a key is reported as expired before the log's time has passed its deadline"),
+    (TopicGapUnreported, "topic-gap-unreported", "topics", "a node skips messages without disconnecting its subscribers"),
+    (TopicTokenIgnored, "topic-token-ignored", "topics", "a causal publish does not wait for its session token"),
+    (TopicSentBeforeSync, "topic-sent-before-sync", "topics", "a FIFO or causal message is sent and acknowledged before it is synced"),
+    (TopicEchoedEarly, "topic-echoed-early", "topics", "a node delivers its own messages before the log has ordered them"),
 }
 
 impl Bug {

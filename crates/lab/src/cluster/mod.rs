@@ -17,6 +17,7 @@ mod keyspace;
 mod process;
 #[cfg(test)]
 mod tests;
+pub(crate) mod topics;
 
 use keypact_node::{NodeConfig, NodeOptions};
 use keypact_protocol::NodeId;
@@ -66,7 +67,7 @@ const SOMETIMES: [&str; 20] = [
 pub(crate) struct ClusterScenario;
 
 /// Nodes with the default settings and small log segments.
-fn assemble(swarm: Swarm, clients: ClusterClients) -> ClusterSetup {
+fn assemble<C>(swarm: Swarm, clients: C) -> Setup<ClusterProcess, C, ClusterWatch> {
     let wal = WalOptions { segment_bytes: 128 << 10, ..WalOptions::default() };
     let config = |id| (NodeOptions::new(NodeConfig::new(NodeId(id), members(swarm.nodes))), wal);
     let configs = (1..=swarm.nodes as u64).map(config).collect();

@@ -30,6 +30,7 @@ mod two_phase_commit;
 use std::ops::Range;
 
 use crate::cluster::ClusterScenario;
+use crate::cluster::topics::TopicsScenario;
 use crate::sim::{Options, SimReport, run_scenario};
 
 pub use beyond::BeyondScenario;
@@ -105,6 +106,9 @@ pub(crate) static ENTRIES: &[Entry] = &[
         "whole nodes with keyspaces of every replication, which are created, moved, split and dropped",
         |seeds, options| run_scenario(&ClusterScenario, seeds, options),
     ),
+    entry("topics", "whole nodes with publishers and subscribers of each order", |seeds, options| {
+        run_scenario(&TopicsScenario, seeds, options)
+    }),
     entry(
         "leader-follower",
         "leader-follower alone, with a small catalog that changes leaders",
