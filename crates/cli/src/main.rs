@@ -54,6 +54,8 @@ enum Command {
     Sim(cmd::sim::Sim),
     #[cfg(feature = "lab")]
     Lab(cmd::lab::Lab),
+    #[cfg(feature = "lab")]
+    Advise(cmd::advise::Advise),
     Init(cmd::init::Init),
     Cert(certificates::Cert),
     Serve(cmd::serve::Serve),
@@ -74,6 +76,8 @@ fn main() -> ExitCode {
         Command::Sim(sim) => sim.run(),
         #[cfg(feature = "lab")]
         Command::Lab(lab) => lab.run(),
+        #[cfg(feature = "lab")]
+        Command::Advise(advise) => advise.run(),
         Command::Init(init) => init.run(),
         Command::Cert(cert) => cert.run(),
         Command::Serve(serve) => serve.run(),

@@ -1,5 +1,7 @@
 //! The commands, one file each.
 
+#[cfg(feature = "lab")]
+pub(crate) mod advise;
 pub(crate) mod check;
 pub(crate) mod completions;
 pub(crate) mod demo;
