@@ -173,6 +173,10 @@ impl Node {
         &self.sessions
     }
 
+    pub(crate) fn sessions_mut(&mut self) -> &mut Sessions {
+        &mut self.sessions
+    }
+
     pub(crate) fn controller(&self) -> &Controller {
         &self.controller
     }

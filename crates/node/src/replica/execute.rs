@@ -123,7 +123,12 @@ impl Replica {
         if has_log && !command.spec().is_write() {
             return self.begin_read(ticket, command, freshness, env);
         }
-        if self.is_out_of_memory(env.shared) && command.spec().flags.contains(keypact_data::Flags::DENYOOM) {
+        if self.is_out_of_memory(env.shared)
+            && command.spec().flags.contains(keypact_data::Flags::DENYOOM)
+            && !self
+                .partition()
+                .is_some_and(|partition| partition.is_repeat(&command, self.context(env.context).wall_ms))
+        {
             let ending = Ending::Reply(errors::out_of_memory(), None);
             return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
         }

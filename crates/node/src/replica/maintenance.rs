@@ -26,6 +26,8 @@ const SLICE_GAP_NS: u64 = 100_000;
 const FREE_GAP_NS: u64 = MS;
 /// Entries freed in one slice: about half a millisecond.
 const FREE_ENTRIES: usize = 4_096;
+/// What a node without keys counts for, so that `maxmemory 1` refuses writes as it does in Redis.
+const EMPTY_NODE_BYTES: u64 = 64;
 const HASH_BYTES: usize = 256 << 10;
 /// Writes may exceed a memory limit by this much, or by an eighth of the limit, before they wait for evictions.
 const EVICTION_SLACK_BYTES: u64 = 1 << 20;
@@ -80,7 +82,7 @@ impl Replica {
     #[inline]
     fn excess_bytes(&self, shared: &Shared) -> u64 {
         let of_keyspace = excess(self.maintenance.accounted_bytes, self.maintenance.memory_limit);
-        of_keyspace.max(excess(shared.used_memory, shared.options.maxmemory_bytes))
+        of_keyspace.max(excess(shared.used_memory.max(EMPTY_NODE_BYTES), shared.options.maxmemory_bytes))
     }
 
     /// Caches keep the node a twentieth below its limit, so that keyspaces without eviction can still grow. Each evicts its share.
@@ -88,8 +90,10 @@ impl Replica {
         let Maintenance { evicts: true, accounted_bytes, memory_limit, .. } = self.maintenance else {
             return 0;
         };
-        let of_node =
-            excess(shared.used_memory, shared.options.maxmemory_bytes - shared.options.maxmemory_bytes / 20);
+        let of_node = excess(
+            shared.used_memory.max(EMPTY_NODE_BYTES),
+            shared.options.maxmemory_bytes - shared.options.maxmemory_bytes / 20,
+        );
         let share = (u128::from(of_node) * u128::from(accounted_bytes))
             .div_ceil(u128::from(shared.used_memory.max(1)));
         excess(accounted_bytes, memory_limit).max(share as u64).max(of_node.min(1))

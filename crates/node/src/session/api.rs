@@ -1,6 +1,7 @@
 //! What a driver can ask about, and do to, client sessions.
 
-use keypact_data::EventClasses;
+use keypact_data::script::Called;
+use keypact_data::{Command, EventClasses};
 use keypact_protocol::Context;
 use keypact_resp::{ErrorReply, Value};
 
@@ -93,6 +94,17 @@ impl Node {
             sessions.complete(cx, done);
             true
         })
+    }
+
+    /// Whether the command calls a script or function with the `no-writes` flag.
+    pub fn is_read_only_script(&self, command: &Command) -> bool {
+        self.sessions().scripts.is_read_only(self.catalog(), command)
+    }
+
+    /// The commands that committed scripts ran on this node since the last call, for statistics and `MONITOR`.
+    /// Collection starts with the first call, and includes arguments while `is_monitored`.
+    pub fn take_script_commands(&mut self, is_monitored: bool) -> Vec<Called> {
+        self.sessions_mut().evaluator.take_called(is_monitored)
     }
 
     /// The value of `notify-keyspace-events`.

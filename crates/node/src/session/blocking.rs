@@ -3,10 +3,12 @@
 //! Executing a blocking command on a partition is one attempt that never waits. If it finds nothing, this node
 //! registers with the leader's [`Waiters`](super::waiters::Waiters) and tries again when woken. Only this node
 //! makes attempts, so a closed connection takes nothing, and a leader's death is harmless to an idle waiter.
+//!
+//! Before its first attempt, a command that takes elements asks the leader whether older waiters come first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keypact_data::{Command, Flags, blocking};
+use keypact_data::{Command, Flags, Partition, blocking};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 
@@ -22,6 +24,10 @@ pub(super) const RENEW_NS: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
+    /// Waiting for the answer to [`Message::Arrive`].
+    Arriving {
+        since_ns: u64,
+    },
     /// Reading the last id of the stream whose id argument, at this index, is `$`.
     Resolving(usize),
     Attempting {
@@ -36,6 +42,7 @@ struct Blocked {
     command: Command,
     routing: Routing,
     phase: Phase,
+    has_attempted: bool,
     has_waited: bool,
     registered: Option<(GroupId, NodeId)>,
     renew_at_ns: u64,
@@ -46,7 +53,20 @@ struct Blocked {
 }
 
 impl Blocked {
+    fn start(&mut self, cx: &mut Services<'_>) {
+        let group = self.group(cx).filter(|_| self.command.spec().is_write());
+        // The router refuses a command whose keys are in several partitions.
+        let group = group.filter(|_| {
+            self.command.keys().skip(1).all(|key| cx.locate(self.routing.database, key) == group)
+        });
+        self.registered = group.and_then(|group| Some((group, cx.leader_of(group)?)));
+        let Some((group, leader)) = self.registered else { return self.attempt(cx) };
+        self.phase = Phase::Arriving { since_ns: cx.now_ns() };
+        Message::Arrive { group, ticket: self.ticket }.send(cx, &[leader], Some(&self.command));
+    }
+
     fn attempt(&mut self, cx: &mut Services<'_>) {
+        self.has_attempted = true;
         let command = match unresolved_stream(&self.command) {
             Some((index, query)) => {
                 self.phase = Phase::Resolving(index);
@@ -111,14 +131,21 @@ impl Blocked {
     }
 }
 
+struct Delayed {
+    caller: Caller,
+    command: Command,
+    routing: Routing,
+    until_ns: u64,
+}
+
 #[derive(Default)]
 pub(super) struct Blocking {
     blocked: BTreeMap<u64, Blocked>,
     ids: BTreeMap<SessionId, u64>,
     /// Woken waiters whose write is in flight.
     serving: BTreeSet<u64>,
-    /// Reads of their keys. As in Redis, a client that pushes and then reads sees the element already taken.
-    delayed: Vec<(Caller, Command, Routing)>,
+    /// Reads and pops of their keys. As in Redis, a client that pushes and then reads sees the element already taken.
+    delayed: Vec<Delayed>,
     issued: u64,
     has_timer: bool,
 }
@@ -151,7 +178,12 @@ impl Blocking {
             command.spec().flags.contains(Flags::BLOCKING).then(|| blocking::timeout_ms(&command));
         let Some(Ok(Some(timeout_ms))) = timeout_ms else {
             if self.reads_served_key(&command, routing.database) {
-                self.delayed.push((caller, command, captured));
+                self.delayed.push(Delayed {
+                    caller,
+                    command,
+                    routing: captured,
+                    until_ns: cx.now_ns() + TICK_NS,
+                });
                 return Ok(Started::Pending);
             }
             return Ok(route(cx, caller, command, routing));
@@ -171,6 +203,7 @@ impl Blocking {
             command,
             routing: captured,
             phase: Phase::Waiting,
+            has_attempted: false,
             has_waited: false,
             registered: None,
             renew_at_ns: 0,
@@ -178,7 +211,7 @@ impl Blocking {
             was_refused: false,
             cancelled: None,
         };
-        blocked.attempt(cx);
+        blocked.start(cx);
         self.blocked.insert(id, blocked);
         assert!(
             self.ids.insert(caller.session, id).is_none(),
@@ -188,7 +221,8 @@ impl Blocking {
     }
 
     fn reads_served_key(&self, command: &Command, database: u8) -> bool {
-        let Some(key) = command.keys().next().filter(|_| !command.spec().is_write()) else { return false };
+        let reads = !command.spec().is_write() || command.spec().key_flags.ends_with(&["access", "delete"]);
+        let Some(key) = command.keys().next().filter(|_| reads) else { return false };
         let mut served = self.serving.iter().map(|id| &self.blocked[id]);
         served.any(|blocked| {
             blocked.routing.database == database && blocked.command.keys().any(|own| own == key)
@@ -227,6 +261,24 @@ impl Blocking {
         None
     }
 
+    pub(super) fn arrived(&mut self, cx: &mut Services<'_>, ticket: Ticket, is_queued: bool) {
+        let Some(blocked) = self.blocked.get_mut(&ticket.id).filter(|blocked| blocked.ticket == ticket)
+        else {
+            return;
+        };
+        match blocked.phase {
+            Phase::Arriving { .. } if is_queued => {
+                (blocked.phase, blocked.has_waited) = (Phase::Waiting, true);
+                blocked.renew_at_ns = cx.now_ns() + RENEW_NS;
+            }
+            Phase::Arriving { .. } => {
+                blocked.registered = None;
+                blocked.attempt(cx);
+            }
+            _ => {}
+        }
+    }
+
     pub(super) fn wake(&mut self, cx: &mut Services<'_>, ticket: Ticket, key_is_gone: bool) {
         if let Some(blocked) = self.blocked.get_mut(&ticket.id)
             && (blocked.ticket, blocked.phase) == (ticket, Phase::Waiting)
@@ -246,13 +298,17 @@ impl Blocking {
     }
 
     pub(super) fn time_out(&mut self, cx: &mut Services<'_>, id: u64) -> Option<Completion> {
+        // Only an attempt shows that there is nothing to take.
+        if let Some(blocked) = self.blocked.get_mut(&id).filter(|blocked| !blocked.has_attempted) {
+            blocked.attempt(cx);
+        }
         self.cancel(cx, id, Value::NullArray)
     }
 
     /// Ends the wait. An attempt in flight is awaited, because it may have taken an element.
     pub(super) fn cancel(&mut self, cx: &mut Services<'_>, id: u64, reply: Value) -> Option<Completion> {
         let blocked = self.blocked.get_mut(&id)?;
-        if blocked.phase == Phase::Waiting {
+        if matches!(blocked.phase, Phase::Waiting | Phase::Arriving { .. }) {
             return self.finish(cx, id, reply);
         }
         blocked.cancelled = Some(reply);
@@ -260,7 +316,7 @@ impl Blocking {
     }
 
     pub(super) fn close(&mut self, cx: &mut Services<'_>, session: SessionId) {
-        self.delayed.retain(|(caller, ..)| caller.session != session);
+        self.delayed.retain(|delayed| delayed.caller.session != session);
         if let Some(id) = self.id_of(session) {
             self.finish(cx, id, Value::NullArray);
         }
@@ -276,24 +332,30 @@ impl Blocking {
     }
 
     pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
-        for (caller, command, routing) in self.delayed.drain(..) {
-            route(cx, caller, command, routing);
+        for blocked in self.blocked.values_mut() {
+            match blocked.phase {
+                Phase::Waiting => blocked.tick(cx),
+                // The leader may be gone; the router finds the next.
+                Phase::Arriving { since_ns } if cx.now_ns() >= since_ns + 2 * TICK_NS => blocked.attempt(cx),
+                _ => {}
+            }
         }
-        for blocked in self.blocked.values_mut().filter(|blocked| blocked.phase == Phase::Waiting) {
-            blocked.tick(cx);
-        }
-        self.has_timer = !self.blocked.is_empty();
+        self.has_timer = !self.blocked.is_empty() || !self.delayed.is_empty();
         if self.has_timer {
             cx.set_timer(tag::BLOCKING, cx.now_ns() + TICK_NS);
         }
     }
 
     pub(super) fn flush(&mut self, cx: &mut Services<'_>) {
-        for (caller, command, routing) in std::mem::take(&mut self.delayed) {
-            if self.reads_served_key(&command, routing.database) {
-                self.delayed.push((caller, command, routing));
+        for delayed in std::mem::take(&mut self.delayed) {
+            let (command, database) = (&delayed.command, delayed.routing.database);
+            // A move that has just been applied may be about to wake the next waiter.
+            let group = command.keys().next().and_then(|key| cx.locate(database, key));
+            let may_wake = group.and_then(|group| cx.partition(group)).is_some_and(Partition::has_ready_keys);
+            if cx.now_ns() < delayed.until_ns && (may_wake || self.reads_served_key(command, database)) {
+                self.delayed.push(delayed);
             } else {
-                route(cx, caller, command, routing);
+                route(cx, delayed.caller, delayed.command, delayed.routing);
             }
         }
     }

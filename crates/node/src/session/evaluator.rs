@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use keypact_data::script::{self, Engine, Environment, Evaluation};
+use keypact_data::script::{self, Called, Engine, Environment, Evaluation};
 use keypact_data::{Command, entry};
 use keypact_protocol::{GroupId, RequestId};
 use keypact_resp::Value;
@@ -68,11 +68,19 @@ fn is_settled(cx: &Services<'_>, group: GroupId) -> bool {
 pub(super) struct Evaluator {
     queues: BTreeMap<GroupId, Queue>,
     seed: u64,
+    /// The commands of committed scripts; `None` until the driver first asks for them.
+    called: Option<Vec<Called>>,
+    is_monitored: bool,
 }
 
 impl Evaluator {
     pub(super) fn new(seed: u64) -> Evaluator {
-        Evaluator { queues: BTreeMap::new(), seed }
+        Evaluator { queues: BTreeMap::new(), seed, called: None, is_monitored: false }
+    }
+
+    pub(super) fn take_called(&mut self, is_monitored: bool) -> Vec<Called> {
+        self.is_monitored = is_monitored;
+        self.called.replace(Vec::new()).unwrap_or_default()
     }
 
     pub(super) fn push(&mut self, group: GroupId, id: RequestId, command: Command) {
@@ -87,11 +95,14 @@ impl Evaluator {
                 && is_routed(cx.catalog(), group)
                 && let length @ 1.. = queue.next_batch(cx, group)
                 && is_settled(cx, group)
-                && lua.is_ready(cx)
+                && let source_bytes =
+                    lua.longest_uncompiled(queue.requests.iter().take(length).map(|(_, command)| command))
+                && lua.is_ready_to_compile(cx, source_bytes)
             {
                 self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
                 let mut requests = queue.requests.iter().take(length).map(|(_, command)| command);
-                queue.in_flight = evaluate(cx, group, lua.engine(), pubsub, self.seed, &mut requests);
+                queue.in_flight =
+                    evaluate(cx, group, lua.engine(), pubsub, self.seed, self.is_monitored, &mut requests);
             }
         }
         self.queues.retain(|_, queue| !queue.requests.is_empty());
@@ -103,7 +114,12 @@ impl Evaluator {
         match outcome {
             Outcome::Applied(reply) if entry::is_stale(&reply) => return,
             Outcome::Applied(error @ Value::Error(_)) => batch.replies.fill(error),
-            Outcome::Applied(_) => batch.messages.iter().for_each(|message| pubsub.broadcast(cx, message)),
+            Outcome::Applied(_) => {
+                batch.messages.iter().for_each(|message| pubsub.broadcast(cx, message));
+                if let Some(called) = &mut self.called {
+                    called.append(&mut batch.called);
+                }
+            }
             Outcome::Uncertain if batch.entry.is_some() => {
                 batch.replies.fill(Value::error(
                     "UNCERTAIN",
@@ -138,6 +154,7 @@ fn evaluate(
     engine: &mut Engine,
     pubsub: &PubSub,
     seed: u64,
+    is_monitored: bool,
     requests: &mut dyn Iterator<Item = &Command>,
 ) -> Option<Evaluation> {
     let (stamp_ms, is_out_of_memory) = (cx.group_wall_ms(group), cx.is_out_of_memory(group));
@@ -145,7 +162,7 @@ fn evaluate(
     let keyspace = catalog.group(group).and_then(|descriptor| catalog.keyspace(descriptor.keyspace));
     let (database, partitions) =
         keyspace.map_or((0, 1), |keyspace| (keyspace.database, keyspace.groups.len()));
-    let leader = Leader { catalog, pubsub, group, database, partitions, is_out_of_memory };
+    let leader = Leader { catalog, pubsub, group, database, partitions, is_out_of_memory, is_monitored };
     let mut evaluation = engine.evaluate(partition, &leader, stamp_ms, seed, requests);
     for line in evaluation.log.drain(..) {
         cx.log(LogLevel::Info, "script", Some(group), line);
@@ -165,6 +182,7 @@ struct Leader<'a> {
     /// Of the group's keyspace.
     partitions: usize,
     is_out_of_memory: bool,
+    is_monitored: bool,
 }
 
 impl Environment for Leader<'_> {
@@ -180,6 +198,10 @@ impl Environment for Leader<'_> {
 
     fn is_out_of_memory(&self) -> bool {
         self.is_out_of_memory
+    }
+
+    fn is_monitored(&self) -> bool {
+        self.is_monitored
     }
 
     fn receivers(&self, publish: &Command) -> usize {

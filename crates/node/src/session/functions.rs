@@ -95,6 +95,14 @@ impl Functions {
         }
     }
 
+    pub(super) fn is_read_only(&self, name: &[u8]) -> bool {
+        let Some(&(_, library)) = self.by_name.get(&name.to_ascii_lowercase()) else { return false };
+        self.libraries[library].functions.iter().any(|function| {
+            function.name.as_bytes().eq_ignore_ascii_case(name)
+                && function.flags.iter().any(|flag| flag == "no-writes")
+        })
+    }
+
     /// Libraries and functions.
     pub(super) fn counts(&self) -> (usize, usize) {
         (self.libraries.len(), self.by_name.len())

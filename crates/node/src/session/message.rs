@@ -61,6 +61,17 @@ pub(crate) enum Message {
     Notifications {
         classes: u16,
     },
+    /// Asks whether a new blocking command, which it carries, may make its first attempt.
+    Arrive {
+        #[serde(with = "Group")]
+        group: GroupId,
+        ticket: Ticket,
+    },
+    /// The answer to [`Message::Arrive`]. A queued command is registered behind older waiters.
+    Arrived {
+        ticket: Ticket,
+        is_queued: bool,
+    },
 }
 
 impl Message {

@@ -9,6 +9,7 @@ mod blocking;
 mod evaluator;
 mod functions;
 pub(crate) mod message;
+mod once;
 mod pacing;
 mod scripts;
 mod transaction;
@@ -99,10 +100,6 @@ impl Client {
     }
 }
 
-fn may_compile(command: &Command) -> bool {
-    matches!(command.spec().name, "eval" | "eval_ro" | "script|load" | "function|load" | "exec")
-}
-
 fn is_publish(command: &Command) -> bool {
     matches!(command.spec().name, "publish" | "spublish")
 }
@@ -162,8 +159,7 @@ impl Sessions {
     fn drain(&mut self, cx: &mut Services<'_>, session: SessionId) {
         while let Some(client) = self.clients.get_mut(&session)
             && client.backlog.front().is_some_and(|(_, command)| {
-                client.admits(cx, session, command)
-                    && (!may_compile(command) || self.scripts.lua().is_ready(cx))
+                client.admits(cx, session, command) && self.scripts.admits(cx, command)
             })
             && let Some((seq, command)) = client.backlog.pop_front()
         {
@@ -228,6 +224,10 @@ impl Sessions {
         let spec = command.spec();
 
         match spec.family() {
+            Family::Transactions if spec.name == "once" => {
+                let entry = once::resolve(cx, &mut self.scripts, &command)?;
+                Ok(route(cx, caller, entry, routing))
+            }
             Family::PubSub => self.pubsub.command(cx, caller, &command),
             Family::Scripting if scripts::is_invocation(&command) => {
                 let call = self.scripts.resolve(cx, &command)?;
@@ -346,6 +346,10 @@ impl Sessions {
             Some((Message::Wait { group, ticket }, Some(command))) => {
                 self.waiters.wait(cx, group, ticket, command)
             }
+            Some((Message::Arrive { group, ticket }, Some(command))) => {
+                self.waiters.arrive(cx, group, ticket, command)
+            }
+            Some((Message::Arrived { ticket, is_queued }, _)) => self.blocking.arrived(cx, ticket, is_queued),
             Some((Message::Leave { group, ticket }, _)) => self.waiters.leave(cx, group, ticket),
             Some((Message::Wake { ticket, key_is_gone }, _)) => self.blocking.wake(cx, ticket, key_is_gone),
             Some((Message::NotLeader { ticket }, _)) => self.blocking.refused(ticket),

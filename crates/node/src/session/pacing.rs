@@ -1,5 +1,6 @@
 //! Keeps slow scripts from adding up to an election timeout: after a slow batch, the node runs no Lua for a while.
 
+use keypact_data::Command;
 use keypact_data::script::{Engine, Limits};
 
 use super::tag;
@@ -10,6 +11,10 @@ use crate::services::Services;
 const SLICE_NS: u64 = 20_000_000;
 /// Slow scripts tend to come in runs. They are announced like a payload of this size, which extends election timeouts by 2 s.
 const SLOW_BATCH_BYTES: usize = 20 << 20;
+/// Compilation cannot be interrupted, so a longer source is announced before it is compiled.
+pub(super) const LONG_SOURCE_BYTES: usize = 32 << 10;
+/// The time after an announcement in which it has reached the peers and still holds.
+const ANNOUNCED_NS: std::ops::Range<u64> = 5 * MS..1_000 * MS;
 
 pub(super) struct PacedEngine {
     engine: Engine,
@@ -17,11 +22,18 @@ pub(super) struct PacedEngine {
     batch_ns: u64,
     busy_ns: u64,
     resumes_ns: u64,
+    announced_ns: Option<u64>,
 }
 
 impl PacedEngine {
     pub(super) fn new(limits: Limits) -> PacedEngine {
-        PacedEngine { engine: Engine::new(limits), batch_ns: 0, busy_ns: 0, resumes_ns: 0 }
+        PacedEngine {
+            engine: Engine::new(limits),
+            batch_ns: 0,
+            busy_ns: 0,
+            resumes_ns: 0,
+            announced_ns: None,
+        }
     }
 
     /// Whether Lua may run now. If not, timer [`tag::EVALUATOR`] fires when it may.
@@ -40,6 +52,30 @@ impl PacedEngine {
             cx.set_timer(tag::EVALUATOR, self.resumes_ns.max(cx.now_ns() + 1));
         }
         !is_slow && cx.now_ns() >= self.resumes_ns
+    }
+
+    /// As [`PacedEngine::is_ready`], for work that compiles this much source.
+    pub(super) fn is_ready_to_compile(&mut self, cx: &mut Services<'_>, source_bytes: usize) -> bool {
+        let (is_ready, now_ns) = (self.is_ready(cx), cx.now_ns());
+        if !is_ready || source_bytes < LONG_SOURCE_BYTES {
+            return is_ready;
+        }
+        self.announced_ns.take_if(|at_ns| now_ns >= *at_ns + ANNOUNCED_NS.end);
+        let announced_ns = *self.announced_ns.get_or_insert_with(|| {
+            cx.announce_load(SLOW_BATCH_BYTES);
+            now_ns
+        });
+        let is_early = now_ns < announced_ns + ANNOUNCED_NS.start;
+        if is_early {
+            cx.set_timer(tag::EVALUATOR, announced_ns + ANNOUNCED_NS.start);
+        }
+        !is_early
+    }
+
+    /// The longest source that evaluating one of the requests would compile, if it is long.
+    pub(super) fn longest_uncompiled<'a>(&self, requests: impl Iterator<Item = &'a Command>) -> usize {
+        let long = requests.filter(|request| request.arguments().buffer.len() >= LONG_SOURCE_BYTES);
+        long.map(|request| self.engine.uncompiled_bytes(request)).max().unwrap_or(0)
     }
 
     pub(super) fn engine(&mut self) -> &mut Engine {

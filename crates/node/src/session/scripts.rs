@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use keypact_data::script::{self, Call, Digest, Limits};
-use keypact_data::{Command, Family};
+use keypact_data::{Command, Family, Flags, once};
 use keypact_resp::{ErrorReply, Value};
 
 use super::functions::Functions;
-use super::pacing::PacedEngine;
+use super::pacing::{LONG_SOURCE_BYTES, PacedEngine};
 use super::{Caller, Completion, Started, require_upgrade, tag};
 use crate::catalog::{Catalog, RecordChange, Table, Update};
 use crate::services::Services;
@@ -69,6 +69,31 @@ impl Scripts {
         &mut self.lua
     }
 
+    /// Whether a client's command may start now, given what it has to compile. If not, timer [`tag::EVALUATOR`] fires.
+    pub(super) fn admits(&mut self, cx: &mut Services<'_>, command: &Command) -> bool {
+        let is_eval = |at| {
+            command
+                .argument(at)
+                .and_then(|name| name.get(..4))
+                .is_some_and(|name| name.eq_ignore_ascii_case(b"eval"))
+        };
+        let source = match command.spec().name {
+            "eval" | "eval_ro" => command.argument(1),
+            "script|load" | "function|load" | "function|restore" => {
+                command.arguments().iter().max_by_key(|part| part.len())
+            }
+            "exec" => None,
+            "once" if is_eval(2) || is_eval(4) => {
+                return once::inner(command).is_none_or(|inner| self.admits(cx, &inner));
+            }
+            _ => return true,
+        };
+        let new = source.filter(|source| {
+            source.len() >= LONG_SOURCE_BYTES && !self.cache.sources.contains_key(&script::digest(source))
+        });
+        self.lua.is_ready_to_compile(cx, new.map_or(0, <[u8]>::len))
+    }
+
     pub(super) fn functions(&self) -> &Functions {
         &self.functions
     }
@@ -111,6 +136,17 @@ impl Scripts {
         Some((digest, cached.or_else(|| catalog.record(Table::Scripts, &digest).map(|source| &source[..]))?))
     }
 
+    pub(super) fn is_read_only(&self, catalog: &Catalog, command: &Command) -> bool {
+        let first = command.argument(1).unwrap_or_default();
+        match command.spec().name {
+            "eval" => script::declares_no_writes(first),
+            "evalsha" => {
+                self.find(catalog, first).is_some_and(|(_, source)| script::declares_no_writes(source))
+            }
+            name => name == "fcall" && self.functions.is_read_only(first),
+        }
+    }
+
     /// Turns an invocation into a call that carries its source, so that any leader can run it.
     pub(super) fn resolve(&mut self, cx: &Services<'_>, command: &Command) -> Result<Command, ErrorReply> {
         require_upgrade(cx)?;
@@ -131,6 +167,9 @@ impl Scripts {
         command: Command,
     ) -> Result<Started, ErrorReply> {
         require_upgrade(cx)?;
+        if command.spec().flags.contains(Flags::DENYOOM) && cx.is_out_of_memory(crate::DEFAULT) {
+            return Ok(Started::Answered(crate::errors::out_of_memory()));
+        }
         Ok(self.run(cx, caller, command, 0).map_or(Started::Pending, Started::Answered))
     }
 

@@ -22,6 +22,9 @@ struct Waiter {
     command: Command,
     renewed_ns: u64,
     is_woken: bool,
+    /// There was no element for it. New commands queue only behind such waiters: if they queued behind all, a busy key's
+    /// queue would never empty, and its consumers would take turns for ever.
+    is_starved: bool,
 }
 
 #[derive(Default)]
@@ -48,11 +51,13 @@ impl Queues {
     fn serve(&mut self, cx: &mut Services<'_>, group: GroupId, key: &[u8]) {
         let (Some(queue), Some(partition)) = (self.by_key.get(key), cx.partition(group)) else { return };
         let (is_stream, mut elements) = inspect(partition, key);
-        let (mut turn, mut woken) = (None, Vec::new());
+        let (mut turn, mut woken, mut unclaimed) = (None, Vec::new(), elements);
         for &ticket in queue {
             let waiter = self.waiters.get_mut(&ticket).expect("a queued ticket has a waiter");
             let spec = waiter.command.spec();
             let takes = spec.is_write() && (is_stream || spec.name != "xreadgroup");
+            unclaimed -= i64::from(takes && !is_stream);
+            waiter.is_starved |= takes && unclaimed < 0;
             if (takes && elements == 0) || !(waiter.is_woken || partition.can_serve(&waiter.command)) {
                 continue;
             }
@@ -92,6 +97,23 @@ pub(super) struct Waiters {
 }
 
 impl Waiters {
+    /// Queues a new command if an older one waits for one of its keys.
+    pub(super) fn arrive(&mut self, cx: &mut Services<'_>, group: GroupId, ticket: Ticket, command: Command) {
+        let is_behind = self.groups.get(&group).is_some_and(|queues| {
+            let keys = blocking::wait_keys(&command);
+            keys.iter()
+                .filter_map(|key| queues.by_key.get(key))
+                .flatten()
+                .any(|older| queues.waiters[older].is_starved)
+        });
+        let is_queued =
+            is_behind && cx.partition_mut(group).is_some_and(|partition| partition.can_defer(&command));
+        Message::Arrived { ticket, is_queued }.send(cx, &[ticket.node], None);
+        if is_queued {
+            self.wait(cx, group, ticket, command);
+        }
+    }
+
     pub(super) fn wait(&mut self, cx: &mut Services<'_>, group: GroupId, ticket: Ticket, command: Command) {
         if !super::leads(cx, group) {
             return Message::NotLeader { ticket }.send(cx, &[ticket.node], None);
@@ -104,8 +126,12 @@ impl Waiters {
         let was_woken = queues.waiters.get(&ticket).is_some_and(|waiter| waiter.is_woken);
         let is_ready = cx.partition(group).is_some_and(|partition| partition.can_serve(&command));
         let keys = blocking::wait_keys(&command);
+        let is_starved = (!is_ready && command.spec().is_write())
+            || queues.waiters.get(&ticket).is_some_and(|waiter| waiter.is_starved);
         queues.remove(ticket);
-        queues.waiters.insert(ticket, Waiter { command, renewed_ns: cx.now_ns(), is_woken: false });
+        queues
+            .waiters
+            .insert(ticket, Waiter { command, renewed_ns: cx.now_ns(), is_woken: false, is_starved });
         for key in keys {
             queues.by_key.entry(key.clone()).or_default().insert(ticket);
             if is_ready || was_woken {
