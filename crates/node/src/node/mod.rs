@@ -303,6 +303,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
         Event::SessionClosed(session) => {
             plane.router.close(session);
             env.notify(Module::Session, Notice::Closed(session));
+            env.notify(Module::Backup, Notice::Closed(session));
         }
         Event::Unreachable(peer) => plane.on_peer_disconnected(peer, env),
         Event::Reachable(peer) => plane.on_peer_heard(peer, env),
