@@ -30,6 +30,7 @@ pub mod script;
 mod snapshot;
 mod store;
 pub mod table;
+pub mod topic;
 mod types;
 
 pub use command::{Command, DecodeError};
