@@ -80,6 +80,10 @@ impl Adapter for ChainAdapter {
         self.host.flush(fx);
     }
 
+    fn tail(&self) -> Option<&keypact_log::Tail> {
+        Some(self.member().tail())
+    }
+
     fn view(&self) -> View {
         let member = self.member();
         let serves = member.state() == MemberState::Serving;

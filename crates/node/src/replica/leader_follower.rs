@@ -90,6 +90,10 @@ impl Adapter for LeaderFollowerAdapter {
         self.host.flush(fx);
     }
 
+    fn tail(&self) -> Option<&keypact_log::Tail> {
+        Some(self.member().tail())
+    }
+
     fn view(&self) -> View {
         let (managed, member) = (self.host.protocol(), self.member());
         let leads = member.leader() == Some(member.config().id);

@@ -227,6 +227,10 @@ impl Adapter for GossipAdapter {
             .collect()
     }
 
+    fn convergent_store(&self) -> Option<&Store> {
+        Some(self.store())
+    }
+
     fn own_state(&self) -> Option<&dyn OwnState> {
         Some(self)
     }
