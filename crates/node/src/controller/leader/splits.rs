@@ -106,7 +106,8 @@ impl Splits {
         if cx.now_ns() < self.not_before_ns {
             return;
         }
-        if self.step.is_none() && split.is_none() {
+        let is_held = cx.holds().is_restoring || cx.now_ns() < cx.holds().splits_until_ns;
+        if self.step.is_none() && split.is_none() && !is_held {
             self.step = self.choose(cx.catalog(), shared).map(Step::FindPoint);
         }
         self.call = match &self.step {
