@@ -13,6 +13,7 @@ use crate::env::Shared;
 use crate::groups::Groups;
 use crate::groups::lifecycle::{Lifecycle, group_seed};
 use crate::groups::manifest::Manifest;
+use crate::pubsub::{JOURNAL, Journal};
 use crate::replica::adapter::{Recovering, Setup};
 use crate::replica::snapshots::{Loaded, StateLoader};
 use crate::replica::{self, Replica};
@@ -81,6 +82,7 @@ pub struct NodeRecovery {
     /// The catalog in the checkpoint of its own group.
     checkpointed: Catalog,
     groups: BTreeMap<GroupId, GroupRecovery>,
+    journal: Journal,
     /// Dropped groups that still have a checkpoint.
     orphans: Vec<GroupId>,
     /// Nodes named in the catalog's log, committed or not. One of them may be the leader by now.
@@ -110,6 +112,7 @@ impl NodeRecovery {
             described: Catalog::default(),
             checkpointed: Catalog::default(),
             groups: BTreeMap::new(),
+            journal: Journal::default(),
             orphans: Vec::new(),
             mentioned: BTreeMap::new(),
         })
@@ -188,6 +191,7 @@ impl NodeRecovery {
         let bad = |what: String| StartError::Record { lsn, what };
         match self.manifest.entry(group) {
             Some(entry) if entry.is_founding || lsn.0 > entry.start_lsn => {}
+            None if group == JOURNAL => return self.journal.replay(lsn, body).map_err(bad),
             None if !self.manifest.was_dropped(group) => {
                 return Err(bad(format!("{group}: {UNKNOWN_GROUP}")));
             }
@@ -245,6 +249,7 @@ impl NodeRecovery {
                 config,
             ));
         }
+        groups.journal = self.journal;
         let lifecycle = Lifecycle::new(self.manifest, self.described.revision(), &self.orphans);
         let mut catalog = self.described;
         catalog.adopt(self.checkpointed);

@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use keypact_protocol::{GroupId, Incarnation, Lsn, NodeId};
 
 use crate::env::{Env, MS, Shared, Table};
+use crate::pubsub::Journal;
 use crate::replica::Replica;
 use crate::replica::adapter::{Step, SyncNeed};
 use crate::timers::TimerKey;
@@ -36,6 +37,8 @@ struct Slot {
 
 #[derive(Default)]
 pub(crate) struct Groups {
+    /// The records of FIFO and causal topics, which belong to no replica.
+    pub(crate) journal: Journal,
     slots: Table<GroupId, Box<Slot>>,
     ids: BTreeSet<GroupId>,
     /// Groups that had input since their last flush.
@@ -234,6 +237,11 @@ impl Groups {
             && self.awaiting_sync.iter().all(|group| self.get(*group).is_some_and(agrees))
     }
 
+    pub(crate) fn on_journal_append(&mut self, lsn: Lsn, is_data: bool) {
+        self.sync_due = self.sync_due.max(lsn);
+        self.is_compacted &= !is_data;
+    }
+
     pub(crate) fn on_lazy_sync_due(&mut self) {
         self.sync_due = self.sync_due.max(self.last_lsn);
     }
@@ -243,7 +251,8 @@ impl Groups {
         if !env.shared.budgets.take_log_released() {
             return;
         }
-        let needed = self.iter().map(Replica::oldest_needed_lsn).chain(pinned()).min().unwrap_or_default();
+        let pinned = pinned().into_iter().chain(self.journal.oldest_needed_lsn());
+        let needed = self.iter().map(Replica::oldest_needed_lsn).chain(pinned).min().unwrap_or_default();
         if needed > self.dropped_before {
             self.dropped_before = needed;
             env.io.drop_log_before(needed);
@@ -263,6 +272,7 @@ impl Groups {
             return;
         }
         self.next_compaction_bytes = next_bytes;
+        self.journal.compact(self.durable);
         let is_over_limit = bytes >= env.shared.options.log_limit_bytes;
         let small_bytes = SMALL_GROUP_BYTES.min(env.shared.options.log_segment_bytes as usize);
         let middle = Lsn(self.dropped_before.0.midpoint(self.durable.0));

@@ -1,12 +1,13 @@
-//! Publish/subscribe across nodes. Nothing is logged, and delivery is at most once.
+//! Publish/subscribe across nodes. Outside [`topics`], nothing is logged and delivery is at most once.
 //!
 //! A node knows only its own subscribers. `PUBLISH` and `PUBSUB` go to every reachable node and the answers are
 //! added up, so a confirmed subscription is never missed for lack of propagation.
 
 mod notifications;
 mod subscriptions;
+mod topics;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use keypact_data::{Command, glob};
 use keypact_protocol::NodeId;
@@ -15,10 +16,12 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::notifications::Notifications;
 use self::subscriptions::{Kind, Subscriptions};
-use crate::services::Services;
+use self::topics::{Delay, Topics};
+pub(crate) use self::topics::{JOURNAL, Journal};
+use crate::services::{Notice, Services};
 use crate::session::message::Message;
 use crate::session::{Caller, Completion, Started, require_upgrade, tag};
-use crate::{Member, SessionId};
+use crate::{Catalog, Member, SessionId};
 
 /// How long a node's answer is awaited.
 const ANSWER_NS: u64 = 1_000_000_000;
@@ -54,7 +57,16 @@ impl Query {
     }
 }
 
+/// A command that cannot start yet, or follows one.
+struct Delayed {
+    caller: Caller,
+    command: Command,
+    deadline_ns: u64,
+}
+
 pub(crate) struct PubSub {
+    topics: Topics,
+    delayed: BTreeMap<SessionId, VecDeque<Delayed>>,
     subscriptions: Subscriptions,
     queries: BTreeMap<u64, Query>,
     last_id: u64,
@@ -67,6 +79,8 @@ impl PubSub {
     /// The seed keeps query ids apart from those used before a restart.
     pub(crate) fn new(seed: u64) -> PubSub {
         PubSub {
+            topics: Topics::default(),
+            delayed: BTreeMap::new(),
             subscriptions: Subscriptions::default(),
             queries: BTreeMap::new(),
             last_id: seed >> 1,
@@ -81,6 +95,60 @@ impl PubSub {
 
     pub(crate) fn close(&mut self, session: SessionId) {
         self.subscriptions.close(session);
+        self.delayed.remove(&session);
+        self.topics.close(session);
+    }
+
+    /// Whether [`PubSub::notice`] must see the router's reply to this command.
+    pub(crate) fn captures(&mut self, session: SessionId, command: &Command) -> bool {
+        self.topics.captures(session, command)
+    }
+
+    /// Sees every notice of the session module first. Returns whether it has consumed it.
+    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: &mut Notice) -> bool {
+        self.topics.notice(cx, notice)
+    }
+
+    /// Call it until it returns `None`.
+    pub(crate) fn flush(&mut self, cx: &mut Services<'_>) -> Option<Vec<Completion>> {
+        let mut done = self.topics.flush(cx, &mut self.subscriptions, !self.delayed.is_empty())?;
+        for session in self.delayed.keys().copied().collect::<Vec<_>>() {
+            while let Some((caller, result)) = self.resume(cx, session) {
+                match result {
+                    Ok(Started::Answered(confirmation @ Value::Push(_))) => {
+                        // It must reach the subscriber before any message does.
+                        done.insert(0, (caller, confirmation));
+                        self.topics.wake();
+                        return Some(done);
+                    }
+                    Ok(Started::Answered(value)) => done.push((caller, value)),
+                    Ok(_) => {}
+                    Err(error) => done.push((caller, error.into())),
+                }
+            }
+        }
+        Some(done)
+    }
+
+    /// Starts or fails a connection's first delayed command, if it is due.
+    fn resume(
+        &mut self,
+        cx: &mut Services<'_>,
+        session: SessionId,
+    ) -> Option<(Caller, Result<Started, ErrorReply>)> {
+        let queue = self.delayed.get_mut(&session)?;
+        let delay = self.topics.delay(cx, session, &queue.front()?.command);
+        if delay.is_some() && cx.now_ns() < queue.front()?.deadline_ns {
+            return None;
+        }
+        let Delayed { caller, command, .. } = queue.pop_front()?;
+        if queue.is_empty() {
+            self.delayed.remove(&session);
+        }
+        Some(match delay {
+            Some(Delay::Blocked(error)) => (caller, Err(error)),
+            Some(Delay::CatchingUp) | None => (caller, self.start(cx, caller, &command)),
+        })
     }
 
     pub(crate) fn command(
@@ -90,7 +158,30 @@ impl PubSub {
         command: &Command,
     ) -> Result<Started, ErrorReply> {
         require_upgrade(cx)?;
+        if !self.delayed.contains_key(&caller.session)
+            && self.topics.delay(cx, caller.session, command).is_none()
+        {
+            return self.start(cx, caller, command);
+        }
+        let delayed = Delayed { caller, command: command.clone(), deadline_ns: topics::deadline_ns(cx) };
+        self.delayed.entry(caller.session).or_default().push_back(delayed);
+        self.topics.wake();
+        Ok(Started::Pending)
+    }
+
+    fn start(
+        &mut self,
+        cx: &mut Services<'_>,
+        caller: Caller,
+        command: &Command,
+    ) -> Result<Started, ErrorReply> {
+        if let Some(order) = topics::order_of(cx.catalog(), command) {
+            return self.topics.publish(cx, order, caller, command);
+        }
         let name = command.spec().name;
+        if name.starts_with("topic") {
+            return self.topics.command(cx, &self.subscriptions, caller, command);
+        }
         if name.ends_with("subscribe") {
             let mut confirmations = self.subscriptions.change(caller.session, command)?;
             let last = confirmations.pop().expect("every change is confirmed");
@@ -193,18 +284,15 @@ impl PubSub {
     }
 
     fn deliver(&self, cx: &mut Services<'_>, publish: &Command) -> u32 {
-        let plain = if publish.spec().name == "spublish" { "smessage" } else { "message" };
-        let mut count = 0;
-        for (session, pattern) in self.subscriptions.receivers(publish) {
-            let mut parts = Vec::with_capacity(4);
-            parts.push(Value::bulk(if pattern.is_some() { "pmessage" } else { plain }));
-            parts.extend(pattern.cloned().map(Value::Bulk));
-            parts.extend([1, 2].map(|index| Value::Bulk(publish.arguments().slice(index))));
-            cx.push(session, Value::Push(parts));
-            count += 1;
-        }
-        count
+        let [channel, payload] = [1, 2].map(|index| publish.arguments().slice(index));
+        self.subscriptions.deliver(cx, Kind::of(publish), &channel, &payload)
     }
+}
+
+/// A script runs at its partition's leader, so its messages could not keep their place among the connection's other publishes.
+pub(crate) fn check_script_publish(catalog: &Catalog, publish: &Command) -> Result<(), ErrorReply> {
+    let reason = "a script cannot publish to a topic; queue the script and the PUBLISH in one MULTI";
+    topics::order_of(catalog, publish).map_or(Ok(()), |_| Err(ErrorReply::fixed("UNSUPPORTED", reason)))
 }
 
 fn peers(cx: &Services<'_>) -> Vec<NodeId> {

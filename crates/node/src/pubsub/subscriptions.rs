@@ -7,6 +7,7 @@ use keypact_data::{Command, glob};
 use keypact_resp::{ErrorReply, Value};
 
 use crate::SessionId;
+use crate::services::Services;
 
 /// What one connection's subscriptions may take, each counted as its name plus [`OVERHEAD_BYTES`].
 const MAX_BYTES: usize = 64 << 20;
@@ -17,6 +18,12 @@ pub(super) enum Kind {
     Channel,
     Pattern,
     Shard,
+}
+
+impl Kind {
+    pub(super) fn of(publish: &Command) -> Kind {
+        if publish.spec().name == "spublish" { Kind::Shard } else { Kind::Channel }
+    }
 }
 
 type Index = BTreeMap<Bytes, BTreeSet<SessionId>>;
@@ -67,8 +74,37 @@ impl Subscriptions {
         &'a self,
         publish: &'a Command,
     ) -> impl Iterator<Item = (SessionId, Option<&'a Bytes>)> {
-        let (channel, is_shard) =
-            (publish.argument(1).unwrap_or_default(), publish.spec().name == "spublish");
+        self.matching(Kind::of(publish), publish.argument(1).unwrap_or_default())
+    }
+
+    /// Pushes a message to its receivers, and counts them.
+    pub(super) fn deliver(&self, cx: &mut Services<'_>, kind: Kind, channel: &Bytes, payload: &Bytes) -> u32 {
+        let plain = if matches!(kind, Kind::Shard) { "smessage" } else { "message" };
+        let mut count = 0;
+        for (session, pattern) in self.matching(kind, channel) {
+            let mut parts = Vec::with_capacity(4);
+            parts.push(Value::bulk(if pattern.is_some() { "pmessage" } else { plain }));
+            parts.extend(pattern.into_iter().chain([channel, payload]).cloned().map(Value::Bulk));
+            cx.push(session, Value::Push(parts));
+            count += 1;
+        }
+        count
+    }
+
+    /// The connections with a subscription that `accepts`, given its name and whether it is a pattern. O(subscriptions).
+    pub(super) fn select(&self, accepts: impl Fn(&[u8], bool) -> bool) -> BTreeSet<SessionId> {
+        let [channels, patterns, _] = &self.by_name;
+        let channels = channels.iter().filter(|(name, _)| accepts(name, false));
+        let patterns = patterns.iter().filter(|(name, _)| accepts(name, true));
+        channels.chain(patterns).flat_map(|(_, sessions)| sessions).copied().collect()
+    }
+
+    fn matching<'a>(
+        &'a self,
+        kind: Kind,
+        channel: &'a [u8],
+    ) -> impl Iterator<Item = (SessionId, Option<&'a Bytes>)> {
+        let is_shard = matches!(kind, Kind::Shard);
         let [channels, patterns, shard_channels] = &self.by_name;
         let direct =
             if is_shard { shard_channels } else { channels }.get(channel).map(|sessions| (None, sessions));

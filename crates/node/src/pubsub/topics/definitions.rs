@@ -1,0 +1,81 @@
+//! Topic names and orders, as the catalog stores them.
+
+use keypact_data::Command;
+use serde::{Deserialize, Serialize};
+
+use crate::Catalog;
+use crate::catalog::Table;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Order {
+    Fifo,
+    Causal,
+    Total,
+}
+
+impl Order {
+    pub(super) const ALL: [Order; 3] = [Order::Fifo, Order::Causal, Order::Total];
+
+    pub(super) fn name(self) -> &'static str {
+        ["fifo", "causal", "total"][self as usize]
+    }
+
+    pub(super) fn parse(text: &[u8]) -> Option<Order> {
+        Order::ALL.into_iter().find(|order| order.name().as_bytes().eq_ignore_ascii_case(text))
+    }
+}
+
+pub(super) fn revision(catalog: &Catalog) -> u64 {
+    catalog.table_revision(Table::Topics)
+}
+
+pub(super) fn all(catalog: &Catalog) -> impl Iterator<Item = (&[u8], Order)> {
+    catalog.records(Table::Topics).filter_map(|(name, order)| Some((name, Order::parse(order)?)))
+}
+
+pub(super) fn named(catalog: &Catalog, name: &[u8]) -> Option<Order> {
+    Order::parse(catalog.record(Table::Topics, name)?)
+}
+
+/// The name of the topic that the channel belongs to, if there is such a topic.
+pub(super) fn topic_of(channel: &[u8]) -> &[u8] {
+    channel.split(|&byte| byte == b':').next().unwrap_or_default()
+}
+
+/// The order of a `PUBLISH` to a topic.
+pub(crate) fn order_of(catalog: &Catalog, command: &Command) -> Option<Order> {
+    let channel = command.argument(1).filter(|_| command.spec().name == "publish")?;
+    named(catalog, topic_of(channel))
+}
+
+/// Whether a subscription may receive messages of the topic. Of a pattern, only the part before its first special character is compared.
+pub(super) fn may_receive(topic: &[u8], name: &[u8], is_pattern: bool) -> bool {
+    match name.iter().position(|byte| is_pattern && b"*?[\\".contains(byte)) {
+        Some(special) => topic.starts_with(&name[..special]) || topic_of(&name[..special]) == topic,
+        None => topic_of(name) == topic,
+    }
+}
+
+/// Whether a subscription may receive messages of any topic with this order.
+pub(super) fn involves(catalog: &Catalog, order: Order, name: &[u8], is_pattern: bool) -> bool {
+    if !is_pattern {
+        return named(catalog, topic_of(name)) == Some(order);
+    }
+    all(catalog).any(|(topic, its_order)| its_order == order && may_receive(topic, name, true))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::may_receive;
+
+    #[test]
+    fn a_pattern_is_compared_up_to_its_first_special_character() {
+        for pattern in ["*", "ch*", "chat", "chat:a", "chat?a", "chat:*", "[c]hat", "\\chat", "*:a"] {
+            assert!(may_receive(b"chat", pattern.as_bytes(), true), "{pattern}");
+        }
+        for pattern in ["", "ch", "chats*", "news:*", "ch:*"] {
+            assert!(!may_receive(b"chat", pattern.as_bytes(), true), "{pattern}");
+        }
+        assert!(!may_receive(b"chat", b"ch*", false));
+    }
+}

@@ -1,0 +1,118 @@
+//! The share of the write-ahead log that FIFO and causal topics use.
+//!
+//! A record begins with its order and kind. The protocol's checkpoints are small, so they are records too, and no file or manifest entry
+//! is needed.
+
+use std::collections::VecDeque;
+
+use bytes::{Buf, BufMut, Bytes};
+use keypact_ordering::broadcast::Record;
+use keypact_protocol::{GroupId, Lsn, Wire};
+
+use super::definitions::Order;
+use crate::services::Services;
+
+/// The catalog never allocates this id.
+pub(crate) const JOURNAL: GroupId = GroupId(u32::MAX as u64);
+
+const RECORD: u8 = 0;
+const CHECKPOINT: u8 = 1;
+/// A message is kept for an absent node during this many compactions, each of which follows one more log segment.
+const RETAINED_ROUNDS: usize = 2;
+
+/// What the log held for one order.
+#[derive(Default)]
+pub(super) struct Recovered {
+    pub(super) checkpoint: Option<Bytes>,
+    pub(super) records: VecDeque<(Lsn, Record)>,
+}
+
+/// Arrays are indexed by [`Order`].
+#[derive(Default)]
+pub(crate) struct Journal {
+    recovered: [Recovered; 2],
+    needed: [Option<Lsn>; 2],
+    /// The end of the log at the latest compactions.
+    rounds: [Lsn; RETAINED_ROUNDS],
+    discard_before: Option<Lsn>,
+}
+
+impl Journal {
+    pub(crate) fn replay(&mut self, lsn: Lsn, mut body: Bytes) -> Result<(), String> {
+        let malformed = || String::from("a topic record cannot be decoded");
+        let [order, kind] = body.try_get_u16().map_err(|_| malformed())?.to_be_bytes();
+        let recovered = self.recovered.get_mut(usize::from(order)).ok_or_else(malformed)?;
+        let mut body = Bytes::copy_from_slice(&body);
+        match kind {
+            RECORD => recovered.records.push_back((lsn, Record::decode(body).map_err(|_| malformed())?)),
+            CHECKPOINT => {
+                let needed = Lsn(body.try_get_u64().map_err(|_| malformed())?).min(lsn);
+                recovered.records.drain(..recovered.records.partition_point(|(lsn, _)| *lsn < needed));
+                recovered.checkpoint = Some(body);
+                self.needed[usize::from(order)] = Some(needed);
+            }
+            _ => return Err(malformed()),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn oldest_needed_lsn(&self) -> Option<Lsn> {
+        self.needed.into_iter().flatten().min()
+    }
+
+    /// Asks both orders to release their old records.
+    pub(crate) fn compact(&mut self, durable: Lsn) {
+        self.discard_before = Some(std::mem::replace(&mut self.rounds[0], durable));
+        self.rounds.rotate_left(1);
+    }
+
+    pub(super) fn take_compaction(&mut self) -> Option<Lsn> {
+        self.discard_before.take()
+    }
+
+    pub(super) fn is_used(&self, order: Order) -> bool {
+        self.needed[order as usize].is_some()
+    }
+
+    pub(super) fn take_recovered(&mut self, order: Order) -> Recovered {
+        std::mem::take(&mut self.recovered[order as usize])
+    }
+}
+
+impl Services<'_> {
+    pub(super) fn journal(&mut self) -> &mut Journal {
+        &mut self.plane.groups.journal
+    }
+
+    pub(super) fn journal_synced(&self) -> Lsn {
+        self.plane.groups.durable()
+    }
+
+    pub(super) fn journal_record(&mut self, order: Order, record: &Record) -> Lsn {
+        self.journal_append(order, RECORD, &|out| record.encode(out))
+    }
+
+    /// Returns the checkpoint's position, and the oldest record that is needed once it is synced.
+    pub(super) fn journal_checkpoint(&mut self, order: Order, state: &[u8], kept: Option<Lsn>) -> (Lsn, Lsn) {
+        let lsn = self.journal_append(order, CHECKPOINT, &|out| {
+            out.put_u64(kept.map_or(u64::MAX, |lsn| lsn.0));
+            out.extend_from_slice(state);
+        });
+        self.journal().needed[order as usize].get_or_insert(lsn);
+        (lsn, kept.unwrap_or(lsn))
+    }
+
+    pub(super) fn journal_release(&mut self, order: Order, before: Lsn) {
+        self.journal().needed[order as usize] = Some(before);
+        self.env.shared.budgets.note_log_released();
+    }
+
+    fn journal_append(&mut self, order: Order, kind: u8, encode: &dyn Fn(&mut Vec<u8>)) -> Lsn {
+        let lsn = self.env.io.append(JOURNAL, &|out| {
+            out.extend([order as u8, kind]);
+            encode(out);
+        });
+        self.plane.groups.on_journal_append(lsn, kind == RECORD);
+        lsn
+    }
+}
