@@ -9,11 +9,13 @@
 //! All numbers are little-endian. The name itself is not sent: after decoding, argument 0 is empty.
 
 use core::fmt;
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use keypact_resp::{Arguments, ErrorReply, Span};
 use smallvec::SmallVec;
 
+use crate::acl::Caller;
 use crate::commands::parse::wrong_arity;
 use crate::table::keys::{Movable, has_sort_pattern};
 use crate::table::{self, CommandId, Flags, Spec};
@@ -29,6 +31,7 @@ pub struct Command {
     spec: &'static Spec,
     arguments: Arguments,
     resp3: bool,
+    pub(crate) caller: Option<Arc<Caller>>,
 }
 
 impl Command {
@@ -51,7 +54,7 @@ impl Command {
                 return Err(wrong_arity(spec.name));
             }
         }
-        Ok(Command { spec, arguments, resp3: false })
+        Ok(Command { spec, arguments, resp3: false, caller: None })
     }
 
     /// Copies `parts` and parses them.
@@ -69,6 +72,11 @@ impl Command {
         self.resp3 = resp3 && (self.spec.min_cluster_version() > 1 || self.spec.name == "once");
     }
 
+    /// Restricts the script that this command runs. [`Command::encode`] drops the caller; a script call carries it.
+    pub fn set_caller(&mut self, caller: Caller) {
+        self.caller = Some(Arc::new(caller));
+    }
+
     /// A command of the internal family. `parts` does not include a name.
     pub(crate) fn internal(id: CommandId, parts: &[&[u8]]) -> Command {
         let mut arguments = Arguments::from_parts(parts);
@@ -79,7 +87,7 @@ impl Command {
     pub(crate) fn internal_with(id: CommandId, arguments: Arguments) -> Command {
         let spec =
             table::by_id(id).filter(|spec| spec.takes(arguments.len())).expect("a row with this arity");
-        Command { spec, arguments, resp3: false }
+        Command { spec, arguments, resp3: false, caller: None }
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
@@ -242,7 +250,7 @@ impl Command {
         if from != bytes.len() {
             return Err(DecodeError::BadOffset);
         }
-        Ok(Command { spec, arguments: Arguments { buffer: bytes, spans }, resp3 })
+        Ok(Command { spec, arguments: Arguments { buffer: bytes, spans }, resp3, caller: None })
     }
 }
 

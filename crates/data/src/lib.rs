@@ -12,6 +12,7 @@
 //! Invariant: nothing here reads a clock, draws a random number of its own, or depends on the order in which a hash
 //! table happens to keep things.
 
+pub mod acl;
 pub mod blocking;
 mod command;
 mod commands;

@@ -67,18 +67,12 @@ impl<'a> Call<'a> {
         Ok(Call {
             digest,
             source,
-            user: &[],
+            user: request.caller.as_ref().map_or(&[], |caller| &caller.0),
             function: request.argument(1).filter(|_| name.starts_with("fcall")).unwrap_or_default(),
             read_only: name.ends_with("_ro"),
             keys: rest.by_ref().take(key_count(request)?).collect(),
             arguments: rest.collect(),
         })
-    }
-
-    /// Names the caller, for [`Environment::authorize`](super::Environment::authorize).
-    #[must_use]
-    pub fn with_user(self, user: &'a [u8]) -> Call<'a> {
-        Call { user, ..self }
     }
 
     /// The command to route. Its keys are the declared keys.

@@ -10,6 +10,7 @@ use super::host::{Called, Environment, Host, OUT_OF_MEMORY};
 use super::limits::{Budget, Limits};
 use super::source::{Digest, Library};
 use super::vm::Vm;
+use crate::acl::{Denial, Origin};
 use crate::{Command, Flags, Partition, entry, once};
 
 /// A batch takes no further request after this much time or output.
@@ -40,6 +41,8 @@ pub struct Evaluation {
     pub messages: Vec<Command>,
     /// The commands that the scripts ran.
     pub called: Vec<Called>,
+    /// The commands that their users may not run.
+    pub denials: Vec<(Origin, Denial)>,
     /// Lines from `redis.log`, escaped.
     pub log: Vec<String>,
 }
@@ -91,6 +94,7 @@ impl Engine {
             seed,
             messages: Vec::new(),
             called: Vec::new(),
+            denials: Vec::new(),
             traced_bytes: 0,
             output_bytes: 0,
             violation: None,
@@ -118,6 +122,7 @@ impl Engine {
             entry: host.partition.end_evaluation(),
             messages: host.messages,
             called: host.called,
+            denials: host.denials,
             log,
         }
     }

@@ -4,6 +4,7 @@ use keypact_resp::{Arguments, ErrorReply, Value};
 
 use super::call::Call;
 use super::source::ScriptFlags;
+use crate::acl::{DISK_FULL, Denial, Origin, Restrictions};
 use crate::commands::{integer_at, require};
 use crate::{Command, CommandId, Flags, Partition, Place, blocking, entry, table};
 
@@ -17,6 +18,8 @@ const OTHER_PARTITION: ErrorReply = ErrorReply::fixed(
 
 /// The arguments that one batch keeps for `MONITOR`.
 const MAX_TRACED_BYTES: usize = 4 << 20;
+/// The denials that one batch keeps for `ACL LOG`.
+const MAX_DENIALS: usize = 32;
 
 /// What scripts need to know about the node that evaluates them.
 pub trait Environment {
@@ -28,14 +31,6 @@ pub trait Environment {
     fn is_out_of_memory(&self) -> bool;
     /// The reply to a `PUBLISH` or `SPUBLISH`, which is sent only after the script commits.
     fn receivers(&self, publish: &Command) -> usize;
-
-    /// Checks a command against the permissions of the script's caller.
-    ///
-    /// # Errors
-    /// The error that `redis.call` raises.
-    fn authorize(&self, _user: &[u8], _command: &Command) -> Result<(), ErrorReply> {
-        Ok(())
-    }
 
     /// Checks that a script may send this `PUBLISH` or `SPUBLISH`.
     ///
@@ -73,6 +68,7 @@ pub(super) struct Host<'a> {
     pub(super) seed: u64,
     pub(super) messages: Vec<Command>,
     pub(super) called: Vec<Called>,
+    pub(super) denials: Vec<(Origin, Denial)>,
     pub(super) traced_bytes: usize,
     /// Of the messages and replies.
     pub(super) output_bytes: usize,
@@ -81,8 +77,8 @@ pub(super) struct Host<'a> {
 }
 
 /// The state of one running script.
-pub(super) struct Caller<'a> {
-    user: &'a [u8],
+pub(super) struct Caller {
+    restrictions: Option<Restrictions>,
     database: u8,
     may_write: bool,
     may_grow: bool,
@@ -94,11 +90,7 @@ impl Host<'_> {
     }
 
     /// A script with flags is admitted or refused as a whole; one without is checked command by command.
-    pub(super) fn admit<'c>(
-        &self,
-        flags: Option<ScriptFlags>,
-        call: &Call<'c>,
-    ) -> Result<Caller<'c>, ErrorReply> {
+    pub(super) fn admit(&self, flags: Option<ScriptFlags>, call: &Call<'_>) -> Result<Caller, ErrorReply> {
         let has_memory = !self.environment.is_out_of_memory();
         let (may_write, may_grow) = match flags {
             None => (!call.read_only, has_memory),
@@ -109,14 +101,15 @@ impl Host<'_> {
             Some(flags) if has_memory || flags.allows_oom() => (true, true),
             Some(_) => return Err(OUT_OF_MEMORY),
         };
-        Ok(Caller { user: call.user, database: self.environment.database(), may_write, may_grow })
+        let restrictions = (!call.user.is_empty()).then(|| Restrictions::decode(call.user));
+        Ok(Caller { restrictions, database: self.environment.database(), may_write, may_grow })
     }
 
     pub(super) fn call(
         &mut self,
         arguments: Option<Arguments>,
         resp3: bool,
-        caller: &mut Caller<'_>,
+        caller: &mut Caller,
     ) -> Result<Value, ErrorReply> {
         let mut command = parse(arguments)?;
         command.set_resp3(resp3);
@@ -124,7 +117,9 @@ impl Host<'_> {
         if spec.flags.contains(Flags::NOSCRIPT) {
             return Err(NOT_ALLOWED);
         }
-        self.environment.authorize(caller.user, &command)?;
+        if let Some(restrictions) = &caller.restrictions {
+            self.authorize(restrictions, &command)?;
+        }
         if spec.name.starts_with("xread") && blocking::timeout_ms(&command)?.is_some() {
             return Err(ErrorReply::err(format!(
                 "{} command is not allowed with BLOCK option from scripts",
@@ -154,13 +149,29 @@ impl Host<'_> {
         Ok(reply)
     }
 
+    fn authorize(&mut self, restrictions: &Restrictions, command: &Command) -> Result<(), ErrorReply> {
+        match restrictions.permissions.check(command, b"") {
+            Ok(()) if restrictions.is_disk_full && command.spec().is_write() => Err(DISK_FULL),
+            Ok(()) => Ok(()),
+            Err(denial) => {
+                let error = denial.script_error();
+                if self.denials.len() < MAX_DENIALS {
+                    self.denials.push((restrictions.origin, denial));
+                }
+                Err(error)
+            }
+        }
+    }
+
     /// `redis.acl_check_cmd`: 1 if the caller may run the command.
     pub(super) fn check_permission(
         &self,
         arguments: Option<Arguments>,
-        caller: &Caller<'_>,
+        caller: &Caller,
     ) -> Result<Value, ErrorReply> {
-        Ok(Value::Integer(self.environment.authorize(caller.user, &parse(arguments)?).is_ok().into()))
+        let command = parse(arguments)?;
+        let allows = |restrictions: &Restrictions| restrictions.permissions.check(&command, b"").is_ok();
+        Ok(Value::Integer(caller.restrictions.as_ref().is_none_or(allows).into()))
     }
 
     pub(super) fn evaluate(&mut self, command: &Command) -> Value {
@@ -171,7 +182,7 @@ impl Host<'_> {
         })
     }
 
-    fn answer(&mut self, command: Command, caller: &mut Caller<'_>) -> Result<Value, ErrorReply> {
+    fn answer(&mut self, command: Command, caller: &mut Caller) -> Result<Value, ErrorReply> {
         let number = |number: u64| Value::bulk(number.to_string());
         match (command.spec().name, command.argument(1)) {
             ("ping", None) => Ok(Value::Simple("PONG")),

@@ -53,7 +53,7 @@ pub(crate) fn has_sort_pattern(arguments: &Arguments) -> bool {
 }
 
 /// Option names with their indices. Option values are skipped, since a value may be spelled like a name.
-fn options(arguments: &Arguments, mut next: usize) -> impl Iterator<Item = (usize, &[u8])> {
+pub(crate) fn options(arguments: &Arguments, mut next: usize) -> impl Iterator<Item = (usize, &[u8])> {
     core::iter::from_fn(move || {
         let (at, name) = (next, arguments.get(next)?);
         next += match is_any(name, &["group", "limit"]) {

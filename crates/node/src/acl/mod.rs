@@ -1,22 +1,156 @@
-//! Users and their permissions.
+//! Stores ACL users in the catalog. The driver enforces them, before it passes a command to the node.
 
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::{Buf, Bytes};
 use keypact_data::Command;
-use keypact_resp::Value;
+use keypact_data::acl::{DEFAULT_USER, Denial, Origin, User};
+use keypact_protocol::NodeId;
+use keypact_resp::{ErrorReply, Value};
 
-use crate::SessionId;
-use crate::services::{Notice, Services};
+use crate::catalog::{Catalog, RecordChange, Table, Update};
+use crate::services::{Module, Notice, Services};
+use crate::session::{put, require_upgrade};
+use crate::{Node, SessionId, Traffic};
+
+const USERS_MAX: usize = 4_096;
+/// How often a change is planned again after another one came first.
+const RETRIES_MAX: u32 = 100;
+/// Denials that wait for the driver.
+const DENIALS_MAX: usize = 128;
+
+struct Request {
+    session: SessionId,
+    seq: u64,
+    command: Command,
+    retries: u32,
+}
 
 #[derive(Default)]
-pub(crate) struct Acl {}
+pub(crate) struct Acl {
+    /// By tag, each with its reply if it commits.
+    saving: BTreeMap<u64, (Request, Value)>,
+    last_tag: u64,
+    denials: VecDeque<(SessionId, Denial)>,
+}
 
 impl Acl {
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
-        cx.reply(
-            session,
-            seq,
-            Value::error("UNSUPPORTED", format!("{} is not supported", command.spec().name)),
-        );
+        self.start(cx, Request { session, seq, command, retries: 0 });
     }
 
-    pub(crate) fn notice(&mut self, _cx: &mut Services<'_>, _notice: Notice) {}
+    fn start(&mut self, cx: &mut Services<'_>, request: Request) {
+        let planned = require_upgrade(cx).and_then(|()| match request.command.spec().name {
+            "acl|setuser" => set_user(cx.catalog(), &request.command),
+            "acl|deluser" => delete_users(cx.catalog(), &request.command),
+            name => Err(ErrorReply::new("UNSUPPORTED", format!("'{name}' is answered by the server"))),
+        });
+        match planned {
+            Ok((changes, reply)) => {
+                self.last_tag += 1;
+                self.saving.insert(self.last_tag, (request, reply));
+                cx.change_catalog(self.last_tag, Update::Records(changes).encode());
+            }
+            Err(error) => cx.reply(request.session, request.seq, error.into()),
+        }
+    }
+
+    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+        match notice {
+            Notice::Reply { tag, value } => self.saved(cx, tag, value),
+            Notice::Message { bytes, .. } => self.route_denial(cx, bytes),
+            _ => {}
+        }
+    }
+
+    fn saved(&mut self, cx: &mut Services<'_>, tag: u64, outcome: Value) {
+        let Some((request, reply)) = self.saving.remove(&tag) else { return };
+        match &outcome {
+            Value::Error(error) if error.message.starts_with("CONFLICT") && request.retries < RETRIES_MAX => {
+                self.start(cx, Request { retries: request.retries + 1, ..request });
+            }
+            Value::Error(_) => cx.reply(request.session, request.seq, outcome),
+            _ => cx.reply(request.session, request.seq, reply),
+        }
+    }
+
+    fn route_denial(&mut self, cx: &mut Services<'_>, message: Bytes) {
+        let Some((mut header, denial)) = message.split_at_checked(16) else { return };
+        let (node, session) = (NodeId(header.get_u64_le()), SessionId(header.get_u64_le()));
+        if node != cx.id() {
+            cx.send(node, Traffic::Bulk, message);
+        } else if self.denials.len() < DENIALS_MAX {
+            self.denials.extend(Denial::decode(denial).map(|denial| (session, denial)));
+        }
+    }
+}
+
+/// Sends what a script was denied to its client's node, for `ACL LOG`.
+pub(crate) fn report_denial(cx: &mut Services<'_>, (node, session): Origin, denial: &Denial) {
+    let bytes = [&node.to_le_bytes()[..], &session.to_le_bytes(), &denial.encode()].concat().into();
+    cx.notify(Module::Acl, Notice::Message { from: cx.id(), bytes });
+}
+
+/// The changes of a command, and its reply.
+type Plan = Result<(Vec<RecordChange>, Value), ErrorReply>;
+
+/// Fails the change if this node's copy of the user is out of date.
+fn unchanged(catalog: &Catalog, name: &[u8]) -> RecordChange {
+    let (table, key) = (Table::Users, Bytes::copy_from_slice(name));
+    RecordChange::ExpectValue { table, key, value: catalog.record(table, name).cloned() }
+}
+
+fn set_user(catalog: &Catalog, command: &Command) -> Plan {
+    let name = command.argument(2).unwrap_or_default();
+    let user = match catalog.record(Table::Users, name) {
+        Some(record) => {
+            User::decode(record).ok_or(ErrorReply::err("this user was written by a newer version"))?
+        }
+        None if name == DEFAULT_USER => User::initial_default(),
+        None if catalog.records(Table::Users).count() >= USERS_MAX => {
+            return Err(ErrorReply::err(format!("a cluster has at most {USERS_MAX} users")));
+        }
+        None => User::new(name, catalog.table_revision(Table::Users))?,
+    };
+    let record = user.with_rules(&mut command.arguments().iter().skip(3))?.encode();
+    Ok((vec![unchanged(catalog, name), put(Table::Users, name, &record)], Value::ok()))
+}
+
+fn delete_users(catalog: &Catalog, command: &Command) -> Plan {
+    let (table, names) = (Table::Users, || command.arguments().iter().skip(2));
+    if names().any(|name| name == DEFAULT_USER) {
+        return Err(ErrorReply::err("The 'default' user cannot be removed"));
+    }
+    let found: BTreeSet<&[u8]> = names().filter(|name| catalog.record(table, name).is_some()).collect();
+    // Also without a match: this node may not have heard of the user yet.
+    let mut changes = vec![RecordChange::Expect { table, revision: catalog.table_revision(table) }];
+    changes
+        .extend(found.iter().map(|name| RecordChange::Delete { table, key: Bytes::copy_from_slice(name) }));
+    Ok((changes, Value::Integer(found.len() as i64)))
+}
+
+impl Node {
+    /// The users in this node's copy of the catalog. One that cannot be decoded is off and may do nothing.
+    pub fn users(&self) -> impl Iterator<Item = (&[u8], User)> {
+        self.catalog()
+            .records(Table::Users)
+            .map(|(name, record)| (name, User::decode(record).unwrap_or_default()))
+    }
+
+    /// Changes whenever [`Node::users`] does.
+    pub fn users_revision(&self) -> u64 {
+        self.catalog().table_revision(Table::Users)
+    }
+
+    /// Whether this names a keyspace that owns the keys `name:*`, rather than a whole database.
+    pub fn is_prefix_keyspace(&self, name: &[u8]) -> bool {
+        let mut keyspaces = self.catalog().topology().keyspaces();
+        name != b"default"
+            && keyspaces.any(|keyspace| keyspace.database == 0 && keyspace.name.as_bytes() == name)
+    }
+
+    /// The oldest unreported command that a script of one of this node's clients was denied.
+    pub fn pop_script_denial(&mut self) -> Option<(SessionId, Denial)> {
+        self.acl.denials.pop_front()
+    }
 }

@@ -164,6 +164,9 @@ fn evaluate(
         keyspace.map_or((0, 1), |keyspace| (keyspace.database, keyspace.groups.len()));
     let leader = Leader { catalog, pubsub, group, database, partitions, is_out_of_memory, is_monitored };
     let mut evaluation = engine.evaluate(partition, &leader, stamp_ms, seed, requests);
+    for (origin, denial) in &evaluation.denials {
+        crate::acl::report_denial(cx, *origin, denial);
+    }
     for line in evaluation.log.drain(..) {
         cx.log(LogLevel::Info, "script", Some(group), line);
     }

@@ -1,0 +1,49 @@
+//! The restrictions under which a script runs.
+
+use bytes::Buf;
+use keypact_resp::ErrorReply;
+
+use super::Permissions;
+
+/// The reply to a write while a node is short of disk space.
+pub const DISK_FULL: ErrorReply = ErrorReply::fixed(
+    "DISKFULL",
+    "a node's disk is nearly full, so writes are refused until space is freed; nothing was applied",
+);
+
+/// The ids of a client's node and session.
+pub type Origin = (u64, u64);
+
+/// Who runs a script. It is sent with the call, because the leader's copy of the users may be behind.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Caller(pub(crate) Vec<u8>);
+
+impl Caller {
+    /// With `is_disk_full`, the script's writes fail with [`DISK_FULL`].
+    pub fn new((node, session): Origin, permissions: &Permissions, is_disk_full: bool) -> Caller {
+        Caller(
+            [&node.to_le_bytes()[..], &session.to_le_bytes(), &[is_disk_full.into()], &permissions.encode()]
+                .concat(),
+        )
+    }
+}
+
+/// A decoded [`Caller`].
+#[derive(Default)]
+pub(crate) struct Restrictions {
+    pub(crate) origin: Origin,
+    pub(crate) permissions: Permissions,
+    pub(crate) is_disk_full: bool,
+}
+
+impl Restrictions {
+    /// What cannot be decoded allows nothing.
+    pub(crate) fn decode(caller: &[u8]) -> Restrictions {
+        let Some((mut header, rules)) = caller.split_at_checked(17) else { return Restrictions::default() };
+        Restrictions {
+            origin: (header.get_u64_le(), header.get_u64_le()),
+            is_disk_full: header.get_u8() != 0,
+            permissions: Permissions::decode(rules).unwrap_or_default(),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The commands that a list of `+` and `-` rules allows.
+
+use std::sync::LazyLock;
+
+use super::{RuleError, SYNTAX, has_space};
+use crate::table::{self, MAX_IDS, TABLE};
+use crate::{Command, CommandId, Flags, describe};
+
+/// The command categories, in the order of `ACL CAT`.
+#[rustfmt::skip]
+pub const CATEGORIES: &[&str] = &[
+    "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo",
+    "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction", "scripting",
+];
+const UNKNOWN: RuleError = "Unknown command or category name in ACL";
+
+/// The commands of each of [`CATEGORIES`].
+static MEMBERS: LazyLock<Vec<Vec<CommandId>>> = LazyLock::new(|| {
+    let members = |name: &&str| {
+        let rows = TABLE.iter().filter(|spec| describe::categories(spec).any(|of| of[1..] == **name));
+        rows.map(|spec| spec.id).collect()
+    };
+    CATEGORIES.iter().map(members).collect()
+});
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct CommandSet {
+    /// Whether `rules` follow `+@all` or `-@all`.
+    starts_full: bool,
+    /// In order, each name once.
+    rules: Vec<String>,
+    /// One bit for each command id.
+    allowed: [u64; MAX_IDS / 64],
+    /// Commands that are allowed only with this first argument, as by `+select|1`.
+    first_arguments: Vec<(CommandId, String)>,
+}
+
+impl CommandSet {
+    pub(super) fn is_full(&self) -> bool {
+        self.allowed.iter().all(|word| *word == u64::MAX)
+    }
+
+    pub(super) fn allows(&self, command: &Command) -> bool {
+        let index = usize::from(command.id().0);
+        let is_first =
+            |word: &str| command.argument(1).is_some_and(|first| first.eq_ignore_ascii_case(word.as_bytes()));
+        self.allowed[index / 64] >> (index % 64) & 1 == 1
+            || self.first_arguments.iter().any(|(id, word)| *id == command.id() && is_first(word))
+    }
+
+    /// Allows or forbids `@category`, `command` or `command|subcommand`.
+    pub(super) fn apply(&mut self, is_allowed: bool, name: &[u8]) -> Result<(), RuleError> {
+        let name = str::from_utf8(name).map_err(|_| UNKNOWN)?.to_ascii_lowercase();
+        if name == "@all" {
+            let allowed = [if is_allowed { u64::MAX } else { 0 }; MAX_IDS / 64];
+            *self = CommandSet { starts_full: is_allowed, allowed, ..CommandSet::default() };
+            return Ok(());
+        }
+        if let Some(category) = name.strip_prefix('@') {
+            let index = CATEGORIES.iter().position(|known| *known == category).ok_or(UNKNOWN)?;
+            MEMBERS[index].iter().for_each(|id| self.set(*id, is_allowed));
+        } else {
+            self.apply_command(is_allowed, &name)?;
+        }
+        let is_replaced = |rule: &str| {
+            rule[1..].strip_prefix(&name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
+        };
+        self.rules.retain(|rule| !is_replaced(rule));
+        // A rule that only restores the initial state need not be listed.
+        let opposite = if is_allowed { '-' } else { '+' };
+        if is_allowed != self.starts_full || self.rules.iter().any(|rule| rule.starts_with(opposite)) {
+            self.rules.push(format!("{}{name}", if is_allowed { '+' } else { '-' }));
+        }
+        Ok(())
+    }
+
+    fn apply_command(&mut self, is_allowed: bool, name: &str) -> Result<(), RuleError> {
+        let (name, rest) = name.split_once('|').map_or((name, None), |(name, rest)| (name, Some(rest)));
+        let spec = table::find(name.as_bytes()).ok_or(UNKNOWN)?;
+        match (rest, spec.flags.contains(Flags::CONTAINER)) {
+            (None, false) => self.set(spec.id, is_allowed),
+            (None, true) => spec.subcommands().chain([spec]).for_each(|row| self.set(row.id, is_allowed)),
+            (Some(word), _) if is_allowed && (word.is_empty() || has_space(word.as_bytes())) => {
+                return Err(SYNTAX);
+            }
+            (Some(word), true) if is_allowed && word.contains('|') => {
+                return Err("Allowing first-arg of a subcommand is not supported");
+            }
+            (Some(word), true) => {
+                self.set(table::find_subcommand(name, word.as_bytes()).ok_or(UNKNOWN)?.id, is_allowed)
+            }
+            (Some(word), false) if is_allowed && !word.contains('|') => {
+                self.first_arguments.push((spec.id, word.to_owned()))
+            }
+            (Some(_), false) => return Err(UNKNOWN),
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, id: CommandId, is_allowed: bool) {
+        let (word, bit) = (&mut self.allowed[usize::from(id.0) / 64], id.0 % 64);
+        *word = *word & !(1 << bit) | u64::from(is_allowed) << bit;
+        self.first_arguments.retain(|(other, _)| *other != id);
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let start = if self.starts_full { "+@all" } else { "-@all" };
+        self.rules.iter().fold(start.to_owned(), |text, rule| text + " " + rule)
+    }
+}

@@ -1,0 +1,163 @@
+//! Redis 7.0 access control lists: users, their rules, and the check of a command against them.
+//!
+//! The client's node checks each command before it runs. A script is checked again at every `redis.call`, against
+//! the [`Caller`] that travels with it.
+
+mod caller;
+mod command_set;
+mod selector;
+mod user;
+
+use keypact_resp::ErrorReply;
+
+pub(crate) use caller::Restrictions;
+pub use caller::{Caller, DISK_FULL, Origin};
+pub use command_set::CATEGORIES;
+pub use selector::Selector;
+pub use user::{DEFAULT_USER, PasswordHash, User};
+
+use crate::Command;
+use crate::command::printed;
+
+/// As much of a key or channel as a [`Denial`] keeps.
+const OBJECT_BYTES_MAX: usize = 1_024;
+
+/// What a user lacks. Of several selectors' reasons, the greatest is reported.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub enum Reason {
+    /// The command.
+    Command,
+    /// One of its keys.
+    Key,
+    /// One of its channels.
+    Channel,
+    /// Read access to all keys, which `SORT` needs for `BY` and `GET`.
+    SortPattern,
+}
+
+impl Reason {
+    /// The name in `ACL LOG`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Reason::Command => "command",
+            Reason::Key | Reason::SortPattern => "key",
+            Reason::Channel => "channel",
+        }
+    }
+}
+
+/// Why a command may not run.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Denial {
+    /// What is lacking.
+    pub reason: Reason,
+    /// The command, key, channel or `SORT` option.
+    pub object: Vec<u8>,
+}
+
+impl Denial {
+    fn new(reason: Reason, object: &[u8]) -> Denial {
+        Denial { reason, object: object[..object.len().min(OBJECT_BYTES_MAX)].to_vec() }
+    }
+
+    /// For sending to another node.
+    pub fn encode(&self) -> Vec<u8> {
+        [&[self.reason as u8], &self.object[..]].concat()
+    }
+
+    /// Reads what [`Denial::encode`] wrote.
+    pub fn decode(bytes: &[u8]) -> Option<Denial> {
+        let (reason, object) = bytes.split_first()?;
+        let reasons = [Reason::Command, Reason::Key, Reason::Channel, Reason::SortPattern];
+        Some(Denial::new(*reasons.get(usize::from(*reason))?, object))
+    }
+
+    /// The reply to a client.
+    pub fn error(&self) -> ErrorReply {
+        let object = printed(&self.object, OBJECT_BYTES_MAX);
+        let what = match self.reason {
+            Reason::Command => format!("run the '{object}' command"),
+            Reason::Key | Reason::Channel => {
+                format!("access one of the {}s used as arguments", self.reason.name())
+            }
+            Reason::SortPattern => {
+                return ErrorReply::err(format!(
+                    "{object} option of SORT denied due to insufficient ACL permissions."
+                ));
+            }
+        };
+        ErrorReply::new("NOPERM", format!("this user has no permissions to {what}"))
+    }
+
+    /// The result of a `redis.call`.
+    pub(crate) fn script_error(&self) -> ErrorReply {
+        let what = match self.reason {
+            Reason::Command => "run this command or subcommand",
+            Reason::Key => "access at least one of the keys mentioned in the command arguments",
+            Reason::Channel => "publish to the channel mentioned in the command",
+            Reason::SortPattern => return self.error(),
+        };
+        ErrorReply::err(format!("The user executing the script can't {what}"))
+    }
+}
+
+/// What a user may do: whatever one of its selectors allows in full.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Permissions {
+    root: Selector,
+    others: Vec<Selector>,
+}
+
+impl Permissions {
+    /// The root selector, then those given in parentheses.
+    pub fn selectors(&self) -> impl Iterator<Item = &Selector> {
+        core::iter::once(&self.root).chain(&self.others)
+    }
+
+    /// Whether [`Permissions::check`] passes for every command.
+    pub fn is_unrestricted(&self) -> bool {
+        self.selectors().any(Selector::is_unrestricted)
+    }
+
+    /// Checks a command, but not one that it wraps. For `KEYRANGE`, `range_prefix` is what all keys of the named
+    /// keyspace start with; empty requires access to all keys. O(keys x patterns).
+    ///
+    /// # Errors
+    /// What the selector that came closest lacks.
+    pub fn check(&self, command: &Command, range_prefix: &[u8]) -> Result<(), Denial> {
+        let Err(mut closest) = self.root.check(command, range_prefix) else { return Ok(()) };
+        for selector in &self.others {
+            let Err(denial) = selector.check(command, range_prefix) else { return Ok(()) };
+            if denial.reason > closest.reason {
+                closest = denial;
+            }
+        }
+        Err(closest)
+    }
+
+    /// Whether a subscription to this channel or pattern may continue.
+    pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+        self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))
+    }
+
+    /// One line of rules for each selector. Rules are stored instead of command ids, so that a category also covers
+    /// the commands of later versions.
+    fn encode(&self) -> Vec<u8> {
+        self.selectors().map(Selector::describe).collect::<Vec<_>>().join(&b'\n')
+    }
+
+    fn decode(text: &[u8]) -> Option<Permissions> {
+        let mut selectors = text.split(|byte| *byte == b'\n').map(|line| Selector::parse(line).ok());
+        Some(Permissions { root: selectors.next()??, others: selectors.collect::<Option<_>>()? })
+    }
+}
+
+/// Why a rule is refused, in Redis's words.
+type RuleError = &'static str;
+const SYNTAX: RuleError = "Syntax error";
+
+fn has_space(text: &[u8]) -> bool {
+    text.iter().any(|byte| matches!(byte, 0 | b'\t'..=b'\r' | b' '))
+}
