@@ -55,6 +55,18 @@ impl Subscriptions {
         self.by_name.each_ref().map(Index::len)
     }
 
+    /// A connection's subscriptions, each with whether it is a pattern.
+    pub(crate) fn names_of(&self, session: SessionId) -> impl Iterator<Item = (&[u8], bool)> {
+        let kinds = self
+            .by_session
+            .get(&session)
+            .into_iter()
+            .flat_map(|subscriber| subscriber.names.iter().enumerate());
+        kinds.flat_map(|(kind, names)| {
+            names.iter().map(move |name| (&name[..], kind == Kind::Pattern as usize))
+        })
+    }
+
     pub(crate) fn counts_of(&self, session: SessionId) -> [usize; 3] {
         self.by_session
             .get(&session)
