@@ -222,7 +222,9 @@ impl Sessions {
         routing: Routing,
     ) -> Result<Started, ErrorReply> {
         let spec = command.spec();
-
+        if self.pubsub.captures(caller.session, &command) {
+            return Ok(route(cx, caller, command, Routing { capture: true, ..routing }));
+        }
         match spec.family() {
             Family::Transactions if spec.name == "once" => {
                 let entry = once::resolve(cx, &mut self.scripts, &command)?;
@@ -290,7 +292,10 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, mut notice: Notice) {
+        if self.pubsub.notice(cx, &mut notice) {
+            return;
+        }
         let mut done = Vec::new();
         match notice {
             Notice::Start | Notice::CatalogChanged => {
@@ -367,6 +372,9 @@ impl Sessions {
     }
 
     pub(crate) fn flush(&mut self, cx: &mut Services<'_>) {
+        while let Some(done) = self.pubsub.flush(cx) {
+            self.complete(cx, done);
+        }
         self.blocking.flush(cx);
         self.evaluator.flush(cx, self.scripts.lua(), &self.pubsub);
         // Starts a pause now instead of when the next script arrives.
