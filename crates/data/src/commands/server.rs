@@ -30,7 +30,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .differs("Always `master` without replicas, because every node accepts writes."),
     row!(266 "monitor" 1, OPERATOR, NONE &[], Server "1.0.0" "O(1)",
         "Streams the commands that this node receives.", "", &[], Node)
-        .differs("Shows commands when they arrive, also inside `MULTI`, and not those called by scripts."),
+        .differs("Shows commands when they arrive, also inside `MULTI`, and a script's commands at its leader after the commit."),
     row!(270 "client" -2, Flags::CONTAINER, NONE &[], Connection "2.4.0" "as its subcommands",
         "On the connection: see its subcommands.", "", &[], Node),
     row!(271 "client|setname" 3, CONNECTION, NONE &[], Connection "2.6.9" "O(1)",

@@ -17,8 +17,10 @@ const LOCAL_SCANS: &str = "keypact-local-scans";
 /// Patterns of one `CONFIG GET`.
 const PATTERNS_MAX: usize = 1_024;
 
-/// Redis's encoding thresholds with its defaults. They are stored and have no effect. `ziplist` is an alias of `listpack`.
-const THRESHOLDS: [(&str, i64); 10] = [
+/// Redis's encoding and `BUSY` thresholds with its defaults. They are stored and have no effect. `ziplist` is an alias of `listpack`.
+const THRESHOLDS: [(&str, i64); 12] = [
+    ("busy-reply-threshold", 5_000),
+    ("lua-time-limit", 5_000),
     ("hash-max-listpack-entries", 512),
     ("hash-max-listpack-value", 64),
     ("list-max-listpack-size", -2),

@@ -142,12 +142,17 @@ fn memory(info: &mut Info<'_>) {
     info.put("number_of_cached_scripts", &sessions.cached_scripts);
     info.put("number_of_functions", &sessions.functions);
     info.put("number_of_libraries", &sessions.libraries);
+    let partitions = || core.node.partitions().map(|(_, partition)| partition.statistics());
+    info.put("once_tokens", &partitions().map(|figures| figures.tokens).sum::<u64>());
+    info.put("once_bytes", &partitions().map(|figures| figures.token_bytes).sum::<u64>());
     info.put("log_tail_bytes", &tails);
 }
 
 fn persistence(info: &mut Info<'_>) {
     // A node answers only after recovery, always writes its log, and stops when a write fails.
     info.put("loading", &0);
+    let changes: u64 = info.core.node.partitions().map(|(_, partition)| partition.statistics().changes).sum();
+    info.put("rdb_changes_since_last_save", &changes);
     info.put("aof_enabled", &1);
     info.put("aof_last_write_status", &"ok");
     info.put("aof_current_size", &info.core.log.len_bytes());

@@ -24,7 +24,7 @@ use keypact_resp::{ErrorReply, Value, Version};
 
 pub(crate) use config::Tunables;
 pub(crate) use histogram::Log2;
-pub(crate) use monitor::{feed_monitors, redacted};
+pub(crate) use monitor::{feed_monitors, redacted, report_script_commands};
 pub(crate) use statistics::Statistics;
 
 use crate::platform::clock;

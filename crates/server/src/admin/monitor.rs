@@ -43,10 +43,24 @@ pub(crate) fn feed_monitors(world: &mut World, id: SessionId, command: &Command)
     if command.spec().flags.contains(Flags::ADMIN) {
         return;
     }
-    let (now, connection) = (clock::wall(), world.clients.current(id));
-    let (database, address) = (connection.profile.database, connection.address);
-    let mut line =
-        format!("{}.{:06} [{database} {address}]", now.as_secs(), now.subsec_micros()).into_bytes();
+    let connection = world.clients.current(id);
+    let source = format!("{} {}", connection.profile.database, connection.address);
+    show(world, Some(id), &source, command);
+}
+
+/// Counts the commands that scripts ran on this node, and shows them to all monitors.
+pub(crate) fn report_script_commands(world: &mut World, called: Vec<keypact_data::script::Called>) {
+    for call in called {
+        world.clients.statistics.count_call_by_script(call.id, call.has_failed);
+        if let Some(command) = &call.command {
+            show(world, None, &format!("{} lua", call.database), command);
+        }
+    }
+}
+
+fn show(world: &mut World, sender: Option<SessionId>, source: &str, command: &Command) {
+    let now = clock::wall();
+    let mut line = format!("{}.{:06} [{source}]", now.as_secs(), now.subsec_micros()).into_bytes();
     for word in redacted(command).iter() {
         let room = SHOWN_BYTES.saturating_sub(line.len());
         quote(&word[..word.len().min(room)], &mut line);
@@ -58,7 +72,7 @@ pub(crate) fn feed_monitors(world: &mut World, id: SessionId, command: &Command)
     let line = Value::Status(line.into());
     for monitor in world.clients.monitors.clone() {
         // A monitor that sends commands would take the line for its reply.
-        if monitor != id {
+        if Some(monitor) != sender {
             world.push_to_client(monitor, line.clone());
         }
     }

@@ -82,6 +82,12 @@ impl Statistics {
         self.lifetime_commands += 1;
     }
 
+    /// Its time counts towards the script's command.
+    pub(crate) fn count_call_by_script(&mut self, id: CommandId, has_failed: bool) {
+        self.count_call(id);
+        self.of(id).failed += u64::from(has_failed);
+    }
+
     pub(crate) fn count_rejection(&mut self, id: CommandId) {
         self.of(id).rejected += 1;
     }

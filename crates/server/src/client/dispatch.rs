@@ -77,7 +77,7 @@ fn classify(spec: &Spec) -> Class {
         "watch" => Class::Watch,
         "reset" => Class::Reset,
         "quit" => Class::Quit,
-        "set" => Class::Fast,
+        "set" | "once" => Class::Fast,
         "wait" => Class::Blocking,
         name if name.ends_with("subscribe") => Class::Subscription,
         _ if admin::answers(spec) => Class::Server,
@@ -210,7 +210,9 @@ impl Core {
         }
         let is_barrier = matches!(class, Class::Server | Class::Select | Class::Subscription | Class::Reset);
         if (is_barrier && connection.in_flight() > 0)
-            || pause.is_some_and(|p| is_paused(p, connection, &command))
+            || pause.is_some_and(|p| {
+                is_paused(p, connection, &command) && (p.is_total || !self.node.is_read_only_script(&command))
+            })
         {
             connection.held = Some(command);
             return;
@@ -328,7 +330,7 @@ impl Core {
                 }
             }
             _ => {
-                transaction.has_writes |= may_write(&command);
+                transaction.has_writes |= may_write(&command) && !self.node.is_read_only_script(&command);
                 transaction.count(&command);
             }
         }

@@ -117,6 +117,8 @@ impl Core {
         if let Some(reason) = self.node.fatal() {
             return Err(ServeError::replica_failed(reason));
         }
+        let called = self.node.take_script_commands(!self.world.clients.monitors.is_empty());
+        crate::admin::report_script_commands(&mut self.world, called);
         self.world.checkpoints.hurry(self.node.wants_checkpoint());
         self.inbox.append(&mut self.world.deferred);
         if !self.node.log_may_wait() {
