@@ -207,6 +207,10 @@ impl Environment for Leader<'_> {
         self.is_monitored
     }
 
+    fn check_publish(&self, publish: &Command) -> Result<(), keypact_resp::ErrorReply> {
+        crate::pubsub::check_script_publish(self.catalog, publish)
+    }
+
     fn receivers(&self, publish: &Command) -> usize {
         self.pubsub.subscriptions().receivers(publish).count()
     }
