@@ -13,6 +13,7 @@
 //! table happens to keep things.
 
 pub mod acl;
+pub mod backup;
 pub mod blocking;
 mod command;
 mod commands;

@@ -27,6 +27,7 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_secret;
 
+use crate::backup;
 use crate::events::{Class, KeyEvent};
 use crate::once::streams::Streams;
 use crate::once::table::Tokens;
@@ -111,6 +112,8 @@ pub(crate) struct Store {
     /// A state hash in progress, with its index.
     pub(crate) hashing: Option<Box<(u64, Records)>>,
     pub(crate) listings: Listings,
+    pub(crate) exports: Vec<backup::export::Export>,
+    pub(crate) restore: backup::restore::Progress,
     journal: Vec<journal::Frame>,
     pub(crate) garbage: Garbage,
     pub(crate) local: Local,
@@ -135,6 +138,8 @@ impl Store {
             snapshot: None,
             hashing: None,
             listings: Listings::default(),
+            exports: Vec::new(),
+            restore: backup::restore::Progress::default(),
             journal: Vec::new(),
             garbage: Garbage::default(),
             local: Local::default(),
@@ -296,6 +301,7 @@ impl Store {
         snapshot
             .chain(self.hashing.iter_mut().map(|hashing| &mut hashing.1.walk))
             .chain(self.listings.walks())
+            .chain(self.exports.iter_mut().map(|export| &mut export.records.walk))
     }
 
     /// The undo frame, or the walks, that still need the current entry of `key`.
@@ -309,7 +315,11 @@ impl Store {
 
     #[inline]
     fn has_savers(&self) -> bool {
-        self.snapshot.is_some() || self.hashing.is_some() || !self.listings.is_empty() || self.is_evaluating()
+        self.snapshot.is_some()
+            || self.hashing.is_some()
+            || !self.listings.is_empty()
+            || !self.exports.is_empty()
+            || self.is_evaluating()
     }
 
     #[inline]

@@ -205,16 +205,13 @@ impl Partition {
         let view = View { at_ms: wall_ms.max(self.applied_stamp_ms), ..self.view(wall_ms) };
         unwrap(command).is_some_and(|(token, _)| check(&view, &token).is_some())
     }
+}
 
-    /// One keyed entry for each live token, which recreates it in another partition with the same Unix deadline.
-    pub fn token_entries(&self) -> impl Iterator<Item = Command> {
-        let records = self.store.tokens.records_from((0, 0)).map(|(_, record)| record);
-        records.filter(|record| record.deadline_ms > self.applied_stamp_ms && self.owns(record.key)).map(
-            |record| {
-                let unix_ms = record.deadline_ms.saturating_sub(self.store.clock_offset_ms);
-                let token = Token::new(Kind::Absolute, [unix_ms, record.fingerprint, 0], record.name);
-                record_entry(&token, Some(record.key), record.reply)
-            },
-        )
-    }
+/// One keyed entry for each token in a segment of the table, which recreates it elsewhere with the same Unix deadline.
+pub(crate) fn segment_entries(segment: &[u8], clock_offset_ms: u64) -> impl Iterator<Item = Command> {
+    table::records(segment).map(move |(_, record)| {
+        let unix_ms = record.deadline_ms.saturating_sub(clock_offset_ms);
+        let token = Token::new(Kind::Absolute, [unix_ms, record.fingerprint, 0], record.name);
+        record_entry(&token, Some(record.key), record.reply)
+    })
 }

@@ -72,7 +72,7 @@ impl<'a> Record<'a> {
 }
 
 /// The records in `bytes`, with their offsets.
-fn records(bytes: &[u8]) -> impl Iterator<Item = (usize, Record<'_>)> {
+pub(super) fn records(bytes: &[u8]) -> impl Iterator<Item = (usize, Record<'_>)> {
     let at = |offset| Some((offset, Record::parse(&bytes[offset..])?));
     core::iter::successors(at(0), move |(offset, record)| at(offset + record.encoded_len()))
 }

@@ -24,10 +24,10 @@ use crate::types::collection::Collection;
 use crate::types::{Kind, packed, tail};
 
 pub(super) const HEADER_BYTES: usize = 17;
-pub(super) const STRING: u8 = 1;
+pub(crate) const STRING: u8 = 1;
 const ITEMS: u8 = 2;
 const INDEX: u8 = 3;
-pub(super) const SECTION: u8 = 4;
+pub(crate) const SECTION: u8 = 4;
 const PACKED: u8 = 0x10;
 const PAGED: u8 = 0x20;
 
@@ -38,10 +38,10 @@ const SMALL_ENTRY_BYTES: u64 = 1024;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Record<'a> {
-    pub(super) tag: u8,
+    pub(crate) tag: u8,
     pub(crate) key: &'a [u8],
-    pub(super) value: &'a [u8],
-    pub(super) number: u64,
+    pub(crate) value: &'a [u8],
+    pub(crate) number: u64,
 }
 
 impl<'a> Record<'a> {

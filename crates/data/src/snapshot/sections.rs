@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 
 use super::records::{Record, SECTION};
+use crate::backup::restore;
 use crate::store::Store;
 use crate::store::scope::{encode_slots, order_name, parse_order, parse_slots};
 use crate::store::watches::Watches;
@@ -19,6 +20,7 @@ const TOKENS: u64 = 4;
 const STREAMS: u64 = 5;
 
 pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
+    store.restore.encode(out);
     let mut section = |number, items: &mut dyn Iterator<Item = Item<'_>>| {
         let mut value = Vec::new();
         items.for_each(|item| packed::push(&mut value, item));
@@ -66,6 +68,7 @@ pub(super) fn load(store: &mut Store, watches: &mut Watches, section: Record<'_>
     match section.number {
         // The descriptor decides how keys are indexed, so it comes before them.
         DESCRIPTOR if store.contents.len() == 0 => items.try_for_each(|field| load_field(store, field))?,
+        restore::SNAPSHOT_SECTION => store.restore = restore::Progress::decode(section.value)?,
         STREAMS => {
             store.streams.deadline_ms = Some(u64_at(items.next()?.1, 0));
             store.streams.replies = items.collect();

@@ -89,7 +89,7 @@ impl Walk {
     }
 
     /// Ends the walk and hands what it kept alive to `garbage`.
-    pub(super) fn release(&mut self, garbage: &mut Garbage) {
+    pub(crate) fn release(&mut self, garbage: &mut Garbage) {
         self.next_bucket = BUCKETS;
         self.saved.drain(..).flat_map(Saved::into_entries).for_each(|(slot, _)| garbage.add_slot(slot));
         if let Some(contents) = self.flushed.take() {

@@ -93,7 +93,11 @@ fn a_snapshot_omits_later_tokens_and_a_backup_keeps_deadlines() {
     replica.apply(&tokened("b PX 1000 INCR n"));
     let chunks: Vec<_> = core::iter::from_fn(|| replica.partition.next_chunk(64)).collect();
     copy.now_ms += 999;
-    copy.apply(&entry::batch(None, &restore(&chunks).token_entries().collect::<Vec<_>>()));
+    let mut restored = restore(&chunks);
+    restored.begin_export(0);
+    let page = restored.export_page(0, 1 << 20, &|_| true).expect("the export is open");
+    copy.apply(&keypact_data::backup::entry(1, 0, keypact_data::backup::Operation::Load(&page.bytes)));
+    copy.apply(&Command::from_parts(&[b"DEL", b"n"]).expect("a known command"));
     expect(&mut copy, &tokened("b DECR n"), ":-1");
     expect(&mut copy, &tokened("a INCR n"), ":1");
     copy.now_ms += 1;

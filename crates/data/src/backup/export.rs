@@ -1,0 +1,120 @@
+//! Reads a partition's keys and tokens as of one log index, in bounded steps, while writes continue.
+
+use std::collections::VecDeque;
+
+use bytes::{Bytes, BytesMut};
+use keypact_partitioning::range::RangeKey;
+
+use crate::snapshot::records::{Record, Records};
+use crate::store::scope::position_of;
+use crate::{Partition, once};
+
+/// A piece of a partition's record stream, cut anywhere.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Page {
+    /// May be empty before the last page.
+    pub bytes: Bytes,
+    /// The keys encoded so far, including those of earlier pages.
+    pub keys: u64,
+    /// Whether the stream ends here.
+    pub is_last: bool,
+}
+
+impl Page {
+    pub(crate) fn cut(unsent: &mut BytesMut, max_bytes: usize, keys: u64, is_encoded: bool) -> Page {
+        let bytes = unsent.split_to(unsent.len().min(max_bytes)).freeze();
+        Page { bytes, keys, is_last: is_encoded && unsent.is_empty() }
+    }
+}
+
+/// Local to one replica.
+pub(crate) struct Export {
+    id: u64,
+    pub(crate) records: Records,
+    token_segments: VecDeque<Bytes>,
+    clock_offset_ms: u64,
+    unsent: BytesMut,
+    keys: u64,
+}
+
+impl Partition {
+    /// Whether no split has moved the end of the partition's range away from `end`.
+    pub fn ends_at(&self, end: Option<&RangeKey>) -> bool {
+        let own = &self.store.scope.end;
+        own.is_empty() || end.is_some_and(|end| *position_of(end) == **own)
+    }
+
+    /// Whether this could be the target of a split that has not received all its keys.
+    pub fn may_await_import(&self) -> bool {
+        let scope = &self.store.scope;
+        let is_untouched = self.is_empty() && self.store.tokens.records == 0;
+        scope.order.is_some() && !scope.imported && (is_untouched || !scope.import_cursor.is_empty())
+    }
+
+    /// Starts an export of the current state, replacing one with the same `id`. Until it ends, the old value of each
+    /// overwritten key is kept.
+    pub fn begin_export(&mut self, id: u64) {
+        self.end_export(id);
+        self.store.exports.push(Export {
+            id,
+            records: Records::default(),
+            token_segments: self.store.tokens.shared_segments().collect(),
+            clock_offset_ms: self.store.clock_offset_ms,
+            unsent: BytesMut::new(),
+            keys: 0,
+        });
+    }
+
+    /// Whether the export is open. Installing a snapshot ends all exports.
+    pub fn has_export(&self, id: u64) -> bool {
+        self.store.exports.iter().any(|export| export.id == id)
+    }
+
+    /// The next page of the keys that `owns` accepts; `None` if the export is not open. The last page ends it.
+    pub fn export_page(&mut self, id: u64, max_bytes: usize, owns: &dyn Fn(&[u8]) -> bool) -> Option<Page> {
+        let store = &mut self.store;
+        assert!(!store.is_evaluating(), "an export must not see evaluated writes");
+        let Export { records, token_segments, clock_offset_ms, unsent, keys, .. } =
+            store.exports.iter_mut().find(|export| export.id == id)?;
+        let mut work = unsent.len();
+        while work < max_bytes && !records.is_finished() {
+            records.step(&store.contents, &mut store.garbage, &mut |record, _| {
+                work += record.encoded_len();
+                if owns(record.key) {
+                    *keys += u64::from(!record.is_continuation());
+                    in_unix_time(record, *clock_offset_ms).encode(unsent);
+                }
+            });
+        }
+        while work < max_bytes
+            && let Some(segment) = token_segments.pop_front()
+        {
+            work += segment.len();
+            for entry in once::segment_entries(&segment, *clock_offset_ms) {
+                if entry.keys().all(owns) {
+                    super::put_command(&entry, unsent);
+                }
+            }
+        }
+        let page = Page::cut(unsent, max_bytes, *keys, records.is_finished() && token_segments.is_empty());
+        if page.is_last {
+            self.end_export(id);
+        }
+        Some(page)
+    }
+
+    /// Ends an export, if it is open.
+    pub fn end_export(&mut self, id: u64) {
+        for mut export in self.store.exports.extract_if(.., |export| export.id == id) {
+            export.records.walk.release(&mut self.store.garbage);
+        }
+    }
+}
+
+fn in_unix_time(record: Record<'_>, clock_offset_ms: u64) -> Record<'_> {
+    if record.is_continuation() || record.number == 0 {
+        return record;
+    }
+    Record { number: record.number.saturating_sub(clock_offset_ms).max(1), ..record }
+}

@@ -1,0 +1,111 @@
+//! The record stream of a backup, which does not depend on how keys were partitioned.
+//!
+//! It consists of the records of a snapshot, with deadlines in Unix time, and three more kinds:
+//!
+//! ```text
+//! tag    key             value                number
+//! 0x40   empty           empty                the database of the keys that follow
+//! 0x41   a row's key     the row's value      a catalog table
+//! 0x42   empty           an encoded command   0; a `ONCE` token, or part of a gossip key
+//! ```
+
+pub(crate) mod export;
+pub(crate) mod restore;
+#[cfg(test)]
+mod tests;
+
+use bytes::{Buf, Bytes, BytesMut};
+use keypact_resp::ErrorReply;
+
+pub use self::export::Page;
+pub use self::restore::{Operation, entry};
+use crate::Command;
+use crate::commands::internal::ONCE_RECORD;
+use crate::snapshot::records::Record;
+
+const DATABASE: u8 = 0x40;
+const ROW: u8 = 0x41;
+const COMMAND: u8 = 0x42;
+
+/// A key, a field and a value of the largest size fit.
+const RECORD_BYTES_MAX: usize = 64 << 20;
+
+const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "the backup contains a malformed record");
+
+/// Appends the record that says which database the following keys belong to.
+pub fn put_database(database: u8, out: &mut BytesMut) {
+    Record { tag: DATABASE, key: &[], value: &[], number: database.into() }.encode(out);
+}
+
+/// Appends a row of a catalog table.
+pub fn put_row(table: u64, key: &[u8], value: &[u8], out: &mut BytesMut) {
+    Record { tag: ROW, key, value, number: table }.encode(out);
+}
+
+pub(crate) fn put_command(command: &Command, out: &mut BytesMut) {
+    Record { tag: COMMAND, key: &[], value: &command.to_bytes(), number: 0 }.encode(out);
+}
+
+fn parse_command(bytes: &[u8]) -> Result<Command, ErrorReply> {
+    let is_allowed = |command: &Command| {
+        command.id() == ONCE_RECORD || matches!(command.spec().name, "set" | "hset" | "sadd" | "pexpireat")
+    };
+    Command::decode(Bytes::copy_from_slice(bytes)).ok().filter(is_allowed).ok_or(MALFORMED)
+}
+
+/// Receives the records of a [`Reader`].
+pub trait Sink {
+    /// The following keys belong to this database.
+    fn database(&mut self, database: u64) -> Result<(), ErrorReply>;
+
+    /// A row of a catalog table.
+    fn row(&mut self, table: u64, key: &[u8], value: &[u8]) -> Result<(), ErrorReply>;
+
+    /// An encoded record for the partition of `key`. `command` has the same effect, if one command does.
+    fn data(&mut self, key: &[u8], record: &[u8], command: Option<&Command>) -> Result<(), ErrorReply>;
+}
+
+/// Splits a stream that was cut anywhere into records. It holds at most one incomplete record.
+#[derive(Debug, Default)]
+pub struct Reader {
+    rest: BytesMut,
+}
+
+/// Takes a record and its encoding.
+type Visit<'a> = dyn FnMut(Record<'_>, &[u8]) -> Result<(), ErrorReply> + 'a;
+
+impl Reader {
+    /// Takes the next bytes, and passes on each record that they complete.
+    ///
+    /// # Errors
+    /// A malformed record, or the sink's error. The reader must then be dropped.
+    pub fn read(&mut self, bytes: &[u8], sink: &mut dyn Sink) -> Result<(), ErrorReply> {
+        self.visit(bytes, &mut |record, encoded| match record.tag {
+            DATABASE => sink.database(record.number),
+            ROW => sink.row(record.number, record.key, record.value),
+            COMMAND => {
+                let command = parse_command(record.value)?;
+                sink.data(command.keys().next().ok_or(MALFORMED)?, encoded, Some(&command))
+            }
+            _ => sink.data(record.key, encoded, None),
+        })
+    }
+
+    /// Whether the bytes so far end with a whole record.
+    pub fn is_at_boundary(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    fn visit(&mut self, bytes: &[u8], visit: &mut Visit<'_>) -> Result<(), ErrorReply> {
+        self.rest.extend_from_slice(bytes);
+        while let Some(record) = Record::parse(&self.rest) {
+            let len = record.encoded_len();
+            visit(record, &self.rest[..len])?;
+            self.rest.advance(len);
+        }
+        if self.rest.is_empty() {
+            self.rest = BytesMut::new();
+        }
+        if self.rest.len() > RECORD_BYTES_MAX { Err(MALFORMED) } else { Ok(()) }
+    }
+}
