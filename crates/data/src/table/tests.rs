@@ -5,7 +5,7 @@ use super::*;
 /// Numbers are for ever: a log written by one version is read by the next.
 #[test]
 fn numbers_stay() {
-    let numbers: Vec<String> = TABLE.iter().map(|row| format!("{} {}", row.id.0, row.name)).collect();
+    let numbers: Vec<String> = ROWS.iter().map(|row| format!("{} {}", row.id.0, row.name)).collect();
     let expected = include_str!("numbers.txt");
     for line in expected.lines() {
         assert!(numbers.iter().any(|number| number == line), "{line} has moved");
