@@ -174,8 +174,7 @@ impl Command {
         let mut header = encoded.get(..HEADER_BYTES)?;
         let spec = table::by_id(CommandId(header.get_u16_le() & !RESP3_BIT))?;
         let count = header.get_u32_le() as usize;
-        let index = spec.key_indices(count.checked_add(1)?).next()?;
-        assert!((1..=count).contains(&index), "the name is no key, and keys are arguments");
+        let index = usize::try_from(spec.first_key).ok().filter(|index| (1..=count).contains(index))?;
         let start = HEADER_BYTES.checked_add(count.checked_mul(4)?)?;
         let ends = encoded.get(HEADER_BYTES..start)?;
         let end_of = |argument: usize| match argument {

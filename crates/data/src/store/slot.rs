@@ -50,9 +50,11 @@ impl Clone for Slot {
 
 /// Loads the slots' allocations into the processor's cache, overlapping the misses.
 pub(crate) fn prefetch(slots: &[&Slot]) {
-    core::hint::black_box(
-        slots.iter().filter_map(|slot| slot.key().first()).fold(0, |sum: u8, byte| sum ^ byte),
-    );
+    let ends = slots
+        .iter()
+        .map(|slot| slot.parts())
+        .map(|(key, value)| key.first().unwrap_or(&0) ^ value.last().unwrap_or(&0));
+    core::hint::black_box(ends.fold(0, |sum, byte| sum ^ byte));
 }
 
 impl Slot {

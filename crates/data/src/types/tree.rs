@@ -3,6 +3,7 @@
 //! Items are addressed by rank. A caller that keeps them sorted by key can also search. Cloning is O(1), and a write
 //! to a shared tree copies one path. Page boundaries depend on history, so nothing here reveals them.
 
+use core::cmp::Ordering;
 use core::ops::Range;
 use std::sync::Arc;
 
@@ -74,22 +75,18 @@ impl Tree {
     /// In a sorted tree: the rank that `key` has or would have, and its value.
     pub(crate) fn search(&self, key: &[u8]) -> (usize, Option<&[u8]>) {
         let Some(mut subtree) = self.root.as_ref() else { return (0, None) };
-        let (wanted, mut rank) = (u128::from_be_bytes(prefix(key)), 0);
+        let (wanted, mut rank, mut upper) = (u128::from_be_bytes(prefix(key)), 0, None);
         loop {
             match &*subtree.node {
                 Node::Branch(children) => {
-                    let index = children[1..].partition_point(|child| {
-                        let first = u128::from_be_bytes(child.prefix);
-                        first < wanted || (first == wanted && child.leaf_at(0).0.item(0).0 <= key)
-                    });
+                    let index = child_of(children, wanted, key);
                     rank += children[..index].iter().map(|child| child.len).sum::<usize>();
-                    subtree = &children[index];
+                    (subtree, upper) = (&children[index], children.get(index + 1).or(upper));
                 }
                 Node::Leaf(leaf) => {
-                    return match leaf.starts.binary_search_by(|&start| leaf.read(start).0.cmp(key)) {
-                        Ok(index) => (rank + index, Some(leaf.item(index).1)),
-                        Err(index) => (rank + index, None),
-                    };
+                    let guess = upper.and_then(|upper| interpolate(subtree, upper, wanted));
+                    let (index, value) = leaf.search(key, guess);
+                    return (rank + index, value);
                 }
             }
         }
@@ -244,11 +241,15 @@ impl Subtree {
             Node::Leaf(leaf) => leaf.splice(ranks, Some(item)),
             Node::Branch(children) => {
                 let (index, within) = child_at(children, ranks.start);
+                let other_bytes = self.bytes - children[index].bytes;
                 let added = children[index].write(within..within + ranks.len(), item, at_edge);
-                if !added.is_empty() {
-                    children.splice(index + 1..index + 1, added);
-                    merge_around(children, index);
+                if added.is_empty() {
+                    self.len += 1 - ranks.len();
+                    (self.prefix, self.bytes) = (children[0].prefix, other_bytes + children[index].bytes);
+                    return added;
                 }
+                children.splice(index + 1..index + 1, added);
+                merge_around(children, index);
                 if children.len() > MAX_CHILDREN {
                     siblings.push(Subtree::new(Node::Branch(children.split_off(children.len() / 2))));
                 }
@@ -292,14 +293,48 @@ fn child_at(children: &[Subtree], mut rank: usize) -> (usize, usize) {
     (index, rank)
 }
 
+/// The last child whose first key is at most `key`, or the first child. A scan's cache misses overlap; those of a
+/// binary search do not.
+#[inline]
+fn child_of(children: &[Subtree], wanted: u128, key: &[u8]) -> usize {
+    let below = children[1..].iter().take_while(|child| u128::from_be_bytes(child.prefix) < wanted).count();
+    let rest = &children[1 + below..];
+    let tied = rest.iter().take_while(|child| u128::from_be_bytes(child.prefix) == wanted).count();
+    below + rest[..tied].partition_point(|child| child.leaf_at(0).0.item(0).0 <= key)
+}
+
+/// Where a key would be in a leaf if the keys up to the `next` subtree were spread evenly, as hashes are.
+#[inline]
+fn interpolate(leaf: &Subtree, next: &Subtree, wanted: u128) -> Option<usize> {
+    let low = u128::from_be_bytes(leaf.prefix);
+    let width = u128::from_be_bytes(next.prefix).checked_sub(low)?;
+    let shift = width.checked_ilog2()?.saturating_sub(15);
+    let offset = (wanted.saturating_sub(low).min(width) >> shift) as u32;
+    Some((offset * leaf.len as u32 / ((width >> shift) as u32 + 1)) as usize)
+}
+
+/// Byte order. The first eight bytes nearly always decide, which saves a call of `memcmp`.
+#[inline]
+fn compare(a: &[u8], b: &[u8]) -> Ordering {
+    match (a.first_chunk(), b.first_chunk()) {
+        (Some(x), Some(y)) if x != y => u64::from_be_bytes(*x).cmp(&u64::from_be_bytes(*y)),
+        _ => a.cmp(b),
+    }
+}
+
 /// Merges the child at `index` with each neighbour with which it would fill at most three quarters of a node.
 fn merge_around(children: &mut Vec<Subtree>, index: usize) {
+    let has_leaves = matches!(*children[index.min(children.len() - 1)].node, Node::Leaf(_));
     for right in [index + 1, index] {
         let Some([a, b]) = right.checked_sub(1).and_then(|left| children.get_mut(left..=right)) else {
             continue;
         };
+        // The totals rule most pairs out without a visit to their nodes.
+        if a.bytes + b.bytes > PAGE_BYTES * 3 / 4 && has_leaves {
+            continue;
+        }
         let merged = match (&*a.node, &*b.node) {
-            (Node::Leaf(first), Node::Leaf(second)) if a.bytes + b.bytes <= PAGE_BYTES * 3 / 4 => {
+            (Node::Leaf(first), Node::Leaf(second)) => {
                 let mut leaf = first.clone();
                 Reader(&second.data).for_each(|item| leaf.push(item));
                 Node::Leaf(leaf)
@@ -317,15 +352,40 @@ fn merge_around(children: &mut Vec<Subtree>, index: usize) {
 }
 
 fn prefix(key: &[u8]) -> [u8; 16] {
-    let (mut prefix, len) = ([0; 16], key.len().min(16));
+    if let Some(prefix) = key.first_chunk() {
+        return *prefix;
+    }
+    let (mut prefix, len) = ([0; 16], key.len());
     prefix[..len].copy_from_slice(&key[..len]);
     prefix
 }
 
 impl Leaf {
+    /// Gallops outwards from `guess`, which touches fewer cache lines, and bisects once the key is bracketed.
+    #[inline]
+    fn search(&self, key: &[u8], guess: Option<usize>) -> (usize, Option<&[u8]>) {
+        let (mut low, mut high) = (0, self.starts.len());
+        let (mut at, mut step) = guess.map_or((high / 2, high), |guess| (guess, 2));
+        while low < high {
+            let (other, value) = self.item(at);
+            match compare(other, key) {
+                Ordering::Equal => return (at, Some(value)),
+                Ordering::Less => (low, at) = (at + 1, (at + step).min((at + 1).midpoint(high))),
+                Ordering::Greater => (high, at) = (at, at.saturating_sub(step).max(low.midpoint(at))),
+            }
+            step *= 2;
+        }
+        (low, None)
+    }
+
     #[inline]
     fn read(&self, start: u16) -> Item<'_> {
-        Reader(&self.data[usize::from(start)..]).next().expect("an item starts at every offset")
+        match &self.data[usize::from(start)..] {
+            [key @ 0..0x80, value @ 0..0x80, rest @ ..] => {
+                rest[..usize::from(key + value)].split_at(usize::from(*key))
+            }
+            long => Reader(long).next().expect("an item starts at every offset"),
+        }
     }
 
     #[inline]
