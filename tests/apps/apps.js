@@ -119,9 +119,7 @@ const apps = {
     const options = { connection: { host, port } };
     const report = (error) => console.log(error.message);
     const queue = new Queue(run, options).on('error', report);
-    // Short intervals, so that a job whose fetch ended in UNCERTAIN is recovered in seconds instead of a minute.
-    const recovery = { lockDuration: 3000, stalledInterval: 1000, runRetryDelay: 500, maxStalledCount: 10 };
-    new Worker(run, async (job) => job.data * 2, { ...options, ...recovery, concurrency: 8 }).on('error', report);
+    new Worker(run, async (job) => job.data * 2, { ...options, concurrency: 8 }).on('error', report);
     const acknowledged = new Map();
     let next = 1;
     const produce = async () => {
@@ -134,17 +132,30 @@ const apps = {
       }
     };
     await Promise.all(Array.from({ length: 8 }, produce));
-    while (await queue.getJobCountByTypes('waiting', 'active', 'delayed', 'failed')) {
-      // BullMQ marks a job as failed when the write that completes it gets an error.
-      for (const job of await queue.getFailed()) {
-        same(/^(UNCERTAIN|TRYAGAIN|CLUSTERDOWN) /.test(job.failedReason) || job.failedReason, true);
-        await job.retry();
-      }
+    while (await queue.getJobCountByTypes('waiting', 'active', 'delayed')) {
       await new Promise((resolve) => setTimeout(resolve, 100));
     }
     const jobs = await Promise.all([...acknowledged.keys()].map((id) => queue.getJob(id)));
     const results = new Map(jobs.map((job) => [job?.id, job?.returnvalue]));
     same([...acknowledged].filter(([id, n]) => results.get(id) !== n * 2), []);
+  },
+
+  // Adds and completes JOBS jobs, 50 at a time each, and stores their rate for benches/bullmq.py.
+  async 'bullmq-throughput'() {
+    const { Queue, Worker } = require('bullmq');
+    const options = { connection: { host, port } };
+    const queue = new Queue(run, options).on('error', fail);
+    const worker = new Worker(run, async (job) => job.data, { ...options, concurrency: 50 }).on('error', fail);
+    await Promise.all([queue.waitUntilReady(), worker.waitUntilReady()]);
+    const [jobs, started] = [Number(process.env.JOBS), performance.now()];
+    let [added, completed] = [0, 0];
+    const done = new Promise((resolve) => worker.on('completed', () => ++completed === jobs && resolve()));
+    const produce = async () => {
+      while (added < jobs) await queue.add('echo', ++added);
+    };
+    await Promise.all([done, ...Array.from({ length: 50 }, produce)]);
+    const rate = (1000 * jobs) / (performance.now() - started);
+    await new (require('ioredis'))(port, host).set('bullmq-throughput', rate);
   },
 };
 

@@ -2,9 +2,11 @@
 
 import asyncio
 import os
+import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 import traceback
 import urllib.request
@@ -125,12 +127,19 @@ def django_db1():
     same((cache.get(RUN), other.get(f"keep:{RUN}")), (None, b"1"))
 
 
-def celery():
+def celery_tasks():
     for name in [name for name in os.environ if name.startswith("CELERY_")]:
         del os.environ[name]  # They would win over the address given here.
-    from celery import chord
-    from celery_tasks import add, app, total
+    import celery_tasks
 
+    return celery_tasks
+
+
+def celery():
+    from celery import chord
+
+    tasks = celery_tasks()
+    add, app, total = tasks.add, tasks.app, tasks.total
     first = add.delay(2, 3)
     worker = subprocess.Popen([sys.executable, *f"-m celery -A celery_tasks worker -c 1 -n {RUN}@apps".split()])
     same(first.get(timeout=35), 5)
@@ -154,6 +163,32 @@ def rq():
     same([job.return_value() for job in (first, second, later)], [5, 6, -7])
     same(queue.failed_job_registry.get_job_ids(), [bad.id])
     worker.kill()  # Its orderly stop sometimes stalls, on Redis too.
+
+
+def failover(jobs, enqueue, worker):
+    """Queues jobs that each create a file, and kills the process LEADER_PID while a worker runs them."""
+    leader = int(os.environ["LEADER_PID"])
+    assert leader > 1
+    with tempfile.TemporaryDirectory() as directory:
+        for n in range(jobs):
+            enqueue(f"{directory}/{n}")
+        subprocess.Popen(worker)
+        until("the first jobs", lambda: len(os.listdir(directory)) >= 10, 50)
+        os.kill(leader, signal.SIGKILL)
+        assert len(os.listdir(directory)) < jobs, "the leader was killed too late"
+        until("all jobs", lambda: len(os.listdir(directory)) == jobs, 50)
+
+
+def celery_failover():
+    touch = celery_tasks().touch
+    failover(500, touch.delay, [sys.executable, *f"-m celery -A celery_tasks worker -c 2 -n {RUN}@apps".split()])
+
+
+def rq_failover():
+    from rq import Queue
+
+    queue = Queue(RUN, connection=redis.Redis(HOST, PORT))
+    failover(60, lambda path: queue.enqueue("os.mkdir", path), ["rq", "worker", "--url", URL, RUN])
 
 
 def limits():

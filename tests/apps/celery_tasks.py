@@ -14,5 +14,10 @@ def add(a, b):
 
 
 @app.task
+def touch(path):
+    open(path, "w").close()
+
+
+@app.task
 def total(numbers):
     return sum(numbers)

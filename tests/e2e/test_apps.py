@@ -21,7 +21,8 @@ def test_applications_run_unchanged(cluster):
     assert "18 passed, 0 failed" in run_apps(cluster.followers()[0])
 
 
-def test_bullmq_completes_every_acknowledged_job_when_the_leader_is_killed(cluster):
+@pytest.mark.parametrize("queue", ["bullmq", "celery", "rq", "sidekiq"])
+def test_every_acknowledged_job_runs_when_the_leader_is_killed(cluster, queue):
     leader, follower = cluster.leader(), cluster.followers()[0]
-    run_apps(follower, "bullmq-failover", LEADER_PID=str(leader.process.pid))
+    run_apps(follower, f"{queue}-failover", APP_SECONDS="150", LEADER_PID=str(leader.process.pid))
     assert not leader.running
