@@ -49,7 +49,9 @@ pub use catalog::{
     CLUSTER_NODES_MAX, Catalog, CatalogCommand, Durability, Eviction, KeyOrdering, Keyspace, Location,
     Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
+pub use catalog::{LeaseHolder, StoreEvent, StoreRequest};
 pub use compat::{GROUPS, NodeInput, Outside};
+pub use controller::join::JoinProgress;
 pub use controller::members::{Order, OrderRefusal};
 pub use node::Node;
 pub use recovery::{NodeRecovery, StartError};

@@ -22,6 +22,8 @@ pub(crate) enum TimerKey {
     LazySync,
     /// Freeing the data of dropped replicas.
     Free,
+    /// The next snapshot chunk of a move is due.
+    MoveThrottle,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

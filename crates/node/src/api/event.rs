@@ -3,7 +3,7 @@
 use keypact_data::Command;
 use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk};
 
-use crate::PeerFrame;
+use crate::{PeerFrame, StoreEvent};
 
 /// A client connection. The driver never reuses an id within one boot. The 16 highest ids are reserved.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -67,6 +67,8 @@ pub enum Event {
     CheckpointDeleted(GroupId),
     /// The data directory's format is durably at this version.
     FormatRaised(u32),
+    /// News from the store of an external catalog.
+    CatalogStore(StoreEvent),
     /// The size of the write-ahead log changed. The node decides which groups to compact.
     LogSize {
         /// The new size.

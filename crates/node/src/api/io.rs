@@ -7,7 +7,7 @@ use keypact_coordination::raft;
 use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk};
 use keypact_resp::Value;
 
-use crate::{PeerFrame, Roster, SessionId};
+use crate::{PeerFrame, Roster, SessionId, StoreRequest};
 
 /// Which of the two connections to a peer carries a frame. Frames of one class stay in order unless the connection breaks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -86,6 +86,8 @@ pub trait NodeIo {
     fn roster_changed(&mut self, roster: &Roster);
     /// Durably raises the data directory's format. Answered by `FormatRaised`.
     fn raise_format(&mut self, version: u32);
+    /// Sends a request to the store of an [external catalog](crate::NodeOptions::external_catalog). Answered by `CatalogStore`.
+    fn catalog_store(&mut self, _term: u64, _request: StoreRequest) {}
     /// Writes a line to the operator's log.
     fn log(&mut self, event: LogEvent);
 }

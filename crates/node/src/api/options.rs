@@ -30,6 +30,10 @@ pub struct NodeOptions {
     pub log_segment_bytes: u64,
     /// A Raft group stops its heartbeats after being idle for this long; 0 means never.
     pub quiesce_after_ms: u64,
+    /// Whether the driver keeps the catalog's log in an external store. Equal on all nodes, and fixed when the cluster is founded.
+    pub external_catalog: bool,
+    /// The rate at which this node sends snapshots to replicas that are being added, all together.
+    pub move_bytes_per_second: u64,
     /// The node's zone and host, for replica placement.
     pub location: Location,
     /// The policy of keyspace `default`, used when the cluster is founded.
@@ -55,6 +59,8 @@ impl NodeOptions {
             log_limit_bytes: 1 << 30,
             log_segment_bytes: 64 << 20,
             quiesce_after_ms: 1_000,
+            external_catalog: false,
+            move_bytes_per_second: 50 << 20,
             location: Location::new("", ""),
             default_policy: None,
         }
@@ -80,6 +86,7 @@ impl NodeOptions {
                 (1..=7_200_000).contains(&self.command_timeout_ms),
                 "the command timeout must be between 1 ms and two hours",
             ),
+            (self.move_bytes_per_second >= 1 << 20, "move_bytes_per_second must be at least 1 MiB"),
             (self.log_segment_bytes > 0, "log_segment_bytes must be at least 1"),
         ];
         checks.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, what)| Err(ConfigError { what }))

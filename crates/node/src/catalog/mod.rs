@@ -1,4 +1,4 @@
-//! The catalog: nodes, keyspaces, groups and their placement. A state machine behind a Raft group of its own.
+//! The catalog: nodes, keyspaces, groups and their placement. A state machine behind a Raft group of its own, or an external store.
 //!
 //! Every node has one [`Catalog`], which only ever holds committed states and only moves forward. It is fed by the node's Raft replica, by
 //! the copy in its manifest, and, on a node without a vote, by the catalog's leader. So it may be ahead of the local replica.
@@ -12,6 +12,7 @@ mod records;
 pub(crate) mod repr;
 mod routes;
 mod snapshot;
+mod store;
 mod system;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -37,6 +38,7 @@ pub use policy::{
 };
 pub(crate) use records::{RecordChange, Table};
 pub(crate) use snapshot::CatalogLoader;
+pub use store::{LeaseHolder, StoreEvent, StoreRequest};
 pub(crate) use system::{SYSTEM_DATABASE, System};
 pub(crate) use update::{Change, ControllerState, Layout, Update};
 
@@ -79,10 +81,16 @@ pub(crate) fn members_in_entry(entry: &[u8], members: &mut BTreeMap<u64, Member>
         ) => {
             members.extend(nodes.into_iter().map(|member| (member.id, member)));
         }
-        Ok(Entry::Command(CatalogCommand::Admit { member })) => _ = members.insert(member.id, member),
+        Ok(Entry::Command(CatalogCommand::Admit { member }) | Entry::Update(Update::Join { member, .. })) => {
+            _ = members.insert(member.id, member)
+        }
         Ok(Entry::Command(CatalogCommand::Dismiss { node, .. })) => _ = members.remove(&node),
         _ => {}
     }
+}
+
+fn join_record(member: &Member, ticket: u128) -> (Bytes, Bytes) {
+    (member.id.to_string().into(), format!("{} {ticket}", member.incarnation).into())
 }
 
 /// What exists in a cluster.
@@ -161,6 +169,7 @@ impl Catalog {
             }
             _ if self.version() == 1 => return Err("the cluster is at version 1".to_owned()),
             Update::Records(changes) => return Ok(self.change_records(changes)),
+            Update::Join { member, ticket } => self.join(&member, ticket),
             Update::Controllers(states) => {
                 states.into_iter().for_each(|state| self.topology.save_controller(state))
             }
@@ -201,6 +210,23 @@ impl Catalog {
             self.topology.admit(member, &self.roster);
         }
         assert!(self.nodes().len() <= self.nodes_max(), "a cluster's size is bounded");
+    }
+
+    fn join(&mut self, member: &Member, ticket: u128) {
+        let revision = self.revision();
+        self.admit(member);
+        if self.revision() != revision {
+            let (key, value) = join_record(member, ticket);
+            self.records.apply(vec![RecordChange::Put { table: Table::Joins, key, value }]);
+        }
+    }
+
+    /// The current member that was admitted with this ticket.
+    pub(crate) fn joined_with(&self, ticket: u128) -> Option<&Member> {
+        self.nodes().iter().find(|member| {
+            let (key, value) = join_record(member, ticket);
+            self.record(Table::Joins, &key) == Some(&value)
+        })
     }
 
     fn dismiss(&mut self, node: NodeId, incarnation: Incarnation) {

@@ -52,6 +52,11 @@ pub(crate) enum Update {
     Records(Vec<RecordChange>),
     Controllers(Vec<ControllerState>),
     Topology(Change),
+    /// Admits a node, and records the ticket of the process that asked.
+    Join {
+        member: Member,
+        ticket: u128,
+    },
 }
 
 /// A change of keyspaces or placement.

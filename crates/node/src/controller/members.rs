@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use keypact_coordination::raft::{Body, ChangeRefusal, Raft, Role};
+use keypact_coordination::raft::{Body, ChangeRefusal, Raft};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 
-use super::MILLISECOND_NS;
-use crate::catalog::{CatalogCommand, PlacementState, Replication};
+use super::{MILLISECOND_NS, join, led_term};
+use crate::catalog::{CatalogCommand, PlacementState, Replication, Update};
 use crate::roster::{GONE_MAX, Roster};
 use crate::services::Services;
 use crate::{CATALOG, DEFAULT, Member};
@@ -77,11 +77,11 @@ impl core::fmt::Display for OrderRefusal {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             OrderRefusal::Group(refusal) => refusal.fmt(f),
-            OrderRefusal::UnderWay => f.write_str("another change is under way; try again"),
+            OrderRefusal::UnderWay => f.write_str("another change is in progress; try again"),
             OrderRefusal::NotFounded => f.write_str("the cluster has just been formed; try again"),
             OrderRefusal::AddressTaken { node, address } => write!(f, "{address} is node {node}'s address"),
             OrderRefusal::Incarnation { node, next } => {
-                write!(f, "node {node} can come under incarnation {next} only: its earlier ones are over")
+                write!(f, "node {node} must use incarnation {next} or later")
             }
             OrderRefusal::Known { node } => write!(f, "node {node} is a member already"),
             OrderRefusal::Malformed => f.write_str("a node needs an id from 1 on, and three addresses"),
@@ -115,38 +115,49 @@ impl Members {
 
     pub(super) fn execute_order(&mut self, cx: &mut Services<'_>, order: &Order) -> Result<(), OrderRefusal> {
         let command = match order {
+            Order::Transfer { group: CATALOG, to } if cx.options().external_catalog => {
+                self.check_leader(cx)?;
+                if !cx.is_reachable(*to) {
+                    return Err(ChangeRefusal::WrongSeat { node: to.0 }.into());
+                }
+                cx.order(CATALOG, to.0.to_le_bytes().to_vec().into());
+                return Ok(());
+            }
             Order::Transfer { group, to } => {
                 cx.raft(*group).ok_or(OrderRefusal::NoGroup)?;
                 return Ok(cx.ask_raft(*group, Body::Transfer { to: *to })?);
             }
-            Order::Add(member) => self.check_leader(cx).and_then(|_| admission(cx, member))?,
-            Order::Remove(node) => dismissal(cx, self.check_leader(cx)?, *node)?,
+            Order::Add(member) => self.check_leader(cx).and_then(|()| admission(cx, member))?,
+            Order::Remove(node) => self.check_leader(cx).and_then(|()| dismissal(cx, *node))?,
         };
-        self.propose(cx, &command);
+        self.propose(cx, &command.encode());
         Ok(())
     }
 
     /// Only the catalog's leader changes the members, one at a time, and not before it knows what its predecessors committed.
-    fn check_leader<'a>(&self, cx: &'a Services<'_>) -> Result<&'a Raft, OrderRefusal> {
-        let raft = cx.raft(CATALOG).ok_or(OrderRefusal::NoGroup)?;
-        if raft.role() != Role::Leader {
-            return Err(
-                ChangeRefusal::NotLeader { leader: raft.leader().map_or(0, |leader| leader.0) }.into()
-            );
+    fn check_leader(&self, cx: &Services<'_>) -> Result<(), OrderRefusal> {
+        let leader = cx.view(CATALOG).ok_or(OrderRefusal::NoGroup)?.leader;
+        if leader != Some(cx.id()) {
+            return Err(ChangeRefusal::NotLeader { leader: leader.map_or(0, |leader| leader.0) }.into());
         }
-        if raft.term_start().is_none_or(|start| raft.commit_index() < start) {
-            return Err(ChangeRefusal::NotReady.into());
-        }
+        led_term(cx).ok_or(ChangeRefusal::NotReady)?;
         if !cx.catalog().is_founded() {
             return Err(OrderRefusal::NotFounded);
         }
-        if self.is_proposing { Err(OrderRefusal::UnderWay) } else { Ok(raft) }
+        if self.is_proposing { Err(OrderRefusal::UnderWay) } else { Ok(()) }
     }
 
-    fn propose(&mut self, cx: &mut Services<'_>, command: &CatalogCommand) {
+    fn propose(&mut self, cx: &mut Services<'_>, entry: &[u8]) {
         assert!(!self.is_proposing, "one membership change at a time");
         self.is_proposing = true;
-        cx.propose_catalog(PROPOSAL_TAG, &command.encode());
+        cx.propose_catalog(PROPOSAL_TAG, entry);
+    }
+
+    /// The joining node repeats its request, so one that cannot be taken now is dropped.
+    pub(super) fn join(&mut self, cx: &mut Services<'_>, member: Member, ticket: u128) {
+        if self.check_leader(cx).is_ok() && join::obstacle(cx, &member).is_none() {
+            self.propose(cx, &Update::Join { member, ticket }.encode());
+        }
     }
 
     pub(super) fn proposal_ended(&mut self) {
@@ -203,7 +214,7 @@ impl Members {
         match cx.catalog().roster().node(member.node_id()) {
             Some(known) if known.incarnation < member.incarnation && self.check_leader(cx).is_ok() => {
                 cx.counters().readmitted += 1;
-                self.propose(cx, &CatalogCommand::Admit { member });
+                self.propose(cx, &CatalogCommand::Admit { member }.encode());
             }
             Some(_) => {}
             None => {
@@ -216,13 +227,23 @@ impl Members {
     }
 }
 
-fn admission(cx: &Services<'_>, member: &Member) -> Result<CatalogCommand, OrderRefusal> {
+pub(super) fn check_addresses(roster: &Roster, member: &Member) -> Result<(), OrderRefusal> {
     let addresses = [&member.resp, &member.peer, &member.http];
     if member.id == 0
         || addresses.iter().any(|address| address.is_empty() || address.len() > ADDRESS_BYTES_MAX)
     {
         return Err(OrderRefusal::Malformed);
     }
+    for other in roster.nodes().iter().filter(|other| other.id != member.id) {
+        let theirs = [&other.resp, &other.peer, &other.http];
+        if let Some(address) = addresses.iter().find(|address| theirs.contains(address)) {
+            return Err(OrderRefusal::AddressTaken { node: other.id, address: (*address).clone() });
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn admission(cx: &Services<'_>, member: &Member) -> Result<CatalogCommand, OrderRefusal> {
     let roster = cx.catalog().roster();
     let (id, node) = (member.node_id(), member.id);
     if roster.node(id).is_some() {
@@ -232,12 +253,7 @@ fn admission(cx: &Services<'_>, member: &Member) -> Result<CatalogCommand, Order
     if member.incarnation < next.0 {
         return Err(OrderRefusal::Incarnation { node, next: next.0 });
     }
-    for other in roster.nodes() {
-        let theirs = [&other.resp, &other.peer, &other.http];
-        if let Some(address) = addresses.iter().find(|address| theirs.contains(address)) {
-            return Err(OrderRefusal::AddressTaken { node: other.id, address: (*address).clone() });
-        }
-    }
+    check_addresses(roster, member)?;
     // There must be room to remember every member as removed.
     if roster.nodes().len() >= cx.catalog().nodes_max()
         || roster.gone().len() + roster.nodes().len() >= GONE_MAX
@@ -248,16 +264,27 @@ fn admission(cx: &Services<'_>, member: &Member) -> Result<CatalogCommand, Order
 }
 
 /// Refuses at once a removal that the groups could not carry out.
-fn dismissal(cx: &Services<'_>, raft: &Raft, node: NodeId) -> Result<CatalogCommand, OrderRefusal> {
+fn dismissal(cx: &Services<'_>, node: NodeId) -> Result<CatalogCommand, OrderRefusal> {
     let member = cx.catalog().roster().node(node).ok_or(ChangeRefusal::NotMember { node: node.0 })?;
+    let voters: Vec<NodeId> = match cx.raft(CATALOG) {
+        Some(raft) => raft
+            .membership()
+            .members()
+            .iter()
+            .filter(|voter| voter.seat.votes())
+            .map(|voter| voter.id)
+            .collect(),
+        None => cx.catalog().nodes().iter().map(Member::node_id).collect(),
+    };
     let timeout_ns = cx.options().config.election_timeout_ms * MILLISECOND_NS;
     let is_heard = |id: NodeId| {
-        cx.is_reachable(id)
-            && raft.peers().any(|peer| peer.id == id && peer.heard_ns + timeout_ns > cx.now_ns())
+        let is_recent =
+            |raft: &Raft| raft.peers().any(|peer| peer.id == id && peer.heard_ns + timeout_ns > cx.now_ns());
+        cx.is_reachable(id) && cx.raft(CATALOG).is_none_or(is_recent)
     };
-    let voters = raft.membership().members().iter().filter(|voter| voter.seat.votes() && voter.id != node);
-    let quorum = voters.clone().count() as u64 / 2 + 1;
-    let alive = voters.filter(|voter| voter.id == cx.id() || is_heard(voter.id)).count() as u64;
+    let remaining = voters.into_iter().filter(|voter| *voter != node);
+    let quorum = remaining.clone().count() as u64 / 2 + 1;
+    let alive = remaining.filter(|voter| *voter == cx.id() || is_heard(*voter)).count() as u64;
     if alive < quorum {
         return Err(ChangeRefusal::WouldLoseQuorum { alive, quorum }.into());
     }

@@ -5,10 +5,10 @@ use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::{Limits, Value, ValueParser, Version};
 use serde::{Deserialize, Serialize};
 
-use crate::Traffic;
 use crate::catalog::repr::{self, Repr};
 use crate::catalog::{Location, System};
 use crate::services::Services;
+use crate::{Member, Traffic};
 
 /// Longer messages take the bulk connection, so that they delay no vote.
 const CONTROL_BYTES_MAX: usize = 48 << 10;
@@ -69,6 +69,11 @@ pub(super) enum Message {
     SurveyReply {
         id: u64,
         replicas: Vec<ReplicaStatus>,
+    },
+    /// Asks the catalog's leader to admit a node that has shown the join token.
+    Join {
+        member: Member,
+        ticket: u128,
     },
 }
 

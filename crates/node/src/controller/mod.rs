@@ -9,6 +9,7 @@ pub(crate) mod failover;
 mod gossip;
 mod group;
 mod info;
+pub(crate) mod join;
 mod leader;
 pub(crate) mod members;
 mod message;
@@ -55,6 +56,25 @@ fn heartbeat_interval_ns(cx: &Services<'_>) -> u64 {
 /// A node that is silent for this long counts as down.
 fn silence_limit_ns(cx: &Services<'_>) -> u64 {
     4 * heartbeat_interval_ns(cx)
+}
+
+/// The term in which this node leads the catalog, once it has applied everything that its predecessors committed.
+fn led_term(cx: &Services<'_>) -> Option<u64> {
+    let view = cx.view(CATALOG).filter(|view| view.leader == Some(cx.id()))?;
+    let applied = cx.catalog().applied_index();
+    let is_current = cx
+        .raft(CATALOG)
+        .is_none_or(|raft| raft.term_start().is_some_and(|start| start <= applied.min(raft.commit_index())));
+    is_current.then_some(view.term)
+}
+
+/// Whether this node has yet to start its work as the catalog's leader of `term`.
+fn is_before_term(cx: &Services<'_>, term: u64) -> bool {
+    match cx.raft(CATALOG) {
+        Some(raft) => raft.term() == term && raft.term_start().is_some(),
+        // Other nodes may read the store first.
+        None => cx.view(CATALOG).is_some_and(|view| view.term < term),
+    }
 }
 
 pub(crate) struct Controller {
@@ -187,11 +207,7 @@ impl Controller {
     }
 
     fn follow_leadership(&mut self, cx: &Services<'_>) {
-        let applied = cx.catalog().applied_index();
-        let raft = cx
-            .raft(CATALOG)
-            .filter(|raft| raft.term_start().is_some_and(|start| start <= applied.min(raft.commit_index())));
-        let term = raft.map(|raft| raft.term());
+        let term = led_term(cx);
         if term != self.leader.as_ref().map(|leader| leader.term()) {
             self.leader = term.map(|term| Box::new(Leader::new(cx, term)));
             self.is_tick_due = true;
@@ -219,10 +235,11 @@ impl Controller {
             }
             (Message::Request { id, term, .. }, _) => {
                 // Once the term is over, this may be a duplicate of a request that was executed.
-                if cx.raft(CATALOG).is_some_and(|raft| raft.term() == term && raft.term_start().is_some()) {
+                if is_before_term(cx, term) {
                     Message::Rejected { id }.send(cx, from);
                 }
             }
+            (Message::Join { member, ticket }, _) => self.members.join(cx, member, ticket),
             (Message::Rejected { id }, _) => self.requests.rejected(cx, id),
             (Message::Response { id, index, value }, _) => self.requests.answered(id, index, value),
             (Message::Leader { term }, _) => self.uplink.announce(cx, CatalogLeader { node: from, term }),

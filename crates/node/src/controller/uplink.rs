@@ -54,7 +54,7 @@ impl Uplink {
     /// Looks up who leads the catalog now.
     pub(super) fn refresh(&mut self, cx: &Services<'_>) {
         let elected =
-            cx.raft(CATALOG).and_then(|raft| Some(CatalogLeader { node: raft.leader()?, term: raft.term() }));
+            cx.view(CATALOG).and_then(|view| Some(CatalogLeader { node: view.leader?, term: view.term }));
         let announced = self.announced.filter(|(_, at_ns)| cx.now_ns() < at_ns + silence_limit_ns(cx));
         let leader =
             elected.into_iter().chain(announced.map(|(leader, _)| leader)).max_by_key(|leader| leader.term);

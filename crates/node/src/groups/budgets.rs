@@ -20,6 +20,7 @@ const CAMPAIGNS_MAX: usize = 32;
 
 #[derive(Debug, Default)]
 pub(crate) struct Budgets {
+    pub(crate) moves: super::move_throttle::MoveThrottle,
     writing: Vec<GroupId>,
     queued: VecDeque<(GroupId, Bytes)>,
     /// When each transfer last read a chunk.

@@ -160,6 +160,7 @@ impl Lifecycle {
                 self.garbage.replace(*partition);
                 env.shared.timers.set_no_later(TimerKey::Free, env.context.now_ns + MS);
             }
+            env.shared.budgets.moves.forget(group);
             env.shared.budgets.end_checkpoint(group, env.io);
             env.notify_all(Notice::Leadership { group });
             env.log_group("replica", group, format_args!("dropped the local replica"));

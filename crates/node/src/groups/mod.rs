@@ -6,6 +6,7 @@
 pub(crate) mod budgets;
 pub(crate) mod lifecycle;
 pub(crate) mod manifest;
+pub(crate) mod move_throttle;
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -323,6 +323,9 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
         Event::LogLong(group) => {
             _ = plane.with_replica(group, env, |replica, env| replica.step(Step::Compact, env))
         }
+        Event::CatalogStore(event) => {
+            _ = plane.with_replica(crate::CATALOG, env, |replica, env| replica.on_store_event(event, env))
+        }
         Event::LogSize { bytes } => plane.groups.on_log_size(bytes, env),
         Event::FormatRaised(version) => {
             env.log(
@@ -348,6 +351,7 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
             TimerKey::SweepInbound => plane.inbound.sweep(env),
             TimerKey::Ping => plane.ping_round(env),
             TimerKey::LazySync => plane.groups.on_lazy_sync_due(),
+            TimerKey::MoveThrottle => crate::groups::move_throttle::release(env),
             TimerKey::Free => plane.lifecycle.free_garbage(env),
         }
         plane.settle(env);

@@ -6,6 +6,7 @@ pub(crate) mod adapter;
 mod chain;
 mod clocks;
 mod execute;
+pub(crate) mod external;
 pub(crate) mod gossip;
 pub(crate) mod host;
 pub(crate) mod leader_follower;

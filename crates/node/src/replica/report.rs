@@ -66,11 +66,12 @@ impl Replica {
             lag: view.commit.saturating_sub(peer.matched),
             stalled: self.raft().is_some_and(|raft| raft.is_peer_stalled(peer.node)),
         };
+        let founding = if self.raft().is_none() && self.group == crate::CATALOG { "etcd" } else { "raft" };
         ReplicaReport {
             group: self.group.0,
             keyspace: shared.keyspace_name(self.group).to_owned(),
             database: keyspace.map_or(0, |keyspace| keyspace.database),
-            replication: keyspace.map_or("raft", |keyspace| keyspace.policy.replication.name()),
+            replication: keyspace.map_or(founding, |keyspace| keyspace.policy.replication.name()),
             role: view.role,
             term: view.term,
             leader: view.leader.map(|leader| leader.0),

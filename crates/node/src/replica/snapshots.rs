@@ -166,7 +166,7 @@ impl Replica {
             }
             StorageRequest::SnapshotOut(SnapshotRead { to, chunk }) => {
                 if env.shared.budgets.may_send_snapshot(self.group, to, env.context.now_ns) {
-                    env.io.checkpoint_read(self.group, to, chunk);
+                    crate::groups::move_throttle::read(self.group, SnapshotRead { to, chunk }, env);
                 } else {
                     self.step(Step::Snapshot(SnapshotInput::ReadFailed { to }), env);
                 }

@@ -436,7 +436,14 @@ fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {
             ("zone", text(location.map_or("", |location| location.zone()))),
             ("host", text(host_of(member, location))),
             ("alive", Value::Boolean(shared.nodes.is_alive(node))),
-            ("catalog", text(if catalog.is_voter(node) { "voter" } else { "subscriber" })),
+            (
+                "catalog",
+                text(if catalog.is_voter(node) && !cx.options().external_catalog {
+                    "voter"
+                } else {
+                    "subscriber"
+                }),
+            ),
             ("drained", Value::Boolean(catalog.topology().is_draining(node))),
             ("replicas", integer(replicas.get(&node).copied().unwrap_or(0))),
             ("leaders", integer(leaders.get(&Some(node)).copied().unwrap_or(0))),

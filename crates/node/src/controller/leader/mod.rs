@@ -138,7 +138,9 @@ impl Leader {
             return;
         }
         self.follow_catalog(cx);
-        self.subscribers.advance(cx, self.term, &self.shared.nodes);
+        if !cx.options().external_catalog {
+            self.subscribers.advance(cx, self.term, &self.shared.nodes);
+        }
         self.keyspaces.advance(cx, &mut self.shared);
         self.splits.advance(cx, &mut self.shared);
         self.operations.advance(cx, &mut self.shared, &self.keyspaces);

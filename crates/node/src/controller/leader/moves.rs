@@ -16,7 +16,9 @@ use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::services::Services;
 use crate::{DEFAULT, LogLevel};
 
-const THROTTLE: Throttle = Throttle { steps_max: 32, steps_per_node_max: 8, bytes_per_s: 50 << 20 };
+/// The most replicas that are added at a time, in the cluster and on one node.
+const MOVES_MAX: usize = 32;
+const MOVES_PER_NODE_MAX: usize = 8;
 /// A move that takes this much longer than its size explains no longer holds up others.
 const STALLED_NS: u64 = 30 * SECOND_NS;
 /// The most moves in one catalog entry.
@@ -91,13 +93,18 @@ impl Mover {
                 .is_some_and(|sample| sample.status.settled_version == Some(group.version)),
             _ => group.staying().next().is_some() && shared.roles.is_settled(group),
         });
-        complete.take(THROTTLE.steps_max).map(|group| Change::FinishMove(group.id, group.version)).collect()
+        complete.take(MOVES_MAX).map(|group| Change::FinishMove(group.id, group.version)).collect()
     }
 
     fn start(&mut self, cx: &mut Services<'_>, shared: &Shared) -> Option<Change> {
         let (catalog, now_ns) = (cx.catalog(), cx.now_ns());
+        let throttle = Throttle {
+            steps_max: MOVES_MAX,
+            steps_per_node_max: MOVES_PER_NODE_MAX,
+            bytes_per_s: cx.options().move_bytes_per_second,
+        };
         let copy_ns =
-            |group: GroupId| THROTTLE.least_ms(shared.nodes.bytes(group)).saturating_mul(MILLISECOND_NS);
+            |group: GroupId| throttle.least_ms(shared.nodes.bytes(group)).saturating_mul(MILLISECOND_NS);
         let progressing = self
             .running
             .iter()
@@ -110,7 +117,7 @@ impl Mover {
             .collect();
         let mut starting = Moves::new();
         for (id, nodes) in catalog.topology().plan() {
-            if starting.len().max(receivers.len()) >= THROTTLE.steps_max {
+            if starting.len().max(receivers.len()) >= MOVES_MAX {
                 break;
             }
             let Some(group) = catalog.group(*id) else { continue };
@@ -119,8 +126,7 @@ impl Mover {
             // A node that was just admitted gets its seat in group 2 before it has started, as it does in the catalog.
             let can_receive = |node: &NodeId| {
                 (shared.nodes.is_alive(*node) || *id == DEFAULT)
-                    && receivers.iter().filter(|receiver| *receiver == node).count()
-                        < THROTTLE.steps_per_node_max
+                    && receivers.iter().filter(|receiver| *receiver == node).count() < MOVES_PER_NODE_MAX
                     && self.paid_ns <= now_ns + SECOND_NS / 10
             };
             if added.iter().all(can_receive) {

@@ -103,7 +103,9 @@ impl Roles {
 
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, calls: &mut Calls) {
         // Without a lease this node has probably stalled or been cut off, and must not blame the silence on the replicas.
-        self.ticks_without_lease = if has_lease(cx) { 0 } else { self.ticks_without_lease + 1 };
+        let hears_store = cx.options().external_catalog && cx.view(CATALOG).is_some_and(|view| !view.paused);
+        self.ticks_without_lease =
+            if has_lease(cx) || hears_store { 0 } else { self.ticks_without_lease + 1 };
         if (1..=TICKS_SKIPPED_MAX).contains(&self.ticks_without_lease) {
             return;
         }
@@ -201,6 +203,7 @@ impl Roles {
     }
 }
 
+/// Never with an external store, whose leases can be revoked early: each batch of orders is confirmed by a read.
 fn has_lease(cx: &Services<'_>) -> bool {
     cx.raft(CATALOG).is_some_and(|raft| raft.lease_holds(cx.now_ns()))
 }

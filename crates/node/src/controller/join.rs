@@ -1,0 +1,94 @@
+//! Admits a node that starts with an empty data directory. The driver has checked its join token.
+//!
+//! Invariant: no two directories get the same id and incarnation. The entry that admits a node records the random ticket of the process
+//! that asked, and only that process is told that it was admitted.
+
+use keypact_protocol::{Context, NodeId};
+
+use super::Controller;
+use super::members::{admission, check_addresses};
+use super::message::Message;
+use crate::catalog::{Catalog, PlacementState, Replication};
+use crate::services::Services;
+use crate::{Member, Node, NodeIo};
+
+/// How far a node is with joining. It asks again until it is admitted or refused.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum JoinProgress {
+    /// The catalog lists it as this member.
+    Admitted(Member),
+    /// It is to ask again as this member.
+    Offered(Member),
+    /// It must wait, for this reason.
+    Waiting(String),
+    /// It cannot join, for this reason. Nothing has changed.
+    Refused(String),
+}
+
+impl Node {
+    /// Takes one step towards admitting `member`, whose id is 0 until one is offered. A member at the same address is replaced if it is
+    /// down. `ticket` is random, and the same in all requests of one process. Repeating an old request changes nothing.
+    pub fn join(
+        &mut self,
+        member: &Member,
+        ticket: u128,
+        context: Context,
+        io: &mut dyn NodeIo,
+    ) -> JoinProgress {
+        self.with_controller(context, io, |controller, cx| controller.join(cx, member, ticket))
+    }
+}
+
+impl Controller {
+    fn join(&mut self, cx: &mut Services<'_>, member: &Member, ticket: u128) -> JoinProgress {
+        if let Some(admitted) = cx.catalog().joined_with(ticket) {
+            return JoinProgress::Admitted(admitted.clone());
+        }
+        let Some(leader) = self.uplink.leader() else {
+            return JoinProgress::Waiting("the catalog has no leader".to_owned());
+        };
+        obstacle(cx, member).unwrap_or_else(|| {
+            Message::Join { member: member.clone(), ticket }.send(cx, leader.node);
+            JoinProgress::Waiting(format!("the catalog is admitting it as node {}", member.id))
+        })
+    }
+}
+
+/// `None` if exactly this member can be admitted now.
+pub(super) fn obstacle(cx: &Services<'_>, member: &Member) -> Option<JoinProgress> {
+    if cx.cluster_version() < 2 {
+        return Some(JoinProgress::Waiting("the cluster is not at version 2 yet".to_owned()));
+    }
+    let roster = cx.catalog().roster();
+    let replaced = roster.nodes().iter().find(|known| known.resp == member.resp).map(Member::node_id);
+    let ids = roster.nodes().iter().map(|known| known.id).chain(roster.gone().iter().map(|(id, _)| *id));
+    let id = replaced.unwrap_or(NodeId(ids.max().unwrap_or(0).wrapping_add(1)));
+    let offer = Member { id: id.0, incarnation: roster.next_life(id).0, ..member.clone() };
+    if id == cx.id() || cx.is_reachable(id) {
+        return Some(JoinProgress::Waiting(format!("node {} is still running at {}", id.0, member.resp)));
+    }
+    let checked =
+        if replaced.is_some() { check_addresses(roster, &offer) } else { admission(cx, &offer).map(drop) };
+    if let Err(refusal) = checked {
+        return Some(JoinProgress::Refused(refusal.to_string()));
+    }
+    if let Some(keyspace) = dependent_keyspace(cx.catalog(), id) {
+        return Some(JoinProgress::Refused(format!(
+            "{} is the address of node {}, and keyspace '{keyspace}' cannot be rebuilt without that node's data; start it on its own \
+             data directory, drop the keyspace, or see `keypact recover`",
+            member.resp, id.0
+        )));
+    }
+    (offer != *member).then_some(JoinProgress::Offered(offer))
+}
+
+/// A keyspace that would be lost with the node's directory. That may only be unmounted, and replacing it makes it useless.
+fn dependent_keyspace(catalog: &Catalog, node: NodeId) -> Option<&str> {
+    let group = catalog.groups().find(|group| {
+        let holders = || group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
+        // One of two Raft voters is no majority.
+        let needed = if group.policy.replication == Replication::Raft { 2 } else { 1 };
+        holders().any(|placement| placement.node == node) && holders().count() <= needed
+    })?;
+    Some(&catalog.keyspace(group.keyspace)?.name)
+}
