@@ -14,10 +14,13 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use clap::Args;
+use keypact_checker::text;
 use keypact_node::{Member, Policy, Reads};
 use keypact_server::Identity;
 
-use crate::config::Template;
+use crate::certificates;
+use crate::config::{self, FILE_NAME as CONFIG, Template};
 use crate::failure::Failure;
 use crate::output::note;
 use crate::ports;
@@ -46,7 +49,6 @@ const IGNORED: &[&str] = &[
     ".gitignore",
     ".keep",
 ];
-const CONFIG: &str = "keypact.toml";
 /// Lines `node life`, one for each folder that was made here; written before the folder is.
 const LIVES: &str = "lives";
 
@@ -96,49 +98,100 @@ pub(crate) fn is_empty(folder: &Path) -> Result<bool, Failure> {
         Ok(mut entries) => Ok(entries
             .all(|entry| entry.is_ok_and(|entry| IGNORED.iter().any(|name| entry.file_name() == *name)))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(Failure::cannot(format!("cannot read the folder {}: {error}", folder.display()))),
+        Err(error) => {
+            Err(Failure::cannot(format!("cannot read the directory {}: {error}", folder.display())))
+        }
     }
 }
 
-/// Writes a new cluster's folders, one a node, with configuration and identity.
-///
-/// # Errors
-/// The folder is not empty, or can't be written.
-pub(crate) fn form(folder: &Path, plan: &Plan<'_>) -> Result<Vec<Place>, Failure> {
-    if !is_empty(folder)? {
-        return Err(Failure::cannot(format!("{} is not empty: choose another folder", folder.display())));
+// The flags of `init` and `up` that end up in every node's file.
+#[derive(Args, Default)]
+pub(crate) struct Founding {
+    /// Use TLS on all ports of a new cluster, with certificates from a new authority in DIR/tls
+    #[arg(long)]
+    pub(crate) tls: bool,
+    #[command(flatten)]
+    catalog: config::Flags<false>,
+}
+
+impl Founding {
+    /// Checks that the etcd of the flags can be used, and that the cluster of an `existing` node uses it.
+    pub(crate) fn check_catalog(&self, existing: Option<&Place>) -> Result<(), Failure> {
+        let (Some(etcd), _) = config::catalog_from(&self.catalog)? else { return Ok(()) };
+        match existing.map(Place::config) {
+            Some(path) if config::load(&path)?.options.etcd.as_ref() != Some(&etcd) => {
+                Err(Failure::cannot(format!(
+                    "--catalog applies to a new cluster, and differs from the settings in {}",
+                    path.display()
+                )))
+            }
+            Some(_) => Ok(()),
+            None => keypact_server::check_etcd(&etcd).map_err(Failure::cannot),
+        }
     }
-    let failed =
-        |path: &Path, error: io::Error| Failure::cannot(format!("cannot write {}: {error}", path.display()));
-    let forming = folder.join(FORMING);
-    private_folder(&forming).map_err(|error| failed(&forming, error))?;
-    note_lives(folder, plan.members)?;
-    let mut places = Vec::with_capacity(plan.members.len());
-    for identity in Identity::of_new_cluster(plan.name, plan.members) {
-        let member = plan.members.iter().find(|member| member.id == identity.node);
-        let member = member.expect("there is one identity per member").clone();
-        let name = format!("node-{}", member.id);
-        let early = Place { folder: forming.join(&name), member: member.clone() };
-        write_node(&early, &identity, plan)?;
-        places.push(Place { folder: folder.join(&name), member });
+}
+
+/// [`form_with`] an embedded catalog and no TLS.
+pub(crate) fn form(directory: &Path, plan: &Plan<'_>) -> Result<Vec<Place>, Failure> {
+    form_with(directory, plan, &Founding::default())
+}
+
+/// Writes a directory for each node of a new cluster, with its configuration and identity. `directory` must be empty.
+pub(crate) fn form_with(
+    directory: &Path,
+    plan: &Plan<'_>,
+    founding: &Founding,
+) -> Result<Vec<Place>, Failure> {
+    if !is_empty(directory)? {
+        return Err(Failure::cannot(format!(
+            "{} is not empty: choose another directory",
+            directory.display()
+        )));
     }
-    for place in &places {
-        let name = place.folder.file_name().expect("node-N");
-        fs::rename(forming.join(name), &place.folder).map_err(|error| failed(&place.folder, error))?;
+    let (etcd, catalog_keys) = config::catalog_from(&founding.catalog)?;
+    let policy = plan.policy.as_ref().map(Policy::to_string);
+    let mut keys: Vec<(&str, &str)> =
+        catalog_keys.iter().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))).collect();
+    keys.extend(policy.as_deref().map(|policy| ("default_keyspace", policy)));
+    let forming = directory.join(FORMING);
+    private_directory(&forming)?;
+    if founding.tls {
+        certificates::create_authority(directory)?;
+        keys.extend([("tls_cert", "tls/node.crt"), ("tls_key", "tls/node.key"), ("tls_ca", "tls/ca.crt")]);
     }
-    let synced = fs::File::open(folder).and_then(|file| file.sync_all());
-    synced.and_then(|()| fs::remove_dir(&forming)).map_err(|error| failed(folder, error))?;
-    assert_eq!(places.len(), plan.members.len(), "a folder for each member");
+    note_lives(directory, plan.members)?;
+    for mut identity in Identity::of_new_cluster(plan.name, plan.members) {
+        if etcd.is_some() {
+            identity.use_etcd();
+        }
+        let node = forming.join(folder_name(identity.node));
+        write_node(&node, &identity, plan, &keys)?;
+        certificates::issue_for_node(directory, &node, &[&identity.me().resp])?;
+    }
+    let failed = |error| Failure::cannot(format!("cannot write {}: {error}", directory.display()));
+    let mut places = Vec::new();
+    for member in plan.members {
+        let name = folder_name(member.id);
+        fs::rename(forming.join(&name), directory.join(&name)).map_err(failed)?;
+        places.push(Place { folder: directory.join(name), member: member.clone() });
+    }
+    fs::File::open(directory)
+        .and_then(|file| file.sync_all())
+        .and_then(|()| fs::remove_dir(&forming))
+        .map_err(failed)?;
     Ok(places)
 }
 
-fn write_node(place: &Place, identity: &Identity, plan: &Plan<'_>) -> Result<(), Failure> {
-    let failed =
-        |path: &Path, error: io::Error| Failure::cannot(format!("cannot write {}: {error}", path.display()));
-    let data = place.folder.join("data");
-    private_folder(&data).map_err(|error| failed(&data, error))?;
+fn write_node(
+    directory: &Path,
+    identity: &Identity,
+    plan: &Plan<'_>,
+    keys: &[(&str, &str)],
+) -> Result<(), Failure> {
+    let data = directory.join("data");
+    private_directory(&data)?;
     keypact_server::init(&data, identity).map_err(Failure::cannot)?;
-    let Member { id, resp, peer, http, .. } = &place.member;
+    let Member { id, resp, peer, http, .. } = identity.me();
     let [resp, peer, http] = [resp, peer, http].map(|address| listen_at(address));
     let template = Template {
         id: *id,
@@ -147,14 +200,13 @@ fn write_node(place: &Place, identity: &Identity, plan: &Plan<'_>) -> Result<(),
         reads: plan.reads,
         password: plan.password,
     };
-    let policy = plan.policy.as_ref().map(Policy::to_string);
-    let extra = policy.as_deref().map(|policy| ("default_keyspace", policy));
-    write_private(&place.config(), &template.text_with(extra.as_slice()))
+    write_private(&directory.join(CONFIG), &template.text_with(keys))
 }
 
-/// A folder that only its owner can look into: a node's identity holds the cluster's secret.
-fn private_folder(folder: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)
+/// Creates a directory that only its owner can read: a node's identity holds the cluster's secret.
+pub(crate) fn private_directory(path: &Path) -> Result<(), Failure> {
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+    created.map_err(|error| Failure::cannot(format!("cannot write {}: {error}", path.display())))
 }
 
 /// What a cluster's folder holds.
@@ -174,7 +226,7 @@ pub(crate) fn open(folder: &Path) -> Result<Found, Failure> {
     let shown = folder.display();
     if folder.join(FORMING).exists() {
         return Err(Failure::cannot(format!(
-            "{shown} was left half formed when `keypact` was interrupted; no node ever ran in it: delete it and start again"
+            "{shown} is incomplete because `keypact` was interrupted; no node ever ran in it: delete it and start again"
         )));
     }
     let mut places = Vec::new();
@@ -184,7 +236,7 @@ pub(crate) fn open(folder: &Path) -> Result<Found, Failure> {
         let member = found.me().clone();
         if folder.file_name() != Some(folder_name(member.id).as_ref()) {
             return Err(Failure::cannot(format!(
-                "{} holds node {}: put the folders back in their places",
+                "{} holds node {}: restore the directories' original names",
                 folder.display(),
                 member.id
             )));
@@ -196,12 +248,12 @@ pub(crate) fn open(folder: &Path) -> Result<Found, Failure> {
     }
     if places.is_empty() && folder.join(LIVES).exists() {
         return Err(Failure::cannot(format!(
-            "{shown} held a cluster, and no node's folder is left in it: put the folders back as their nodes left them, or delete {shown} to begin anew without its data"
+            "{shown} held a cluster, but no node directory remains: restore the original directories, or delete {shown} to start without its data"
         )));
     }
     if places.is_empty() {
         return Err(Failure::cannot(format!(
-            "{shown} is not empty, and not made by `keypact up`: choose another folder with --dir"
+            "{shown} is not empty, and not made by `keypact up`: choose another directory with --dir"
         )));
     }
     places.sort_by_key(|place| place.member.id);
@@ -221,8 +273,8 @@ fn missing_place(cluster: &Path, founder: Member) -> Result<Place, Failure> {
             Ok(Place { member: Member { incarnation, ..founder }, folder })
         }
         _ => Err(Failure::cannot(format!(
-            "{} is missing, and {} does not tell its lives. Put back the folder as its node left it, never an older copy: that has forgotten \
-             votes and writes it confirmed. If it is lost, start the other nodes (keypact serve --config node-N/keypact.toml), then: \
+            "{} is missing, and {} does not list its incarnations. Restore the original directory, never an older copy: that lacks \
+             votes and acknowledged writes. If it is lost, start the other nodes (keypact serve --config node-N/keypact.toml), then: \
              keypact node remove {}",
             folder.display(),
             cluster.join(LIVES).display(),
@@ -305,8 +357,9 @@ fn folder_name(id: u64) -> String {
 
 /// The folders of nodes in a cluster's folder that have data.
 pub(crate) fn node_folders(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let failed =
-        |error: io::Error| Failure::cannot(format!("cannot read the folder {}: {error}", folder.display()));
+    let failed = |error: io::Error| {
+        Failure::cannot(format!("cannot read the directory {}: {error}", folder.display()))
+    };
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
@@ -341,7 +394,7 @@ pub(crate) fn put_remains_aside(place: &Place) -> Result<(), Failure> {
         return Ok(());
     }
     fs::rename(&data, aside(place, LOST))
-        .map_err(|error| Failure::cannot(format!("cannot put {} aside: {error}", data.display())))
+        .map_err(|error| Failure::cannot(format!("cannot move {} aside: {error}", data.display())))
 }
 
 /// Writes down that a node was removed, so that it is not missed if nothing of its folder is left.
@@ -379,24 +432,31 @@ const LOST: &str = "lost-node-";
 pub(crate) fn furnish(model: &Path, member: &Member, contacts: &[Member]) -> Result<Furnished, Failure> {
     let failed =
         |path: &Path, error: io::Error| Failure::cannot(format!("cannot write {}: {error}", path.display()));
-    let known = keypact_server::peek_identity(&model.join("data")).map_err(Failure::cannot)?;
-    let known = known.ok_or_else(|| Failure::cannot(format!("{} holds no node", model.display())))?;
-    let text = fs::read_to_string(model.join(CONFIG))
-        .map_err(|error| Failure::cannot(format!("cannot read {}: {error}", model.join(CONFIG).display())))?;
+    let known =
+        peek_identity(model).ok_or_else(|| Failure::cannot(format!("{} holds no node", model.display())))?;
+    // A node that was started with flags has no file.
+    let text = model
+        .join(CONFIG)
+        .exists()
+        .then(|| text::read(&model.join(CONFIG)))
+        .transpose()
+        .map_err(Failure::cannot)?
+        .unwrap_or_default();
     let folder = model.with_file_name(folder_name(member.id));
     let making = model.with_file_name(format!("making-{}", folder_name(member.id)));
     if making.exists() {
         // Left by a command that was interrupted: no node ever ran in it.
         fs::remove_dir_all(&making).map_err(|error| failed(&making, error))?;
     }
-    private_folder(&making.join("data")).map_err(|error| failed(&making, error))?;
+    private_directory(&making.join("data"))?;
     let cluster = model.parent().unwrap_or(Path::new("."));
     let made = last_life(cluster, member.id)?.unwrap_or(0);
     let member = Member { incarnation: member.incarnation.max(made + 1), ..member.clone() };
     note_lives(cluster, std::slice::from_ref(&member))?;
     keypact_server::init(&making.join("data"), &known.of_joining(&member, contacts))
         .map_err(Failure::cannot)?;
-    write_private(&making.join(CONFIG), &config_for(&text, &member)?)?;
+    write_private(&making.join(CONFIG), &config_for(&text, &member))?;
+    certificates::issue_for_node(cluster, &making, &[&member.resp])?;
     Ok(Furnished { place: Place { member, folder }, making: Some(making) })
 }
 
@@ -410,15 +470,21 @@ pub(crate) struct Furnished {
 impl Furnished {
     /// The folder of a node that was to join the cluster of `model`, another node's place, and was not let in: it stands in its place, and may run.
     pub(crate) fn waiting(model: &Path, id: u64) -> Option<Furnished> {
-        let identity = |folder: &Path| keypact_server::peek_identity(&folder.join("data")).ok().flatten();
         let folder = model.with_file_name(folder_name(id));
-        let found = identity(&folder).filter(|found| found.joins && found.node == id)?;
+        let found = peek_identity(&folder).filter(|found| found.joins && found.node == id)?;
         let last = last_life(model.parent()?, id).ok()?;
         if last.is_some_and(|last| last > found.incarnation) {
             return None;
         }
-        (found.cluster_id == identity(model)?.cluster_id)
+        (found.cluster_id == peek_identity(model)?.cluster_id)
             .then(|| Furnished { place: Place { member: found.me().clone(), folder }, making: None })
+    }
+
+    /// The directory of a command that was interrupted after the member was admitted.
+    pub(crate) fn interrupted(model: &Path, member: &Member) -> Option<Furnished> {
+        let making = model.with_file_name(format!("making-{}", folder_name(member.id)));
+        let place = Place { member: member.clone(), folder: model.with_file_name(folder_name(member.id)) };
+        (peek_identity(&making)?.me() == member).then_some(Furnished { place, making: Some(making) })
     }
 
     /// Whose it is.
@@ -438,9 +504,9 @@ impl Furnished {
             true => settle_into(&making, &place),
         };
         let parent = place.folder.parent().unwrap_or(Path::new("."));
-        settled.and_then(|()| fs::File::open(parent)?.sync_all()).map_err(|error| {
-            Failure::cannot(format!("cannot put {} in its place: {error}", place.folder.display()))
-        })?;
+        settled
+            .and_then(|()| fs::File::open(parent)?.sync_all())
+            .map_err(|error| Failure::cannot(format!("cannot create {}: {error}", place.folder.display())))?;
         assert!(place.config().is_file(), "a node's place has its configuration");
         Ok(place)
     }
@@ -457,8 +523,10 @@ impl Furnished {
 /// What is left of the node's folder stays, but for its data.
 fn settle_into(making: &Path, place: &Place) -> io::Result<()> {
     let data = place.folder.join("data");
-    if !place.config().is_file() {
-        fs::rename(making.join(CONFIG), place.config())?;
+    for name in [CONFIG, "tls"] {
+        if making.join(name).exists() && !place.folder.join(name).exists() {
+            fs::rename(making.join(name), place.folder.join(name))?;
+        }
     }
     fs::rename(making.join("data"), &data)?;
     fs::remove_dir_all(making)
@@ -466,7 +534,7 @@ fn settle_into(making: &Path, place: &Place) -> io::Result<()> {
 
 /// Where a node listens that others reach at this address. By a host's own name many systems mean an address that only that host can reach
 /// (Debian: 127.0.1.1), so such a node listens on all.
-fn listen_at(address: &str) -> String {
+pub(crate) fn listen_at(address: &str) -> String {
     match address.rsplit_once(':') {
         Some((host, port)) if !ports::is_loopback(host) && ports::ip(host).is_none() => {
             format!("0.0.0.0:{port}")
@@ -475,39 +543,39 @@ fn listen_at(address: &str) -> String {
     }
 }
 
-/// Another node's configuration, for this member.
-fn config_for(text: &str, member: &Member) -> Result<String, Failure> {
-    let quoted = |text: &String| toml::Value::from(listen_at(text)).to_string();
-    let values = [
+/// Another node's configuration, adapted to this member.
+fn config_for(text: &str, member: &Member) -> String {
+    let [resp, peer, http] =
+        [&member.resp, &member.peer, &member.http].map(|address| toml::Value::from(listen_at(address)));
+    let mut unplaced = vec![
         ("id", member.id.to_string()),
-        ("resp", quoted(&member.resp)),
-        ("peer", quoted(&member.peer)),
-        ("http", quoted(&member.http)),
+        ("dir", "\"data\"".to_owned()),
+        ("resp", resp.to_string()),
+        ("peer", peer.to_string()),
+        ("http", http.to_string()),
     ];
-    let mut found = [false; 4];
     let lines = text.lines().map(|line| {
-        let key = line.split_once('=').map(|(key, _)| key.trim());
-        match values.iter().position(|(name, _)| key == Some(name)) {
-            Some(at) => {
-                found[at] = true;
-                format!("{} = {}\n", values[at].0, values[at].1)
-            }
-            None if line.starts_with("# Node ") => {
-                let rest =
-                    line.trim_start_matches("# Node ").trim_start_matches(|c: char| c.is_ascii_digit());
-                format!("# Node {}{rest}\n", member.id)
-            }
-            None => format!("{line}\n"),
+        let key = line.split_once('=').map_or("", |(key, _)| key.trim());
+        if let Some(index) = unplaced.iter().position(|(name, _)| key == *name) {
+            format!("{key} = {}\n", unplaced.remove(index).1)
+        } else if let Some(rest) = line.strip_prefix("# Node ") {
+            format!("# Node {}{}\n", member.id, rest.trim_start_matches(|c: char| c.is_ascii_digit()))
+        } else if ["advertise", "bootstrap"].contains(&key) {
+            String::new()
+        } else {
+            format!("{line}\n")
         }
     });
-    let written: String = lines.collect();
-    match found.iter().position(|found| !found) {
-        None => Ok(written),
-        Some(at) => Err(Failure::cannot(format!(
-            "the configuration to go by has no line `{} = ...`: add it, or make the node's folder by hand",
-            values[at].0
-        ))),
-    }
+    let adapted: String = lines.collect();
+    unplaced.iter().map(|(key, value)| format!("{key} = {value}\n")).chain([adapted]).collect()
+}
+
+/// The identity of the node in `directory`, which is its data directory or holds its configuration. The node may be running.
+pub(crate) fn peek_identity(directory: &Path) -> Option<Identity> {
+    let peek = |data: &Path| keypact_server::peek_identity(data).ok().flatten();
+    peek(&directory.join("data"))
+        .or_else(|| peek(directory))
+        .or_else(|| peek(&config::load(directory).ok()?.settings.folder))
 }
 
 /// A file that only its owner can read: it may hold a password.
@@ -525,7 +593,7 @@ fn identity(folder: &Path) -> Result<Identity, Failure> {
     let found = keypact_server::identity_of(&data).map_err(Failure::cannot)?;
     found.ok_or_else(|| {
         Failure::cannot(format!(
-            "{} holds no node's identity: choose another folder with --dir",
+            "{} holds no node's identity: choose another directory with --dir",
             data.display()
         ))
     })

@@ -1,19 +1,25 @@
-//! A node's configuration file: TOML; what is unknown or of the wrong type is refused with file, line and column.
+//! A node's settings, from its TOML file, the environment and flags. An error names the line, variable or flag.
 
+mod keys;
 mod numbers;
+mod overrides;
 mod template;
 
 use std::path::{Path, PathBuf};
 
 use keypact_checker::text;
 use keypact_node::{Location, Policy, Reads};
-use keypact_server::{Bind, Options, Settings};
+use keypact_server::{Bind, Options, Settings, TlsFiles};
 use serde::{Deserialize, Deserializer, de};
 
 use self::numbers::{LimitTable, Size, TimeoutTable};
+pub(crate) use self::overrides::Flags;
+use self::overrides::Override;
 pub(crate) use self::template::Template;
 use crate::failure::Failure;
 
+/// The file's name in a node's directory.
+pub(crate) const FILE_NAME: &str = "keypact.toml";
 /// The variable that goes before `password` and `password_file`.
 pub(crate) const PASSWORD_VARIABLE: &str = "KEYPACT_PASSWORD";
 
@@ -22,67 +28,119 @@ const PASSWORD_BYTES_MAX: usize = 512;
 /// Longest zone or host label, bytes.
 const LABEL_BYTES_MAX: usize = 253;
 
-/// One node's file, as written. Paths in it are relative to it.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// The settings as written. Paths are relative to the file.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct File {
-    id: u64,
-    dir: PathBuf,
-    #[serde(default, deserialize_with = "address")]
+    id: Option<u64>,
+    dir: Option<PathBuf>,
+    #[serde(deserialize_with = "address")]
+    advertise: Option<String>,
+    #[serde(deserialize_with = "addresses")]
+    join: Vec<String>,
+    bootstrap: bool,
+    #[serde(deserialize_with = "label")]
+    name: String,
+    #[serde(deserialize_with = "secret")]
+    join_token: Option<String>,
+    join_token_file: Option<PathBuf>,
+    #[serde(deserialize_with = "address")]
     resp: Option<String>,
-    #[serde(default, deserialize_with = "address")]
+    #[serde(deserialize_with = "address")]
     peer: Option<String>,
-    #[serde(default, deserialize_with = "address")]
+    #[serde(deserialize_with = "address")]
     http: Option<String>,
-    #[serde(default, deserialize_with = "secret")]
+    #[serde(deserialize_with = "secret")]
     password: Option<String>,
     password_file: Option<PathBuf>,
-    #[serde(default, deserialize_with = "reads")]
+    tls_cert: Option<PathBuf>,
+    tls_key: Option<PathBuf>,
+    tls_ca: Option<PathBuf>,
+    tls_client_auth: bool,
+    #[serde(deserialize_with = "reads")]
     reads: Option<Reads>,
-    #[serde(default, deserialize_with = "label")]
+    #[serde(deserialize_with = "label")]
     zone: String,
-    #[serde(default, deserialize_with = "label")]
+    #[serde(deserialize_with = "label")]
     host: String,
     maxmemory: Option<Size>,
-    #[serde(default)]
+    disk_reserve: Option<Size>,
     local_scans: bool,
-    #[serde(default, deserialize_with = "policy")]
+    #[serde(deserialize_with = "parsed")]
     default_keyspace: Option<Policy>,
-    #[serde(default)]
+    #[serde(deserialize_with = "parsed")]
+    catalog: Option<keypact_etcd::Config>,
+    catalog_user: Option<String>,
+    #[serde(deserialize_with = "secret")]
+    catalog_password: Option<String>,
+    catalog_password_file: Option<PathBuf>,
+    catalog_ca: Option<PathBuf>,
+    catalog_cert: Option<PathBuf>,
+    catalog_key: Option<PathBuf>,
     timeouts: TimeoutTable,
-    #[serde(default)]
     limits: LimitTable,
 }
 
 /// A configuration that was read.
 #[derive(Debug)]
 pub(crate) struct Config {
-    /// The node's id, to be compared with the folder's.
-    pub(crate) id: u64,
-    /// What the server must be told.
+    /// The node's id, to be compared with the data directory's.
+    pub(crate) id: Option<u64>,
     pub(crate) settings: Settings,
     pub(crate) options: Options,
+    pub(crate) first_start: FirstStart,
+}
+
+/// How a node with an empty data directory gets into a cluster.
+#[derive(Debug, Default)]
+pub(crate) struct FirstStart {
+    pub(crate) advertise: Option<String>,
+    pub(crate) join: Vec<String>,
+    pub(crate) bootstrap: bool,
+    pub(crate) name: String,
+    pub(crate) join_timeout_ms: u64,
 }
 
 impl Config {
-    fn new(id: u64, directory: PathBuf) -> Config {
-        Config { id, settings: Settings::new(directory), options: Options::default() }
+    fn new(directory: PathBuf) -> Config {
+        let first_start = FirstStart { join_timeout_ms: 60_000, ..FirstStart::default() };
+        Config { id: None, settings: Settings::new(directory), options: Options::default(), first_start }
     }
 }
 
-/// Reads a configuration file, and the password that it leads to.
-///
-/// # Errors
-/// The file can't be read; it is no TOML; a key is unknown, missing, or of the wrong type, with line and column; the password can't be read.
+/// The variables that a supervisor must not pass on to its nodes.
+pub(crate) fn per_node_variables() -> impl Iterator<Item = String> {
+    keys::all().filter(keys::Key::is_per_node).map(|key| key.variable())
+}
+
+/// Reads a node's file, or the one in its directory, with the variables that all nodes of a local cluster share.
 pub(crate) fn load(path: &Path) -> Result<Config, Failure> {
-    let path = if path.is_dir() { &path.join("keypact.toml") } else { path };
-    let text = text::read(path).map_err(Failure::cannot)?;
-    let variable = std::env::var_os(PASSWORD_VARIABLE).map(|value| value.into_string()).transpose();
-    parse(
-        path,
-        &text,
-        variable.map_err(|_| Failure::cannot(format!("{PASSWORD_VARIABLE} is not valid UTF-8")))?,
-    )
+    load_with(Some(path), &overrides::environment(keys::all().filter(|key| !key.is_per_node()))?)
+}
+
+/// Reads the settings, and the secrets in the files that they name.
+pub(crate) fn load_with(path: Option<&Path>, overrides: &[Override]) -> Result<Config, Failure> {
+    let Some(path) = path else { return parse(Path::new(""), "", overrides) };
+    let path = if path.is_dir() { &path.join(FILE_NAME) } else { path };
+    parse(path, &text::read(path).map_err(Failure::cannot)?, overrides)
+}
+
+/// The password that the environment gives.
+pub(crate) fn password_from_environment() -> Result<Option<String>, Failure> {
+    let (file, _) = merge(
+        Path::new(""),
+        "",
+        &overrides::environment(keys::all().filter(|key| key.name.starts_with("password")))?,
+    )?;
+    read_secret(Path::new(""), "password", &file.password, &file.password_file).map_err(Failure::cannot)
+}
+
+/// The etcd that these flags or their variables name, and the keys that say so in a node's file.
+pub(crate) fn catalog_from(
+    flags: &Flags<false>,
+) -> Result<(Option<keypact_etcd::Config>, toml::Table), Failure> {
+    let (file, keys) = merge(Path::new(""), "", &flags.with_environment()?)?;
+    Ok((file.etcd(Path::new("")).map_err(Failure::cannot)?, keys))
 }
 
 /// A password from a file or a variable, without the byte order mark and line ending that tools add.
@@ -94,16 +152,12 @@ pub(crate) fn trim_secret(text: &str) -> &str {
 fn hint(line: &str, message: &str) -> &'static str {
     let unknown =
         message.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next()).unwrap_or_default();
-    let defaults = Config::new(0, PathBuf::new());
-    let mut top_level = ["id", "dir", "resp", "peer", "http", "password", "password_file", "reads"]
-        .into_iter()
-        .chain(template::OPTIONAL.map(|row| row.0));
-    if top_level.any(|key| key == unknown) {
-        "; this key belongs above the first [table]"
-    } else if TimeoutTable::rows(&defaults).iter().any(|row| row.0 == unknown) {
-        "; this key belongs in [timeouts]"
-    } else if LimitTable::rows(&defaults).iter().any(|row| row.0 == unknown) {
-        "; this key belongs in [limits]"
+    if let Some(key) = keys::all().find(|key| key.name == unknown) {
+        match key.table {
+            None => "; this key belongs above the first [table]",
+            Some("timeouts") => "; this key belongs in [timeouts]",
+            Some(_) => "; this key belongs in [limits]",
+        }
     } else if line.contains(['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}']) {
         "; the line has typographic quotes: use straight ones"
     } else if line.contains(['\u{a0}', '\u{200b}', '\u{feff}']) {
@@ -115,62 +169,137 @@ fn hint(line: &str, message: &str) -> &'static str {
     }
 }
 
-/// As [`load`], from text, and with the password variable as given.
-fn parse(path: &Path, text: &str, variable: Option<String>) -> Result<Config, Failure> {
-    let file: File = toml::from_str(text).map_err(|error| {
+fn merge(path: &Path, text: &str, overrides: &[Override]) -> Result<(File, toml::Table), Failure> {
+    let located = |error: toml::de::Error| {
         let (line, column) = place(text, error.span().map_or(0, |span| span.start));
         let message = error.message().lines().collect::<Vec<_>>().join(" ");
         let hint = hint(text.lines().nth(line - 1).unwrap_or_default(), &message);
+        let message = message.split(", expected one of `id`").next().unwrap_or_default();
         Failure::cannot(format!("{}:{line}:{column}: {message}{hint}", path.display()))
-    })?;
-    let beside = |file: &Path| match (file.strip_prefix("~"), std::env::home_dir()) {
-        (Ok(rest), Some(home)) => home.join(rest),
-        _ => path.parent().unwrap_or(Path::new("")).join(file),
     };
-    let mut config = Config::new(file.id, beside(&file.dir));
-    let Config { settings, options, .. } = &mut config;
-    settings.password = password(path, &file, variable, beside)?;
-    settings.bind = Bind { resp: file.resp, peer: file.peer, http: file.http, listeners: None };
-    settings.node.reads = file.reads.unwrap_or(settings.node.reads);
-    options.location = Location::new(&file.zone, &file.host);
-    options.maxmemory_bytes = file.maxmemory.map_or(0, u64::from);
-    options.local_scans = file.local_scans;
-    options.default_policy = file.default_keyspace;
-    file.timeouts.apply(&mut config);
-    file.limits.apply(&mut config);
-    Ok(config)
+    let (mut file, mut table) =
+        (toml::from_str(text).map_err(located)?, toml::from_str(text).map_err(located)?);
+    for setting in overrides {
+        file = setting.apply(&mut table)?;
+    }
+    Ok((file, table))
 }
 
-fn password(
-    path: &Path,
-    file: &File,
-    variable: Option<String>,
-    beside: impl Fn(&Path) -> PathBuf,
-) -> Result<Option<String>, Failure> {
-    let bad = |what: String| Failure::cannot(format!("{}: {what}", path.display()));
-    let (password, source) = match (variable, &file.password, &file.password_file) {
-        (_, Some(_), Some(_)) => {
-            return Err(bad("password and password_file are both there: leave one out".to_owned()));
-        }
-        (Some(variable), _, _) => (trim_secret(&variable).to_owned(), PASSWORD_VARIABLE.to_owned()),
-        (None, Some(password), None) => (password.clone(), "password".to_owned()),
-        (None, None, Some(named)) => {
-            let named = beside(named);
-            let text =
-                text::read(&named).map_err(|error| bad(format!("cannot read the password file: {error}")))?;
-            let password = trim_secret(&text);
-            if password.contains('\n') || password.trim() != password {
-                let cause = "has several lines, or white space around the password";
-                return Err(bad(format!("the password file {} {cause}", named.display())));
-            }
-            (password.to_owned(), named.display().to_string())
-        }
-        (None, None, None) => return Ok(None),
-    };
-    if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
-        return Err(bad(format!("the password in {source} must have 1 to {PASSWORD_BYTES_MAX} bytes")));
+fn parse(path: &Path, text: &str, overrides: &[Override]) -> Result<Config, Failure> {
+    let (file, _) = merge(path, text, overrides)?;
+    file.into_config(path.parent().unwrap_or(path)).map_err(|reason| match overrides {
+        [] if !text.is_empty() => Failure::cannot(format!("{}: {reason}", path.display())),
+        _ => Failure::cannot(reason),
+    })
+}
+
+impl File {
+    /// `base` is the directory that paths are relative to.
+    fn into_config(self, base: &Path) -> Result<Config, String> {
+        let directory = self
+            .dir
+            .as_ref()
+            .ok_or("no data directory is set: pass --dir, or --config with a file that has `dir`")?;
+        let mut config = Config::new(resolve(base, directory));
+        let Config { id, settings, options, first_start } = &mut config;
+        *id = self.id;
+        settings.password = read_secret(base, "password", &self.password, &self.password_file)?;
+        options.join_token = read_secret(base, "join_token", &self.join_token, &self.join_token_file)?
+            .map(|text| text.parse())
+            .transpose()?;
+        options.tls = self.tls(base)?;
+        options.etcd = self.etcd(base)?;
+        settings.bind = Bind { resp: self.resp, peer: self.peer, http: self.http, listeners: None };
+        settings.node.reads = self.reads.unwrap_or(settings.node.reads);
+        options.location = Location::new(&self.zone, &self.host);
+        options.maxmemory_bytes = self.maxmemory.map_or(0, u64::from);
+        options.disk_reserve_bytes = self.disk_reserve.map(u64::from);
+        options.local_scans = self.local_scans;
+        options.default_policy = self.default_keyspace;
+        *first_start = FirstStart {
+            advertise: self.advertise,
+            join: self.join,
+            bootstrap: self.bootstrap,
+            name: self.name,
+            ..*first_start
+        };
+        self.timeouts.apply(&mut config);
+        self.limits.apply(&mut config);
+        Ok(config)
     }
-    Ok(Some(password))
+
+    fn tls(&self, base: &Path) -> Result<Option<TlsFiles>, String> {
+        match (&self.tls_cert, &self.tls_key, &self.tls_ca) {
+            (None, None, None) if !self.tls_client_auth => Ok(None),
+            (Some(cert), Some(key), Some(ca)) => {
+                let mut files = TlsFiles::new(resolve(base, cert), resolve(base, key), resolve(base, ca));
+                files.client_auth = self.tls_client_auth;
+                Ok(Some(files))
+            }
+            _ => Err("TLS needs all of tls_cert, tls_key and tls_ca; also check the KEYPACT_TLS_* variables"
+                .to_owned()),
+        }
+    }
+
+    fn etcd(&self, base: &Path) -> Result<Option<keypact_etcd::Config>, String> {
+        let password =
+            read_secret(base, "catalog_password", &self.catalog_password, &self.catalog_password_file)?;
+        let [ca, cert, key] = [&self.catalog_ca, &self.catalog_cert, &self.catalog_key]
+            .map(|path| path.as_ref().map(|path| resolve(base, path)));
+        if self.catalog_user.is_some() != password.is_some() {
+            return Err("catalog_user and catalog_password must be given together".to_owned());
+        }
+        if cert.is_some() != key.is_some() {
+            return Err("catalog_cert and catalog_key must be given together".to_owned());
+        }
+        let Some(mut etcd) = self.catalog.clone() else {
+            let is_unused = password.is_some() || ca.is_some() || cert.is_some();
+            return if is_unused {
+                Err("the catalog_* settings need `catalog`".to_owned())
+            } else {
+                Ok(None)
+            };
+        };
+        (etcd.login, etcd.ca, etcd.identity) = (self.catalog_user.clone().zip(password), ca, cert.zip(key));
+        if etcd.lacks_ca() { Err("TLS to etcd needs catalog_ca".to_owned()) } else { Ok(Some(etcd)) }
+    }
+}
+
+fn resolve(base: &Path, path: &Path) -> PathBuf {
+    match (path.strip_prefix("~"), std::env::home_dir()) {
+        (Ok(rest), Some(home)) => home.join(rest),
+        _ => base.join(path),
+    }
+}
+
+/// The value of setting `key`, or the content of the file that `key_file` names.
+fn read_secret(
+    base: &Path,
+    key: &str,
+    value: &Option<String>,
+    file: &Option<PathBuf>,
+) -> Result<Option<String>, String> {
+    let (secret, source) = match (value, file) {
+        (None, None) => return Ok(None),
+        (Some(_), Some(_)) => return Err(format!("{key} and {key}_file are both set: remove one")),
+        (Some(value), None) => (value.clone(), format!("{key} (or KEYPACT_{})", key.to_ascii_uppercase())),
+        (None, Some(file)) => {
+            let path = resolve(base, file);
+            let text = text::read(&path).map_err(|error| format!("cannot read the {key} file: {error}"))?;
+            let secret = trim_secret(&text);
+            if secret.contains('\n') || secret.trim() != secret {
+                return Err(format!(
+                    "the {key} file {} has several lines, or white space around the {key}",
+                    path.display()
+                ));
+            }
+            (secret.to_owned(), format!("the {key} in {}", path.display()))
+        }
+    };
+    if secret.is_empty() || secret.len() > PASSWORD_BYTES_MAX {
+        return Err(format!("{source} must have 1 to {PASSWORD_BYTES_MAX} bytes"));
+    }
+    Ok(Some(secret))
 }
 
 /// Line and column (in characters) of a byte offset, both from 1.
@@ -187,13 +316,28 @@ fn address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>,
     Ok(Some(format!("{host}:{port}")))
 }
 
+/// An array, or one text with commas.
+fn addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let lists: Result<Vec<String>, _> = match toml::Value::deserialize(deserializer)? {
+        toml::Value::String(list) => Ok(vec![list]),
+        array => array.try_into(),
+    };
+    let lists = lists.map_err(|_| de::Error::custom("expected HOST:PORT, or a list of them"))?;
+    let parsed = lists.iter().flat_map(|list| crate::address::split_list(list)).map(crate::address::parse);
+    parsed
+        .map(|address| address.map(|(host, port)| format!("{host}:{port}")).map_err(de::Error::custom))
+        .collect()
+}
+
 fn reads<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Reads>, D::Error> {
     let text = String::deserialize(deserializer)?;
     let wrong = || de::Error::custom(format!("{text:?}: reads are \"lease\", \"read-index\" or \"stale\""));
     Reads::from_name(&text.trim().to_ascii_lowercase()).map(Some).ok_or_else(wrong)
 }
 
-fn policy<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Policy>, D::Error> {
+fn parsed<'de, D: Deserializer<'de>, T: std::str::FromStr<Err: std::fmt::Display>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
     String::deserialize(deserializer)?.parse().map(Some).map_err(de::Error::custom)
 }
 
@@ -201,9 +345,9 @@ fn label<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error>
     let text = String::deserialize(deserializer)?.trim().to_owned();
     match text.len() <= LABEL_BYTES_MAX && !text.contains(char::is_control) {
         true => Ok(text),
-        false => {
-            Err(de::Error::custom(format!("a zone or host is one line of at most {LABEL_BYTES_MAX} bytes")))
-        }
+        false => Err(de::Error::custom(format!(
+            "a name, zone or host is one line of at most {LABEL_BYTES_MAX} bytes"
+        ))),
     }
 }
 

@@ -152,6 +152,7 @@ impl Fleet {
         let cannot = |error: io::Error| Failure::cannot(format!("cannot start node {id}: {error}"));
         let log = open_log(&slot.place.log()).map_err(cannot)?;
         let mut command = Command::new(&self.program);
+        config::per_node_variables().for_each(|name| _ = command.env_remove(name));
         command.arg("serve").arg("--config").arg(slot.place.config()).arg("--stop-with-stdin");
         command.stdin(Stdio::piped()).stdout(log.try_clone().map_err(cannot)?).stderr(log).process_group(0);
         let child = command.spawn().map_err(cannot)?;

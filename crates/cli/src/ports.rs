@@ -44,7 +44,7 @@ pub(crate) fn member(host: &str, port: u16, id: u64) -> Member {
 
 /// What who forms a cluster of two should know.
 pub(crate) const TWO_NODES: &str =
-    "two nodes bear no failure: while one is away nothing is served; better are one, or three";
+    "two nodes tolerate no failure, so nothing is served while one is down; use one or three";
 
 /// The host of an address, if it is a number and no name.
 pub(crate) fn ip(host: &str) -> Option<IpAddr> {

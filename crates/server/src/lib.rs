@@ -9,6 +9,8 @@
 //! | `peer` | handshake, probes, send queues | the caller's; `dns` |
 //! | `disk` | identity, recovery, log and checkpoint writing | `log`, `checkpoint` |
 //! | `admin` | server commands, statistics, HTTP | the caller's; `http` |
+//! | `join` | admission of nodes with a join token | the caller's |
+//! | `etcd` | the catalog's log and the node's lease in etcd | `etcd` |
 //! | `platform` | calls that depend on the operating system | |
 //!
 //! Invariant: nothing that depends on a log record leaves before that record is synced, and nothing leaves after a disk error.
@@ -17,6 +19,8 @@ mod admin;
 mod client;
 mod disk;
 mod error;
+mod etcd;
+pub mod join;
 mod options;
 mod peer;
 mod platform;
@@ -27,6 +31,7 @@ mod testing;
 
 pub use disk::{Identity, identity_of, init, peek_identity};
 pub use error::ServeError;
+pub use etcd::check_etcd;
 pub use options::{Options, TlsFiles, parse_bytes};
 pub use runtime::{Served, Shutdown, run, run_with};
 pub use settings::{Bind, Limits, Listeners, Settings};

@@ -14,6 +14,16 @@ pub struct Options {
     pub location: Location,
     /// The policy of keyspace `default`. Used only when the cluster is founded.
     pub default_policy: Option<Policy>,
+    /// The etcd that holds the catalog. Required if, and only if, the [identity says so](crate::Identity::uses_etcd).
+    pub etcd: Option<keypact_etcd::Config>,
+    /// What a joining node must know. By default it is derived from the cluster's secret.
+    pub join_token: Option<crate::join::Token>,
+    /// The rate at which this node sends snapshots to replicas that are being added.
+    pub move_bytes_per_second: u64,
+    /// How long a script may run; 0 for half the election timeout.
+    pub script_time_limit_ms: u64,
+    /// The size of each partition's table of `ONCE` tokens.
+    pub once_max_bytes: u64,
     /// Memory for this node's data; 0 for no limit.
     pub maxmemory_bytes: u64,
     /// Whether `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` cover only the partitions that this node leads.
@@ -65,6 +75,11 @@ impl Default for Options {
         Options {
             location: Location::new("", ""),
             default_policy: None,
+            etcd: None,
+            join_token: None,
+            move_bytes_per_second: 50 << 20,
+            script_time_limit_ms: 0,
+            once_max_bytes: 256 << 20,
             maxmemory_bytes: 0,
             local_scans: false,
             command_timeout_ms: 10_000,
@@ -91,6 +106,8 @@ impl Options {
                 (1_000..=3_600_000).contains(&self.peer_silence_ms),
                 "peer_silence_ms must be from 1000 to 3600000",
             ),
+            (self.script_time_limit_ms <= 5_000, "script_time_limit_ms must be at most 5000"),
+            (self.once_max_bytes >= 1 << 10, "once_max_bytes must be at least 1 KiB"),
             (self.input_bytes >= 1 << 20, "input_bytes must be at least 1 MiB"),
             (self.subscriber_output_bytes > 0, "subscriber_output_bytes must be at least 1"),
         ];

@@ -156,6 +156,15 @@ impl Settings {
         }
     }
 
+    /// Checks that a new node with this identity could start with these settings, without touching its directory.
+    ///
+    /// # Errors
+    /// As [`crate::run_with`] for inconsistent settings.
+    pub fn validate(&self, identity: &Identity, options: &Options) -> Result<(), ServeError> {
+        options.validate()?;
+        self.node_options(identity, options, keypact_storage::DIRECTORY_VERSION).map(drop)
+    }
+
     /// The node's settings with what the folder knows.
     pub(crate) fn node_options(
         &self,
@@ -180,6 +189,13 @@ impl Settings {
         node.log_segment_bytes = self.limits.segment_bytes;
         node.location = options.location.clone();
         node.default_policy = options.default_policy.clone();
+        node.move_bytes_per_second = options.move_bytes_per_second;
+        node.once_max_bytes = options.once_max_bytes;
+        if options.script_time_limit_ms > 0 {
+            node.script_limits = node.script_limits.with_time_ms(options.script_time_limit_ms);
+        }
+        crate::etcd::check_settings(identity, options)?;
+        node.external_catalog = identity.uses_etcd();
         node.validate()?;
         self.limits.validate(&node.config)?;
         Ok(node)

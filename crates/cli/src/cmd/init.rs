@@ -1,4 +1,4 @@
-//! `keypact init`: the folders of a new cluster's nodes, to be copied to their hosts.
+//! `keypact init`: the directories of a new cluster's nodes.
 
 use std::path::PathBuf;
 
@@ -6,8 +6,9 @@ use clap::Args;
 use keypact_node::{CLUSTER_NODES_MAX, Member, Reads};
 
 use crate::address;
-use crate::cluster::{self, Plan};
+use crate::cluster::{self, Founding, Plan};
 use crate::cmd::keyspace::PolicyArgs;
+use crate::config;
 use crate::default_keyspace;
 use crate::failure::Failure;
 use crate::output::say;
@@ -20,7 +21,9 @@ Examples:
   keypact init --nodes 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --out cluster --name shop
 
 Writes DIR/node-N for each node, with its configuration (keypact.toml) and data directory. Move each to its host, and run \
-`keypact serve --config node-N/keypact.toml` there. Deploy each directory once, and keep it private: it holds the cluster's secret.";
+`keypact serve --config node-N/keypact.toml` there. Deploy each directory once, and keep it private: it holds the cluster's secret.
+The password is KEYPACT_PASSWORD. Without that, one is generated unless all addresses are loopback.
+To create a cluster without moving directories, see --bootstrap and --join in `keypact serve --help`.";
 
 /// Create the node directories of a new cluster, for several hosts
 #[derive(Args)]
@@ -35,6 +38,8 @@ pub(crate) struct Init {
     /// The cluster's name
     #[arg(long, default_value = "keypact", value_parser = parse_name)]
     name: String,
+    #[command(flatten)]
+    founding: Founding,
     #[command(flatten, next_help_heading = default_keyspace::HEADING)]
     policy: PolicyArgs,
 }
@@ -55,34 +60,44 @@ fn parse_name(text: &str) -> Result<String, String> {
 impl Init {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let members = members(&self.nodes)?;
-        let password = match members.iter().all(is_loopback) {
-            true => None,
-            false => Some(
-                random::password().map_err(|error| Failure::cannot(format!("no random bytes: {error}")))?,
-            ),
-        };
+        let given = config::password_from_environment()?;
+        let is_generated = given.is_none() && !members.iter().all(is_loopback);
+        let generated = is_generated.then(random::password).transpose();
+        let password =
+            given.or(generated.map_err(|error| Failure::cannot(format!("no random bytes: {error}")))?);
         let (reads, policy) = default_keyspace::from_flags(&self.policy, members.len())?;
         let plan = Plan { name: &self.name, members: &members, reads, policy, password: password.as_deref() };
-        let places = cluster::form(&self.out, &plan)?;
+        let places = cluster::form_with(&self.out, &plan, &self.founding)?;
         say(format!("Cluster {} of {} nodes, in {}:", self.name, members.len(), self.out.display()));
         for place in &places {
             say(format!("  {}  node {} at {}", place.folder.display(), place.member.id, place.member.resp));
         }
         if members.len() == 2 {
-            say(format!("\nMind that {}.", ports::TWO_NODES));
+            say(format!("\nNote: {}.", ports::TWO_NODES));
         }
         let resp = &members[0].resp;
         let (host, port) = resp.rsplit_once(':').expect("members have host and port");
-        say("\nWhat to do next:");
-        say("  1. Copy each folder to its host (scp -r keeps it as it is). Don't copy one to two hosts.");
+        let tls = if self.founding.tls {
+            format!(" --tls --cacert {}", self.out.join("tls/ca.crt").display())
+        } else {
+            String::new()
+        };
+        say("\nNext:");
+        say("  1. Move each directory to its host. Never deploy one twice.");
         say("  2. There: keypact serve --config node-N/keypact.toml");
-        say(format!("  3. Then: redis-cli -u redis://{resp}, or keypact status --host {host} --port {port}"));
+        say(format!(
+            "  3. Then: redis-cli -u redis://{resp}{tls}, or keypact status --host {host} --port {port}{tls}"
+        ));
+        say(format!(
+            "  4. To add a node: keypact serve --dir DIR --join {resp} --join-token TOKEN, with the token from `keypact node token`"
+        ));
         if password.is_some() {
-            say(
-                "\nClients need the password in keypact.toml, because these addresses can be reached from other machines.",
-            );
+            let source = if is_generated { "was generated" } else { "comes from the environment" };
+            say(format!("\nClients need the password in keypact.toml, which {source}."));
+        }
+        if !members.iter().all(is_loopback) {
             say(format!(
-                "Between the hosts, open the clients' ports and those {PEER_OFFSET} (peers) and {HTTP_OFFSET} (admin HTTP) above."
+                "Between the hosts, open the client ports and those {PEER_OFFSET} (peers) and {HTTP_OFFSET} (admin HTTP) above."
             ));
         }
         Ok(())

@@ -45,6 +45,9 @@ enum Action {
         /// Own this database (1 to 15) instead of a key prefix
         #[arg(long, value_name = "N")]
         database: Option<u8>,
+        /// Succeed if a keyspace of this name exists, whatever its policy
+        #[arg(long)]
+        if_not_exists: bool,
         #[command(flatten)]
         policy: Box<PolicyArgs>,
     },
@@ -61,7 +64,13 @@ enum Action {
     },
     /// Delete a keyspace and all its keys
     #[command(after_help = "Example:\n  keypact keyspace drop cache")]
-    Drop(Named),
+    Drop {
+        #[command(flatten)]
+        keyspace: Named,
+        /// Succeed if there is no such keyspace
+        #[arg(long)]
+        if_exists: bool,
+    },
     /// List the keyspaces and their policies
     #[command(after_help = "Example:\n  keypact keyspace list --json")]
     List(Target),
@@ -204,8 +213,17 @@ impl PolicyArgs {
 impl Keyspace {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self.action {
-            Action::Create { keyspace, database, policy } => {
-                keyspace.change("CREATE", &[option("DATABASE", database), policy.words()].concat(), "created")
+            Action::Create { keyspace, database, if_not_exists, policy } => {
+                match keyspace.change(
+                    "CREATE",
+                    &[option("DATABASE", database), policy.words()].concat(),
+                    "created",
+                ) {
+                    Err(failure) if if_not_exists && failure.text.ends_with("already exists") => {
+                        keyspace.report("exists")
+                    }
+                    result => result,
+                }
             }
             Action::Alter { keyspace, reads, limits } => {
                 let words = [option("READS", reads), limits.words()].concat();
@@ -216,7 +234,12 @@ impl Keyspace {
                 }
                 keyspace.change("ALTER", &words, "altered")
             }
-            Action::Drop(keyspace) => keyspace.change("DROP", &[], "dropped"),
+            Action::Drop { keyspace, if_exists } => match keyspace.change("DROP", &[], "dropped") {
+                Err(failure) if if_exists && failure.text.starts_with("refused: no such keyspace") => {
+                    keyspace.report("absent")
+                }
+                result => result,
+            },
             Action::Failover { keyspace, partition, to, force } => {
                 let mut words = [option("PARTITION", partition), option("TO", to)].concat();
                 words.extend(force.then(|| "FORCE".to_owned()));
@@ -237,6 +260,10 @@ impl Named {
         let words: Vec<&str> =
             [subcommand, &self.name].into_iter().chain(options.iter().map(String::as_str)).collect();
         self.target.keyspace(&words)?;
+        self.report(result)
+    }
+
+    fn report(&self, result: &str) -> Result<(), Failure> {
         if self.target.json {
             return say_json(&json!({ "keyspace": self.name, "result": result }));
         }

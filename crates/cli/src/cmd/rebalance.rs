@@ -18,7 +18,7 @@ Examples:
 
 Clients are served while replicas move. The cluster carries out the plan: it continues if this command is interrupted or a node restarts. \
 Run the command again to see the progress.
-Exit codes: 0 done; 1 refused, nothing has changed; 2 the cluster could not be reached, or no move ended within --patience.";
+Exit codes: 0 done; 1 refused, nothing has changed; 2 the cluster could not be reached, or no move ended within --timeout.";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -45,13 +45,13 @@ impl Rebalance {
 #[derive(Args)]
 pub(super) struct MoveArgs {
     #[command(flatten)]
-    target: Target,
+    pub(super) target: Target,
     /// Show the plan and change nothing
     #[arg(long)]
     dry_run: bool,
     /// How long to wait for the next move to end, seconds; 0: do not wait at all
-    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
-    patience: u64,
+    #[arg(long, alias = "patience", default_value_t = 600, value_name = "SECONDS")]
+    timeout: u64,
 }
 
 impl MoveArgs {
@@ -77,7 +77,7 @@ impl MoveArgs {
         if self.dry_run {
             return self.finish("planned", &plan, &format!("{}; nothing has changed", summary(&plan)));
         }
-        if self.patience == 0 && !plan.is_empty() {
+        if self.timeout == 0 && !plan.is_empty() {
             return self.finish(
                 "started",
                 &plan,
@@ -106,17 +106,17 @@ impl MoveArgs {
                 note(format!("  {state}"));
                 shown = state;
             }
-            if progressed.elapsed().as_secs() >= self.patience {
+            if progressed.elapsed().as_secs() >= self.timeout {
                 return Err(Failure::cannot(format!(
                     "no move ended in {} s ({shown}); the cluster keeps trying",
-                    self.patience
+                    self.timeout
                 )));
             }
             thread::sleep(POLL_INTERVAL);
         }
     }
 
-    fn finish(&self, result: &str, plan: &[Json], text: &str) -> Result<(), Failure> {
+    pub(super) fn finish(&self, result: &str, plan: &[Json], text: &str) -> Result<(), Failure> {
         if self.target.json {
             return say_json(&json!({ "result": result, "moves": plan, "bytes": bytes(plan) }));
         }

@@ -1,5 +1,7 @@
 //! `keypact serve`: one node, in this process, until it is asked to stop.
 
+mod first_start;
+mod join;
 mod logger;
 mod memory;
 
@@ -8,11 +10,13 @@ use std::io::Read;
 use std::panic;
 use std::path::PathBuf;
 use std::process;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use keypact_server::{ServeError, Shutdown};
+use keypact_server::{Identity, ServeError, Shutdown};
 
 use self::logger::Logger;
 use crate::config::{self, Config};
@@ -22,14 +26,16 @@ use crate::signals;
 const AFTER: &str = "\
 Examples:
   keypact serve --config cluster/node-1/keypact.toml
-  KEYPACT_LOG=debug keypact serve --config keypact.toml
-  KEYPACT_PASSWORD=... keypact serve --config keypact.toml
+  keypact serve --dir data --advertise db1:7001 --bootstrap
+  keypact serve --dir data --advertise db2:7001 --join db1:7001 --join-token-file token
 
-The folder must have been made by `keypact init`, `keypact up` or `keypact node add`: a node without identity never forms or joins a cluster.
-SIGTERM and Ctrl-C stop it cleanly. Exit codes: 0 stopped as asked; 2 configuration, port, folder in use; 3 the disk; 70 a bug.";
+Each setting is also a key of the configuration file and a variable: --hold-ms is hold_ms and KEYPACT_HOLD_MS. A flag overrides a variable, \
+which overrides the file. Pass secrets as variables or files: other local users can see flags.
+--join and --bootstrap are ignored once the data directory holds a node, so the same command restarts it.
+SIGTERM and Ctrl-C stop it cleanly. Exit codes: 0 stopped; 2 invalid settings, a port or directory in use, or it could not join; 3 a disk \
+failure or damaged data; 70 a bug.";
 
-/// A node whose standard input closed, and that has not stopped by then, ends without ceremony: whoever started it is gone, and
-/// nobody else would.
+/// How long a node may take to stop after its standard input closed. Its supervisor is gone, so nothing else would end it.
 const ORPHAN_LIMIT: Duration = Duration::from_secs(8);
 
 /// Run one node until it is stopped
@@ -38,7 +44,12 @@ const ORPHAN_LIMIT: Duration = Duration::from_secs(8);
 pub(crate) struct Serve {
     /// The node's configuration, TOML
     #[arg(long, value_name = "FILE")]
-    config: PathBuf,
+    config: Option<PathBuf>,
+    /// Client port of a new node that is to advertise the address by which it reaches --join, or else 127.0.0.1 [default: 7001]
+    #[arg(long)]
+    port: Option<u16>,
+    #[command(flatten)]
+    settings: config::Flags<true>,
     /// Stop cleanly when standard input closes
     #[arg(long)]
     stop_with_stdin: bool,
@@ -48,30 +59,61 @@ impl Serve {
     pub(crate) fn run(self) -> Result<(), Failure> {
         if cfg!(feature = "plant") {
             return Err(Failure::cannot(
-                "this binary was built with planted bugs, for `keypact sim --plant` only: it does not serve data",
+                "this binary was built with injected bugs, for `keypact sim --plant` only: it does not serve data",
             ));
         }
-        let mut config = config::load(&self.config)?;
-        check_identity(&config)?;
+        let mut config = config::load_with(self.config.as_deref(), &self.settings.with_environment()?)?;
+        let identity = stored_identity(&config)?;
         let logger =
             Logger::install().map_err(|error| Failure::cannot(format!("cannot start the log: {error}")))?;
         end_on_panic(logger.clone());
         let shutdown = Shutdown::new();
-        stop_on_signals(&shutdown, logger.clone())?;
+        let is_signalled = Arc::default();
+        stop_on_signals(&shutdown, Arc::clone(&is_signalled), logger.clone())?;
         if self.stop_with_stdin {
             stop_with_stdin(&shutdown)?;
         }
         config.options.release_memory = Some(memory::release);
-        let result = keypact_server::run_with(config.settings, config.options, &shutdown);
+        let result = self.serve(config, identity, &shutdown, &is_signalled);
         // Through the logger, so that a stalled standard error cannot keep the process from ending.
-        logger.finish(&match &result {
-            Ok(served) => format!(
-                "node {} stopped as asked, after {} connections and {} commands",
-                config.id, served.connections, served.commands
-            ),
-            Err(error) => format!("error: {error}"),
-        });
-        result.map(drop).map_err(|error| Failure { code: error.exit_code(), text: String::new() })
+        logger
+            .finish(&result.as_ref().map_or_else(|failure| format!("error: {}", failure.text), Clone::clone));
+        result.map(drop).map_err(|failure| Failure { text: String::new(), ..failure })
+    }
+
+    /// Returns the last line of the log.
+    fn serve(
+        &self,
+        mut config: Config,
+        identity: Option<Identity>,
+        shutdown: &Shutdown,
+        is_signalled: &AtomicBool,
+    ) -> Result<String, Failure> {
+        let identity = match identity {
+            Some(identity) => identity,
+            None => match first_start::run(&mut config, self.port, is_signalled)? {
+                Some(identity) => identity,
+                None => return Ok("stopped before joining a cluster".to_owned()),
+            },
+        };
+        let (own, advertise) = (identity.me(), &config.first_start.advertise);
+        if advertise.as_ref().is_some_and(|address| *address != own.resp)
+            || self.port.is_some_and(|port| !own.resp.ends_with(&format!(":{port}")))
+        {
+            return Err(Failure::cannot(format!(
+                "node {} is at {}, and a node's address cannot change: correct --advertise or --port",
+                own.id, own.resp
+            )));
+        }
+        if self.config.is_none() || advertise.is_some() {
+            first_start::default_listeners(&mut config.settings.bind, own);
+        }
+        let served = keypact_server::run_with(config.settings, config.options, shutdown)
+            .map_err(|error| failure(&error))?;
+        Ok(format!(
+            "node {} stopped as asked, after {} connections and {} commands",
+            own.id, served.connections, served.commands
+        ))
     }
 }
 
@@ -79,24 +121,25 @@ fn failure(error: &ServeError) -> Failure {
     Failure { code: error.exit_code(), text: error.to_string() }
 }
 
-/// The file and the folder must mean the same node: a folder mounted in another's place would vote twice.
-fn check_identity(config: &Config) -> Result<(), Failure> {
-    let folder = &config.settings.folder;
-    if folder.is_file() {
+/// The identity in the data directory, which must be the configured node's: a directory mounted in another's place would vote twice.
+fn stored_identity(config: &Config) -> Result<Option<Identity>, Failure> {
+    let directory = &config.settings.folder;
+    let shown = directory.display();
+    if directory.is_file() {
+        return Err(Failure::cannot(format!("{shown} is a file: `dir` must name the data directory")));
+    }
+    if directory.join("data/identity").exists() && !directory.join("identity").exists() {
         return Err(Failure::cannot(format!(
-            "{} is a file: `dir` must name the data directory",
-            folder.display()
+            "{shown} contains a node's data directory: pass --config {shown}, or set `dir` to {shown}/data"
         )));
     }
-    match keypact_server::identity_of(folder).map_err(|error| failure(&error))? {
-        Some(identity) if identity.node != config.id => Err(Failure::cannot(format!(
-            "the configuration is for node {}, but {} holds node {}: correct `dir` or `id`",
-            config.id,
-            folder.display(),
+    let identity = keypact_server::identity_of(directory).map_err(|error| failure(&error))?;
+    match identity.as_ref().zip(config.id) {
+        Some((identity, id)) if identity.node != id => Err(Failure::cannot(format!(
+            "the configuration is for node {id}, but {shown} holds node {}: correct `dir` or `id`",
             identity.node
         ))),
-        // Without identity the server refuses by itself.
-        _ => Ok(()),
+        _ => Ok(identity),
     }
 }
 
@@ -114,11 +157,14 @@ fn end_on_panic(logger: Logger) {
     }));
 }
 
-fn stop_on_signals(shutdown: &Shutdown, logger: Logger) -> Result<(), Failure> {
+fn stop_on_signals(
+    shutdown: &Shutdown,
+    is_signalled: Arc<AtomicBool>,
+    logger: Logger,
+) -> Result<(), Failure> {
     let shutdown = shutdown.clone();
-    let asked = std::sync::atomic::AtomicBool::new(false);
     signals::watch(move |name| {
-        if asked.swap(true, std::sync::atomic::Ordering::Relaxed) {
+        if is_signalled.swap(true, Ordering::Relaxed) {
             logger.finish(&format!("{name} again: ending at once"));
             process::exit(1);
         }

@@ -7,7 +7,7 @@ use clap::Args;
 use keypact_node::{CLUSTER_NODES_MAX, Reads};
 use serde::Serialize;
 
-use crate::cluster::{self, Found, Place, Plan};
+use crate::cluster::{self, Found, Founding, Place, Plan};
 use crate::cmd::keyspace::PolicyArgs;
 use crate::config;
 use crate::default_keyspace;
@@ -60,6 +60,8 @@ pub(crate) struct Up {
     /// Print the nodes as one line of JSON instead of the table
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    founding: Founding,
     #[command(flatten, next_help_heading = default_keyspace::HEADING)]
     policy: PolicyArgs,
 }
@@ -139,17 +141,22 @@ impl Up {
                 ports::members("127.0.0.1", self.port.unwrap_or(PORT), self.nodes.unwrap_or(NODES))?;
             ports::check_free(&members, "Stop what uses it, or choose other ports with --port.")?;
             let (reads, policy) = default_keyspace::from_flags(&self.policy, members.len())?;
+            self.founding.check_catalog(None)?;
             let plan = Plan { name: "keypact", members: &members, reads, policy, password: None };
             note(format!("a new cluster, without data, in {}", self.place()));
             if members.len() == 2 {
                 note(ports::TWO_NODES);
             }
-            return Ok(Found { places: cluster::form(&self.dir, &plan)?, missing: Vec::new() });
+            return Ok(Found {
+                places: cluster::form_with(&self.dir, &plan, &self.founding)?,
+                missing: Vec::new(),
+            });
         }
         let found = cluster::open(&self.dir)?;
         let mut places: Vec<&Place> = found.places.iter().chain(&found.missing).collect();
         places.sort_by_key(|place| place.member.id);
         self.fits(&places)?;
+        self.founding.check_catalog(found.places.first())?;
         // Of a missing folder too: its node may run yet, on files that have lost their names.
         let members: Vec<_> = places.iter().map(|place| place.member.clone()).collect();
         ports::check_free(&members, "Stop what uses it: the cluster in this folder keeps its ports.")?;

@@ -61,12 +61,14 @@ table! {
         drift_bound_ppm: u64 => settings.node, "Assumed bound on the drift between monotonic clocks. Leases are shortened by it.";
         clock_skew_bound_ms: u64 => settings.node, "How far a leader's timestamps may be from the majority's wall clocks.";
         disk_hang_ms: u64 => settings.node, "A leader whose log write takes longer steps down.";
-        hold_ms: u64 => settings.node, "A command waits this long for a leader or for room in the log, and is then refused.";
+        hold_ms: u64 => settings.node, "A command waits this long for a leader or for space in the log, and is then refused.";
         forward_timeout_ms: u64 => settings.node, "A forwarded write without a reply in this time is answered with UNCERTAIN.";
         command_timeout_ms: u64 => options, "Every command that does not block is answered within this time.";
         handshake_ms: u64 => settings.limits, "Limit on connecting to a peer, and on the handshake. DNS look-ups do not count.";
         peer_silence_ms: u64 => options, "Both connections to a peer are reset when either is silent this long.";
         client_stall_ms: u64 => options, "A client at output_bytes that neither reads nor sends for this long is disconnected.";
+        script_time_limit_ms: u64 => options, "How long a script may block the node; 0 for half the election timeout.";
+        join_timeout_ms: u64 => first_start, "A new node exits if it could not join in this time.";
         drain_ms: u64 => options, "How long a stopping node waits for commands in flight and for clients to read the replies.";
     }
 }
@@ -87,6 +89,8 @@ table! {
         checkpoint_after_bytes: Size => settings.node, "A group is checkpointed when its log has grown by this, and by the size of its data.";
         tail_limit_bytes: Size => settings.node, "Log since a group's checkpoint. The next is due at a quarter; near the limit writes wait.";
         checkpoint_bytes_per_second: Size => settings.limits, "Write rate of checkpoints and received snapshots, unless the log is filling up.";
+        move_bytes_per_second: Size => options, "Rate at which a node sends snapshots to replicas that are being added.";
+        once_max_bytes: Size => options, "Size of each partition's table of ONCE tokens.";
         segment_bytes: Size => settings.limits, "Size of one log file.";
         log_bytes: Size => settings.limits, "Above this size of all log files, the groups with the oldest records are checkpointed.";
         control_bytes: Size => settings.limits, "Send queue to one peer for votes and heartbeats.";

@@ -2,24 +2,7 @@
 
 use keypact_node::Reads;
 
-use super::{Config, LimitTable, PASSWORD_VARIABLE, TimeoutTable};
-
-/// Optional top-level keys: name, example, description.
-pub(super) const OPTIONAL: [(&str, &str, &str); 5] = [
-    ("zone", "\"rack-1\"", "Replicas of a partition are placed in different zones where possible."),
-    ("host", "\"db1\"", "And on different hosts. The default is the host of the peer address."),
-    ("maxmemory", "\"4gb\"", "Memory for this node's data. The default, 0, is no limit."),
-    (
-        "local_scans",
-        "false",
-        "Set to true for Redis Cluster clients, which send SCAN and DBSIZE to every node.",
-    ),
-    (
-        "default_keyspace",
-        "\"REPLICATION raft\"",
-        "Options of KEYSPACE CREATE for `default`. Used only when the cluster first starts.",
-    ),
-];
+use super::{Config, LimitTable, PASSWORD_VARIABLE, TimeoutTable, keys};
 
 /// What differs between the files of new nodes.
 pub(crate) struct Template<'a> {
@@ -41,11 +24,13 @@ impl Template<'_> {
             None => format!("# {key} = {example}"),
         };
         let password = line("password", self.password, "\"...\"");
-        let optional = OPTIONAL.map(|(key, example, about)| {
-            let value = values.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
-            format!("# {about}\n{}\n", line(key, value, example))
-        });
-        let defaults = Config::new(id, "data".into());
+        let optional = keys::all().filter(|key| !key.example.is_empty()).map(
+            |keys::Key { name: key, example, about, .. }| {
+                let value = values.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
+                format!("# {about}\n{}\n", line(key, value, example))
+            },
+        );
+        let defaults = Config::new("data".into());
         let [timeouts, limits] = [TimeoutTable::rows(&defaults), LimitTable::rows(&defaults)].map(|rows| {
             rows.iter()
                 .map(|(key, value, about)| format!("# {:<39} # {about}\n", format!("{key} = {value}")))
@@ -77,7 +62,7 @@ reads = \"{reads}\"
 {timeouts}
 [limits]
 {limits}",
-            optional.concat()
+            optional.collect::<String>()
         )
     }
 }

@@ -7,13 +7,51 @@ use super::*;
 const RIGHT: &str = "id = 2\ndir = \"data\"\n";
 
 fn read(text: &str) -> Result<Config, Failure> {
-    parse(Path::new("there/keypact.toml"), text, None)
+    parse(Path::new("there/keypact.toml"), text, &[])
+}
+
+fn flag(name: &str, text: &str) -> Override {
+    let key = keys::all().find(|key| key.name == name).unwrap();
+    Override::new(key, format!("--{}", key.flag()), text.to_owned())
+}
+
+#[test]
+fn every_top_level_key_has_a_flag() {
+    let error = toml::from_str::<File>("x = 1").err().unwrap();
+    let mut fields: Vec<&str> = error.message().split('`').skip(3).step_by(2).collect();
+    let mut listed: Vec<&str> = keys::all().map(|key| key.table.unwrap_or(key.name)).collect();
+    fields.sort_unstable();
+    listed.sort_unstable();
+    listed.dedup();
+    assert_eq!(fields, listed);
+}
+
+#[test]
+fn flags_replace_keys_and_stay_text() {
+    let flags = [
+        flag("hold_ms", "7"),
+        flag("log_bytes", "2gb"),
+        flag("local_scans", "Yes"),
+        flag("password", "1\"\nid = 9"),
+        flag("zone", "1"),
+    ];
+    let config =
+        parse(Path::new("f"), &format!("{RIGHT}[timeouts]\nhold_ms = 5\ndrain_ms = 6"), &flags).unwrap();
+    let Config { id, settings, options, .. } = config;
+    assert_eq!(
+        (id, settings.node.hold_ms, options.drain_ms, settings.limits.log_bytes),
+        (Some(2), 7, 6, 2 << 30)
+    );
+    assert_eq!(
+        (options.local_scans, options.location.zone(), settings.password.as_deref()),
+        (true, "1", Some("1\"\nid = 9"))
+    );
 }
 
 #[test]
 fn the_smallest_file_takes_all_defaults() {
     let config = read(RIGHT).unwrap();
-    assert_eq!(config.id, 2);
+    assert_eq!(config.id, Some(2));
     assert_eq!(config.settings.folder, Path::new("there/data"));
     assert_eq!(config.settings.password, None);
     assert_eq!(config.settings.node.heartbeat_ms, Settings::new("x").node.heartbeat_ms);
@@ -58,7 +96,7 @@ fn mistakes_are_told_with_their_place() {
         ("id = 1\ndir = \"d\nhttp = 3\n", "2:9: "),
         ("id = 1\ndir = \"d\"\npassword = 12345\n", "3:12: put the password in quotes"),
         ("id = 1\ndir = \"d\"\nmaxmemory = \"1,5 GB\"\n", "3:13: \"1,5 GB\" is not a size"),
-        ("dir = \"d\"\n", "1:1: missing field `id`"),
+        ("id = 1\n", " no data directory is set"),
         ("id = 1\nid = 2\n", "2:1: duplicate key"),
     ];
     for (text, expected) in rows {
@@ -85,7 +123,8 @@ fn the_password_comes_from_one_place() {
     fs::write(folder.join("empty"), "\n").unwrap();
     let with = |line: &str, variable: Option<&str>| {
         let text = format!("{RIGHT}{line}\n");
-        parse(&path, &text, variable.map(ToOwned::to_owned)).map(|config| config.settings.password)
+        parse(&path, &text, variable.map(|text| flag("password", text)).as_slice())
+            .map(|config| config.settings.password)
     };
     let some = |text: &str| Some(text.to_owned());
     assert_eq!(with("", None).unwrap(), None);
@@ -96,7 +135,7 @@ fn the_password_comes_from_one_place() {
         ("password = \"\"", "must have 1 to 512 bytes"),
         ("password_file = \"empty\"", "must have 1 to 512 bytes"),
         ("password_file = \"absent\"", "cannot read the password file"),
-        ("password = \"a\"\npassword_file = \"secret\"", "are both there"),
+        ("password = \"a\"\npassword_file = \"secret\"", "are both set"),
     ] {
         let error = with(line, None).unwrap_err();
         assert!(error.text.contains(said), "{line}: {}", error.text);
@@ -114,7 +153,7 @@ fn what_we_write_we_read() {
         password: Some("quote\" and \\ line\n"),
     };
     let config = read(&template.text_with(&[])).unwrap();
-    assert_eq!((config.id, config.settings.node.reads), (3, Reads::Stale));
+    assert_eq!((config.id, config.settings.node.reads), (Some(3), Reads::Stale));
     assert_eq!(config.settings.password.as_deref(), Some("quote\" and \\ line\n"));
 }
 
@@ -183,5 +222,7 @@ fn the_manual_lists_every_key_with_its_default() {
     for (key, value, _) in numbers() {
         assert_eq!(default_of(key).and_then(keypact_server::parse_bytes), value.parse().ok(), "{key}");
     }
-    assert!(template::OPTIONAL.iter().all(|row| default_of(row.0).is_some()));
+    for key in keys::all() {
+        assert!(default_of(key.name).is_some(), "{}", key.name);
+    }
 }

@@ -363,7 +363,7 @@ fn a_fourth_node_comes_leads_and_a_founder_goes() {
         eventually("it is put aside again", || dir.join("removed-node-1-life-2").is_dir());
     });
     let table = text(&node(&up, &dir, 1, &["list"]).stdout);
-    assert!(table.contains("removed: 1 (life 2)"), "{table}");
+    assert!(table.contains("removed: 1 (incarnation 2)"), "{table}");
     up.stop();
     let mut up = Up::start(&dir, free_port(), &[]);
     let first = up.node(0)["resp"].as_str().expect("an address").to_owned();

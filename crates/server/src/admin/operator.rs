@@ -8,11 +8,12 @@ use keypact_resp::{ErrorReply, Value};
 use serde::Serialize;
 
 use super::{Reply, keyword};
+use crate::join::{self, Token};
 use crate::platform::clock;
 use crate::runtime::Core;
 
 const NODE_USAGE: &str =
-    "try KEYPACT NODE ADD id incarnation resp peer http, REMOVE id, or TRANSFER group id";
+    "try KEYPACT NODE ADD id incarnation resp peer http, REMOVE id, TRANSFER group id, or TOKEN";
 
 /// The JSON of `KEYPACT STATUS` and `/status`.
 #[derive(Clone, Debug, Serialize)]
@@ -63,6 +64,9 @@ pub(super) fn execute(core: &mut Core, command: &Command) -> Reply {
             let result = core.node.begin_verify(core.context, &mut core.world);
             result.map(|()| Value::ok()).map_err(|why| ErrorReply::new("REFUSED", why))
         }
+        "join" => Token::of(core)
+            .reply(command.argument(2).unwrap_or_default(), |request| join::respond(core, &request)),
+        "node" if keyword(command, 2) == "token" => Ok(Value::bulk(Token::of(core).into_text())),
         "node" => {
             let order = order(command)?;
             let result = core.node.execute_order(&order, core.context, &mut core.world);

@@ -15,11 +15,12 @@ use crate::admin::Tunables;
 use crate::client::Classes;
 use crate::disk::LogThread;
 use crate::platform::{clock, descriptors, random};
-use crate::{Limits, Options, ServeError, Settings};
+use crate::{Identity, Limits, Options, ServeError, Settings};
 
 /// The node, and all else that its thread owns.
 pub(crate) struct Core {
     pub(crate) node: Node,
+    pub(crate) identity: Identity,
     pub(crate) world: World,
     pub(crate) log: LogThread,
     pub(crate) witness: Witness<FileDisk>,
@@ -47,6 +48,7 @@ pub(crate) struct Core {
 impl Core {
     pub(super) fn new(
         node: Node,
+        identity: Identity,
         world: World,
         log: LogThread,
         witness: Witness<FileDisk>,
@@ -55,6 +57,7 @@ impl Core {
     ) -> Core {
         Core {
             node,
+            identity,
             world,
             durable: log.durable(),
             log_bytes: 0,

@@ -78,8 +78,7 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
         tracing::info!("using the portable platform path: no io_uring, direct I/O or CLOCK_BOOTTIME");
     }
     let opened = disk::recover(&settings, &identity, node_options, &files, folder)?;
-    let credentials = credentials(&identity, &opened.node);
-    serve(settings, options, opened, credentials, listeners, shutdown)
+    serve(settings, options, opened, identity, listeners, shutdown)
 }
 
 fn system(operation: &'static str) -> impl Fn(io::Error) -> ServeError {
@@ -91,7 +90,7 @@ fn serve(
     settings: Settings,
     options: Options,
     opened: Opened,
-    credentials: Credentials,
+    identity: Identity,
     listeners: Listeners,
     shutdown: &Shutdown,
 ) -> Result<Served, ServeError> {
@@ -113,9 +112,10 @@ fn serve(
     let http = http::password_for(&listeners.http, settings.password.as_deref())
         .and_then(|password| http::spawn(listeners.http, questions, console, password, http_shutdown.clone()))
         .map_err(system("start the admin HTTP server"))?;
+    let credentials = credentials(&identity, &node);
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
     let world = World::new(links, recovered.appender, checkpoints, &options);
-    let engine = Engine::new(Core::new(node, world, log, witness, settings, options), credentials);
+    let engine = Engine::new(Core::new(node, identity, world, log, witness, settings, options), credentials);
     let result = runtime.block_on(async {
         let resp = TcpListener::from_std(listeners.resp).map_err(system("watch the client socket"))?;
         let peer = TcpListener::from_std(listeners.peer).map_err(system("watch the peer socket"))?;
@@ -128,6 +128,7 @@ fn serve(
         engine.spawn("http", engine.clone().answer_http(http_questions));
         engine.spawn("console", engine.clone().serve_console(console_requests));
         let acceptor = engine.spawn("clients", engine.clone().accept_clients(resp));
+        engine.start_etcd().map_err(system("start the etcd thread"))?;
         engine.start_links(peer);
         engine.touch();
         tokio::select! {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use keypact_coordination::raft;
-use keypact_node::{Event, LogEvent, LogLevel, NodeIo, PeerFrame, Roster, SessionId, Traffic};
+use keypact_node::{Event, LogEvent, LogLevel, NodeIo, PeerFrame, Roster, SessionId, StoreRequest, Traffic};
 use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk, Wire};
 use keypact_resp::Value;
 use keypact_storage::Appender;
@@ -31,6 +31,7 @@ pub(crate) struct World {
     pub(super) drop_before: Option<Lsn>,
     /// Events that the node's own requests have caused.
     pub(super) deferred: Vec<Event>,
+    pub(crate) etcd: Option<crate::etcd::Requests>,
     pub(crate) has_new_roster: bool,
     pub(crate) subscriber_output_bytes: usize,
 }
@@ -52,6 +53,7 @@ impl World {
             wake_at_ns: u64::MAX,
             drop_before: None,
             deferred: Vec::new(),
+            etcd: None,
             has_new_roster: false,
             subscriber_output_bytes: options.subscriber_output_bytes,
         }
@@ -152,6 +154,11 @@ impl NodeIo for World {
             LogLevel::Warn => tracing::warn!(target: "keypact_node", kind, group, "{message}"),
             _ => tracing::info!(target: "keypact_node", kind, group, "{message}"),
         }
+    }
+
+    fn catalog_store(&mut self, term: u64, request: StoreRequest) {
+        // If the thread has ended, the node is about to stop.
+        let _ = self.etcd.as_ref().map(|requests| requests.send((term, request)));
     }
 
     fn drop_log_before(&mut self, lsn: Lsn) {

@@ -4,7 +4,10 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
+use keypact_node::Member;
+
 use super::*;
+use crate::{cluster, ports};
 
 /// What the leader does with the orders that come, one after another; then it refuses.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,7 +63,7 @@ fn leader(has_second: bool, deeds: &[Deed]) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
     let address = listener.local_addr().expect("it is bound");
     let leader = Arc::new(Mutex::new(Leader { deeds: deeds.to_vec(), has_second }));
-    thread::spawn(move || {
+    std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             leader.lock().expect("nobody panics").serve(&mut stream, &address.to_string());
         }
@@ -68,14 +71,10 @@ fn leader(has_second: bool, deeds: &[Deed]) -> u16 {
     address.port()
 }
 
-fn target(port: u16) -> Target {
-    Target {
-        port: Some(port),
-        host: String::from("127.0.0.1"),
-        password: None,
-        json: false,
-        known: RefCell::default(),
-    }
+fn parsed<T: Args>(port: u16, words: &[&str]) -> T {
+    let matches = T::augment_args(clap::Command::new("test"))
+        .get_matches_from([&["test", "--port", &port.to_string()], words].concat());
+    T::from_arg_matches(&matches).expect("the arguments are valid")
 }
 
 fn soon() -> Instant {
@@ -88,11 +87,12 @@ fn a_removal_whose_answer_got_lost_is_told_as_it_is() {
         (true, &[Deed::Done], None, ""),
         (true, &[Deed::Dropped, Deed::Done], None, ""),
         (true, &[], Some(1), "refused: made up"),
-        (true, &[Deed::Dropped], Some(2), "whether it was written down before is not known"),
+        (true, &[Deed::Dropped], Some(2), "the outcome is not known"),
     ];
     for (has_second, deeds, code, text) in rows {
-        let remove = Remove { target: target(leader(has_second, deeds)), node: 2, patience: 0 };
-        let failure = remove.dismiss(soon()).err();
+        let remove: Remove = parsed(leader(has_second, deeds), &["2"]);
+        let until = if code.is_none() { deadline(60) } else { soon() };
+        let failure = remove.dismiss(until).err();
         assert_eq!(failure.as_ref().map(|failure| failure.code), code, "{failure:?}");
         let said = failure.map(|failure| failure.text).unwrap_or_default();
         assert!(said.contains(text), "{said}");
@@ -124,8 +124,8 @@ fn an_addition_whose_answer_got_lost_keeps_the_folder() {
             http: String::from("h"),
         };
         let furnished = cluster::furnish(&places[0].folder, &member, &members).expect("it can be made");
-        let add = Add { target: target(port), dir: dir.clone(), at: None, id: Some(2), patience: 0 };
-        let failure = add.admit(&member, furnished, soon()).err();
+
+        let failure = parsed::<Add>(port, &[]).admit(furnished, soon()).err();
         assert_eq!(failure.as_ref().map(|failure| failure.code), code, "{failure:?}");
         assert_eq!(dir.join("node-2/data/identity").exists(), stays, "{failure:?}");
         std::fs::remove_dir_all(&dir).expect("it is there");

@@ -79,29 +79,32 @@ impl View {
         let has_own_policy = replicas
             .any(|replica| replica.keyspace == DEFAULT_GROUP && replica.group != keypact_node::DEFAULT.0);
         let best = |name: &str| best_view(name, &told).filter(|_| name != DEFAULT_GROUP || !has_own_policy);
-        let rows = newest.nodes.iter().map(|member| {
-            let part = |name: &str| {
-                let group = best(name);
-                let seats = group.into_iter().flat_map(|group| &group.members);
-                let mut seats =
-                    seats.filter(|seat| seat.node == member.id && seat.incarnation == member.incarnation);
-                let seat = seats.next();
-                Part {
-                    seat: seat.map(|seat| seat.seat.clone()),
-                    leads: group.is_some_and(|group| group.leader == Some(member.id)),
-                    missing: seat.and_then(|seat| seat.missing),
+        // A removed node still lists itself.
+        let rows = newest.nodes.iter().filter(|member| !newest.is_gone(member.id, member.incarnation)).map(
+            |member| {
+                let part = |name: &str| {
+                    let group = best(name);
+                    let seats = group.into_iter().flat_map(|group| &group.members);
+                    let mut seats =
+                        seats.filter(|seat| seat.node == member.id && seat.incarnation == member.incarnation);
+                    let seat = seats.next();
+                    Part {
+                        seat: seat.map(|seat| seat.seat.clone()),
+                        leads: group.is_some_and(|group| group.leader == Some(member.id)),
+                        missing: seat.and_then(|seat| seat.missing),
+                    }
+                };
+                Row {
+                    id: member.id,
+                    incarnation: member.incarnation,
+                    resp: member.resp.clone(),
+                    peer: member.peer.clone(),
+                    http: member.http.clone(),
+                    alive: answers.get(&member.id).is_some_and(Result::is_ok),
+                    groups: GROUPS.iter().map(|name| ((*name).to_owned(), part(name))).collect(),
                 }
-            };
-            Row {
-                id: member.id,
-                incarnation: member.incarnation,
-                resp: member.resp.clone(),
-                peer: member.peer.clone(),
-                http: member.http.clone(),
-                alive: answers.get(&member.id).is_some_and(Result::is_ok),
-                groups: GROUPS.iter().map(|name| ((*name).to_owned(), part(name))).collect(),
-            }
-        });
+            },
+        );
         let mut asking: Vec<u64> = told.iter().flat_map(|answer| answer.asking.iter().copied()).collect();
         asking.sort_unstable();
         asking.dedup();
@@ -136,6 +139,14 @@ impl View {
     /// Whether the node belongs to the cluster.
     pub(super) fn knows(&self, id: u64) -> bool {
         self.row(id).is_some()
+    }
+
+    pub(super) fn was_removed(&self, id: u64) -> bool {
+        !self.knows(id) && self.gone.iter().any(|gone| gone.node == id)
+    }
+
+    pub(super) fn is_alive(&self, id: u64) -> bool {
+        self.row(id).is_some_and(|row| row.alive)
     }
 
     /// The nodes with their addresses.
@@ -197,8 +208,8 @@ impl View {
             return say_json(self);
         }
         let part = |part: &Part| match (&part.seat, part.leads, part.missing) {
+            (_, true, _) => "leader".to_owned(),
             (None, ..) => "-".to_owned(),
-            (Some(_), true, _) => "leader".to_owned(),
             (Some(seat), false, Some(missing)) if missing > 0 => {
                 format!("{seat}, {} behind", grouped(missing))
             }
@@ -215,15 +226,18 @@ impl View {
             })
             .collect();
         say(format!("cluster {}\n", self.cluster));
-        say(table(&["node", "life", "RESP", "alive", GROUPS[0], GROUPS[1]], &["node", "life"], &rows));
+        say(table(
+            &["node", "incarnation", "RESP", "alive", GROUPS[0], GROUPS[1]],
+            &["node", "incarnation"],
+            &rows,
+        ));
         if !self.gone.is_empty() {
-            let gone = self.gone.iter().map(|gone| format!("{} (life {})", gone.node, gone.incarnation));
+            let gone =
+                self.gone.iter().map(|gone| format!("{} (incarnation {})", gone.node, gone.incarnation));
             say(format!("\nremoved: {}", gone.collect::<Vec<_>>().join(", ")));
         }
         for id in &self.asking {
-            note(format!(
-                "node {id} asks to be let in, and the cluster does not know it: keypact node add --id {id}"
-            ));
+            note(format!("node {id} is running but was never added: keypact node add --id {id}"));
         }
         Ok(())
     }

@@ -1,0 +1,225 @@
+//! The cluster that a command addresses: finds its nodes and leaders, sends changes, and waits for their effects.
+
+use std::cell::RefCell;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use keypact_client::{Connection, Timeouts, Value};
+use serde_json::Value as Json;
+
+use super::deadline;
+use super::view::View;
+use crate::cmd::keyspace::render::to_json;
+use crate::connect::Connect;
+use crate::failure::Failure;
+use crate::output::{note, say, say_json};
+use crate::probe::{Answer, Asking};
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node answers within its command timeout, 10 s by default, or two minutes for `CREATE`, unless it hangs.
+const COMMAND_TIMEOUTS: Timeouts =
+    Timeouts { connect: Duration::from_secs(2), answer: Duration::from_secs(150) };
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+/// A change that has no effect in this time may have been lost with its leader, and is sent again.
+const RESEND_SECONDS: u64 = 2;
+
+// Which cluster a command addresses, and how it prints.
+#[derive(Args)]
+pub(crate) struct Target {
+    #[command(flatten)]
+    connect: Connect,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// The cluster's nodes as last reported, the one that answered first
+    #[arg(skip)]
+    known: RefCell<Vec<String>>,
+}
+
+/// What became of one attempt at a membership change.
+enum Attempt {
+    /// The leader took it, or may have.
+    Sent,
+    /// It had no effect, but may succeed later.
+    Deferred(String),
+    Refused(String),
+}
+
+/// A membership change that was not seen to take effect.
+pub(super) enum Unconfirmed {
+    NotApplied(Failure),
+    Uncertain(String),
+}
+
+impl From<Unconfirmed> for Failure {
+    fn from(unconfirmed: Unconfirmed) -> Failure {
+        match unconfirmed {
+            Unconfirmed::NotApplied(failure) => failure,
+            Unconfirmed::Uncertain(cause) => {
+                Failure::cannot(format!("{cause}; the outcome is not known: see `keypact node list`"))
+            }
+        }
+    }
+}
+
+impl Target {
+    /// The cluster as it is now.
+    pub(super) fn view(&self) -> Result<View, Failure> {
+        let asking = self.connect.asking(STATUS_TIMEOUT)?;
+        let first = self.first_answer(&asking)?;
+        Ok(View::new(&first, asking.ask_cluster(&first)))
+    }
+
+    /// Once a node has answered, only members of its cluster are asked: an adjacent port may belong to another cluster.
+    fn first_answer(&self, asking: &Asking) -> Result<Answer, Failure> {
+        let mut known = self.known.borrow_mut();
+        let first = match known.iter().find_map(|address| asking.ask(address).ok()) {
+            Some(answer) => answer,
+            None if known.is_empty() => self.connect.first_answer(asking)?,
+            None => return Err(Failure::wrong("no node of the cluster answers any more")),
+        };
+        *known = first
+            .nodes
+            .iter()
+            .filter(|member| member.id != first.node)
+            .map(|member| member.resp.clone())
+            .collect();
+        // A removed node no longer follows the cluster.
+        let is_removed = first
+            .nodes
+            .iter()
+            .any(|member| member.id == first.node && first.is_gone(member.id, member.incarnation));
+        let position = if is_removed { known.len() } else { 0 };
+        known.insert(position, first.address.clone());
+        Ok(first)
+    }
+
+    /// Sends `KEYSPACE` with these arguments, at most once.
+    pub(crate) fn keyspace(&self, arguments: &[&str]) -> Result<Json, Failure> {
+        self.call(&[&["KEYSPACE"], arguments].concat())
+    }
+
+    pub(super) fn call(&self, words: &[&str]) -> Result<Json, Failure> {
+        let mut connection = self.open()?;
+        connection.call(&[b"HELLO", b"3"]).map_err(Failure::cannot)?;
+        match connection.call(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>()) {
+            Ok(Value::Error(error)) if error.code == "ERR" || error.code == "UNSUPPORTED" => {
+                Err(Failure::wrong(format!("refused: {}", error.message)))
+            }
+            Ok(Value::Error(error)) => Err(Failure::cannot(error)),
+            Ok(reply) => Ok(to_json(&reply)),
+            Err(error) => Err(Failure::cannot(format!("{error}; the outcome is not known"))),
+        }
+    }
+
+    /// A connection to a node that was named, or once those are gone, to another member of their cluster.
+    fn open(&self) -> Result<Connection, Failure> {
+        if self.known.borrow().is_empty() {
+            // A node that is too busy to report its status in time may still take the command.
+            let _ = self.first_answer(&self.connect.asking(STATUS_TIMEOUT)?);
+        }
+        let credentials = self.connect.credentials()?;
+        let opened =
+            self.known.borrow().iter().find_map(|address| credentials.open(address, COMMAND_TIMEOUTS).ok());
+        opened.map_or_else(|| self.connect.open(COMMAND_TIMEOUTS.answer), Ok).map_err(|failure| {
+            Failure::cannot(format!(
+                "no node of the cluster answers ({}); name one with --endpoints, or --host and --port",
+                failure.text
+            ))
+        })
+    }
+
+    /// Sends `KEYPACT NODE` with these words to the leader of `group`, whoever that is at the time, until the change `is_done`.
+    pub(super) fn change(
+        &self,
+        group: &str,
+        words: &[&str],
+        is_done: &dyn Fn(&View) -> bool,
+        until: Instant,
+    ) -> Result<(), Unconfirmed> {
+        let mut was_sent = false;
+        loop {
+            let cause =
+                match self.attempt(group, words).unwrap_or_else(|failure| Attempt::Deferred(failure.text)) {
+                    Attempt::Refused(reason) if !was_sent => {
+                        return Err(Unconfirmed::NotApplied(Failure::wrong(format!("refused: {reason}"))));
+                    }
+                    // A refusal may mean that an earlier attempt succeeded.
+                    Attempt::Refused(reason) | Attempt::Deferred(reason) => reason,
+                    Attempt::Sent => {
+                        was_sent = true;
+                        "no node shows the change yet".to_owned()
+                    }
+                };
+            let resend = deadline(RESEND_SECONDS);
+            while was_sent && Instant::now() < resend {
+                if self.view().is_ok_and(|view| is_done(&view)) {
+                    return Ok(());
+                }
+                thread::sleep(POLL_INTERVAL);
+            }
+            match Instant::now() > until {
+                true if was_sent => return Err(Unconfirmed::Uncertain(cause)),
+                true => {
+                    return Err(Unconfirmed::NotApplied(Failure::cannot(format!(
+                        "timed out: {cause}; nothing has changed"
+                    ))));
+                }
+                false => thread::sleep(POLL_INTERVAL),
+            }
+        }
+    }
+
+    /// An error means that nothing was sent.
+    fn attempt(&self, group: &str, words: &[&str]) -> Result<Attempt, Failure> {
+        let view = self.view()?;
+        let leader = view.leader(group).ok_or_else(|| Failure::cannot(format!("{group} has no leader")))?;
+        let mut connection = self.connect.asking(STATUS_TIMEOUT)?.open(leader).map_err(Failure::cannot)?;
+        let words: Vec<&[u8]> = ["KEYPACT", "NODE"].iter().chain(words).map(|word| word.as_bytes()).collect();
+        Ok(match connection.call(&words) {
+            Ok(Value::Error(error)) => match &*error.code {
+                "TRYAGAIN" | "NOTLEADER" => Attempt::Deferred(error.message.into_owned()),
+                "REFUSED" => Attempt::Refused(error.message.into_owned()),
+                _ => Attempt::Refused(error.to_string()),
+            },
+            Ok(_) | Err(_) => Attempt::Sent,
+        })
+    }
+
+    /// Polls until the cluster `is_done`, and prints its progress every few seconds if that has changed.
+    pub(super) fn wait(
+        &self,
+        seconds: u64,
+        is_done: &dyn Fn(&View) -> bool,
+        progress: &dyn Fn(&View) -> String,
+    ) -> Result<View, Failure> {
+        let (until, mut shown, mut next_note) = (deadline(seconds), String::new(), Instant::now());
+        loop {
+            let state = match self.view() {
+                Ok(view) if is_done(&view) => return Ok(view),
+                Ok(view) => progress(&view),
+                Err(failure) => failure.text,
+            };
+            if Instant::now() > until {
+                return Err(Failure::cannot(format!(
+                    "timed out after {seconds} s: {state}; the cluster continues, see `keypact node list`"
+                )));
+            }
+            if state != shown && Instant::now() >= next_note {
+                note(format!("  {state}"));
+                (shown, next_note) = (state, Instant::now() + PROGRESS_INTERVAL);
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    pub(super) fn done(&self, view: &View, text: &str) -> Result<(), Failure> {
+        if self.json {
+            return say_json(view);
+        }
+        say(text);
+        Ok(())
+    }
+}

@@ -1,0 +1,139 @@
+//! The list of settings, from which flags, variables and the comments of a new file are derived.
+
+use super::{Config, LimitTable, TimeoutTable};
+
+/// How the text of a flag or variable is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// With the name of its value in `--help`.
+    Text(&'static str),
+    List,
+    Secret,
+    Path,
+    Number,
+    Switch,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Key {
+    pub(super) name: &'static str,
+    /// The table of the file that it belongs in.
+    pub(super) table: Option<&'static str>,
+    pub(super) kind: Kind,
+    /// The value shown among the optional keys of a new file; empty if it is not one of those.
+    pub(super) example: &'static str,
+    pub(super) about: &'static str,
+}
+
+impl Key {
+    pub(super) fn flag(&self) -> String {
+        self.name.replace('_', "-")
+    }
+
+    pub(super) fn variable(&self) -> String {
+        format!("KEYPACT_{}", self.name.to_ascii_uppercase())
+    }
+
+    /// Whether the nodes of a local cluster cannot share a value.
+    pub(super) fn is_per_node(&self) -> bool {
+        [
+            "id",
+            "dir",
+            "advertise",
+            "join",
+            "bootstrap",
+            "resp",
+            "peer",
+            "http",
+            "tls_cert",
+            "tls_key",
+            "tls_ca",
+        ]
+        .contains(&self.name)
+    }
+}
+
+/// Name, kind, example, description. A secret follows its file, so that it wins if both are given.
+#[rustfmt::skip]
+const TOP_LEVEL: &[(&str, Kind, &str, &str)] = &[
+    ("id", Kind::Number, "",
+        "The node's id. If given, it must match the data directory."),
+    ("dir", Kind::Path, "",
+        "The data directory."),
+    ("advertise", Kind::Text("HOST:PORT"), "",
+        "Where clients reach a new node. Peers use the port 100 above, admin HTTP 200 above."),
+    ("join", Kind::List, "",
+        "If the data directory is empty, join the cluster through one of these client addresses."),
+    ("bootstrap", Kind::Switch, "",
+        "If the data directory is empty, create a cluster. With --join: only at the first listed node, once all the others are empty too."),
+    ("name", Kind::Text("NAME"), "",
+        "The name of a cluster that this node creates."),
+    ("join_token_file", Kind::Path, "",
+        "A file that holds the join token."),
+    ("join_token", Kind::Secret, "\"...\"",
+        "What a joining node must know. By default a member accepts what `keypact node token` prints."),
+    ("resp", Kind::Text("HOST:PORT"), "",
+        "Where to listen for clients."),
+    ("peer", Kind::Text("HOST:PORT"), "",
+        "Where to listen for peers."),
+    ("http", Kind::Text("HOST:PORT"), "",
+        "Where to listen for admin HTTP."),
+    ("password_file", Kind::Path, "",
+        "A file that holds the password."),
+    ("password", Kind::Secret, "",
+        "For AUTH. Required unless the node listens only on loopback."),
+    ("tls_cert", Kind::Path, "\"tls/node.crt\"",
+        "The node's certificate, PEM. With it, all three ports use TLS."),
+    ("tls_key", Kind::Path, "\"tls/node.key\"",
+        "The certificate's private key, PEM."),
+    ("tls_ca", Kind::Path, "\"tls/ca.crt\"",
+        "The authorities that sign the certificates of peers and clients, PEM."),
+    ("tls_client_auth", Kind::Switch, "false",
+        "Require certificates from clients too."),
+    ("reads", Kind::Text("LEVEL"), "",
+        "Reads of keyspace `default` under Raft: lease, read-index or stale."),
+    ("zone", Kind::Text("LABEL"), "\"rack-1\"",
+        "Replicas of a partition are placed in different zones where possible."),
+    ("host", Kind::Text("LABEL"), "\"db1\"",
+        "A label by which replicas are placed on different hosts. The default is the host of the peer address."),
+    ("maxmemory", Kind::Text("SIZE"), "\"4gb\"",
+        "Memory for this node's data. The default, 0, is no limit."),
+    ("disk_reserve", Kind::Text("SIZE"), "\"1gb\"",
+        "With less free disk space, writes are refused. The default is automatic."),
+    ("local_scans", Kind::Switch, "false",
+        "For Redis Cluster clients, which send SCAN and DBSIZE to every node."),
+    ("default_keyspace", Kind::Text("OPTIONS"), "\"REPLICATION raft\"",
+        "Options of KEYSPACE CREATE for `default`. Used only when the cluster first starts."),
+    ("catalog", Kind::Text("URL"), "\"etcd://etcd1:2379\"",
+        "Keep the catalog in etcd: etcd://HOST:PORT[,HOST:PORT..][/PREFIX]. Chosen when the cluster is created."),
+    ("catalog_user", Kind::Text("NAME"), "\"keypact\"",
+        "The etcd user."),
+    ("catalog_password_file", Kind::Path, "\"etcd-password\"",
+        "A file that holds that user's password."),
+    ("catalog_password", Kind::Secret, "\"...\"",
+        "That user's password."),
+    ("catalog_ca", Kind::Path, "\"etcd/ca.crt\"",
+        "The authority of etcd's certificates, PEM. With it, etcd is reached over TLS."),
+    ("catalog_cert", Kind::Path, "\"etcd/client.crt\"",
+        "A client certificate for etcd, PEM."),
+    ("catalog_key", Kind::Path, "\"etcd/client.key\"",
+        "That certificate's private key, PEM."),
+];
+
+pub(super) fn all() -> impl Iterator<Item = Key> {
+    let defaults = Config::new("".into());
+    let tables = [("timeouts", TimeoutTable::rows(&defaults)), ("limits", LimitTable::rows(&defaults))];
+    let numbers = tables.into_iter().flat_map(|(table, rows)| {
+        rows.into_iter().map(move |(name, _, about)| Key {
+            name,
+            table: Some(table),
+            kind: Kind::Number,
+            example: "",
+            about,
+        })
+    });
+    TOP_LEVEL
+        .iter()
+        .map(|&(name, kind, example, about)| Key { name, table: None, kind, example, about })
+        .chain(numbers)
+}
