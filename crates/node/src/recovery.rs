@@ -263,7 +263,9 @@ impl NodeRecovery {
             let bad = |what: String| StartError::Checkpoint { group, what };
             let entry = self.manifest.entry(group).ok_or_else(|| bad(UNKNOWN_GROUP.to_owned()))?;
             let (options, meta, seed) = (&self.options, recovery.meta.clone(), group_seed(self.seed, group));
-            recovery.protocol = Some(if entry.is_founding {
+            recovery.protocol = Some(if group == CATALOG && options.external_catalog {
+                Protocol::Described(Box::<replica::external::ExternalCatalog>::default())
+            } else if entry.is_founding {
                 let raft = replica::raft::begin_founding(&options.config, meta, seed)
                     .map_err(StartError::Recovery)?;
                 Protocol::Founding(Box::new(raft))
