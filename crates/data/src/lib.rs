@@ -27,7 +27,8 @@ pub mod glob;
 mod integer;
 pub mod once;
 mod partition;
-mod rdb;
+#[doc(hidden)]
+pub mod rdb;
 pub mod script;
 mod snapshot;
 mod store;

@@ -2,8 +2,12 @@
 
 use super::{Element, MAX_RESTORED_BYTES};
 
-/// CRC-64 with the Jones polynomial, reflected.
 pub(super) fn crc64(bytes: &[u8]) -> u64 {
+    crc64_update(0, bytes)
+}
+
+/// Continues a CRC-64 with the Jones polynomial, reflected.
+pub fn crc64_update(crc: u64, bytes: &[u8]) -> u64 {
     static TABLE: [u64; 256] = {
         let (mut table, mut step) = ([0; 256], 0);
         while step < 256 * 8 {
@@ -13,7 +17,7 @@ pub(super) fn crc64(bytes: &[u8]) -> u64 {
         }
         table
     };
-    bytes.iter().fold(0, |crc, byte| TABLE[usize::from(crc as u8 ^ byte)] ^ crc >> 8)
+    bytes.iter().fold(crc, |crc, byte| TABLE[usize::from(crc as u8 ^ byte)] ^ crc >> 8)
 }
 
 pub(super) fn put_length(out: &mut Vec<u8>, length: u64) {
@@ -87,7 +91,7 @@ impl<'a> Reader<'a> {
                 let (compressed, len) = (self.string_length()?, self.string_length()?);
                 self.decompressed_bytes =
                     Some(self.decompressed_bytes + len).filter(|sum| *sum <= MAX_RESTORED_BYTES)?;
-                decompress(Reader::new(self.take(compressed)?, 0), len).map(Element::from)
+                decompress_lzf(self.take(compressed)?, len).map(Element::from)
             }
             _ => None,
         }
@@ -95,8 +99,8 @@ impl<'a> Reader<'a> {
 }
 
 /// LZF: a control byte starts either literal bytes or a reference to earlier output.
-fn decompress(mut input: Reader<'_>, len: usize) -> Option<Vec<u8>> {
-    let mut out = Vec::new();
+pub fn decompress_lzf(input: &[u8], len: usize) -> Option<Vec<u8>> {
+    let (mut input, mut out) = (Reader::new(input, 0), Vec::with_capacity(len.min(4096)));
     while out.len() < len {
         let control = usize::from(input.byte()?);
         let count = match control >> 5 {

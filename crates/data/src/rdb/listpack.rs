@@ -12,18 +12,18 @@ fn size_bytes(size: usize) -> usize {
     1 + [128, 16_383, 2_097_151, 268_435_455].partition_point(|limit| size >= *limit)
 }
 
-pub(super) struct Elements<'a>(Reader<'a>);
+pub struct Elements<'a>(Reader<'a>);
 
 impl<'a> Elements<'a> {
-    pub(super) fn new(bytes: &'a [u8]) -> Option<Elements<'a>> {
+    pub fn new(bytes: &'a [u8]) -> Option<Elements<'a>> {
         Some(Elements(Reader::new(bytes.get(HEADER_BYTES..)?.strip_suffix(&[END])?, 0)))
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.rest.is_empty()
     }
 
-    pub(super) fn element(&mut self) -> Option<Element<'a>> {
+    pub fn element(&mut self) -> Option<Element<'a>> {
         let (before, reader) = (self.0.rest.len(), &mut self.0);
         let element = match reader.byte()? {
             small @ 0..0x80 => decimal(small.into()),
@@ -42,7 +42,7 @@ impl<'a> Elements<'a> {
         reader.take(size_bytes(before - reader.rest.len())).map(|_| element)
     }
 
-    pub(super) fn integer(&mut self) -> Option<i64> {
+    pub fn integer(&mut self) -> Option<i64> {
         integer(&self.element()?)
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! A payload is client input. Values are rebuilt through the ordinary operations of their type, so no payload can
 //! produce an inconsistent one. Every reader returns `None` for malformed or oversize input.
+//!
+//! The public items are shared with `keypact import`.
 
 mod codec;
 mod listpack;
@@ -15,6 +17,9 @@ use crate::store::slot::Slot;
 use crate::types::Kind;
 use crate::types::collection::Collection;
 use codec::{Reader, crc64, put_length, put_string};
+pub use codec::{crc64_update, decompress_lzf};
+pub use listpack::Elements as Listpack;
+use tag::*;
 
 /// The version of Redis 7.0.
 const VERSION: u16 = 10;
@@ -22,19 +27,22 @@ const MAX_VERSION: u16 = 11;
 /// The most that a payload may expand to.
 const MAX_RESTORED_BYTES: usize = 64 * 1024 * 1024;
 
-const STRING: u8 = 0;
-const LIST: u8 = 1;
-const SET: u8 = 2;
-const HASH: u8 = 4;
-const SORTED_SET: u8 = 5;
-const INTSET: u8 = 11;
-const STREAM_1: u8 = 15;
-const HASH_LISTPACK: u8 = 16;
-const SORTED_SET_LISTPACK: u8 = 17;
-const QUICKLIST: u8 = 18;
-const STREAM_2: u8 = 19;
-const SET_LISTPACK: u8 = 20;
-const STREAM_3: u8 = 21;
+/// The byte before a value, which gives its type and encoding.
+pub mod tag {
+    pub const STRING: u8 = 0;
+    pub const LIST: u8 = 1;
+    pub const SET: u8 = 2;
+    pub const HASH: u8 = 4;
+    pub const SORTED_SET: u8 = 5;
+    pub const INTSET: u8 = 11;
+    pub const STREAM_1: u8 = 15;
+    pub const HASH_LISTPACK: u8 = 16;
+    pub const SORTED_SET_LISTPACK: u8 = 17;
+    pub const QUICKLIST: u8 = 18;
+    pub const STREAM_2: u8 = 19;
+    pub const SET_LISTPACK: u8 = 20;
+    pub const STREAM_3: u8 = 21;
+}
 
 type Element<'a> = Cow<'a, [u8]>;
 
