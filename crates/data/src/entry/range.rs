@@ -45,6 +45,13 @@ pub(crate) fn apply_set_range(write: &mut Write<'_>, arguments: &Arguments) -> R
     Ok(Value::ok())
 }
 
+impl crate::Partition {
+    /// Whether it has applied the last page of an [`import`].
+    pub fn has_imported(&self) -> bool {
+        self.store.scope.imported
+    }
+}
+
 fn check_end(store: &Store, end: &[u8]) -> Result<(), ErrorReply> {
     crate::commands::require(store.scope.end == end, "the partition's range ends elsewhere")
 }
