@@ -93,6 +93,11 @@ impl Controller {
         Ok(self.tick(now_ns))
     }
 
+    /// Counts every lease as granted at `now_ns`, which only postpones failovers. For a driver that has suspended ticks and renewals.
+    pub fn restart_timeouts(&mut self, now_ns: u64) {
+        self.contacts.values_mut().for_each(|contact| contact.granted_ns = now_ns);
+    }
+
     /// Advances time. Call it at least five times per lease.
     pub fn tick(&mut self, now_ns: u64) -> Decisions {
         let (mut out, epoch) = (Decisions::default(), self.layout.epoch);

@@ -154,6 +154,16 @@ impl Managed {
         self.exit == Exit::Staying && self.member.is_head() && self.member.has_lease(now_ns)
     }
 
+    /// Whether the member serves, and its timers do nothing but renew its lease.
+    #[must_use]
+    pub fn only_renews(&self) -> bool {
+        self.member.state == MemberState::Serving
+            && self.exit == Exit::Staying
+            && self.stopping_ns.is_none()
+            && self.member.delivered == self.member.last().index
+            && self.is_idle()
+    }
+
     /// Before a shutdown, asks the controller to take this member out, so that the others need not wait for its lease. Call it until it
     /// returns false.
     pub fn prepare_stop(&mut self, now_ns: u64, out: &mut impl Sink<Self>) -> bool {

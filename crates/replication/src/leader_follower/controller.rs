@@ -182,6 +182,11 @@ impl Controller {
         Ok(out)
     }
 
+    /// Counts every lease as granted at `now_ns`, which only postpones failovers. For a driver that has suspended ticks and renewals.
+    pub fn restart_timeouts(&mut self, now_ns: u64) {
+        self.granted_ns = now_ns;
+    }
+
     /// Advances time. Call it at least five times per lease.
     pub fn tick(&mut self, now_ns: u64) -> Decisions {
         let mut out = Decisions::default();

@@ -488,6 +488,19 @@ impl LeaderFollower {
         now_ns < self.lease_until_ns() && self.commit == self.tail.last().index && self.peers().all(rests)
     }
 
+    /// Whether this member leads, and everything is committed and on every follower.
+    pub(super) fn is_fully_replicated(&self) -> bool {
+        self.leads()
+            && self.commit == self.tail.last().index
+            && self.peers().all(|peer| peer.matched == self.commit && !peer.probing)
+    }
+
+    /// Whether this member leads, and fewer followers answered within `silence_ns` than a commit needs.
+    pub(super) fn lacks_followers(&self, now_ns: u64, silence_ns: u64) -> bool {
+        self.leads()
+            && self.peers().filter(|peer| now_ns < peer.spoke_ns + silence_ns).count() < self.config.acks
+    }
+
     /// Sends each follower what is new to it, in few frames.
     pub(super) fn flush_appends(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let Some(leader) = &mut self.leading else { return };

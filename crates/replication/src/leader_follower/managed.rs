@@ -18,6 +18,8 @@ const BEATS_BEFORE_IDLE: u32 = 3;
 const SLOW_RENEWALS: u64 = 4;
 /// After this many renewal intervals without progress of its disk, a leader lets its lease expire.
 const DISK_HANG_RENEWALS: u32 = 20;
+/// A leader whose followers have missed two idle heartbeats refuses writes after this many more renewal intervals.
+const ISOLATED_RENEWALS: u32 = 4;
 
 /// The configuration of a [`Managed`] replica.
 #[derive(Clone, Debug)]
@@ -69,6 +71,7 @@ pub struct Managed {
     reported_synced: Vec<u64>,
     idle_beats: u32,
     stalled_renewals: u32,
+    isolated_renewals: u32,
 }
 
 impl Protocol for Managed {
@@ -89,7 +92,7 @@ impl Protocol for Managed {
 
     fn handle(&mut self, input: Input<Self>, context: Context, out: &mut impl Sink<Self>) {
         let input = match input {
-            Input::Request(Request::Propose { id, .. }) if self.drain.is_some() => {
+            Input::Request(Request::Propose { id, .. }) if self.drain.is_some() || self.is_isolated() => {
                 // Early: nothing was written.
                 return out.reply_early(Reply::Refused { id, why: Refusal::NotLeader { leader: None } });
             }
@@ -133,6 +136,9 @@ impl Protocol for Managed {
         self.member.flush(context, &mut framing);
         self.member.announce_commit(now_ns, &mut framing);
         self.caught_up = self.caught_up || self.member.staleness_ns(now_ns).is_some();
+        if self.isolated_renewals > 0 && !self.member.lacks_followers(now_ns, 2 * self.slow_ns()) {
+            self.isolated_renewals = 0;
+        }
         if self.member.leading.is_none() {
             self.drain = None;
             return self.request_assignment(now_ns, out);
@@ -170,6 +176,7 @@ impl Managed {
             reported_synced: Vec::new(),
             idle_beats: 0,
             stalled_renewals: 0,
+            isolated_renewals: 0,
         }
     }
 
@@ -190,7 +197,33 @@ impl Managed {
     pub fn accepts_writes(&self, now_ns: u64) -> bool {
         let last_index = self.member.tail.last().index;
         self.drain.is_none()
+            && !self.is_isolated()
             && self.member.leading.as_ref().is_some_and(|leader| leader.may_append(last_index, now_ns))
+    }
+
+    /// Whether this replica leads, but has not heard enough followers for so long that it refuses writes.
+    #[must_use]
+    #[inline]
+    pub fn is_isolated(&self) -> bool {
+        self.isolated_renewals >= ISOLATED_RENEWALS
+    }
+
+    /// Whether this replica leads, and its timers do nothing but renew its lease and the followers' freshness.
+    #[must_use]
+    pub fn only_renews(&self) -> bool {
+        self.drain.is_none()
+            && self.stopping_ns.is_none()
+            && self.isolated_renewals == 0
+            && self.member.is_fully_replicated()
+    }
+
+    /// Counts every follower as heard at `now_ns`. For a driver that has suspended the timers.
+    pub fn restart_timeouts(&mut self, now_ns: u64) {
+        self.member
+            .leading
+            .iter_mut()
+            .flat_map(|leader| leader.peers_mut())
+            .for_each(|peer| peer.spoke_ns = now_ns);
     }
 
     /// Whether the replica has caught up since it started, and has applied nothing known to be lost.
@@ -281,6 +314,9 @@ impl Managed {
     fn on_renew_timer(&mut self, context: Context, out: &mut impl Sink<Self>) {
         if !self.member.leads() {
             return;
+        }
+        if self.member.lacks_followers(context.now_ns, 2 * self.slow_ns()) {
+            self.isolated_renewals = ISOLATED_RENEWALS.min(self.isolated_renewals + 1);
         }
         self.stalled_renewals = if self.member.needs_sync() { self.stalled_renewals + 1 } else { 0 };
         if self.stalled_renewals < DISK_HANG_RENEWALS || self.member.config.members.len() == 1 {
