@@ -14,5 +14,6 @@ mod reads;
 mod recovery;
 mod routing;
 mod time;
+mod topics;
 mod versions;
 mod wire;

@@ -158,6 +158,9 @@ impl Topics {
         if !is_supported(cx) {
             return Err(UNSUPPORTED_NODE);
         }
+        if is_removed(cx) {
+            return Err(ErrorReply::fixed("CLUSTERDOWN", "this node was removed; nothing was published"));
+        }
         self.publishes.add(cx, order, caller, publish);
         self.has_input = true;
         Ok(Started::Pending)
@@ -341,7 +344,12 @@ impl Topics {
             }
             self.outputs.extend((before < self.gap_revisions[order as usize]).then_some(Output::Gap(order)));
         }
-        if self.total.is_none() {
+        self.follow_log(cx);
+    }
+
+    /// A restore may create the log after the topics.
+    fn follow_log(&mut self, cx: &Services<'_>) {
+        if self.total.is_none() && self.revision > 0 {
             self.total = admin::log_group(cx.catalog()).map(|group| Box::new(TotalOrder::new(cx, group)));
         }
     }
@@ -366,6 +374,10 @@ impl Topics {
             return None;
         }
         self.follow_catalog(cx);
+        self.follow_log(cx);
+        if is_removed(cx) {
+            self.outputs.extend(Order::ALL.map(Output::Gap));
+        }
         self.has_input = false;
         self.run_protocols(cx, subscriptions);
         self.apply_outputs(cx, subscriptions);
@@ -442,6 +454,10 @@ impl Topics {
 
 fn is_supported(cx: &Services<'_>) -> bool {
     ReplicaId::of_life(cx.id(), cx.options().config.incarnation).is_some()
+}
+
+fn is_removed(cx: &Services<'_>) -> bool {
+    cx.roster().is_gone(cx.id(), cx.options().config.incarnation)
 }
 
 fn is_alive(cx: &Services<'_>, node: NodeId) -> bool {

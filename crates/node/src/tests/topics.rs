@@ -1,0 +1,44 @@
+//! Ordered topics. Scenario `topics` checks the orders themselves.
+
+use keypact_resp::Value;
+
+use super::cluster::Cluster;
+
+const ORDERS: [&str; 3] = ["fifo", "causal", "total"];
+
+fn cluster_with_topics() -> Cluster {
+    let mut cluster = Cluster::current(4, |_| ());
+    for order in ORDERS {
+        assert_eq!(cluster.call(1, 1, &format!("TOPIC CREATE {order} ORDER {order}")), Value::ok());
+    }
+    cluster.advance(3_000);
+    cluster
+}
+
+#[test]
+fn a_publish_waits_for_no_timer_and_no_dead_node() {
+    let mut cluster = cluster_with_topics();
+    for nodes in [1..=4, 2..=4] {
+        for (node, order) in nodes.flat_map(|node| ORDERS.map(|order| (node, order))) {
+            let asked = cluster.ask(node, 1, &format!("PUBLISH {order} m"));
+            cluster.advance(2);
+            assert_eq!(cluster.told(asked), ":0", "{order} at node {node}");
+        }
+        if cluster.nodes.contains_key(&1) {
+            cluster.crash(1, false);
+            cluster.advance(3_000);
+        }
+    }
+}
+
+#[test]
+fn a_restarted_node_learns_of_new_topics_before_it_publishes() {
+    let mut cluster = Cluster::current(3, |_| ());
+    cluster.crash(3, true);
+    cluster.advance(2_000);
+    assert_eq!(cluster.call(1, 1, "TOPIC CREATE t ORDER causal"), Value::ok());
+    cluster.start(3);
+    assert_eq!(cluster.call(3, 1, "PUBLISH t m"), Value::Integer(0));
+    let Value::Map(info) = cluster.call(1, 1, "TOPIC INFO t") else { panic!("the topic exists") };
+    assert!(info.contains(&(Value::bulk("delivered"), Value::Integer(1))), "{info:?}");
+}
