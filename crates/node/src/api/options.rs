@@ -34,6 +34,8 @@ pub struct NodeOptions {
     pub external_catalog: bool,
     /// The rate at which this node sends snapshots to replicas that are being added, all together.
     pub move_bytes_per_second: u64,
+    /// In a cluster with more groups than this, chain, leader-follower and gossip groups quiesce too, after twice that time.
+    pub quiesce_all_above_groups: usize,
     /// The node's zone and host, for replica placement.
     pub location: Location,
     /// The policy of keyspace `default`, used when the cluster is founded.
@@ -61,6 +63,7 @@ impl NodeOptions {
             quiesce_after_ms: 1_000,
             external_catalog: false,
             move_bytes_per_second: 50 << 20,
+            quiesce_all_above_groups: 100,
             location: Location::new("", ""),
             default_policy: None,
         }

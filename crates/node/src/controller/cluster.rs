@@ -21,7 +21,7 @@ pub(super) fn node_name(node: NodeId) -> String {
     format!("{:040x}", node.0)
 }
 
-fn default_groups(cx: &Services<'_>) -> Vec<GroupId> {
+pub(super) fn default_groups(cx: &Services<'_>) -> Vec<GroupId> {
     cx.catalog().keyspace(DEFAULT_KEYSPACE).map_or_else(|| vec![DEFAULT], |default| default.groups.clone())
 }
 
@@ -39,6 +39,8 @@ struct SlotRange {
     /// The leader; without one, a node that will forward to the next.
     primary: NodeId,
     has_leader: bool,
+    /// The applied index, or number of gossip events, of each replica that answered.
+    offsets: BTreeMap<NodeId, u64>,
 }
 
 pub(super) struct SlotMap<'a> {
@@ -87,11 +89,16 @@ impl<'a> SlotMap<'a> {
                     .filter(is_up),
             };
             let primary = leader.or(first_up).unwrap_or(own);
+            let offset = |&node: &NodeId| {
+                let status = statuses.replica(group, node)?;
+                Some((node, status.applied.max(status.events.values().sum())))
+            };
             ranges.push(SlotRange {
                 first: bound(index),
                 last: bound(index + 1) - 1,
                 primary,
                 has_leader: leader.is_some(),
+                offsets: holders.iter().filter_map(offset).collect(),
             });
             replicas.extend(holders.into_iter().map(|node| (node, primary)));
         }
@@ -131,14 +138,15 @@ impl<'a> SlotMap<'a> {
             let slots = self.ranges_of(primary).flat_map(|range| [integer(range.first), integer(range.last)]);
             let nodes = self.shard(primary).map(|(member, is_up)| {
                 let (host, port) = endpoint(&member.resp);
+                let offsets =
+                    self.ranges_of(primary).filter_map(|range| range.offsets.get(&member.node_id()));
                 map(vec![
                     ("id", text(node_name(member.node_id()))),
                     ("port", integer(port)),
                     ("ip", text(host)),
                     ("endpoint", text(host)),
                     ("role", text(if member.node_id() == primary { "master" } else { "replica" })),
-                    // Clients require the field, but a node has one log position per partition.
-                    ("replication-offset", integer(0)),
+                    ("replication-offset", integer(offsets.sum::<u64>())),
                     ("health", text(if is_up { "online" } else { "fail" })),
                 ])
             });

@@ -3,6 +3,7 @@
 mod chain;
 mod leader_follower;
 mod losses;
+mod monitor;
 
 use bytes::Bytes;
 use keypact_protocol::{DecodeError, NodeId, Wire};
@@ -26,11 +27,12 @@ pub(crate) fn new(
     if saved.is_none() && cx.descriptor.replicas.is_empty() {
         return Err(DecodeError::new("a group with a replica"));
     }
-    Ok(if cx.descriptor.policy.replication == Replication::Chain {
+    let controller: Box<dyn monitor::Leasing> = if cx.descriptor.policy.replication == Replication::Chain {
         Box::new(chain::ChainController::new(lease, saved, cx)?)
     } else {
         Box::new(leader_follower::LeaderFollowerController::new(lease, saved, cx)?)
-    })
+    };
+    Ok(Box::new(monitor::Monitor::new(controller, cx)))
 }
 
 fn nodes(descriptor: &GroupDescriptor) -> Vec<NodeId> {

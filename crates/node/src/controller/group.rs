@@ -8,6 +8,7 @@ use keypact_resp::Value;
 
 use crate::NodeConfig;
 use crate::catalog::GroupDescriptor;
+use crate::peers::Peers;
 
 /// Runs at the catalog's leader. Each new leader rebuilds it from the state that was saved last.
 pub(crate) trait GroupController: Send + Sync + UnwindSafe + RefUnwindSafe {
@@ -62,10 +63,16 @@ pub(crate) struct GroupContext<'a> {
     pub(crate) descriptor: &'a GroupDescriptor,
     pub(crate) config: &'a NodeConfig,
     pub(crate) now_ns: u64,
+    pub(super) peers: &'a Peers,
     pub(super) effects: GroupEffects,
 }
 
 impl GroupContext<'_> {
+    /// Whether the node is this one, or its pings arrive here.
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
+        node == self.config.id || self.peers.is_alive(node)
+    }
+
     /// Replaces the controller's durable state.
     pub(crate) fn save(&mut self, state: Bytes) {
         self.effects.saved = Some(state);

@@ -110,9 +110,12 @@ fn bound(key: &RangeKey) -> Value {
 
 fn replica(group: &GroupDescriptor, placement: &Placement, statuses: &Statuses) -> Value {
     let status = statuses.replica(group.id, placement.node);
-    // Gossip replicas share no log whose indexes could be compared.
-    let freshest = statuses.freshest(group.id).filter(|_| group.policy.replication != Replication::Gossip);
-    let lag = status.zip(freshest).map(|(status, freshest)| freshest.applied.saturating_sub(status.applied));
+    let lag = match group.policy.replication {
+        Replication::Gossip => statuses.missing_events(group.id, placement.node),
+        _ => status
+            .zip(statuses.freshest(group.id))
+            .map(|(own, best)| best.applied.saturating_sub(own.applied)),
+    };
     let state = match placement.state {
         PlacementState::Joining => "joining",
         PlacementState::Active => "active",
@@ -125,5 +128,6 @@ fn replica(group: &GroupDescriptor, placement: &Placement, statuses: &Statuses) 
         ("lag", optional(lag)),
         ("staleness_ms", optional(status.and_then(|status| status.staleness_ms))),
         ("keys", optional(status.map(|status| status.keys))),
+        ("position", optional(status.and_then(|status| status.chain_position))),
     ])
 }

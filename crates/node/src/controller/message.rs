@@ -127,6 +127,9 @@ pub(super) struct ReplicaStatus {
     pub(super) term: u64,
     pub(super) applied: u64,
     pub(super) staleness_ms: Option<u64>,
+    pub(super) chain_position: Option<u64>,
+    /// Gossip: the number of events held of each writer.
+    pub(super) events: std::collections::BTreeMap<u64, u64>,
     pub(super) keys: u64,
     pub(super) bytes: u64,
 }

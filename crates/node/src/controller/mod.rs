@@ -128,9 +128,8 @@ impl Controller {
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
         self.has_input = true;
         let surveyed = match command.spec().name {
-            "cluster|slots" | "cluster|shards" | "cluster|nodes" | "cluster|info" => {
-                cluster::remote_groups(cx)
-            }
+            "cluster|shards" => cluster::default_groups(cx),
+            "cluster|slots" | "cluster|nodes" | "cluster|info" => cluster::remote_groups(cx),
             "keyspace|info" => {
                 let keyspace = cx.catalog().keyspace_named(command.argument(2).unwrap_or_default());
                 keyspace.map(|keyspace| keyspace.groups.clone()).unwrap_or_default()

@@ -30,6 +30,17 @@ impl Statuses {
         leaders.max_by_key(|(_, status)| status.term).map(|(node, _)| *node)
     }
 
+    /// The number of events that a gossip replica lacks and another one has.
+    pub(super) fn missing_events(&self, group: GroupId, node: NodeId) -> Option<u64> {
+        let own = &self.replica(group, node)?.events;
+        let mut missing: BTreeMap<u64, u64> = BTreeMap::new();
+        for (writer, count) in self.0.get(&group)?.values().flat_map(|status| &status.events) {
+            let most = missing.entry(*writer).or_default();
+            *most = count.saturating_sub(own.get(writer).copied().unwrap_or(0)).max(*most);
+        }
+        Some(missing.values().sum())
+    }
+
     /// The leader's status, or else that of the most advanced replica.
     pub(super) fn freshest(&self, group: GroupId) -> Option<&ReplicaStatus> {
         self.0.get(&group)?.values().max_by_key(|status| (status.leads, status.term, status.applied))
@@ -98,14 +109,16 @@ impl Surveys {
 }
 
 pub(super) fn local_statuses(cx: &Services<'_>, groups: &[GroupId]) -> Vec<ReplicaStatus> {
-    let reports = groups.iter().filter_map(|group| cx.report(*group));
-    let statuses = reports.map(|report| ReplicaStatus {
+    let reports = groups.iter().filter_map(|group| cx.report(*group).zip(cx.plane.groups.get(*group)));
+    let statuses = reports.map(|(report, replica)| ReplicaStatus {
         group: GroupId(report.group),
         role: report.role.to_owned(),
         leads: report.leader == Some(cx.id().0),
         term: report.term,
         applied: report.applied,
         staleness_ms: report.staleness_ms,
+        chain_position: replica.chain_position(),
+        events: replica.gossip_events(),
         keys: report.keys,
         bytes: report.bytes,
     });

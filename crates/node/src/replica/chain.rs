@@ -8,6 +8,7 @@ use keypact_replication::control::Frame;
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, View};
 use super::host::{Host, Hosted};
 use super::leader_follower::RENEW_MS;
+use super::leader_follower::quiescence::{Leased, Quiescence};
 use crate::Traffic;
 use crate::catalog::{GroupDescriptor, ReadPolicy};
 
@@ -41,6 +42,7 @@ impl Recovering for Recovery {
     fn finish(self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String> {
         Ok(Box::new(ChainAdapter {
             host: Host::new(self.0.finish(), durable),
+            quiescence: Quiescence::default(),
             reads: ReadPolicy::Tail,
             now_ns: 0,
         }))
@@ -57,8 +59,31 @@ impl Hosted for Managed {
     }
 }
 
+impl Leased for Managed {
+    /// The tail confirms the other members' reads.
+    const HOLDS_MESSAGES: bool = true;
+
+    fn idle_at(&self) -> Option<(u64, u64)> {
+        self.only_renews().then(|| (self.member().epoch(), self.member().last().index))
+    }
+
+    fn lacks_lease(&self, now_ns: u64) -> bool {
+        self.member().state() == MemberState::Serving && now_ns >= self.member().lease_until_ns()
+    }
+}
+
+impl super::Replica {
+    /// A serving chain member's distance from the head.
+    pub(crate) fn chain_position(&self) -> Option<u64> {
+        let chain = (self.adapter() as &dyn core::any::Any).downcast_ref::<ChainAdapter>()?.member();
+        let mut serving = chain.members().iter().filter(|member| member.state == MemberState::Serving);
+        serving.position(|member| member.node == chain.config().id).map(|position| position as u64)
+    }
+}
+
 struct ChainAdapter {
     host: Host<Managed>,
+    quiescence: Quiescence,
     reads: ReadPolicy,
     /// The time of the last step. The protocol checks its lease again on every request.
     now_ns: u64,
@@ -73,11 +98,12 @@ impl ChainAdapter {
 impl Adapter for ChainAdapter {
     fn step(&mut self, step: Step, fx: &mut Effects<'_>) {
         self.now_ns = fx.context().now_ns;
-        self.host.step(step, fx);
+        self.quiescence.step(&mut self.host, step, fx);
     }
 
     fn flush(&mut self, fx: &mut Effects<'_>) {
-        self.host.flush(fx);
+        self.now_ns = fx.context().now_ns;
+        self.quiescence.flush(&mut self.host, fx);
     }
 
     fn tail(&self) -> Option<&keypact_log::Tail> {
@@ -87,7 +113,7 @@ impl Adapter for ChainAdapter {
     fn view(&self) -> View {
         let member = self.member();
         let serves = member.state() == MemberState::Serving;
-        View {
+        self.quiescence.adjust(View {
             role: match member.state() {
                 MemberState::Serving if member.orders() => "head",
                 MemberState::Serving if member.commits() => "tail",
@@ -109,7 +135,7 @@ impl Adapter for ChainAdapter {
             log_bytes: member.tail().len_bytes(),
             checkpoint_due_bytes: member.checkpoint_due_bytes(),
             ..View::default()
-        }
+        })
     }
 
     fn reconfigure(&mut self, descriptor: &GroupDescriptor, _fx: &mut Effects<'_>) {

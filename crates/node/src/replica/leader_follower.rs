@@ -1,5 +1,7 @@
 //! The adapter of leader-follower replication.
 
+pub(crate) mod quiescence;
+
 use bytes::Bytes;
 use keypact_protocol::{Lsn, NodeId, Protocol, ReadLevel, Recover, Wire};
 use keypact_replication::control::Frame;
@@ -7,6 +9,7 @@ use keypact_replication::leader_follower::{
     self, Body, Config, LeaderFollower, Managed, ManagedConfig, Message, Record,
 };
 
+use self::quiescence::{Leased, Quiescence, hint};
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, SyncNeed, View};
 use super::host::{Host, Hosted};
 use crate::Traffic;
@@ -54,7 +57,11 @@ impl Recovering for Recovery {
     }
 
     fn finish(self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String> {
-        Ok(Box::new(LeaderFollowerAdapter { host: Host::new(self.0.finish(), durable), now_ns: 0 }))
+        Ok(Box::new(LeaderFollowerAdapter {
+            host: Host::new(self.0.finish(), durable),
+            quiescence: Quiescence::default(),
+            now_ns: 0,
+        }))
     }
 }
 
@@ -68,8 +75,25 @@ impl Hosted for Managed {
     }
 }
 
+impl Leased for Managed {
+    const HOLDS_MESSAGES: bool = false;
+
+    fn idle_at(&self) -> Option<(u64, u64)> {
+        self.only_renews().then(|| (self.member().epoch(), self.member().last().index))
+    }
+
+    fn lacks_lease(&self, now_ns: u64) -> bool {
+        self.member().leads() && now_ns >= self.member().lease_until_ns()
+    }
+
+    fn on_resume(&mut self, now_ns: u64) {
+        self.restart_timeouts(now_ns);
+    }
+}
+
 struct LeaderFollowerAdapter {
     host: Host<Managed>,
+    quiescence: Quiescence,
     /// The time of the last step. The protocol checks its lease again on every request.
     now_ns: u64,
 }
@@ -83,11 +107,15 @@ impl LeaderFollowerAdapter {
 impl Adapter for LeaderFollowerAdapter {
     fn step(&mut self, step: Step, fx: &mut Effects<'_>) {
         self.now_ns = fx.context().now_ns;
-        self.host.step(step, fx);
+        if matches!(step, Step::Timer) && self.host.protocol().is_isolated() {
+            fx.report(Bytes::from_static(hint::ISOLATED));
+        }
+        self.quiescence.step(&mut self.host, step, fx);
     }
 
     fn flush(&mut self, fx: &mut Effects<'_>) {
-        self.host.flush(fx);
+        self.now_ns = fx.context().now_ns;
+        self.quiescence.flush(&mut self.host, fx);
     }
 
     fn tail(&self) -> Option<&keypact_log::Tail> {
@@ -98,7 +126,7 @@ impl Adapter for LeaderFollowerAdapter {
         let (managed, member) = (self.host.protocol(), self.member());
         let leads = member.leader() == Some(member.config().id);
         let serves_stale = managed.serves_stale_reads();
-        View {
+        self.quiescence.adjust(View {
             role: match (leads, serves_stale) {
                 (true, _) => "leader",
                 (false, true) => "follower",
@@ -113,7 +141,7 @@ impl Adapter for LeaderFollowerAdapter {
             log_bytes: member.tail().len_bytes(),
             checkpoint_due_bytes: member.checkpoint_due_bytes(),
             ..View::default()
-        }
+        })
     }
 
     fn peers(&self) -> Vec<PeerProgress> {

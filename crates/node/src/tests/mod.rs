@@ -12,6 +12,7 @@ mod members;
 mod pipelines;
 mod reads;
 mod recovery;
+mod replication;
 mod routing;
 mod time;
 mod topics;

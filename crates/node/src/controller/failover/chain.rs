@@ -5,6 +5,7 @@ use keypact_protocol::{DecodeError, NodeId, Wire};
 use keypact_replication::chain::{Controller, Layout, MemberState, Message};
 use keypact_replication::control::{Decisions, FailoverError, Frame, Lease};
 
+use super::monitor::Leasing;
 use super::{Transfer, encoded, node_list, nodes, placements, send_orders};
 use crate::catalog::GroupDescriptor;
 use crate::controller::group::{GroupContext, GroupController};
@@ -56,6 +57,16 @@ impl ChainController {
             (serving, syncing) if syncing.is_empty() => format!("the chain is {serving}"),
             (serving, syncing) => format!("the chain is {serving}; node {syncing} is syncing"),
         }
+    }
+}
+
+impl Leasing for ChainController {
+    fn restart_timeouts(&mut self, now_ns: u64) {
+        self.controller.restart_timeouts(now_ns);
+    }
+
+    fn is_transferring(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| transfer.result(self.leader()).is_none())
     }
 }
 

@@ -6,6 +6,7 @@ use keypact_replication::control::{Decisions, FailoverError, Frame, Lease};
 use keypact_replication::leader_follower::{Controller, Message, Succession, SuccessionConfig};
 use keypact_resp::Value;
 
+use super::monitor::Leasing;
 use super::{Transfer, encoded, losses, node_list, nodes, placements, send_orders};
 use crate::catalog::GroupDescriptor;
 use crate::controller::group::{GroupContext, GroupController};
@@ -85,6 +86,16 @@ impl LeaderFollowerController {
             "epoch {epoch}: node {leader} leads (members {members}; acks {}){warning}",
             config.acks
         ));
+    }
+}
+
+impl Leasing for LeaderFollowerController {
+    fn restart_timeouts(&mut self, now_ns: u64) {
+        self.controller.restart_timeouts(now_ns);
+    }
+
+    fn is_transferring(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| transfer.result(self.leader()).is_none())
     }
 }
 

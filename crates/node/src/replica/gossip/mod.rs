@@ -10,7 +10,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use keypact_crdt::clock::{DotContext, ReplicaId};
@@ -22,6 +22,7 @@ use keypact_resp::Value;
 
 use super::adapter::{Adapter, Effects, OwnState, PeerProgress, Step, View};
 use super::host::{Host, Hosted};
+use super::leader_follower::quiescence::may_quiesce;
 use crate::catalog::{Durability, GroupDescriptor};
 use crate::{LogLevel, Traffic};
 use peers::Peers;
@@ -32,6 +33,20 @@ pub(crate) use recovery::{begin, first_view};
 
 /// `KEYS` commands in progress; each holds a snapshot.
 const LISTINGS_MAX: usize = 16;
+/// A quiesced replica's timers fire at multiples of this, together with those of the node's other groups.
+const QUIESCED_ROUND_NS: u64 = 10_000_000_000;
+
+impl super::Replica {
+    /// How many events of each writer a gossip replica holds.
+    pub(crate) fn gossip_events(&self) -> BTreeMap<u64, u64> {
+        let adapter = (self.adapter() as &dyn core::any::Any).downcast_ref::<GossipAdapter>();
+        let mut events = BTreeMap::new();
+        for span in adapter.iter().flat_map(|adapter| adapter.host.protocol().version().spans()) {
+            *events.entry(span.replica.0).or_default() += span.last - span.first + 1;
+        }
+        events
+    }
+}
 
 impl Hosted for Gossip<State> {
     fn traffic(message: &Message) -> Traffic {
@@ -53,6 +68,10 @@ struct GossipAdapter {
     /// Takes commands while this replica does not.
     substitute: Option<NodeId>,
     repairs_logged: u64,
+    /// When the replica last had something to do.
+    active_ns: u64,
+    /// Timers are postponed until then.
+    quiesced_until_ns: Option<u64>,
 }
 
 impl GossipAdapter {
@@ -66,6 +85,8 @@ impl GossipAdapter {
             listings: VecDeque::new(),
             substitute: None,
             repairs_logged: 0,
+            active_ns: 0,
+            quiesced_until_ns: None,
             host: Host::new(protocol, durable),
         }
     }
@@ -124,6 +145,7 @@ impl GossipAdapter {
         }
         self.host.protocol_mut().maintain(|state| state.0.reclaim());
         if self.sweep(fx) {
+            self.resume(fx);
             fx.wake_at(fx.context().now_ns);
         }
         let protocol = self.host.protocol();
@@ -145,7 +167,22 @@ impl GossipAdapter {
         self.store().needs_sweep(before_ms, &is_settled)
             && self
                 .mutate(None, fx, |store, origin| ((), store.sweep(origin, before_ms, &is_settled)))
-                .is_ok()
+                .is_ok_and(|((), changed)| changed)
+    }
+
+    /// Whether every peer is known to hold exactly what this replica holds.
+    fn is_converged(&self) -> bool {
+        let protocol = self.host.protocol();
+        let mut others = self.peers.others(protocol.view());
+        self.accepts_commands()
+            && others.all(|row| !row.draining && protocol.peer_version(row.node) == Some(protocol.version()))
+    }
+
+    fn resume(&mut self, fx: &mut Effects<'_>) {
+        self.active_ns = fx.context().now_ns;
+        if self.quiesced_until_ns.take().is_some() {
+            fx.wake_at(self.active_ns);
+        }
     }
 
     /// How many of this replica's own events a version holds without a gap.
@@ -160,7 +197,16 @@ impl Adapter for GossipAdapter {
         match &step {
             Step::Start => self.peers.start(fx.context().now_ns),
             Step::Durable(lsn) => self.replies.synced(*lsn, fx),
-            Step::Timer => self.work(fx),
+            Step::Timer => {
+                let now_ns = fx.context().now_ns;
+                if let Some(until_ns) = self.quiesced_until_ns.filter(|until_ns| now_ns < *until_ns) {
+                    return fx.wake_at(until_ns);
+                }
+                let next_round_ns = (now_ns + 1).next_multiple_of(QUIESCED_ROUND_NS);
+                self.quiesced_until_ns = may_quiesce(self.active_ns, fx).then_some(next_round_ns);
+                self.work(fx);
+            }
+            Step::Order(_) | Step::Unreachable(_) => self.resume(fx),
             _ => {}
         }
         if let Step::Message { from, bytes } = &step
@@ -179,6 +225,7 @@ impl Adapter for GossipAdapter {
         self.host.protocol_mut().set_checkpoint_after_bytes(threshold);
         let checkpoints = self.host.protocol().counters().checkpoints;
         self.host.flush(fx);
+        self.replies.collect(fx);
         let (protocol, now_ns) = (self.host.protocol(), fx.context().now_ns);
         if protocol.counters().checkpoints > checkpoints {
             self.checkpoint = Some(CheckpointWriter::new(self.store()));
@@ -187,10 +234,15 @@ impl Adapter for GossipAdapter {
             self.repairs_logged = protocol.counters().transfers_joined;
             fx.log(LogLevel::Info, "gossip", format!("repaired from a peer; {} keys", self.keys()));
         }
-        if protocol.has_repair_work() || self.store().has_discarded() || !self.listings.is_empty() {
+        let has_work =
+            protocol.has_repair_work() || self.store().has_discarded() || !self.listings.is_empty();
+        if has_work {
             fx.wake_at(now_ns);
         }
         self.substitute = self.peers.substitute(protocol.view(), now_ns).or(self.substitute);
+        if has_work || !self.is_converged() {
+            self.resume(fx);
+        }
     }
 
     fn view(&self) -> View {
@@ -213,7 +265,8 @@ impl Adapter for GossipAdapter {
         }
     }
 
-    fn reconfigure(&mut self, descriptor: &GroupDescriptor, _fx: &mut Effects<'_>) {
+    fn reconfigure(&mut self, descriptor: &GroupDescriptor, fx: &mut Effects<'_>) {
+        self.resume(fx);
         self.host.protocol_mut().set_acks(descriptor.policy.acks.into());
         self.waits_for_sync = descriptor.policy.durability == Durability::Always;
     }

@@ -1,0 +1,205 @@
+//! Chain, leader-follower and gossip keyspaces: quiescence, isolated leaders, lag; and bugs that scenario `cluster` found.
+
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use super::cluster::{Cluster, encoded};
+use crate::errors::has_code;
+use crate::wire::Frame;
+use crate::{CATALOG, PeerMessage};
+
+const LEASED: [&str; 2] = ["chain", "leader-follower ACKS 1"];
+
+/// Three nodes with keyspace `a`, whose groups quiesce although they are few.
+fn cluster_with(policy: &str) -> Cluster {
+    let mut cluster = Cluster::current(3, |options| options.quiesce_all_above_groups = 0);
+    assert_eq!(cluster.call(1, 1, &format!("KEYSPACE CREATE a REPLICATION {policy}")), Value::ok());
+    assert_eq!(cluster.call(1, 1, "INCR a:n"), Value::Integer(1));
+    cluster
+}
+
+/// The integers of all fields with this name, at any depth.
+fn find(reply: &Value, name: &str) -> Vec<u64> {
+    let field = |(key, value): &(Value, Value)| match value {
+        Value::Integer(number) if key.as_bytes() == Some(name.as_bytes()) => vec![number.cast_unsigned()],
+        value => find(value, name),
+    };
+    match reply {
+        Value::Array(items) => items.iter().flat_map(|item| find(item, name)).collect(),
+        Value::Map(fields) => fields.iter().flat_map(field).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn info(cluster: &mut Cluster, name: &str) -> Vec<u64> {
+    find(&cluster.call(1, 7, "KEYSPACE INFO a"), name)
+}
+
+fn bytes_sent(cluster: &mut Cluster, ms: u64) -> usize {
+    let before = cluster.sent_bytes;
+    cluster.advance(ms);
+    cluster.sent_bytes - before
+}
+
+#[test]
+fn idle_groups_go_quiet_and_resume_without_a_failover() {
+    for replication in LEASED.into_iter().chain(["gossip"]) {
+        let mut cluster = cluster_with(&format!("{replication} PARTITIONS 60"));
+        cluster.advance(500);
+        let awake = bytes_sent(&mut cluster, 1_000);
+        cluster.advance(5_000);
+        let (terms, quiet) = (info(&mut cluster, "term"), bytes_sent(&mut cluster, 10_000) / 10);
+        assert!(quiet < awake / 3, "{replication}: {quiet} bytes a second, {awake} when awake");
+        let asked = ["INCR a:n", "GET a:n", "INCR a:n", "GET a:other"].map(|text| cluster.ask(2, 1, text));
+        cluster.advance(30);
+        assert_eq!(asked.map(|asked| cluster.told(asked))[..3], [":2", "2", ":3"], "{replication}");
+        assert_ne!(cluster.told(asked[3]), "nothing");
+        cluster.advance(3_000);
+        assert_eq!(info(&mut cluster, "term"), terms, "{replication}");
+    }
+}
+
+#[test]
+fn a_quiesced_group_fails_over_whichever_node_dies() {
+    for (replication, victim) in LEASED.into_iter().flat_map(|name| [1, 2, 3].map(|id| (name, id))) {
+        let mut cluster = cluster_with(replication);
+        cluster.advance(6_000);
+        cluster.crash(victim, false);
+        cluster.advance(2_500);
+        let asked = cluster.ask(victim % 3 + 1, 1, "INCR a:n");
+        cluster.advance(30);
+        assert_eq!(cluster.told(asked), ":2", "{replication} without node {victim}");
+    }
+}
+
+#[test]
+fn a_leader_that_cannot_reach_its_followers_is_replaced() {
+    let mut cluster = cluster_with("leader-follower ACKS 1");
+    let leader = info(&mut cluster, "leader")[0];
+    cluster.loses =
+        Box::new(move |from, _, frame| from == leader && matches!(frame.0, Frame::Replica { .. }));
+    let stuck = cluster.ask(leader, 2, "INCR a:n");
+    cluster.advance(6_000);
+    assert_eq!(cluster.told(stuck), "-UNCERTAIN");
+    assert_ne!(info(&mut cluster, "leader"), [leader]);
+    assert_eq!(cluster.call(leader, 1, "INCR a:n"), Value::Integer(2));
+}
+
+#[test]
+fn a_leader_that_nobody_can_replace_refuses_writes_and_serves_reads() {
+    let mut cluster = cluster_with("leader-follower ACKS 2");
+    let leader = info(&mut cluster, "leader")[0];
+    cluster.crash(leader % 3 + 1, true);
+    cluster.advance(4_000);
+    assert!(has_code(&cluster.call(leader, 1, "INCR a:n"), "CLUSTERDOWN"));
+    assert_eq!(cluster.call(leader, 1, "GET a:n"), Value::bulk("1"));
+    cluster.start(leader % 3 + 1);
+    assert_eq!(cluster.call(leader, 1, "INCR a:n"), Value::Integer(2));
+}
+
+#[test]
+fn gossip_lag_counts_the_writes_that_a_replica_lacks() {
+    let mut cluster = cluster_with("gossip");
+    cluster.advance(500);
+    cluster.loses = Box::new(|_, to, frame| to == 3 && matches!(frame.0, Frame::Replica { .. }));
+    [1, 2].into_iter().for_each(|id| assert!(cluster.call(id, 1, &format!("SET a:{id} v")).is_ok()));
+    cluster.advance(500);
+    let expected: Vec<u64> =
+        info(&mut cluster, "node").into_iter().map(|id| if id == 3 { 2 } else { 0 }).collect();
+    assert_eq!(info(&mut cluster, "lag"), expected);
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(3_000);
+    assert_eq!(info(&mut cluster, "lag"), [0; 3]);
+}
+
+#[test]
+fn chain_positions_and_replication_offsets_are_shown() {
+    let mut cluster = cluster_with("chain");
+    cluster.advance(5_000);
+    assert_eq!(info(&mut cluster, "position"), [0, 1, 2]);
+    let before = find(&cluster.call(2, 1, "CLUSTER SHARDS"), "replication-offset");
+    assert!(cluster.call(1, 1, "SET k v").is_ok());
+    cluster.advance(500);
+    assert_eq!(find(&cluster.call(2, 1, "CLUSTER SHARDS"), "replication-offset"), [before[0] + 1; 3]);
+}
+
+/// Starts to split database 1. Returns its group, that group's leader, and a node that leads nothing, where connection 2 has selected it.
+fn begin_split() -> (Cluster, GroupId, u64, u64) {
+    let mut cluster = Cluster::current(3, |_| ());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE r DATABASE 1 PARTITIONING range").is_ok());
+    assert!(cluster.call(1, 1, "SELECT 1").is_ok());
+    let left = cluster.nodes[&1].catalog().resolve(1, b"a").expect("it exists");
+    let leader = cluster.nodes[&1].raft(left).and_then(|raft| raft.leader()).expect("it has a leader").0;
+    let origin = (1..=3).find(|id| ![leader, catalog_leader(&cluster)].contains(id)).expect("three nodes");
+    assert!(cluster.call(origin, 2, "SELECT 1").is_ok());
+    assert_eq!(cluster.call(1, 1, "SETRANGE z 4999 x"), Value::Integer(5_000));
+    cluster.ask(leader, 9, "KEYSPACE SPLIT r m");
+    (cluster, left, leader, origin)
+}
+
+/// The split rejected a `FLUSHDB` in a script's batch. The write behind it was applied, and then forwarded again.
+#[test]
+fn a_write_behind_a_rejected_flush_is_applied_once() {
+    let (mut cluster, _, leader, origin) = begin_split();
+    // Holds up the copy of `z`.
+    cluster.loses = Box::new(|_, _, frame| encoded(frame).len() > 5_000);
+    cluster
+        .until(|cluster| cluster.nodes[&leader].partitions().any(|(_, partition)| partition.is_splitting()));
+    let script = "EVAL return(redis.call('INCR',KEYS[1])) 1 a";
+    let asked = [script, script, "FLUSHDB", "INCR b"].map(|text| cluster.ask(origin, 2, text));
+    cluster.advance(100);
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.until_told(&asked), [":1", ":2", "-TRYAGAIN", ":1"]);
+    assert_eq!(cluster.call(1, 1, "GET b"), Value::bulk("1"));
+}
+
+/// A pipelined `FLUSHDB` that a split rejected ran again after the write behind it.
+#[test]
+fn a_flush_during_a_split_never_removes_the_write_behind_it() {
+    let (mut cluster, left, leader, origin) = begin_split();
+    cluster.until(|cluster| cluster.nodes[&origin].catalog().groups().count() == 3);
+    withhold_catalog(&mut cluster, origin);
+    cluster.until(|cluster| cluster.nodes[&leader].catalog().resolve(1, b"z") != Some(left));
+    assert_eq!(cluster.nodes[&origin].catalog().resolve(1, b"z"), Some(left));
+    let asked = ["FLUSHDB", "SET a v"].map(|text| cluster.ask(origin, 2, text));
+    cluster.advance(100);
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.until_told(&asked)[1], "+OK");
+    assert_eq!(cluster.call(1, 1, "GET a"), Value::bulk("v"));
+}
+
+/// The leader refused the script's own key as foreign, because only the other nodes knew that the keyspace was active.
+#[test]
+fn a_script_waits_until_its_leader_knows_that_the_keyspace_is_active() {
+    let mut cluster = Cluster::current(3, |_| ());
+    cluster.advance(5_000);
+    let origin = catalog_leader(&cluster);
+    let behind = origin % 3 + 1;
+    cluster.ask(origin, 9, "KEYSPACE CREATE a PARTITIONS 3 REPLICAS 1");
+    cluster.until(|cluster| cluster.nodes[&behind].catalog().groups().count() == 4);
+    withhold_catalog(&mut cluster, behind);
+    let is_active =
+        |cluster: &Cluster, id| cluster.nodes[&id].catalog().resolve(0, b"a:0") != Some(crate::DEFAULT);
+    cluster.until(|cluster| is_active(cluster, origin));
+    assert!(!is_active(&cluster, behind));
+    let script = |key| format!("EVAL return(redis.call('INCR',KEYS[1])) 1 a:{key}");
+    let asked: Vec<_> = (10..22).map(|key| cluster.ask(origin, key, &script(key))).collect();
+    cluster.advance(100);
+    assert!(asked.iter().any(|asked| cluster.told(*asked) == "nothing"));
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.until_told(&asked), [":1"; 12]);
+}
+
+fn catalog_leader(cluster: &Cluster) -> u64 {
+    cluster.nodes[&1].raft(CATALOG).and_then(|raft| raft.leader()).expect("the catalog has a leader").0
+}
+
+fn withhold_catalog(cluster: &mut Cluster, node: u64) {
+    cluster.loses = Box::new(move |_, to, frame| {
+        to == node
+            && matches!(
+                frame.0,
+                Frame::Message(PeerMessage::Group { group: CATALOG, .. }) | Frame::Module { .. }
+            )
+    });
+}
