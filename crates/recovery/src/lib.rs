@@ -12,7 +12,7 @@
 //!
 //! | feature | adds |
 //! |---|---|
-//! | `std` | `idempotency::FileStore`; `circuit_breaker::SharedBreaker`, which threads share and which reads the clock itself |
+//! | `std` | `retry::Policy::retry`, a blocking loop; `idempotency::FileStore`; `circuit_breaker::SharedBreaker`, which threads share and which reads the clock itself |
 //! | `tokio` | plain async functions: `tokio::retry`, `tokio::guarded`, `tokio::Flights` |
 //! | `tower` | `tower::{RetryLayer, BreakerLayer, OnceLayer}` |
 //!
@@ -50,6 +50,11 @@ mod now;
 pub mod plant;
 #[cfg(feature = "retry")]
 pub mod retry;
+#[cfg(all(
+    feature = "std",
+    any(feature = "retry", feature = "circuit-breaker", all(feature = "tokio", feature = "idempotency"))
+))]
+mod source;
 #[cfg(feature = "tokio")]
 pub mod tokio;
 #[cfg(feature = "tower")]

@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
+#[cfg(feature = "idempotency")]
 use core::fmt;
 use core::future::Future;
 #[cfg(feature = "idempotency")]
@@ -16,33 +17,13 @@ use crate::circuit_breaker::{Called, Outcome, SharedBreaker, SharedPermit};
 #[cfg(feature = "idempotency")]
 use crate::idempotency::{Answer, Begun, Config, Fingerprint, Ledger, Refused, Ticket};
 #[cfg(feature = "retry")]
-use crate::retry::{Budget, BudgetConfig, Failure, GiveUp, Policy};
+pub use crate::retry::GaveUp;
+#[cfg(feature = "retry")]
+use crate::retry::{Budget, BudgetConfig, Failure, Policy, run::reported};
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
-
-/// Why an operation has not succeeded: its last error, and why it was not tried again.
-#[cfg(feature = "retry")]
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GaveUp<E> {
-    /// The last error.
-    pub error: E,
-    /// Why that was the last.
-    pub why: GiveUp,
-    /// Retries made.
-    pub retries: u32,
-}
-
-#[cfg(feature = "retry")]
-impl<E: fmt::Display> fmt::Display for GaveUp<E> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (after {} retries: {})", self.error, self.retries, self.why)
-    }
-}
-
-#[cfg(feature = "retry")]
-impl<E: fmt::Debug + fmt::Display> core::error::Error for GaveUp<E> {}
 
 /// A budget that tasks share, with its own clock.
 #[cfg(feature = "retry")]
@@ -84,7 +65,7 @@ pub struct Retrying<'a> {
 /// milliseconds: a try may begin up to one after the policy's deadline.
 ///
 /// # Errors
-/// [`GaveUp`] with the last error.
+/// [`GaveUp`], whose error is uncertain if any try was.
 #[cfg(feature = "retry")]
 pub async fn retry<T, E, F: Future<Output = Result<T, E>>>(
     retrying: Retrying<'_>,
@@ -101,12 +82,14 @@ pub async fn retry<T, E, F: Future<Output = Result<T, E>>>(
     if let Some(budget) = retrying.budget {
         budget.with(Budget::first_try);
     }
+    let mut uncertain = None;
     loop {
         let error = match operation().await {
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
         let failure = classify(&error);
+        let error = reported(uncertain.take(), error, failure);
         let granted = {
             let mut budget = retrying.budget.map(|budget| locked(&budget.budget));
             state.failed(failure, budget.as_deref_mut(), &mut now, (retrying.random)())
@@ -116,6 +99,7 @@ pub async fn retry<T, E, F: Future<Output = Result<T, E>>>(
             Ok(0) => {}
             Ok(wait_ns) => ::tokio::time::sleep(Duration::from_nanos(wait_ns)).await,
         }
+        uncertain = state.is_uncertain().then_some(error);
     }
 }
 
@@ -162,7 +146,11 @@ impl<E: fmt::Display> fmt::Display for Grounded<E> {
 }
 
 #[cfg(feature = "idempotency")]
-impl<E: fmt::Debug + fmt::Display> core::error::Error for Grounded<E> {}
+impl<E: fmt::Debug + fmt::Display> core::error::Error for Grounded<E> {
+    fn source(&self) -> Option<&(dyn core::error::Error + 'static)> {
+        if let Grounded::Refused(reason) = self { Some(reason) } else { None }
+    }
+}
 
 #[cfg(feature = "idempotency")]
 type Waiting = BTreeMap<u64, ::tokio::sync::oneshot::Sender<Landed>>;
@@ -288,6 +276,8 @@ impl Flights {
                 result.map_err(Grounded::Failed)
             }
             Some((receiver, number)) => {
+                // It may hold capacity that a service reserved for it.
+                drop(operation);
                 let told = ::tokio::time::timeout(self.wait_max, receiver).await;
                 let left = locked(&self.shared).1.remove(&number);
                 assert!(left.is_none() || told.is_err(), "who is told is no longer waiting");

@@ -1,13 +1,17 @@
 //! The policies as layers of `tower`, around any service. Retries outside, breaker inside is the usual order: then each try asks the breaker, and
 //! a rejected one is "not applied". A time limit goes inside both: outside the breaker it cancels calls, which says nothing about the service.
+//!
+//! Every layer passes backpressure on: it is ready when its inner service is.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
+use core::any::Any;
 use core::future::Future;
 use core::pin::Pin;
 #[cfg(feature = "idempotency")]
 use core::sync::atomic::{AtomicBool, Ordering};
-use core::task::{Context, Poll};
+use core::task::{Context, Poll, ready};
+use std::sync::{Mutex, PoisonError};
 
 use tower_layer::Layer;
 use tower_service::Service;
@@ -26,9 +30,72 @@ use crate::{
 
 type Boxed<T, E> = Pin<Box<dyn Future<Output = Result<T, E>> + Send>>;
 
+/// An inner service and the result of its `poll_ready`.
+///
+/// A readiness error is kept for the next call, so that it is retried and counted like any other failure.
+#[derive(Debug)]
+struct Inner<S> {
+    service: S,
+    /// The error's type depends on the request's, so it is erased. The mutex only keeps this type `Sync`.
+    readiness: Option<Result<(), Mutex<Box<dyn Any + Send>>>>,
+}
+
+impl<S: Clone> Clone for Inner<S> {
+    /// Readiness belongs to one instance of a service.
+    fn clone(&self) -> Self {
+        Inner::new(self.service.clone())
+    }
+}
+
+impl<S> Inner<S> {
+    fn new(service: S) -> Inner<S> {
+        Inner { service, readiness: None }
+    }
+
+    fn poll_ready<R>(&mut self, context: &mut Context<'_>) -> Poll<()>
+    where
+        S: Service<R, Error: Send + 'static>,
+    {
+        if self.readiness.is_none() {
+            let readiness = ready!(self.service.poll_ready(context));
+            self.readiness = Some(readiness.map_err(|error| Mutex::new(Box::new(error) as _)));
+        }
+        Poll::Ready(())
+    }
+
+    /// Takes the instance that reserved capacity, and leaves a clone.
+    fn take(&mut self) -> Inner<S>
+    where
+        S: Clone,
+    {
+        core::mem::replace(self, self.clone())
+    }
+
+    /// Waits for readiness unless it is already known.
+    async fn ready<R>(mut self) -> Result<S, S::Error>
+    where
+        S: Service<R, Error: 'static>,
+    {
+        match self.readiness {
+            Some(Ok(())) => return Ok(self.service),
+            Some(Err(error)) => {
+                if let Ok(error) = error.into_inner().unwrap_or_else(PoisonError::into_inner).downcast() {
+                    return Err(*error);
+                }
+            }
+            None => {}
+        }
+        core::future::poll_fn(|context| self.service.poll_ready(context)).await?;
+        Ok(self.service)
+    }
+}
+
 /// Calls a service once it is ready.
-async fn oneshot<S: Service<R>, R>(mut service: S, request: R) -> Result<S::Response, S::Error> {
-    core::future::poll_fn(|context| service.poll_ready(context)).await?;
+async fn oneshot<S: Service<R, Error: 'static>, R>(
+    inner: Inner<S>,
+    request: R,
+) -> Result<S::Response, S::Error> {
+    let mut service = inner.ready::<R>().await?;
     service.call(request).await
 }
 
@@ -77,7 +144,7 @@ impl<S, C> Layer<S> for RetryLayer<C> {
     type Service = Retries<S, C>;
 
     fn layer(&self, inner: S) -> Retries<S, C> {
-        Retries { inner, layer: self.clone() }
+        Retries { inner: Inner::new(inner), layer: self.clone() }
     }
 }
 
@@ -85,7 +152,7 @@ impl<S, C> Layer<S> for RetryLayer<C> {
 #[cfg(feature = "retry")]
 #[derive(Debug)]
 pub struct Retries<S, C> {
-    inner: S,
+    inner: Inner<S>,
     layer: RetryLayer<C>,
 }
 
@@ -110,13 +177,13 @@ where
     type Error = GaveUp<S::Error>;
     type Future = Boxed<S::Response, Self::Error>;
 
-    /// Each try waits for the inner service by itself.
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        Poll::Ready(Ok(()))
+    /// Reserves capacity for the first try. Each retry waits for its own.
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.inner.poll_ready::<R>(context).map(Ok)
     }
 
     fn call(&mut self, request: R) -> Self::Future {
-        let (inner, layer) = (self.inner.clone(), self.layer.clone());
+        let (mut inner, layer) = (self.inner.take(), self.layer.clone());
         Box::pin(async move {
             let token = layer.classes.has_token(&request);
             let retrying = Retrying {
@@ -125,7 +192,7 @@ where
                 token,
                 random: layer.random,
             };
-            let operation = move || oneshot(inner.clone(), request.clone());
+            let operation = move || oneshot(inner.take(), request.clone());
             retry(retrying, operation, |error| layer.classes.classify(error)).await
         })
     }
@@ -159,7 +226,7 @@ impl<S, T, E> Layer<S> for BreakerLayer<T, E> {
     type Service = Guarded<S, T, E>;
 
     fn layer(&self, inner: S) -> Guarded<S, T, E> {
-        Guarded { inner, layer: self.clone() }
+        Guarded { inner: Inner::new(inner), layer: self.clone() }
     }
 }
 
@@ -167,7 +234,7 @@ impl<S, T, E> Layer<S> for BreakerLayer<T, E> {
 #[cfg(feature = "circuit-breaker")]
 #[derive(Debug)]
 pub struct Guarded<S, T, E> {
-    inner: S,
+    inner: Inner<S>,
     layer: BreakerLayer<T, E>,
 }
 
@@ -191,18 +258,20 @@ where
     type Error = Called<S::Error>;
     type Future = Boxed<S::Response, Self::Error>;
 
-    /// Each call waits for the inner service under its permit: a service that can't even become ready fails calls like any other, and a
-    /// breaker that is open answers at once.
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        Poll::Ready(Ok(()))
+    /// An open breaker is always ready, so that calls are rejected without waiting.
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        if self.layer.breaker.is_open() {
+            return Poll::Ready(Ok(()));
+        }
+        self.inner.poll_ready::<R>(context).map(Ok)
     }
 
     fn call(&mut self, request: R) -> Self::Future {
-        let outcome = self.layer.outcome;
+        let (inner, outcome) = (self.inner.take(), self.layer.outcome);
         match SharedPermit::of(&self.layer.breaker) {
             Err(rejected) => Box::pin(core::future::ready(Err(Called::Rejected(rejected)))),
             Ok(permit) => {
-                let called = oneshot(self.inner.clone(), request);
+                let called = oneshot(inner, request);
                 Box::pin(async move {
                     let result = called.await;
                     permit.record(outcome(&result));
@@ -243,7 +312,7 @@ impl<S> Layer<S> for OnceLayer {
     type Service = RunsOnce<S>;
 
     fn layer(&self, inner: S) -> RunsOnce<S> {
-        RunsOnce { inner, layer: self.clone() }
+        RunsOnce { inner: Inner::new(inner), layer: self.clone() }
     }
 }
 
@@ -251,7 +320,7 @@ impl<S> Layer<S> for OnceLayer {
 #[cfg(feature = "idempotency")]
 #[derive(Clone, Debug)]
 pub struct RunsOnce<S> {
-    inner: S,
+    inner: Inner<S>,
     layer: OnceLayer,
 }
 
@@ -267,13 +336,12 @@ where
     type Error = Grounded<S::Error>;
     type Future = Boxed<Answer, Self::Error>;
 
-    /// Who runs waits for the inner service by itself.
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        Poll::Ready(Ok(()))
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.inner.poll_ready::<R>(context).map(Ok)
     }
 
     fn call(&mut self, request: R) -> Self::Future {
-        let (inner, OnceLayer { flights, now_ms }) = (self.inner.clone(), self.layer.clone());
+        let (inner, OnceLayer { flights, now_ms }) = (self.inner.take(), self.layer.clone());
         Box::pin(async move {
             let Some((ticket, fingerprint)) = request.ticket() else {
                 return oneshot(inner, request).await.map_err(Grounded::Failed);
@@ -281,8 +349,7 @@ where
             // Who is dropped while the inner service is not ready has asked it for nothing.
             let has_begun = AtomicBool::new(false);
             let operation = || async {
-                let mut service = inner;
-                core::future::poll_fn(|context| service.poll_ready(context)).await?;
+                let mut service = inner.ready::<R>().await?;
                 has_begun.store(true, Ordering::Relaxed);
                 service.call(request).await
             };

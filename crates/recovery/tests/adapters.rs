@@ -305,3 +305,104 @@ async fn a_service_that_is_never_ready_opens_the_breaker() {
     assert!(matches!(service.call(Request(1)).await, Err(Called::Rejected(_))));
     assert_eq!(asked.load(Ordering::Relaxed), 2, "open, it is not asked");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_stays_uncertain_after_the_breaker_opens() {
+    let (breaker, flaky) = (breaker(), Flaky::new(9));
+    let classify = |error: &Called<_>| match error {
+        Called::Rejected(_) => Failure::NotApplied,
+        Called::Failed(_) => Failure::Uncertain,
+    };
+    let retrying = Retrying { policy: &policy(), budget: None, token: true, random: || 0 };
+    let result = retry(retrying, || guarded(&breaker, || flaky.clone().answer(), judge), classify).await;
+    let gave_up = result.expect_err("it never succeeds");
+    assert_eq!((gave_up.error, gave_up.retries, flaky.calls()), (Called::Failed("no"), 3, 2));
+}
+
+#[test]
+fn the_blocking_loop_retries_and_stays_uncertain() {
+    let policy = Policy { base_ns: 1, ..policy() };
+    let tries = || {
+        let mut results =
+            vec![Ok(7), Err(Failure::Permanent), Err(Failure::NotApplied), Err(Failure::Uncertain)];
+        move || results.pop().expect("four tries at most")
+    };
+    assert_eq!(policy.retry(tries()), Ok(7));
+    for (token, retries) in [(true, 2), (false, 0)] {
+        let gave_up = policy.retry_with(token, tries(), |failure| *failure).expect_err("it stops early");
+        assert_eq!((gave_up.error, gave_up.retries), (Failure::Uncertain, retries));
+    }
+}
+
+/// Like tower's `ConcurrencyLimit` of 1: `poll_ready` takes the permit, and the call holds it.
+struct Limited(Arc<tokio::sync::Semaphore>, Option<tokio::sync::OwnedSemaphorePermit>);
+
+impl Clone for Limited {
+    fn clone(&self) -> Limited {
+        Limited(self.0.clone(), None)
+    }
+}
+
+impl Service<Request> for Limited {
+    type Response = Answer;
+    type Error = &'static str;
+    type Future = <Flaky as Service<Request>>::Future;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), &'static str>> {
+        self.1 = self.1.take().or_else(|| self.0.clone().try_acquire_owned().ok());
+        if self.1.is_some() { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    fn call(&mut self, _: Request) -> Self::Future {
+        let permit = self.1.take().expect("this instance was polled");
+        Box::pin(async move { Flaky::new(0).answer().await.inspect(|_| drop(permit)) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backpressure_passes_through_all_layers() {
+    let limited = Limited(Arc::new(tokio::sync::Semaphore::new(1)), None);
+    let once = OnceLayer::new(narrow(), || 1_000).layer(limited);
+    let guarded = BreakerLayer::new(Arc::new(breaker()), judge).layer(once);
+    let mut service = RetryLayer::new(policy(), None, || 0, Classes).layer(guarded);
+    let context = &mut Context::from_waker(std::task::Waker::noop());
+    for number in [1, 1, 2] {
+        assert!(service.poll_ready(context).is_ready());
+        let call = service.call(Request(number));
+        assert!(service.poll_ready(context).is_pending());
+        assert_eq!(call.await, Ok(None));
+    }
+}
+
+#[test]
+fn errors_lead_to_their_cause() {
+    let failed = || Called::Failed(std::io::Error::other("reset"));
+    assert!(failed().source().is_some_and(|source| source.is::<std::io::Error>()));
+    let gave_up = Policy { retries_max: 0, ..policy() }.retry(|| Err::<(), _>(failed().boxed()));
+    let error = gave_up.expect_err("it fails").boxed();
+    assert!(
+        error.source().and_then(|called| called.source()).is_some_and(|root| root.is::<std::io::Error>())
+    );
+}
+
+#[test]
+fn arbitrary_keys_last_for_the_retention_and_are_never_evicted() {
+    use idempotency::{Begun, MemoryStore, Once};
+    let config = idempotency::Config { answers_max: 2, retention_ms: 100, ..Default::default() };
+    let ticket = |key: &str| Ticket::Free(key.parse().expect("any text is a key"));
+    let keys = ["order-1234", "00f7c1de-58cc-4372-a567-0e02b2c3d479"].map(ticket);
+    let mut once: Once<_, ()> = Once::recover(config, MemoryStore::default(), [], |_| {});
+    for key in keys {
+        assert_eq!(once.begin(key, Fingerprint(1), (), 1_000), Ok(Begun::New));
+        once.commit(Some(key), None, vec![1]).expect("memory does not fail");
+    }
+    assert_eq!(once.begin(ticket("third"), Fingerprint(1), (), 1_050), Err(Refused::TooManyInFlight));
+    once.compact(Vec::new()).expect("memory does not fail");
+    let mut once = Once::recover(config, MemoryStore::default(), once.store_ref().records(), |_| {});
+    for key in keys {
+        assert_eq!(once.begin(key, Fingerprint(1), (), 1_100), Ok(Begun::Done(None)));
+        assert_eq!(once.begin(key, Fingerprint(2), (), 1_100), Err(Refused::Mismatch));
+    }
+    assert_eq!(once.begin(keys[0], Fingerprint(2), (), 1_101), Ok(Begun::New));
+    once.ledger().assert_invariants();
+}

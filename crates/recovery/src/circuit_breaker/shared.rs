@@ -79,7 +79,11 @@ impl<E: fmt::Display> fmt::Display for Called<E> {
     }
 }
 
-impl<E: fmt::Debug + fmt::Display> core::error::Error for Called<E> {}
+impl<E: fmt::Debug + fmt::Display> core::error::Error for Called<E> {
+    fn source(&self) -> Option<&(dyn core::error::Error + 'static)> {
+        if let Called::Rejected(reason) = self { Some(reason) } else { None }
+    }
+}
 
 /// A permit that gives itself back: dropped without an outcome, the call counts as ignored.
 #[derive(Debug)]
@@ -158,6 +162,13 @@ impl SharedBreaker {
     /// [`Rejected`]: it must not be made.
     pub fn admit(&self) -> Result<SharedPermit<&SharedBreaker>, Rejected> {
         Ok(SharedPermit { breaker: self, permit: Some(self.begin()?) })
+    }
+
+    /// Whether the breaker is open and its cool-down has not ended.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        let until_ns = self.open_until_ns.load(Ordering::Acquire);
+        until_ns > 0 && self.now_ns() < until_ns
     }
 
     #[inline]

@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::fmt;
 
+use super::keys::Keys;
 use super::record::{Answer, Base, Ended, Record};
 use super::session::Session;
 use super::slot::{Slot, State};
@@ -16,7 +17,7 @@ pub struct Config {
     /// A token is remembered for so long after it was made, milliseconds; a session for so long after its last use.
     pub retention_ms: u64,
     /// Answers of free tokens kept, at most; but none is dropped for want of room before its token's time has come, which can be as many more
-    /// as are in flight.
+    /// as are in flight. Keys ([`Token::from_key`]) have a table of the same size, which refuses new ones when full.
     pub answers_max: usize,
     /// Operations in flight, at most.
     pub in_flight_max: usize,
@@ -70,7 +71,7 @@ pub enum Refused {
     FromTheFuture,
     /// Enough duplicates wait for this operation already.
     TooManyWait,
-    /// Too many operations are in flight. Not applied.
+    /// Too many operations are in flight, or the table of keys is full. Not applied.
     TooManyInFlight,
     /// Who ran it is gone: it may have run or not, nobody here can tell.
     Uncertain,
@@ -91,11 +92,11 @@ impl fmt::Display for Refused {
             Refused::Forgotten => {
                 "this token is too old to be remembered: it may have been applied or not; not run"
             }
-            Refused::FromTheFuture => "this token's time is in the future: not run; set the client's clock, or try again once that time has come",
+            Refused::FromTheFuture => "this token's time is in the future: not run; set the client's clock, or use Token::from_key for a key without a timestamp",
             Refused::TooManyWait => {
                 "too many wait for this operation already: it is in flight; ask again later"
             }
-            Refused::TooManyInFlight => "too many operations are in flight: not applied; ask again later",
+            Refused::TooManyInFlight => "too many operations are in flight or remembered: not applied; ask again later",
             Refused::Uncertain => {
                 "who ran this operation is gone: it may have been applied or not; not run again"
             }
@@ -150,6 +151,7 @@ pub struct Counts {
 pub struct Ledger<W> {
     config: Config,
     tokens: BTreeMap<Token, Slot<W>>,
+    keys: Keys<W>,
     /// Every token up to here that is not in `tokens` may have been forgotten.
     forgotten: Option<Token>,
     /// Free tokens that have ended.
@@ -179,6 +181,7 @@ impl<W> Ledger<W> {
         Ledger {
             config,
             tokens: BTreeMap::new(),
+            keys: Keys::new(),
             forgotten: None,
             done: 0,
             in_flight: 0,
@@ -203,6 +206,7 @@ impl<W> Ledger<W> {
     ) -> Result<Begun, Refused> {
         self.advance(now_ms);
         let begun = match ticket {
+            Ticket::Free(token) if token.is_key() => self.begin_key(token, fingerprint, waiter),
             Ticket::Free(token) => self.begin_free(token, fingerprint, waiter),
             Ticket::Sequenced { session, sequence } => {
                 self.begin_sequenced(session, sequence, fingerprint, waiter)
@@ -221,6 +225,19 @@ impl<W> Ledger<W> {
             Err(_) => {}
         }
         begun
+    }
+
+    fn begin_key(&mut self, token: Token, fingerprint: Fingerprint, waiter: W) -> Result<Begun, Refused> {
+        if let Some(slot) = self.keys.slots.get_mut(&token) {
+            let until_ms = self.now_ms.saturating_add(self.config.wait_max_ms);
+            return slot.again(fingerprint, waiter, until_ms, self.config.waiters_max);
+        }
+        self.room_in_flight()?;
+        if self.keys.slots.len() >= self.config.answers_max {
+            return Err(Refused::TooManyInFlight);
+        }
+        self.keys.slots.insert(token, Slot::in_flight(fingerprint));
+        Ok(Begun::New)
     }
 
     fn begin_free(&mut self, token: Token, fingerprint: Fingerprint, waiter: W) -> Result<Begun, Refused> {
@@ -308,9 +325,13 @@ impl<W> Ledger<W> {
         let waiters = slot.end(state);
         assert!(self.in_flight > 0, "what ends was in flight");
         self.in_flight -= 1;
-        if matches!(ticket, Ticket::Free(_)) {
-            self.done += 1;
-            self.drop_old();
+        match ticket {
+            Ticket::Free(token) if token.is_key() => self.keys.end(token, self.now_ms),
+            Ticket::Free(_) => {
+                self.done += 1;
+                self.drop_old();
+            }
+            Ticket::Sequenced { .. } => {}
         }
         waiters
     }
@@ -322,6 +343,7 @@ impl<W> Ledger<W> {
     /// If it is not in flight.
     pub fn abandon(&mut self, ticket: Ticket) -> Vec<W> {
         let slot = match ticket {
+            Ticket::Free(token) if token.is_key() => self.keys.slots.remove(&token),
             Ticket::Free(token) => self.tokens.remove(&token),
             Ticket::Sequenced { session, sequence } => {
                 self.sessions.get_mut(&session).and_then(|session| session.slots.remove(&sequence))
@@ -341,7 +363,7 @@ impl<W> Ledger<W> {
         let mut given_up = Vec::new();
         if self.in_flight > 0 {
             let sequenced = self.sessions.values_mut().flat_map(|session| session.slots.values_mut());
-            for slot in self.tokens.values_mut().chain(sequenced) {
+            for slot in self.tokens.values_mut().chain(self.keys.slots.values_mut()).chain(sequenced) {
                 slot.give_up(now_ms, &mut given_up);
             }
         }
@@ -366,6 +388,7 @@ impl<W> Ledger<W> {
     }
 
     fn drop_old(&mut self) {
+        self.counts.dropped += self.keys.expire(self.now_ms.saturating_sub(self.config.retention_ms));
         while let Some(token) = self.droppable() {
             let expired = token.issued_ms().saturating_add(self.config.retention_ms) < self.now_ms;
             if !expired && self.done <= self.config.answers_max {
@@ -397,6 +420,7 @@ impl<W> Ledger<W> {
 
     fn slot_mut(&mut self, ticket: Ticket) -> Option<&mut Slot<W>> {
         match ticket {
+            Ticket::Free(token) if token.is_key() => self.keys.slots.get_mut(&token),
             Ticket::Free(token) => self.tokens.get_mut(&token),
             Ticket::Sequenced { session, sequence } => {
                 self.sessions.get_mut(&session)?.slots.get_mut(&sequence)
@@ -514,6 +538,10 @@ impl<W> Ledger<W> {
         let slot = Slot { fingerprint: ended.fingerprint, state: State::Done(ended.answer.clone()) };
         self.advance(ended.at_ms);
         match ended.ticket {
+            Ticket::Free(token) if token.is_key() => {
+                self.keys.slots.insert(token, slot);
+                self.keys.end(token, ended.at_ms);
+            }
             Ticket::Free(token) => {
                 self.done += usize::from(self.tokens.insert(token, slot).is_none());
                 self.drop_old();
@@ -549,7 +577,8 @@ impl<W> Ledger<W> {
                 (Ticket::Sequenced { session: session_number, sequence: *sequence }, slot, used_ms)
             })
         });
-        let ended = free.chain(sequenced).filter_map(|(ticket, slot, at_ms)| match &slot.state {
+        let keys = self.keys.ended().map(|(token, slot, at_ms)| (Ticket::Free(token), slot, at_ms));
+        let ended = free.chain(keys).chain(sequenced).filter_map(|(ticket, slot, at_ms)| match &slot.state {
             State::InFlight { .. } | State::Lost => None,
             State::Done(answer) => {
                 let (fingerprint, answer) = (slot.fingerprint, answer.clone());
@@ -566,6 +595,7 @@ impl<W> Ledger<W> {
     #[must_use]
     pub fn fingerprint(&self, ticket: Ticket) -> Option<Fingerprint> {
         match ticket {
+            Ticket::Free(token) if token.is_key() => self.keys.slots.get(&token).map(|slot| slot.fingerprint),
             Ticket::Free(token) => self.tokens.get(&token).map(|slot| slot.fingerprint),
             Ticket::Sequenced { session, sequence } => {
                 self.sessions.get(&session)?.slots.get(&sequence).map(|slot| slot.fingerprint)
@@ -582,7 +612,7 @@ impl<W> Ledger<W> {
     /// Answers of free tokens that are kept.
     #[must_use]
     pub fn answers(&self) -> usize {
-        self.done
+        self.done + self.keys.ended().len()
     }
 
     /// Operations in flight.
@@ -607,7 +637,13 @@ impl<W> Ledger<W> {
         assert!(self.tokens.len() <= done + self.in_flight, "a token is done or in flight");
         assert!(done <= self.config.answers_max || self.droppable().is_none(), "answers are bounded");
         let sequenced = self.sessions.values().flat_map(|session| session.slots.values());
-        let in_flight = self.tokens.values().chain(sequenced).filter(|slot| !slot.has_ended()).count();
+        let in_flight = self
+            .tokens
+            .values()
+            .chain(self.keys.slots.values())
+            .chain(sequenced)
+            .filter(|slot| !slot.has_ended())
+            .count();
         assert!(in_flight == self.in_flight, "what is in flight is counted");
         assert!(in_flight <= self.config.in_flight_max, "what is in flight is bounded");
         assert!(self.sessions.len() <= self.config.sessions_max, "sessions are bounded");

@@ -18,11 +18,15 @@
 //! that forgetting is a watermark and not a list. A *sequenced* one is a session, which was opened here, and a number counted up by the
 //! client: nothing is ever in doubt, and answers go as soon as the client says that it has them.
 //!
+//! Any other idempotency key, such as `order-1234` or a UUID version 4, becomes a free ticket through [`Token::from_key`]. It has no
+//! timestamp, so its guarantees last for the retention, after which it counts as new.
+//!
 //! Sources: Birrell & Nelson 1984 (at-most-once calls); Lee et al., RIFL, SOSP 2015 (results stored with the effect, acknowledged sequence
 //! numbers); Ongaro's dissertation, section 6.3 (sessions). Where it differs: `docs/protocols/idempotency.md`.
 
 #[cfg(feature = "std")]
 mod file;
+mod keys;
 mod ledger;
 mod once;
 mod record;

@@ -59,6 +59,15 @@ impl Budget {
         Budget { config, level: 0, paid_ns: now_ns, counts: BudgetCounts::default() }
     }
 
+    /// A budget that starts with its whole capacity, which adds that many retries to the bound.
+    ///
+    /// # Panics
+    /// As [`Budget::new`].
+    #[must_use]
+    pub fn full(config: BudgetConfig, now_ns: u64) -> Budget {
+        Budget { level: u64::from(config.capacity) * RETRY, ..Budget::new(config, now_ns) }
+    }
+
     /// An operation begins: its first try pays a part of a retry in.
     #[inline]
     pub fn first_try(&mut self) {

@@ -110,7 +110,7 @@ impl Policy {
             None => u64::MAX,
             Some(deadline_ns) => now.now_ns().saturating_add(deadline_ns),
         };
-        Retry { policy: *self, token, retries: 0, previous_ns: self.base_ns, until_ns }
+        Retry { policy: *self, token, uncertain: false, retries: 0, previous_ns: self.base_ns, until_ns }
     }
 }
 
@@ -119,6 +119,7 @@ impl Policy {
 pub struct Retry {
     policy: Policy,
     token: bool,
+    uncertain: bool,
     retries: u32,
     /// The last wait, for decorrelated jitter.
     previous_ns: u64,
@@ -140,6 +141,7 @@ impl Retry {
         now: impl Now,
         random: u64,
     ) -> Result<u64, GiveUp> {
+        self.uncertain |= failure == Failure::Uncertain;
         match failure {
             Failure::Permanent => return Err(GiveUp::Permanent),
             Failure::Uncertain if !self.token && !planted(Plant::UncertainWithoutToken) => {
@@ -169,6 +171,12 @@ impl Retry {
         self.previous_ns = wait_ns;
         assert!(self.retries <= retries_max, "never more retries than allowed");
         Ok(wait_ns)
+    }
+
+    /// Whether any try may have been applied. A later refusal does not change that.
+    #[must_use]
+    pub fn is_uncertain(&self) -> bool {
+        self.uncertain
     }
 
     /// Retries granted so far.
