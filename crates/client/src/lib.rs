@@ -1,15 +1,21 @@
-//! Rust client: one blocking connection to one node, and what an answer means for the command that was sent.
+//! Rust clients for Keypact.
 //!
-//! Every command has one of three outcomes, never two: see [`Outcome`]. Routing, tokens and retries come with `recovery`.
+//! - [`Client`] is async. It fails over between nodes, retries safely, and runs the typed commands of [`redis`].
+//! - [`Connection`] is one blocking connection to one node, and never retries.
+//!
+//! Every command is applied, not applied or uncertain: see [`Outcome`].
 
+mod aio;
 mod connection;
 mod error;
 mod outcome;
 #[cfg(test)]
 mod tests;
 
+pub use aio::{Client, NodeStats, Options, Stats, Subscription};
 pub use connection::{Connection, PIPELINE_LIMIT, Timeouts};
 pub use error::ClientError;
 pub use outcome::Outcome;
 
 pub use keypact_resp::{ErrorReply, Value};
+pub use {keypact_recovery as recovery, redis, rustls};

@@ -1,0 +1,128 @@
+//! One connection, on which many calls pipeline their commands.
+
+use std::io;
+
+use bytes::BytesMut;
+use keypact_resp::{Limits, ValueParser};
+use redis::Value;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc::{self, Receiver, Sender, UnboundedReceiver, UnboundedSender};
+use tokio::task::JoinHandle;
+
+use super::{Options, reply};
+
+const QUEUED_BATCHES: usize = 1_024;
+const BUFFER_BYTES: usize = 64 << 10;
+/// The largest reply that a node forwards.
+const MAX_REPLY_BYTES: usize = 1 << 30;
+
+/// Where the next `count` replies go.
+struct Expected {
+    count: usize,
+    replies: Sender<Value>,
+}
+
+/// Dropping it closes the connection.
+pub(super) struct Link {
+    batches: Sender<(Vec<u8>, Expected)>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+impl Link {
+    pub(super) async fn open(address: &str, options: &Options) -> io::Result<Link> {
+        let tcp = TcpStream::connect(address).await?;
+        tcp.set_nodelay(true)?;
+        // Otherwise the kernel could deliver an abandoned write minutes later, when a partition heals.
+        tcp.set_zero_linger()?;
+        let socket: Box<dyn Socket> = match options.tls.clone() {
+            None => Box::new(tcp),
+            Some(config) => {
+                let host =
+                    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+                let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+                Box::new(tokio_rustls::TlsConnector::from(config).connect(name, tcp).await?)
+            }
+        };
+        let (batches, queue) = mpsc::channel(QUEUED_BATCHES);
+        Ok(Link { batches, task: tokio::spawn(run(socket, queue)) })
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        !self.batches.is_closed()
+    }
+
+    /// Queues commands that have `count` replies, of which `buffered` may wait unread. The receiver ends early if the
+    /// connection is lost. `None`, like cancellation, means that nothing was sent.
+    pub(super) async fn send(
+        &self,
+        bytes: Vec<u8>,
+        count: usize,
+        buffered: usize,
+    ) -> Option<Receiver<Value>> {
+        let (replies, receiver) = mpsc::channel(buffered);
+        self.batches.send((bytes, Expected { count, replies })).await.ok().map(|()| receiver)
+    }
+
+    /// Queues a command whose reply goes to an earlier, unlimited receiver. Skipped if the queue is full.
+    pub(super) fn send_more(&self, bytes: Vec<u8>) {
+        let _ = self.batches.try_send((bytes, Expected { count: 0, replies: mpsc::channel(1).0 }));
+    }
+}
+
+async fn run(socket: Box<dyn Socket>, mut queue: Receiver<(Vec<u8>, Expected)>) {
+    let ((reader, writer), (sent, mut awaited)) = (tokio::io::split(socket), mpsc::unbounded_channel());
+    tokio::select! {
+        _ = write(writer, &mut queue, &sent) => {}
+        _ = read(reader, &mut awaited) => {}
+    }
+    queue.close();
+}
+
+async fn write(
+    writer: impl AsyncWrite + Unpin,
+    queue: &mut Receiver<(Vec<u8>, Expected)>,
+    sent: &UnboundedSender<Expected>,
+) -> Option<()> {
+    let mut writer = BufWriter::with_capacity(BUFFER_BYTES, writer);
+    loop {
+        let (bytes, expected) = queue.recv().await?;
+        if expected.count == 0 {
+            writer.write_all(&bytes).await.ok()?;
+        } else if !expected.replies.is_closed() {
+            sent.send(expected).ok()?;
+            writer.write_all(&bytes).await.ok()?;
+        }
+        if queue.is_empty() {
+            writer.flush().await.ok()?;
+        }
+    }
+}
+
+async fn read(mut reader: impl AsyncRead + Unpin, awaited: &mut UnboundedReceiver<Expected>) -> Option<()> {
+    let max = MAX_REPLY_BYTES;
+    let limits =
+        Limits { max_arguments: max, max_bulk_bytes: max, max_command_bytes: max, ..Limits::default() };
+    let (mut parser, mut input, mut current) = (ValueParser::new(limits), BytesMut::new(), None);
+    loop {
+        while let Some(value) = parser.next(&mut input).ok()? {
+            let Expected { count, replies } = current.take().or_else(|| awaited.try_recv().ok())?;
+            // The caller may have given up.
+            let _ = replies.send(reply::convert(value)?).await;
+            current = (count > 1).then(|| Expected { count: count - 1, replies });
+        }
+        input.reserve(BUFFER_BYTES);
+        reader.read_buf(&mut input).await.ok().filter(|length| *length > 0)?;
+    }
+}

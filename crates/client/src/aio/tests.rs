@@ -1,0 +1,149 @@
+//! The retry rules, against a scripted server. `tests/e2e/test_rust_client.py` uses real nodes.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use keypact_recovery::circuit_breaker::{Config, State, WindowKind};
+use keypact_recovery::retry::{BudgetConfig, Jitter, Policy};
+use keypact_resp::{Limits, ValueParser};
+use redis::{AsyncTypedCommands, RedisResult, pipe};
+
+use crate::{Client, Options, Outcome, Value};
+
+const CLOSE: &str = "";
+type Log = Arc<Mutex<Vec<Vec<String>>>>;
+
+fn options() -> Options {
+    let (minute, retry) = (Duration::from_secs(60), Policy::default());
+    let options = Options::new().timeout(minute).connect_timeout(minute).reply_timeout(minute);
+    options
+        .retry(Policy { base_ns: 1, jitter: Jitter::Full, retries_max: 3, ..retry })
+        .breaker(Config::default())
+}
+
+/// Answers each command with the next of `replies`, on whichever connection it arrives.
+async fn scripted(options: Options, replies: &'static [&str]) -> (Client, Log) {
+    let (listener, log) = (TcpListener::bind("127.0.0.1:0").unwrap(), Log::default());
+    let (address, shared) = (listener.local_addr().unwrap(), log.clone());
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let log = shared.clone();
+            std::thread::spawn(move || serve(stream, replies, &log));
+        }
+    });
+    (options.connect([address]).await.unwrap(), log)
+}
+
+fn serve(mut stream: std::net::TcpStream, replies: &[&str], log: &Log) -> Option<()> {
+    let (mut parser, mut input, mut chunk) =
+        (ValueParser::new(Limits::default()), BytesMut::new(), [0; 1024]);
+    loop {
+        let length = stream.read(&mut chunk).ok().filter(|length| *length > 0)?;
+        input.extend_from_slice(&chunk[..length]);
+        while let Some(Value::Array(words)) = parser.next(&mut input).unwrap() {
+            let words: Vec<_> =
+                words.iter().map(|word| word.as_bytes().unwrap().escape_ascii().to_string()).collect();
+            let (mut log, mut reply) = (log.lock().unwrap(), "-NOPERM no discovery");
+            if words[0] != "CLUSTER" {
+                log.push(words);
+                reply = replies.get(log.len() - 1).filter(|reply| **reply != CLOSE)?;
+            }
+            write!(stream, "{reply}\r\n").ok()?;
+        }
+    }
+}
+
+fn column(log: &Log, index: usize) -> Vec<String> {
+    log.lock().unwrap().iter().map(|words| words[index].clone()).collect()
+}
+
+#[tokio::test]
+async fn retries_keep_their_token_and_each_call_has_its_own() {
+    let (mut client, log) = scripted(options(), &[CLOSE, "-UNCERTAIN x", "-TRYAGAIN x", ":1", ":2"]).await;
+    assert_eq!((client.incr("k", 1).await, client.incr("k", 1).await), (Ok(1), Ok(2)));
+    let tokens = column(&log, 1);
+    assert!(tokens[..4].iter().all(|token| *token == tokens[0] && *token != tokens[4]), "{tokens:?}");
+    let retention_ms: Vec<u64> = column(&log, 3).iter().map(|text| text.parse().unwrap()).collect();
+    assert!(retention_ms[0] <= 65_000 && retention_ms[1] >= 3_600_000, "{retention_ms:?}");
+    assert_eq!((client.stats().calls, client.stats().retries), (2, 3));
+}
+
+#[tokio::test]
+async fn each_result_has_its_outcome() {
+    use Outcome::{Applied, NotApplied, Uncertain};
+    let cases: [(&str, &[&str], Outcome); 11] = [
+        ("INCR", &["-CLUSTERDOWN x"; 4], NotApplied),
+        ("INCR", &["-WRONGTYPE x"], NotApplied),
+        ("INCR", &["+not a number"], Applied),
+        ("INCR", &[CLOSE, "-OOM x"], Uncertain),
+        ("INCR", &["-UNSUPPORTED x", CLOSE], Uncertain),
+        ("GET", &[CLOSE; 4], NotApplied),
+        ("BLPOP", &[CLOSE], Uncertain),
+        ("PUBLISH", &["-TRYAGAIN x", "-UNCERTAIN x"], Uncertain),
+        ("EVAL", &["-UNSUPPORTED x"], Uncertain),
+        ("EVALSHA", &["-NOSCRIPT x"], NotApplied),
+        ("SELECT", &[], NotApplied),
+    ];
+    for (name, replies, expected) in cases {
+        let (mut client, log) = scripted(options(), replies).await;
+        let result = redis::cmd(name).arg(1).query_async::<i64>(&mut client).await;
+        assert_eq!(
+            (Outcome::of_result(&result), column(&log, 0).len()),
+            (expected, replies.len()),
+            "{name}: {result:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_write_stays_uncertain_behind_an_open_breaker() {
+    let breaker = Config { window: WindowKind::Count { calls: 1 }, minimum_calls: 1, ..Config::default() };
+    let (mut client, log) = scripted(options().breaker(breaker), &[CLOSE]).await;
+    assert_eq!(Outcome::of_result(&client.incr("k", 1).await), Outcome::Uncertain);
+    assert_eq!(Outcome::of_result(&client.incr("k", 1).await), Outcome::NotApplied);
+    assert_eq!(
+        (client.stats().nodes[0].breaker, client.stats().uncertain, column(&log, 0).len()),
+        (State::Open, 1, 1)
+    );
+}
+
+#[tokio::test]
+async fn the_budget_and_the_deadline_end_a_call() {
+    let budget = BudgetConfig { ratio_ppm: 0, minimum_per_s: 0, capacity: 1 };
+    let (client, log) = scripted(options().budget(budget), &["-TRYAGAIN x"; 2]).await;
+    for mut client in [client.with_deadline(Instant::now()), client.clone()] {
+        assert_eq!(Outcome::of_result(&client.incr("k", 1).await), Outcome::NotApplied);
+    }
+    assert_eq!((client.stats().budget_refusals, column(&log, 0).len()), (1, 2));
+}
+
+#[tokio::test]
+async fn a_refused_token_is_dropped_and_later_reads_are_repeated() {
+    let (mut client, log) = scripted(options(), &["-UNSUPPORTED x", "$-1", ":1", "+1", ":1"]).await;
+    assert_eq!(pipe().incr("g:a", 1).get("g:a").query_async(&mut client).await, Ok((1, 1)));
+    assert_eq!(client.incr("g:b", 1).await, Ok(1));
+    assert_eq!(column(&log, 0), ["ONCE", "GET", "INCRBY", "GET", "INCRBY"]);
+}
+
+#[tokio::test]
+async fn a_retry_never_overwrites_a_later_write() {
+    let (mut client, log) = scripted(options(), &["-TRYAGAIN x", "-UNCERTAIN x", "+OK", "+OK"]).await;
+    let results: Vec<RedisResult<String>> =
+        pipe().set("a", 1).set("b", 1).set("a", 2).ignore_errors().query_async(&mut client).await.unwrap();
+    let outcomes: Vec<_> = results.iter().map(Outcome::of_result).collect();
+    assert_eq!(outcomes, [Outcome::NotApplied, Outcome::Applied, Outcome::Applied]);
+    assert_eq!(column(&log, 5), ["a", "b", "a", "b"]);
+}
+
+#[tokio::test]
+async fn a_watched_transaction_is_rerun_only_after_a_conflict() {
+    let replies = &["+OK", "+OK", "+QUEUED", "*-1", "+OK", "+OK", "+QUEUED", CLOSE];
+    let (client, log) = scripted(options(), replies).await;
+    let body = async |mut watched: Client| pipe().atomic().set("k", 1).exec_async(&mut watched).await;
+    let result = tokio::spawn(async move { client.transaction("k", body).await }).await.unwrap();
+    assert_eq!(Outcome::of_result(&result), Outcome::Uncertain);
+    assert_eq!(column(&log, 0), ["WATCH", "MULTI", "SET", "EXEC"].repeat(2));
+}
