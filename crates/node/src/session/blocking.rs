@@ -84,6 +84,10 @@ impl Blocked {
         cx.locate(self.routing.database, self.command.keys().next()?)
     }
 
+    fn has_lost_leader(&self, cx: &Services<'_>) -> bool {
+        self.registered.is_none_or(|(_, node)| node != cx.id() && !cx.is_reachable(node))
+    }
+
     fn register(&mut self, cx: &mut Services<'_>) {
         let leader = self.group(cx).and_then(|group| Some((group, cx.leader_of(group)?)));
         if leader != self.registered {
@@ -105,8 +109,7 @@ impl Blocked {
 
     fn tick(&mut self, cx: &mut Services<'_>) {
         let was_refused = std::mem::take(&mut self.was_refused);
-        let is_lost =
-            was_refused || self.registered.is_none_or(|(_, node)| node != cx.id() && !cx.is_reachable(node));
+        let is_lost = was_refused || self.has_lost_leader(cx);
         if is_lost && self.group(cx).is_some_and(|group| cx.view(group).is_none()) {
             // A node without a replica learns of a new leader by sending a command.
             return self.attempt(cx);
@@ -336,7 +339,11 @@ impl Blocking {
             match blocked.phase {
                 Phase::Waiting => blocked.tick(cx),
                 // The leader may be gone; the router finds the next.
-                Phase::Arriving { since_ns } if cx.now_ns() >= since_ns + 2 * TICK_NS => blocked.attempt(cx),
+                Phase::Arriving { since_ns }
+                    if cx.now_ns() >= since_ns + RENEW_NS || blocked.has_lost_leader(cx) =>
+                {
+                    blocked.attempt(cx)
+                }
                 _ => {}
             }
         }
