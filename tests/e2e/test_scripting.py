@@ -79,3 +79,29 @@ def test_runaway_scripts_apply_nothing_and_cause_no_election(cluster):
         assert all("time limit" in client.read() for _ in range(4))
         assert client("EVAL", "return redis.call('exists', 'k')", 0) == 0
     assert [node.group()["term"] for node in cluster.nodes] == [term] * 3
+
+
+@pytest.mark.long
+def test_compiling_the_longest_script_causes_no_election(cluster):
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    term = leader.group()["term"]
+    for node in (leader, follower):
+        assert node("SET", "awake", 1) == "OK"
+        assert node("EVAL", f"local a if a then {'a=a+1 ' * 174_000} end return {node.id}", 0) == node.id
+    assert [node.group()["term"] for node in cluster.nodes] == [term] * 3
+
+
+def test_monitor_and_statistics_show_a_scripts_commands(node):
+    with node.connect() as monitor:
+        assert monitor("MONITOR") == "OK"
+        assert b"redis_version:7.0" in node("EVAL", "redis.call('set', 'k', 'v') return redis.call('info')", 0)
+        assert '"EVAL"' in monitor.read() and monitor.read().endswith('[0 lua] "set" "k" "v"')
+    info = node.client().info("all")
+    assert (info["cmdstat_set"]["calls"], info["rdb_changes_since_last_save"]) == (1, 1)
+
+
+def test_a_pause_and_a_lack_of_memory_spare_scripts_that_do_not_write(node):
+    assert node("CONFIG", "SET", "maxmemory", 1) == "OK"
+    assert node("EVAL", "redis.call('set', 'k', 'v')", 0).startswith("OOM ")
+    assert node("CLIENT", "PAUSE", 600_000, "WRITE") == "OK"
+    assert node("EVAL", "#!lua flags=no-writes\nreturn redis.call('dbsize')", 0) == 0

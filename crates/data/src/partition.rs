@@ -34,6 +34,11 @@ pub struct Limits {
 impl Limits {
     /// The most that can be set: 512 MiB.
     pub const MAX_VALUE_BYTES: u32 = 512 * 1024 * 1024;
+
+    /// What surely fits a log entry, which has 64 KiB of room beside the largest value.
+    pub(crate) fn max_entry_bytes(self) -> usize {
+        self.max_value_bytes as usize + (32 << 10)
+    }
 }
 
 impl Default for Limits {

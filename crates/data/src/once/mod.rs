@@ -24,9 +24,6 @@ use crate::entry::{self, MALFORMED};
 use crate::partition::{Reply, View, Write, argument};
 use crate::{Command, Family, Flags, Partition, script};
 
-/// A key and a reply may together exceed the value limit by this much, so that any record fits one log entry.
-const RECORD_SLACK_BYTES: usize = 32 << 10;
-
 const MISMATCH: ErrorReply =
     ErrorReply::fixed("ONCEMISMATCH", "the token was used with a different command; nothing was applied");
 const FULL: ErrorReply = ErrorReply::fixed(
@@ -135,9 +132,9 @@ fn decode(reply: &[u8]) -> Option<Value> {
     binary::decode(bytes::Bytes::copy_from_slice(reply))
 }
 
-/// Appends nothing if the reply is too large to store.
-fn encode(view: &View<'_>, key: &[u8], reply: &Value, out: &mut Vec<u8>) {
-    if key.len() + binary::size(reply) <= view.store.limits.max_value_bytes as usize + RECORD_SLACK_BYTES {
+/// Appends nothing if the reply would not fit a log entry, in which a split must be able to carry it.
+fn encode(room_bytes: usize, key: &[u8], reply: &Value, out: &mut Vec<u8>) {
+    if key.len() + binary::size(reply) <= room_bytes {
         binary::encode(reply, out);
     }
 }
@@ -145,7 +142,7 @@ fn encode(view: &View<'_>, key: &[u8], reply: &Value, out: &mut Vec<u8>) {
 /// Stores a reply, even in a full table. It replaces an earlier one under the same token.
 pub(crate) fn store(write: &mut Write<'_>, token: &Token, key: &[u8], reply: &Value) {
     let mut encoded = core::mem::take(&mut write.store.local.scratch);
-    encode(&write.view(), key, reply, &mut encoded);
+    encode(write.store.limits.max_entry_bytes(), key, reply, &mut encoded);
     store_encoded(write, token, key, &encoded);
     encoded.clear();
     encoded.shrink_to(1024);
@@ -186,9 +183,9 @@ fn record_entry(token: &Token, key: Option<&[u8]>, reply: &[u8]) -> Command {
 }
 
 /// The record that accompanies the effects of a script.
-pub(crate) fn record_call(view: &View<'_>, token: &Token, call: &Command, reply: &Value) -> Command {
+pub(crate) fn record_call(room_bytes: usize, token: &Token, call: &Command, reply: &Value) -> Command {
     let (key, mut encoded) = (call.keys().next().filter(|_| !token.is_stream()), Vec::new());
-    encode(view, key.unwrap_or_default(), reply, &mut encoded);
+    encode(room_bytes, key.unwrap_or_default(), reply, &mut encoded);
     record_entry(token, key, &encoded)
 }
 

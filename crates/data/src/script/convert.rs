@@ -9,6 +9,9 @@ use crate::integer::integer;
 
 /// Leaves room for the array of `EXEC` within what a forwarding node decodes.
 const MAX_REPLY_DEPTH: usize = MAX_DEPTH - 2;
+/// Converting this little is not worth reading the clock for: every `redis.call` ends with a check.
+const UNCHECKED_ITEMS: usize = 32;
+const UNCHECKED_BYTES: usize = 4096;
 
 pub(super) fn as_number(value: &Value) -> Option<f64> {
     match *value {
@@ -48,7 +51,9 @@ pub(super) fn to_arguments(values: &MultiValue, budget: &Budget) -> Result<Optio
             (_, Some(number)) => format_number(number, 17, &mut buffer),
             _ => return Ok(None),
         }
-        budget.check_output(buffer.len())?;
+        if buffer.len() > UNCHECKED_BYTES {
+            budget.check_output(buffer.len())?;
+        }
         spans.push((start as u32, (buffer.len() - start) as u32));
     }
     Ok(Some(Arguments { buffer: buffer.into(), spans }))
@@ -116,7 +121,9 @@ impl ToLua<'_> {
     fn list(&self, items: &mut dyn Iterator<Item = Result<Value>>) -> Result<Value> {
         let table = self.lua.create_table_with_capacity(items.size_hint().0, 0)?;
         for (index, item) in items.enumerate() {
-            self.budget.check()?;
+            if index % UNCHECKED_ITEMS == UNCHECKED_ITEMS - 1 {
+                self.budget.check()?;
+            }
             table.raw_seti(index + 1, item?)?;
         }
         Ok(Value::Table(table))

@@ -18,6 +18,10 @@ const BATCH_NS: u64 = 5_000_000;
 const BATCH_BYTES: usize = 256 << 10;
 /// A longer reply of a script that wrote nothing is not worth logging.
 const OPTIONAL_REPLY_BYTES: usize = 1024;
+const TOO_LARGE: ErrorReply = ErrorReply::fixed(
+    "ERR",
+    "Script exceeded the write limit (value_limit_bytes); none of its writes were applied",
+);
 const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "malformed script call");
 
 /// Runs scripts. The interpreter is created on first use.
@@ -147,7 +151,12 @@ impl Engine {
         if once::is_final(&call, &reply, has_written)
             && (is_required || binary::size(&reply) <= OPTIONAL_REPLY_BYTES)
         {
-            let record = once::record_call(&host.partition.evaluation_view(), &token, &call, &reply);
+            let room = host
+                .environment
+                .value_limits()
+                .max_entry_bytes()
+                .saturating_sub(host.partition.effects_bytes());
+            let record = once::record_call(room, &token, &call, &reply);
             if is_required { drop(host.partition.evaluate(&record)) } else { optional_records.push(record) }
         }
         reply
@@ -173,12 +182,14 @@ impl Engine {
     /// discards the whole request.
     fn atomically(&mut self, request: &Command, host: &mut Host<'_>) -> Result<Value, ErrorReply> {
         let (savepoint, messages) = (host.partition.savepoint(), host.messages.len());
+        let max_bytes = host.partition.effects_bytes() + host.environment.value_limits().max_entry_bytes();
         let budget = Arc::clone(&self.budget);
         let result = self.limited(|vm| match Request::parse(request).ok_or(MALFORMED)? {
             Request::Call(call) => vm.call(&call, host),
             Request::Transaction { watch, commands } => run_transaction(vm, host, &budget, watch, &commands),
         });
-        host.violation.take().map_or(result, Err).inspect_err(|_| {
+        let too_large = (result.is_ok() && host.partition.effects_bytes() > max_bytes).then_some(TOO_LARGE);
+        host.violation.take().or(too_large).map_or(result, Err).inspect_err(|_| {
             host.partition.roll_back_to(savepoint);
             host.messages.truncate(messages);
         })

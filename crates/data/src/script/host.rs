@@ -40,6 +40,11 @@ pub trait Environment {
         Ok(())
     }
 
+    /// The largest value that clients may send, which bounds a log entry.
+    fn value_limits(&self) -> crate::Limits {
+        crate::Limits::default()
+    }
+
     /// Whether [`Called::command`] is wanted.
     fn is_monitored(&self) -> bool {
         false

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use keypact_data::script::{self, Called, Engine, Environment, Evaluation};
-use keypact_data::{Command, entry};
+use keypact_data::{Command, Limits, entry};
 use keypact_protocol::{GroupId, RequestId};
 use keypact_resp::Value;
 
@@ -158,11 +158,13 @@ fn evaluate(
     requests: &mut dyn Iterator<Item = &Command>,
 ) -> Option<Evaluation> {
     let (stamp_ms, is_out_of_memory) = (cx.group_wall_ms(group), cx.is_out_of_memory(group));
+    let limits = Limits { max_value_bytes: cx.options().config.value_limit_bytes as u32 };
     let (partition, catalog) = cx.partition_and_catalog(group)?;
     let keyspace = catalog.group(group).and_then(|descriptor| catalog.keyspace(descriptor.keyspace));
     let (database, partitions) =
         keyspace.map_or((0, 1), |keyspace| (keyspace.database, keyspace.groups.len()));
-    let leader = Leader { catalog, pubsub, group, database, partitions, is_out_of_memory, is_monitored };
+    let leader =
+        Leader { catalog, pubsub, group, database, partitions, is_out_of_memory, is_monitored, limits };
     let mut evaluation = engine.evaluate(partition, &leader, stamp_ms, seed, requests);
     for (origin, denial) in &evaluation.denials {
         crate::acl::report_denial(cx, *origin, denial);
@@ -184,6 +186,7 @@ struct Leader<'a> {
     database: u8,
     /// Of the group's keyspace.
     partitions: usize,
+    limits: Limits,
     is_out_of_memory: bool,
     is_monitored: bool,
 }
@@ -201,6 +204,10 @@ impl Environment for Leader<'_> {
 
     fn is_out_of_memory(&self) -> bool {
         self.is_out_of_memory
+    }
+
+    fn value_limits(&self) -> Limits {
+        self.limits
     }
 
     fn is_monitored(&self) -> bool {

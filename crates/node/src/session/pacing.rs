@@ -13,6 +13,8 @@ const SLICE_NS: u64 = 20_000_000;
 const SLOW_BATCH_BYTES: usize = 20 << 20;
 /// Compilation cannot be interrupted, so a longer source is announced before it is compiled.
 pub(super) const LONG_SOURCE_BYTES: usize = 32 << 10;
+/// Extends election timeouts by 4 s. The longest source takes about a second to compile.
+const COMPILATION_BYTES: usize = 40 << 20;
 /// The time after an announcement in which it has reached the peers and still holds.
 const ANNOUNCED_NS: std::ops::Range<u64> = 5 * MS..1_000 * MS;
 
@@ -62,7 +64,7 @@ impl PacedEngine {
         }
         self.announced_ns.take_if(|at_ns| now_ns >= *at_ns + ANNOUNCED_NS.end);
         let announced_ns = *self.announced_ns.get_or_insert_with(|| {
-            cx.announce_load(SLOW_BATCH_BYTES);
+            cx.announce_load(COMPILATION_BYTES);
             now_ns
         });
         let is_early = now_ns < announced_ns + ANNOUNCED_NS.start;
