@@ -1,0 +1,41 @@
+"""BullMQ jobs added and completed a second: one node beside Valkey or Redis, both syncing every write."""
+
+import argparse
+import os
+import subprocess
+from pathlib import Path
+
+from compare import Server, keypact, redis, report
+
+RUN = Path(__file__).resolve().parents[1] / "tests/apps/run"
+
+
+def jobs_per_second(server: Server, jobs: int) -> float:
+    command = [str(RUN), str(server.port), "bullmq-throughput"]
+    subprocess.run(command, env=os.environ | {"JOBS": str(jobs)}, check=True, stdout=subprocess.DEVNULL)
+    return float(server.call("GETDEL", "bullmq-throughput"))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("keypact", help="keypact binary, by absolute path or on PATH")
+    parser.add_argument("peer", help="valkey-server or redis-server")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--jobs", type=int, default=5000, help="per round")
+    parser.add_argument("--port", type=int, default=11001)
+    parser.add_argument("--json", action="store_true", help="one JSON object per row")
+    args = parser.parse_args()
+    with (
+        keypact(args.keypact, args.port, "--nodes 1") as ours,
+        redis(args.peer, args.port + 20, "--appendonly yes --appendfsync always") as theirs,
+    ):
+        pairs = []
+        for turn in range(args.rounds):
+            order = (theirs, ours) if turn % 2 else (ours, theirs)
+            rates = {server.port: jobs_per_second(server, args.jobs) for server in order}
+            pairs.append((rates[ours.port], rates[theirs.port]))
+        report("BullMQ jobs", pairs, args.json)
+
+
+if __name__ == "__main__":
+    main()
