@@ -25,6 +25,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("data", &["crdt", "partitioning", "recovery", "ordering", "resp", "coordination"]),
     ("node", &["data", "replication", "coordination", "partitioning", "ordering", "crdt", "recovery", "log"]),
     ("storage", &["protocol"]),
+    ("driver", &["coordination", "storage"]),
     ("simulator", &["protocol"]),
     ("server", &["node", "storage", "resp", "etcd"]),
     ("client", &["recovery", "partitioning", "resp"]),

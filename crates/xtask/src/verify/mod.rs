@@ -83,7 +83,7 @@ const STEPS: &[Step] = &[
     Step { name: "docs", about: "documentation builds without a warning", run: docs },
     Step {
         name: "examples",
-        about: "each pattern's example is short, and runs over UDP and a file to its end",
+        about: "each pattern's example is short, and runs over sockets and files to its end",
         run: patterns::examples,
     },
     Step { name: "programs", about: "tests that need redis, etcd and Python pass", run: programs::check },

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::UdpSocket;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -22,21 +22,21 @@ const RUN: Duration = Duration::from_secs(60);
 
 /// Crate, feature that has the pattern alone (empty: the crate is about nothing else), example.
 const PATTERNS: [(&str, &str, &str); 15] = [
-    ("replication", "leader-follower", "leader_follower_udp"),
-    ("replication", "gossip", "gossip_udp"),
-    ("replication", "chain", "chain_udp"),
+    ("replication", "leader-follower", "leader_follower"),
+    ("replication", "gossip", "gossip"),
+    ("replication", "chain", "chain"),
     ("partitioning", "range", "range"),
     ("partitioning", "hash", "hash"),
     ("partitioning", "ring", "ring"),
     ("coordination", "two-phase-commit", "two_phase_commit_udp"),
-    ("coordination", "raft", "raft_udp"),
+    ("coordination", "raft", "raft"),
     ("crdt", "", "udp"),
     ("recovery", "idempotency", "transfer_funds"),
     ("recovery", "retry", "guarded"),
     ("recovery", "circuit-breaker", "guarded"),
-    ("ordering", "fifo", "broadcast_udp"),
-    ("ordering", "causal", "broadcast_udp"),
-    ("ordering", "total", "total_udp"),
+    ("ordering", "fifo", "broadcast"),
+    ("ordering", "causal", "broadcast"),
+    ("ordering", "total", "broadcast"),
 ];
 
 /// Checks that each pattern builds by itself, and with how much from others. Returns how many there are.
@@ -75,7 +75,8 @@ pub(super) fn examples(context: &Context) -> Result<String, Failure> {
     let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
     for (package, feature, example) in PATTERNS {
         if seen.insert(example) {
-            let path = repository.root.join(format!("crates/{package}/examples/{example}.rs"));
+            let path_in = |package| repository.root.join(format!("crates/{package}/examples/{example}.rs"));
+            let path = if path_in(package).exists() { path_in(package) } else { path_in("driver") };
             let source = fs::read_to_string(&path).map_err(|source| Failure::File { path, source })?;
             found.extend(faults_of(&source).map(|fault| format!("{example} {fault}")));
             // Without naming the package, as `cargo test` builds it.
@@ -101,10 +102,11 @@ pub(super) fn examples(context: &Context) -> Result<String, Failure> {
 /// What is wrong with an example's source.
 fn faults_of(source: &str) -> impl Iterator<Item = String> {
     let lines = source.lines().count();
+    let uses = |item: &str| source.contains(item) || source.contains("keypact_driver");
     let faults = [
         (lines >= LINES, format!("has {lines} lines, not below {LINES}")),
-        (!source.contains("UdpSocket"), "uses no socket".to_string()),
-        (!source.contains("File"), "uses no file".to_string()),
+        (!uses("UdpSocket"), "uses no socket".to_string()),
+        (!uses("File"), "uses no file".to_string()),
     ];
     faults.into_iter().filter_map(|(is_fault, what)| is_fault.then_some(what))
 }
@@ -113,8 +115,8 @@ fn faults_of(source: &str) -> impl Iterator<Item = String> {
 fn converse(program: &Path, order: &str, files: &Path) -> Result<(), Failure> {
     let command = format!("{} {order}", program.file_name().unwrap_or_default().to_string_lossy());
     let failed = |source| Failure::Start { command: command.clone(), source };
-    let sockets: Vec<UdpSocket> =
-        (0..3).map(|_| UdpSocket::bind("127.0.0.1:0")).collect::<io::Result<_>>().map_err(failed)?;
+    let sockets: Vec<TcpListener> =
+        (0..3).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<_>>().map_err(failed)?;
     let ports = sockets.iter().map(|socket| Ok(socket.local_addr()?.port().to_string()));
     let ports: Vec<String> = ports.collect::<io::Result<_>>().map_err(failed)?;
     drop(sockets);
@@ -122,12 +124,9 @@ fn converse(program: &Path, order: &str, files: &Path) -> Result<(), Failure> {
         let mut members = Members(Vec::new());
         for id in 1..=3 {
             let mut member = Command::new(program);
-            // Total order has its own program, and needs somebody who leads.
-            let (order, leads) = if order == "total" { (None, id == 1) } else { (Some(order), false) };
-            member.args(order).arg(id.to_string()).args(&ports).env("TMPDIR", files);
+            member.arg(order).arg(id.to_string()).args(&ports).env("TMPDIR", files);
             let mut member = member.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(failed)?;
-            let opening = if leads { format!("!{run}\n") } else { String::new() };
-            let said = writeln!(member.stdin.as_mut().expect("it is piped"), "{opening}run {run} of {id}");
+            let said = writeln!(member.stdin.as_mut().expect("it is piped"), "run {run} of {id}");
             members.0.push(member);
             said.map_err(failed)?;
         }
