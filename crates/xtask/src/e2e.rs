@@ -22,7 +22,12 @@ fn pytest(repository: &Repository, path: &str) -> Result<Task, Failure> {
 
 /// pytest on all end-to-end tests, with the binaries that they need.
 pub(crate) fn suite(repository: &Repository) -> Result<Task, Failure> {
-    Ok(pytest(repository, "tests/e2e")?.variable("KEYPACT_RELEASED_BIN", release::binary(repository)?))
+    // Without naming the package, so that what `cargo test` built is reused.
+    Task::cargo(repository, ["build", "--quiet", "--example", "transfer", "--example", "client_workload"])
+        .run()?;
+    Ok(pytest(repository, "tests/e2e")?
+        .variable("KEYPACT_EXAMPLES", repository.target.join("debug/examples"))
+        .variable("KEYPACT_RELEASED_BIN", release::binary(repository)?))
 }
 
 /// Runs the suite. pytest fails if it finds no test.
