@@ -11,10 +11,13 @@
 //! | `admin` | server commands, statistics, HTTP | the caller's; `http` |
 //! | `join` | admission of nodes with a join token | the caller's |
 //! | `etcd` | the catalog's log and the node's lease in etcd | `etcd` |
+//! | `access` | users, permissions, refusal of writes | the caller's |
+//! | `tls` | certificates, client handshakes, encryption | the caller's; `tls` |
 //! | `platform` | calls that depend on the operating system | |
 //!
 //! Invariant: nothing that depends on a log record leaves before that record is synced, and nothing leaves after a disk error.
 
+mod access;
 mod admin;
 mod client;
 mod disk;
@@ -28,6 +31,7 @@ mod runtime;
 mod settings;
 #[cfg(test)]
 mod testing;
+mod tls;
 
 pub use disk::{Identity, identity_of, init, peek_identity};
 pub use error::ServeError;

@@ -206,18 +206,6 @@ impl Node {
         result
     }
 
-    pub(crate) fn with_acl<R>(
-        &mut self,
-        context: Context,
-        io: &mut dyn NodeIo,
-        act: impl FnOnce(&mut Acl, &mut Services<'_>) -> R,
-    ) -> R {
-        let env = Env { shared: &mut self.shared, io, context };
-        let result = act(&mut self.acl, &mut Services::new(Module::Acl, &mut self.plane, env));
-        self.settle(context, io);
-        result
-    }
-
     /// Starts an operator's order. `Ok` means that it was proposed, or that the next leader was told.
     ///
     /// # Errors

@@ -57,6 +57,11 @@ impl Node {
         ClientState { database: client.database, channels, patterns, shard_channels, queued, blocked }
     }
 
+    /// A connection's channels and patterns, each with whether it is a pattern.
+    pub fn subscriptions(&self, session: SessionId) -> impl Iterator<Item = (&[u8], bool)> {
+        self.sessions().pubsub.subscriptions().names_of(session)
+    }
+
     /// Counts over all connections. O(blocked connections + scripts).
     pub fn session_stats(&self) -> SessionStats {
         let sessions = self.sessions();

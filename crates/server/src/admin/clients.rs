@@ -65,7 +65,8 @@ fn describe_all(core: &Core, connections: &mut dyn Iterator<Item = &Connection>)
     verbatim(connections.into_iter().map(|connection| describe(core, connection)).collect())
 }
 
-fn describe(core: &Core, connection: &Connection) -> String {
+/// The line of `CLIENT LIST`.
+pub(crate) fn describe(core: &Core, connection: &Connection) -> String {
     let (profile, state) = (&connection.profile, core.node.client_state(connection.id));
     let flags = [
         ('O', profile.is_monitor),
@@ -84,7 +85,7 @@ fn describe(core: &Core, connection: &Connection) -> String {
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={multi} qbuf={qbuf} \
          qbuf-free={qbuf_free} argv-mem={argv_mem} multi-mem={multi_mem} rbs={rbs} rbp={rbs} obl={obl} oll={oll} omem={omem} \
-         tot-mem={total} events={} cmd={} user=default redir=-1 resp={} lib-name={} lib-ver={} in-flight={}\n",
+         tot-mem={total} events={} cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={} in-flight={}\n",
         connection.number,
         connection.address,
         connection.local_address,
@@ -99,6 +100,7 @@ fn describe(core: &Core, connection: &Connection) -> String {
         state.shard_channels,
         if connection.is_full { "rw" } else { "r" },
         connection.last_command,
+        String::from_utf8_lossy(profile.user_name()),
         if profile.version == Version::Resp3 { 3 } else { 2 },
         String::from_utf8_lossy(&connection.library.0),
         String::from_utf8_lossy(&connection.library.1),
@@ -141,6 +143,7 @@ struct KillFilter<'a> {
     kind: Option<fn(&Connection) -> bool>,
     address: Option<&'a [u8]>,
     local_address: Option<&'a [u8]>,
+    user: Option<&'a [u8]>,
     skips_caller: bool,
 }
 
@@ -158,8 +161,7 @@ impl KillFilter<'_> {
                 ("type", _) => filter.kind = Some(type_filter(command, at + 1)?),
                 ("addr", _) => filter.address = Some(value),
                 ("laddr", _) => filter.local_address = Some(value),
-                ("user", _) if value == b"default" => {}
-                ("user", _) => return Err(ErrorReply::err(format!("No such user '{}'", quotable(value)))),
+                ("user", _) => filter.user = Some(value),
                 ("skipme", switch @ ("yes" | "no")) => filter.skips_caller = switch == "yes",
                 _ => return Err(SYNTAX),
             }
@@ -174,6 +176,7 @@ impl KillFilter<'_> {
             && self
                 .local_address
                 .is_none_or(|address| address == connection.local_address.to_string().as_bytes())
+            && self.user.is_none_or(|user| user == connection.profile.user_name())
             && !(self.skips_caller && connection.id == caller)
     }
 }
@@ -184,6 +187,9 @@ fn kill(core: &mut Core, caller: SessionId, command: &Command) -> Reply {
         true => KillFilter { address: command.argument(2), ..KillFilter::default() },
         false => KillFilter::parse(command)?,
     };
+    if let Some(user) = filter.user.filter(|user| core.access.users.get(user).is_none()) {
+        return Err(ErrorReply::err(format!("No such user '{}'", quotable(user))));
+    }
     let victims: Vec<SessionId> =
         core.world.clients.iter().filter(|c| filter.matches(c, caller)).map(|c| c.id).collect();
     for &id in &victims {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use keypact_data::acl::DEFAULT_USER;
 use keypact_data::{Command, EventClasses, glob};
 use keypact_node::{Durability, Eviction, Policy, SessionId};
 use keypact_resp::{ErrorReply, Value};
@@ -12,6 +13,7 @@ use crate::runtime::Core;
 use crate::{parse_bytes, platform};
 
 const EVICTION: &str = "maxmemory-policy";
+const PASSWORD: &str = "requirepass";
 const NOTIFICATIONS: &str = "notify-keyspace-events";
 const LOCAL_SCANS: &str = "keypact-local-scans";
 /// Patterns of one `CONFIG GET`.
@@ -51,7 +53,9 @@ impl Default for Tunables {
 type Numeric = (&'static str, i64, i64, fn(&Core) -> i64, fn(&mut Core, i64));
 
 #[rustfmt::skip]
-const NUMERIC: [Numeric; 7] = [
+const NUMERIC: [Numeric; 8] = [
+    ("acllog-max-len", 0, 10_000,
+        |core| core.access.log.capacity as i64, |core, n| core.access.log.capacity = n as usize),
     ("maxmemory", 0, i64::MAX,
         |core| core.node.options().maxmemory_bytes as i64, |core, n| core.node.set_maxmemory(n as u64)),
     ("maxclients", 1, CONNECTIONS_MAX as i64 - 1,
@@ -96,6 +100,8 @@ fn parameters(core: &Core, id: SessionId) -> BTreeMap<String, String> {
     let texts: &[(&str, &dyn ToString)] = &[
         ("appendfsync", &fsync),
         ("appendonly", &"yes"),
+        ("acl-pubsub-default", &"resetchannels"),
+        ("tls-port", &if core.tls.is_some() { port } else { 0 }),
         ("save", &""),
         ("cluster-enabled", &if options.local_scans { "yes" } else { "no" }),
         ("databases", &if core.node.cluster_version() >= 2 { 16 } else { 1 }),
@@ -149,14 +155,31 @@ enum Change {
     Nothing,
 }
 
-pub(super) fn sets_eviction(command: &Command) -> bool {
-    command.arguments().iter().step_by(2).any(|name| name.eq_ignore_ascii_case(EVICTION.as_bytes()))
+fn sets(command: &Command, parameter: &str) -> bool {
+    command.arguments().iter().step_by(2).any(|name| name.eq_ignore_ascii_case(parameter.as_bytes()))
+}
+
+pub(super) fn changes_catalog(command: &Command) -> bool {
+    sets(command, EVICTION) || sets(command, PASSWORD)
+}
+
+/// The `ACL SETUSER` that replaces the default user's passwords.
+fn set_password(core: &mut Core, id: SessionId, command: &Command) -> Result<Command, ErrorReply> {
+    let rule = match (command.arguments().len(), argument(command, 3)) {
+        (4, []) => b"nopass".to_vec(),
+        (4, password) => [b">", password].concat(),
+        _ => return Err(ErrorReply::err("CONFIG SET requirepass cannot be combined with other parameters")),
+    };
+    super::acl::set_user(core, id, DEFAULT_USER, &[b"resetpass", &rule])
 }
 
 /// Changes nothing unless all assignments are valid. Returns a command that the node must run to complete them.
 pub(super) fn set(core: &mut Core, id: SessionId, command: &Command) -> Result<Option<Command>, ErrorReply> {
     if !command.arguments().len().is_multiple_of(2) {
         return Err(SYNTAX);
+    }
+    if sets(command, PASSWORD) {
+        return set_password(core, id, command).map(Some);
     }
     let (current, mut changes) = (parameters(core, id), BTreeMap::new());
     for at in (2..command.arguments().len()).step_by(2) {

@@ -1,8 +1,9 @@
 //! Admin HTTP, on a thread and runtime of its own: it asks the node over a bounded channel and can never hold it up.
 //!
-//! `GET` only: `/health` (the process is alive), `/ready` (it can serve and is not behind), `/metrics` (Prometheus), `/status` (JSON). Where it can be
-//! reached from other machines, the last two want the clients' password, as `Authorization: Bearer PASSWORD`.
+//! `GET` only: `/health` (the process is alive), `/ready` (it can serve and is not behind), `/metrics` (Prometheus), `/status` (JSON).
+//! All but the first two need the `metrics` permission.
 
+mod guard;
 mod listener;
 
 use std::io;
@@ -12,16 +13,18 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::{StatusCode, header};
-use axum::middleware::{self, Next};
+use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
-use super::auth::is_password;
+use self::guard::Guard;
 use super::report::Report;
 use crate::Shutdown;
+use crate::access::Users;
+use crate::tls::Tls;
 
 /// Questions that may wait.
 pub(crate) const QUESTIONS: usize = 16;
@@ -41,23 +44,25 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 type Questions = mpsc::Sender<Question>;
 
-/// Serves until `shutdown`. With a password, only who says it is told more than that the node lives.
+/// Serves until `shutdown`.
 pub(crate) fn spawn(
     listener: TcpListener,
     questions: Questions,
     console: Router,
-    password: Option<String>,
+    users: watch::Receiver<Arc<Users>>,
+    tls: Option<Arc<Tls>>,
     shutdown: Shutdown,
 ) -> io::Result<JoinHandle<()>> {
+    let guard = Guard { users, is_local: tls.is_none() && listener.local_addr()?.ip().is_loopback() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::Builder::new().name("http".to_owned()).spawn(move || {
         runtime.block_on(async move {
             let listener = match tokio::net::TcpListener::from_std(listener) {
-                Ok(listener) => listener::Bounded::new(listener, CONNECTIONS, SILENCE_MAX),
-                Err(error) => return tracing::error!(%error, "no admin HTTP"),
+                Ok(listener) => listener::Bounded::new(listener, tls, CONNECTIONS, SILENCE_MAX),
+                Err(error) => return tracing::error!(%error, "cannot start the admin HTTP server"),
             };
             tokio::select! {
-                result = axum::serve(listener, router(questions, console, password)).into_future() => {
+                result = axum::serve(listener, router(questions, console, guard)).into_future() => {
                     tracing::error!(?result, "the admin HTTP ended");
                 }
                 () = shutdown.asked() => {}
@@ -66,37 +71,17 @@ pub(crate) fn spawn(
     })
 }
 
-/// What the admin HTTP wants to hear: nothing where only this machine can reach it, else the clients' password.
-pub(crate) fn password_for(listener: &TcpListener, password: Option<&str>) -> io::Result<Option<String>> {
-    let is_exposed = !listener.local_addr()?.ip().is_loopback();
-    assert!(!is_exposed || password.is_some(), "an exposed address without a password was refused");
-    Ok(password.filter(|_| is_exposed).map(str::to_owned))
-}
-
-fn router(questions: Questions, console: Router, password: Option<String>) -> Router {
-    let mut guarded = console.with_state(()).route("/metrics", get(metrics)).route("/status", get(status));
-    if let Some(password) = password {
-        let password: Arc<str> = password.into();
-        guarded = guarded.route_layer(middleware::from_fn_with_state(password, authorize));
-    }
-    // For load balancers, which keep no secrets: a word each.
+fn router(questions: Questions, console: Router, guard: Guard) -> Router {
+    let guarded = console.with_state(()).route("/metrics", get(metrics)).route("/status", get(status));
+    // The probes of load balancers carry no credentials.
     Router::new()
         .route("/health", get(async || "alive\n"))
         .route("/ready", get(ready))
-        .merge(guarded)
-        .fallback(async || (StatusCode::NOT_FOUND, "there are /health, /ready, /metrics and /status\n"))
+        .merge(guarded.route_layer(middleware::from_fn_with_state(guard, guard::authorize)))
+        .fallback(async || {
+            (StatusCode::NOT_FOUND, "not found; try /, /health, /ready, /metrics and /status\n")
+        })
         .with_state(questions)
-}
-
-async fn authorize(State(password): State<Arc<str>>, request: Request, next: Next) -> Response {
-    let said = request.headers().get(header::AUTHORIZATION).map(|value| value.as_bytes());
-    match said.and_then(|said| said.strip_prefix(b"Bearer ")) {
-        Some(said) if is_password(&password, said) => next.run(request).await,
-        _ => {
-            let how = "say the clients' password: Authorization: Bearer PASSWORD\n";
-            (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], how).into_response()
-        }
-    }
 }
 
 /// Asks the node; an error if it does not answer in time.
@@ -105,11 +90,11 @@ async fn ask(questions: &Questions) -> Result<Box<Report>, Response> {
     let (answer, report) = oneshot::channel();
     questions
         .try_send(Question { answer })
-        .map_err(|_| unavailable("too many questions wait, or the node is gone\n"))?;
+        .map_err(|_| unavailable("too many requests are queued, or the node has stopped\n"))?;
     match tokio::time::timeout(PATIENCE, report).await {
         Ok(Ok(report)) => Ok(report),
-        Ok(Err(_)) => Err(unavailable("the node is gone\n")),
-        Err(_) => Err(unavailable("the node does not answer\n")),
+        Ok(Err(_)) => Err(unavailable("the node has stopped\n")),
+        Err(_) => Err(unavailable("the node did not respond in time\n")),
     }
 }
 
@@ -150,6 +135,10 @@ mod tests {
 
     use super::*;
 
+    fn guard(is_local: bool) -> Guard {
+        Guard { users: watch::channel(Arc::new(Users::new(Some("secret"), None))).1, is_local }
+    }
+
     fn answer_of(listener: std::net::SocketAddr, path: &str, authorization: &str) -> String {
         let mut stream = TcpStream::connect(listener).unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n{authorization}Connection: close\r\n\r\n");
@@ -175,8 +164,8 @@ mod tests {
         let asking = std::thread::spawn(move || status_of(address, "/health", ""));
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-            let bounded = listener::Bounded::new(listener, 1, Duration::from_millis(50));
-            let serving = axum::serve(bounded, router(questions, Router::new(), None)).into_future();
+            let bounded = listener::Bounded::new(listener, None, 1, Duration::from_millis(50));
+            let serving = axum::serve(bounded, router(questions, Router::new(), guard(true))).into_future();
             let answered = tokio::task::spawn_blocking(|| asking.join().unwrap());
             tokio::select! {
                 _ = serving => panic!("it goes on"),
@@ -186,21 +175,17 @@ mod tests {
         assert_eq!(silent.read(&mut [0]).unwrap(), 0, "it was cut off");
     }
 
-    /// Guards what a node tells of itself where strangers can ask.
     #[test]
-    fn with_a_password_only_who_says_it_is_told_more_than_a_word() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        assert_eq!(password_for(&listener, Some("secret")).unwrap(), None, "only this machine can ask");
-        let exposed = TcpListener::bind("0.0.0.0:0").unwrap();
-        assert_eq!(password_for(&exposed, Some("secret")).unwrap().as_deref(), Some("secret"));
-        let address = listener.local_addr().unwrap();
+    fn an_exposed_port_needs_credentials_except_for_probes() {
+        let listener = TcpListener::bind("0.0.0.0:0").unwrap();
+        let address = ([127, 0, 0, 1], listener.local_addr().unwrap().port()).into();
         listener.set_nonblocking(true).unwrap();
         let (questions, nobody) = mpsc::channel(1);
         // Whoever gets through is told that the node is gone.
         drop(nobody);
         let shutdown = Shutdown::new();
         let thread =
-            spawn(listener, questions, Router::new(), Some("secret".to_owned()), shutdown.clone()).unwrap();
+            spawn(listener, questions, Router::new(), guard(false).users, None, shutdown.clone()).unwrap();
         let rows = [
             ("/health", "", 200),
             ("/ready", "", 503),
@@ -210,6 +195,9 @@ mod tests {
             ("/status", "Authorization: secret\r\n", 401),
             ("/metrics", "Authorization: Bearer secret\r\n", 503),
             ("/status", "Authorization: Bearer secret\r\n", 503),
+            ("/status", "Authorization: Basic ZGVmYXVsdDpzZWNyZXQ=\r\n", 503),
+            ("/status", "Authorization: Basic b3RoZXI6c2VjcmV0\r\n", 401),
+            ("/status", "Authorization: Basic %%\r\n", 401),
             ("/nosuch", "", 404),
         ];
         for (path, authorization, expected) in rows {

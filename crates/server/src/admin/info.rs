@@ -250,7 +250,7 @@ fn keyspace(info: &mut Info<'_>) {
         *expires += replica.expires;
         *ttl_sum += u128::from(replica.expires) * u128::from(*ttls.get(&replica.group).unwrap_or(&0));
     }
-    for (database, (keys, expires, ttl_sum)) in databases {
+    for (database, (keys, expires, ttl_sum)) in databases.into_iter().filter(|(database, _)| *database < 16) {
         let average = ttl_sum / u128::from(expires.max(1));
         info.put(&format!("db{database}"), &format_args!("keys={keys},expires={expires},avg_ttl={average}"));
     }

@@ -1,5 +1,6 @@
 //! What the server answers itself: connection and server commands, statistics, and the admin HTTP routes.
 
+mod acl;
 mod auth;
 mod clients;
 mod config;
@@ -22,9 +23,10 @@ use keypact_data::{Command, describe};
 use keypact_node::SessionId;
 use keypact_resp::{ErrorReply, Value, Version};
 
+pub(crate) use clients::describe as describe_client;
 pub(crate) use config::Tunables;
 pub(crate) use histogram::Log2;
-pub(crate) use monitor::{feed_monitors, redacted, report_script_commands};
+pub(crate) use monitor::{feed_monitors, may_hold_secret, redacted, report_script_commands};
 pub(crate) use statistics::Statistics;
 
 use crate::platform::clock;
@@ -45,13 +47,13 @@ pub(crate) enum Outcome {
 
 /// Whether [`execute`] answers this command.
 pub(crate) fn answers(spec: &Spec) -> bool {
-    (256..512).contains(&spec.id.0) || spec.name.ends_with("|help")
+    (256..512).contains(&spec.id.0) || spec.container() == Some("acl") || spec.name.ends_with("|help")
 }
 
 pub(crate) fn is_allowed_in_transaction(command: &Command) -> bool {
     match command.spec().name {
-        "monitor" | "client|reply" => false,
-        "config|set" => !config::sets_eviction(command),
+        "monitor" | "client|reply" | "acl|setuser" | "acl|deluser" => false,
+        "config|set" => !config::changes_catalog(command),
         _ => true,
     }
 }
@@ -68,6 +70,11 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
         ("auth", _) => auth::auth(core, id, command),
         ("hello", _) => auth::hello(core, id, command),
         ("command", _) | (_, "help") => Ok(describe::answer(command)),
+        ("acl", subcommand) => {
+            return acl::execute(core, id, subcommand, command)
+                .unwrap_or_else(|error| Outcome::Reply(error.into()));
+        }
+        ("metrics", _) => Ok(verbatim(Box::new(core.report()).encode())),
         ("client", subcommand) => clients::execute(core, id, subcommand, command),
         ("config", "get") => Ok(config::get(core, id, command)),
         ("config", "set") => match config::set(core, id, command) {

@@ -1,6 +1,6 @@
 //! `MONITOR`, and the removal of secrets from commands that are shown.
 
-use keypact_data::{Command, Flags};
+use keypact_data::{Command, Flags, Spec, once};
 use keypact_node::SessionId;
 use keypact_resp::{Arguments, Value};
 
@@ -18,20 +18,35 @@ pub(super) fn start(clients: &mut Clients, id: SessionId) -> Value {
     Value::ok()
 }
 
-/// A command's arguments without user names and passwords.
+/// Whether [`redacted`] may change such a command.
+pub(crate) fn may_hold_secret(spec: &Spec) -> bool {
+    matches!(spec.name, "auth" | "hello" | "config|set" | "acl|setuser" | "acl|dryrun" | "keypact" | "once")
+        || spec.name.starts_with("command|getkeys")
+        || spec.flags.contains(Flags::ADMIN | Flags::SKIP_SLOWLOG)
+}
+
+/// A command's arguments without passwords, their hashes, and tokens.
 pub(crate) fn redacted(command: &Command) -> Arguments {
-    let name = command.spec().name;
-    if !matches!(name, "auth" | "hello" | "config|set") {
+    if !may_hold_secret(command.spec()) || once::inner(command).is_some() {
         return command.arguments().clone();
     }
     let words: Vec<&[u8]> = command.arguments().iter().collect();
-    let follows = |at: usize, distance: usize, word: &[u8]| {
-        at >= distance && words[at - distance].eq_ignore_ascii_case(word)
+    let names_secret = |word: &[u8]| {
+        let word = word.to_ascii_lowercase();
+        word.ends_with(b"pass") || word.ends_with(b"auth")
     };
-    let is_secret = |at: usize| match name {
+    let is_secret = |at: usize| match command.spec().name {
         "auth" => at > 0,
-        "hello" => follows(at, 1, b"AUTH") || follows(at, 2, b"AUTH"),
-        _ => follows(at, 1, b"requirepass") || follows(at, 1, b"masterauth"),
+        // Also a misspelled or misplaced `AUTH` option.
+        "hello" => {
+            at > 0
+                && ![&b"2"[..], b"3", b"auth", b"setname"]
+                    .iter()
+                    .any(|known| words[at].eq_ignore_ascii_case(known))
+                && !words[at - 1].eq_ignore_ascii_case(b"setname")
+        }
+        "config|set" => at > 0 && names_secret(words[at - 1]),
+        _ => at > 1,
     };
     let shown: Vec<&[u8]> =
         (0..words.len()).map(|at| if is_secret(at) { b"(redacted)" } else { words[at] }).collect();

@@ -15,13 +15,25 @@ use super::operator::FullStatus;
 use super::statistics::{self, KeyCounters};
 use super::{Log2, info};
 use crate::disk::LogFigures;
+use crate::disk::space::{Level, Space};
 use crate::peer::{Cut, LinkFigures};
 use crate::platform::{self, clock};
 use crate::runtime::Core;
 
 /// Error codes with a series of their own.
-const ERRORS: [&str; 9] =
-    ["ERR", "WRONGTYPE", "NOAUTH", "WRONGPASS", "CLUSTERDOWN", "TRYAGAIN", "UNCERTAIN", "OOM", "UNSUPPORTED"];
+const ERRORS: [&str; 11] = [
+    "ERR",
+    "WRONGTYPE",
+    "NOAUTH",
+    "WRONGPASS",
+    "CLUSTERDOWN",
+    "TRYAGAIN",
+    "UNCERTAIN",
+    "OOM",
+    "UNSUPPORTED",
+    "NOPERM",
+    "DISKFULL",
+];
 
 /// A copy of everything that a node counts.
 #[derive(Clone, Debug)]
@@ -39,6 +51,9 @@ pub(crate) struct Report {
     connections: u64,
     in_flight_bytes: u64,
     clock_ahead_ms: i64,
+    space: Space,
+    once: (u64, u64),
+    certificate_expiry: Option<u64>,
 }
 
 impl Core {
@@ -56,6 +71,13 @@ impl Core {
             key_counters: info::key_counters(&self.node),
             commands: statistics.commands().map(|(spec, counts)| (spec.name, counts.calls)).collect(),
             latency_us,
+            once: self
+                .node
+                .partitions()
+                .map(|(_, partition)| partition.statistics())
+                .fold((0, 0), |sum, each| (sum.0 + each.tokens, sum.1 + each.token_bytes)),
+            space: self.space,
+            certificate_expiry: self.tls.as_ref().map(|tls| tls.configs().expiry),
             links: self.world.links.figures.clone(),
             connected_peers: self.world.links.connected() as u64,
             log: self.log.figures(),
@@ -157,6 +179,8 @@ impl Report {
                 totals.iter().map(|(name, total)| ((*name).to_owned(), total[at])),
             )?;
         }
+        out.gauge("once_tokens", "ONCE tokens in the local replicas", self.once.0)?;
+        out.gauge("once_bytes", "Memory used by those tokens and their replies", self.once.1)?;
         let [hits, misses, expired, evicted] = self.key_counters;
         out.counter("key_hits", "Reads that found their key", hits)?;
         out.counter("key_misses", "Reads that did not find their key", misses)?;
@@ -168,6 +192,13 @@ impl Report {
         let c = &self.clients;
         out.gauge("connections", "Client connections", self.connections)?;
         out.gauge("in_flight_bytes", "Bytes of commands in flight", self.in_flight_bytes)?;
+        if let Some(expiry) = self.certificate_expiry {
+            out.gauge(
+                "tls_certificate_expiry_seconds",
+                "Unix time at which the node's certificate expires",
+                expiry,
+            )?;
+        }
         let over_limit = c.input_limit_disconnections + c.output_limit_disconnections;
         for (name, help, value) in [
             ("connections_accepted", "Client connections accepted", c.connections),
@@ -178,6 +209,9 @@ impl Report {
             ),
             ("connections_over_limit", "Client connections closed at a buffer limit", over_limit),
             ("protocol_errors", "Client connections closed after a protocol error", c.protocol_errors),
+            ("tls_handshake_failures", "Failed TLS handshakes on the client port", c.failed_handshakes),
+            ("auth_failures", "Failed AUTH and HELLO commands", c.failed_logins),
+            ("acl_denials", "Commands that their user may not run", c.denied_commands),
             ("client_received_bytes", "Bytes from clients", c.input_bytes),
             ("client_sent_bytes", "Bytes sent to clients", c.output_bytes),
         ] {
@@ -199,6 +233,29 @@ impl Report {
     }
 
     fn encode_log(&self, out: &mut Out<'_, '_>) -> fmt::Result {
+        if let Some(usage) = self.space.usage {
+            out.gauge(
+                "disk_available_bytes",
+                "Free space of the data directory's file system",
+                usage.available_bytes,
+            )?;
+            out.gauge("disk_total_bytes", "Size of that file system", usage.total_bytes)?;
+            out.gauge(
+                "disk_reserve_bytes",
+                "Free space below which writes are refused",
+                self.space.reserve_bytes,
+            )?;
+        }
+        out.gauge(
+            "disk_low",
+            "1 if less than twice the reserve is free",
+            (self.space.level >= Level::Low).into(),
+        )?;
+        out.gauge(
+            "disk_full",
+            "1 if this node's disk makes the cluster refuse writes",
+            (self.space.level == Level::Full).into(),
+        )?;
         out.gauge("log_durable_lsn", "Log sequence number up to which the log is on disk", self.durable_lsn)?;
         out.gauge("log_bytes", "Bytes of log segments that hold records", self.log.bytes)?;
         out.histogram("log_batch_bytes", "Bytes per write to the log", &self.log.batch_bytes, 1.0)?;

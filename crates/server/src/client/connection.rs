@@ -4,8 +4,10 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use keypact_data::acl::DEFAULT_USER;
 use keypact_data::{Command, CommandId};
 use keypact_node::SessionId;
 use keypact_resp::{Value, Version};
@@ -13,10 +15,12 @@ use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
 
 use super::dispatch::FollowUp;
-use super::input::Input;
+use super::input::{Input, ReadBuffer, reparse};
 use super::output::{Output, reply_bytes};
 use super::transaction::Transaction;
+use crate::access::Account;
 use crate::settings::Limits;
+use crate::tls::Session;
 
 /// Bytes written to one connection in one batch.
 const WRITE_BYTES: usize = 1 << 20;
@@ -37,7 +41,10 @@ pub(crate) enum ReplyMode {
 pub(crate) struct Profile {
     pub(crate) name: Bytes,
     pub(crate) version: Version,
-    pub(crate) is_authenticated: bool,
+    /// `None` until the client has authenticated.
+    pub(crate) account: Option<Arc<Account>>,
+    /// Whether its commands must be checked.
+    pub(crate) is_restricted: bool,
     pub(crate) database: u8,
     /// The last `SELECT` failed, so the client may believe that it uses another database.
     pub(crate) is_select_refused: bool,
@@ -45,6 +52,12 @@ pub(crate) struct Profile {
     pub(crate) is_monitor: bool,
     pub(crate) no_evict: bool,
     pub(crate) reply_mode: ReplyMode,
+}
+
+impl Profile {
+    pub(crate) fn user_name(&self) -> &[u8] {
+        self.account.as_ref().map_or(DEFAULT_USER, |account| &account.name)
+    }
 }
 
 /// A command that the node is executing.
@@ -105,6 +118,9 @@ pub(crate) struct Connection {
     pub(crate) active_ns: u64,
     pub(crate) last_command: &'static str,
     pub(crate) socket: Rc<TcpStream>,
+    pub(super) tls: Option<Session>,
+    /// Sent after the connection has left the registry.
+    last_output: BytesMut,
     pub(super) input: Input,
     pub(super) output: Output,
     pub(super) phase: Phase,
@@ -157,6 +173,8 @@ impl Connection {
             active_ns: now_ns,
             last_command: "NULL",
             socket: Rc::new(socket),
+            tls: None,
+            last_output: BytesMut::new(),
             input,
             output: Output::default(),
             phase: Phase::Open,
@@ -216,7 +234,32 @@ impl Connection {
     }
 
     pub(super) fn is_finished(&self) -> bool {
-        self.phase == Phase::Closing && self.slots.is_empty() && self.output.is_empty()
+        self.phase == Phase::Closing && self.slots.is_empty() && !self.has_output()
+    }
+
+    #[inline]
+    fn has_output(&self) -> bool {
+        !self.output.is_empty()
+            || (!self.is_broken && self.tls.as_ref().is_some_and(|tls| !tls.unsent().is_empty()))
+    }
+
+    /// The blocking command that the connection waits in.
+    pub(crate) fn blocking_command(&self) -> Option<Command> {
+        match &self.slots.back().filter(|_| self.is_in_blocking_command())?.state {
+            SlotState::Running(request) => reparse(&request.text),
+            SlotState::Answered(..) => None,
+        }
+    }
+
+    /// Takes the buffer of a read back, decrypted.
+    #[inline]
+    pub(super) fn end_read(&mut self, mut buffer: ReadBuffer) {
+        if let Some(tls) = &mut self.tls {
+            let records = buffer.bytes[buffer.start..].to_vec();
+            buffer.bytes.truncate(buffer.start);
+            self.is_at_eof |= tls.decrypt(&records, &mut buffer.bytes).is_err();
+        }
+        self.input.end_read(buffer);
     }
 
     pub(super) fn is_in_blocking_command(&self) -> bool {
@@ -330,26 +373,43 @@ impl Connection {
         (!self.slots.is_empty()).then_some(self.first)
     }
 
+    /// With TLS, turns the next replies into records.
+    #[inline]
+    pub(super) fn encrypt(&mut self) {
+        if let Some(tls) = &mut self.tls {
+            self.output.advance(tls.encrypt(self.output.front()));
+        }
+    }
+
     /// What can be sent now.
     #[inline]
     pub(super) fn unsent(&self) -> Option<&[u8]> {
-        Some(self.output.front()).filter(|bytes| !bytes.is_empty() && !self.is_full)
+        let bytes = self.tls.as_ref().map_or(self.output.front(), Session::unsent);
+        (!bytes.is_empty() && !self.is_full).then_some(bytes)
+    }
+
+    /// Removes what was sent of [`Connection::unsent`].
+    #[inline]
+    pub(super) fn advance(&mut self, bytes: usize) {
+        match &mut self.tls {
+            Some(tls) => tls.advance(bytes),
+            None => self.output.advance(bytes),
+        }
     }
 
     /// Writes without waiting, up to about `budget` bytes. Returns how many were written.
     pub(super) fn write(&mut self, budget: usize) -> (usize, Written) {
         let mut total = 0;
-        while !self.output.is_empty() && !self.is_full {
+        while self.has_output() && !self.is_full {
             if total >= budget.min(WRITE_BYTES) {
                 return (total, Written::Partly);
             }
             self.output.fill();
-            if self.output.is_empty() {
-                break;
-            }
-            match self.socket.try_write(self.output.front()) {
+            self.encrypt();
+            let Some(unsent) = self.unsent() else { break };
+            match self.socket.try_write(unsent) {
                 Ok(bytes @ 1..) => {
-                    self.output.advance(bytes);
+                    self.advance(bytes);
                     total += bytes;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -369,9 +429,24 @@ impl Connection {
         self.output = Output::default();
     }
 
+    /// Closes a connection that does not read. If it resumes soon, it finds whole messages and then the reason.
+    pub(super) fn evict(&mut self, reason: &Value) {
+        self.last_output = std::mem::take(&mut self.output).cut_short();
+        reason.encode(self.profile.version, &mut self.last_output);
+        self.discard_output();
+        self.close_after_replies();
+    }
+
+    /// The last bytes for the socket of a finished connection.
+    pub(super) fn take_last_output(&mut self) -> Vec<u8> {
+        let plaintext = std::mem::take(&mut self.last_output);
+        self.tls.take().map_or_else(|| plaintext.to_vec(), |tls| tls.finish(&plaintext))
+    }
+
     /// Frees the buffers that an idle connection does not need.
     pub(super) fn shrink(&mut self) {
         self.input.shrink();
+        self.tls.iter_mut().for_each(Session::shrink);
         if self.slots.is_empty() && self.output.is_empty() {
             (self.slots, self.output) = (VecDeque::new(), Output::default());
         }

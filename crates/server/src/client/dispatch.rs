@@ -1,5 +1,7 @@
 //! Decides when a connection's next command runs, and who answers it: the node or the server.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use keypact_data::table::{self, Spec};
 use keypact_data::{Command, Flags};
@@ -8,6 +10,8 @@ use keypact_resp::{Arguments, ErrorReply, Limits as RespLimits, Value, Version};
 
 use super::Pause;
 use super::connection::{Connection, Profile, Request};
+use super::input::reparse;
+use crate::access::{Account, is_keypact};
 use crate::admin::{self, Outcome};
 use crate::platform::clock;
 use crate::runtime::Core;
@@ -17,6 +21,10 @@ const SELECT_REFUSED: &str =
 const MULTI_REFUSED: &str = "MULTI failed, so no command runs until EXEC or DISCARD";
 const EXEC_ABORTED: ErrorReply =
     ErrorReply::fixed("EXECABORT", "Transaction discarded because of previous errors.");
+const PERMISSIONS_CHANGED: ErrorReply = ErrorReply::fixed(
+    "NOPERM",
+    "ACLs rules changed between the moment the transaction was accumulated and the EXEC call; nothing was applied",
+);
 
 /// How the dispatcher treats a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -98,8 +106,6 @@ pub(super) enum FollowUp {
     Subscription,
     Multi,
     Exec,
-    /// The node was given `DISCARD` in place of `EXEC`.
-    Abort,
 }
 
 fn may_write(command: &Command) -> bool {
@@ -118,8 +124,9 @@ pub(super) fn is_paused(pause: Pause, connection: &Connection, command: &Command
 
 /// Why the connection's state forbids a command.
 #[inline]
-fn refusal(profile: &Profile, spec: &Spec, class: Class) -> Option<ErrorReply> {
-    if !profile.is_authenticated && !spec.flags.contains(Flags::NO_AUTH) {
+fn refusal(profile: &Profile, command: &Command, class: Class) -> Option<ErrorReply> {
+    let spec = command.spec();
+    if profile.account.is_none() && !spec.flags.contains(Flags::NO_AUTH) && !is_keypact(command, "join") {
         return Some(ErrorReply::fixed("NOAUTH", "Authentication required."));
     }
     if profile.is_subscribed
@@ -147,6 +154,16 @@ fn resp_text(arguments: &Arguments) -> Bytes {
     text.freeze()
 }
 
+/// A request as the slow log may show it.
+pub(super) fn loggable_text(request: &Request) -> Bytes {
+    match table::by_id(request.id).is_some_and(admin::may_hold_secret) {
+        true => {
+            reparse(&request.text).map_or_else(Bytes::new, |command| resp_text(&admin::redacted(&command)))
+        }
+        false => request.text.clone(),
+    }
+}
+
 /// The database that a `SELECT` chooses if it succeeds.
 fn database_of(select: &Command) -> u8 {
     select.argument(1).and_then(admin::number).unwrap_or(0)
@@ -170,10 +187,17 @@ impl Core {
         }
     }
 
-    pub(crate) fn set_authenticated(&mut self, id: SessionId, is_authenticated: bool) {
-        let limits = self.resp_limits(is_authenticated);
+    pub(crate) fn set_account(&mut self, id: SessionId, account: Option<Arc<Account>>) {
+        let limits = self.resp_limits(account.is_some());
         let connection = self.world.clients.current(id);
-        connection.profile.is_authenticated = is_authenticated;
+        let [old, new] =
+            [&connection.profile.account, &account].map(|account| Some(account.as_ref()?.user.permissions()));
+        let is_limited = new.is_some_and(|permissions| !permissions.is_unrestricted());
+        if let Some(transaction) = &mut connection.transaction {
+            transaction.has_stale_permissions |= is_limited && old != new;
+        }
+        connection.profile.is_restricted = is_limited || self.access.is_joining;
+        connection.profile.account = account;
         connection.input.set_limits(limits);
     }
 
@@ -204,7 +228,7 @@ impl Core {
         let pause = self.world.clients.pause;
         let connection = self.world.clients.current(id);
         connection.last_command = spec.name;
-        if let Some(error) = refusal(&connection.profile, spec, class) {
+        if let Some(error) = refusal(&connection.profile, &command, class) {
             self.world.clients.statistics.count_rejection(spec.id);
             return self.reject(id, error, class == Class::Select);
         }
@@ -221,6 +245,18 @@ impl Core {
             command.set_resp3(true);
         }
         let is_in_transaction = connection.transaction.is_some();
+        if (connection.profile.is_restricted || self.world.links.is_any_disk_full())
+            && let Err(error) = self.admit(id, &mut command)
+        {
+            self.world.clients.statistics.count_rejection(spec.id);
+            return match class {
+                Class::Exec if is_in_transaction => self.abort(
+                    id,
+                    ErrorReply::new("EXECABORT", format!("Transaction discarded because of: {error}")),
+                ),
+                _ => self.reject(id, error, class == Class::Select),
+            };
+        }
         self.world.clients.statistics.count_call(spec.id);
         if !self.world.clients.monitors.is_empty() {
             admin::feed_monitors(&mut self.world, id, &command);
@@ -283,7 +319,7 @@ impl Core {
         self.world.clients.monitors.retain(|monitor| *monitor != id);
         let connection = self.world.clients.current(id);
         (connection.profile, connection.transaction) = (Profile::default(), None);
-        self.set_authenticated(id, self.password.is_none());
+        self.set_account(id, self.access.users.anonymous());
         self.submit(id, command, false, Some(FollowUp::None));
     }
 
@@ -299,10 +335,8 @@ impl Core {
             _ if transaction.is_refused => {
                 return self.reject(id, ErrorReply::err(MULTI_REFUSED), class == Class::Select);
             }
-            Class::Exec if transaction.is_aborted => {
-                let discard = Command::from_parts(&[b"DISCARD"]).expect("it is in the table");
-                return self.submit(id, discard, false, Some(FollowUp::Abort));
-            }
+            Class::Exec if transaction.is_aborted => return self.abort(id, EXEC_ABORTED),
+            Class::Exec if transaction.has_stale_permissions => return self.abort(id, PERMISSIONS_CHANGED),
             Class::Exec if !transaction.deferred.is_empty() => {
                 return self.submit(id, command, true, Some(FollowUp::Exec));
             }
@@ -337,6 +371,14 @@ impl Core {
         self.submit(id, command, false, None);
     }
 
+    /// Discards the transaction, and answers its `EXEC` with this error.
+    fn abort(&mut self, id: SessionId, error: ErrorReply) {
+        self.world.clients.current(id).transaction.as_mut().expect("the caller has checked").failure =
+            Some(error);
+        let discard = Command::from_parts(&[b"DISCARD"]).expect("it is in the table");
+        self.submit(id, discard, false, Some(FollowUp::Exec));
+    }
+
     /// Handles the replies to awaited commands, and lets their connections continue.
     pub(crate) fn complete_awaited(&mut self) {
         for (id, mut value) in std::mem::take(&mut self.world.clients.completed) {
@@ -356,7 +398,6 @@ impl Core {
                 FollowUp::Subscription => self.refresh_subscribed(id),
                 FollowUp::Multi => connection.transaction.insert(Box::default()).is_refused = !value.is_ok(),
                 FollowUp::Exec => value = self.finish_exec(id, value),
-                FollowUp::Abort => value = self.finish_exec(id, Value::Error(EXEC_ABORTED)),
             }
             self.world.clients.deliver(id, seq, value, Some(follow_up));
         }
@@ -371,7 +412,8 @@ impl Core {
     /// Runs the transaction's server commands, and inserts their replies among the node's.
     fn finish_exec(&mut self, id: SessionId, reply: Value) -> Value {
         let connection = self.world.clients.current(id);
-        let deferred = connection.transaction.take().expect("EXEC ends a transaction").deferred;
+        let transaction = connection.transaction.take().expect("EXEC ends a transaction");
+        let (deferred, reply) = (transaction.deferred, transaction.failure.map_or(reply, Value::Error));
         let Value::Array(from_node) = reply else {
             let selects = deferred.iter().any(|(_, command)| self.classes.of(command) == Class::Select);
             connection.profile.is_select_refused |= selects && !reply.is_null();

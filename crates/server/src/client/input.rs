@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
+use keypact_data::Command;
 use keypact_resp::{Arguments, CommandParser, Limits, ProtocolError};
 
 /// The read buffer grows by this much.
@@ -25,7 +26,15 @@ pub(super) struct Input {
 /// A buffer on loan for one read.
 pub(super) struct ReadBuffer {
     pub(super) bytes: BytesMut,
+    /// Where the new bytes start.
+    pub(super) start: usize,
     is_backlog: bool,
+}
+
+/// The command of a request that was accepted before.
+pub(super) fn reparse(text: &[u8]) -> Option<Command> {
+    let limits = Limits { max_bulk_bytes: text.len(), ..Limits::default() };
+    Command::parse(CommandParser::new(limits).next(&mut text.into()).ok()??).ok()
 }
 
 impl Input {
@@ -53,16 +62,20 @@ impl Input {
             if self.spare_bytes() < READ_BYTES_MIN {
                 self.buffer.reserve(READ_BYTES);
             }
-            return ReadBuffer { bytes: std::mem::take(&mut self.buffer), is_backlog: false };
+            return ReadBuffer {
+                start: self.buffer.len(),
+                bytes: std::mem::take(&mut self.buffer),
+                is_backlog: false,
+            };
         }
         let last = self.backlog.pop_back_if(|last| last.capacity() - last.len() >= READ_BYTES_MIN);
         let bytes =
             last.unwrap_or_else(|| BytesMut::with_capacity(self.len().clamp(READ_BYTES, CHUNK_BYTES)));
         self.backlog_bytes -= bytes.len();
-        ReadBuffer { bytes, is_backlog: true }
+        ReadBuffer { start: bytes.len(), bytes, is_backlog: true }
     }
 
-    pub(super) fn end_read(&mut self, ReadBuffer { bytes, is_backlog }: ReadBuffer) {
+    pub(super) fn end_read(&mut self, ReadBuffer { bytes, is_backlog, .. }: ReadBuffer) {
         if !is_backlog {
             self.buffer = bytes;
         } else if !bytes.is_empty() {

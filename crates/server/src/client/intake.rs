@@ -81,8 +81,8 @@ impl Core {
             Err(io::ErrorKind::Interrupted) => {}
             Ok(0) | Err(_) => connection.is_at_eof = true,
         }
-        connection.input.end_read(buffer);
-        let limit_bytes = match connection.profile.is_authenticated {
+        connection.end_read(buffer);
+        let limit_bytes = match connection.profile.account.is_some() {
             true => self.options.input_bytes,
             false => UNAUTHENTICATED_INPUT_BYTES,
         };
@@ -217,8 +217,11 @@ impl Core {
     }
 
     fn close_gracefully(&mut self, id: SessionId) {
-        let socket = self.world.clients.get(id).filter(|c| !c.is_at_eof).map(|c| c.socket.clone());
-        self.world.clients.to_linger.extend(socket);
+        let connection = self.world.clients.current(id);
+        let (socket, last_output) = (connection.socket.clone(), connection.take_last_output());
+        if !connection.is_at_eof || !last_output.is_empty() {
+            self.world.clients.to_linger.push((socket, last_output));
+        }
         self.close(id);
     }
 

@@ -120,6 +120,14 @@ impl Output {
         }
     }
 
+    /// Drops the replies that are not begun, and returns the rest of the others.
+    pub(super) fn cut_short(mut self) -> BytesMut {
+        while let Some(part) = self.parts.pop() {
+            self.encode_part(part);
+        }
+        self.buffer
+    }
+
     /// Refills an empty [`Output::front`].
     pub(super) fn fill(&mut self) {
         if !self.buffer.is_empty() {

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use super::Pause;
 use super::connection::{Connection, Phase};
-use super::dispatch::FollowUp;
+use super::dispatch::{FollowUp, loggable_text};
 use crate::admin::Statistics;
 use crate::platform::clock;
 use crate::platform::sockets::Call;
@@ -39,10 +39,12 @@ pub(crate) struct Clients {
     pub(super) completed: Vec<(SessionId, Value)>,
     /// Connections that need a task to wait for their full socket.
     pub(super) newly_full: Vec<SessionId>,
-    /// Sockets that need a task to close them gracefully.
-    pub(super) to_linger: Vec<Rc<TcpStream>>,
+    /// Sockets that need a task to close them gracefully, each with its last bytes.
+    pub(super) to_linger: Vec<(Rc<TcpStream>, Vec<u8>)>,
     /// How many such tasks run.
     pub(super) lingering: usize,
+    /// Sockets in their TLS handshake.
+    pub(super) handshakes: usize,
     pub(crate) monitors: Vec<SessionId>,
     pub(super) pause: Option<Pause>,
     pub(crate) in_flight_bytes: usize,
@@ -86,7 +88,7 @@ impl Clients {
         self.table.iter().filter_map(Option::as_deref)
     }
 
-    pub(super) fn ids(&self) -> Vec<SessionId> {
+    pub(crate) fn ids(&self) -> Vec<SessionId> {
         self.iter().map(|connection| connection.id).collect()
     }
 
@@ -169,7 +171,7 @@ impl Clients {
             _ => self.now_ns.saturating_sub(request.started_ns),
         };
         if self.statistics.count_completion(request.id, elapsed_ns, has_failed) {
-            self.statistics.slow_log.record(&request.text, elapsed_ns, connection);
+            self.statistics.slow_log.record(&loggable_text(&request), elapsed_ns, connection);
         }
         // A blocking command that was queued behind this one could not be cancelled until now.
         if connection.is_in_blocking_command() {
@@ -200,13 +202,23 @@ impl Clients {
         let Some(connection) = self.get_mut(id) else { return };
         if connection.output.len() > limit_bytes {
             tracing::warn!(client = %connection.address, limit_bytes, "closing a client: unread messages exceed subscriber_output_bytes");
-            connection.discard_output();
-            connection.close_after_replies();
+            connection.evict(&Value::error(
+                "ERR",
+                format!("disconnected: more than {limit_bytes} bytes of messages were unread"),
+            ));
             self.statistics.counters.output_limit_disconnections += 1;
         } else if connection.phase != Phase::Closing || connection.in_flight() > 0 {
             connection.push(value);
         }
         self.touch(id);
+    }
+
+    /// Sends an error after what is queued, and closes the connection.
+    pub(crate) fn disconnect(&mut self, id: SessionId, reason: Value) {
+        let Some(connection) = self.get_mut(id) else { return };
+        connection.push(reason);
+        connection.close_after_replies();
+        self.schedule(id);
     }
 
     pub(crate) fn is_touched(&self, id: SessionId) -> bool {
@@ -219,8 +231,12 @@ impl Clients {
     }
 
     /// One send for each touched connection with output; for all of them if `again`.
-    pub(crate) fn sends(&self, again: bool) -> impl Iterator<Item = Call<'_>> {
-        self.touched[if again { 0 } else { self.sent }..].iter().filter_map(|id| {
+    pub(crate) fn sends(&mut self, again: bool) -> impl Iterator<Item = Call<'_>> {
+        let first = if again { 0 } else { self.sent };
+        for id in &self.touched[first..] {
+            find(&mut self.table, *id).into_iter().for_each(Connection::encrypt);
+        }
+        self.touched[first..].iter().filter_map(|id| {
             let connection = self.get(*id)?;
             Some(Call::Send(connection.socket.as_fd(), connection.unsent()?))
         })
@@ -231,7 +247,7 @@ impl Clients {
         for id in &self.touched[if again { 0 } else { self.sent }..] {
             if let Some(connection) = find(&mut self.table, *id).filter(|c| c.unsent().is_some()) {
                 let bytes = results.next().expect("each send has a result");
-                connection.output.advance(bytes);
+                connection.advance(bytes);
                 connection.active_ns = self.now_ns;
                 self.statistics.counters.output_bytes += bytes as u64;
             }

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use keypact_node::SessionId;
@@ -18,6 +19,7 @@ use super::input::Input;
 use crate::platform::sockets::Call;
 use crate::platform::{self, clock};
 use crate::runtime::{ACCEPT_PAUSE, Engine};
+use crate::tls::{Session, Tls};
 
 /// A half-closed connection is closed after this long without input,
 const LINGER_QUIET: Duration = Duration::from_millis(500);
@@ -25,6 +27,23 @@ const LINGER_QUIET: Duration = Duration::from_millis(500);
 const LINGER_MAX: Duration = Duration::from_secs(5);
 /// Half-closed connections beyond this number count towards the limit on clients.
 const LINGERING_FREE: usize = 32;
+/// TLS handshakes beyond the limit on clients, whose clients are then told of that limit.
+const EXTRA_HANDSHAKES: usize = 8;
+/// How long an evicted subscriber has to read the reason.
+const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
+const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+
+async fn write_all(socket: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        socket.writable().await?;
+        match socket.try_write(bytes) {
+            Ok(written) => bytes = &bytes[written..],
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
 
 /// Makes the runtime wait for new input. Read afterwards, or input that is already there goes unnoticed.
 fn clear_readiness(socket: &TcpStream) {
@@ -48,10 +67,14 @@ async fn linger(socket: &TcpStream) -> io::Result<()> {
 
 impl Engine {
     pub(crate) async fn accept_clients(self: Rc<Self>, listener: TcpListener) {
+        let tls = self.core.borrow().tls.clone();
         loop {
             match listener.accept().await {
+                Ok((socket, address)) if let Some(tls) = &tls => {
+                    self.start_handshake(tls.clone(), socket, address)
+                }
                 Ok((socket, address)) => {
-                    if let Err(error) = self.admit_client(socket, address) {
+                    if let Err(error) = self.admit_client(socket, address, None) {
                         tracing::debug!(client = %address, %error, "cannot set up a client connection");
                     }
                 }
@@ -63,11 +86,42 @@ impl Engine {
         }
     }
 
-    fn admit_client(self: &Rc<Self>, socket: TcpStream, address: SocketAddr) -> io::Result<()> {
+    fn start_handshake(self: &Rc<Self>, tls: Arc<Tls>, socket: TcpStream, address: SocketAddr) {
+        let core = &mut *self.core.borrow_mut();
+        let (limit, clients) = (core.max_clients() + EXTRA_HANDSHAKES, &mut core.world.clients);
+        if clients.len() + clients.handshakes + clients.lingering.saturating_sub(LINGERING_FREE) >= limit {
+            clients.statistics.counters.rejected_connections += 1;
+            return;
+        }
+        clients.handshakes += 1;
+        let engine = self.clone();
+        self.spawn("handshake", async move {
+            let accepted = tls.accept_client(socket).await;
+            let admitted =
+                accepted.and_then(|(socket, session)| engine.admit_client(socket, address, Some(session)));
+            let clients = &mut engine.core.borrow_mut().world.clients;
+            clients.handshakes -= 1;
+            if let Err(error) = admitted {
+                let count = &mut clients.statistics.counters.failed_handshakes;
+                *count += 1;
+                if *count <= 10 || count.is_power_of_two() {
+                    tracing::warn!(client = %address, %error, count, "TLS handshake failed");
+                }
+            }
+        });
+    }
+
+    fn admit_client(
+        self: &Rc<Self>,
+        socket: TcpStream,
+        address: SocketAddr,
+        tls: Option<Session>,
+    ) -> io::Result<()> {
         let core = &mut *self.core.borrow_mut();
         let clients = &core.world.clients;
         if clients.len() + clients.lingering.saturating_sub(LINGERING_FREE) >= core.max_clients() {
-            let refusal = Call::Send(socket.as_fd(), b"-ERR max number of clients reached\r\n");
+            let text = tls.map_or_else(|| TOO_MANY_CLIENTS.to_vec(), |tls| tls.finish(TOO_MANY_CLIENTS));
+            let refusal = Call::Send(socket.as_fd(), &text);
             core.world.clients.statistics.counters.rejected_connections += 1;
             return core.world.sockets.make(&mut [refusal]).try_for_each(|result| result.map(drop));
         }
@@ -75,12 +129,18 @@ impl Engine {
         if core.tunables.keepalive_seconds > 0 {
             platform::set_keepalive(&socket, Duration::from_secs(core.tunables.keepalive_seconds))?;
         }
-        let is_authenticated = core.password.is_none();
-        let input = Input::new(core.resp_limits(is_authenticated));
+        let input = Input::new(core.resp_limits(false));
         let mut connection = Connection::new(socket, address, input, clock::now_ns())?;
-        connection.profile.is_authenticated = is_authenticated;
+        // The first commands may have arrived with the end of the handshake.
+        let may_have_input = tls.is_some();
+        (connection.tls, connection.is_readable) = (tls, may_have_input);
         let socket = connection.socket.clone();
         let id = core.world.clients.insert(connection);
+        core.set_account(id, core.access.users.anonymous());
+        if may_have_input {
+            core.world.clients.schedule(id);
+            self.touch();
+        }
         core.world.clients.statistics.counters.connections += 1;
         core.world.clients.current(id).watcher =
             Some(self.spawn("client", self.clone().watch_client(id, socket)));
@@ -109,11 +169,12 @@ impl Engine {
             let task = self.clone().wait_until_writable(id, connection.socket.clone());
             connection.waiter = Some(self.spawn("client", task));
         }
-        while let Some(socket) = clients.to_linger.pop() {
+        while let Some((socket, last_output)) = clients.to_linger.pop() {
             clients.lingering += 1;
             let engine = self.clone();
             self.spawn("linger", async move {
                 // The socket is closed whatever the result.
+                let _ = timeout(LAST_OUTPUT_TIMEOUT, write_all(&socket, &last_output)).await;
                 let _ = timeout(LINGER_MAX, linger(&socket)).await;
                 engine.core.borrow_mut().world.clients.lingering -= 1;
             });

@@ -2,6 +2,7 @@
 //! remembers errors that the node never saw.
 
 use keypact_data::Command;
+use keypact_resp::ErrorReply;
 
 /// Bytes of server commands in one transaction.
 const DEFERRED_BYTES_MAX: usize = 16 << 20;
@@ -10,6 +11,8 @@ const DEFERRED_BYTES_MAX: usize = 16 << 20;
 pub(super) struct Transaction {
     /// Server commands and `SELECT`s, with their positions in the reply to `EXEC`.
     pub(super) deferred: Vec<(usize, Command)>,
+    /// The permissions changed after `MULTI`, so the queued commands may no longer be allowed.
+    pub(super) has_stale_permissions: bool,
     deferred_bytes: usize,
     commands: usize,
     bytes: usize,
@@ -18,6 +21,8 @@ pub(super) struct Transaction {
     pub(super) is_aborted: bool,
     /// `MULTI` itself failed. Clients send a whole transaction at once, so its commands must not run one by one.
     pub(super) is_refused: bool,
+    /// The reply to `EXEC`, if the node was given `DISCARD` in its place.
+    pub(super) failure: Option<ErrorReply>,
 }
 
 impl Transaction {

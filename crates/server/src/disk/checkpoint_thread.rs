@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -15,6 +16,11 @@ use keypact_protocol::{GroupId, NodeId, SnapshotChunk};
 use keypact_storage::{CheckpointWriter, Checkpoints, Disk, Folder, RateLimit, StorageError};
 use tokio::sync::mpsc;
 
+use super::space::Usage;
+
+/// A job that writes waits until the disk has this much space.
+const JOB_BYTES: u64 = 2 << 20;
+const SPACE_POLL: Duration = Duration::from_millis(100);
 /// Bytes that may be written at once.
 const BURST_BYTES: u64 = 256 << 10;
 
@@ -51,10 +57,11 @@ pub(crate) struct CheckpointThread {
 }
 
 impl CheckpointThread {
-    /// Starts the thread; at most `bytes_per_second` are written on average.
+    /// Starts the thread; at most `bytes_per_second` are written on average. Writing pauses while `directory` is full.
     pub(crate) fn spawn<D>(
         checkpoints: Checkpoints<D>,
         folder: Folder<D>,
+        directory: Option<PathBuf>,
         bytes_per_second: u64,
         answers: mpsc::Sender<Answer>,
     ) -> io::Result<CheckpointThread>
@@ -69,6 +76,7 @@ impl CheckpointThread {
         let writer = Writer {
             checkpoints,
             folder,
+            directory,
             files: files.clone(),
             own: BTreeMap::new(),
             incoming: BTreeMap::new(),
@@ -124,6 +132,7 @@ impl Drop for CheckpointThread {
 struct Writer<D: Disk> {
     checkpoints: Checkpoints<D>,
     folder: Folder<D>,
+    directory: Option<PathBuf>,
     own: BTreeMap<GroupId, CheckpointWriter<D>>,
     incoming: BTreeMap<GroupId, CheckpointWriter<D>>,
     rate: RateLimit,
@@ -148,6 +157,7 @@ impl<D: Disk> Writer<D> {
                 None => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
             match job {
+                Ok(job) if !self.wait_for_space(&job) => return,
                 Ok(job) => {
                     if let Err(error) = self.take(job) {
                         // If nobody listens the node is stopping anyway.
@@ -159,6 +169,21 @@ impl<D: Disk> Writer<D> {
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
+    }
+
+    /// A failed write would stop the node, which can still serve reads. Returns false if it stops meanwhile.
+    fn wait_for_space(&self, job: &Job) -> bool {
+        let directory =
+            self.directory.as_ref().filter(|_| !matches!(job, Job::Read { .. } | Job::Delete { .. }));
+        while directory
+            .is_some_and(|path| Usage::of(path).is_ok_and(|usage| usage.available_bytes < JOB_BYTES))
+        {
+            if self.answers.is_closed() {
+                return false;
+            }
+            std::thread::sleep(SPACE_POLL);
+        }
+        true
     }
 
     fn answer_due(&mut self) {

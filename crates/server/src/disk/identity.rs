@@ -4,9 +4,11 @@
 
 use std::path::Path;
 
+use hmac::{Hmac, KeyInit, Mac};
 use keypact_node::Member;
 use keypact_storage::{FileDisk, Folder};
 use serde::{Deserialize, Serialize};
+use sha2::Sha256;
 
 use crate::ServeError;
 use crate::platform::random;
@@ -48,6 +50,17 @@ impl std::fmt::Debug for Identity {
 }
 
 impl Identity {
+    /// The built-in user that may do everything, and that ACL commands cannot change.
+    pub const OPERATOR: &str = "keypact-operator";
+
+    /// The password of [`Identity::OPERATOR`]. It derives from the cluster's secret, with which one could already act
+    /// as a node. `None` if the cluster has no secret.
+    #[must_use]
+    pub fn operator_password(&self) -> Option<String> {
+        let mac = Hmac::<Sha256>::new_from_slice(&self.secret).ok().filter(|_| self.secret != [0; 32])?;
+        Some(crate::access::hex(&mac.chain_update(b"keypact operator 1").finalize().into_bytes()))
+    }
+
     /// The identities of a new cluster's nodes, one per member, with new random id, hash key and secret.
     #[must_use]
     pub fn of_new_cluster(name: &str, members: &[Member]) -> Vec<Identity> {

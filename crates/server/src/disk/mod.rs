@@ -4,6 +4,7 @@ mod checkpoint_thread;
 mod identity;
 mod log_thread;
 mod recovery;
+pub(crate) mod space;
 
 pub(crate) use checkpoint_thread::{ANSWERS, Answer, CheckpointThread, Job};
 pub(crate) use identity::read_identity;

@@ -9,6 +9,8 @@ use super::Cut;
 const LENGTH_BYTES: usize = 4;
 /// First byte of a probe. No message of a node begins with it.
 const PROBE: u8 = 0xf0;
+/// First byte of [`Frame::DiskFull`].
+const DISK_FULL: u8 = 0xf1;
 /// For an incomplete frame, up to this multiple of what has arrived is reserved. A length alone allocates nothing.
 const RESERVE_FACTOR: usize = 8;
 /// After a frame of this size the read buffer is replaced, so that its memory is freed with the message.
@@ -19,6 +21,13 @@ pub(super) enum Frame {
     Message(PeerFrame),
     /// Shows that the connection works, and announces how far the sender's log is synced.
     Probe(Lsn),
+    /// Whether the sender is short of disk space. Holds until the next one, or the end of the connection.
+    DiskFull(bool),
+}
+
+pub(super) fn encode_disk_full(is_full: bool, out: &mut Vec<u8>) {
+    out.extend_from_slice(&2u32.to_le_bytes());
+    out.extend_from_slice(&[DISK_FULL, is_full.into()]);
 }
 
 pub(super) fn encode_probe(synced: Lsn, out: &mut Vec<u8>) {
@@ -62,6 +71,9 @@ pub(super) fn next(input: &mut BytesMut, limit_bytes: usize) -> Result<Option<Fr
         let lsn = lsn.try_into().map_err(|_| Cut::BadMessage)?;
         return Ok(Some(Frame::Probe(Lsn(u64::from_le_bytes(lsn)))));
     }
+    if let [DISK_FULL, is_full] = content[..] {
+        return Ok(Some(Frame::DiskFull(is_full != 0)));
+    }
     PeerFrame::decode(content).map(|message| Some(Frame::Message(message))).map_err(|error| {
         tracing::warn!(%error, "cannot decode a peer's message");
         Cut::BadMessage
@@ -77,6 +89,7 @@ mod tests {
     fn frames_survive_any_split() {
         let mut bytes = Vec::new();
         for number in 0..3 {
+            encode_disk_full(number == 1, &mut bytes);
             encode_probe(Lsn(number), &mut bytes);
             encode_message(&message(number), 1_000, &mut bytes).unwrap();
         }
@@ -86,6 +99,7 @@ mod tests {
                 input.extend_from_slice(part);
                 while let Some(frame) = next(&mut input, 1_000).unwrap() {
                     match frame {
+                        Frame::DiskFull(is_full) => encode_disk_full(is_full, &mut again),
                         Frame::Probe(lsn) => encode_probe(lsn, &mut again),
                         Frame::Message(message) => {
                             assert!(encode_message(&message, 1_000, &mut again).is_some())

@@ -12,9 +12,9 @@
 //!
 //! A greeting holds the log positions by which a rolled-back directory is recognized.
 //!
-//! A hello has a fixed layout, and holds everything that both sides must agree on before anything else is said; a later version negotiates
-//! TLS by a feature bit in it, and does the rest inside. Both nonces are in what is proven, so nothing can be replayed; the role is, so
-//! nothing can be reflected. The dialler proves first: a stranger gets no proof out of anybody.
+//! A proof covers both nonces against replay, and the role against reflection. The dialler proves first, so connecting yields no proof.
+//! With TLS, all of this runs inside the session and the proofs also cover its channel binding, so the holder of another
+//! certificate from the same authority cannot relay them. Without TLS, later frames are not authenticated.
 //!
 //! ```text
 //! frame: length u32, then content; all numbers little-endian. A hello's content:
@@ -38,6 +38,8 @@ const MAGIC: [u8; 8] = *b"KEYPACTP";
 pub(crate) const VERSION: u16 = 1;
 /// Feature bit: greetings follow the proofs, and the connection carries probes.
 const FEATURE_PROBES: u64 = 1;
+/// Feature bit: the node understands frames about a full disk.
+const FEATURE_DISK_STATE: u64 = 2;
 const HELLO_BYTES: usize = 89;
 const PROOF_BYTES: usize = 32;
 /// Length of a refusal: the reason's number.
@@ -58,6 +60,10 @@ pub(crate) struct Hello {
 impl Hello {
     pub(crate) fn has_probes(&self) -> bool {
         self.features & FEATURE_PROBES != 0
+    }
+
+    pub(crate) fn has_disk_state(&self) -> bool {
+        self.features & FEATURE_DISK_STATE != 0
     }
 
     pub(crate) fn encode(&self) -> [u8; HELLO_BYTES] {
@@ -135,10 +141,12 @@ pub(crate) enum Cut {
     Refused,
     /// Its directory has lost records that it had synced.
     Fenced,
+    /// The TLS handshake failed.
+    Tls,
 }
 
 impl Cut {
-    pub(crate) const ALL: [Cut; 12] = [
+    pub(crate) const ALL: [Cut; 13] = [
         Cut::NotAPeer,
         Cut::Version,
         Cut::Cluster,
@@ -151,6 +159,7 @@ impl Cut {
         Cut::BadMessage,
         Cut::Refused,
         Cut::Fenced,
+        Cut::Tls,
     ];
 
     /// Its name in metrics.
@@ -168,6 +177,7 @@ impl Cut {
             Cut::BadMessage => "bad-message",
             Cut::Refused => "refused",
             Cut::Fenced => "fenced",
+            Cut::Tls => "tls",
         }
     }
 }
@@ -175,17 +185,18 @@ impl Cut {
 impl fmt::Display for Cut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Cut::NotAPeer => "it does not speak the peer protocol",
-            Cut::Version => "it speaks no version of the peer protocol that this node does",
+            Cut::NotAPeer => "it does not use the peer protocol, or uses TLS while this node does not",
+            Cut::Version => "it has no protocol version in common with this node",
             Cut::Cluster => "it belongs to another cluster",
-            Cut::Stranger => "it is not the member that it should be",
-            Cut::Incarnation => "that life of its folder is not a member",
+            Cut::Stranger => "it is not the expected member",
+            Cut::Incarnation => "its incarnation was removed or replaced",
             Cut::Secret => "it does not know the cluster's secret",
             Cut::Silent => "it did not finish the handshake in time",
-            Cut::Busy => "too many handshakes are under way",
+            Cut::Busy => "too many handshakes are in progress",
             Cut::FrameTooLong => "it sent a frame over the limit",
             Cut::BadMessage => "it sent a message that can't be decoded",
-            Cut::Refused => "it refused this node; its own log says why",
+            Cut::Refused => "it refused this node; see its log",
+            Cut::Tls => "the TLS handshake failed; all nodes need certificates from a trusted CA",
             Cut::Fenced => "it is fenced, because its directory has lost records that it had synced",
         })
     }
@@ -198,11 +209,16 @@ pub(crate) enum Failed {
     Io(io::Error),
     /// Cut off, for this reason.
     Cut(Cut),
+    /// A certificate was rejected, or only one side uses TLS.
+    Tls(io::Error),
 }
 
 impl From<io::Error> for Failed {
     fn from(error: io::Error) -> Failed {
-        Failed::Io(error)
+        match error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) {
+            true => Failed::Tls(error),
+            false => Failed::Io(error),
+        }
     }
 }
 
@@ -222,7 +238,7 @@ impl Credentials {
     fn hello(&self, traffic: Traffic, nonce: [u8; 32]) -> Hello {
         Hello {
             versions: (VERSION, VERSION),
-            features: FEATURE_PROBES,
+            features: FEATURE_PROBES | FEATURE_DISK_STATE,
             cluster: self.cluster,
             node: self.node,
             incarnation: self.incarnation,
@@ -279,15 +295,19 @@ pub(crate) async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
     me: &Credentials,
     expected: (NodeId, Traffic),
     nonce: [u8; 32],
+    binding: &[u8],
 ) -> Result<Hello, Failed> {
     let mine = me.hello(expected.1, nonce).encode();
     write_frame(stream, &mine).await?;
     let (hello, theirs) = read_hello(stream).await?;
     me.judge(&hello, Some(expected)).map_err(Failed::Cut)?;
-    let proof = me.mac(DIALLER, &mine, &theirs).finalize().into_bytes();
+    let proof = me.mac(DIALLER, &mine, &theirs).chain_update(binding).finalize().into_bytes();
     write_frame(stream, &proof).await?;
     let proof = read_proof(stream).await?;
-    me.mac(ACCEPTOR, &mine, &theirs).verify_slice(&proof).map_err(|_| Failed::Cut(Cut::Secret))?;
+    me.mac(ACCEPTOR, &mine, &theirs)
+        .chain_update(binding)
+        .verify_slice(&proof)
+        .map_err(|_| Failed::Cut(Cut::Secret))?;
     Ok(hello)
 }
 
@@ -296,6 +316,7 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     me: &Credentials,
     nonce: [u8; 32],
+    binding: &[u8],
 ) -> Result<Hello, Failed> {
     let (hello, theirs) = read_hello(stream).await?;
     if let Err(cut) = me.judge(&hello, None) {
@@ -304,10 +325,10 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     let mine = me.hello(hello.traffic, nonce).encode();
     write_frame(stream, &mine).await?;
     let proof = read_proof(stream).await?;
-    if me.mac(DIALLER, &theirs, &mine).verify_slice(&proof).is_err() {
+    if me.mac(DIALLER, &theirs, &mine).chain_update(binding).verify_slice(&proof).is_err() {
         return refuse(stream, Cut::Secret).await;
     }
-    let proof = me.mac(ACCEPTOR, &theirs, &mine).finalize().into_bytes();
+    let proof = me.mac(ACCEPTOR, &theirs, &mine).chain_update(binding).finalize().into_bytes();
     write_frame(stream, &proof).await?;
     Ok(hello)
 }
@@ -334,7 +355,8 @@ pub(crate) async fn write_frame<S: AsyncWrite + Unpin>(stream: &mut S, content: 
     let mut frame = Vec::with_capacity(4 + content.len());
     frame.extend_from_slice(&length.to_le_bytes());
     frame.extend_from_slice(content);
-    stream.write_all(&frame).await
+    stream.write_all(&frame).await?;
+    stream.flush().await
 }
 
 async fn read_hello<S: AsyncRead + Unpin>(stream: &mut S) -> Result<(Hello, [u8; HELLO_BYTES]), Failed> {

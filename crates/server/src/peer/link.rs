@@ -14,6 +14,7 @@ use tokio::task::AbortHandle;
 use super::{Cut, frame};
 use crate::platform::sockets::Call;
 use crate::settings::Limits;
+use crate::tls::Session;
 
 /// A segment of a send queue takes no further message beyond this length, so that a long queue is never moved.
 const SEGMENT_BYTES: usize = 1 << 20;
@@ -50,6 +51,10 @@ pub(super) struct LinkId {
 pub(super) struct Link {
     id: LinkId,
     pub(super) socket: Rc<OwnedWriteHalf>,
+    pub(super) tls: Option<Session>,
+    /// What the peer was last told about this node's disk; `None` if it would not understand.
+    pub(super) told_disk_full: Option<bool>,
+    is_peer_disk_full: bool,
     pub(super) reader: Option<AbortHandle>,
     /// The task that waits while the socket is full.
     pub(super) waiter: Option<AbortHandle>,
@@ -83,6 +88,8 @@ pub(crate) struct Links {
     me: NodeId,
     peers: Vec<Peer>,
     next_number: u64,
+    is_disk_full: bool,
+    is_any_disk_full: bool,
     frame_bytes: usize,
     queue_bytes: [usize; 2],
     /// How far this node's log is synced. Announced ahead of any message that may rest on it.
@@ -105,6 +112,8 @@ impl Links {
             me,
             peers: Vec::new(),
             next_number: 0,
+            is_disk_full: false,
+            is_any_disk_full: false,
             frame_bytes: limits.frame_bytes,
             queue_bytes: [limits.control_bytes, limits.bulk_bytes],
             synced: Lsn::ZERO,
@@ -202,6 +211,9 @@ impl Links {
         self.peer(peer)?.links[index(traffic)] = Some(Link {
             id,
             socket,
+            tls: None,
+            told_disk_full: None,
+            is_peer_disk_full: false,
             reader: None,
             waiter: None,
             has_probes,
@@ -225,13 +237,51 @@ impl Links {
         closed
     }
 
+    /// Whether this node or a connected peer is short of disk space.
+    #[inline]
+    pub(crate) fn is_any_disk_full(&self) -> bool {
+        self.is_any_disk_full
+    }
+
+    pub(crate) fn set_disk_full(&mut self, is_full: bool) {
+        self.is_disk_full = is_full;
+        self.share_disk_state();
+    }
+
+    pub(super) fn set_peer_disk_full(&mut self, id: LinkId, is_full: bool) {
+        if let Some(link) = self.link(id) {
+            link.is_peer_disk_full = is_full;
+        }
+        match is_full {
+            true => tracing::warn!(peer = %id.peer, "a peer's disk is nearly full; refusing writes"),
+            false => tracing::info!(peer = %id.peer, "a peer has disk space again"),
+        }
+        self.share_disk_state();
+    }
+
+    /// Tells the peers that do not know this node's state, and sums up theirs.
+    fn share_disk_state(&mut self) {
+        self.is_any_disk_full = self.is_disk_full;
+        for peer in &mut self.peers {
+            let Some(link) = &mut peer.links[index(Traffic::Control)] else { continue };
+            self.is_any_disk_full |= link.is_peer_disk_full;
+            if link.told_disk_full == Some(!self.is_disk_full) {
+                link.told_disk_full = Some(self.is_disk_full);
+                frame::encode_disk_full(self.is_disk_full, &mut link.tail);
+                peer.is_touched = true;
+            }
+        }
+    }
+
     /// Probes idle connections, and returns those that have been silent for `limit_ms`.
     pub(super) fn tick(&mut self, elapsed_ms: u64, limit_ms: u64) -> Vec<LinkId> {
+        self.share_disk_state();
         let mut silent = Vec::new();
         for peer in &mut self.peers {
             for link in peer.links.iter_mut().flatten() {
                 if !std::mem::take(&mut link.has_sent_since_tick) && link.queued_bytes() == 0 {
                     link.tail = Vec::new();
+                    link.tls.iter_mut().for_each(Session::shrink);
                     link.probe(self.synced);
                     peer.is_touched = true;
                 }
@@ -277,10 +327,16 @@ impl Links {
     }
 
     /// One send for each connection with output.
-    pub(crate) fn sends(&self) -> impl Iterator<Item = Call<'_>> {
-        let links =
-            self.peers.iter().filter(|peer| peer.is_touched).flat_map(|peer| peer.links.iter().flatten());
-        links.filter_map(|link| Some(Call::Send((*link.socket).as_ref().as_fd(), link.unsent()?)))
+    pub(crate) fn sends(&mut self) -> impl Iterator<Item = Call<'_>> {
+        let links = self
+            .peers
+            .iter_mut()
+            .filter(|peer| peer.is_touched)
+            .flat_map(|peer| peer.links.iter_mut().flatten());
+        links.filter_map(|link| {
+            link.encrypt();
+            Some(Call::Send((*link.socket).as_ref().as_fd(), link.unsent()?))
+        })
     }
 
     /// Takes the results of [`Links::sends`].
@@ -327,12 +383,19 @@ impl Links {
     }
 
     /// Counts a refused connection, and logs the first ten for each reason and ever fewer after them.
-    pub(super) fn cut(&mut self, who: &str, cut: Cut) {
+    pub(super) fn cut(&mut self, who: &str, cut: Cut, error: Option<&io::Error>) {
         let at = Cut::ALL.iter().position(|other| *other == cut).expect("ALL is complete");
         self.figures.cuts[at] += 1;
         let count = self.figures.cuts[at];
         if count <= 10 || count.is_power_of_two() {
-            tracing::warn!(peer = who, reason = cut.name(), count, "cut off: {cut}");
+            let error = error.map(tracing::field::display);
+            tracing::warn!(
+                peer = who,
+                reason = cut.name(),
+                error,
+                count,
+                "rejected a peer connection: {cut}"
+            );
         }
     }
 }
@@ -349,12 +412,26 @@ impl Link {
         }
     }
 
+    /// With TLS, turns the next queued bytes into records.
+    fn encrypt(&mut self) {
+        let Some(tls) = &mut self.tls else { return };
+        let taken = tls.encrypt(&self.segments.front().unwrap_or(&self.tail)[self.written..]);
+        self.dequeue(taken);
+    }
+
     fn unsent(&self) -> Option<&[u8]> {
-        let unsent = &self.segments.front().unwrap_or(&self.tail)[self.written..];
+        let queued = &self.segments.front().unwrap_or(&self.tail)[self.written..];
+        let unsent = self.tls.as_ref().map_or(queued, Session::unsent);
         (!unsent.is_empty() && !self.is_full).then_some(&unsent[..unsent.len().min(WRITE_BYTES)])
     }
 
     fn advance(&mut self, bytes: usize) {
+        let Some(tls) = &mut self.tls else { return self.dequeue(bytes) };
+        tls.advance(bytes);
+        self.encrypt();
+    }
+
+    fn dequeue(&mut self, bytes: usize) {
         self.written += bytes;
         if self.written < self.segments.front().unwrap_or(&self.tail).len() {
             return;
@@ -367,6 +444,7 @@ impl Link {
     }
 
     fn write(&mut self) -> io::Result<()> {
+        self.encrypt();
         let mut total = 0;
         while total < WRITE_BYTES
             && let Some(unsent) = self.unsent()

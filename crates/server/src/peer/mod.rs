@@ -8,6 +8,7 @@ mod handshake;
 mod link;
 mod resolver;
 mod tasks;
+mod transport;
 
 pub(crate) use handshake::{Credentials, Cut};
 pub(crate) use link::{LinkFigures, Links};

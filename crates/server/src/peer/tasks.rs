@@ -18,9 +18,10 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::frame::{self, Frame};
-use super::handshake::{self, Cut, Failed};
+use super::handshake::{self, Cut, Failed, Hello};
 use super::link::{CLASSES, LinkId};
 use super::resolver::Resolver;
+use super::transport::Transport;
 use crate::platform::{self, random};
 use crate::runtime::{ACCEPT_PAUSE, Core, Engine};
 
@@ -46,9 +47,8 @@ fn backoff(attempt: u32, random: u64) -> Duration {
 
 /// A connection that has passed the handshake.
 struct Established {
-    peer: NodeId,
-    traffic: Traffic,
-    stream: TcpStream,
+    hello: Hello,
+    transport: Transport,
     /// Where its probes are recorded; `None` if it sends none.
     position: Option<PeerPosition>,
 }
@@ -101,7 +101,10 @@ impl Engine {
                     let [closed, _] = pair.map(|connection| self.install(connection));
                     let _ = closed.await;
                 }
-                Err(Failed::Cut(cut)) => self.core.borrow_mut().world.links.cut(&address, cut),
+                Err(Failed::Cut(cut)) => self.core.borrow_mut().world.links.cut(&address, cut, None),
+                Err(Failed::Tls(error)) => {
+                    self.core.borrow_mut().world.links.cut(&address, Cut::Tls, Some(&error))
+                }
                 Err(Failed::Io(error)) if attempt >= LOGGED_ATTEMPTS && attempt.is_power_of_two() => {
                     tracing::warn!(%peer, address, %error, attempt, "cannot reach a peer; still trying");
                 }
@@ -131,8 +134,8 @@ impl Engine {
     ) -> Result<[Established; 2], Failed> {
         let mut failure = Failed::Io(io::Error::other("the name has no address"));
         for address in resolver.resolve(name).await? {
-            match self.dial(peer, address, Traffic::Control).await {
-                Ok(control) => return Ok([control, self.dial(peer, address, Traffic::Bulk).await?]),
+            match self.dial(peer, name, address, Traffic::Control).await {
+                Ok(control) => return Ok([control, self.dial(peer, name, address, Traffic::Bulk).await?]),
                 Err(error) if matches!(failure, Failed::Io(_)) => failure = error,
                 Err(_) => {}
             }
@@ -140,22 +143,32 @@ impl Engine {
         Err(failure)
     }
 
-    async fn dial(&self, peer: NodeId, address: SocketAddr, traffic: Traffic) -> Result<Established, Failed> {
+    async fn dial(
+        &self,
+        peer: NodeId,
+        name: &str,
+        address: SocketAddr,
+        traffic: Traffic,
+    ) -> Result<Established, Failed> {
         let limit = self.handshake_limit();
-        let mut stream = timeout(limit, TcpStream::connect(address)).await.map_err(io::Error::from)??;
+        let stream = timeout(limit, TcpStream::connect(address)).await.map_err(io::Error::from)??;
         platform::prepare_peer(&stream, self.core.borrow().options.peer_silence_ms)?;
+        let tls = self.core.borrow().tls.clone();
         let exchange = async {
+            let mut transport = Transport::dial(stream, tls.as_deref(), name).await.map_err(Failed::Tls)?;
+            let (binding, mut stream) = (transport.binding()?, transport.stream());
             let hello =
-                handshake::dial(&mut stream, &self.credentials, (peer, traffic), random::bytes()).await?;
-            if !hello.has_probes() {
-                return Ok(None);
+                handshake::dial(&mut stream, &self.credentials, (peer, traffic), random::bytes(), &binding)
+                    .await?;
+            let mut position = None;
+            if hello.has_probes() {
+                let ours = self.core.borrow().witness.greeting(peer);
+                handshake::write_frame(&mut stream, &ours).await?;
+                position = Some(self.admit(peer, &handshake::read_greeting(&mut stream).await?)?);
             }
-            let ours = self.core.borrow().witness.greeting(peer);
-            handshake::write_frame(&mut stream, &ours).await?;
-            self.admit(peer, &handshake::read_greeting(&mut stream).await?).map(Some)
+            Ok(Established { hello, transport, position })
         };
-        let position = timeout(limit, exchange).await.map_err(|_| Failed::Cut(Cut::Silent))??;
-        Ok(Established { peer, traffic, stream, position })
+        timeout(limit, exchange).await.map_err(|_| Failed::Cut(Cut::Silent))?
     }
 
     fn handshake_limit(&self) -> Duration {
@@ -186,7 +199,7 @@ impl Engine {
                 }
             };
             if handshakes.get() >= self.core.borrow().limits.handshakes {
-                self.core.borrow_mut().world.links.cut(&address.to_string(), Cut::Busy);
+                self.core.borrow_mut().world.links.cut(&address.to_string(), Cut::Busy, None);
                 continue;
             }
             handshakes.set(handshakes.get() + 1);
@@ -194,22 +207,26 @@ impl Engine {
             self.spawn("handshake", async move {
                 let result = timeout(engine.handshake_limit(), engine.accept(stream)).await;
                 handshakes.set(handshakes.get() - 1);
-                let cut = match result {
+                let (cut, error) = match result {
                     Ok(Ok(connection)) => return drop(engine.install(connection)),
-                    Ok(Err(Failed::Cut(cut))) => cut,
-                    Ok(Err(Failed::Io(_))) | Err(_) => Cut::Silent,
+                    Ok(Err(Failed::Cut(cut))) => (cut, None),
+                    Ok(Err(Failed::Tls(error))) => (Cut::Tls, Some(error)),
+                    Ok(Err(Failed::Io(_))) | Err(_) => (Cut::Silent, None),
                 };
-                engine.core.borrow_mut().world.links.cut(&address.to_string(), cut);
+                engine.core.borrow_mut().world.links.cut(&address.to_string(), cut, error.as_ref());
             });
         }
     }
 
-    async fn accept(&self, mut stream: TcpStream) -> Result<Established, Failed> {
+    async fn accept(&self, stream: TcpStream) -> Result<Established, Failed> {
         platform::prepare_peer(&stream, self.core.borrow().options.peer_silence_ms)?;
+        let tls = self.core.borrow().tls.clone();
+        let mut transport = Transport::accept(stream, tls.as_deref()).await?;
+        let (binding, mut stream) = (transport.binding()?, transport.stream());
         let needed = self.core.borrow().node.needed();
         self.core.borrow_mut().world.links.expect(&needed);
         self.credentials.needed.replace(needed);
-        let hello = handshake::accept(&mut stream, &self.credentials, random::bytes()).await?;
+        let hello = handshake::accept(&mut stream, &self.credentials, random::bytes(), &binding).await?;
         let mut position = None;
         if hello.has_probes() {
             // The acceptor writes last, so it has both connections before the dialler uses either.
@@ -218,14 +235,16 @@ impl Engine {
             handshake::write_frame(&mut stream, &ours).await?;
             position = Some(self.admit(hello.node, &theirs)?);
         }
-        Ok(Established { peer: hello.node, traffic: hello.traffic, stream, position })
+        Ok(Established { hello, transport, position })
     }
 
     /// Puts a connection to use. The result resolves when it is closed.
     fn install(
         self: &Rc<Self>,
-        Established { peer, traffic, stream, position }: Established,
+        Established { hello, transport, position }: Established,
     ) -> oneshot::Receiver<()> {
+        let (peer, traffic, (stream, tls)) = (hello.node, hello.traffic, transport.into_parts());
+        let is_encrypted = tls.is_some();
         let (open, closed) = oneshot::channel();
         let core = &mut *self.core.borrow_mut();
         if core.world.links.has(peer, traffic) {
@@ -238,12 +257,14 @@ impl Engine {
         };
         let engine = self.clone();
         let reader = self.spawn("link", async move {
-            let reason = engine.read_link(id, read, position).await;
+            let reason = engine.read_link(id, read, is_encrypted, position).await;
             engine.core.borrow_mut().link_failed(id, &reason);
             engine.touch();
             drop(open);
         });
-        links.link(id).expect("it was just connected").reader = Some(reader);
+        let link = links.link(id).expect("it was just connected");
+        (link.reader, link.tls, link.told_disk_full) =
+            (Some(reader), tls, hello.has_disk_state().then_some(false));
         if CLASSES.into_iter().all(|traffic| links.has(peer, traffic)) {
             tracing::info!(%peer, "connected");
             core.inbox.push(Event::Reachable(peer));
@@ -253,22 +274,23 @@ impl Engine {
     }
 
     /// Reads frames until the connection ends, and returns why it did.
-    async fn read_link(&self, id: LinkId, mut read: OwnedReadHalf, position: Option<PeerPosition>) -> String {
-        let (mut input, mut turn_bytes) = (BytesMut::new(), 0);
+    async fn read_link(
+        &self,
+        id: LinkId,
+        mut read: OwnedReadHalf,
+        is_encrypted: bool,
+        position: Option<PeerPosition>,
+    ) -> String {
+        let (mut input, mut bytes, mut turn_bytes) = (BytesMut::new(), 0, 0);
+        let mut records = BytesMut::with_capacity(if is_encrypted { READ_BYTES } else { 0 });
+        // Frames come first, because some may have arrived with the TLS handshake.
         loop {
-            // Growing would move a large frame whose last bytes still fit.
-            let spare = input.capacity() - input.len();
-            if spare == 0 || (spare < READ_BYTES_MIN && input.len() < READ_BYTES) {
-                input.reserve(READ_BYTES);
+            if is_encrypted && let Err(error) = self.core.borrow_mut().decrypt(id, &mut records, &mut input) {
+                return error.to_string();
             }
-            let bytes = match read.read_buf(&mut input).await {
-                Ok(0) => return "closed by the peer".to_owned(),
-                Ok(bytes) => bytes,
-                Err(error) => return error.to_string(),
-            };
             let taken = self.core.borrow_mut().take_frames(id, &mut input, bytes, position.as_ref());
             if let Err(cut) = taken {
-                self.core.borrow_mut().world.links.cut(&id.peer.to_string(), cut);
+                self.core.borrow_mut().world.links.cut(&id.peer.to_string(), cut, None);
                 return cut.to_string();
             }
             if !self.core.borrow().inbox.is_empty() {
@@ -279,6 +301,16 @@ impl Engine {
                 turn_bytes = 0;
                 tokio::task::yield_now().await;
             }
+            // Growing would move a large frame whose last bytes still fit.
+            let spare = input.capacity() - input.len();
+            if spare == 0 || (spare < READ_BYTES_MIN && input.len() < READ_BYTES) {
+                input.reserve(READ_BYTES);
+            }
+            bytes = match read.read_buf(if is_encrypted { &mut records } else { &mut input }).await {
+                Ok(0) => return "closed by the peer".to_owned(),
+                Ok(bytes) => bytes,
+                Err(error) => return error.to_string(),
+            };
         }
     }
 
@@ -299,6 +331,11 @@ impl Engine {
 }
 
 impl Core {
+    fn decrypt(&mut self, id: LinkId, records: &mut BytesMut, input: &mut BytesMut) -> io::Result<()> {
+        let session = self.world.links.link(id).and_then(|link| link.tls.as_mut());
+        session.ok_or(io::ErrorKind::NotConnected)?.decrypt(records, input).map(|()| records.clear())
+    }
+
     fn take_frames(
         &mut self,
         id: LinkId,
@@ -314,6 +351,7 @@ impl Core {
         while let Some(frame) = frame::next(input, self.limits.frame_bytes)? {
             match frame {
                 Frame::Probe(synced) => position.ok_or(Cut::BadMessage)?.announce(synced),
+                Frame::DiskFull(is_full) => links.set_peer_disk_full(id, is_full),
                 Frame::Message(message) => {
                     links.figures.messages_in += 1;
                     self.inbox.push(Event::Peer { from: id.peer, frame: message });

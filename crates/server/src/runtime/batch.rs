@@ -6,15 +6,20 @@
 //! 4. New records go to the log thread, if that is idle and the node expects no more at once.
 //! 5. Output to peers and clients is written.
 
+use std::sync::Arc;
+
 use keypact_node::{Event, Node};
 use keypact_protocol::{Context, Lsn};
 use keypact_storage::{FileDisk, StorageError, Witness};
 
 use super::World;
+use crate::access::{Access, Users, hex};
 use crate::admin::Tunables;
 use crate::client::Classes;
 use crate::disk::LogThread;
+use crate::disk::space::Space;
 use crate::platform::{clock, descriptors, random};
+use crate::tls::Tls;
 use crate::{Identity, Limits, Options, ServeError, Settings};
 
 /// The node, and all else that its thread owns.
@@ -32,7 +37,9 @@ pub(crate) struct Core {
     pub(crate) limits: Limits,
     pub(crate) options: Options,
     pub(crate) tunables: Tunables,
-    pub(crate) password: Option<String>,
+    pub(crate) access: Access,
+    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) space: Space,
     pub(crate) directory: String,
     pub(crate) started_ns: u64,
     /// Identifies this run in `INFO`.
@@ -56,6 +63,10 @@ impl Core {
         options: Options,
     ) -> Core {
         Core {
+            access: Access::new(
+                &Users::new(settings.password.as_deref(), identity.operator_password()),
+                &node,
+            ),
             node,
             identity,
             world,
@@ -70,10 +81,11 @@ impl Core {
             limits: settings.limits,
             options,
             tunables: Tunables::default(),
-            password: settings.password,
+            tls: None,
+            space: Space::default(),
             directory: settings.folder.display().to_string(),
             started_ns: clock::now_ns(),
-            run_id: random::bytes::<20>().iter().map(|byte| format!("{byte:02x}")).collect(),
+            run_id: hex(&random::bytes::<20>()),
             is_stopping: false,
         }
     }
@@ -110,6 +122,7 @@ impl Core {
             self.step(Event::Durable(lsn));
         }
         let events = self.step_inbox();
+        self.follow_users();
         self.complete_awaited();
         self.dispatch_clients(readable);
         // The leader waits for a follower's disk, not for what the follower applies.
@@ -117,6 +130,9 @@ impl Core {
             self.submit_log();
         }
         self.node.end_batch(self.context, &mut self.world);
+        if self.follow_users() {
+            self.node.end_batch(self.context, &mut self.world);
+        }
         if let Some(reason) = self.node.fatal() {
             return Err(ServeError::replica_failed(reason));
         }

@@ -25,8 +25,10 @@ pub use shutdown::Shutdown;
 pub(crate) use world::World;
 
 use crate::admin::http;
+use crate::disk::space::Usage;
 use crate::disk::{self, CheckpointThread, LogThread, Opened};
 use crate::peer::{Credentials, Links};
+use crate::tls::Tls;
 use crate::{Identity, Listeners, Options, ServeError, Settings, platform};
 
 /// How long a listener rests after `accept` failed, usually for lack of file descriptors.
@@ -72,13 +74,22 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     let identity = disk::read_identity(&folder, &settings.folder)?.ok_or(not_initialised)?;
     // Before recovery, which can take long.
     options.validate()?;
+    if let Ok(usage) = Usage::of(&settings.folder) {
+        usage.fit_log(&mut settings.limits);
+    }
+    let tls = options
+        .tls
+        .as_ref()
+        .map(|files| Tls::start(files, &identity))
+        .transpose()
+        .map_err(system("set up TLS"))?;
     let node_options = settings.node_options(&identity, &options, folder.version())?;
     let listeners = listeners::listen(&mut settings, &identity)?;
     if platform::is_portable() {
         tracing::info!("using the portable platform path: no io_uring, direct I/O or CLOCK_BOOTTIME");
     }
     let opened = disk::recover(&settings, &identity, node_options, &files, folder)?;
-    serve(settings, options, opened, identity, listeners, shutdown)
+    serve(settings, options, opened, identity, tls, listeners, shutdown)
 }
 
 fn system(operation: &'static str) -> impl Fn(io::Error) -> ServeError {
@@ -91,10 +102,12 @@ fn serve(
     options: Options,
     opened: Opened,
     identity: Identity,
+    tls: Option<Arc<Tls>>,
     listeners: Listeners,
     shutdown: &Shutdown,
 ) -> Result<Served, ServeError> {
     let Opened { node, recovered, checkpoints, folder, witness } = opened;
+    let (credentials, directory) = (credentials(&identity, &node), settings.folder.clone());
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().event_interval(BATCH_TASKS).build_local(LocalOptions::default());
     let runtime = runtime.map_err(system("start the runtime"))?;
@@ -102,20 +115,21 @@ fn serve(
     let news = Arc::new(Notify::new());
     let log = LogThread::spawn(recovered.wal, news.clone()).map_err(system("start the log thread"))?;
     let (answers, checkpoint_answers) = mpsc::channel(disk::ANSWERS);
-    let checkpoints =
-        CheckpointThread::spawn(checkpoints, folder, settings.limits.checkpoint_bytes_per_second, answers)
-            .map_err(system("start the checkpoint thread"))?;
+    let rate = settings.limits.checkpoint_bytes_per_second;
+    let checkpoints = CheckpointThread::spawn(checkpoints, folder, Some(directory.clone()), rate, answers)
+        .map_err(system("start the checkpoint thread"))?;
     let (questions, http_questions) = mpsc::channel(http::QUESTIONS);
     let (console, console_requests) = crate::admin::console::routes();
     let http_shutdown = Shutdown::new();
     tell_addresses(&listeners);
-    let http = http::password_for(&listeners.http, settings.password.as_deref())
-        .and_then(|password| http::spawn(listeners.http, questions, console, password, http_shutdown.clone()))
-        .map_err(system("start the admin HTTP server"))?;
-    let credentials = credentials(&identity, &node);
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
     let world = World::new(links, recovered.appender, checkpoints, &options);
-    let engine = Engine::new(Core::new(node, identity, world, log, witness, settings, options), credentials);
+    let mut core = Core::new(node, identity, world, log, witness, settings, options);
+    core.tls.clone_from(&tls);
+    let http =
+        http::spawn(listeners.http, questions, console, core.access.subscribe(), tls, http_shutdown.clone());
+    let http = http.map_err(system("start the admin HTTP server"))?;
+    let engine = Engine::new(core, credentials);
     let result = runtime.block_on(async {
         let resp = TcpListener::from_std(listeners.resp).map_err(system("watch the client socket"))?;
         let peer = TcpListener::from_std(listeners.peer).map_err(system("watch the peer socket"))?;
@@ -123,6 +137,7 @@ fn serve(
         engine.spawn("batches", engine.clone().run_batches());
         engine.spawn("timer", engine.clone().run_timer());
         engine.spawn("maintenance", engine.clone().maintain());
+        engine.spawn("space", engine.clone().watch_space(directory));
         engine.spawn("log", engine.clone().hear_log(news));
         engine.spawn("checkpoints", engine.clone().hear_checkpoints(checkpoint_answers));
         engine.spawn("http", engine.clone().answer_http(http_questions));

@@ -109,6 +109,10 @@ impl NodeIo for World {
         self.push_to_client(session, value);
     }
 
+    fn disconnect(&mut self, session: SessionId, reason: Value) {
+        self.clients.disconnect(session, reason);
+    }
+
     fn wake_at(&mut self, at_ns: u64) {
         self.wake_at_ns = at_ns;
     }

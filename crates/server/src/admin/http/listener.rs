@@ -1,4 +1,4 @@
-//! The admin HTTP's connections: few, and none that is silent for long, so that they leave the node its open files.
+//! Bounds the number and idle time of HTTP connections, and does their TLS handshakes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,33 +9,63 @@ use std::time::Duration;
 
 use axum::serve::Listener;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
 
-/// Accepts while there is a place.
+use crate::tls::{HANDSHAKE_TIMEOUT, Stream, Tls};
+
 pub(super) struct Bounded {
     listener: TcpListener,
-    places: Arc<Semaphore>,
-    silence_max: Duration,
+    tls: Option<Arc<Tls>>,
+    handshakes: JoinSet<Option<(Connection, SocketAddr)>>,
+    permits: Arc<Semaphore>,
+    idle_timeout: Duration,
 }
 
 impl Bounded {
-    /// At most so many connections; who says nothing for so long is at its end.
-    pub(super) fn new(listener: TcpListener, connections: usize, silence_max: Duration) -> Bounded {
-        Bounded { listener, places: Arc::new(Semaphore::new(connections)), silence_max }
+    pub(super) fn new(
+        listener: TcpListener,
+        tls: Option<Arc<Tls>>,
+        connections: usize,
+        idle_timeout: Duration,
+    ) -> Bounded {
+        Bounded {
+            listener,
+            tls,
+            handshakes: JoinSet::new(),
+            permits: Arc::new(Semaphore::new(connections)),
+            idle_timeout,
+        }
     }
 }
 
 impl Listener for Bounded {
-    type Io = Guest;
+    type Io = Connection;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Guest, SocketAddr) {
-        let place = self.places.clone().acquire_owned().await.expect("nobody closes it");
-        let (stream, address) = Listener::accept(&mut self.listener).await;
-        let silence_max = self.silence_max;
-        (Guest { stream, silence: Box::pin(sleep(silence_max)), silence_max, _place: place }, address)
+    async fn accept(&mut self) -> (Connection, SocketAddr) {
+        loop {
+            let next = async {
+                let permit = self.permits.clone().acquire_owned().await.expect("it is never closed");
+                (permit, Listener::accept(&mut self.listener).await)
+            };
+            let (_permit, (socket, address)) = tokio::select! {
+                accepted = next => accepted,
+                Some(finished) = self.handshakes.join_next() => match finished {
+                    Ok(Some(established)) => return established,
+                    _ => continue,
+                },
+            };
+            let (idle_timeout, idle) = (self.idle_timeout, Box::pin(sleep(self.idle_timeout)));
+            let ready =
+                move |stream: Box<dyn Stream>| (Connection { stream, idle, idle_timeout, _permit }, address);
+            let Some(tls) = &self.tls else { return ready(Box::new(socket)) };
+            let handshake = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls.configs().http).accept(socket));
+            self.handshakes.spawn(async move { Some(ready(Box::new(handshake.await.ok()?.ok()?))) });
+        }
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -43,15 +73,14 @@ impl Listener for Bounded {
     }
 }
 
-/// A connection in its place.
-pub(super) struct Guest {
-    stream: TcpStream,
-    silence: Pin<Box<Sleep>>,
-    silence_max: Duration,
-    _place: OwnedSemaphorePermit,
+pub(super) struct Connection {
+    stream: Box<dyn Stream>,
+    idle: Pin<Box<Sleep>>,
+    idle_timeout: Duration,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl AsyncRead for Guest {
+impl AsyncRead for Connection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -59,16 +88,16 @@ impl AsyncRead for Guest {
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if read.is_ready() {
-            let until = Instant::now() + self.silence_max;
-            self.silence.as_mut().reset(until);
+            let until = Instant::now() + self.idle_timeout;
+            self.idle.as_mut().reset(until);
             return read;
         }
-        // Nothing read is the end of what it says.
-        self.silence.as_mut().poll(context).map(Ok)
+        // An empty read ends the connection.
+        self.idle.as_mut().poll(context).map(Ok)
     }
 }
 
-impl AsyncWrite for Guest {
+impl AsyncWrite for Connection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -19,8 +19,8 @@ fn start_on(
     let checkpoints = Checkpoints::open(disk.clone()).expect("an empty disk is good");
     let (answers, answered) = mpsc::channel(waiting);
     let folder = Folder::open(MemoryDisk::new()).expect("an empty disk is good");
-    let thread =
-        CheckpointThread::spawn(checkpoints, folder, bytes_per_second, answers).expect("it can be started");
+    let thread = CheckpointThread::spawn(checkpoints, folder, None, bytes_per_second, answers)
+        .expect("it can be started");
     (thread, answered)
 }
 

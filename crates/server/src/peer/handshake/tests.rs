@@ -28,12 +28,12 @@ fn shake(dialler: &Credentials, acceptor: &Credentials) -> Both {
     runtime.block_on(async {
         let (mut a, mut b) = tokio::io::duplex(1024);
         let dialling = async {
-            let result = dial(&mut a, dialler, (NodeId(2), Traffic::Bulk), [1; 32]).await;
+            let result = dial(&mut a, dialler, (NodeId(2), Traffic::Bulk), [1; 32], &[]).await;
             drop(a);
             result
         };
         let accepting = async {
-            let result = accept(&mut b, acceptor, [2; 32]).await;
+            let result = accept(&mut b, acceptor, [2; 32], &[]).await;
             drop(b);
             result.map(|hello| (hello.node, hello.traffic))
         };
@@ -114,7 +114,7 @@ fn an_echo_of_our_own_words_proves_nothing() {
             write_frame(&mut a, &reflected).await.expect("there is room");
             let _ = a.read_u32_le().await;
         };
-        let (_, accepted) = tokio::join!(mirror, accept(&mut b, &me, [2; 32]));
+        let (_, accepted) = tokio::join!(mirror, accept(&mut b, &me, [2; 32], &[]));
         assert_eq!(cut(accepted), Some(Cut::Secret), "the acceptor's own proof is not the dialler's");
     });
 }
@@ -136,7 +136,7 @@ fn strange_bytes_are_refused_without_a_panic() {
             let (mut a, mut b) = tokio::io::duplex(1024);
             a.write_all(&bytes).await.expect("there is room");
             drop(a);
-            accept(&mut b, &credentials(2), [2; 32]).await
+            accept(&mut b, &credentials(2), [2; 32], &[]).await
         });
         assert!(result.is_err(), "{length} bytes");
     }
@@ -182,8 +182,18 @@ fn who_can_not_prove_itself_to_the_dialler_is_left() {
             };
             let me = credentials(1);
             let (dialled, ()) =
-                tokio::join!(dial(&mut a, &me, (NodeId(2), Traffic::Bulk), [1; 32]), impostor);
+                tokio::join!(dial(&mut a, &me, (NodeId(2), Traffic::Bulk), [1; 32], &[]), impostor);
             assert_eq!(cut(dialled), Some(Cut::Secret), "repeats: {repeats}");
         });
     }
+}
+
+#[test]
+fn a_proof_is_not_valid_in_another_tls_session() {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    let ((mut a, mut b), one, two) = (tokio::io::duplex(1024), credentials(1), credentials(2));
+    let dialling = dial(&mut a, &one, (NodeId(2), Traffic::Bulk), [1; 32], b"to the relay");
+    let accepting = accept(&mut b, &two, [2; 32], b"from the relay");
+    let (dialled, accepted) = runtime.block_on(async { tokio::join!(dialling, accepting) });
+    assert_eq!((cut(dialled), cut(accepted)), (Some(Cut::Refused), Some(Cut::Secret)));
 }

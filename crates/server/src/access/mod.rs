@@ -1,0 +1,199 @@
+//! Which commands a connection may run: its user's permissions, and the refusal of writes on a full disk.
+//!
+//! The dispatcher calls [`Core::admit`] only if one of them applies, so other connections pay two comparisons.
+
+mod log;
+mod users;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keypact_data::acl::{Caller, DISK_FULL, Denial};
+use keypact_data::{Command, Family, Flags, once};
+use keypact_node::{Node, SessionId};
+use keypact_resp::ErrorReply;
+use tokio::sync::watch;
+
+pub(crate) use users::{Account, Users, hash, hex};
+
+use self::log::{Event, Log};
+use crate::admin;
+use crate::client::Connection;
+use crate::runtime::Core;
+
+const NOT_JOINED: ErrorReply = ErrorReply::fixed(
+    "CLUSTERDOWN",
+    "NOQUORUM this node has not joined its cluster yet; nothing was applied",
+);
+/// As much of an unknown user's name as is logged.
+const LOGGED_NAME_BYTES: usize = 256;
+
+pub(crate) struct Access {
+    pub(crate) users: Arc<Users>,
+    published: watch::Sender<Arc<Users>>,
+    /// The catalog's applied index and the revision of its users, when they were last looked at.
+    seen: (u64, u64),
+    /// A joining node does not know the users until it has the catalog.
+    pub(crate) is_joining: bool,
+    pub(crate) log: Log,
+}
+
+impl Access {
+    pub(crate) fn new(initial: &Users, node: &Node) -> Access {
+        let users = Arc::new(initial.reloaded(node));
+        let (published, seen) = (watch::Sender::new(users.clone()), (0, node.users_revision()));
+        Access { users, published, seen, is_joining: is_joining(node), log: Log::new() }
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Users>> {
+        self.published.subscribe()
+    }
+}
+
+fn is_joining(node: &Node) -> bool {
+    let (config, roster) = (node.config(), node.catalog().roster());
+    let is_listed = roster.node(config.id).is_some_and(|member| member.incarnation >= config.incarnation.0);
+    !config.founder && !is_listed && !roster.is_gone(config.id, config.incarnation)
+}
+
+/// Whether this is `KEYPACT` with this subcommand.
+pub(crate) fn is_keypact(command: &Command, subcommand: &str) -> bool {
+    command.spec().name == "keypact"
+        && command.argument(1).is_some_and(|word| word.eq_ignore_ascii_case(subcommand.as_bytes()))
+}
+
+/// Deletions are how a client frees space.
+fn needs_space(command: &Command) -> bool {
+    command.spec().is_write() && !matches!(command.spec().name, "del" | "unlink" | "flushdb" | "flushall")
+}
+
+impl Core {
+    /// Checks a command, and the one inside `ONCE`, against a user's permissions.
+    pub(crate) fn check(&self, account: &Account, command: &Command) -> Result<(), Denial> {
+        // `JOIN` is authenticated by its token.
+        if is_keypact(command, "join") || (is_keypact(command, "status") && account.may_read_metrics()) {
+            return Ok(());
+        }
+        let permissions = account.user.permissions();
+        permissions.check(command, &self.range_prefix(command))?;
+        once::inner(command).map_or(Ok(()), |inner| permissions.check(&inner, b""))
+    }
+
+    /// What all keys start with that a `KEYRANGE` can list. A keyspace that is a whole database has no prefix.
+    fn range_prefix(&self, command: &Command) -> Vec<u8> {
+        let name = command.argument(1).filter(|_| command.spec().name == "keyrange");
+        name.filter(|name| self.node.is_prefix_keyspace(name))
+            .map_or_else(Vec::new, |name| [name, b":"].concat())
+    }
+
+    /// Decides whether a connection's command may run. A script gets the restrictions that apply inside it.
+    pub(crate) fn admit(&mut self, id: SessionId, command: &mut Command) -> Result<(), ErrorReply> {
+        let (spec, connection) = (command.spec(), self.world.clients.current(id));
+        let Some(account) = connection.profile.account.clone() else { return Ok(()) };
+        let context = if connection.queued().is_some() { "multi" } else { "toplevel" };
+        let is_local =
+            spec.family() == Family::Connection || matches!(spec.name, "keypact" | "info" | "metrics");
+        if self.access.is_joining && !is_local && !spec.flags.contains(Flags::NO_AUTH) {
+            return Err(NOT_JOINED);
+        }
+        if let Err(denial) = self.check(&account, command) {
+            let error = denial.error();
+            self.log_denial(id, denial, context);
+            return Err(error);
+        }
+        let (is_disk_full, inner) = (self.world.links.is_any_disk_full(), once::inner(command));
+        let effective = inner.as_ref().unwrap_or(command);
+        if is_disk_full && needs_space(effective) {
+            return Err(DISK_FULL);
+        }
+        if effective.spec().family() == Family::Scripting {
+            let caller = Caller::new((self.node.id().0, id.0), account.user.permissions(), is_disk_full);
+            command.set_caller(caller);
+        }
+        Ok(())
+    }
+
+    fn log_denial(&mut self, id: SessionId, denial: Denial, context: &'static str) {
+        self.world.clients.statistics.counters.denied_commands += 1;
+        let Some(connection) = self.world.clients.get(id) else { return };
+        let username = Bytes::copy_from_slice(connection.profile.user_name());
+        self.log_event(
+            id,
+            Event { reason: denial.reason.name(), context, object: denial.object.into(), username },
+        );
+    }
+
+    pub(crate) fn log_failed_login(&mut self, id: SessionId, command: &Command, name: &[u8]) {
+        self.world.clients.statistics.counters.failed_logins += 1;
+        let username = Bytes::copy_from_slice(&name[..name.len().min(LOGGED_NAME_BYTES)]);
+        let object = Bytes::copy_from_slice(command.argument(0).unwrap_or_default());
+        self.log_event(id, Event { reason: "auth", context: "toplevel", object, username });
+    }
+
+    fn log_event(&mut self, id: SessionId, event: Event) {
+        let client = self.world.clients.get(id).map(|connection| admin::describe_client(self, connection));
+        self.access.log.record(event, client.unwrap_or_default(), self.context.now_ns);
+    }
+
+    /// Applies changes of the users to open connections, and logs what scripts were denied. Returns whether the
+    /// node was given events.
+    pub(crate) fn follow_users(&mut self) -> bool {
+        while let Some((id, denial)) = self.node.pop_script_denial() {
+            self.log_denial(id, denial, "lua");
+        }
+        let (access, index) = (&mut self.access, self.node.catalog().applied_index());
+        if std::mem::replace(&mut access.seen.0, index) == index {
+            return false;
+        }
+        let (was_joining, revision) = (access.is_joining, self.node.users_revision());
+        access.is_joining = was_joining && is_joining(&self.node);
+        let has_changed = std::mem::replace(&mut access.seen.1, revision) != revision;
+        if !has_changed && access.is_joining == was_joining {
+            return false;
+        }
+        access.users = Arc::new(access.users.reloaded(&self.node));
+        access.published.send_replace(access.users.clone());
+        for id in self.world.clients.ids() {
+            self.update_connection(id, was_joining);
+        }
+        // At once, so that a closed connection's blocking command takes nothing.
+        self.step_inbox() > 0
+    }
+
+    fn update_connection(&mut self, id: SessionId, was_joining: bool) {
+        let Some(old) = self.world.clients.current(id).profile.account.clone() else {
+            return self.set_account(id, self.access.users.anonymous());
+        };
+        // A login at a joining node was checked against users that may never have been current.
+        let is_same = |new: &&Arc<Account>| {
+            new.user.generation() == old.user.generation() && (!was_joining || new.user == old.user)
+        };
+        let new = self.access.users.get(&old.name).filter(is_same).cloned();
+        let connection = self.world.clients.get(id).expect("it was just found");
+        match new {
+            Some(new) if new.user == old.user || self.may_continue(connection, &new) => {
+                self.set_account(id, Some(new))
+            }
+            // A client that deletes its own user gets the reply first.
+            _ if connection.last_command.starts_with("acl|") && connection.in_flight() > 0 => {
+                self.world.clients.current(id).close_after_replies();
+            }
+            _ => self.close(id),
+        }
+    }
+
+    /// Whether the user may still receive what the connection has subscribed to, monitors, or is blocked on.
+    fn may_continue(&self, connection: &Connection, account: &Account) -> bool {
+        let monitor = connection
+            .profile
+            .is_monitor
+            .then(|| Command::from_parts(&[b"MONITOR"]).expect("it is in the table"));
+        let mut subscriptions = self.node.subscriptions(connection.id);
+        monitor
+            .into_iter()
+            .chain(connection.blocking_command())
+            .all(|command| self.check(account, &command).is_ok())
+            && subscriptions
+                .all(|(name, is_pattern)| account.user.permissions().allows_channel(name, is_pattern))
+    }
+}

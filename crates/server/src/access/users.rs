@@ -1,0 +1,96 @@
+//! The users as this node knows them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use keypact_data::Command;
+use keypact_data::acl::{DEFAULT_USER, PasswordHash, User};
+use keypact_node::Node;
+use sha2::{Digest, Sha256};
+
+use crate::Identity;
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+pub(crate) fn hash(password: &[u8]) -> PasswordHash {
+    hex(&Sha256::digest(password)).as_bytes().try_into().expect("SHA-256 has 64 hexadecimal digits")
+}
+
+#[derive(Debug)]
+pub(crate) struct Account {
+    pub(crate) name: Bytes,
+    pub(crate) user: User,
+}
+
+impl Account {
+    pub(crate) fn may_read_metrics(&self) -> bool {
+        static METRICS: LazyLock<Command> =
+            LazyLock::new(|| Command::from_parts(&[b"METRICS"]).expect("it is in the table"));
+        self.user.permissions().check(&METRICS, b"").is_ok()
+    }
+}
+
+/// An immutable snapshot, shared with the HTTP thread.
+#[derive(Clone)]
+pub(crate) struct Users {
+    /// Always contains the default user.
+    accounts: BTreeMap<Bytes, Arc<Account>>,
+    /// See [`Identity::operator_password`].
+    operator: Option<Arc<Account>>,
+    /// The password in the node's settings.
+    pub(crate) configured: Option<PasswordHash>,
+    /// Whether the catalog holds any user.
+    pub(crate) are_stored: bool,
+}
+
+impl Users {
+    pub(crate) fn new(password: Option<&str>, operator_password: Option<String>) -> Users {
+        let operator = operator_password.map(|password| {
+            let user = User::initial_default().at_node(Some(hash(password.as_bytes())));
+            Arc::new(Account { name: Identity::OPERATOR.into(), user })
+        });
+        let configured = password.map(|password| hash(password.as_bytes()));
+        let mut users = Users { accounts: BTreeMap::new(), operator, configured, are_stored: false };
+        users.insert(DEFAULT_USER, User::initial_default());
+        users
+    }
+
+    /// The snapshot of the node's current catalog. O(users).
+    pub(super) fn reloaded(&self, node: &Node) -> Users {
+        let mut users = Users { accounts: BTreeMap::new(), are_stored: false, ..self.clone() };
+        users.insert(DEFAULT_USER, User::initial_default());
+        for (name, user) in node.users() {
+            users.insert(name, user);
+            users.are_stored = true;
+        }
+        users
+    }
+
+    fn insert(&mut self, name: &[u8], user: User) {
+        let name = Bytes::copy_from_slice(name);
+        self.accounts.insert(name.clone(), Arc::new(Account { name, user: user.at_node(self.configured) }));
+    }
+
+    /// By name, without the operator.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Account>> {
+        self.accounts.values()
+    }
+
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<Account>> {
+        self.operator.as_ref().filter(|operator| operator.name == name).or_else(|| self.accounts.get(name))
+    }
+
+    /// The account of a client that has not authenticated.
+    pub(crate) fn anonymous(&self) -> Option<Arc<Account>> {
+        self.get(DEFAULT_USER).filter(|account| account.user.is_open()).cloned()
+    }
+
+    pub(crate) fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
+        // Hashed first, so that an unknown user takes as long as a wrong password.
+        let given = hash(password);
+        self.get(name).filter(|account| account.user.accepts(&given)).cloned()
+    }
+}
