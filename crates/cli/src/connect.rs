@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use keypact_client::{ClientError, Connection, Timeouts};
+use keypact_client::{ClientError, Connection, Timeouts, Value};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -112,7 +112,11 @@ impl Connect {
             let answer = if index + 1 == addresses.len() { reply_timeout } else { CONNECT_TIMEOUT };
             let opened = credentials.open(address, Timeouts { connect: CONNECT_TIMEOUT, answer });
             let checked = opened.and_then(|mut connection| {
-                connection.call(&[b"PING"])?;
+                if let Value::Error(error) = connection.call(&[b"PING"])?
+                    && matches!(&*error.code, "ERR" | "NOAUTH")
+                {
+                    return Err(ClientError::Refused(error));
+                }
                 connection.set_reply_timeout(reply_timeout).map(|()| connection)
             });
             match checked {

@@ -14,10 +14,12 @@ use std::time::{Duration, Instant};
 
 use keypact_client::ClientError;
 use keypact_node::Member;
+use keypact_server::Identity;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::cluster::Place;
 use crate::config;
+use crate::connect::{Credentials, tls_config};
 use crate::failure::Failure;
 use crate::output::note;
 use crate::probe::{Answer, Asking, all_serve, is_stranger};
@@ -30,6 +32,7 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// How often nodes that start are asked whether they serve.
 const ASK_EVERY: Duration = Duration::from_millis(25);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lines of its log that are shown when a node ended.
 const LAST_LINES: usize = 12;
 
@@ -88,10 +91,27 @@ impl Fleet {
         let program = std::env::current_exe()
             .map_err(|error| Failure::cannot(format!("cannot find this program itself: {error}")))?;
         let model = places.iter().find(|place| place.config().is_file()).unwrap_or(&places[0]);
-        let password = config::load(&model.config())?.settings.password;
-        let asking = Asking { password, patience: Duration::from_secs(1) };
+        let config = config::load(&model.config())?;
+        let tls =
+            config.options.tls.map(|files| tls_config(Some(&files.ca), Some((&files.cert, &files.key))));
+        let asking = Asking::new(
+            Credentials { user: None, password: config.settings.password, tls: tls.transpose()? },
+            STATUS_TIMEOUT,
+        );
         let slots = places.into_iter().map(Slot::new).collect();
         Ok(Fleet { program, slots, events, asking })
+    }
+
+    /// Queries the nodes as the built-in operator, which works whatever becomes of the default user.
+    pub(crate) fn act_as_operator(&mut self) {
+        let password = |place: &Place| {
+            keypact_server::peek_identity(&place.folder.join("data")).ok()??.operator_password()
+        };
+        let password = self.places().find_map(password);
+        if password.is_some() {
+            let (user, tls) = (Some(Identity::OPERATOR.to_owned()), self.asking.tls.clone());
+            self.asking = Asking::new(Credentials { user, password, tls }, STATUS_TIMEOUT);
+        }
     }
 
     /// The nodes' places, in order.
@@ -238,7 +258,9 @@ impl Fleet {
             if Instant::now() > deadline {
                 // Who listens and says nothing reads its data. With gigabytes that takes a while; should it end, that is told.
                 let silent = |answer: &Result<Answer, String>| {
-                    answer.as_ref().is_err_and(|error| *error == ClientError::TimedOut.to_string())
+                    answer.as_ref().is_err_and(|error| {
+                        *error == ClientError::TimedOut.to_string() || error.contains("handshake timed out")
+                    })
                 };
                 if !answers.iter().any(silent) {
                     return Err(Fleet::not_in_time(&places, &answers));

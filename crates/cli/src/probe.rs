@@ -8,7 +8,7 @@ use std::time::Duration;
 use keypact_client::{Connection, Timeouts, Value};
 use serde::{Deserialize, Serialize};
 
-use crate::config::{PASSWORD_VARIABLE, trim_secret};
+use crate::config::PASSWORD_VARIABLE;
 use crate::connect::Credentials;
 use crate::failure::Failure;
 use crate::output::note;
@@ -171,18 +171,25 @@ impl Answer {
     }
 }
 
-/// How to ask.
-#[derive(Clone, Debug)]
+/// Queries the status of a cluster's nodes.
+#[derive(Clone)]
 pub(crate) struct Asking {
-    /// What to say in `AUTH`.
-    pub(crate) password: Option<String>,
-    /// How long a node may take to accept, and to answer.
-    pub(crate) patience: Duration,
+    credentials: Credentials,
+    /// For connecting, and for each reply.
+    timeout: Duration,
+}
+
+impl std::ops::Deref for Asking {
+    type Target = Credentials;
+
+    fn deref(&self) -> &Credentials {
+        &self.credentials
+    }
 }
 
 impl Asking {
     pub(crate) fn new(credentials: Credentials, timeout: Duration) -> Asking {
-        Asking { password: credentials.password, patience: timeout }
+        Asking { credentials, timeout }
     }
 
     /// Asks one node.
@@ -205,12 +212,8 @@ impl Asking {
     /// # Errors
     /// Why there is none, in words.
     pub(crate) fn open(&self, address: &str) -> Result<Connection, String> {
-        let timeouts = Timeouts { connect: self.patience, answer: self.patience };
-        let mut connection = Connection::open(address, timeouts).map_err(|error| error.to_string())?;
-        if let Some(password) = self.password.as_deref().map(trim_secret).filter(|text| !text.is_empty()) {
-            connection.auth(password).map_err(|error| error.to_string())?;
-        }
-        Ok(connection)
+        let timeouts = Timeouts { connect: self.timeout, answer: self.timeout };
+        self.credentials.open(address, timeouts).map_err(|error| error.to_string())
     }
 
     /// The answer of the node at `host:port`, or else of one whose port is near.
@@ -228,6 +231,11 @@ impl Asking {
                 "{} wants another password ({error}): {PASSWORD_VARIABLE} or --password must say what `password` in the node's keypact.toml says, or nothing if that says nothing",
                 address(port)
             )));
+        }
+        if ["TLS", "NOPERM ", "fatal alert"].iter().any(|cause| error.contains(cause))
+            && !error.contains("timed out")
+        {
+            return Err(Failure::wrong(format!("{}: {error}", address(port))));
         }
         NOT_ASKED.call_once(|| note(format!("{} does not answer: {error}", address(port))));
         let near = |distance: u16| [port.checked_add(distance), port.checked_sub(distance)];

@@ -26,6 +26,7 @@ Examples:
   keypact up                                  three nodes; clients on 7001, 7002, 7003
   keypact up --nodes 5 --dir five --port 7601
   keypact up --no-restart                     a node that you kill stays down
+  keypact up --tls                            with generated certificates
   keypact up --replication chain --partitions 4
 
 The first start creates the cluster; later starts keep its data, ports, nodes and policies.
@@ -79,6 +80,13 @@ impl Up {
         places.extend(missing);
         places.sort_by_key(|place| place.member.id);
         let mut fleet = Fleet::new(places, sender)?;
+        if self.founding.tls && fleet.asking.tls.is_none() {
+            return Err(Failure::cannot(format!(
+                "the cluster in {} was created without TLS: set tls_cert, tls_key and tls_ca in each node's keypact.toml, or choose another --dir",
+                self.dir.display()
+            )));
+        }
+        fleet.act_as_operator();
         let nodes = fleet.places().len();
         for index in 0..nodes {
             if absent.contains(&fleet.place(index).member.id) {
@@ -206,19 +214,28 @@ impl Up {
                 )
             })
             .collect();
+        let tls = fleet.places().find_map(|place| config::load(&place.config()).ok()?.options.tls);
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let console =
+            format!("{scheme}://{}/", nodes.iter().find(|node| node.pid.is_some()).unwrap_or(&nodes[0]).http);
         if self.json {
             return say_json(
-                &serde_json::json!({ "cluster": answers[0].cluster, "dir": self.dir, "nodes": nodes }),
+                &serde_json::json!({ "cluster": answers[0].cluster, "dir": self.dir, "nodes": nodes, "console": console }),
             );
         }
-        let rows: Vec<Vec<String>> = nodes.iter().map(Started::row).collect();
+        let rows: Vec<Vec<String>> = nodes.iter().map(|node| node.row(scheme)).collect();
         say(table(&["node", "process", "RESP", "peer", "HTTP", "role"], &["node", "process"], &rows));
-        self.say_what_next(&nodes);
+        say(format!("\nConsole: {console}"));
+        self.say_what_next(
+            &nodes,
+            &tls.map_or_else(String::new, |files| format!(" --tls --cacert {}", files.ca.display())),
+        );
         Ok(())
     }
 
-    fn say_what_next(&self, nodes: &[Started<'_>]) {
-        let port = |node: &Started<'_>| node.resp.rsplit(':').next().unwrap_or_default().to_owned();
+    fn say_what_next(&self, nodes: &[Started<'_>], tls_flags: &str) {
+        let port =
+            |node: &Started<'_>| node.resp.rsplit(':').next().unwrap_or_default().to_owned() + tls_flags;
         let (first, last) = (port(&nodes[0]), port(&nodes[nodes.len() - 1]));
         let binary = std::env::args().next().unwrap_or_else(|| "keypact".to_owned());
         say("\nTry:");
@@ -265,10 +282,10 @@ impl<'a> Started<'a> {
         Started { id: member.id, pid, resp, peer, http, role, dir: &place.folder, log: place.log() }
     }
 
-    fn row(&self) -> Vec<String> {
+    fn row(&self, scheme: &str) -> Vec<String> {
         let pid = self.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
         let (resp, peer, http) =
-            (self.resp.to_owned(), self.peer.to_owned(), format!("http://{}", self.http));
+            (self.resp.to_owned(), self.peer.to_owned(), format!("{scheme}://{}", self.http));
         vec![self.id.to_string(), pid, resp, peer, http, self.role.to_owned()]
     }
 }
