@@ -10,6 +10,7 @@ pub(crate) mod keyspace;
 #[cfg(feature = "lab")]
 pub(crate) mod lab;
 pub(crate) mod node;
+pub(crate) mod operator_password;
 pub(crate) mod rebalance;
 pub(crate) mod serve;
 #[cfg(feature = "lab")]
