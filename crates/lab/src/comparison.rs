@@ -10,6 +10,8 @@ use crate::testbed::{
 };
 
 const NODES: u64 = 3;
+/// Between simulated nodes: a typical round trip within a data centre.
+pub(crate) const RTT_MS: f64 = 0.5;
 const PARTITIONS: u64 = 12;
 pub(crate) const CLIENTS: usize = 48;
 /// Name, replication and further options.
@@ -37,7 +39,7 @@ pub struct Figures {
     pub throughput_per_s: f64,
     /// Reads of a frequently written key that missed an acknowledged write.
     pub stale_reads_percent: f64,
-    /// The longest time for which a value had been outdated when it was read.
+    /// The longest time for which a value had been outdated when it was read, the network partition included.
     pub staleness_max_ms: f64,
     /// Writes at the surviving nodes that were acknowledged in time while one node was down.
     pub crash_availability_percent: f64,
@@ -79,7 +81,7 @@ impl Figures {
             format!("{:.2}", self.write_p99_ms),
             rounded(self.throughput_per_s),
             format!("{:.1}", self.stale_reads_percent),
-            format!("{:.1}", self.staleness_max_ms),
+            rounded(self.staleness_max_ms),
             format!("{:.0}", self.crash_availability_percent),
             sides.map_or("-".to_owned(), |(majority, minority)| format!("{majority:.0} / {minority:.0}")),
             self.lost_writes.to_string(),
@@ -121,7 +123,7 @@ impl Trial {
     pub(crate) fn legend(&self) -> Vec<String> {
         vec![
             format!("Latency is for one client per node, ops/s for {CLIENTS} clients with {} % GET and the rest SET, on 64-byte values.", rounded(self.read_share * 100.0)),
-            "Stale reads missed an acknowledged write to a frequently written key, without faults.".to_owned(),
+            "Stale reads missed an acknowledged write to a frequently written key: the share without faults, the age in a partition.".to_owned(),
             format!("Availability is the share of writes acknowledged within {} ms while a leader's node is killed or cut off for {} s.", self.deadline_ns() / MS, rounded(self.fault_ns() as f64 / SECOND as f64)),
             "For the partition it is given at the other nodes / at the isolated node. Lost writes are acknowledged SADDs.".to_owned(),
         ]
@@ -163,8 +165,8 @@ impl Trial {
             workload::mixed(&nodes, nodes.len(), 0.5).into_iter().map(|client| client.every(self.rtt_ns));
         let light = run(light.collect(), long_ns)?;
         let [reads, writes] = ["GET", "SET"].map(|name| light.all().filter(&|sample| sample.word(0) == name));
-        let counter = workload::counter_clients(1, &nodes, 5 * MS + self.rtt_ns);
-        let ages = run(counter, long_ns.max(200 * MS))?.all().read_ages_ms();
+        let counter = workload::counter_clients(1, &nodes, 2 * MS + self.rtt_ns);
+        let ages = run(counter, long_ns.max(100 * MS))?.all().read_ages_ms();
         Ok(Figures {
             read_p50_ms: reads.latency_ms(0.5),
             read_p99_ms: reads.latency_ms(0.99),
@@ -195,9 +197,17 @@ impl Trial {
         let nodes: Vec<u64> = (1..=self.nodes).collect();
         let victim = choose_victim(cluster, &nodes)?;
         let others = without(&nodes, victim);
-        let run =
-            fault.run(cluster, victim, workload::probes(&nodes, self.deadline_ns()), self.fault_ns())?;
         let witness = others.first().copied().unwrap_or(victim);
+        let mut clients = workload::probes(&nodes, self.deadline_ns());
+        if fault == Fault::Isolation {
+            let counter = workload::counter_clients(witness, &[victim], self.deadline_ns() / 2).into_iter();
+            clients
+                .extend(counter.map(|client| client.timeout(self.deadline_ns()).read_only(self.read_only)));
+        }
+        let mut run = fault.run(cluster, victim, clients, self.fault_ns())?;
+        figures.staleness_max_ms =
+            run.all().read_ages_ms().into_iter().fold(figures.staleness_max_ms, f64::max);
+        run.samples.retain(|sample| sample.label == "probe");
         if witness != victim {
             admin::confirm_unreachable(cluster, witness, victim)?;
         }
@@ -318,8 +328,10 @@ impl Comparison {
         seed: u64,
         progress: &(dyn Fn(&str) + Sync),
     ) -> Result<Comparison> {
-        let (rows, simulator) =
-            (selection.rows(Source::Simulated)?, Simulator { model: Model::default(), seed });
+        let (rows, simulator) = (
+            selection.rows(Source::Simulated)?,
+            Simulator { model: Model { peer_rtt_ns: (RTT_MS * MS as f64) as u64, ..Model::default() }, seed },
+        );
         let rows = in_parallel(rows.len(), &|index| run_row(&rows, index, &simulator, progress));
         Ok(Comparison {
             source: Source::Simulated,
@@ -351,7 +363,7 @@ impl Comparison {
                 .concat()
         };
         let origin = match self.seed {
-            Some(seed) => format!("simulated (seed {seed})"),
+            Some(seed) => format!("simulated (seed {seed}), with {RTT_MS} ms round trips between nodes"),
             None => "measured on real processes that share one machine".to_owned(),
         };
         let mut notes = Trial::standard(self.source).legend();

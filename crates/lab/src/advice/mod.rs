@@ -9,7 +9,7 @@ use std::fmt;
 use keypact_node::CLUSTER_NODES_MAX;
 use serde::Serialize;
 
-use crate::comparison::{Figures, Trial};
+use crate::comparison::{Figures, RTT_MS, Trial};
 use crate::report::{Source, Table};
 use crate::testbed::{MS, Model, Simulator, election_timeout_ms, in_parallel};
 use policies::{Candidate, Need};
@@ -95,7 +95,7 @@ impl Default for Requirements {
             range_queries: false,
             transactions: false,
             nodes: 3,
-            rtt_ms: 0.2,
+            rtt_ms: RTT_MS,
             read_share: 0.8,
         }
     }

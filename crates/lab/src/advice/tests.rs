@@ -38,7 +38,7 @@ fn requirements_conflict_exactly_when_no_policy_meets_them() {
 
 #[test]
 fn the_filter_agrees_with_the_contracts_that_nodes_state() {
-    let mut bed = Testbed::with_model(3, Model::default(), 1).unwrap();
+    let mut bed = Testbed::new(3, 1).unwrap();
     for (index, candidate) in
         Candidate::all().iter().enumerate().filter(|(_, candidate)| !candidate.read_only)
     {

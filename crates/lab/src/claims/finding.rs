@@ -109,21 +109,71 @@ pub struct Finding {
     pub control: Control,
     /// What can be drawn.
     pub plots: Vec<Plot>,
-    /// How many seeds the figures are taken from, over all runs; 0 where nothing is drawn at random.
+    /// The number of seeds per figure.
     pub seeds: u64,
 }
 
-/// The value below which this share of the values lies; 0 of none. Nearest rank. O(n log n).
-#[must_use]
-pub(super) fn percentile(values: &[f64], share: f64) -> f64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let rank = (share * sorted.len() as f64).ceil() as usize;
-    sorted.get(rank.saturating_sub(1)).copied().unwrap_or(0.0)
-}
+/// Experiments build a finding in reading order: the verdict, its figures, the control, and the control's figures.
+impl Finding {
+    pub(super) fn new(holds: bool, because: String) -> Finding {
+        let control = Control { what: String::new(), figures: Vec::new(), differs: false };
+        Finding {
+            verdict: Verdict::of(holds),
+            because,
+            figures: Vec::new(),
+            control,
+            plots: Vec::new(),
+            seeds: 0,
+        }
+    }
 
-/// The middle value; 0 of none.
-#[must_use]
-pub(super) fn median(values: &[f64]) -> f64 {
-    percentile(values, 0.5)
+    /// If the claim does not hold so far, but `holds` under `condition`, makes that the verdict and names the condition.
+    pub(super) fn or_only_if(mut self, holds: bool, condition: &str) -> Finding {
+        if self.verdict == Verdict::DoesNotHold && holds {
+            self.verdict = Verdict::HoldsOnlyIf;
+            self.because = format!("It holds only if {condition}. {}", self.because);
+        }
+        self
+    }
+
+    pub(super) fn figure(mut self, name: impl Into<String>, value: f64, unit: &'static str) -> Finding {
+        let figures =
+            if self.control.what.is_empty() { &mut self.figures } else { &mut self.control.figures };
+        figures.push(Figure::new(name, value, unit));
+        self
+    }
+
+    /// Adds a figure for each point, and a line to the plot with these axes.
+    pub(super) fn series(
+        mut self,
+        name: &str,
+        x: &str,
+        xs: &[u64],
+        ys: &[f64],
+        unit: &'static str,
+    ) -> Finding {
+        let line = Line::new(name, ys.to_vec());
+        match self.plots.last_mut().filter(|plot| plot.x == x && plot.y == unit) {
+            Some(plot) => {
+                plot.title = format!("{} and {name}", plot.title);
+                plot.lines.push(line);
+            }
+            None => {
+                let xs = xs.iter().map(|x| *x as f64).collect();
+                self.plots.push(Plot {
+                    title: name.into(),
+                    x: x.into(),
+                    y: unit.into(),
+                    xs,
+                    lines: vec![line],
+                });
+            }
+        }
+        xs.iter().zip(ys).fold(self, |finding, (at, y)| finding.figure(format!("{name}, {at} {x}"), *y, unit))
+    }
+
+    pub(super) fn control(mut self, what: &str, differs: bool) -> Finding {
+        self.control = Control { what: what.into(), figures: Vec::new(), differs };
+        self
+    }
 }

@@ -1,30 +1,31 @@
-//! The textbook's claims about the patterns, each measured: what is claimed, what was seen, and what a control shows in which the claim should
-//! fail.
+//! Common claims about the patterns, each tested by an experiment and a control.
 //!
-//! A claim is one file here with its text and how it is measured; [`CLAIMS`] is the list. Verdicts come from figures, never from the text: a
-//! claim that does not hold is reported so. What is not measured is listed in [`NOT_HERE`] with the reason.
-//!
-//! Simulated measurements run whole protocols on simulated nodes with a price for every input, message and byte (`COSTS` in `world.rs`); so ratios
-//! between two runs mean something, absolute figures do not. In-process measurements (nanoseconds of a lookup) run on this machine.
+//! A claim's `how` states its criterion, and the verdict follows from the figures alone. The control applies that criterion to a set-up
+//! whose outcome is known, usually one in which the claim is false. Claims about a running system use whole nodes ([`crate::testbed`]).
 
-mod bare;
-mod broadcasts;
+mod breaker;
 mod cap;
-mod claim;
+mod chain;
+mod crdt;
+mod experiment;
 mod finding;
+mod gossip;
+mod idempotency;
+mod leader_follower;
 mod list;
-mod load;
-mod partition;
-mod peers;
+mod locality;
+mod majority;
+mod maps;
+mod ordering;
+mod raft;
+mod rebalancing;
+mod retry;
 mod transactions;
-mod world;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::ops::ControlFlow;
 use std::time::Instant;
 
-use keypact_simulator::{Report, Scenario, run_seeds};
 use serde::Serialize;
 
 use crate::report::Source;
@@ -52,12 +53,6 @@ impl Effort {
     /// The seeds.
     pub fn seeds(self) -> impl Iterator<Item = u64> {
         self.first_seed..self.first_seed.saturating_add(self.seeds)
-    }
-
-    /// Whole seeds of a scenario, with all its faults: so many for each of these. How many, and what came of them.
-    fn whole_seeds(self, scenario: &impl Scenario, for_each: u64) -> (u64, Report) {
-        let seeds = self.seeds.saturating_mul(for_each);
-        (seeds, run_seeds(scenario, self.first_seed, seeds, 1, |_| ControlFlow::Continue(())))
     }
 }
 

@@ -1,292 +1,304 @@
-//! Worlds and clients of measurements of two-phase commit: groups at fixed places, clients that append one element to a list at each participant.
+//! Claims about two-phase commit, tested with transactions over two Raft partitions.
 
-use keypact_coordination::two_phase_commit::{CoordinatorConfig, Outcome, ParticipantConfig, Why};
-use keypact_protocol::{GroupId, NodeId};
-use keypact_simulator::{
-    ClientEffects, ClientId, Clients, MILLISECOND_NS, Random, SECOND_NS, Setup, Swarm, Tally, Violation,
-    World,
-};
+use std::collections::BTreeSet;
 
-use super::world::{expect, nodes};
-use crate::scenarios::{
-    LedgerConfig, ListOperation, MachineConfig, MachineDisk, MachineProcess, Role, TransactionReplicaConfig,
-    TransactionReply, TransactionRequest,
-};
+use keypact_simulator::Random;
 
-pub(super) type TransactionWorld = World<MachineProcess, Transactions, ()>;
+use super::experiment::claim;
+use super::{Claim, Effort, Finding};
+use crate::testbed::history::History;
+use crate::testbed::workload::{self, Fault};
+use crate::testbed::{Client, Cluster, Error, MS, Result, SECOND, Testbed, admin, ensure};
 
-/// A group: where its log is, and where its replicas are.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Group {
-    pub(super) id: u64,
-    pub(super) home: u64,
-    pub(super) places: &'static [u64],
+/// The system keyspace whose Raft group coordinates transactions.
+const COORDINATOR: &str = "$transactions";
+const OUTAGE_NS: u64 = 4 * SECOND;
+/// Prefixes of a second key, beside one that begins with `lab:a`.
+const SAME_PARTITION: &str = "lab:b";
+const OTHER_PARTITION: &str = "lab:z";
+
+/// A cluster whose coordinator exists. With 2 ms round trips, a fault can be aimed between two phases.
+fn cluster(nodes: u64, replicas: u64, seed: u64) -> Result<Testbed> {
+    let mut bed = Testbed::distant(
+        nodes,
+        &format!("REPLICAS {replicas} SPLITLOAD 0 PARTITIONING range SPLIT m"),
+        seed,
+    )?;
+    admin::run(&mut bed, 1, "MSET lab:a 0 lab:z 0")?;
+    bed.run_for(SECOND / 2)?;
+    Ok(bed)
 }
 
-/// A group of one machine: the textbook's.
-pub(super) const fn alone(id: u64, places: &'static [u64; 1]) -> Group {
-    Group { id, home: places[0], places }
+/// Writes two new keys with each request.
+fn writer(node: u64, index: u64, second: &'static str) -> Client {
+    Client::new(second, node, move |count| {
+        format!("MSET lab:a{second}{index}.{count} v {second}{index}.{count} v")
+    })
 }
 
-/// A calm world, begun, in which every group has found its leader.
-pub(super) fn world(
-    swarm: Swarm,
-    coordinators: &[Group],
-    participants: &[Group],
-    load: Transactions,
-    seed: u64,
-) -> TransactionWorld {
-    let machine = MachineConfig {
-        ledgers: Vec::new(),
-        replicas: Vec::new(),
-        places: std::collections::BTreeMap::new(),
-        copies_ppm: 0,
+/// Five nodes, of which three hold the coordinator and two an unreplicated participant each.
+struct Separated {
+    bed: Testbed,
+    /// The leader first.
+    coordinators: Vec<u64>,
+    participants: Vec<u64>,
+}
+
+fn separated(seed: u64) -> Result<Separated> {
+    let mut bed = cluster(5, 1, seed)?;
+    let (mut coordinators, participants): (Vec<u64>, Vec<u64>) =
+        (1..=5).partition(|node| !bed.replicas_of(COORDINATOR, *node).is_empty());
+    ensure(participants.len() == 2, "the coordinator has three replicas")?;
+    for (index, partition) in admin::layout(&mut bed, 1)?.iter().enumerate() {
+        let (from, to) = (partition.replicas[0].0, participants[index]);
+        if from != to {
+            admin::run(&mut bed, 1, &format!("KEYSPACE MOVE lab {index} {from} {to}"))?;
+        }
+    }
+    admin::settle(&mut bed)?;
+    let leader = coordinators.iter().position(|node| bed.replicas_of(COORDINATOR, *node)[0].role == "leader");
+    coordinators.swap(0, leader.ok_or_else(|| Error::new("the coordinator has no leader"))?);
+    Ok(Separated { bed, coordinators, participants })
+}
+
+pub(super) const ATOMIC: Claim = claim!(
+    27,
+    "Two-phase commit is atomic",
+    "Clients add a member to sets in two partitions with MULTI, while each of five nodes in turn loses power. No member may \
+     end up in one set only. Scenario two-phase-commit adds random faults.",
+    atomic
+);
+
+/// Members in either set, and in only one.
+fn torn(is_transaction: bool, seed: u64) -> Result<[f64; 2]> {
+    let (mut bed, mut random) = (cluster(5, 1, seed)?, Random::new(seed));
+    let client = |node| {
+        Client::new("write", node, move |count| {
+            let writes = format!("SADD lab:a{node} {count};SADD lab:z{node} {count}");
+            if is_transaction { format!("MULTI;{writes};EXEC") } else { writes }
+        })
     };
-    let mut configs = vec![machine; swarm.nodes];
-    let roles = coordinators.iter().map(|group| (group, true)).chain(participants.iter().map(|g| (g, false)));
-    for (of, coordinates) in roles {
-        let group = GroupId(of.id);
-        let role = match coordinates {
-            true => Role::Coordinator(CoordinatorConfig::new(group)),
-            false => Role::Participant(ParticipantConfig::new(group)),
+    bed.start_clients((1..=5).map(|node| client(node).every((16 + node) * MS).timeout(200 * MS)).collect());
+    for node in 1..=5 {
+        bed.run_for(random.between(500, 700) * MS)?;
+        bed.power_off(node)?;
+        bed.run_for(SECOND / 2)?;
+        bed.restart(node)?;
+    }
+    bed.stop_clients()?;
+    bed.run_for(OUTAGE_NS)?;
+    let mut counts = [0.0; 2];
+    for node in 1..=5 {
+        let mut read = |set| {
+            admin::run(&mut bed, 1, &format!("SMEMBERS lab:{set}{node}"))
+                .map(|set| BTreeSet::from_iter(admin::strings(&set)))
         };
-        let places: Vec<NodeId> = of.places.iter().map(|place| NodeId(*place)).collect();
-        let campaign_ns = 100 * MILLISECOND_NS;
-        let ledger =
-            LedgerConfig { group, replicas: places.clone(), lease_ns: 3 * campaign_ns, fences: true };
-        configs[of.home as usize - 1].ledgers.push(ledger);
-        for place in of.places {
-            configs[*place as usize - 1].replicas.push(TransactionReplicaConfig {
-                group,
-                home: NodeId(of.home),
-                role: role.clone(),
-                campaign_ns,
-                forced_ppm: 0,
-                checkpoint_every: u64::MAX / 2,
-            });
-        }
-        for config in &mut configs {
-            config.places.insert(group, places.clone());
-        }
+        let (one, other) = (read('a')?, read('z')?);
+        counts[0] += one.union(&other).count() as f64;
+        counts[1] += one.symmetric_difference(&other).count() as f64;
     }
-    assert!(nodes(swarm.nodes).len() == configs.len(), "a configuration for each node");
-    let disks = configs.iter().map(|_| MachineDisk::default()).collect();
-    let mut world = World::new(Setup { configs, disks, clients: load, observer: (), swarm }, seed);
-    expect(world.begin());
-    expect(world.run_until(SECOND_NS / 2));
-    world
+    Ok(counts)
 }
 
-/// What one client does, again and again: appends an element, new each time, to these lists at once.
-#[derive(Clone, Debug)]
-pub(super) struct Errand {
-    pub(super) coordinator: Group,
-    /// Which list at which participant; a participant may stand twice, with two lists.
-    pub(super) lists: Vec<(u64, u32)>,
-    /// Each list by itself, one transaction after the other: no atomicity is asked for.
-    pub(super) one_by_one: bool,
-    pub(super) timeout_ns: u64,
+fn atomic(effort: Effort) -> Result<Finding> {
+    let ([applied, partial], [_, plain]) =
+        (effort.total(&|seed| torn(true, seed))?, effort.total(&|seed| torn(false, seed))?);
+    let finding = Finding::new(
+        applied > 0.0 && partial == 0.0,
+        format!("{partial} of {applied} transactions are applied in part."),
+    )
+    .figure("applied in part", partial, "");
+    Ok(effort
+        .stress("two-phase-commit", 20, finding)?
+        .control("the same writes without MULTI", plain > 0.0)
+        .figure("applied in part", plain, ""))
 }
 
-impl Errand {
-    pub(super) fn new(coordinator: Group, lists: Vec<(u64, u32)>) -> Errand {
-        Errand { coordinator, lists, one_by_one: false, timeout_ns: SECOND_NS }
-    }
+pub(super) const BLOCKS: Claim = claim!(
+    28,
+    "Two-phase commit blocks while its coordinator is dead",
+    "As soon as a participant has prepared, the coordinator's leader, or all three of its replicas, are killed for 4 s. It \
+     blocks if a write to the prepared key waits that long.",
+    blocks
+);
+
+fn locked_ms(killed: usize, key: &str, seed: u64) -> Result<[f64; 1]> {
+    let Separated { mut bed, coordinators, participants } = separated(seed)?;
+    let node = participants[0];
+    let before = bed.replicas(node)[0].applied;
+    bed.start_clients(vec![Client::repeating("transaction", node, "MSET lab:a 1 lab:z 1").times(1)]);
+    bed.wait_until("a participant prepares", &|bed| bed.replicas(node)[0].applied > before)?;
+    coordinators[..killed].iter().try_for_each(|node| bed.kill(*node))?;
+    let killed_ns = bed.now_ns();
+    bed.start_clients(vec![Client::repeating("write", node, &format!("SET {key} 2")).every(50 * MS)]);
+    bed.run_for(OUTAGE_NS)?;
+    coordinators[..killed].iter().try_for_each(|node| bed.restart(*node))?;
+    bed.run_for(OUTAGE_NS)?;
+    let first_ns = History::of(&bed.stop_clients()?).labelled("write").success_times().first().copied();
+    Ok([(first_ns.ok_or_else(|| Error::new("the key stays locked"))? - killed_ns) as f64 / MS as f64])
 }
 
-/// How a transaction ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum End {
-    Committed,
-    NotApplied,
-    Unknown,
+fn blocks(effort: Effort) -> Result<Finding> {
+    let locked = |killed, key| effort.median(&|seed| locked_ms(killed, key, seed));
+    let ([leader], [all], [other]) = (locked(1, "lab:a")?, locked(3, "lab:a")?, locked(3, SAME_PARTITION)?);
+    let is_blocked = |ms: f64| ms >= (OUTAGE_NS / MS) as f64;
+    Ok(Finding::new(
+        is_blocked(leader),
+        format!(
+            "The key is locked for {leader:.0} ms without the leader, and {all:.0} ms without any replica."
+        ),
+    )
+    .or_only_if(is_blocked(all), "no replica of the coordinator can take over")
+    .figure("wait, coordinator's leader killed", leader, "ms")
+    .figure("wait, all its replicas killed", all, "ms")
+    .control("a key of that partition outside the transaction", !is_blocked(other))
+    .figure("wait, all replicas killed", other, "ms"))
 }
 
-/// One transaction.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Done {
-    pub(super) client: usize,
-    pub(super) begun_ns: u64,
-    pub(super) ended_ns: u64,
-    pub(super) end: End,
+pub(super) const PARTITIONS: Claim = claim!(
+    29,
+    "Two-phase commit does not tolerate partitions",
+    "The coordinator's leader, or the only replica of a participant, is cut off for 4 s. The partition is not tolerated if no \
+     transaction begun in it commits within 200 ms.",
+    partitions
+);
+
+fn probes(node: u64, second: &'static str) -> impl Iterator<Item = Client> {
+    (0..4).map(move |index| {
+        writer(node, index, second).every(200 * MS).timeout(200 * MS).after(index * 50 * MS)
+    })
 }
 
-#[derive(Debug)]
-struct Client {
-    errand: Errand,
-    element: u64,
-    begun_ns: u64,
-    /// Of the lists, one by one: which is next.
-    step: usize,
-    token: u64,
-    place: usize,
-    busy: bool,
+fn partitions(effort: Effort) -> Result<Finding> {
+    let committed = |cuts_participant| {
+        effort.median(&|seed| {
+            let Separated { mut bed, coordinators, participants } = separated(seed)?;
+            let victim = if cuts_participant { participants[1] } else { coordinators[0] };
+            let clients =
+                probes(participants[0], OTHER_PARTITION).chain(probes(participants[0], SAME_PARTITION));
+            let run = Fault::Isolation.run(&mut bed, victim, clients.collect(), OUTAGE_NS)?;
+            if cuts_participant {
+                admin::confirm_unreachable(&mut bed, participants[0], victim)?;
+            } else {
+                ensure(
+                    bed.replicas_of(COORDINATOR, victim)[0].role != "leader",
+                    "the coordinator's leader steps down",
+                )?;
+            }
+            Ok([OTHER_PARTITION, SAME_PARTITION].map(|label| run.counted().labelled(label).ok_percent()))
+        })
+    };
+    let ([leader, _], [participant, local]) = (committed(false)?, committed(true)?);
+    Ok(Finding::new(leader == 0.0 && participant == 0.0, format!("{leader:.0} % commit without the coordinator's leader, and {participant:.0} % without a participant."))
+        .or_only_if(participant == 0.0, "the partition cuts off a quorum of some group in the transaction")
+        .figure("committed, coordinator's leader cut off", leader, "%")
+        .figure("committed, participant cut off", participant, "%")
+        .control("writes to the reachable participant alone", local > 0.0)
+        .figure("committed", local, "%"))
 }
 
-/// All clients.
-#[derive(Debug)]
-pub(super) struct Transactions {
-    clients: Vec<Client>,
-    done: Vec<Done>,
-    elements: u64,
-    tokens: u64,
-    stopped: bool,
+fn first_leader(bed: &mut Testbed) -> Result<u64> {
+    let partition = admin::layout(bed, 1)?.remove(0);
+    bed.nodes()
+        .into_iter()
+        .find(|node| partition.takes_writes_at(*node))
+        .ok_or_else(|| Error::new("no node leads"))
 }
 
-/// What was not taken is asked again after this.
-const RETRY_NS: u64 = 5 * MILLISECOND_NS;
-const BEGIN: u64 = 0;
-/// Beside a token in a wake-up: ask again, rather than give up.
-const RETRY: u64 = 1 << 63;
+pub(super) const SLOW: Claim = claim!(
+    30,
+    "Two-phase commit is slow",
+    "One client writes two keys in different partitions, with three replicas each and 2 ms round trips. Slow means over 1.5 \
+     times the latency of a SET.",
+    slow
+);
 
-type Out = ClientEffects<MachineProcess>;
-
-impl Transactions {
-    pub(super) fn new(errands: impl IntoIterator<Item = Errand>) -> Transactions {
-        let client =
-            |errand| Client { errand, element: 0, begun_ns: 0, step: 0, token: 0, place: 0, busy: false };
-        let clients: Vec<Client> = errands.into_iter().map(client).collect();
-        assert!(!clients.is_empty(), "somebody asks");
-        Transactions { clients, done: Vec::new(), elements: 0, tokens: 0, stopped: false }
-    }
-
-    /// All that have ended, in the order of their end.
-    pub(super) fn done(&self) -> &[Done] {
-        &self.done
-    }
-
-    /// Nobody begins anything more.
-    pub(super) fn stop(&mut self) {
-        self.stopped = true;
-    }
-
-    fn begin(&mut self, now_ns: u64, id: usize, out: &mut Out) {
-        let client = &mut self.clients[id];
-        if self.stopped || client.busy {
-            return;
-        }
-        self.elements += 1;
-        client.element = self.elements;
-        (client.busy, client.begun_ns, client.step) = (true, now_ns, 0);
-        self.ask(now_ns, id, out);
-    }
-
-    fn ask(&mut self, now_ns: u64, id: usize, out: &mut Out) {
-        self.tokens += 1;
-        let client = &mut self.clients[id];
-        client.token = self.tokens;
-        let lists = match client.errand.one_by_one {
-            true => &client.errand.lists[client.step..=client.step],
-            false => &client.errand.lists[..],
+fn slow(effort: Effort) -> Result<Finding> {
+    let [single, across, within] = effort.median(&|seed| {
+        let mut bed = cluster(3, 3, seed)?;
+        let node = first_leader(&mut bed)?;
+        let mut p50 = |client: Client| {
+            bed.complete(vec![client.times(30)]).map(|samples| History::of(&samples).latency_ms(0.5))
         };
-        let mut parts: Vec<(GroupId, Vec<ListOperation>)> = Vec::new();
-        for (group, key) in lists {
-            let append = ListOperation::Append { key: *key, element: client.element, at_most: u32::MAX };
-            match parts.iter_mut().find(|(of, _)| of.0 == *group) {
-                Some((_, operations)) => operations.push(append),
-                None => parts.push((GroupId(*group), vec![append])),
-            }
-        }
-        let coordinator = client.errand.coordinator;
-        let place = NodeId(coordinator.places[client.place % coordinator.places.len()]);
-        let request = TransactionRequest { token: client.token, coordinator: GroupId(coordinator.id), parts };
-        out.request(ClientId(id as u32), place, request);
-        out.wake_at(now_ns + client.errand.timeout_ns, ClientId(id as u32), client.token);
-    }
-
-    fn end(&mut self, now_ns: u64, id: usize, end: End, out: &mut Out) {
-        let client = &mut self.clients[id];
-        if end == End::Committed && client.errand.one_by_one && client.step + 1 < client.errand.lists.len() {
-            client.step += 1;
-            return self.ask(now_ns, id, out);
-        }
-        (client.busy, client.token) = (false, 0);
-        self.done.push(Done { client: id, begun_ns: client.begun_ns, ended_ns: now_ns, end });
-        self.begin(now_ns, id, out);
-    }
-
-    fn again(&mut self, now_ns: u64, id: usize, out: &mut Out) {
-        let client = &mut self.clients[id];
-        client.place += 1;
-        out.wake_at(now_ns + RETRY_NS, ClientId(id as u32), RETRY | client.token);
-    }
+        Ok([
+            p50(Client::repeating("write", node, "SET lab:a v"))?,
+            p50(writer(node, 0, OTHER_PARTITION))?,
+            p50(writer(node, 0, SAME_PARTITION))?,
+        ])
+    })?;
+    Ok(Finding::new(
+        across > 1.5 * single,
+        format!("A transaction takes {:.1} times as long as a SET.", across / single),
+    )
+    .figure("MSET across partitions, p50", across, "ms")
+    .figure("SET, p50", single, "ms")
+    .control("both keys in one partition", within <= 1.5 * single)
+    .figure("MSET, p50", within, "ms"))
 }
 
-impl Clients<MachineProcess> for Transactions {
-    fn len(&self) -> u32 {
-        self.clients.len() as u32
-    }
+pub(super) const THROUGHPUT: Claim = claim!(
+    33,
+    "Raft has lower throughput than two-phase commit",
+    "On the same three nodes, 96 clients write pairs of keys to one Raft partition with three replicas, or with two-phase \
+     commit to two partitions with one or three replicas. The coordinator is always replicated.",
+    throughput
+);
 
-    fn start(&mut self, _nodes: &[NodeId], random: &mut Random, out: &mut Out) {
-        for id in 0..self.clients.len() as u32 {
-            // The groups find their leaders first.
-            out.wake_at(SECOND_NS / 2 + random.below(10 * MILLISECOND_NS), ClientId(id), BEGIN);
-        }
-    }
+fn throughput(effort: Effort) -> Result<Finding> {
+    let rate = |replicas, second, slowdown| {
+        effort.median(&|seed| {
+            let mut bed = cluster(3, replicas, seed)?;
+            (1..=3).for_each(|node| bed.slow_down(node, slowdown));
+            let clients = (0..96).map(|index| writer(index % 3 + 1, index, second)).collect();
+            Ok([workload::run(&mut bed, clients, 120 * MS)?.per_second()])
+        })
+    };
+    let ([raft], [slowed]) = (rate(3, SAME_PARTITION, 1)?, rate(3, SAME_PARTITION, 30)?);
+    let ([plain], [replicated]) = (rate(1, OTHER_PARTITION, 1)?, rate(3, OTHER_PARTITION, 1)?);
+    Ok(Finding::new(
+        raft < plain.min(replicated),
+        format!(
+            "Raft commits {:.1} times as much as the faster two-phase set-up.",
+            raft / plain.max(replicated)
+        ),
+    )
+    .or_only_if(raft < plain, "the participants are not replicated")
+    .figure("Raft", raft, "ops/s")
+    .figure("two-phase commit, unreplicated participants", plain, "ops/s")
+    .figure("two-phase commit, replicated participants", replicated, "ops/s")
+    .control("Raft on 30 times slower CPUs must come out lower", slowed < plain.min(replicated))
+    .figure("Raft", slowed, "ops/s"))
+}
 
-    fn wake(&mut self, now_ns: u64, client: ClientId, token: u64, _random: &mut Random, out: &mut Out) {
-        let id = client.0 as usize;
-        if token == BEGIN {
-            self.begin(now_ns, id, out);
-        } else if self.clients[id].token == token & !RETRY {
-            match token & RETRY {
-                0 => self.end(now_ns, id, End::Unknown, out),
-                _ => self.ask(now_ns, id, out),
-            }
-        }
-    }
+pub(super) const RESILIENCE: Claim = claim!(
+    34,
+    "Raft is more resilient than two-phase commit",
+    "The node that leads the first partition is killed for 4 s. More resilient means that the share of writes acknowledged \
+     within 200 ms is 20 points higher.",
+    resilience
+);
 
-    fn reply(
-        &mut self,
-        now_ns: u64,
-        client: ClientId,
-        _from: NodeId,
-        reply: TransactionReply,
-        _random: &mut Random,
-        out: &mut Out,
-    ) {
-        let id = client.0 as usize;
-        if self.clients[id].token != reply.token {
-            return;
-        }
-        match reply.outcome {
-            Outcome::NotApplied { why: Why::NotLeader } => self.again(now_ns, id, out),
-            Outcome::Committed { .. } => self.end(now_ns, id, End::Committed, out),
-            Outcome::NotApplied { .. } => self.end(now_ns, id, End::NotApplied, out),
-            Outcome::Uncertain | Outcome::ByHand { .. } => self.end(now_ns, id, End::Unknown, out),
-        }
-    }
-
-    fn refused(
-        &mut self,
-        now_ns: u64,
-        client: ClientId,
-        _by: NodeId,
-        request: TransactionRequest,
-        _random: &mut Random,
-        out: &mut Out,
-    ) {
-        if self.clients[client.0 as usize].token == request.token {
-            self.again(now_ns, client.0 as usize, out);
-        }
-    }
-
-    fn liveness_begins(&mut self, _now_ns: u64, _random: &mut Random, _out: &mut Out) {}
-
-    fn satisfied(&self) -> bool {
-        true
-    }
-
-    fn waiting_for(&self) -> String {
-        String::from("nobody")
-    }
-
-    fn tally(&self) -> Tally {
-        let count = |end| self.done.iter().filter(|done| done.end == end).count() as u64;
-        Tally { ok: count(End::Committed), failed: count(End::NotApplied), unknown: count(End::Unknown) }
-    }
-
-    fn judge(&self, _processes: &[&MachineProcess]) -> Result<(), Violation> {
-        Ok(())
-    }
+fn resilience(effort: Effort) -> Result<Finding> {
+    let available = |replicas, second| {
+        effort.median(&|seed| {
+            let mut bed = cluster(3, replicas, seed)?;
+            let victim = first_leader(&mut bed)?;
+            let run =
+                Fault::Crash.run(&mut bed, victim, probes(victim % 3 + 1, second).collect(), OUTAGE_NS)?;
+            admin::confirm_unreachable(&mut bed, victim % 3 + 1, victim)?;
+            Ok([run.counted().ok_percent()])
+        })
+    };
+    let ([raft], [pair]) = (available(3, SAME_PARTITION)?, available(2, SAME_PARTITION)?);
+    let ([plain], [replicated]) = (available(1, OTHER_PARTITION)?, available(3, OTHER_PARTITION)?);
+    let because = format!(
+        "Raft acknowledges {raft:.0} %; two-phase commit {plain:.0} %, or {replicated:.0} % over Raft groups."
+    );
+    Ok(Finding::new(raft > plain.max(replicated) + 20.0, because)
+        .or_only_if(raft > plain + 20.0, "the participants are not replicated themselves")
+        .figure("Raft", raft, "%")
+        .figure("two-phase commit, unreplicated participants", plain, "%")
+        .figure("two-phase commit, replicated participants", replicated, "%")
+        .control("Raft with two replicas, which loses its majority", pair <= plain + 20.0)
+        .figure("Raft", pair, "%"))
 }

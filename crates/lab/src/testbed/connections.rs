@@ -7,6 +7,7 @@ use keypact_simulator::{ClientEffects, ClientId, Clients, Random, Tally, Violati
 
 use super::process::TimedNode;
 use super::{Client, Sample};
+use crate::node_driver::PUSH;
 use crate::node_process::{NodeReply, NodeRequest};
 
 type Out = ClientEffects<TimedNode>;
@@ -88,6 +89,8 @@ impl Connection {
 #[derive(Default)]
 pub(super) struct Connections {
     pub(super) all: Vec<Connection>,
+    /// What subscribers received: from which node, and when.
+    pub(super) pushes: Vec<(u64, u64, Value)>,
 }
 
 /// The testbed never runs the simulator's liveness phase, so the methods for it have nothing to do.
@@ -117,6 +120,9 @@ impl Clients<TimedNode> for Connections {
         let connection = &mut self.all[id.0 as usize];
         if reply.connection != connection.number {
             return;
+        }
+        if reply.place >= PUSH {
+            return self.pushes.push((connection.client.node, now_ns, reply.value));
         }
         let first = connection.next_place - connection.replies.len() as u64;
         connection.replies[(reply.place - first) as usize] = Some(reply.value);

@@ -1,8 +1,13 @@
 //! Statistics and checks over samples.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
+use keypact_simulator::{Placed, check_order};
+
 use super::admin::number;
+use super::client::Outcome;
 use super::{MS, SECOND, Sample};
 
 /// The nearest-rank percentile; NaN of no values, so that no comparison with it holds.
@@ -66,15 +71,46 @@ impl<'a> History<'a> {
         done.count() * SECOND as f64 / (window.end - window.start) as f64
     }
 
-    /// For each `read` of a counter that one `write` client increments from 0: how long its value had been outdated when the read
-    /// began, in milliseconds. A fresh read counts as 0.
+    /// The longest time within `window` without a success.
+    pub(crate) fn longest_gap_ms(&self, window: &Range<u64>) -> f64 {
+        let inside = self.success_times().into_iter().filter(|at_ns| window.contains(at_ns));
+        let marks: Vec<u64> = [window.start].into_iter().chain(inside).chain([window.end]).collect();
+        marks.windows(2).map(|pair| (pair[1] - pair[0]) as f64 / MS as f64).fold(0.0, f64::max)
+    }
+
+    /// For each `read` of a counter that one `write` client increments: how long its value had been outdated when the read began, in
+    /// milliseconds. A fresh read counts as 0.
     pub(crate) fn read_ages_ms(&self) -> Vec<f64> {
-        let acknowledged = self.labelled("write").success_times();
+        let writes = self.labelled("write").ok().0;
         let age = |read: &&Sample| {
-            let outdated_ns = acknowledged.get(number(&read.reply) as usize);
-            outdated_ns.map_or(0, |at_ns| read.began_ns.saturating_sub(*at_ns)) as f64 / MS as f64
+            let missed =
+                writes.get(writes.partition_point(|write| number(&write.reply) <= number(&read.reply)));
+            missed.map_or(0, |write| read.began_ns.saturating_sub(write.ended_ns)) as f64 / MS as f64
         };
         self.labelled("read").ok().0.iter().map(age).collect()
+    }
+
+    /// Whether increments of one counter (label `write`) and reads of it are linearizable. Each reply gives an operation's place in
+    /// the order, which must respect real time. Places that no reply accounts for need an earlier increment with an unknown outcome.
+    pub(crate) fn is_linearizable_counter(&self) -> bool {
+        let place = |sample: &&Sample| Placed {
+            position: number(&sample.reply),
+            is_write: sample.label == "write",
+            invoked_ns: sample.began_ns,
+            returned_ns: sample.ended_ns,
+            client: sample.node as u32,
+        };
+        let mut placed: Vec<Placed> = self.ok().0.iter().map(place).collect();
+        let mut unknown = self.labelled("write").filter(&|sample| sample.outcome == Outcome::Unknown).0;
+        unknown.sort_by_key(|sample| Reverse(sample.began_ns));
+        let taken: BTreeSet<u64> =
+            placed.iter().filter(|each| each.is_write).map(|each| each.position).collect();
+        let last = placed.iter().map(|each| each.position).max().unwrap_or(0);
+        for position in (1..=last).filter(|position| !taken.contains(position)) {
+            let Some(earliest) = unknown.pop() else { return false };
+            placed.push(Placed { position, returned_ns: u64::MAX, ..place(&earliest) });
+        }
+        check_order("counter", &mut placed).is_ok()
     }
 }
 

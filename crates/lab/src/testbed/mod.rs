@@ -10,6 +10,8 @@ pub(crate) mod history;
 mod model;
 mod process;
 mod simulated;
+#[cfg(test)]
+mod tests;
 pub(crate) mod workload;
 
 use std::fmt;

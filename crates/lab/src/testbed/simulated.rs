@@ -1,13 +1,13 @@
 //! A simulated cluster of whole nodes with the server's default settings.
 
-use keypact_node::{CATALOG, NodeConfig, NodeOptions};
+use keypact_node::{Node, NodeConfig, NodeOptions, ReplicaReport};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
-use keypact_simulator::{ClientId, Loss, Setup, World};
+use keypact_simulator::{ClientId, Loss, Setup, Work, World};
 
 use super::connections::{BEGIN, Connection, Connections};
 use super::process::TimedNode;
-use super::{Client, Cluster, Error, MS, Model, Result, Sample, admin, ensure};
+use super::{Client, Cluster, Error, MS, Model, Result, SECOND, Sample, admin, ensure, workload};
 use crate::node_disk::NodeDisk;
 use crate::scenarios::members;
 
@@ -24,6 +24,22 @@ pub(crate) fn election_timeout_ms(rtt_ns: u64) -> Option<u64> {
 }
 
 impl Testbed {
+    pub(crate) fn new(nodes: u64, seed: u64) -> Result<Testbed> {
+        Testbed::with_model(nodes, Model::default(), seed)
+    }
+
+    /// A cluster that serves keyspace `lab` with these options.
+    pub(crate) fn with_keyspace(nodes: u64, options: &str, seed: u64) -> Result<Testbed> {
+        let mut bed = Testbed::new(nodes, seed)?;
+        admin::create(&mut bed, options).map(|_| bed)
+    }
+
+    /// The same with 2 ms round trips between nodes, as between zones.
+    pub(crate) fn distant(nodes: u64, options: &str, seed: u64) -> Result<Testbed> {
+        let mut bed = Testbed::with_model(nodes, Model { peer_rtt_ns: 2 * MS, ..Model::default() }, seed)?;
+        admin::create(&mut bed, options).map(|_| bed)
+    }
+
     pub(crate) fn with_model(nodes: u64, model: Model, seed: u64) -> Result<Testbed> {
         let config = |id| {
             let mut config = NodeConfig::new(NodeId(id), members(nodes as usize));
@@ -48,6 +64,94 @@ impl Testbed {
 
     pub(crate) fn nodes(&self) -> Vec<u64> {
         (1..=self.world.swarm().nodes as u64).collect()
+    }
+
+    fn running(&self, node: u64) -> &TimedNode {
+        self.world.process(NodeId(node)).expect("experiments inspect only running nodes")
+    }
+
+    pub(crate) fn node(&self, node: u64) -> &Node {
+        self.running(node).node()
+    }
+
+    /// What a node reports about its replicas of a keyspace; nothing if it is down.
+    pub(crate) fn replicas_of(&self, keyspace: &str, node: u64) -> Vec<ReplicaReport> {
+        let reports =
+            self.world.process(NodeId(node)).map(|process| process.node().replica_reports(process.context));
+        reports.into_iter().flatten().filter(|report| report.keyspace == keyspace).collect()
+    }
+
+    pub(crate) fn replicas(&self, node: u64) -> Vec<ReplicaReport> {
+        self.replicas_of("lab", node)
+    }
+
+    pub(crate) fn nodes_with_role(&self, role: &str) -> Vec<u64> {
+        self.nodes()
+            .into_iter()
+            .filter(|node| self.replicas(*node).iter().any(|replica| replica.role == role))
+            .collect()
+    }
+
+    pub(crate) fn node_with_role(&self, role: &str) -> Result<u64> {
+        self.nodes_with_role(role).pop().ok_or_else(|| Error::new(format!("no node is {role}")))
+    }
+
+    pub(crate) fn work(&self, node: u64) -> Work {
+        self.world.work(NodeId(node))
+    }
+
+    /// Bytes and messages sent between nodes so far.
+    pub(crate) fn traffic(&self) -> [f64; 2] {
+        let all = self.nodes().into_iter().map(|node| self.work(node));
+        all.fold([0.0; 2], |[bytes, messages], work| {
+            [bytes + work.bytes as f64, messages + work.messages as f64]
+        })
+    }
+
+    pub(crate) fn received_bytes(&self, node: u64) -> u64 {
+        self.running(node).received_bytes
+    }
+
+    /// The time and payload of each message delivered to this node's subscribers.
+    pub(crate) fn messages(&self, node: u64) -> impl Iterator<Item = (u64, &str)> {
+        self.world.clients().pushes.iter().filter_map(move |(from, at_ns, push)| match admin::items(push) {
+            [kind, _, payload] if *from == node && admin::text(kind) == "message" => {
+                Some((*at_ns, admin::text(payload)))
+            }
+            _ => None,
+        })
+    }
+
+    /// Runs until `holds`, which is checked often at first.
+    pub(crate) fn wait_until(&mut self, what: &str, holds: &dyn Fn(&Testbed) -> bool) -> Result<()> {
+        let began_ns = self.now_ns();
+        while !holds(self) {
+            let waited_ns = self.now_ns() - began_ns;
+            ensure(waited_ns < 30 * SECOND, what)?;
+            self.run_for(MS / 10 + waited_ns / 50)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn fill(&mut self, keys: u64, value_bytes: u64) -> Result<()> {
+        let write = |index| format!("SET {} {}", workload::key(index), "x".repeat(value_bytes as usize));
+        let pipeline = (0..keys).map(write).collect::<Vec<_>>().join(";");
+        let samples = self.complete(vec![Client::repeating("fill", 1, &pipeline).times(1)])?;
+        ensure(samples[0].is_ok(), "all keys are written")
+    }
+
+    pub(crate) fn slow_down(&mut self, node: u64, factor: u64) {
+        self.world.slow(NodeId(node), factor);
+    }
+
+    /// Kills a node, and discards what its disk had not synced.
+    pub(crate) fn power_off(&mut self, node: u64) -> Result<()> {
+        self.stop(node, Loss::Unsynced)
+    }
+
+    fn stop(&mut self, node: u64, loss: Loss) -> Result<()> {
+        ensure(self.world.process(NodeId(node)).is_some(), "the node to kill is running")?;
+        self.world.kill(NodeId(node), loss).map_err(Error::new)
     }
 
     fn connect(&mut self, client: Client) -> usize {
@@ -114,18 +218,13 @@ impl Cluster for Testbed {
     }
 
     fn catalog_leader(&self) -> Option<u64> {
-        self.nodes().into_iter().find(|node| {
-            let reports = self
-                .world
-                .process(NodeId(*node))
-                .map(|process| process.node().replica_reports(process.context));
-            reports.into_iter().flatten().any(|report| report.group == CATALOG.0 && report.role == "leader")
-        })
+        self.nodes()
+            .into_iter()
+            .find(|node| self.replicas_of("catalog", *node).iter().any(|replica| replica.role == "leader"))
     }
 
     fn kill(&mut self, node: u64) -> Result<()> {
-        ensure(self.world.process(NodeId(node)).is_some(), "the node to kill is running")?;
-        self.world.kill(NodeId(node), Loss::Nothing).map_err(Error::new)
+        self.stop(node, Loss::Nothing)
     }
 
     fn restart(&mut self, node: u64) -> Result<()> {

@@ -114,7 +114,7 @@ pub(crate) fn probes(nodes: &[u64], deadline_ns: u64) -> Vec<Client> {
     const PER_NODE: u64 = 6;
     const SETS: u64 = 24;
     let probe = |node: u64, index: u64| {
-        let client = Client::new("write", node, move |count| {
+        let client = Client::new("probe", node, move |count| {
             let set = (count + index * SETS / PER_NODE + node) % SETS;
             format!("SADD {}s {node}.{index}.{count}", key(set * KEYS / SETS))
         });

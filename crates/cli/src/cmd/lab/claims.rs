@@ -30,7 +30,7 @@ pub(super) struct Claims {
     #[arg(long, conflicts_with_all = ["numbers", "html"])]
     list: bool,
     /// Seeds per simulated figure; safety claims run a multiple of this
-    #[arg(long, value_name = "N", default_value_t = Effort::default().seeds)]
+    #[arg(long, value_name = "N", default_value_t = Effort::default().seeds, value_parser = clap::value_parser!(u64).range(..=100_000))]
     seeds: u64,
     /// The first seed
     #[arg(long, value_name = "N", default_value_t = Effort::default().first_seed)]
@@ -126,7 +126,7 @@ fn say_claim(measured: &Measured) {
     };
     say(format!("{number}. {claim}: {}\n   {}", verdict(measured).to_uppercase(), finding.because));
     say_figures(&finding.figures);
-    let result = if finding.control.differs { "differs, as expected" } else { "FAILED" };
+    let result = if finding.control.differs { "as expected" } else { "FAILED" };
     say(format!("   control: {} ({result})", finding.control.what));
     say_figures(&finding.control.figures);
     say(format!("   seeds: {}; {:.1} s; {}\n", finding.seeds, measured.seconds, measured.command));

@@ -82,12 +82,6 @@ pub(crate) struct ListStore {
 }
 
 impl ListStore {
-    /// A list; empty if nothing was ever appended.
-    #[must_use]
-    pub(crate) fn list(&self, key: u32) -> &[u64] {
-        self.lists.get(&key).map_or(&[], Vec::as_slice)
-    }
-
     /// Adds all lists to a digest.
     pub(crate) fn hash(&self, digest: &mut TraceHash) {
         for (key, list) in &self.lists {

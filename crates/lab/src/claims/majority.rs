@@ -1,4 +1,4 @@
-//! Claim 35.
+//! Claim 35, which needs a view of every log and therefore runs Raft alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,19 +8,17 @@ use keypact_simulator::{
     Kv, Observer, ProtocolProcess, Random, RecordDisk, Scenario, Setup, Violation, World,
 };
 
-use crate::claims::finding::{Control, Figure, Finding, Verdict};
-use crate::claims::{Claim, Effort};
+use super::experiment::claim;
+use super::{Claim, Effort, Finding};
 use crate::{Member, RaftScenario};
 
-pub(in crate::claims) const CLAIM: Claim = Claim {
-    number: 35,
-    part: "coordination",
-    text: "An entry on a majority is safe to commit",
-    how: "seeds of scenario `raft` without changes of members: every entry that is on the disks of a majority at one time is followed up: can a member be elected that lacks it, is one \
-          elected, and is another entry committed in its place? Told apart: entries of the newest leader's own term, and older ones (figure 8 of the paper); control: \
-          entries that only a minority ever had",
-    measure,
-};
+pub(super) const SAFE_TO_COMMIT: Claim = claim!(
+    35,
+    "An entry on a majority is safe to commit",
+    "Scenario raft runs with fixed members while every log is watched. An entry on a majority is unsafe if a member without \
+     it could still be elected (figure 8 of the Raft paper).",
+    |effort| Ok(measure(effort))
+);
 
 /// Scenario seeds for each of the effort's.
 const RUNS: u64 = 60;
@@ -177,47 +175,26 @@ fn follow(seed: u64, fates: &mut Fates) {
 
 fn measure(effort: Effort) -> Finding {
     let mut fates = Fates::default();
-    let seeds = effort.seeds * RUNS;
+    let seeds = effort.seeds.saturating_mul(RUNS);
     for seed in effort.first_seed..effort.first_seed.saturating_add(seeds) {
         follow(seed, &mut fates);
     }
     let Fates { own, older, minority, ended_early } = fates;
-    let verdict = match (own[1..].iter().sum(), older[1..].iter().sum()) {
-        (0u64, 0u64) => Verdict::Holds,
-        (0, _) => Verdict::HoldsOnlyIf,
-        _ => Verdict::DoesNotHold,
+    let is_safe = |counts: [u64; 4]| counts[0] > 0 && counts[1..] == [0; 3];
+    let listed = |finding: Finding, name: &str, counts: [u64; 4]| {
+        let fates = ["entries", "missing at an electable member", "missing at a later leader", "overwritten"];
+        fates.into_iter().zip(counts).fold(finding, |finding, (fate, count)| {
+            finding.figure(format!("{name}: {fate}"), count as f64, "")
+        })
     };
-    let figure = |what: &str, count: u64| Figure::new(what, count as f64, "entries");
-    Finding {
-        verdict,
-        because: match verdict {
-            Verdict::HoldsOnlyIf => "it holds only for entries of the leader's own term: older ones were on a majority, and a member that lacks them could be elected all the same",
-            Verdict::Holds => "nobody could be elected without an entry that was on a majority in these seeds",
-            Verdict::DoesNotHold => "members could be elected without entries of the leader's own term that were on a majority",
-        }
-        .into(),
-        figures: [("of the leader's own term", own), ("of an older term", older)]
-            .into_iter()
-            .flat_map(|(which, counts)| {
-                [
-                    figure(&format!("{which}, on a majority"), counts[0]),
-                    figure("of these, a member that could be elected lacked", counts[1]),
-                    figure("of these, a later leader lacked", counts[2]),
-                    figure("of these, replaced", counts[3]),
-                ]
-            })
-            .chain([Figure::new("runs that ended early", ended_early as f64, "runs")])
-            .collect(),
-        control: Control {
-            what: "entries that only a minority ever had".into(),
-            figures: vec![
-                figure("on a minority", minority[0]),
-                figure("of these, a member that could be elected lacked", minority[1]),
-                figure("of these, replaced", minority[3]),
-            ],
-            differs: minority[1] > 0 && minority[3] > 0,
-        },
-        plots: Vec::new(),
-        seeds,
-    }
+    let because = format!(
+        "An electable member lacked {} entries of the leader's term, and {} of older terms.",
+        own[1], older[1]
+    );
+    let finding = Finding::new(is_safe(own) && is_safe(older) && ended_early == 0, because)
+        .or_only_if(is_safe(own) && ended_early == 0, "the entry is from the leader's current term");
+    let finding = listed(listed(finding, "current term", own), "older term", older)
+        .figure(format!("violations in {seeds} seeds"), ended_early as f64, "")
+        .control("entries that reached only a minority", minority[1] > 0 && minority[3] > 0);
+    listed(finding, "minority", minority)
 }
