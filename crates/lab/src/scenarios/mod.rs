@@ -18,7 +18,7 @@ mod leader_follower;
 mod moves;
 mod node;
 mod pace;
-pub(crate) mod partitioning;
+mod partitioning;
 mod raft;
 mod range;
 mod retry;
@@ -39,7 +39,6 @@ pub use broadcast::{
     Inbox, Note, Opened, Opens, Views,
 };
 pub use causal::{CausalScenario, CausalWatch};
-pub(crate) use chain::CatalogConfig as ChainCatalogConfig;
 pub use chain::{ChainCatalog, ChainScenario, ChainSeat, ChainWatch};
 pub use circuit_breaker::{BreakerClients, CircuitBreakerScenario};
 pub use crdt::{BoardClients, BoardWatch, BoardWork, CrdtScenario, Replica, ReplicaConfig, ReplicaDisk};
@@ -48,7 +47,6 @@ pub use fifo::{FifoScenario, FifoWatch};
 use gossip::GossipScenario;
 use hash::HashScenario;
 pub use idempotency::{IdempotencyScenario, TokenClients};
-pub(crate) use leader_follower::AssignerConfig;
 pub use leader_follower::{
     Assigner, LeaderFollowerClients, LeaderFollowerScenario, LeaderFollowerSeat, LeaderFollowerWatch,
 };
@@ -62,13 +60,8 @@ use range::RangeScenario;
 pub use retry::{RetryClients, RetryScenario};
 use ring::RingScenario;
 pub use seat::{Catalog, Seat, SeatConfig, SeatRecord, SeatRecovering, SeatTimer, Way, Wishes};
-pub(crate) use total::{Appointer, AppointerConfig, RaftLog};
 use total::{RaftKind, SequencerKind, TotalScenario};
-pub(crate) use two_phase_commit::{
-    LedgerConfig, ListOperation, MachineConfig, MachineDisk, MachineProcess,
-    ReplicaConfig as TransactionReplicaConfig, Reply as TransactionReply, Request as TransactionRequest,
-    Role, TwoPhaseCommitScenario,
-};
+use two_phase_commit::TwoPhaseCommitScenario;
 
 /// A scenario, for a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -23,10 +23,9 @@ use keypact_simulator::{
 use clients::{ListClients, Workload};
 use watch::TwoPhaseWatch;
 
-pub(crate) use ledger::LedgerConfig;
-pub(crate) use process::{MachineConfig, MachineDisk, MachineProcess, Reply, Request};
-pub(crate) use replica::{ReplicaConfig, Role};
-pub(crate) use store::ListOperation;
+use ledger::LedgerConfig;
+use process::{MachineConfig, MachineDisk, MachineProcess};
+use replica::{ReplicaConfig, Role};
 
 /// Several groups of either kind.
 #[derive(Clone, Copy, Debug, Default)]
