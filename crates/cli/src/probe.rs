@@ -39,6 +39,8 @@ pub(crate) struct Answer {
     pub(crate) cluster_version: Option<u32>,
     /// Why the node is not ready, if it is not.
     pub(crate) not_ready: Option<String>,
+    #[serde(default)]
+    pub(crate) disk_full: bool,
     /// The details of `groups`, in the same order.
     #[serde(default)]
     pub(crate) replicas: Vec<Replica>,
@@ -379,6 +381,7 @@ pub(crate) mod tests {
             asking: Vec::new(),
             cluster_version: None,
             not_ready: None,
+            disk_full: false,
             replicas: Vec::new(),
             address: String::new(),
             nodes: (1..=3).map(member).collect(),

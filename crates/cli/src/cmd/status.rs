@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub(crate) struct Status {
     #[command(flatten)]
     target: Target,
-    /// Exit with 1 if a node is down or not ready, a voter is stuck, or a group has no leader
+    /// Exit with 1 if a node is down, not ready or out of disk space, a voter is stuck, or a group has no leader
     #[arg(long)]
     check: bool,
     /// Print JSON
@@ -169,6 +169,11 @@ fn problems(answers: &BTreeMap<u64, Result<Answer, String>>, groups: &[GroupRow]
         match answer {
             Err(error) => problems.push(format!("node {id} does not answer: {error}")),
             Ok(answer) => {
+                problems.extend(
+                    answer
+                        .disk_full
+                        .then(|| format!("node {id} has a nearly full disk, so writes are refused")),
+                );
                 problems.extend(answer.not_ready.iter().map(|why| format!("node {id} is not ready: {why}")))
             }
         }

@@ -64,7 +64,11 @@ pub(crate) fn is_keypact(command: &Command, subcommand: &str) -> bool {
 
 /// Deletions are how a client frees space.
 fn needs_space(command: &Command) -> bool {
-    command.spec().is_write() && !matches!(command.spec().name, "del" | "unlink" | "flushdb" | "flushall")
+    match command.spec().name {
+        "del" | "unlink" | "flushdb" | "flushall" => false,
+        "backup|restore" | "backup|load" => true,
+        _ => command.spec().is_write(),
+    }
 }
 
 impl Core {
