@@ -8,6 +8,7 @@ use keypact_resp::{ErrorReply, Value};
 use serde::Serialize;
 
 use super::{Reply, keyword};
+use crate::disk::space::Level;
 use crate::join::{self, Token};
 use crate::platform::clock;
 use crate::runtime::Core;
@@ -23,6 +24,8 @@ pub(super) struct FullStatus {
     pub(super) cluster_version: u32,
     /// Why `/ready` fails, if it does.
     pub(super) not_ready: Option<String>,
+    /// Whether this node's disk makes the cluster refuse writes.
+    disk_full: bool,
     pub(super) replicas: Vec<ReplicaReport>,
 }
 
@@ -50,6 +53,7 @@ impl Core {
             status: self.node.status(),
             cluster_version: self.node.cluster_version(),
             not_ready: self.readiness().err(),
+            disk_full: self.space.level == Level::Full,
             replicas: self.node.replica_reports(clock::context()),
         }
     }
