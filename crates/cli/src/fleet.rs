@@ -89,7 +89,7 @@ impl Fleet {
     pub(crate) fn new(places: Vec<Place>, events: Sender<Event>) -> Result<Fleet, Failure> {
         assert!(!places.is_empty(), "a cluster has nodes");
         let program = std::env::current_exe()
-            .map_err(|error| Failure::cannot(format!("cannot find this program itself: {error}")))?;
+            .map_err(|error| Failure::cannot(format!("cannot locate the keypact executable: {error}")))?;
         let model = places.iter().find(|place| place.config().is_file()).unwrap_or(&places[0]);
         let config = config::load(&model.config())?;
         let tls =
@@ -267,7 +267,10 @@ impl Fleet {
                 }
                 let loading = places.iter().zip(&answers).filter(|(_, answer)| silent(answer));
                 let loading: Vec<String> = loading.map(|(place, _)| place.member.id.to_string()).collect();
-                note(format!("still reading their data: nodes {} (Ctrl-C stops them)", loading.join(", ")));
+                note(format!(
+                    "nodes {} are still loading their data (Ctrl-C stops them)",
+                    loading.join(", ")
+                ));
                 deadline = Instant::now() + START_LIMIT;
             }
         }
@@ -287,7 +290,7 @@ impl Fleet {
             )
         });
         let said: String = said.collect();
-        Failure::cannot(format!("the nodes do not serve after {} s:{said}", START_LIMIT.as_secs()))
+        Failure::cannot(format!("the nodes are not ready after {} s:{said}", START_LIMIT.as_secs()))
     }
 
     /// How a process ended, with the last lines of its log.
@@ -296,7 +299,7 @@ impl Fleet {
         let lines = last_lines(&place.log(), LAST_LINES).unwrap_or_default();
         let lines: String = lines.lines().map(|line| format!("\n    {line}")).collect();
         let said = if lines.is_empty() { String::new() } else { format!("; the end of its log:{lines}") };
-        format!("node {} (process {pid}) ended: {status}{said}", place.member.id)
+        format!("node {} (process {pid}) exited: {status}{said}", place.member.id)
     }
 
     /// Ends all processes: cleanly, and what is still there after a while by force.

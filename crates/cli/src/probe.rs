@@ -203,9 +203,9 @@ impl Asking {
         match connection.call(&[b"KEYPACT", b"STATUS"]).map_err(|error| error.to_string())? {
             Value::Bulk(json) => serde_json::from_slice(&json)
                 .map(|answer| Answer { address: address.to_owned(), ..answer })
-                .map_err(|error| format!("no status of a Keypact node: {error}")),
+                .map_err(|error| format!("not a Keypact status reply: {error}")),
             Value::Error(reply) => Err(reply.to_string()),
-            _ => Err(String::from("no status of a Keypact node")),
+            _ => Err(String::from("not a Keypact status reply")),
         }
     }
 
@@ -230,7 +230,7 @@ impl Asking {
         };
         if wants_password(&error) {
             return Err(Failure::wrong(format!(
-                "{} wants another password ({error}): {PASSWORD_VARIABLE} or --password must say what `password` in the node's keypact.toml says, or nothing if that says nothing",
+                "authentication failed at {} ({error}): check --user, and {PASSWORD_VARIABLE} or --password",
                 address(port)
             )));
         }
@@ -253,7 +253,7 @@ impl Asking {
             }
         }
         Err(Failure::wrong(format!(
-            "no node answers at {}, nor at the neighbouring ports: is the cluster up? Say where with --host and --port",
+            "no node answers at {}, nor at the neighbouring ports: is the cluster up? Name a node with --host and --port",
             address(port)
         )))
     }
@@ -286,9 +286,9 @@ impl Asking {
                 .collect();
             let told = |thread: std::io::Result<thread::ScopedJoinHandle<'_, _>>| match thread {
                 Ok(thread) => {
-                    thread.join().unwrap_or_else(|_| Err(String::from("asking it failed, which is a bug")))
+                    thread.join().unwrap_or_else(|_| Err(String::from("the query panicked, which is a bug")))
                 }
-                Err(error) => Err(format!("no thread to ask it: {error}")),
+                Err(error) => Err(format!("cannot start a thread: {error}")),
             };
             asked.into_iter().map(told).collect()
         })

@@ -66,12 +66,12 @@ impl fmt::Display for ClientError {
             Self::Address { address, source } => write!(f, "{address} is not an address: {source}"),
             Self::Connect { address, source } => write!(f, "cannot connect to {address}: {source}"),
             Self::Lost { source } => write!(f, "connection lost: {source}"),
-            Self::TimedOut => f.write_str("no answer in time"),
-            Self::Protocol(error) => write!(f, "no RESP server: {error}"),
+            Self::TimedOut => f.write_str("timed out waiting for a reply"),
+            Self::Protocol(error) => write!(f, "invalid RESP reply: {error}"),
             Self::Refused(reply) => write!(f, "refused: {reply}"),
-            Self::PipelineFull => f.write_str("too many commands wait for their answers: read some first"),
-            Self::NothingAsked => f.write_str("no command waits for an answer"),
-            Self::Ended => f.write_str("this connection ended with an earlier error: open another"),
+            Self::PipelineFull => f.write_str("the pipeline is full: receive some replies first"),
+            Self::NothingAsked => f.write_str("no reply is pending"),
+            Self::Ended => f.write_str("the connection was closed by an earlier error: open a new one"),
         }
     }
 }

@@ -9,20 +9,20 @@ use keypact_storage::StorageError;
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The settings contradict each other.
-    #[error("the settings don't fit together: {0}")]
+    #[error("invalid settings: {0}")]
     Config(#[from] ConfigError),
     /// A bound contradicts another, or what the disk or the protocol can do.
-    #[error("the limits don't fit together: {what}")]
+    #[error("invalid limits: {what}")]
     Limits {
         /// Which, and what would be right.
         what: &'static str,
     },
     /// Built with known bugs in it, for the simulator.
-    #[error("this program was built with planted bugs (feature `plant`): it serves no data")]
+    #[error("this binary was built with injected bugs (feature `plant`) and cannot serve data")]
     Planted,
     /// An address is neither `ip:port` nor a name that means one here.
     #[error(
-        "cannot tell which address {address} ({use_for}) is: {source}; write ip:port, or host:port with a name that this machine can resolve"
+        "cannot resolve {address} ({use_for}): {source}; use IP:PORT or a HOST:PORT that this machine can resolve"
     )]
     Address {
         /// As it was given.
@@ -55,16 +55,14 @@ pub enum ServeError {
         missing: &'static str,
     },
     /// The folder was never initialised.
-    #[error(
-        "{folder} holds no node: run `keypact init` (or `keypact up`), which makes one; a node never forms a cluster by itself"
-    )]
+    #[error("{folder} holds no node: run `keypact init` or `keypact up`, or pass --bootstrap or --join")]
     NotInitialised {
         /// The folder.
         folder: String,
     },
     /// The folder's identity can't be read as one.
     #[error(
-        "the identity in {folder} makes no sense ({what}): restore the file, or let this node join again with an empty folder"
+        "the identity in {folder} is invalid ({what}): restore the file, or rejoin with an empty data directory"
     )]
     Identity {
         /// The folder.
@@ -77,7 +75,7 @@ pub enum ServeError {
     Storage(#[from] StorageError),
     /// What the disk kept makes no sense.
     #[error(
-        "the log in {folder} can't be replayed: {source}; keep a copy of the folder and report this, or let this node join again with an empty one"
+        "the log in {folder} cannot be replayed: {source}; keep a copy of the directory and report this, or rejoin with an empty one"
     )]
     Recovery {
         /// The folder.
@@ -94,9 +92,7 @@ pub enum ServeError {
         source: io::Error,
     },
     /// A task of the node panicked: a bug.
-    #[error(
-        "the {task} task panicked, which is a bug: this node stops; what it acknowledged is on disk; please report what was printed above"
-    )]
+    #[error("the {task} task panicked and the node stopped; this is a bug, please report the output above")]
     Panicked {
         /// Which.
         task: &'static str,
@@ -131,9 +127,9 @@ impl ServeError {
 fn what_to_do(source: &io::Error) -> &'static str {
     match source.kind() {
         io::ErrorKind::AddrNotAvailable => {
-            "this machine has no such address: listen on 0.0.0.0, or on one that it has, in its keypact.toml"
+            "this machine has no such address: configure 0.0.0.0 or one of its addresses"
         }
         io::ErrorKind::PermissionDenied => "ports below 1024 need privileges: choose a higher one",
-        _ => "stop what uses that port, or choose another one",
+        _ => "stop the process that uses the port, or choose another one",
     }
 }

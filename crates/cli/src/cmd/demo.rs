@@ -53,7 +53,7 @@ pub(crate) struct Demo {
     /// How many clients
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
     clients: u16,
-    /// How Raft answers reads: lease or read-index (stale reads are not linearizable, and would be found out)
+    /// How Raft answers reads: lease or read-index (stale reads are not linearizable and would fail the check)
     #[arg(long, default_value = "lease", value_parser = crate::cmd::init::parse_reads)]
     reads: Reads,
     /// raft, chain, leader-follower (with one follower's acknowledgement) or gossip
@@ -121,7 +121,7 @@ impl Demo {
         let seen = ran.inspect_err(|failure| {
             if failure.code != 130 {
                 folder.keep();
-                note(format!("the nodes' folders are kept in {}", folder.path.display()));
+                note(format!("the nodes' directories are kept in {}", folder.path.display()));
             }
         })?;
         self.judge(seen, &folder)
@@ -137,7 +137,7 @@ impl Demo {
     fn run_on(&self, fleet: &mut Fleet, events: &Receiver<Event>) -> Result<Seen, Failure> {
         fleet.wait_until_serving(events)?;
         self.tell(format!(
-            "{NODES} nodes serve; {} clients read and write for {} s",
+            "{NODES} nodes are ready; {} clients read and write for {} s",
             self.clients, self.seconds
         ));
         let addresses: Vec<String> = fleet.places().map(|place| place.member.resp.clone()).collect();
@@ -178,9 +178,11 @@ impl Demo {
         let answers = fleet.asking.ask_all(addresses);
         let leader = probe::best_view(probe::DEFAULT_GROUP, &answers.iter().flatten().collect::<Vec<_>>())
             .and_then(|group| group.leader);
-        let node = leader.ok_or_else(|| Failure::wrong("no node leads, although all of them live"))?;
+        let node =
+            leader.ok_or_else(|| Failure::wrong("there is no leader, although all nodes are running"))?;
         let index = fleet.places().position(|place| place.member.id == node).expect("the leader is a member");
-        let pid = fleet.pid(index).ok_or_else(|| Failure::wrong("the leader's process ended by itself"))?;
+        let pid =
+            fleet.pid(index).ok_or_else(|| Failure::wrong("the leader's process exited unexpectedly"))?;
         let killed_ns = load.now_ns();
         fleet.kill(index)?;
         let role = match self.replication {
@@ -195,7 +197,7 @@ impl Demo {
         wait_for_end(fleet, events, index, pid)?;
         pass(events, third)?;
         fleet.start(index)?;
-        self.tell(format!("started node {node} again"));
+        self.tell(format!("restarted node {node}"));
         let restarted = Instant::now();
         fleet.wait_until_serving(events)?;
         pass(events, third.saturating_sub(restarted.elapsed()))?;
@@ -212,17 +214,17 @@ impl Demo {
     fn judge(&self, mut seen: Seen, folder: &Temporary) -> Result<(), Failure> {
         let lost = seen.promised.lost(&seen.found);
         self.tell(format!(
-            "checking what {} clients were told: {} operations",
+            "checking the history of {} clients: {} operations",
             self.clients,
             grouped(seen.operations.len() as u64)
         ));
         let history = History::merge(std::mem::take(&mut seen.operations));
         let history = history
-            .map_err(|problem| Failure::cannot(format!("the recorded history makes no sense: {problem}")))?;
+            .map_err(|problem| Failure::cannot(format!("the recorded history is malformed: {problem}")))?;
         let limits = Limits { time: Some(CHECK_LIMIT), ..Limits::default() };
         let report = check_history(&history, &ModelKind::Kv, &Value::Nil, &limits);
         let report = report.inspect_err(|_| folder.keep()).map_err(|error| {
-            Failure::wrong(format!("the recorded history holds what no node should say: {error}"))
+            Failure::wrong(format!("the recorded history contains an invalid reply: {error}"))
         });
         let right = report.as_ref().is_ok_and(|report| {
             lost == 0 && seen.converged.unwrap_or(report.verdict == Judgement::Linearizable)
@@ -242,7 +244,7 @@ impl Demo {
         }
         let kept = figures.kept.unwrap_or_default();
         Err(Failure::wrong(format!(
-            "{lost} acknowledged writes lost, verdict {}; the history and the nodes' folders are kept in {}",
+            "{lost} acknowledged writes lost, verdict {}; the history and the nodes' directories are kept in {}",
             verdict_text(report.verdict),
             kept.display()
         )))
@@ -278,7 +280,7 @@ fn pass(events: &Receiver<Event>, time: Duration) -> Result<(), Failure> {
         Err(RecvTimeoutError::Timeout) => Ok(()),
         Ok(Event::Signal(_)) => Err(Failure::interrupted()),
         Ok(Event::Ended { pid, .. }) => {
-            Err(Failure::wrong(format!("a node (process {pid}) ended by itself")))
+            Err(Failure::wrong(format!("a node (process {pid}) exited unexpectedly")))
         }
         Err(RecvTimeoutError::Disconnected) => unreachable!("the fleet holds a sender"),
     }
@@ -288,7 +290,7 @@ fn wait_for_end(fleet: &mut Fleet, events: &Receiver<Event>, index: usize, pid: 
     match events.recv_timeout(END_LIMIT) {
         Ok(Event::Ended { pid: ended, .. }) if ended == pid => fleet.reap(index, pid).map(drop),
         Ok(Event::Ended { pid, .. }) => {
-            Err(Failure::wrong(format!("a node (process {pid}) ended by itself")))
+            Err(Failure::wrong(format!("a node (process {pid}) exited unexpectedly")))
         }
         Ok(Event::Signal(_)) => Err(Failure::interrupted()),
         Err(_) => Err(Failure::cannot(format!("process {pid} is still there after SIGKILL"))),
@@ -439,7 +441,7 @@ impl Temporary {
             random::number().map_err(|error| Failure::cannot(format!("no random number: {error}")))?;
         let path = std::env::temp_dir().join(format!("keypact-demo-{:x}", number >> 24));
         let made = std::fs::create_dir(&path);
-        made.map_err(|error| Failure::cannot(format!("cannot make the folder {}: {error}", path.display())))?;
+        made.map_err(|error| Failure::cannot(format!("cannot create {}: {error}", path.display())))?;
         Ok(Temporary { path, keep: std::cell::Cell::new(false) })
     }
 

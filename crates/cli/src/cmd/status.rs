@@ -18,13 +18,13 @@ Examples:
   keypact status --port 7601 --json
   KEYPACT_PASSWORD=... keypact status --host db1
 
-Asks one node who the members are, and then each of them by itself. If that one is down, neighbouring ports are tried.
+Gets the members from one node, then queries each. If the first is down, adjacent ports are tried.
 Exit code 1: no node answers, or a partition of `default` has no leader; with --check, any problem.";
 
 /// How long a node may take.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Show which nodes live, who leads, and how far each group is
+/// Show node health, leaders and replication progress
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Status {

@@ -36,13 +36,12 @@ If KEYPACT_PASSWORD is set, clients must authenticate with it.";
 
 /// Said when those that are left do not serve.
 const TOO_FEW: &str = "
-The nodes whose folders are left may be too few to decide anything. Put back the missing folders as their nodes left them, and never an
-older copy: that has forgotten votes and writes it confirmed. If too many are lost for good, delete the folder to begin anew without data.";
+The remaining nodes may not form a quorum. Put back the missing directories as their nodes left them, never an older copy, which lacks acknowledged votes and writes. If they are lost, see `keypact recover --help`.";
 
 const PORT: u16 = 7001;
 const NODES: u16 = 3;
 
-/// Start a cluster on this machine and watch it
+/// Start a cluster on this machine and supervise its nodes
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Up {
@@ -52,7 +51,7 @@ pub(crate) struct Up {
     /// The cluster's directory
     #[arg(long, default_value = "./keypact-data", value_name = "DIR")]
     dir: PathBuf,
-    /// Clients' port of node 1 in a new cluster; the others follow [default: 7001]
+    /// Client port of node 1 in a new cluster; the others follow [default: 7001]
     #[arg(long)]
     port: Option<u16>,
     /// Do not restart nodes that exit
@@ -110,7 +109,7 @@ impl Up {
             let id = place.member.id;
             if is_stranger(id, answers.iter()) {
                 note(format!(
-                    "node {id} does not belong to the cluster yet: keypact node add --id {id} lets it in; else delete {}",
+                    "node {id} does not belong to the cluster yet: keypact node add --id {id} admits it; otherwise delete {}",
                     place.folder.display()
                 ));
             }
@@ -137,7 +136,7 @@ impl Up {
     fn say_absent(&self, place: &Place) {
         let then = match self.no_restart {
             true => "with --no-restart it stays down",
-            false => "it gets an empty one once the others serve",
+            false => "it gets an empty directory once the other nodes are ready",
         };
         note(format!("node {}: {} is missing; {then}", place.member.id, place.folder.display()));
     }
@@ -147,11 +146,11 @@ impl Up {
         if cluster::is_empty(&self.dir)? {
             let members =
                 ports::members("127.0.0.1", self.port.unwrap_or(PORT), self.nodes.unwrap_or(NODES))?;
-            ports::check_free(&members, "Stop what uses it, or choose other ports with --port.")?;
+            ports::check_free(&members, "Stop the process that uses it, or choose other ports with --port.")?;
             let (reads, policy) = default_keyspace::from_flags(&self.policy, members.len())?;
             self.founding.check_catalog(None)?;
             let plan = Plan { name: "keypact", members: &members, reads, policy, password: None };
-            note(format!("a new cluster, without data, in {}", self.place()));
+            note(format!("creating a new cluster in {}", self.place()));
             if members.len() == 2 {
                 note(ports::TWO_NODES);
             }
@@ -167,7 +166,7 @@ impl Up {
         self.founding.check_catalog(found.places.first())?;
         // Of a missing folder too: its node may run yet, on files that have lost their names.
         let members: Vec<_> = places.iter().map(|place| place.member.clone()).collect();
-        ports::check_free(&members, "Stop what uses it: the cluster in this folder keeps its ports.")?;
+        ports::check_free(&members, "Stop the process that uses it: an existing cluster keeps its ports.")?;
         Ok(found)
     }
 
@@ -178,14 +177,14 @@ impl Up {
         let is_at = |port: &u16| places.iter().any(|place| place.member.resp.ends_with(&format!(":{port}")));
         if let Some(port) = self.port.filter(|port| !is_at(port)) {
             return Err(Failure::cannot(format!(
-                "{shown} holds a cluster whose node {} is at {resp}, and none at port {port}; its nodes know each other by the addresses with which it was formed, so these stay: leave out --port, or choose another folder with --dir",
+                "{shown} holds a cluster whose node {} is at {resp}, and none at port {port}; an existing cluster keeps its ports: omit --port, or choose another --dir",
                 places[0].member.id
             )));
         }
         // The command that formed the cluster also starts it again, whatever has become of it since.
         if let Some(nodes) = self.nodes.filter(|nodes| usize::from(*nodes) != places.len()) {
             note(format!(
-                "{shown} holds a cluster of {} nodes, not of {nodes}; `keypact node` adds and removes",
+                "{shown} holds a cluster of {} nodes, not of {nodes}; use `keypact node` to add or remove nodes",
                 places.len()
             ));
         }

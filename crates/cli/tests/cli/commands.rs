@@ -71,7 +71,7 @@ fn a_single_node_serves_from_its_file() {
     eventually("it leads itself", || asked("sesame").status.code() == Some(0));
     let wrong = asked("wrong");
     assert_eq!(wrong.status.code(), Some(1));
-    assert!(text(&wrong.stderr).contains("wants another password (refused: WRONGPASS"), "{wrong:?}");
+    assert!(text(&wrong.stderr).contains("(refused: WRONGPASS"), "{wrong:?}");
     let mut connection = connect(port);
     let refused = connection.call(&[b"GET", b"a"]).unwrap();
     assert!(matches!(&refused, keypact_client::Value::Error(error) if error.code == "NOAUTH"), "{refused:?}");

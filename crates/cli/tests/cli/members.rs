@@ -245,7 +245,8 @@ fn a_lost_folder_ends_in_three_healthy_nodes() {
     assert_eq!(seats, ["voter", "voter", "voter"]);
     let said = up.stop();
     assert!(
-        said.contains("its folder is gone") && said.contains("with an empty folder, as life 2"),
+        said.contains("its data directory is gone")
+            && said.contains("with an empty directory, as incarnation 2"),
         "{said}"
     );
 
@@ -289,7 +290,7 @@ fn a_folder_that_is_missing_at_the_start_comes_back_under_its_next_life() {
         let mut client = up.connect(1);
         eventually("it has the data", || client.call(&[b"GET", b"k"]).ok() == Some(bulk("v")));
         let said = up.stop();
-        assert!(said.contains(&format!("with an empty folder, as life {life} of it")), "{said}");
+        assert!(said.contains(&format!("with an empty directory, as incarnation {life}")), "{said}");
         assert_eq!(dir.join("lost-node-2-life-2-2").is_dir(), left, "{said}");
     }
 
@@ -314,7 +315,7 @@ fn a_folder_that_is_missing_at_the_start_comes_back_under_its_next_life() {
     let removed = node(&up, &dir, 0, &["remove", "4"]);
     assert!(removed.status.success(), "{}", text(&removed.stderr));
     let said = up.stop();
-    assert!(said.contains("node 4") && said.contains("has no folder in"), "{said}");
+    assert!(said.contains("node 4") && said.contains("has no directory in"), "{said}");
 }
 
 /// The clients' port of node 1 in a cluster's folder.

@@ -112,7 +112,7 @@ fn a_killed_leader_loses_nothing_that_was_acknowledged() {
         assert!(lost.is_empty(), "lost of {}, as node {index} sees it: {lost:?}", keys.len());
     }
     let said = up.stop();
-    assert!(said.contains("SIGKILL") && said.contains("was started again"), "{said}");
+    assert!(said.contains("SIGKILL") && said.contains("was restarted"), "{said}");
 }
 
 /// Keys in the store as any node but `index` tells.
@@ -211,7 +211,7 @@ fn a_node_that_can_not_be_started_now_is_started_later() {
     });
     let said = up.stop();
     let failed = said.matches("cannot start node 2").count();
-    assert!(failed >= 2 && said.contains("starting it again in 200 ms"), "{failed}: {said}");
+    assert!(failed >= 2 && said.contains("restarting in 200 ms"), "{failed}: {said}");
 }
 
 /// A taken port is named with its use, before anything is made.

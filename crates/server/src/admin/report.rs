@@ -105,15 +105,15 @@ impl Report {
             ("writes_applied", "Clients' writes applied", c.writes_applied),
             ("reads_answered", "Reads answered", c.reads_answered),
             ("forwarded", "Commands forwarded to another node", c.forwarded),
-            ("forwards_taken", "Forwarded commands taken from other nodes", c.forwards_taken),
-            ("redirects", "Forwarded commands refused for another node to take", c.redirects),
-            ("uncertain", "Commands answered uncertain", c.uncertain),
+            ("forwards_taken", "Forwarded commands received", c.forwards_taken),
+            ("redirects", "Forwarded commands redirected to another node", c.redirects),
+            ("uncertain", "Commands answered with UNCERTAIN", c.uncertain),
             ("no_quorum", "Commands refused because no leader was found in time", c.no_quorum),
-            ("idle_ticks", "Empty entries proposed so that expired keys leave the memory", c.idle_ticks),
-            ("overloaded", "Commands refused because too much was under way", c.overloaded),
+            ("idle_ticks", "Empty entries proposed to remove expired keys", c.idle_ticks),
+            ("overloaded", "Commands refused because of overload", c.overloaded),
             (
                 "waits_for_room",
-                "Times that a command waited because the log had no room before a checkpoint was written",
+                "Times that a command waited for a checkpoint to free log capacity",
                 c.waits_for_room,
             ),
             ("checkpoints", "Checkpoints begun", c.checkpoints),
@@ -157,7 +157,7 @@ impl Report {
         let own = self.full.status.nodes.iter().find(|n| n.id == self.full.status.node).map(|n| n.role);
         let rows = [("leader", Role::Leader), ("follower", Role::Follower), ("candidate", Role::Candidate)];
         let rows = rows.map(|(name, role)| (name.to_owned(), u64::from(own == Some(role))));
-        out.gauges("role", "1 for this node's part in group default", "role", rows.into_iter())
+        out.gauges("role", "1 for this node's role in group default", "role", rows.into_iter())
     }
 
     fn encode_keyspaces(&self, out: &mut Out<'_, '_>) -> fmt::Result {
@@ -288,7 +288,7 @@ impl Report {
             dropped.into_iter(),
         )?;
         let cuts = Cut::ALL.iter().zip(l.cuts).map(|(cut, count)| (cut.name().to_owned(), count));
-        out.counters("peer_cuts", "Peers and strangers cut off, by reason", "reason", cuts)
+        out.counters("peer_cuts", "Peer connections rejected, by reason", "reason", cuts)
     }
 }
 

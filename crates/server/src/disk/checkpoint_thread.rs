@@ -238,7 +238,7 @@ impl<D: Disk> Writer<D> {
                 self.reads.fetch_sub(1, Ordering::Relaxed);
                 let chunk = self.read(group, chunk).unwrap_or_else(|error| {
                     // What the node has in memory is sound: it lives on, and writes another.
-                    tracing::error!(%group, ?error, "a checkpoint can't be read: another will take its place");
+                    tracing::error!(%group, ?error, "cannot read a checkpoint; writing a new one");
                     self.answer(Event::LogLong(group));
                     None
                 });
@@ -280,7 +280,7 @@ impl<D: Disk> Writer<D> {
             if !matches!(error, StorageError::BadChunk { .. }) {
                 return Err(error);
             }
-            tracing::warn!(%group, %error, "a peer's snapshot is given up");
+            tracing::warn!(%group, %error, "abandoned a peer's snapshot");
             self.incoming.remove(&group);
             return Ok(());
         }

@@ -95,8 +95,8 @@ impl Identity {
     }
 
     fn decode(bytes: &[u8]) -> Result<Identity, String> {
-        let (identity, rest) = postcard::take_from_bytes::<Identity>(bytes)
-            .map_err(|e| format!("it is not one of ours: {e}"))?;
+        let (identity, rest) =
+            postcard::take_from_bytes::<Identity>(bytes).map_err(|e| format!("cannot decode it: {e}"))?;
         let joins = match rest {
             [] => false,
             [JOINS] => true,

@@ -171,7 +171,7 @@ fn tell_addresses(Listeners { resp, peer, http }: &Listeners) {
     let [clients_at, peers_at, http_at] = [resp, peer, http].map(|listener| {
         listener.local_addr().map_or_else(|error| error.to_string(), |address| address.to_string())
     });
-    tracing::info!(clients_at, peers_at, http_at, "listens");
+    tracing::info!(clients_at, peers_at, http_at, "listening");
 }
 
 fn credentials(identity: &Identity, node: &Node) -> Credentials {

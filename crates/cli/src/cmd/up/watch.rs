@@ -87,7 +87,7 @@ impl<'a> Watch<'a> {
     pub(super) fn run(mut self) -> Result<(), Failure> {
         loop {
             if self.fleet.running() == 0 && self.due.is_empty() {
-                return Err(Failure::wrong("no node runs any more"));
+                return Err(Failure::wrong("all nodes have exited"));
             }
             let now = Instant::now();
             if now >= self.look_at {
@@ -132,10 +132,7 @@ impl<'a> Watch<'a> {
             return self.folder_is_lost(index);
         }
         if let Some(2 | 3) = status.code() {
-            note(format!(
-                "  it would end the same way until you do what it says: it is tried again each {} s",
-                TRIED_EVERY.as_secs()
-            ));
+            note(format!("  this error needs your action; retrying every {} s", TRIED_EVERY.as_secs()));
             self.due.insert(index, Instant::now() + TRIED_EVERY);
             return;
         }
@@ -147,7 +144,7 @@ impl<'a> Watch<'a> {
 
     fn start_later(&mut self, index: usize) {
         let back_off = &mut self.since[index].1;
-        note(format!("  starting it again in {} ms", back_off.as_millis()));
+        note(format!("  restarting in {} ms", back_off.as_millis()));
         self.due.insert(index, Instant::now() + *back_off);
         *back_off = (*back_off * 2).min(BACK_OFF_MAX);
     }
@@ -164,7 +161,7 @@ impl<'a> Watch<'a> {
                 continue;
             }
             if !self.lost.contains_key(&index) {
-                self.start(index, "was started again");
+                self.start(index, "was restarted");
                 continue;
             }
             if !self.fleet.place(index).is_lost() {
@@ -174,11 +171,11 @@ impl<'a> Watch<'a> {
             match self.replace_folder(index) {
                 Ok(Some(life)) => {
                     self.lost.remove(&index);
-                    self.start(index, &format!("was started with an empty folder, as life {life} of it"));
+                    self.start(index, &format!("was started with an empty directory, as incarnation {life}"));
                 }
                 Ok(None) => self.removed(index),
                 Err(failure) => {
-                    note(format!("node {} can't get a new folder yet: {}", self.id(index), failure.text));
+                    note(format!("node {} cannot get a new directory yet: {}", self.id(index), failure.text));
                     let wait = self.lost.get_mut(&index).expect("its folder is lost");
                     self.due.insert(index, now + *wait);
                     *wait = (*wait * 2).min(BACK_OFF_MAX);
@@ -223,9 +220,7 @@ impl<'a> Watch<'a> {
         }
         self.lost.insert(index, REPLACE_AFTER);
         let runs = self.fleet.pid(index).is_some();
-        let stopped = if runs { ", so it is stopped," } else { ":" };
-        let and = if runs { "and gets" } else { "it gets" };
-        note(format!("node {}: its folder is gone{stopped} {and} an empty one", self.id(index)));
+        note(format!("node {}: its data directory is gone; restarting it with an empty one", self.id(index)));
         if runs {
             // Without its folder it could acknowledge what no disk has. If it ended just now that is told as usual.
             if let Err(failure) = self.fleet.kill(index) {
@@ -248,7 +243,7 @@ impl<'a> Watch<'a> {
         });
         if is_ours {
             self.lost.remove(&index);
-            return self.start(index, "has its folder again, and was started");
+            return self.start(index, "has its directory back and was restarted");
         }
         note(format!(
             "node {}: {} belongs to another cluster now, and is left alone",
@@ -273,9 +268,10 @@ impl<'a> Watch<'a> {
         let id = place.member.id;
         let knows =
             told.iter().any(|answer| best_view("catalog", &[answer]).is_some_and(|c| c.leader.is_some()));
-        let model = others.first().filter(|_| knows).ok_or_else(|| {
-            Failure::cannot("no other node has its folder and knows a leader; it is tried again")
-        })?;
+        let model = others
+            .first()
+            .filter(|_| knows)
+            .ok_or_else(|| Failure::cannot("no other node knows a catalog leader; retrying"))?;
         if answers.iter().any(|answer| answer.is_gone(id, place.member.incarnation)) {
             return Ok(None);
         }
@@ -311,7 +307,7 @@ impl<'a> Watch<'a> {
             }
             let index = self.fleet.add(place);
             self.since.push((Instant::now(), BACK_OFF));
-            self.start(index, "has come, and was started");
+            self.start(index, "was added and started");
         }
     }
 
@@ -347,7 +343,7 @@ impl<'a> Watch<'a> {
             if !*is_said && now.duration_since(*since) >= STRANGE_AFTER {
                 *is_said = true;
                 note(format!(
-                    "node {id} ({resp}) belongs to the cluster and has no folder in {}: it is not started here. If it is lost: keypact node remove {id}",
+                    "node {id} ({resp}) belongs to the cluster and has no directory in {}, so it is not started here. If it is lost: keypact node remove {id}",
                     self.dir.display()
                 ));
             }
@@ -355,7 +351,7 @@ impl<'a> Watch<'a> {
     }
 
     fn removed(&mut self, index: usize) {
-        note(format!("node {} was removed from the cluster: it is stopped", self.id(index)));
+        note(format!("node {} was removed from the cluster; stopping it", self.id(index)));
         self.due.remove(&index);
         self.fleet.retire(index);
         if self.fleet.pid(index).is_none() {
@@ -371,9 +367,11 @@ impl<'a> Watch<'a> {
         }
         let aside = cluster::removed_folder(place);
         match fs::rename(&place.folder, &aside) {
-            Ok(()) => note(format!("node {}: its folder is now {}", place.member.id, aside.display())),
+            Ok(()) => {
+                note(format!("node {}: its directory was moved to {}", place.member.id, aside.display()))
+            }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => note(format!("cannot put {} aside: {error}", place.folder.display())),
+            Err(error) => note(format!("cannot move {}: {error}", place.folder.display())),
         }
     }
 }
