@@ -79,7 +79,7 @@ def test_transactions(clients, database):
         wrong, missing, count = transact(client, "LPUSH n x", f"EVALSHA {'0' * 40} 0", "INCR n")
         assert (wrong.split()[0], missing.split()[0], count) == ("WRONGTYPE", "NOSCRIPT", 3)
         assert transact(client, "INCR n", "NOSUCH").startswith("EXECABORT")
-        assert transact(client, "INCR n", "SELECT 0", "INCR n").startswith("CROSSSLOT")
+        assert transact(client, "GET n", "SELECT 0", "GET n") == [b"3", "OK", None]
         assert client("SELECT", database) == "OK"
         assert pipeline(client, "MULTI", "INCR n", "DISCARD", "GET n") == ["OK", "QUEUED", "OK", b"3"]
 
@@ -179,14 +179,11 @@ def test_pubsub_spans_nodes(shared_cluster, connect):
         assert replies == [[b"a", b"b"], [b"a", 1, b"z", 0], 1, [b"a"]]
 
 
-def test_atomic_commands_stay_in_one_partition(node, connect):
+def test_scripts_and_blocking_commands_stay_in_one_partition(node, connect):
     assert node("KEYSPACE", "CREATE", "wide", "PARTITIONS", 4, "DATABASE", 1) == "OK"
     client = connect(node, 1)
-    assert transact(client, "INCR a", "INCR b").startswith("CROSSSLOT")
     assert client("EVAL", "redis.call('incr', 'a') redis.pcall('incr', 'b')", 1, "a").startswith("CROSSSLOT")
     assert client("BLPOP", "a", "b", 0).startswith("CROSSSLOT")
-    assert client("WATCH", "a") == "OK"
-    assert transact(client, "INCR b").startswith("CROSSSLOT")
     assert client("DBSIZE") == 0
     assert transact(client, "INCR {a}1", ("EVAL", INCR, 1, "{a}2")) == [1, 1]
 

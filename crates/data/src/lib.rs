@@ -34,6 +34,7 @@ mod snapshot;
 mod store;
 pub mod table;
 pub mod topic;
+pub mod transaction;
 mod types;
 
 pub use command::{Command, DecodeError};

@@ -34,6 +34,7 @@ use crate::once::table::Tokens;
 use crate::partition::Limits;
 use crate::snapshot::Snapshot;
 use crate::snapshot::records::Records;
+use crate::transaction::state::Transactions;
 use crate::types::Kind;
 use contents::Contents;
 use garbage::Garbage;
@@ -97,6 +98,7 @@ pub(crate) struct Store {
     pub(crate) contents: Contents,
     pub(crate) tokens: Tokens,
     pub(crate) streams: Streams,
+    pub(crate) transactions: Transactions,
     pub(crate) scope: Scope,
     pub(crate) watches: Watches,
     /// Stamp time minus Unix time. Deadlines are in stamp time.
@@ -127,6 +129,7 @@ impl Store {
             limits,
             tokens: Tokens::new(hasher.clone()),
             streams: Streams::default(),
+            transactions: Transactions::default(),
             hasher,
             contents: Contents::default(),
             scope: Scope::default(),
@@ -345,6 +348,9 @@ impl Store {
         for _ in 0..limit {
             let Some((deadline, at)) = self.contents.deadlines.first_until(stamp_ms) else { return };
             let key = crate::types::join(&[self.contents.expiring(deadline, at).key()]);
+            if self.transactions.pins(&key) {
+                return;
+            }
             self.replace(at, &key, None);
         }
     }

@@ -35,7 +35,13 @@ pub(crate) enum Resume {
 /// A call into a module.
 pub(crate) enum Call {
     Notice(Module, Notice),
-    AdminCommand { module: Module, session: SessionId, seq: u64, command: keypact_data::Command },
+    AdminCommand {
+        module: Module,
+        session: SessionId,
+        seq: u64,
+        database: u8,
+        command: keypact_data::Command,
+    },
     EnsureDatabase(u8),
 }
 
@@ -139,7 +145,7 @@ impl Env<'_> {
     }
 
     pub(crate) fn notify_all(&mut self, notice: Notice) {
-        for module in [Module::Controller, Module::Backup, Module::Acl] {
+        for module in [Module::Controller, Module::Backup, Module::Acl, Module::Transactions] {
             self.notify(module, notice.clone());
         }
         self.notify(Module::Session, notice);

@@ -65,13 +65,6 @@ pub(crate) fn lost_write() -> Value {
     Value::error("LOST", "this session's last write was lost in a failover; see KEYSPACE LOSSES")
 }
 
-pub(crate) fn cross_partition() -> Value {
-    Value::error(
-        "CROSSSLOT",
-        "Keys in request don't hash to the same slot; an atomic command must stay in one partition of one keyspace (use {tags}); nothing was applied",
-    )
-}
-
 pub(crate) fn needs_upgrade() -> Value {
     Value::error(
         "UNSUPPORTED",

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `session` | connection state: `SELECT`, `MULTI`, blocking commands, scripts, subscriptions |
 //! | `router` | key to group to node; ordering, forwarding, fan-out, deadlines |
+//! | `transaction` | locking and two-phase commit across partitions |
 //! | `replica` | one group's protocol and data |
 //! | `groups` | which replicas exist here, and their share of the log |
 //! | `catalog`, `controller` | which keyspaces exist and where; failover, moves, splits |
@@ -36,6 +37,7 @@ mod router;
 mod services;
 mod session;
 mod timers;
+mod transaction;
 mod wire;
 
 pub use api::config::{ConfigError, Member, NodeConfig, Reads};
@@ -46,8 +48,8 @@ pub use api::status::{
     Counters, GoneStatus, GroupStatus, NodeStatus, PeerReport, ReplicaReport, Role, SeatStatus, Status,
 };
 pub use catalog::{
-    CLUSTER_NODES_MAX, Catalog, CatalogCommand, Durability, Eviction, KeyOrdering, Keyspace, Location,
-    Partitioning, Policy, PolicyError, ReadPolicy, Replication,
+    Atomicity, CLUSTER_NODES_MAX, Catalog, CatalogCommand, Durability, Eviction, KeyOrdering, Keyspace,
+    Location, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
 pub use catalog::{LeaseHolder, StoreEvent, StoreRequest};
 pub use compat::{GROUPS, NodeInput, Outside};
@@ -57,6 +59,7 @@ pub use node::Node;
 pub use recovery::{NodeRecovery, StartError};
 pub use roster::{GONE_MAX, NODES_MAX, Roster};
 pub use session::{ClientState, SessionStats};
+pub use transaction::TransactionStats;
 pub use wire::PeerFrame;
 pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 

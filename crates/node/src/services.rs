@@ -26,6 +26,14 @@ pub(crate) enum Module {
     Controller,
     Backup,
     Acl,
+    Transactions,
+}
+
+impl Module {
+    /// The router's connection for the commands that the module submits.
+    pub(crate) fn session(self) -> SessionId {
+        SessionId(u64::MAX - self as u64)
+    }
 }
 
 /// How a proposal or read barrier ended.
@@ -92,7 +100,11 @@ pub(crate) enum Notice {
     },
     /// Session: see [`Services::notify_when_idle`].
     Idle(SessionId),
-    /// Session: a group applied entries, and is observed or has keyspace events.
+    /// Session: a script in a committed cross-partition transaction published this.
+    Publish(Command),
+    /// Session: the connection's next reply comes from a `ONCE` token, and nothing was executed.
+    Repeated(SessionId),
+    /// Session: a group applied entries, and is observed or has keyspace events. Transactions: locks were granted, or a new leader caught up.
     Applied {
         group: GroupId,
     },
@@ -125,6 +137,15 @@ pub(crate) struct Services<'a> {
 impl<'a> Services<'a> {
     pub(crate) fn new(module: Module, plane: &'a mut DataPlane, env: Env<'a>) -> Services<'a> {
         Services { module, plane, env }
+    }
+
+    /// The same services, with timers and results going to another module.
+    pub(crate) fn on_behalf_of(&mut self, module: Module) -> Services<'_> {
+        Services::new(
+            module,
+            self.plane,
+            Env { shared: self.env.shared, io: self.env.io, context: self.env.context },
+        )
     }
 
     pub(crate) fn id(&self) -> NodeId {
@@ -270,7 +291,7 @@ impl Services<'_> {
 
     /// Executes a command in a group, wherever that is served. Commands for one group keep their order.
     pub(crate) fn submit(&mut self, group: GroupId, tag: u64, command: Command) {
-        let (session, recipient) = (SessionId(u64::MAX - self.module as u64), Recipient::Module(self.module));
+        let (session, recipient) = (self.module.session(), Recipient::Module(self.module));
         let routing = Routing { group: Some(group), ..Routing::default() };
         self.plane.router.execute(
             (session, tag),

@@ -9,7 +9,8 @@ use super::*;
 const SORT_KEYS: Keys = (1, 1, 1, Movable::Store(2));
 const SORT_PATTERNS: &str =
     "`BY` and `GET` patterns need a keyspace with one partition. `ALPHA` compares bytes.";
-const ACROSS_DATABASES: &str = "Each database is a separate keyspace, and no command spans two.";
+const ACROSS_DATABASES: &str = "Each database is a separate keyspace, with its own policy and replicas.";
+const OTHER_DATABASE: ErrorReply = ErrorReply::fixed("UNSUPPORTED", "a script cannot reach another database");
 const LOCAL_ACCESSES: &str = "Counts only the accesses that the answering replica has seen.";
 
 /// `DBSIZE` leaves out at most this many keys that have expired but are not yet removed.
@@ -70,7 +71,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(232 "copy" -3, GROW, TWO LOOK, Generic "6.2.0" "O(1)",
         "Copies a key.", "source destination [DB destination-db] [REPLACE]",
         &[], Mutate(copy)).other_keys(REPLACE)
-        .differs("The `DB` option is refused."),
+        .differs("The `DB` option is refused in scripts."),
     row!(233 "sort" -2, GROW.and(Flags::DANGEROUS), SORT_KEYS LOOK, Generic "1.0.0" "O(N log N)",
         "Sorts a list, set or sorted set.",
         "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]",
@@ -111,9 +112,11 @@ pub(crate) const ROWS: &[Spec] = &[
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         &[], Mutate(dump::restore))
         .differs("Reads RDB versions up to 11, except the ziplists of Redis 6 and module values."),
-    // Refused as reads, so that they cost no log entry.
-    row!(244 "move" 3, READ_FAST, ONE STEP, Generic "1.0.0" "O(1)",
-        "Moves a key to another database.", "key db", &[], Read(across_databases)).unsupported(ACROSS_DATABASES),
+    // The node runs it as a transaction, so only a script reaches the handler.
+    row!(244 "move" 3, WRITE_FAST, ONE STEP, Generic "1.0.0" "O(N)",
+        "Moves a key to another database.", "key db", &[], Mutate(|_, _| Err(OTHER_DATABASE)))
+        .differs("Refused in scripts."),
+    // Refused as a read, so that it costs no log entry.
     row!(245 "swapdb" 3, READ_FAST.and(WHOLE), NONE &[], Server "4.0.0" "O(1)",
         "Exchanges two databases.", "index1 index2", &[], Read(across_databases)).unsupported(ACROSS_DATABASES),
 ];
@@ -175,7 +178,7 @@ fn copy(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let [overwrite] = words.flags(["replace"]);
     if words.keyword("db", 1) {
         words.integer()?;
-        return Err(ErrorReply::fixed("UNSUPPORTED", ACROSS_DATABASES));
+        return Err(OTHER_DATABASE);
     }
     words.finish()?;
     require(source != destination, "source and destination objects are the same")?;

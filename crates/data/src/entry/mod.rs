@@ -36,6 +36,7 @@ pub fn is_stale(reply: &Value) -> bool {
 pub fn can_evaluate(command: &Command) -> bool {
     is_client_command(command)
         || matches!(command.id(), BATCH | GROWING_BATCH | WATCH | UNWATCH | ONCE | GROWING_ONCE | ONCE_RECORD)
+        || crate::transaction::steps::is_step(command)
 }
 
 fn is_client_command(command: &Command) -> bool {

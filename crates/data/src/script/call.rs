@@ -101,6 +101,14 @@ pub fn transaction(watch: Option<u128>, commands: &[Command]) -> Command {
     build(&keys, &[b"multi", &watch], &encoded.iter().map(|bytes| &bytes[..]).collect::<Vec<_>>())
 }
 
+/// The inverse of [`transaction`]; `None` for any other command.
+pub(crate) fn unpack_transaction(command: &Command) -> Option<(Option<u128>, Vec<Command>)> {
+    match (command.id() == SCRIPT_CALL).then(|| Request::parse(command))?? {
+        Request::Transaction { watch, commands } => Some((watch, commands)),
+        Request::Call(_) => None,
+    }
+}
+
 fn build(keys: &[&[u8]], header: &[&[u8]], rest: &[&[u8]]) -> Command {
     let mut digits = itoa::Buffer::new();
     let count = [digits.format(keys.len()).as_bytes()];

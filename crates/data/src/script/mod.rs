@@ -18,8 +18,8 @@ mod source;
 mod structs;
 mod vm;
 
-pub(crate) use call::incidental_arguments;
 pub use call::{Call, is_call, key_count, transaction};
+pub(crate) use call::{incidental_arguments, unpack_transaction};
 pub use engine::{Engine, Evaluation};
 pub use host::{Called, Environment};
 pub use limits::Limits;

@@ -9,11 +9,14 @@ use crate::backup::restore;
 use crate::store::Store;
 use crate::store::scope::{encode_slots, order_name, parse_order, parse_slots};
 use crate::store::watches::Watches;
+use crate::transaction::state::Transactions;
 use crate::types::{Item, packed, u64_at};
 
 /// Named fields: the clock, and which keys the partition owns.
 const DESCRIPTOR: u64 = 1;
 const WATCHES: u64 = 2;
+/// One item: the participant's and the coordinator's table of two-phase commit.
+const TRANSACTIONS: u64 = 3;
 /// One segment of the token table, in that table's format.
 const TOKENS: u64 = 4;
 /// The replies kept for resent commands, after an item with their last deadline.
@@ -45,6 +48,9 @@ pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
         section(STREAMS, &mut [(&[][..], &deadline[..])].into_iter().chain(store.streams.replies.iter()));
     }
     section(WATCHES, &mut store.watches.0.iter());
+    if let Some([participant, coordinator]) = store.transactions.encode() {
+        section(TRANSACTIONS, &mut [(&participant[..], &coordinator[..])].into_iter());
+    }
 }
 
 /// Returns `head` followed by the token table, whose segments are shared instead of copied.
@@ -69,6 +75,7 @@ pub(super) fn load(store: &mut Store, watches: &mut Watches, section: Record<'_>
         // The descriptor decides how keys are indexed, so it comes before them.
         DESCRIPTOR if store.contents.len() == 0 => items.try_for_each(|field| load_field(store, field))?,
         restore::SNAPSHOT_SECTION => store.restore = restore::Progress::decode(section.value)?,
+        TRANSACTIONS => store.transactions = Transactions::decode(items.next()?)?,
         STREAMS => {
             store.streams.deadline_ms = Some(u64_at(items.next()?.1, 0));
             store.streams.replies = items.collect();

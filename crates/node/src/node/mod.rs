@@ -14,16 +14,18 @@ use crate::groups::lifecycle::Lifecycle;
 use crate::replica::Replica;
 use crate::replica::adapter::Step;
 use crate::services::{Module, Notice, Services};
-use crate::session::Sessions;
+use crate::session::{Caller, Sessions};
 use crate::timers::TimerKey;
+use crate::transaction::{TransactionStats, Transactions};
 use crate::{Event, LogLevel, MANIFEST, Member, NodeIo, Order, OrderRefusal};
 
 /// One node of a cluster. See the crate's documentation.
 pub struct Node {
     shared: Shared,
-    plane: DataPlane,
+    pub(crate) plane: DataPlane,
     sessions: Sessions,
     controller: Controller,
+    transactions: Transactions,
     pub(crate) backups: Backups,
     pub(crate) acl: Acl,
     /// The catalog's applied index and cluster version when the modules were last told of a change.
@@ -47,6 +49,7 @@ impl Node {
             plane: DataPlane::new(groups, lifecycle),
             sessions: Sessions::new(&shared.options, shared.boot_id),
             controller: Controller::new(&shared.options, shared.boot_id),
+            transactions: Transactions::default(),
             backups: Backups::default(),
             acl: Acl::default(),
             announced_catalog: (0, shared.catalog.version()),
@@ -75,6 +78,14 @@ impl Node {
         // A flush can release commands, whose proposals must not wait for the next batch.
         while self.shared.fatal.is_none() {
             self.follow_changes(context, io);
+            while self.transactions.has_input() {
+                let env = Env { shared: &mut self.shared, io, context };
+                self.transactions.flush(
+                    &mut Services::new(Module::Transactions, &mut self.plane, env),
+                    &mut self.sessions,
+                );
+                self.settle(context, io);
+            }
             self.with_sessions(context, io, |sessions, cx| sessions.flush(cx));
             self.with_controller(context, io, |controller, cx| controller.flush(cx));
             let is_announced = self.announced_catalog.0 == self.shared.catalog.applied_index();
@@ -82,6 +93,7 @@ impl Node {
                 && !self.shared.routes_changed
                 && is_announced
                 && !self.controller.has_input()
+                && !self.transactions.has_input()
             {
                 return self.finish_batch(context, io);
             }
@@ -126,6 +138,8 @@ impl Node {
     }
 
     fn finish_batch(&mut self, context: Context, io: &mut dyn NodeIo) {
+        let env = Env { shared: &mut self.shared, io, context };
+        self.transactions.end_batch(&mut Services::new(Module::Transactions, &mut self.plane, env));
         let env = &mut Env { shared: &mut self.shared, io, context };
         assert!(
             env.shared.completions.is_empty() && env.shared.calls.is_empty(),
@@ -160,7 +174,11 @@ impl Node {
             Call::Notice(Module::Controller, notice) => self.controller.notice(cx, notice),
             Call::Notice(Module::Backup, notice) => self.backups.notice(cx, notice),
             Call::Notice(Module::Acl, notice) => self.acl.notice(cx, notice),
-            Call::AdminCommand { module, session, seq, command } => match module {
+            Call::Notice(Module::Transactions, notice) => self.transactions.notice(cx, notice),
+            Call::AdminCommand { module, session, seq, database, command } => match module {
+                Module::Transactions => {
+                    self.transactions.command(cx, Caller { session, seq }, database, command)
+                }
                 Module::Backup => self.backups.command(cx, session, seq, command),
                 Module::Acl => self.acl.command(cx, session, seq, command),
                 _ => self.controller.command(cx, session, seq, command),
@@ -263,6 +281,11 @@ impl Node {
     /// Changes [`NodeOptions::local_scans`](crate::NodeOptions::local_scans).
     pub fn set_local_scans(&mut self, is_local: bool) {
         self.shared.options.local_scans = is_local;
+    }
+
+    /// Figures for transactions across partitions. O(local groups + prepared transactions).
+    pub fn transaction_stats(&self) -> TransactionStats {
+        self.transactions.stats(&self.plane.groups, self.last_context.map_or(0, |context| context.wall_ms))
     }
 
     /// Resets the hit, miss, expiry and eviction counts of all local partitions.

@@ -56,6 +56,11 @@ impl Replica {
         }
     }
 
+    /// Whether the log must wait for a checkpoint or for evictions.
+    pub(crate) fn is_backpressured_now(&self, config: &crate::NodeConfig) -> bool {
+        self.is_backpressured(config.tail_limit_bytes)
+    }
+
     /// Whether a write of this stream may start. If not, the stream is resumed later.
     pub(crate) fn admits_write(&mut self, origin: Origin) -> bool {
         self.requests.admits_write(origin, self.held_writes > 0)
@@ -76,7 +81,7 @@ impl Replica {
     }
 
     /// Whether the read touches a key whose expiry time has passed, but by no entry's stamp yet.
-    fn needs_tick(&self, command: &Command, freshness: Freshness, env: &Env<'_>) -> bool {
+    pub(super) fn needs_tick(&self, command: &Command, freshness: Freshness, env: &Env<'_>) -> bool {
         let is_strong = self.reads != ReadPolicy::Stale && (freshness == Freshness::Policy || self.leads());
         let meets_deadline =
             |partition: &Partition| partition.read_meets_deadline(command, self.context(env.context).wall_ms);
@@ -164,6 +169,7 @@ impl Replica {
     fn propose_write(&mut self, id: RequestId, command: Command, env: &mut Env<'_>) {
         let request = Request::Propose { id, command: draft(&command, env) };
         self.call(env, |adapter, fx| adapter.step(Step::Request(request), fx));
+        self.locks.last_command = self.view.last;
         let is_redirect = |reply: &mut Reply| matches!(*reply, Reply::Refused { id: refused, why: Refusal::NotLeader { .. } | Refusal::NoQuorum } if refused == id);
         if self.output.replies.pop_if(is_redirect).is_some() {
             self.give_back(id, command, env);
@@ -186,7 +192,7 @@ impl Replica {
             }
             return;
         }
-        let id = self.requests.begin_read(ticket, command);
+        let id = self.requests.begin_read(ticket, command, self.is_relaxed(freshness));
         self.step(Step::Request(Request::Read { id, level: self.read_level(freshness) }), env);
     }
 
@@ -214,6 +220,7 @@ impl Replica {
             *is_held = false;
             self.held_writes -= 1;
             self.step(Step::Request(Request::Propose { id, command: draft(command, env) }), env);
+            self.locks.last_command = self.view.last;
         }
     }
 
@@ -243,9 +250,13 @@ impl Replica {
         let Some(&mut Pending::Write { ticket, .. }) = self.requests.at(id) else { return };
         self.fail(id, Some(ending(Box::new(command))), env);
         // Later reads must not be answered before the write is retried.
-        while is_owned
-            && let Some((ticket, read)) = self.requests.pop_unconfirmed(ticket.origin, RequestId(u64::MAX))
-        {
+        if is_owned {
+            self.retry_unconfirmed(ticket.origin, env);
+        }
+    }
+
+    fn retry_unconfirmed(&mut self, origin: Origin, env: &mut Env<'_>) {
+        while let Some((ticket, read)) = self.requests.pop_unconfirmed(origin, RequestId(u64::MAX)) {
             self.complete(ticket, Ending::Retry(Box::new(read)), env);
         }
     }
@@ -285,7 +296,7 @@ impl Replica {
                 );
             }
             Some(Pending::Maintenance) | None => return,
-            Some(Pending::Read(_)) => unreachable!("a read is never proposed"),
+            Some(Pending::Read { .. }) => unreachable!("a read is never proposed"),
         };
         reads.into_iter().for_each(|read| self.answer_read(read, env));
     }
@@ -322,13 +333,17 @@ impl Replica {
     }
 
     fn confirm_read(&mut self, id: RequestId, env: &mut Env<'_>) {
-        let Some(&mut Pending::Read((Ticket { origin, .. }, _))) = self.requests.at(id) else {
+        let Some(&mut Pending::Read { read: (Ticket { origin, .. }, _), .. }) = self.requests.at(id) else {
             return self.on_applied(id, Value::ok(), None, env);
         };
-        while let Some(read) = self.requests.pop_unconfirmed(origin, id) {
+        while let Some((read, is_relaxed)) = self.requests.pop_with_freshness(origin, id) {
             if let Some(reads) = self.requests.reads_behind_write(origin) {
                 env.shared.counters.reads_after_own_write += 1;
                 reads.push(read);
+            } else if !is_relaxed && self.meets_prepared(&read.1) {
+                // The prepare was applied after the read began. Routed again, the read waits for the outcome.
+                self.complete(read.0, Ending::Retry(Box::new(read.1)), env);
+                self.retry_unconfirmed(origin, env);
             } else {
                 self.answer_read(read, env);
             }
@@ -365,7 +380,7 @@ impl Replica {
         let is_uncertain = matches!(ending, Some(Ending::Uncertain));
         let ending_of_read = |ending: Option<Ending>| ending.filter(|_| !is_uncertain);
         let reads = match self.take(id) {
-            Some(Pending::Read((ticket, command))) => {
+            Some(Pending::Read { read: (ticket, command), .. }) => {
                 let ending = ending_of_read(ending).unwrap_or_else(|| Ending::Retry(Box::new(command)));
                 return self.complete(ticket, ending, env);
             }
@@ -402,6 +417,7 @@ impl Replica {
             self.fail(id, Some(Ending::Uncertain), env);
         }
         self.abandon_listings(env);
+        self.resume_lock_waiters(env);
     }
 
     pub(super) fn abandon_listings(&mut self, env: &mut Env<'_>) {

@@ -3,7 +3,7 @@
 //! Expiry, eviction and clock rebases change replicated state, so the leader proposes them as entries. Listing, hashing and freeing are
 //! local, and run in slices between other work.
 
-use keypact_data::{Command, EvictionPolicy, Partition, entry};
+use keypact_data::{Command, EvictionPolicy, Partition, entry, transaction};
 use keypact_protocol::{Draft, Request, RequestId};
 
 use super::adapter::Step;
@@ -124,7 +124,8 @@ impl Replica {
         let is_far_over = self.excess_bytes(env.shared) > EVICTION_SLACK_BYTES.max(bytes / 8);
         let has_proposed = self.may_propose()
             && env.shared.catalog.version() >= 2
-            && (self.rebase_clock(env) || self.evict(env));
+            && !self.is_recovering()
+            && ((!self.has_locks() && self.rebase_clock(env)) || self.evict(env));
         self.maintenance.is_behind_on_evictions = is_far_over && !self.is_out_of_memory(env.shared);
         has_proposed
     }
@@ -141,6 +142,7 @@ impl Replica {
         let (id, last) = (self.requests.insert(Pending::Maintenance), self.view.last);
         self.maintenance.proposal = Some(id);
         self.step(Step::Request(Request::Propose { id, command }), env);
+        self.locks.last_command = self.view.last;
         self.view.last > last
     }
 
@@ -152,6 +154,10 @@ impl Replica {
         };
         let eviction = partition.plan_eviction(partition.memory_bytes().saturating_sub(excess));
         self.maintenance.has_nothing_to_evict = eviction.is_none();
+        let eviction = eviction.and_then(|eviction| match self.has_locks() {
+            true => transaction::spare(&eviction, &|lock| self.is_locked(&[lock])),
+            false => Some(eviction),
+        });
         eviction.is_some() && self.propose_maintenance(eviction.as_ref(), env)
     }
 

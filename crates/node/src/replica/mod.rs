@@ -10,6 +10,7 @@ pub(crate) mod external;
 pub(crate) mod gossip;
 pub(crate) mod host;
 pub(crate) mod leader_follower;
+mod locks;
 mod maintenance;
 pub(crate) mod raft;
 mod report;
@@ -103,6 +104,7 @@ pub(crate) struct Replica {
     output: Output,
     clocks: Clocks,
     requests: Requests,
+    locks: locks::LockQueue,
     /// Confirmed reads, by the index that must be applied first.
     read_queue: BTreeSet<(u64, RequestId)>,
     listings: BTreeMap<ListingId, Ticket>,
@@ -144,6 +146,7 @@ impl Replica {
             output: Output::default(),
             clocks: Clocks::new(config.id, config.clock_skew_bound_ms),
             requests: Requests::default(),
+            locks: locks::LockQueue::default(),
             read_queue: BTreeSet::new(),
             listings: BTreeMap::new(),
             held_writes: 0,
@@ -416,7 +419,8 @@ impl Replica {
         self.follow_voters();
         self.refresh_clocks(env.shared);
         self.publish_changes(env);
-        self.maintain(env)
+        let has_resumed = self.advance_locks(env);
+        self.maintain(env) || has_resumed
     }
 
     /// Tells the other modules and the operator what changed since the last flush.
@@ -451,6 +455,7 @@ impl Replica {
         }
         // The entries that they wait for may have been discarded.
         self.retry_queued_reads(env);
+        self.resume_lock_waiters(env);
         env.notify_all(Notice::Leadership { group });
         match (before.leader, self.view.leader) {
             _ if self.adapter.own_state().is_some() => {}

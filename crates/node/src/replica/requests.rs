@@ -58,8 +58,8 @@ pub(super) enum Pending {
     Write { ticket: Ticket, term: u64, reads: Vec<Read>, is_held: bool },
     /// An empty entry that advances time, so that `reads` do not see an expired key.
     Tick { reads: Vec<Read> },
-    /// Waits for confirmation.
-    Read(Read),
+    /// Waits for confirmation. Unless `is_relaxed`, it must not see a key that a prepared transaction writes.
+    Read { read: Read, is_relaxed: bool },
     /// A proposal or read barrier of another module.
     Module { module: Module, tag: u64 },
     /// An entry that no client waits for: expiry, eviction, clock rebase, state hash.
@@ -116,7 +116,7 @@ impl Requests {
             self.window.pop_front();
             self.first_id += 1;
         }
-        if let Pending::Read((ticket, _)) = &pending {
+        if let Pending::Read { read: (ticket, _), .. } = &pending {
             let unconfirmed = &mut self.lanes.get_mut(&ticket.origin).expect("a read has a lane").unconfirmed;
             let at = unconfirmed.iter().position(|other| *other == id).expect("a read is confirmed once");
             unconfirmed.remove(at);
@@ -141,8 +141,8 @@ impl Requests {
         }
     }
 
-    pub(super) fn begin_read(&mut self, ticket: Ticket, command: Command) -> RequestId {
-        let id = self.insert(Pending::Read((ticket, command)));
+    pub(super) fn begin_read(&mut self, ticket: Ticket, command: Command, is_relaxed: bool) -> RequestId {
+        let id = self.insert(Pending::Read { read: (ticket, command), is_relaxed });
         let lane = self.lanes.entry(ticket.origin).or_default();
         lane.in_flight += 1;
         lane.unconfirmed.push_back(id);
@@ -151,9 +151,14 @@ impl Requests {
 
     /// Removes the stream's first unconfirmed read, if its id is at most `up_to`.
     pub(super) fn pop_unconfirmed(&mut self, origin: Origin, up_to: RequestId) -> Option<Read> {
+        self.pop_with_freshness(origin, up_to).map(|(read, _)| read)
+    }
+
+    /// The same, with whether the read is relaxed.
+    pub(super) fn pop_with_freshness(&mut self, origin: Origin, up_to: RequestId) -> Option<(Read, bool)> {
         let first = self.lanes.get(&origin)?.unconfirmed.front().copied().filter(|first| *first <= up_to)?;
         match self.remove(first) {
-            Some(Pending::Read(read)) => Some(read),
+            Some(Pending::Read { read, is_relaxed }) => Some((read, is_relaxed)),
             _ => unreachable!("a read is pending until it is confirmed or refused"),
         }
     }

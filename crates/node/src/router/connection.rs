@@ -1,6 +1,6 @@
 //! Assigns a connection's commands to groups, in order.
 
-use keypact_data::{Command, Family, Partition, Place, entry};
+use keypact_data::{Command, Partition, Place, transaction};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
@@ -11,12 +11,14 @@ use super::stream::Stream;
 use super::{Input, SWEEP_NS, Scope};
 use crate::env::{Call, Env, Resume, Shared};
 use crate::services::{Module, Notice, Routing};
+use crate::wire::Token;
 use crate::{CATALOG, DEFAULT, SessionId, errors};
 
 /// The module that answers a command, if the router does not.
 fn module_of(command: &Command) -> Option<Module> {
     match command.id().0 {
         640..768 => Some(Module::Controller),
+        768..800 => Some(Module::Transactions),
         832..864 => Some(Module::Backup),
         864..896 => Some(Module::Acl),
         _ => matches!(command.spec().name, "acl|setuser" | "acl|deluser").then_some(Module::Acl),
@@ -28,6 +30,8 @@ enum Plan {
     Group(GroupId),
     /// It runs alone: a fan-out, or a command of the node itself.
     Barrier,
+    /// A barrier too: it must be atomic across partitions.
+    Transaction,
     /// The database does not exist yet.
     NoDatabase,
     /// The catalog must change first.
@@ -44,24 +48,29 @@ enum Barrier {
 
 /// A connection's streams, ordered by group.
 #[derive(Default)]
-pub(super) struct Streams(Vec<Stream>);
+pub(super) struct Streams {
+    streams: Vec<Stream>,
+    /// The same order. Searching these touches fewer cache lines.
+    groups: Vec<GroupId>,
+}
 
 impl Streams {
     #[inline]
     pub(super) fn of(&mut self, group: GroupId) -> &mut Stream {
-        let at = self.0.binary_search_by_key(&group, Stream::group).unwrap_or_else(|at| {
-            self.0.insert(at, Stream::new(group));
+        let at = self.groups.binary_search(&group).unwrap_or_else(|at| {
+            self.groups.insert(at, group);
+            self.streams.insert(at, Stream::new(group));
             at
         });
-        &mut self.0[at]
+        &mut self.streams[at]
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Stream> {
-        self.0.iter()
+        self.streams.iter()
     }
 
     fn busy(&mut self) -> impl Iterator<Item = &mut Stream> {
-        self.0.iter_mut().filter(|stream| stream.len() > 0)
+        self.streams.iter_mut().filter(|stream| stream.len() > 0)
     }
 }
 
@@ -92,7 +101,11 @@ impl Connection {
 
     pub(super) fn reset(&mut self) {
         (self.queue.is_read_only, self.queue.has_session) = (false, false);
-        self.streams.0.iter_mut().for_each(|stream| stream.token = None);
+        self.streams.streams.iter_mut().for_each(|stream| stream.token = None);
+    }
+
+    pub(super) fn last_write(&mut self, group: GroupId) -> &mut Option<Token> {
+        &mut self.streams.of(group).token
     }
 
     fn take_order(&mut self) -> u64 {
@@ -189,7 +202,8 @@ impl Connection {
         let (queue, catalog) = (&mut self.queue, &shared.catalog);
         if queue.revision != catalog.revision() && queue.routed == 0 {
             (queue.revision, queue.is_stalled) = (catalog.revision(), false);
-            self.streams.0.retain(|stream| catalog.group(stream.group()).is_some());
+            self.streams.groups.retain(|group| catalog.group(*group).is_some());
+            self.streams.streams.retain(|stream| catalog.group(stream.group()).is_some());
         }
         queue.revision == catalog.revision() && !queue.is_stalled
     }
@@ -200,12 +214,12 @@ impl Connection {
         let (plan, header) = (plan(&next.request, next.pinned_to, scope.env.shared), next.request.header);
         let plan = match plan {
             // The fan-out would include the group that has already executed a later command.
-            Plan::Barrier if next.is_overtaken => Plan::Refuse(errors::repartitioning),
+            Plan::Barrier | Plan::Transaction if next.is_overtaken => Plan::Refuse(errors::repartitioning),
             plan => plan,
         };
         let must_wait = match plan {
             Plan::Group(group) => next.is_overtaken && next.rejected_by == Some(group),
-            Plan::Barrier => self.queue.routed > 0,
+            Plan::Barrier | Plan::Transaction => self.queue.routed > 0,
             Plan::NoDatabase if header.is_write => {
                 scope.env.shared.calls.push_back(Call::EnsureDatabase(header.database));
                 true
@@ -220,6 +234,9 @@ impl Connection {
         match plan {
             Plan::Group(group) => self.streams.of(group).push(request, &mut self.queue, scope),
             Plan::Refuse(error) => self.queue.reply(&header, error(), scope.env),
+            Plan::Transaction => {
+                self.barrier = Some(Box::new((header, self.hand_to(Module::Transactions, request, scope))));
+            }
             Plan::Barrier => match self.begin_barrier(request, scope) {
                 Ok(barrier) => self.barrier = Some(Box::new((header, barrier))),
                 Err(reply) => self.queue.reply(&header, reply, scope.env),
@@ -242,13 +259,7 @@ impl Connection {
             return FanOut::new(command, header.database).map(Barrier::FanOut);
         }
         if let Some(module) = module_of(&command) {
-            scope.env.shared.calls.push_back(Call::AdminCommand {
-                module,
-                session: self.queue.session,
-                seq: header.seq,
-                command,
-            });
-            return Ok(Barrier::Admin);
+            return Ok(self.hand_to(module, Request { header, command }, scope));
         }
         match command.spec().name {
             "wait" => Wait::new(&command, header.database, &self.streams, scope.env).map(Barrier::Wait),
@@ -259,6 +270,17 @@ impl Connection {
                 &scope.env.shared.catalog,
             )),
         }
+    }
+
+    fn hand_to(
+        &self,
+        module: Module,
+        Request { header, command }: Request,
+        scope: &mut Scope<'_, '_>,
+    ) -> Barrier {
+        let (session, Header { seq, database, .. }) = (self.queue.session, header);
+        scope.env.shared.calls.push_back(Call::AdminCommand { module, session, seq, database, command });
+        Barrier::Admin
     }
 
     /// Returns whether the connection is free of barriers now.
@@ -378,8 +400,8 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
     if header.is_write && command.arguments().buffer.len() > limit && command.encoded_len() > limit {
         return Plan::Refuse(errors::too_large);
     }
-    if spec.family() == Family::Internal && catalog.groups().len() > 1 && flushes_all(command) {
-        return Plan::Refuse(errors::cross_partition);
+    if transaction::names_database(command) {
+        return Plan::Transaction;
     }
     if FanOut::is_needed(command, header.database, shared) {
         return Plan::Barrier;
@@ -390,13 +412,6 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
     }
 }
 
-/// Whether it is a transaction with a `FLUSHALL`, which one partition cannot carry out.
-fn flushes_all(command: &Command) -> bool {
-    command.covers_keyspace()
-        && entry::unpack_batch(command)
-            .is_some_and(|(_, commands)| commands.iter().any(|inner| inner.spec().name == "flushall"))
-}
-
 fn plan_by_keys(command: &Command, database: u8, pinned_to: Option<GroupId>, shared: &Shared) -> Plan {
     let catalog = &shared.catalog;
     let mut keys = command.keys();
@@ -404,12 +419,12 @@ fn plan_by_keys(command: &Command, database: u8, pinned_to: Option<GroupId>, sha
     let Some(group) = catalog.resolve(database, first_key) else { return Plan::NoDatabase };
     if keys.any(|key| catalog.resolve(database, key) != Some(group)) {
         let is_divisible = FanOut::may_go_key_by_key(command, database, catalog);
-        return if is_divisible { Plan::Barrier } else { Plan::Refuse(errors::cross_partition) };
+        return if is_divisible { Plan::Barrier } else { Plan::Transaction };
     }
     let is_partitioned =
         || catalog.keyspace_of(database, first_key).is_some_and(|keyspace| keyspace.groups.len() > 1);
     if command.covers_keyspace() || (command.reads_undeclared_keys() && is_partitioned()) {
-        return Plan::Refuse(errors::cross_partition);
+        return Plan::Transaction;
     }
     Plan::Group(pinned_to.unwrap_or(group))
 }

@@ -71,11 +71,11 @@ impl FanOut {
 
     /// Whether the command may be divided by key: only where a keyspace's contract rules out atomicity across partitions anyway.
     pub(super) fn may_go_key_by_key(command: &Command, database: u8, catalog: &Catalog) -> bool {
-        matches!(command.spec().name, "mget" | "del" | "unlink" | "exists" | "touch")
+        crate::transaction::goes_key_by_key(command)
             && command
                 .keys()
                 .filter_map(|key| catalog.keyspace_of(database, key))
-                .any(|keyspace| !keyspace.policy.is_synchronous())
+                .any(|keyspace| !keyspace.policy.supports_transactions())
     }
 
     pub(super) fn new(command: Command, database: u8) -> Result<FanOut, Value> {

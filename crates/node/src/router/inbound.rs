@@ -111,7 +111,9 @@ impl Stream {
             self.refuse(groups, env);
             return false;
         };
-        if is_write && !replica.admits_write(origin) {
+        if (is_write && !replica.admits_write(origin))
+            || !replica.is_unlocked(origin, &command, freshness, env)
+        {
             self.parked.insert(place, (command, conditions));
             return false;
         }

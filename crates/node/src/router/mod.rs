@@ -148,7 +148,19 @@ impl Router {
         self.connections.entry(session).or_insert_with(|| Connection::new(session)).notify_when_idle(env);
     }
 
-    /// The controller answers the command that the connection is waiting for.
+    /// The position of the connection's last write to a group.
+    pub(crate) fn last_write(&mut self, session: SessionId, group: GroupId) -> Option<Token> {
+        *self.connections.get_mut(&session)?.last_write(group)
+    }
+
+    /// Records a write that a module made for the connection, for `WAIT` and session tokens.
+    pub(crate) fn note_write(&mut self, session: SessionId, group: GroupId, position: Option<Token>) {
+        if let Some(connection) = self.connections.get_mut(&session).filter(|_| position.is_some()) {
+            *connection.last_write(group) = position;
+        }
+    }
+
+    /// A module answers the command that the connection is waiting for.
     pub(crate) fn admin_reply(
         &mut self,
         session: SessionId,

@@ -221,6 +221,7 @@ impl Stream {
         if !self.sent.is_empty()
             || self.backs_off(env.id(), replica.view().term, env)
             || (header.is_write && !replica.admits_write(origin))
+            || !replica.is_unlocked(origin, &request.command, freshness, env)
         {
             return Some(request);
         }

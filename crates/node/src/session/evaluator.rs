@@ -103,6 +103,11 @@ impl Evaluator {
                 let mut requests = queue.requests.iter().take(length).map(|(_, command)| command);
                 queue.in_flight =
                     evaluate(cx, group, lua.engine(), pubsub, self.seed, self.is_monitored, &mut requests);
+                match queue.in_flight.as_ref().map(|evaluation| &evaluation.entry) {
+                    Some(Some(entry)) => cx.propose(group, tag::EVALUATOR, entry),
+                    Some(None) => cx.read_barrier(group, tag::EVALUATOR),
+                    None => {}
+                }
             }
         }
         self.queues.retain(|_, queue| !queue.requests.is_empty());
@@ -143,12 +148,12 @@ impl Evaluator {
 }
 
 /// Another node may learn first that a new group is active. Until this one has too, the group's keys would look foreign to a script.
-fn is_routed(catalog: &Catalog, group: GroupId) -> bool {
+pub(super) fn is_routed(catalog: &Catalog, group: GroupId) -> bool {
     let keyspace = catalog.group(group).and_then(|descriptor| catalog.keyspace(descriptor.keyspace));
     keyspace.is_none_or(|keyspace| catalog.database_groups(keyspace.database).contains(&group))
 }
 
-fn evaluate(
+pub(super) fn evaluate(
     cx: &mut Services<'_>,
     group: GroupId,
     engine: &mut Engine,
@@ -171,10 +176,6 @@ fn evaluate(
     }
     for line in evaluation.log.drain(..) {
         cx.log(LogLevel::Info, "script", Some(group), line);
-    }
-    match &evaluation.entry {
-        Some(entry) => cx.propose(group, tag::EVALUATOR, entry),
-        None => cx.read_barrier(group, tag::EVALUATOR),
     }
     Some(evaluation)
 }

@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 pub(crate) use keypact_data::script::is_call as intercepts;
+use keypact_data::transaction::{Request, Trial};
 use keypact_data::{Command, Family, Flags, Place};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
@@ -34,7 +35,7 @@ use self::transaction::{Execution, Transaction};
 use self::waiters::Waiters;
 use self::watch::Watches;
 use crate::pubsub::{Notifications, PubSub};
-use crate::services::{Notice, Routing, Services};
+use crate::services::{Module, Notice, Routing, Services};
 use crate::{LogLevel, NodeOptions, SessionId};
 
 const DATABASES: i64 = 16;
@@ -243,7 +244,7 @@ impl Sessions {
     fn exec(&mut self, cx: &mut Services<'_>, caller: Caller) -> Result<Started, ErrorReply> {
         let client = self.clients.entry(caller.session).or_default();
         let transaction = client.transaction.take().ok_or(ErrorReply::err("EXEC without MULTI"))?;
-        let plan = transaction.plan(cx, &mut self.scripts, client.database, self.watches.get(caller.session));
+        let plan = transaction.plan(cx, &mut self.scripts, client.database, self.watches.of(caller.session));
         let plan = match plan {
             Ok(plan) => plan,
             Err(reply) => {
@@ -251,7 +252,9 @@ impl Sessions {
                 return Ok(Started::Answered(reply));
             }
         };
-        self.watches.consumed(caller.session);
+        if !plan.entry.as_ref().is_some_and(|(entry, _)| Request::is_carried_by(entry)) {
+            self.watches.consumed(caller.session);
+        }
         client.execution = plan.execution;
         Ok(match plan.entry {
             Some((entry, routing)) => route(cx, caller, entry, routing),
@@ -267,6 +270,7 @@ impl Sessions {
         let Some(mut execution) = self.clients.get_mut(&caller.session)?.execution.take() else {
             return Some(value);
         };
+        self.watches.release(cx, caller.session);
         while let Some(command) = execution.advance(value) {
             value = match self.start(cx, caller, command, true) {
                 Ok(Started::Answered(value)) => value,
@@ -278,6 +282,35 @@ impl Sessions {
             };
         }
         Some(execution.into_reply())
+    }
+
+    /// Evaluates a round of a cross-partition transaction that has scripts. Returns the replies and what the scripts
+    /// published, or `None` if scripts cannot run now.
+    pub(crate) fn evaluate_scripts(
+        &mut self,
+        cx: &mut Services<'_>,
+        group: GroupId,
+        trial: &mut Trial,
+        seed: u64,
+        commands: &[Command],
+    ) -> Option<(Value, Vec<Command>)> {
+        let (cx, lua) = (&mut cx.on_behalf_of(Module::Session), self.scripts.lua());
+        if !evaluator::is_routed(cx.catalog(), group) || !lua.is_ready(cx) {
+            return None;
+        }
+        let call = keypact_data::script::transaction(None, commands);
+        trial.open(cx.partition_mut(group)?);
+        let mut evaluation = evaluator::evaluate(
+            cx,
+            group,
+            lua.engine(),
+            &self.pubsub,
+            seed,
+            false,
+            &mut [&call].into_iter(),
+        )?;
+        trial.close(cx.partition(group)?, evaluation.entry);
+        Some((evaluation.replies.pop()?, evaluation.messages))
     }
 
     fn complete(&mut self, cx: &mut Services<'_>, completions: impl IntoIterator<Item = Completion>) {
@@ -332,9 +365,17 @@ impl Sessions {
             Notice::Intercepted { group, id, command } => self.evaluator.push(group, id, command),
             Notice::Done { group, outcome, .. } => self.evaluator.done(cx, group, outcome, &self.pubsub),
             Notice::ClientReply { session, seq, value } => {
-                self.watches.replied(session, &value);
-                done.extend(self.blocking.replied(cx, Caller { session, seq }, value));
+                if let Some(value) = self.watches.replied(session, value) {
+                    done.extend(self.blocking.replied(cx, Caller { session, seq }, value));
+                }
             }
+            Notice::Publish(message) => self.pubsub.broadcast(cx, &message),
+            Notice::Repeated(session) => self
+                .clients
+                .get_mut(&session)
+                .and_then(|client| client.execution.as_mut())
+                .into_iter()
+                .for_each(Execution::skip_publishes),
             Notice::Idle(session) => self.drain(cx, session),
             Notice::Closed(session) if self.clients.remove(&session).is_some() => {
                 self.watches.release(cx, session);

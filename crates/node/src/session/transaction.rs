@@ -1,14 +1,14 @@
-//! `MULTI` and `EXEC`. The data commands and scripts become one log entry. Commands that the node answers, such
-//! as `PUBLISH`, run in order after that entry is applied.
+//! `MULTI` and `EXEC`. The data commands and scripts become one log entry, or one transaction across partitions.
+//! Commands that the node answers, such as `PUBLISH`, run in order after that has committed.
 
 use std::collections::VecDeque;
 
-use keypact_data::{Command, Flags, Place, entry, script};
+use keypact_data::transaction::{Request, Watch, names_database};
+use keypact_data::{Command, Flags, Place, entry, once, script};
 use keypact_resp::{ErrorReply, Value};
 
 use super::scripts::{self, Scripts};
 use super::selected_database;
-use super::watch::Watch;
 use crate::services::{Routing, Services};
 
 /// Largest transaction, the sources of its scripts included.
@@ -16,15 +16,18 @@ const MAX_BYTES: usize = 32 << 20;
 const OUT_OF_MEMORY: ErrorReply =
     ErrorReply::fixed("OOM", "command not allowed when used memory > 'maxmemory'.");
 const TOO_LARGE: ErrorReply = ErrorReply::fixed("ERR", "the transaction is larger than 32 MiB");
-pub(super) const CROSS_PARTITION: ErrorReply = ErrorReply::fixed(
-    "CROSSSLOT",
-    "the keys of a transaction, watched ones included, must be in one partition",
+const MISPLACED_ONCE: ErrorReply = ErrorReply::fixed(
+    "ERR",
+    "inside MULTI, ONCE must be the first command, with a token and no command of its own",
 );
+const KEYLESS_ONCE: ErrorReply =
+    ErrorReply::fixed("UNSUPPORTED", "ONCE needs a command with a key; nothing was applied");
 
 /// The commands since `MULTI`.
 #[derive(Default)]
 pub(super) struct Transaction {
     commands: Vec<Command>,
+    token: Option<once::Token>,
     bytes: usize,
     has_failed: bool,
 }
@@ -39,7 +42,7 @@ pub(super) struct Plan {
 /// Where one element of the reply comes from.
 enum Source {
     Entry,
-    Error(ErrorReply),
+    Known(Value),
     Node(Command),
 }
 
@@ -56,7 +59,7 @@ fn lacks_memory(cx: &Services<'_>, database: u8, command: &Command) -> bool {
 
 impl Transaction {
     pub(super) fn len(&self) -> usize {
-        self.commands.len()
+        self.commands.len() + usize::from(self.token.is_some())
     }
 
     pub(super) fn has_node_commands(&self) -> bool {
@@ -72,7 +75,15 @@ impl Transaction {
         self.bytes += command.encoded_len();
         let refusal = if command.spec().flags.contains(Flags::NO_MULTI) || command.spec().name == "keyrange" {
             ErrorReply::err("Command not allowed inside a transaction")
-        } else if lacks_memory(cx, database, &command) {
+        } else if command.spec().name == "once" {
+            match super::once::parse(cx, &command) {
+                Ok((token, None)) if self.len() == 0 => {
+                    self.token = Some(token);
+                    return Ok(Value::Simple("QUEUED"));
+                }
+                parsed => parsed.err().unwrap_or(MISPLACED_ONCE),
+            }
+        } else if self.token.is_none() && lacks_memory(cx, database, &command) {
             OUT_OF_MEMORY
         } else if self.bytes > MAX_BYTES {
             TOO_LARGE
@@ -90,52 +101,95 @@ impl Transaction {
         cx: &Services<'_>,
         scripts: &mut Scripts,
         mut selected: u8,
-        watch: Option<&Watch>,
+        watches: Option<Vec<Watch>>,
     ) -> Result<Plan, Value> {
         if self.has_failed {
             return Err(Value::error("EXECABORT", "Transaction discarded because of previous errors."));
         }
-        if self.commands.iter().any(|command| lacks_memory(cx, selected, command)) {
+        // A repeat needs no memory, and only the partition knows whether this is one.
+        if self.token.is_none() && self.commands.iter().any(|command| lacks_memory(cx, selected, command)) {
             return Err(Value::error(
                 "EXECABORT",
                 format!("Transaction discarded because of: {OUT_OF_MEMORY}"),
             ));
         }
-        let (mut sources, mut commands, mut bytes) = (VecDeque::new(), Vec::new(), 0);
-        let mut database = watch.map(Watch::database);
+        let (mut sources, mut commands, mut databases, mut bytes) =
+            (VecDeque::new(), Vec::new(), Vec::new(), 0);
+        sources.extend(self.token.as_ref().map(|_| Source::Known(Value::ok())));
+        // Only a transaction across partitions reports that it was a repeat.
+        let mut is_across = self.token.is_some() && self.commands.iter().any(super::is_publish);
         for command in self.commands {
             if !is_for_partition(&command) {
                 sources.push_back(plan_node_command(cx, scripts, &mut selected, command));
                 continue;
             }
-            let spans_database = command.spec().is_keyspace_wide() || command.reads_undeclared_keys();
-            if *database.get_or_insert(selected) != selected
-                || (spans_database && cx.catalog().database_groups(selected).len() > 1)
-            {
-                return Err(CROSS_PARTITION.into());
-            }
+            is_across |= leaves_partition(cx, selected, &command);
             match if scripts::is_invocation(&command) { scripts.resolve(cx, &command) } else { Ok(command) } {
                 Ok(command) => {
                     bytes += command.encoded_len();
                     commands.push(command);
+                    databases.push(selected);
                     sources.push_back(Source::Entry);
                 }
-                Err(error) => sources.push_back(Source::Error(error)),
+                Err(error) => sources.push_back(Source::Known(error.into())),
             }
             if bytes > MAX_BYTES {
                 return Err(TOO_LARGE.into());
             }
         }
-        let capture = sources.len() > commands.len();
-        let group = watch.map(|watch| watch.group_for(cx, &commands)).transpose()?;
+        if self.token.is_some() && commands.iter().all(|command| command.keys().next().is_none()) {
+            return Err(KEYLESS_ONCE.into());
+        }
+        let (token, watches) =
+            (self.token.map(|token| token.bind(&commands)), watches.ok_or(Value::NullArray)?);
+        is_across |= !may_be_one_entry(cx, &databases, &commands, &watches);
+        let capture = is_across || sources.len() > commands.len();
+        let database = databases.first().copied().or(watches.first().map(|watch| watch.database));
         let entry = database.map(|database| {
+            if is_across {
+                let mut request = Request::default();
+                request.commands.extend(databases.into_iter().zip(commands));
+                (request.token, request.watches) = (token, watches);
+                return (request.to_command(), Routing { database, group: None, capture });
+            }
             let build = if commands.iter().any(script::is_call) { script::transaction } else { entry::batch };
-            let entry = build(watch.map(Watch::id), &commands);
+            let entry = build(watches.first().map(|watch| watch.id), &commands);
             // An entry with keys follows them if they move; the watch is missing there, so it aborts.
-            let group = group.filter(|_| entry.keys().next().is_none());
-            (entry, Routing { database, group, capture })
+            let watched = watches
+                .first()
+                .and_then(|watch| watch.keys.first())
+                .filter(|_| entry.keys().next().is_none());
+            let group = watched.and_then(|key| cx.locate(database, key));
+            (
+                token.map(|token| once::wrap(&token, &entry)).unwrap_or(entry),
+                Routing { database, group, capture },
+            )
         });
         Ok(Plan { entry, execution: capture.then(|| Execution { sources, ..Execution::default() }) })
+    }
+}
+
+/// Whether the command may reach other partitions than those of its keys.
+fn leaves_partition(cx: &Services<'_>, database: u8, command: &Command) -> bool {
+    let groups = |database| cx.catalog().database_groups(database).len();
+    let spans_database = command.spec().is_keyspace_wide() || command.reads_undeclared_keys();
+    let has_other_database =
+        || (0..super::DATABASES as u8).any(|other| other != database && groups(other) > 0);
+    names_database(command)
+        || (spans_database
+            && (groups(database) > 1 || (command.spec().name == "flushall" && has_other_database())))
+}
+
+/// Without a watch the keys are not looked up here: the router notices if an entry spans partitions.
+fn may_be_one_entry(cx: &Services<'_>, databases: &[u8], commands: &[Command], watches: &[Watch]) -> bool {
+    match watches {
+        [] => databases.iter().all(|database| *database == databases[0]),
+        [watch] => {
+            let group = watch.keys.first().and_then(|key| cx.locate(watch.database, key));
+            databases.iter().all(|database| *database == watch.database)
+                && commands.iter().flat_map(Command::keys).all(|key| cx.locate(watch.database, key) == group)
+        }
+        _ => false,
     }
 }
 
@@ -153,7 +207,7 @@ fn plan_node_command(
         "wait" => Command::from_parts(&[b"wait", b"0", command.argument(2).unwrap_or_default()]),
         _ => Ok(command),
     };
-    planned.map_or_else(Source::Error, Source::Node)
+    planned.map_or_else(|error| Source::Known(error.into()), Source::Node)
 }
 
 /// Assembles the reply to `EXEC`.
@@ -179,10 +233,19 @@ impl Execution {
         loop {
             match self.sources.pop_front()? {
                 Source::Entry => self.replies.extend(from_entry.next()),
-                Source::Error(error) => self.replies.push(error.into()),
+                Source::Known(reply) => self.replies.push(reply),
                 Source::Node(command) => return Some(command),
             }
         }
+    }
+
+    /// The transaction is a repeat, so its messages were published by the first call, if at all.
+    pub(super) fn skip_publishes(&mut self) {
+        let publishes = self
+            .sources
+            .iter_mut()
+            .filter(|source| matches!(source, Source::Node(command) if super::is_publish(command)));
+        publishes.for_each(|source| *source = Source::Known(Value::Integer(0)));
     }
 
     pub(super) fn into_reply(self) -> Value {

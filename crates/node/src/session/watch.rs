@@ -1,67 +1,72 @@
-//! `WATCH`. A registration is part of the partition's replicated state, so it survives a failover. It expires
-//! unless the client's node renews it, and a transaction whose registration is missing aborts.
+//! `WATCH`. A connection has one registration in each partition where it watches keys. A registration is part of the
+//! partition's replicated state, so it survives a failover. It expires unless the client's node renews it, and a
+//! transaction whose registration is missing aborts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use keypact_data::transaction::Watch;
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 
-use super::transaction::CROSS_PARTITION;
 use super::{Caller, Started, route, tag};
 use crate::SessionId;
 use crate::services::{Routing, Services};
 
 const TTL_MS: u64 = 120_000;
 const RENEW_NS: u64 = 30_000_000_000;
+/// One connection's watched keys, counting [`KEY_OVERHEAD_BYTES`] more for each.
+const MAX_BYTES: usize = 32 << 20;
+const KEY_OVERHEAD_BYTES: usize = 64;
 
-pub(super) struct Watch {
+struct Registration {
     id: u128,
-    database: u8,
-    /// Locates the partition.
-    first_key: Vec<u8>,
-    is_registering: bool,
+    keys: BTreeSet<Bytes>,
+}
+
+#[derive(Default)]
+struct Watcher {
+    /// By database, and by the group at the time; `None` if the database did not exist.
+    registrations: BTreeMap<(u8, Option<GroupId>), Registration>,
+    bytes: usize,
+    /// Replies that the running `WATCH` waits for.
+    awaited: usize,
+    /// The first error among them.
+    error: Option<Value>,
     /// Some key may not be watched, so the transaction must abort.
     is_incomplete: bool,
 }
 
-impl Watch {
-    pub(super) fn id(&self) -> u128 {
-        self.id
-    }
-
-    pub(super) fn database(&self) -> u8 {
-        self.database
-    }
-
-    fn group(&self, cx: &Services<'_>) -> Option<GroupId> {
-        cx.locate(self.database, &self.first_key)
-    }
-
-    fn covers(&self, cx: &Services<'_>, command: &Command) -> bool {
-        let group = self.group(cx);
-        command.keys().all(|key| cx.locate(self.database, key) == group)
-    }
-
-    /// The group that runs a transaction under this watch, or else the reply to `EXEC`.
-    pub(super) fn group_for(&self, cx: &Services<'_>, commands: &[Command]) -> Result<GroupId, Value> {
-        if !commands.iter().all(|command| self.covers(cx, command)) {
-            return Err(CROSS_PARTITION.into());
+impl Watcher {
+    /// Sends an entry to each registration's partition.
+    fn submit(&self, cx: &mut Services<'_>, entry: fn(u128) -> Command) {
+        for ((database, _), Registration { id, keys }) in &self.registrations {
+            if let Some(group) = keys.first().and_then(|key| cx.locate(*database, key)) {
+                cx.submit(group, tag::WATCHES, entry(*id));
+            }
         }
-        self.group(cx).filter(|_| !self.is_incomplete).ok_or(Value::NullArray)
     }
 }
 
 #[derive(Default)]
 pub(super) struct Watches {
-    by_session: BTreeMap<SessionId, Watch>,
+    by_session: BTreeMap<SessionId, Watcher>,
     issued: u64,
     has_timer: bool,
 }
 
 impl Watches {
-    pub(super) fn get(&self, session: SessionId) -> Option<&Watch> {
-        self.by_session.get(&session)
+    /// The connection's registrations; `None` if one of them failed.
+    pub(super) fn of(&self, session: SessionId) -> Option<Vec<Watch>> {
+        let Some(watcher) = self.by_session.get(&session) else { return Some(Vec::new()) };
+        let watches = watcher.registrations.iter().map(|((database, _), registration)| {
+            let mut watch = Watch::default();
+            (watch.id, watch.database) = (registration.id, *database);
+            watch.keys.extend(registration.keys.iter().cloned());
+            watch
+        });
+        (!watcher.is_incomplete).then(|| watches.collect())
     }
 
     pub(super) fn watch(
@@ -71,33 +76,46 @@ impl Watches {
         database: u8,
         command: &Command,
     ) -> Result<Started, ErrorReply> {
-        let keys: Vec<&[u8]> = command.keys().collect();
-        let is_first = !self.by_session.contains_key(&caller.session);
-        self.issued += 1;
-        let watch = self.by_session.entry(caller.session).or_insert_with(|| Watch {
-            id: u128::from(cx.boot_id()) << 64 | u128::from(cx.id().0.reverse_bits() ^ self.issued),
-            database,
-            first_key: keys[0].to_vec(),
-            is_registering: false,
-            is_incomplete: false,
-        });
-        if watch.database != database || !watch.covers(cx, command) {
-            watch.is_incomplete = true;
-            return Err(CROSS_PARTITION);
+        let watcher = self.by_session.entry(caller.session).or_default();
+        if watcher.bytes + command.keys().map(|key| key.len() + KEY_OVERHEAD_BYTES).sum::<usize>() > MAX_BYTES
+        {
+            watcher.is_incomplete = true;
+            return Err(ErrorReply::err("watched keys exceed the limit of 32 MiB per connection"));
         }
-        watch.is_registering = true;
+        let mut shares: BTreeMap<Option<GroupId>, Vec<&[u8]>> = BTreeMap::new();
+        command.keys().for_each(|key| shares.entry(cx.locate(database, key)).or_default().push(key));
+        watcher.awaited = shares.len();
+        for (group, keys) in shares {
+            self.issued += 1;
+            let id = u128::from(cx.boot_id()) << 64 | u128::from(cx.id().0.reverse_bits() ^ self.issued);
+            let registration = watcher
+                .registrations
+                .entry((database, group))
+                .or_insert(Registration { id, keys: BTreeSet::new() });
+            for key in keys.iter().filter(|key| registration.keys.insert(Bytes::copy_from_slice(key))) {
+                watcher.bytes += key.len() + KEY_OVERHEAD_BYTES;
+            }
+            let entry = entry::watch(registration.id, registration.id == id, TTL_MS, &keys);
+            route(cx, caller, entry, Routing { database, group: None, capture: true });
+        }
         if !std::mem::replace(&mut self.has_timer, true) {
             cx.set_timer(tag::WATCHES, cx.now_ns() + RENEW_NS);
         }
-        let entry = entry::watch(watch.id, is_first, TTL_MS, &keys);
-        Ok(route(cx, caller, entry, Routing { database, group: None, capture: true }))
+        Ok(Started::Pending)
     }
 
-    /// Sees every captured reply of the connection.
-    pub(super) fn replied(&mut self, session: SessionId, reply: &Value) {
-        if let Some(watch) = self.by_session.get_mut(&session) {
-            watch.is_incomplete |= std::mem::take(&mut watch.is_registering) && !reply.is_ok();
+    /// Sees every captured reply of the connection. Returns the reply for the client, once it is complete.
+    pub(super) fn replied(&mut self, session: SessionId, reply: Value) -> Option<Value> {
+        let Some(watcher) = self.by_session.get_mut(&session).filter(|watcher| watcher.awaited > 0) else {
+            return Some(reply);
+        };
+        watcher.awaited -= 1;
+        watcher.is_incomplete |= !reply.is_ok();
+        // A split has separated the keys. Like any other change, that only makes the transaction abort.
+        if !reply.is_ok() && !crate::errors::has_code(&reply, "CROSSSLOT") {
+            watcher.error.get_or_insert(reply);
         }
+        (watcher.awaited == 0).then(|| watcher.error.take().unwrap_or(Value::ok()))
     }
 
     /// The transaction's entry removes the registration.
@@ -106,18 +124,16 @@ impl Watches {
     }
 
     pub(super) fn release(&mut self, cx: &mut Services<'_>, session: SessionId) {
-        if let Some(watch) = self.by_session.remove(&session)
-            && let Some(group) = watch.group(cx).filter(|_| cx.cluster_version() >= 2)
-        {
-            cx.submit(group, tag::WATCHES, entry::unwatch(watch.id));
+        if let Some(watcher) = self.by_session.remove(&session).filter(|_| cx.cluster_version() >= 2) {
+            watcher.submit(cx, entry::unwatch);
         }
     }
 
     pub(super) fn renew(&mut self, cx: &mut Services<'_>) {
-        for watch in self.by_session.values().filter(|watch| !watch.is_incomplete && !watch.is_registering) {
-            if let Some(group) = watch.group(cx) {
-                cx.submit(group, tag::WATCHES, entry::watch(watch.id, false, TTL_MS, &[]));
-            }
+        for watcher in
+            self.by_session.values().filter(|watcher| !watcher.is_incomplete && watcher.awaited == 0)
+        {
+            watcher.submit(cx, |id| entry::watch(id, false, TTL_MS, &[]));
         }
         self.has_timer = !self.by_session.is_empty();
         if self.has_timer {

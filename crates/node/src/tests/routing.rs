@@ -112,9 +112,11 @@ fn a_scan_misses_no_key_while_keyspaces_are_dropped_and_split() {
 #[test]
 fn commands_span_partitions_only_where_the_contract_allows() {
     let mut cluster = cluster_with(3, &["a PARTITIONS 8", "g REPLICATION gossip PARTITIONS 8"]);
-    for refused in ["MSET a:1 v a:2 v a:3 v", "MGET a:1 k", "RENAME k a:k", "MSET g:1 v g:2 v g:3 v"] {
-        assert!(has_code(&cluster.call(2, 1, refused), "CROSSSLOT"), "{refused}");
-    }
+    assert!(has_code(&cluster.call(2, 1, "MSET g:1 v g:2 v g:3 v"), "UNSUPPORTED"));
+    assert!(has_code(&cluster.call(2, 1, "BLPOP a:1 k 0"), "CROSSSLOT"));
+    assert!(cluster.call(2, 1, "MSET a:1 1 a:2 2 a:3 3").is_ok());
+    assert!(cluster.call(2, 1, "RENAME a:2 k").is_ok());
+    assert_eq!(text(&cluster.call(2, 1, "MGET a:1 a:2 k")), "1 Null 2");
     assert!(cluster.call(2, 1, "MSET a:{t}1 v a:{t}2 v").is_ok());
     (1..4).for_each(|key| _ = cluster.ask(2, 1, &format!("SET g:{key} {key}")));
     assert_eq!(text(&cluster.call(2, 1, "MGET g:3 g:0 g:1 a:{t}1 g:3")), "3 Null 1 v 3");

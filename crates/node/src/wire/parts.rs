@@ -50,6 +50,6 @@ impl Assembly {
             return None;
         }
         let PeerFrame(frame) = PeerFrame::decode(core::mem::take(&mut self.buffer).freeze()).ok()?;
-        matches!(frame, Frame::Reply { .. }).then_some(frame)
+        matches!(frame, Frame::Reply { .. } | Frame::Module { .. }).then_some(frame)
     }
 }

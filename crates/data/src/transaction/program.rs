@@ -1,0 +1,95 @@
+//! Runs a request as rounds of single-partition commands.
+//!
+//! Most requests take one round. A command whose writes depend on another partition's data ends the round with its
+//! reads, and its writes start the next.
+
+use std::collections::VecDeque;
+
+use keypact_coordination::two_phase_commit::Lock;
+use keypact_protocol::GroupId;
+use keypact_resp::{ErrorReply, Value};
+
+use super::Request;
+use super::statement::Statement;
+use crate::Command;
+
+/// A command for one partition.
+pub type Step = (GroupId, Command);
+
+/// Where keys are.
+pub trait Layout {
+    /// The partition of a key.
+    fn group_of(&mut self, database: u8, key: &[u8]) -> GroupId;
+    /// The partitions of one database, or of all.
+    fn groups(&self, database: Option<u8>) -> Vec<GroupId>;
+    /// Whether the group's keyspace has other partitions.
+    fn is_partitioned(&self, group: GroupId) -> bool;
+}
+
+/// One attempt at a request.
+#[derive(Debug, Default)]
+pub struct Program {
+    remaining: VecDeque<Statement>,
+    /// The statements of the current round, each with its number of steps.
+    running: Vec<(Statement, usize)>,
+    /// The steps at the start of the round that complete an answered statement.
+    follow_ups: usize,
+    replies: Vec<Value>,
+    is_single: bool,
+}
+
+impl Program {
+    /// Divides the commands by the current layout.
+    ///
+    /// # Errors
+    /// If a script, a blocking command, a scan or a `SORT` with patterns spans partitions.
+    pub fn new(request: &Request, layout: &mut dyn Layout) -> Result<Program, ErrorReply> {
+        let statements = request
+            .commands
+            .iter()
+            .map(|(database, command)| Statement::new(command, *database, request.is_single, layout));
+        Ok(Program {
+            remaining: statements.collect::<Result<_, _>>()?,
+            is_single: request.is_single,
+            ..Program::default()
+        })
+    }
+
+    /// Before the first round: reports each key's lock, and `None` where the whole partition must be locked,
+    /// with whether the command may need more memory.
+    pub fn for_each_lock(&self, each: &mut dyn FnMut(GroupId, Option<Lock>, bool)) {
+        self.remaining.iter().for_each(|statement| statement.for_each_lock(each));
+    }
+
+    /// Before the first round: whether it will be the only one, and consist of client commands.
+    pub fn is_independent(&self) -> bool {
+        self.remaining.iter().all(Statement::is_independent)
+    }
+
+    /// Takes one reply for each step of the last round, and returns the next round. It is empty at the end.
+    pub fn advance(&mut self, replies: Vec<Value>) -> Vec<Step> {
+        let (mut replies, mut steps) = (replies.into_iter().skip(self.follow_ups), Vec::new());
+        for (statement, count) in self.running.drain(..) {
+            self.replies.push(statement.finish(replies.by_ref().take(count).collect(), &mut steps));
+        }
+        self.follow_ups = steps.len();
+        while let Some(statement) = self.remaining.pop_front() {
+            let (before, ends_round) = (steps.len(), statement.has_follow_ups());
+            statement.begin(&mut steps);
+            self.running.push((statement, steps.len() - before));
+            if ends_round {
+                break;
+            }
+        }
+        // Statements with bad arguments have no steps.
+        if steps.is_empty() && !self.running.is_empty() { self.advance(Vec::new()) } else { steps }
+    }
+
+    /// The client's reply, once it is known. The last round may still be running.
+    pub fn take_reply(&mut self) -> Option<Value> {
+        (self.remaining.is_empty() && self.running.is_empty()).then(|| {
+            let only = self.replies.pop_if(|_| self.is_single);
+            only.unwrap_or_else(|| Value::Array(core::mem::take(&mut self.replies)))
+        })
+    }
+}

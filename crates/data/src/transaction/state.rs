@@ -1,0 +1,229 @@
+//! The replicated state of two-phase commit: a participant's prepared transactions, or a coordinator's decisions.
+
+use bytes::Bytes;
+use keypact_coordination::two_phase_commit::{
+    self, Attempt, CoordinatorRecord, CoordinatorTable, Effect, Locks, ParticipantBody, ParticipantRecord,
+    ParticipantTable, Prepared, TableLimits,
+};
+use keypact_protocol::Wire;
+use keypact_resp::{Arguments, ErrorReply, Value};
+
+use super::trial;
+use crate::commands::txn::RECORDS;
+use crate::entry::MALFORMED;
+use crate::partition::{Reply, Write};
+use crate::types::Item;
+use crate::{Command, Partition};
+
+/// How many outcomes a participant remembers. It decides what records do, so it can never change.
+pub const TABLE_LIMITS: TableLimits = TableLimits { finished: 256, coordinators: 64 };
+
+const EXPIRED: ErrorReply = ErrorReply::fixed("STALE", "a key expired after the transaction was evaluated");
+
+/// A record of either role.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Record {
+    /// In a partition that holds data.
+    Participant(ParticipantRecord),
+    /// In the coordinator's partition.
+    Coordinator(CoordinatorRecord),
+}
+
+impl Record {
+    /// About the bytes that it takes in an entry.
+    pub fn size_bytes(&self) -> usize {
+        64 + self.work().map_or(0, |work| work.size_bytes() + 8 * work.locks.len())
+    }
+
+    fn work(&self) -> Option<&two_phase_commit::Work> {
+        let Record::Participant(record) = self else { return None };
+        match &record.body {
+            ParticipantBody::Prepare { work, .. } | ParticipantBody::Once { work, .. } => Some(work),
+            _ => None,
+        }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(self.size_bytes());
+        out.push(matches!(self, Record::Coordinator(_)).into());
+        match self {
+            Record::Participant(record) => record.encode(&mut out),
+            Record::Coordinator(record) => record.encode(&mut out),
+        }
+        out
+    }
+
+    fn decode(bytes: Bytes) -> Option<Record> {
+        match bytes.first()? {
+            0 => Wire::decode(bytes.slice(1..)).ok().map(Record::Participant),
+            1 => Wire::decode(bytes.slice(1..)).ok().map(Record::Coordinator),
+            _ => None,
+        }
+    }
+}
+
+/// An entry that applies all of the records and replies `OK`, or applies none.
+pub fn records_entry(records: &[Record]) -> Command {
+    let encoded: Vec<Vec<u8>> = records.iter().map(Record::encode).collect();
+    Command::internal(RECORDS, &encoded.iter().map(Vec::as_slice).collect::<Vec<_>>())
+}
+
+pub(crate) struct Transactions {
+    participant: ParticipantTable,
+    coordinator: CoordinatorTable,
+    /// The locks of the prepared transactions.
+    locks: Locks,
+    prepares_applied: u64,
+}
+
+impl Default for Transactions {
+    fn default() -> Transactions {
+        let (coordinator, locks) = Default::default();
+        Transactions {
+            participant: ParticipantTable::new(TABLE_LIMITS),
+            coordinator,
+            locks,
+            prepares_applied: 0,
+        }
+    }
+}
+
+impl Transactions {
+    /// Whether an expired key must stay, because a prepared transaction was evaluated while it existed.
+    pub(crate) fn pins(&self, key: &[u8]) -> bool {
+        let lock = || two_phase_commit::Lock {
+            key: Bytes::copy_from_slice(key),
+            mode: two_phase_commit::Mode::Exclusive,
+        };
+        !self.locks.is_empty() && super::conflicts(&self.locks, &[lock()])
+    }
+
+    /// Both tables, for a snapshot; `None` if neither was ever used.
+    pub(crate) fn encode(&self) -> Option<[Vec<u8>; 2]> {
+        let mut tables = [Vec::new(), Vec::new()];
+        self.participant.encode(&mut tables[0]);
+        self.coordinator.encode(&mut tables[1]);
+        (self.participant.epoch() > 0 || self.coordinator.epoch() > 0).then_some(tables)
+    }
+
+    pub(crate) fn decode((participant, coordinator): Item<'_>) -> Option<Transactions> {
+        let participant = ParticipantTable::decode(Bytes::copy_from_slice(participant), TABLE_LIMITS).ok()?;
+        let coordinator = CoordinatorTable::decode(Bytes::copy_from_slice(coordinator)).ok()?;
+        let mut locks = Locks::default();
+        for prepared in participant.prepared() {
+            locks.take(prepared.attempt.transaction, &prepared.work.locks).ok()?;
+        }
+        Some(Transactions { participant, coordinator, locks, prepares_applied: 0 })
+    }
+
+    /// Returns the operations that the record commits.
+    fn apply(&mut self, record: Record) -> Option<Bytes> {
+        let mut committed = Committed(None);
+        match record {
+            Record::Coordinator(record) => _ = self.coordinator.apply(record),
+            Record::Participant(record) => match self.participant.apply(record, &mut committed) {
+                Effect::Prepared { attempt } => {
+                    let prepared = self.participant.prepared_of(attempt.transaction)?;
+                    let taken = self.locks.take(attempt.transaction, &prepared.work.locks);
+                    assert!(taken.is_ok(), "prepared transactions do not conflict");
+                    self.prepares_applied += 1;
+                }
+                Effect::Finished { attempt, .. } => self.locks.release(attempt.transaction),
+                _ => {}
+            },
+        }
+        committed.0
+    }
+}
+
+/// Receives the operations that a table commits. A table neither admits nor reads.
+struct Committed(Option<Bytes>);
+
+impl two_phase_commit::Store for Committed {
+    fn admits(&self, _: &[u8]) -> bool {
+        false
+    }
+
+    fn read(&self, _: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+
+    fn apply(&mut self, operations: &Bytes) -> Bytes {
+        self.0 = Some(operations.clone());
+        Bytes::new()
+    }
+}
+
+pub(crate) fn apply_records(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let records = (1..arguments.len()).map(|index| Record::decode(arguments.slice(index)));
+    let records: Vec<Record> = records.collect::<Option<_>>().ok_or(MALFORMED)?;
+    if records
+        .iter()
+        .filter_map(Record::work)
+        .any(|work| trial::valid_until_ms(&work.operations) <= write.stamp_ms)
+    {
+        return Err(EXPIRED);
+    }
+    for record in records {
+        if let Some(operations) = write.store.transactions.apply(record) {
+            trial::commit(write.store, write.index, &operations);
+        }
+    }
+    Ok(Value::ok())
+}
+
+impl Partition {
+    /// The locks that prepared transactions hold.
+    #[inline]
+    pub fn prepared_locks(&self) -> &Locks {
+        &self.store.transactions.locks
+    }
+
+    /// The state as a participant.
+    pub fn participant_table(&self) -> &ParticipantTable {
+        &self.store.transactions.participant
+    }
+
+    /// The state as a coordinator.
+    pub fn coordinator_table(&self) -> &CoordinatorTable {
+        &self.store.transactions.coordinator
+    }
+
+    /// The transactions that are prepared here and wait for their outcome.
+    pub fn prepared(&self) -> impl Iterator<Item = &Prepared> {
+        self.participant_table().prepared()
+    }
+
+    /// How many those are. O(1).
+    pub fn prepared_count(&self) -> usize {
+        self.participant_table().prepared_len()
+    }
+
+    /// How many transactions this replica has prepared since it was created or loaded.
+    pub fn prepares_applied(&self) -> u64 {
+        self.store.transactions.prepares_applied
+    }
+
+    /// At a coordinator: whether the attempt is committed, and some participant may not have applied it yet.
+    pub fn has_committed(&self, attempt: Attempt) -> bool {
+        self.coordinator_table()
+            .committed_of(attempt.transaction)
+            .is_some_and(|committed| committed.attempt == attempt)
+    }
+
+    /// An entry that ends a prepared attempt, for a partition that no node is serving.
+    pub fn finish_entry_for(&self, attempt: Attempt, commit: bool) -> Command {
+        let body = ParticipantBody::Finish { attempt, commit, by_hand: true };
+        records_entry(&[Record::Participant(ParticipantRecord {
+            epoch: self.participant_table().epoch(),
+            body,
+        })])
+    }
+}
+
+/// The inverse of [`records_entry`]; empty for any other command.
+pub fn records_of(command: &Command) -> Vec<Record> {
+    let count = if command.id() == RECORDS { command.arguments().len() } else { 0 };
+    (1..count).filter_map(|index| Record::decode(command.arguments().slice(index))).collect()
+}

@@ -1,0 +1,422 @@
+//! Divides one command among the partitions of its keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_coordination::two_phase_commit::Lock;
+use keypact_protocol::GroupId;
+use keypact_resp::{ErrorReply, Value};
+
+use super::locks::{mode_of, needs_partition};
+use super::program::{Layout, Step};
+use super::steps::{export, probe, put};
+use crate::integer::integer_or_error;
+use crate::partition::argument;
+use crate::{Command, EventClasses, Family, Flags, Partition, blocking};
+
+/// The refusal of what cannot span partitions.
+const CROSS_PARTITION: ErrorReply = ErrorReply::fixed(
+    "CROSSSLOT",
+    "Keys in request don't hash to the same slot; a script, a blocking command, a SORT pattern, or a scan \
+     inside MULTI must stay in one partition of one keyspace (use {tags}); nothing was applied",
+);
+const SAME_OBJECT: ErrorReply = ErrorReply::fixed("ERR", "source and destination objects are the same");
+const DATABASES: u8 = 16;
+
+#[derive(Debug)]
+enum Method {
+    /// All keys are in this partition.
+    Whole(GroupId),
+    /// `FLUSHALL`, `FLUSHDB`, `DBSIZE`.
+    Everywhere(Vec<GroupId>),
+    Invalid(ErrorReply),
+    /// `MGET`, `MSET`, `DEL`, `UNLINK`, `EXISTS`, `TOUCH`: each partition gets the command with its own keys.
+    ByPartition,
+    SetIfAbsent,
+    /// `RENAME`, `RENAMENX`, `COPY`, `MOVE`.
+    Transfer {
+        replace: bool,
+    },
+    MoveElement,
+    MoveMember,
+    /// Pops from the first key that exists, or reads streams: each key is tried alone.
+    ByKey,
+    /// The values are copied to the client's node, which computes the result.
+    Gather,
+}
+
+#[derive(Debug)]
+pub(super) struct Statement {
+    command: Command,
+    /// The argument index and group of each key. `MOVE` has its key twice.
+    keys: Vec<(usize, GroupId)>,
+    method: Method,
+}
+
+fn build(name: &str, arguments: &[&[u8]]) -> Command {
+    Command::from_parts(&[&[name.as_bytes()], arguments].concat()).expect("a step has its command's arity")
+}
+
+fn first_error(replies: &[Value]) -> Option<Value> {
+    replies.iter().find(|reply| matches!(reply, Value::Error(_))).cloned()
+}
+
+fn total(replies: &[Value]) -> i64 {
+    replies.iter().map(|reply| if let Value::Integer(count) = reply { *count } else { 0 }).sum()
+}
+
+/// The destination's database, and whether an existing destination is replaced.
+fn transfer_options(command: &Command, mut database: u8) -> Result<(u8, bool), ErrorReply> {
+    let parse = |text| {
+        let index = u8::try_from(integer_or_error(text)?).ok().filter(|index| *index < DATABASES);
+        index.ok_or(ErrorReply::err("DB index is out of range"))
+    };
+    if command.spec().name == "move" {
+        return Ok((parse(argument(command.arguments(), 2))?, false));
+    }
+    let (mut words, mut replace) = (command.arguments().iter().skip(3), command.spec().name == "rename");
+    while let Some(word) = words.next() {
+        if word.eq_ignore_ascii_case(b"replace") {
+            replace = true;
+        } else {
+            database = parse(
+                words
+                    .next()
+                    .filter(|_| word.eq_ignore_ascii_case(b"db"))
+                    .ok_or(ErrorReply::err("syntax error"))?,
+            )?;
+        }
+    }
+    Ok((database, replace))
+}
+
+impl Statement {
+    /// `may_block`: the command is outside `MULTI`.
+    pub(super) fn new(
+        command: &Command,
+        database: u8,
+        may_block: bool,
+        layout: &mut dyn Layout,
+    ) -> Result<Statement, ErrorReply> {
+        let (name, arguments) = (command.spec().name, command.arguments());
+        let keys: Vec<_> = command
+            .key_indices()
+            .map(|index| (index, layout.group_of(database, argument(arguments, index))))
+            .collect();
+        let first = keys.first().map_or_else(|| layout.group_of(database, b""), |(_, group)| *group);
+        let mut statement = Statement { command: command.clone(), keys, method: Method::Whole(first) };
+        if command.spec().is_keyspace_wide() {
+            match layout.groups(Some(database).filter(|_| name != "flushall")) {
+                groups if groups.len() <= 1 || name == "swapdb" => {}
+                groups if matches!(name, "flushall" | "flushdb" | "dbsize") => {
+                    statement.method = Method::Everywhere(groups)
+                }
+                _ => return Err(CROSS_PARTITION),
+            }
+        }
+        if command.reads_undeclared_keys() && layout.is_partitioned(first) {
+            return Err(CROSS_PARTITION);
+        }
+        if statement.keys.iter().all(|(_, group)| *group == first) && !super::names_database(command) {
+            return Ok(statement);
+        }
+        let blocks = may_block && matches!(blocking::timeout_ms(command), Ok(Some(_)));
+        if blocks || needs_partition(command) || command.spec().family() == Family::Internal {
+            return Err(CROSS_PARTITION);
+        }
+        statement.method = match name {
+            "mset" | "msetnx" if arguments.len().is_multiple_of(2) => {
+                Method::Invalid(crate::commands::parse::wrong_arity(name))
+            }
+            "mget" | "mset" | "del" | "unlink" | "exists" | "touch" => Method::ByPartition,
+            "msetnx" => Method::SetIfAbsent,
+            "rename" | "renamenx" | "copy" | "move" => {
+                statement.plan_transfer(database, layout).unwrap_or_else(Method::Invalid)
+            }
+            "lmove" | "rpoplpush" | "blmove" | "brpoplpush" => Method::MoveElement,
+            "smove" => Method::MoveMember,
+            "lmpop" | "zmpop" | "blmpop" | "bzmpop"
+                if statement.keys.last().is_some_and(|(at, _)| at + 1 == arguments.len()) =>
+            {
+                Method::Invalid(ErrorReply::err("syntax error"))
+            }
+            "lmpop" | "zmpop" | "blmpop" | "bzmpop" | "blpop" | "brpop" | "bzpopmin" | "bzpopmax" => {
+                Method::ByKey
+            }
+            "xread" | "xreadgroup" => {
+                blocking::timeout_ms(command).map_or_else(Method::Invalid, |_| Method::ByKey)
+            }
+            _ => Method::Gather,
+        };
+        Ok(statement)
+    }
+
+    fn plan_transfer(&mut self, database: u8, layout: &mut dyn Layout) -> Result<Method, ErrorReply> {
+        let (target, replace) = transfer_options(&self.command, database)?;
+        self.keys.resize(2, self.keys[0]);
+        if target == database && self.key(0) == self.key(1) {
+            return Err(SAME_OBJECT);
+        }
+        self.keys[1].1 = layout.group_of(target, self.key(1));
+        if self.group(0) != self.group(1) {
+            return Ok(Method::Transfer { replace });
+        }
+        self.command = build("copy", &[self.key(0), self.key(1), b"replace"][..2 + usize::from(replace)]);
+        Ok(Method::Whole(self.group(0)))
+    }
+
+    fn name(&self) -> &'static str {
+        self.command.spec().name
+    }
+
+    fn argument(&self, index: usize) -> &[u8] {
+        argument(self.command.arguments(), index)
+    }
+
+    fn key(&self, nth: usize) -> &[u8] {
+        self.argument(self.keys[nth].0)
+    }
+
+    fn group(&self, nth: usize) -> GroupId {
+        self.keys[nth].1
+    }
+
+    /// The command `name` on one key.
+    fn step(&self, name: &str, nth: usize, rest: &[&[u8]]) -> Step {
+        (self.group(nth), build(name, &[&[self.key(nth)], rest].concat()))
+    }
+
+    pub(super) fn for_each_lock(&self, each: &mut dyn FnMut(GroupId, Option<Lock>, bool)) {
+        let grows = self.command.spec().flags.contains(Flags::DENYOOM);
+        for (nth, &(index, group)) in self.keys.iter().enumerate() {
+            let receives = nth == 1 && matches!(self.method, Method::Transfer { .. } | Method::MoveMember);
+            each(
+                group,
+                Some(Lock { key: self.command.arguments().slice(index), mode: mode_of(&self.command) }),
+                grows || receives,
+            );
+        }
+        match &self.method {
+            Method::Whole(group) if self.keys.is_empty() || needs_partition(&self.command) => {
+                each(*group, None, grows)
+            }
+            Method::Everywhere(groups) => groups.iter().for_each(|group| each(*group, None, grows)),
+            _ => {}
+        }
+    }
+
+    pub(super) fn is_independent(&self) -> bool {
+        matches!(
+            self.method,
+            Method::Whole(_) | Method::Everywhere(_) | Method::Invalid(_) | Method::ByPartition
+        )
+    }
+
+    pub(super) fn has_follow_ups(&self) -> bool {
+        !self.is_independent() && self.command.spec().is_write()
+    }
+
+    /// Adds the steps whose replies decide the command's.
+    pub(super) fn begin(&self, steps: &mut Vec<Step>) {
+        let exported = |nth| (self.group(nth), export(self.key(nth)));
+        match self.method {
+            Method::Invalid(_) => {}
+            Method::Whole(group) => steps.push((group, self.command.clone())),
+            Method::Everywhere(ref groups) => {
+                steps.extend(groups.iter().map(|group| (*group, self.command.clone())))
+            }
+            Method::ByPartition => self.by_partition(self.name(), steps),
+            Method::SetIfAbsent => self.by_partition("exists", steps),
+            Method::Transfer { .. } => steps.extend([exported(0), self.step("exists", 1, &[])]),
+            Method::MoveElement => {
+                // Moving within the source checks the arguments and finds the element.
+                let rest: Vec<&[u8]> =
+                    [self.key(0)].into_iter().chain(self.command.arguments().iter().skip(3)).collect();
+                steps.extend([
+                    (self.group(0), probe(&self.step(self.name(), 0, &rest).1)),
+                    self.step("llen", 1, &[]),
+                ]);
+            }
+            Method::MoveMember => steps.extend([
+                self.step("exists", 0, &[]),
+                self.step("sismember", 0, &[self.argument(3)]),
+                self.step("scard", 1, &[]),
+            ]),
+            Method::ByKey => {
+                steps.extend((0..self.keys.len()).map(|nth| (self.group(nth), probe(&self.for_key(nth)))))
+            }
+            Method::Gather => steps.extend(self.sources().map(exported)),
+        }
+    }
+
+    /// Returns the command's reply, and adds the writes that complete it.
+    pub(super) fn finish(self, mut replies: Vec<Value>, steps: &mut Vec<Step>) -> Value {
+        match (&self.method, first_error(&replies)) {
+            (Method::Invalid(error), _) => error.clone().into(),
+            (Method::Whole(_), _) => replies.swap_remove(0),
+            (Method::MoveElement, _) if replies[0].is_null() => replies.swap_remove(0),
+            (Method::MoveMember, _) if total(&replies[..1]) == 0 && first_error(&replies[..1]).is_none() => {
+                Value::Integer(0)
+            }
+            (Method::ByKey, _) if self.command.spec().family() != Family::Stream => {
+                self.pop_first(replies, steps)
+            }
+            (_, Some(error)) => error,
+            (Method::ByPartition | Method::Everywhere(_), _) => self.merge(replies),
+            (Method::SetIfAbsent, _) if total(&replies) > 0 => Value::Integer(0),
+            (Method::SetIfAbsent, _) => {
+                self.by_partition("mset", steps);
+                Value::Integer(1)
+            }
+            (Method::Transfer { replace }, _) => {
+                self.transfer(&replies[0], *replace || total(&replies) == 0, steps)
+            }
+            (Method::MoveElement, _) => self.move_element(replies.swap_remove(0), steps),
+            (Method::MoveMember, _) if total(&replies[1..2]) == 0 => Value::Integer(0),
+            (Method::MoveMember, _) => {
+                steps.extend([
+                    self.step("srem", 0, &[self.argument(3)]),
+                    self.step("sadd", 1, &[self.argument(3)]),
+                ]);
+                Value::Integer(1)
+            }
+            (Method::ByKey, _) => self.read_streams(replies, steps),
+            (Method::Gather, _) => self.compute(&replies, steps),
+        }
+    }
+
+    fn by_partition(&self, name: &str, steps: &mut Vec<Step>) {
+        let mut shares: BTreeMap<GroupId, Vec<&[u8]>> = BTreeMap::new();
+        for &(index, group) in &self.keys {
+            shares
+                .entry(group)
+                .or_default()
+                .extend((index..=index + usize::from(name == "mset")).map(|at| self.argument(at)));
+        }
+        steps.extend(shares.into_iter().map(|(group, arguments)| (group, build(name, &arguments))));
+    }
+
+    fn merge(&self, replies: Vec<Value>) -> Value {
+        match self.name() {
+            "mset" | "flushall" | "flushdb" => Value::ok(),
+            "mget" => {
+                let groups: BTreeSet<GroupId> = self.keys.iter().map(|(_, group)| *group).collect();
+                let values = replies
+                    .into_iter()
+                    .map(|reply| if let Value::Array(values) = reply { values } else { Vec::new() });
+                let mut shares: BTreeMap<_, _> = groups.into_iter().zip(values.map(Vec::into_iter)).collect();
+                let next = |(_, group): &(usize, GroupId)| {
+                    shares.get_mut(group).and_then(Iterator::next).unwrap_or(Value::Null)
+                };
+                Value::Array(self.keys.iter().map(next).collect())
+            }
+            _ => Value::Integer(total(&replies)),
+        }
+    }
+
+    fn transfer(&self, value: &Value, may_write: bool, steps: &mut Vec<Step>) -> Value {
+        let verb = self.name().trim_end_matches("nx");
+        if value.is_null() && verb == "rename" {
+            return Value::error("ERR", "no such key");
+        }
+        if value.is_null() || !may_write {
+            return Value::Integer(0);
+        }
+        if verb != "copy" {
+            steps.push((self.group(0), put(self.key(0), &Value::Null, &format!("{verb}_from"))));
+        }
+        steps.push((self.group(1), put(self.key(1), value, &format!("{verb}_to"))));
+        if self.name() == "rename" { Value::ok() } else { Value::Integer(1) }
+    }
+
+    fn move_element(&self, element: Value, steps: &mut Vec<Step>) -> Value {
+        let [from_left, to_left] = match self.name() {
+            "lmove" | "blmove" => [3, 4].map(|index| self.argument(index).eq_ignore_ascii_case(b"left")),
+            _ => [false, true],
+        };
+        steps.push(self.step(if from_left { "lpop" } else { "rpop" }, 0, &[]));
+        steps.push(self.step(
+            if to_left { "lpush" } else { "rpush" },
+            1,
+            &[element.as_bytes().unwrap_or_default()],
+        ));
+        element
+    }
+
+    /// The command with only one of its keys.
+    fn for_key(&self, nth: usize) -> Command {
+        let (first, count) = (self.keys[0].0, self.keys.len());
+        let rest = match self.command.spec().family() {
+            Family::Stream => first + count + nth..first + count + nth + 1,
+            // No valid form has more than three arguments after its keys, so five keep any error.
+            _ => first + count..self.command.arguments().len().min(first + count + 5),
+        };
+        let mut arguments: Vec<&[u8]> =
+            (1..first).chain([first + nth]).chain(rest).map(|at| self.argument(at)).collect();
+        if self.name().ends_with("mpop") {
+            arguments[first - 2] = b"1";
+        }
+        let mut command = build(self.name(), &arguments);
+        command.set_resp3(self.command.is_resp3());
+        command
+    }
+
+    fn pop_first(&self, mut replies: Vec<Value>, steps: &mut Vec<Step>) -> Value {
+        let found = replies.iter().position(|reply| !reply.is_null());
+        steps.extend(found.map(|nth| (self.group(nth), self.for_key(nth))));
+        replies.swap_remove(found.unwrap_or(0))
+    }
+
+    fn read_streams(&self, replies: Vec<Value>, steps: &mut Vec<Step>) -> Value {
+        let mut seen = BTreeSet::new();
+        let mut merged = Value::NullArray;
+        for (nth, reply) in replies.into_iter().enumerate() {
+            if self.command.spec().is_write() {
+                // Each probe saw the state before the command, so a repeated stream would be reported twice.
+                if !seen.insert((self.key(nth), self.argument(self.keys[nth].0 + self.keys.len()))) {
+                    continue;
+                }
+                steps.push((self.group(nth), self.for_key(nth)));
+            }
+            match (&mut merged, reply) {
+                (Value::Array(all), Value::Array(more)) => all.extend(more),
+                (Value::Map(all), Value::Map(more)) => all.extend(more),
+                (Value::NullArray, reply) => merged = reply,
+                _ => {}
+            }
+        }
+        merged
+    }
+
+    /// The key that a gathering command writes.
+    fn destination(&self) -> Option<usize> {
+        let is_option = matches!(self.name(), "sort" | "georadius" | "georadiusbymember");
+        self.command.spec().is_write().then_some(is_option.into())
+    }
+
+    /// The distinct keys that it reads.
+    fn sources(&self) -> impl Iterator<Item = usize> {
+        let (mut seen, unread) = (BTreeSet::new(), self.destination().filter(|_| self.name() != "pfmerge"));
+        (0..self.keys.len()).filter(move |nth| Some(*nth) != unread && seen.insert(self.key(*nth)))
+    }
+
+    fn compute(&self, values: &[Value], steps: &mut Vec<Step>) -> Value {
+        // Its time stays at zero, so nothing expires.
+        let mut scratch = Partition::new([0; 16]);
+        for (nth, value) in self.sources().zip(values) {
+            scratch.initialize(&put(self.key(nth), value, ""));
+        }
+        scratch.set_notifications(EventClasses::parse(b"EA").unwrap_or_default());
+        let reply = scratch.initialize(&self.command);
+        let Some(nth) = self.destination().filter(|_| !matches!(reply, Value::Error(_))) else {
+            return reply;
+        };
+        let result = scratch.read(0, &export(self.key(nth)));
+        if let Value::Error(_) = result {
+            return result;
+        }
+        let event =
+            scratch.take_events().pop().map_or(if result.is_null() { "del" } else { "" }, |event| event.name);
+        steps.push((self.group(nth), put(self.key(nth), &result, event)));
+        reply
+    }
+}

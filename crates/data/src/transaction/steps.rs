@@ -1,0 +1,99 @@
+//! Internal commands into which a command over several partitions is divided.
+//!
+//! An exported value is its Unix deadline (0 for none), followed by its snapshot records.
+
+use bytes::{BufMut, BytesMut};
+use keypact_resp::{Arguments, ErrorReply, Value};
+
+use crate::commands::txn::{EXPORT_KEY, PROBE, PUT_KEY};
+use crate::entry::{self, MALFORMED};
+use crate::events::Class;
+use crate::partition::{Reply, View, Write, argument};
+use crate::snapshot::records::{Record, emit_record};
+use crate::types::{tail, u64_at};
+use crate::{Command, table};
+
+const TOO_LARGE: ErrorReply = ErrorReply::fixed(
+    "ERR",
+    "the value is too large to copy between partitions (16 MiB); put the keys in one partition with {tags}",
+);
+const GENERIC_EVENTS: [&str; 6] = ["del", "rename_from", "rename_to", "move_from", "move_to", "copy_to"];
+/// The other events that are not the name of a command.
+const STORE_EVENTS: [&str; 2] = ["sortstore", "georadiusstore"];
+
+/// Reads a key's value for [`put`]; null if there is none.
+pub(super) fn export(key: &[u8]) -> Command {
+    Command::internal(EXPORT_KEY, &[key])
+}
+
+pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let Some(slot) = view.slot(argument(arguments, 1)) else { return Ok(Value::Null) };
+    let limit = view.store.limits.max_value_bytes as usize + 1024;
+    let (mut out, mut next) = (BytesMut::new(), Some(0));
+    out.put_u64(slot.deadline().map_or(0, |at| view.unix_ms(at).max(1)));
+    let slot = slot.clone().with_deadline(None);
+    while let Some(offset) = next {
+        next = emit_record(&slot, offset, &mut |mut record| {
+            record.key = &[];
+            record.encode(&mut out);
+        });
+        if out.len() > limit {
+            return Err(TOO_LARGE);
+        }
+    }
+    view.charge(out.len());
+    Ok(Value::Bulk(out.freeze()))
+}
+
+/// Replaces a key with an exported value, or deletes it if that is null, and reports `event`.
+pub(super) fn put(key: &[u8], exported: &Value, event: &str) -> Command {
+    Command::internal(PUT_KEY, &[key, exported.as_bytes().unwrap_or_default(), event.as_bytes()])
+}
+
+pub(crate) fn apply_put(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let ([key, exported, event], store) =
+        ([1, 2, 3].map(|index| argument(arguments, index)), &mut *write.store);
+    let (at, mut records) = (store.locate(key), tail(exported, 8));
+    let existed = store.replace(at, key, None);
+    while !records.is_empty() {
+        let mut record = Record::parse(records).ok_or(MALFORMED)?;
+        records = &records[record.encoded_len()..];
+        record.key = key;
+        if !record.load(store) {
+            return Err(MALFORMED);
+        }
+    }
+    if let unix_ms @ 1.. = u64_at(exported, 0) {
+        store.set_deadline(at, key, Some(unix_ms.saturating_add(store.clock_offset_ms)));
+    }
+    let kind = store.find(key).map(|slot| slot.kind());
+    let name = GENERIC_EVENTS.into_iter().chain(STORE_EVENTS).find(|name| name.as_bytes() == event);
+    if let Some(name) = name.or_else(|| Some(table::find(event)?.name)).filter(|_| existed || kind.is_some())
+    {
+        store.notify(
+            kind.filter(|_| !GENERIC_EVENTS.contains(&name)).map_or(Class::Generic, Class::from),
+            name,
+            key,
+        );
+    }
+    Ok(Value::ok())
+}
+
+/// Replies as `command` would, and changes nothing.
+pub(super) fn probe(command: &Command) -> Command {
+    Command::internal(PROBE, &[command.keys().next().unwrap_or_default(), &command.to_bytes()])
+}
+
+pub(crate) fn apply_probe(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let command = Command::decode(arguments.slice(2)).ok().filter(entry::can_evaluate).ok_or(MALFORMED)?;
+    let (had_changed, depth) = (write.store.changed, write.store.push_frame(None));
+    let reply = write.execute(&command);
+    write.store.undo(depth);
+    write.store.changed = had_changed;
+    Ok(reply)
+}
+
+/// Whether the command is one of this module's.
+pub(crate) fn is_step(command: &Command) -> bool {
+    matches!(command.id(), EXPORT_KEY | PUT_KEY | PROBE)
+}

@@ -1,0 +1,73 @@
+use keypact_coordination::two_phase_commit::{
+    Attempt, ParticipantBody, ParticipantRecord, TransactionId, Work,
+};
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use super::*;
+use crate::{Command, Partition};
+
+const ATTEMPT: Attempt =
+    Attempt { transaction: TransactionId { coordinator: GroupId(9), epoch: 1, number: 1 }, number: 1 };
+
+fn command(line: &str) -> Command {
+    Command::from_parts(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap()
+}
+
+fn apply(partition: &mut Partition, stamp_ms: u64, command: &Command) -> Value {
+    partition.apply(partition.applied_index() + 1, stamp_ms, 0, command)
+}
+
+fn entry(body: ParticipantBody) -> Command {
+    records_entry(&[Record::Participant(ParticipantRecord { epoch: 1, body })])
+}
+
+/// A partition whose key `n` expires at 100, and the entry that prepares an `INCR n` evaluated at 50.
+fn expiring_counter() -> (Partition, Command) {
+    let mut partition = Partition::new([0; 16]);
+    apply(&mut partition, 0, &command("SET n 7 PX 100"));
+    apply(&mut partition, 0, &entry(ParticipantBody::Lead));
+    let locks = locks_of(&command("INCR n"));
+    let mut trial = Trial::new(&partition, 50, &locks);
+    assert_eq!(trial.evaluate(&mut partition, 0, &[command("INCR n")]), [Value::Integer(8)]);
+    assert_eq!(
+        trial.evaluate(&mut partition, 0, &[command("PERSIST n"), command("GET n")])[1],
+        Value::bulk("8")
+    );
+    assert_eq!(partition.read(50, &command("GET n")), Value::bulk("7"));
+    let work = Work { locks, operations: trial.operations(&partition) };
+    (partition, entry(ParticipantBody::Prepare { attempt: ATTEMPT, writers: Vec::new(), work }))
+}
+
+#[test]
+fn a_prepared_key_outlives_its_deadline_until_the_outcome() {
+    for (commit, expected) in [(true, Value::bulk("8")), (false, Value::Null)] {
+        let (mut partition, prepare) = expiring_counter();
+        assert!(apply(&mut partition, 99, &prepare).is_ok());
+        partition.skip(10, 500);
+        assert!(conflicts(partition.prepared_locks(), &locks_of(&command("GET n"))));
+        assert!(conflicts(partition.prepared_locks(), &locks_of(&command("FLUSHALL"))));
+        assert!(!conflicts(partition.prepared_locks(), &locks_of(&command("SET m 1"))));
+        let finish = partition.finish_entry_for(ATTEMPT, commit);
+        apply(&mut partition, 600, &finish);
+        assert_eq!(partition.read(600, &command("GET n")), expected);
+        assert!(partition.prepared_locks().is_empty());
+    }
+}
+
+#[test]
+fn a_prepare_is_refused_once_its_key_has_expired() {
+    let (mut partition, prepare) = expiring_counter();
+    assert!(!apply(&mut partition, 100, &prepare).is_ok());
+    assert_eq!(partition.prepared_count(), 0);
+}
+
+#[test]
+fn a_request_survives_its_carrier() {
+    let request = Request {
+        commands: vec![(0, command("SET a 1")), (3, command("MOVE b 4"))],
+        watches: vec![Watch { id: 1 << 100, database: 3, keys: vec!["".into(), "b".into()] }],
+        ..Request::default()
+    };
+    assert_eq!(Request::of(request.to_command(), 9), Some(request));
+}

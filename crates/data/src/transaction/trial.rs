@@ -1,0 +1,143 @@
+//! Evaluation of a partition's share of a transaction, at the leader that holds its locks.
+//!
+//! Each round is evaluated as scripts are, on top of the earlier rounds, and then undone. A commit replays the writes
+//! with their original time and seeds. The locks keep out every other change except expiry, so a trial is valid only
+//! until the first of its keys expires. Once it is prepared, expired keys stay until its outcome.
+//!
+//! ```text
+//! operations   valid until u64, Unix time of the evaluation u64, one packed effects entry per round
+//! ```
+
+use bytes::Bytes;
+use keypact_coordination::two_phase_commit::Lock;
+use keypact_resp::Value;
+
+use crate::once::{self, Token};
+use crate::partition::{View, Write};
+use crate::store::Store;
+use crate::types::{packed, tail, u64_at};
+use crate::{Command, Partition};
+
+const HEADER_BYTES: usize = 16;
+
+/// The writes that a transaction has made so far in one partition.
+#[derive(Debug)]
+pub struct Trial {
+    rounds: Vec<Command>,
+    bytes: usize,
+    stamp_ms: u64,
+    valid_until_ms: u64,
+}
+
+impl Trial {
+    /// Starts at `stamp_ms`, which is not before the partition's applied stamp.
+    pub fn new(partition: &Partition, stamp_ms: u64, locks: &[Lock]) -> Trial {
+        let mut trial = Trial { rounds: Vec::new(), bytes: 0, stamp_ms, valid_until_ms: u64::MAX };
+        locks.iter().for_each(|lock| trial.depend_on(partition, &lock.key));
+        trial
+    }
+
+    fn depend_on(&mut self, partition: &Partition, key: &[u8]) {
+        let deadline =
+            partition.store.find(key).and_then(|slot| slot.deadline()).filter(|at| *at > self.stamp_ms);
+        self.valid_until_ms = self.valid_until_ms.min(deadline.unwrap_or(u64::MAX));
+    }
+
+    /// Whether none of its keys has expired since the trial started.
+    pub fn is_valid(&self, stamp_ms: u64) -> bool {
+        stamp_ms < self.valid_until_ms
+    }
+
+    /// Whether a `WATCH` registration is intact.
+    pub fn is_watched(&self, partition: &Partition, id: u128) -> bool {
+        partition.store.watches.is_valid(id, self.stamp_ms)
+    }
+
+    /// The reply if the token's transaction must not run: the first reply, or a refusal.
+    pub fn check_token(&self, partition: &Partition, token: &Token) -> Option<Value> {
+        once::check(&View { at_ms: self.stamp_ms, ..partition.view(self.stamp_ms) }, token)
+    }
+
+    /// Evaluates a round without scripts.
+    pub fn evaluate(&mut self, partition: &mut Partition, seed: u64, commands: &[Command]) -> Vec<Value> {
+        self.open(partition);
+        partition.begin_evaluation(self.stamp_ms, seed);
+        // Each evaluated command starts the count afresh, but the replies travel together.
+        let mut reply_bytes = 0;
+        let evaluate = |command: &Command| {
+            if reply_bytes > crate::partition::context::MAX_REPLY_BYTES && !command.spec().is_write() {
+                return crate::partition::context::REPLY_TOO_LARGE.into();
+            }
+            let reply = partition.evaluate(command);
+            reply_bytes += partition.store.local.reply_bytes.get();
+            reply
+        };
+        let replies = commands.iter().map(evaluate).collect();
+        let effects = partition.end_evaluation();
+        self.close(partition, effects);
+        replies
+    }
+
+    /// Repeats the earlier rounds. An evaluation must follow at once, whose end undoes them too.
+    pub fn open(&self, partition: &mut Partition) {
+        if !self.rounds.is_empty() {
+            partition.store.push_frame(None);
+            self.rounds
+                .iter()
+                .for_each(|effects| replay(&mut partition.store, partition.applied_index + 1, effects));
+        }
+    }
+
+    /// Adds the entry that the evaluation after [`Trial::open`] ended with.
+    pub fn close(&mut self, partition: &Partition, effects: Option<Command>) {
+        assert!(!partition.store.is_evaluating(), "a round is undone before the next");
+        let Some(effects) = effects else { return };
+        if partition.store.contents.deadlines.first().is_some() {
+            // A script may have written keys that it did not declare.
+            let arguments = effects.arguments();
+            for write in (3..arguments.len()).filter_map(|index| Command::decode(arguments.slice(index)).ok())
+            {
+                write.keys().for_each(|key| self.depend_on(partition, key));
+            }
+        }
+        self.bytes += effects.encoded_len() + 8;
+        self.rounds.push(effects);
+    }
+
+    /// The size of the writes; 0 if there is nothing to log.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// What a participant prepares.
+    pub fn operations(&self, partition: &Partition) -> Bytes {
+        let unix_ms = self.stamp_ms.saturating_sub(partition.clock_offset_ms());
+        let mut operations = Vec::with_capacity(HEADER_BYTES + self.bytes);
+        operations.extend_from_slice([self.valid_until_ms, unix_ms].map(u64::to_be_bytes).as_flattened());
+        self.rounds.iter().for_each(|effects| packed::push(&mut operations, (&[], &effects.to_bytes())));
+        operations.into()
+    }
+}
+
+pub(super) fn valid_until_ms(operations: &[u8]) -> u64 {
+    u64_at(operations, 0)
+}
+
+/// The Unix time at which prepared operations were evaluated.
+pub fn evaluated_at_ms(operations: &[u8]) -> u64 {
+    u64_at(operations, 8)
+}
+
+pub(super) fn commit(store: &mut Store, index: u64, operations: &Bytes) {
+    for (_, effects) in packed::Reader(tail(operations, HEADER_BYTES)) {
+        replay(store, index, &Command::decode(operations.slice_ref(effects)).expect("a leader encoded it"));
+    }
+}
+
+fn replay(store: &mut Store, index: u64, effects: &Command) {
+    // A script's effects are refused after any change to the partition. These are protected by locks instead.
+    let (changed_index, stamp_ms) = (store.changed_index.take(), store.now_ms);
+    let reply = Write::new(store, index, stamp_ms, 0).execute(effects);
+    assert!(reply.is_ok(), "evaluated writes can be replayed: {reply:?}");
+    (store.changed_index, store.now_ms) = (changed_index, stamp_ms);
+}

@@ -1,0 +1,261 @@
+//! The locks of cross-partition transactions at one replica, and who waits for them.
+//!
+//! A leader first *reserves* a transaction's keys in memory. Once the transaction is prepared, the partition itself holds the locks, on
+//! every replica. Ordinary commands take no locks: they wait for conflicting ones before they start, and a reservation waits until the
+//! commands already in the log are applied. A transaction never overtakes an earlier waiter that it conflicts with, so nothing starves.
+//!
+//! Invariant: between a transaction's evaluation and its outcome, no entry changes its keys.
+
+use std::collections::VecDeque;
+
+use keypact_coordination::two_phase_commit::{Lock, Locks, Mode, TransactionId};
+use keypact_data::Command;
+use keypact_data::transaction::{conflicts, locks_of, partition_lock};
+use keypact_protocol::Bug;
+
+use super::requests::Origin;
+use super::{Freshness, Replica};
+use crate::env::{Env, Resume, Table};
+use crate::services::{Module, Notice};
+
+enum Waiter {
+    Stream(Origin),
+    Transaction(TransactionId, Vec<Lock>),
+}
+
+/// The union of the waiters' locks.
+#[derive(Default)]
+struct Wanted(Table<bytes::Bytes, Mode>);
+
+impl Wanted {
+    fn add(&mut self, locks: &[Lock]) {
+        for lock in locks {
+            let mode = self.0.entry(lock.key.clone()).or_insert(lock.mode);
+            *mode = lock.mode.max(*mode);
+        }
+    }
+
+    fn conflicts(&self, locks: &[Lock]) -> bool {
+        let whole = partition_lock().key;
+        let is_wanted =
+            |lock: &Lock| self.0.get(&lock.key).is_some_and(|mode| lock.mode.max(*mode) == Mode::Exclusive);
+        !self.0.is_empty()
+            && (self.0.contains_key(&whole) || locks.iter().any(|lock| lock.key == whole || is_wanted(lock)))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct LockQueue {
+    /// The term in which this replica leads.
+    term: Option<u64>,
+    /// Changes whenever all reservations are dropped.
+    generation: u64,
+    /// Until this index is applied, the log may hold prepares that this leader does not know of.
+    recovery_index: Option<u64>,
+    /// The index of the last entry that may change keys without locking them.
+    pub(super) last_command: u64,
+    reserved: Locks,
+    /// Reservations, each with the index that must be applied before it can be used, once that is known.
+    draining: VecDeque<(TransactionId, Option<u64>)>,
+    granted: Vec<TransactionId>,
+    waiting: VecDeque<Waiter>,
+    /// What the first command of each waiting stream needs.
+    streams: Table<Origin, Vec<Lock>>,
+    wanted: Wanted,
+    /// The applied index when the waiters were last examined; `None` if they must be examined again.
+    examined_at: Option<u64>,
+}
+
+impl Replica {
+    /// Whether a command can start as far as locks go. If not, its stream is resumed later.
+    #[inline]
+    pub(crate) fn is_unlocked(
+        &mut self,
+        origin: Origin,
+        command: &Command,
+        freshness: Freshness,
+        env: &Env<'_>,
+    ) -> bool {
+        self.follow_leadership();
+        (self.locks.recovery_index.is_none() && !self.has_locks())
+            || self.check_locks(origin, command, freshness, env)
+    }
+
+    #[inline]
+    pub(super) fn has_locks(&self) -> bool {
+        !self.locks.reserved.is_empty()
+            || self.partition().is_some_and(|partition| !partition.prepared_locks().is_empty())
+    }
+
+    fn check_locks(
+        &mut self,
+        origin: Origin,
+        command: &Command,
+        freshness: Freshness,
+        env: &Env<'_>,
+    ) -> bool {
+        let is_write = command.spec().is_write();
+        if env.shared.options.highest_version < 2
+            || (!is_write && (self.is_relaxed(freshness) || Bug::ReadIgnoresLocks.is_planted()))
+        {
+            return true;
+        }
+        let locks = locks_of(command);
+        // Other reads are checked again when they are confirmed.
+        let awaits_recovery = self.is_recovering() && (is_write || self.needs_tick(command, freshness, env));
+        if !awaits_recovery && !self.is_locked(&locks) {
+            return true;
+        }
+        self.locks.wanted.add(&locks);
+        if self.locks.streams.insert(origin, locks).is_none() {
+            self.locks.waiting.push_back(Waiter::Stream(origin));
+        }
+        false
+    }
+
+    pub(super) fn is_locked(&self, locks: &[Lock]) -> bool {
+        conflicts(&self.locks.reserved, locks)
+            || self.partition().is_some_and(|partition| conflicts(partition.prepared_locks(), locks))
+    }
+
+    /// Whether a read would miss the write of a transaction that other partitions may already show.
+    pub(super) fn meets_prepared(&self, command: &Command) -> bool {
+        let prepared =
+            self.partition().map(|partition| partition.prepared_locks()).filter(|locks| !locks.is_empty());
+        prepared.is_some_and(|prepared| conflicts(prepared, &locks_of(command)))
+            && !Bug::ReadIgnoresLocks.is_planted()
+    }
+
+    /// Whether this leader has yet to apply entries that may hold prepares unknown to it.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.locks.recovery_index.is_some()
+    }
+
+    #[inline]
+    fn follow_leadership(&mut self) {
+        let term = (self.leads() && self.partition.is_some()).then_some(self.view.term);
+        if core::mem::replace(&mut self.locks.term, term) != term {
+            self.drop_reservations();
+        }
+    }
+
+    /// Identifies the current set of reservations; `None` unless this replica leads.
+    pub(crate) fn lock_generation(&mut self) -> Option<u64> {
+        self.follow_leadership();
+        self.locks.term.map(|_| self.locks.generation)
+    }
+
+    /// Starts over as a new leader does.
+    pub(crate) fn drop_reservations(&mut self) {
+        let queue = &mut self.locks;
+        queue.generation += 1;
+        queue.recovery_index = queue.term.map(|_| self.view.last);
+        (queue.reserved, queue.draining, queue.granted, queue.last_command, queue.examined_at) =
+            Default::default();
+        queue.waiting.retain(|waiter| matches!(waiter, Waiter::Stream(_)));
+    }
+
+    /// Asks for locks, which [`Replica::take_granted`] reports. Returns `false` if they are taken and the caller may not wait.
+    pub(crate) fn reserve(&mut self, owner: TransactionId, locks: &[Lock], may_wait: bool) -> bool {
+        if self.try_reserve(owner, locks) {
+            return true;
+        }
+        if may_wait {
+            self.locks.wanted.add(locks);
+            self.locks.waiting.push_back(Waiter::Transaction(owner, locks.to_vec()));
+        }
+        may_wait
+    }
+
+    fn try_reserve(&mut self, owner: TransactionId, locks: &[Lock]) -> bool {
+        if self.is_recovering() || self.locks.wanted.conflicts(locks) || self.is_locked(locks) {
+            return false;
+        }
+        self.locks.reserved.take(owner, locks).expect("the locks were just found free");
+        self.locks.draining.push_back((owner, None));
+        true
+    }
+
+    /// Ends a reservation, or the wait for one.
+    pub(crate) fn release(&mut self, owner: TransactionId) {
+        let (holders, queue) = (self.locks.reserved.holders(), &mut self.locks);
+        queue.reserved.release(owner);
+        if queue.reserved.holders() == holders {
+            queue
+                .waiting
+                .retain(|waiter| !matches!(waiter, Waiter::Transaction(other, _) if *other == owner));
+        }
+        queue.examined_at = None;
+    }
+
+    /// The reservations that have become usable. Some may have been released since.
+    pub(crate) fn take_granted(&mut self) -> Vec<TransactionId> {
+        core::mem::take(&mut self.locks.granted)
+    }
+
+    /// Lets waiters proceed. Returns whether it must be called again after the resumed streams have run.
+    pub(super) fn advance_locks(&mut self, env: &mut Env<'_>) -> bool {
+        self.follow_leadership();
+        let (applied, mut has_news) = (self.applied_index(), false);
+        if let Some(index) = self.locks.recovery_index {
+            // A paused leader may still be completing its log.
+            let index = if self.view.paused { self.view.last } else { index.min(self.view.last) };
+            self.locks.recovery_index = Some(index).filter(|index| self.view.paused || applied < *index);
+            if self.is_recovering() {
+                return false;
+            }
+            (self.locks.examined_at, has_news) = (None, true);
+        }
+        let has_resumed =
+            self.locks.examined_at.replace(applied) != Some(applied) && self.examine_waiters(env);
+        let queue = &mut self.locks;
+        if self.held_writes == 0 {
+            let unknown = queue.draining.iter_mut().rev().take_while(|(_, index)| index.is_none());
+            let last_command = if Bug::LockSkipsLog.is_planted() { 0 } else { queue.last_command };
+            unknown.for_each(|(_, index)| *index = Some(last_command));
+        }
+        while let Some((owner, _)) =
+            queue.draining.pop_front_if(|(_, index)| index.is_some_and(|index| index <= applied))
+        {
+            queue.granted.push(owner);
+            has_news = true;
+        }
+        if has_news {
+            env.notify(Module::Transactions, Notice::Applied { group: self.group });
+        }
+        has_resumed
+    }
+
+    /// O(the waiters' locks). Returns whether a stream was resumed.
+    fn examine_waiters(&mut self, env: &mut Env<'_>) -> bool {
+        let mut has_resumed = false;
+        self.locks.wanted = Wanted::default();
+        for waiter in core::mem::take(&mut self.locks.waiting) {
+            match &waiter {
+                Waiter::Transaction(owner, locks) if self.try_reserve(*owner, locks) => continue,
+                Waiter::Transaction(_, locks) => self.locks.wanted.add(locks),
+                Waiter::Stream(origin) => {
+                    // A resumed command keeps its place until it has had its turn.
+                    self.locks.wanted.add(&self.locks.streams[origin]);
+                    if !self.is_locked(&self.locks.streams[origin]) {
+                        self.locks.streams.remove(origin);
+                        env.shared.resumes.push_back(Resume::Stream(self.group, *origin));
+                        (self.locks.examined_at, has_resumed) = (None, true);
+                        continue;
+                    }
+                }
+            }
+            self.locks.waiting.push_back(waiter);
+        }
+        has_resumed
+    }
+
+    /// After a change of leader, waiting commands may belong elsewhere.
+    pub(super) fn resume_lock_waiters(&self, env: &mut Env<'_>) {
+        for waiter in &self.locks.waiting {
+            if let Waiter::Stream(origin) = waiter {
+                env.shared.resumes.push_back(Resume::Stream(self.group, *origin));
+            }
+        }
+    }
+}

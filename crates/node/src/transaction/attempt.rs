@@ -1,0 +1,286 @@
+//! One attempt at a transaction, as the client's node runs it.
+//!
+//! ```text
+//! Evaluating ─▶ Confirming ─▶ Committing
+//! lock and run   partitions     partitions that were
+//! the rounds     only read      written, by two-phase commit
+//! ```
+//! All locks are held at the end of the first phase, which is the transaction's place in the serial order. The other two prove that.
+
+use std::collections::BTreeMap;
+
+use keypact_data::transaction::{Program, Request, Step};
+use keypact_data::{Command, once};
+use keypact_protocol::{Bug, GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::driver::Ending;
+use super::link::{Link, live_leader};
+use super::message::{AttemptId, Call, Claim, Message, Reply, Response};
+use super::plan::Plan;
+use crate::SessionId;
+use crate::env::MS;
+use crate::services::{Module, Notice, Services};
+
+/// How many ticks a deposed coordinator has to report on a commit.
+const DEPOSED_GRACE_TICKS: u32 = 2;
+
+struct Part {
+    node: NodeId,
+    /// Until it is sent.
+    claim: Option<Box<Claim>>,
+    /// The unsent steps of the round.
+    commands: Vec<Command>,
+    replies: std::vec::IntoIter<Value>,
+    calls: u32,
+    is_awaited: bool,
+    is_reserved: bool,
+    writes: bool,
+}
+
+impl Part {
+    fn call(&mut self, cx: &Services<'_>, link: &mut Link, group: GroupId, id: AttemptId, call: Call) {
+        (self.is_awaited, self.is_reserved) = (true, true);
+        self.calls += 1;
+        link.send(cx, self.node, Message::Call(group, id, call));
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Evaluating,
+    Confirming,
+    Committing { coordinator: GroupId, node: NodeId, since_ns: u64, deposed_ticks: u32 },
+}
+
+pub(super) struct Attempt {
+    id: AttemptId,
+    session: SessionId,
+    phase: Phase,
+    program: Program,
+    parts: BTreeMap<GroupId, Part>,
+    /// The group of each step of the round.
+    order: Vec<GroupId>,
+    awaited: usize,
+    /// Locks are taken one group at a time, waiting for each. Otherwise all at once, and a conflict ends the attempt.
+    is_ordered: bool,
+    /// The group that has the token, until it has said that the token is new.
+    unchecked_token: Option<GroupId>,
+    token_group: Option<GroupId>,
+    /// A refusal, which counts only if the token is new.
+    refusal: Option<Value>,
+    reply: Option<Value>,
+    messages: Vec<Command>,
+    has_ticked: bool,
+}
+
+impl Attempt {
+    /// The error is a group without a leader. Locks taken now would only be in the way.
+    pub(super) fn new(
+        cx: &Services<'_>,
+        id: AttemptId,
+        session: SessionId,
+        plan: Plan,
+        is_ordered: bool,
+    ) -> Result<Attempt, GroupId> {
+        let token_group =
+            plan.claims.iter().find(|(_, claim)| claim.token.is_some()).map(|(group, _)| *group);
+        let mut parts = BTreeMap::new();
+        for (group, claim) in plan.claims {
+            let claim =
+                Some(Box::new(Claim { may_wait: is_ordered, revision: cx.catalog().revision(), ..claim }));
+            let (node, (commands, replies)) = (live_leader(cx, group).ok_or(group)?, Default::default());
+            parts.insert(
+                group,
+                Part {
+                    node,
+                    claim,
+                    commands,
+                    replies,
+                    calls: 0,
+                    is_awaited: false,
+                    is_reserved: false,
+                    writes: false,
+                },
+            );
+        }
+        let mut attempt = Attempt {
+            id,
+            session,
+            phase: Phase::Evaluating,
+            program: plan.program,
+            parts,
+            order: Vec::new(),
+            awaited: 0,
+            is_ordered,
+            unchecked_token: token_group,
+            token_group,
+            refusal: None,
+            reply: None,
+            messages: Vec::new(),
+            has_ticked: false,
+        };
+        let steps = attempt.program.advance(Vec::new());
+        attempt.assign(steps);
+        Ok(attempt)
+    }
+
+    fn assign(&mut self, steps: Vec<Step>) {
+        for (group, command) in steps {
+            self.parts.get_mut(&group).expect("each step's partition is claimed").commands.push(command);
+            self.order.push(group);
+        }
+    }
+
+    /// Continues if no response is awaited.
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut Services<'_>,
+        link: &mut Link,
+        request: &Request,
+    ) -> Option<Ending> {
+        if let Some(refusal) = self.refusal.take_if(|_| self.unchecked_token.is_none()) {
+            return Some(Ending::Aborted(refusal));
+        }
+        while self.awaited == 0 && !self.send_round(cx, link) {
+            match self.phase {
+                Phase::Evaluating if self.reply.is_none() => self.next_round(request),
+                Phase::Evaluating => {
+                    self.phase = Phase::Confirming;
+                    for (group, part) in self.parts.iter_mut().filter(|(_, part)| !part.writes) {
+                        part.call(cx, link, *group, self.id, Call::Confirm);
+                        self.awaited += 1;
+                    }
+                }
+                Phase::Confirming => return self.commit(cx, link),
+                Phase::Committing { .. } => break,
+            }
+        }
+        None
+    }
+
+    /// Returns whether there was anything left to send.
+    fn send_round(&mut self, cx: &Services<'_>, link: &mut Link) -> bool {
+        for (group, part) in
+            self.parts.iter_mut().filter(|(_, part)| part.claim.is_some() || !part.commands.is_empty())
+        {
+            let (commands, is_last) =
+                (core::mem::take(&mut part.commands), self.is_ordered && part.claim.is_some());
+            let call = match part.claim.take() {
+                Some(claim) => Call::Lock(claim, commands),
+                None => Call::Evaluate(commands),
+            };
+            part.call(cx, link, *group, self.id, call);
+            self.awaited += 1;
+            if is_last {
+                break;
+            }
+        }
+        self.awaited > 0
+    }
+
+    fn next_round(&mut self, request: &Request) {
+        let next_reply =
+            |group| self.parts.get_mut(&group).and_then(|part| part.replies.next()).unwrap_or(Value::Null);
+        let mut steps = self.program.advance(self.order.drain(..).map(next_reply).collect());
+        self.reply = self.program.take_reply();
+        if let (Some(reply), Some(token), Some(group)) = (&self.reply, &request.token, self.token_group)
+            && !Bug::TokenNotRecorded.is_planted()
+        {
+            steps.push((group, once::record(token, request.first_key().unwrap_or_default().1, reply)));
+        }
+        self.assign(steps);
+    }
+
+    fn commit(&mut self, cx: &mut Services<'_>, link: &mut Link) -> Option<Ending> {
+        self.parts.retain(|_, part| part.writes);
+        if self.parts.is_empty() {
+            return self.committed(cx);
+        }
+        let Some((coordinator, node)) =
+            super::coordinator(cx).and_then(|group| Some((group, live_leader(cx, group)?)))
+        else {
+            return Some(Ending::NoCoordinator);
+        };
+        let writers = self.parts.iter().map(|(group, part)| (*group, part.node)).collect();
+        link.send(cx, node, Message::Call(coordinator, self.id, Call::Commit(writers)));
+        self.phase = Phase::Committing { coordinator, node, since_ns: cx.now_ns(), deposed_ticks: 0 };
+        None
+    }
+
+    fn committed(&mut self, cx: &mut Services<'_>) -> Option<Ending> {
+        self.messages.drain(..).for_each(|message| cx.notify(Module::Session, Notice::Publish(message)));
+        self.reply.take().map(Ending::Committed)
+    }
+
+    pub(super) fn respond(
+        &mut self,
+        cx: &mut Services<'_>,
+        group: GroupId,
+        response: Response,
+    ) -> Option<Ending> {
+        if let Phase::Committing { coordinator, .. } = self.phase {
+            return match response {
+                // Only the coordinator knows whether a missing reservation was prepared.
+                _ if group != coordinator => None,
+                Response::Committed(positions) => {
+                    for (group, position) in core::mem::take(&mut self.parts).into_keys().zip(positions) {
+                        cx.plane.router.note_write(self.session, group, position);
+                    }
+                    self.committed(cx)
+                }
+                Response::Failed => Some(Ending::Failed(group)),
+                _ => Some(Ending::Uncertain),
+            };
+        }
+        let part = self.parts.get_mut(&group).filter(|part| part.is_reserved)?;
+        match response {
+            Response::Idle { calls } if !part.is_awaited || calls != part.calls => return None,
+            Response::Evaluated { replies: Reply(Value::Array(replies)), messages, writes } => {
+                (part.replies, part.writes) = (replies.into_iter(), writes);
+                self.messages.extend(messages);
+            }
+            Response::Confirmed => part.is_reserved = false,
+            Response::Refused(Reply(reply)) => (part.is_reserved, self.refusal) = (false, Some(reply)),
+            Response::Repeat(Reply(reply)) => return Some(Ending::Repeated(reply)),
+            Response::Conflict => return Some(Ending::Conflict),
+            _ => return Some(Ending::Failed(group)),
+        }
+        self.unchecked_token.take_if(|unchecked| *unchecked == group);
+        self.awaited -= usize::from(core::mem::take(&mut part.is_awaited));
+        None
+    }
+
+    /// Renews the reservations, and notices lost leaders and messages.
+    pub(super) fn tick(&mut self, cx: &Services<'_>, link: &mut Link) -> Option<Ending> {
+        if !core::mem::replace(&mut self.has_ticked, true) {
+            return None;
+        }
+        let mut reserved = self.parts.iter().filter(|(_, part)| part.is_reserved);
+        for (group, part) in reserved.clone() {
+            link.send(cx, part.node, Message::Call(*group, self.id, Call::Renew { calls: part.calls }));
+        }
+        let Phase::Committing { coordinator, node, since_ns, deposed_ticks } = &mut self.phase else {
+            return reserved
+                .find(|(group, part)| live_leader(cx, **group) != Some(part.node))
+                .map(|(group, _)| Ending::Failed(*group));
+        };
+        *deposed_ticks += u32::from(live_leader(cx, *coordinator) != Some(*node));
+        // A participant may fail over between its vote and its commit.
+        let patience_ms = cx.options().config.hold_ms + cx.options().config.forward_timeout_ms;
+        (*deposed_ticks > DEPOSED_GRACE_TICKS || cx.now_ns() > *since_ns + patience_ms * MS)
+            .then_some(Ending::Uncertain)
+    }
+
+    /// The node that was asked to commit.
+    pub(super) fn coordinator(&self) -> Option<NodeId> {
+        if let Phase::Committing { node, .. } = self.phase { Some(node) } else { None }
+    }
+
+    /// Frees whatever is still reserved. Prepared locks are not affected.
+    pub(super) fn release(&self, cx: &Services<'_>, link: &mut Link) {
+        for (group, part) in self.parts.iter().filter(|(_, part)| part.is_reserved) {
+            link.send(cx, part.node, Message::Call(*group, self.id, Call::Release));
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Runs one client's transaction at the client's node: plans attempts, retries them, and enforces the deadline.
+
+use keypact_data::transaction::Request;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::attempt::Attempt;
+use super::link::live_leader;
+use super::message::{AttemptId, Response};
+use super::plan::{Obstacle, plan};
+use super::shares::Shares;
+use super::{Common, tag};
+use crate::catalog::System;
+use crate::env::{Call, MS};
+use crate::services::{Module, Notice, Services};
+use crate::session::Caller;
+use crate::{CATALOG, errors};
+
+/// The pause before a retry doubles up to 2 to this power, in milliseconds.
+const BACKOFF_DOUBLINGS: u16 = 5;
+
+/// How an attempt ends.
+pub(super) enum Ending {
+    Committed(Value),
+    /// The token was known.
+    Repeated(Value),
+    Aborted(Value),
+    Uncertain,
+    /// The rest have applied nothing, and are retried.
+    Conflict,
+    NoCoordinator,
+    Failed(GroupId),
+}
+
+enum State {
+    Waiting { until_ns: u64 },
+    Locked(Box<Attempt>),
+    Divided(Box<Shares>),
+    Done,
+}
+
+pub(super) struct Driver {
+    id: AttemptId,
+    caller: Caller,
+    request: Request,
+    state: State,
+    arrived_ns: u64,
+    /// Since when no attempt could start for lack of a leader.
+    leaderless_since_ns: Option<u64>,
+    /// The group at which the last attempt failed.
+    failed_at: Option<GroupId>,
+    is_ordered: bool,
+    needs_coordinator: bool,
+}
+
+impl Driver {
+    pub(super) fn new(cx: &Services<'_>, number: u64, caller: Caller, request: Request) -> Driver {
+        Driver {
+            id: AttemptId { node: cx.id(), boot_id: cx.boot_id(), driver: number, attempt: 0 },
+            caller,
+            request,
+            state: State::Waiting { until_ns: 0 },
+            arrived_ns: cx.now_ns(),
+            leaderless_since_ns: None,
+            failed_at: None,
+            is_ordered: false,
+            needs_coordinator: false,
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        matches!(self.state, State::Done)
+    }
+
+    /// Starts the next attempt, if it is due.
+    pub(super) fn wake(&mut self, cx: &mut Services<'_>, common: &mut Common) {
+        match self.state {
+            State::Waiting { until_ns } if cx.now_ns() < until_ns => self.wait(cx, until_ns),
+            State::Waiting { .. } if cx.now_ns() < cx.holds().transactions_until_ns => {
+                self.wait(cx, cx.now_ns() + MS)
+            }
+            State::Waiting { .. } => {
+                let ending = self.start(cx, common).unwrap_or_else(|group| self.await_leader(cx, group));
+                self.end(cx, common, ending);
+            }
+            _ => {}
+        }
+    }
+
+    fn wait(&mut self, cx: &mut Services<'_>, until_ns: u64) {
+        self.state = State::Waiting { until_ns };
+        super::wake_by(cx, tag::RETRY, until_ns);
+    }
+
+    fn await_leader(&mut self, cx: &mut Services<'_>, group: GroupId) -> Option<Ending> {
+        let since_ns = *self.leaderless_since_ns.get_or_insert(cx.now_ns());
+        self.failed_at = Some(group);
+        self.wait(cx, cx.now_ns() + 10 * MS);
+        // Creating a database or the coordinator takes several commits and an election, so only the deadline limits that.
+        let is_late = group != CATALOG && cx.now_ns() > since_ns + cx.options().config.hold_ms * MS;
+        is_late.then(|| Ending::Aborted(errors::no_leader(cx.env.shared, group)))
+    }
+
+    /// The error is a group that must have a leader first.
+    fn start(&mut self, cx: &mut Services<'_>, common: &mut Common) -> Result<Option<Ending>, GroupId> {
+        let plan = match plan(&self.request, cx.catalog()) {
+            _ if cx.holds().is_restoring => return Ok(Some(Ending::Aborted(crate::backup::loading()))),
+            _ if self.id.attempt == u16::MAX => return Ok(Some(self.time_out(cx))),
+            Ok(plan) => plan,
+            Err(Obstacle::Refused(error)) => return Ok(Some(Ending::Aborted(error))),
+            Err(Obstacle::NoDatabase(database)) => {
+                cx.env.shared.calls.push_back(Call::EnsureDatabase(database));
+                return Err(CATALOG);
+            }
+        };
+        self.id.attempt += 1;
+        if !plan.needs_locks {
+            self.state = State::Divided(Box::new(Shares::start(cx, self.id.driver, &self.request, plan)));
+            return Ok(None);
+        }
+        if self.needs_coordinator {
+            let Some(coordinator) = super::coordinator(cx) else {
+                if !core::mem::replace(&mut common.is_creating_coordinator, true) {
+                    cx.change_catalog(tag::CREATE, System::Transactions.request());
+                }
+                return Err(CATALOG);
+            };
+            live_leader(cx, coordinator).ok_or(coordinator)?;
+        }
+        let mut attempt = Box::new(Attempt::new(cx, self.id, self.caller.session, plan, self.is_ordered)?);
+        let ending = attempt.advance(cx, &mut common.link, &self.request);
+        (self.state, self.leaderless_since_ns) = (State::Locked(attempt), None);
+        Ok(ending)
+    }
+
+    pub(super) fn respond(
+        &mut self,
+        cx: &mut Services<'_>,
+        common: &mut Common,
+        group: GroupId,
+        id: AttemptId,
+        response: Response,
+    ) {
+        if let State::Locked(attempt) = &mut self.state
+            && id == self.id
+        {
+            let ending = attempt
+                .respond(cx, group, response)
+                .or_else(|| attempt.advance(cx, &mut common.link, &self.request));
+            self.end(cx, common, ending);
+        }
+    }
+
+    pub(super) fn replied(&mut self, cx: &mut Services<'_>, common: &mut Common, tag: u64, reply: Value) {
+        if let State::Divided(shares) = &mut self.state {
+            let ending = shares.replied(cx, self.caller.session, tag, reply);
+            self.end(cx, common, ending);
+        }
+    }
+
+    pub(super) fn peer_lost(&mut self, cx: &mut Services<'_>, common: &mut Common, peer: NodeId) {
+        if matches!(&self.state, State::Locked(attempt) if attempt.coordinator() == Some(peer)) {
+            self.end(cx, common, Some(Ending::Uncertain));
+        }
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>, common: &mut Common) {
+        let is_late = cx.now_ns() > self.arrived_ns + cx.options().command_timeout_ms * MS;
+        let ending = match &mut self.state {
+            State::Locked(attempt) if !is_late => attempt.tick(cx, &mut common.link),
+            _ if !is_late => None,
+            State::Locked(attempt) if attempt.coordinator().is_some() => Some(Ending::Uncertain),
+            State::Divided(_) => Some(Ending::Aborted(errors::write_timed_out(cx.env.shared))),
+            _ => Some(self.time_out(cx)),
+        };
+        self.end(cx, common, ending);
+    }
+
+    fn time_out(&self, cx: &mut Services<'_>) -> Ending {
+        Ending::Aborted(match (self.failed_at, self.leaderless_since_ns) {
+            (Some(group), Some(_)) => errors::no_leader(cx.env.shared, group),
+            _ => Value::error(
+                "TRYAGAIN",
+                "the transaction's keys stayed locked or unavailable until the timeout; nothing was applied; see TXN LIST",
+            ),
+        })
+    }
+
+    fn end(&mut self, cx: &mut Services<'_>, common: &mut Common, ending: Option<Ending>) {
+        let Some(ending) = ending else { return };
+        if let State::Locked(attempt) = core::mem::replace(&mut self.state, State::Done) {
+            attempt.release(cx, &mut common.link);
+        }
+        let stats = &mut common.stats;
+        let (counter, reply) = match ending {
+            Ending::Committed(reply) => (&mut stats.committed, reply),
+            Ending::Aborted(reply) if errors::has_code(&reply, "UNCERTAIN") => (&mut stats.uncertain, reply),
+            Ending::Aborted(reply) => (&mut stats.aborted, reply),
+            Ending::Repeated(reply) => {
+                cx.notify(Module::Session, Notice::Repeated(self.caller.session));
+                (&mut stats.repeated, reply)
+            }
+            Ending::Uncertain => {
+                cx.counters().uncertain += 1;
+                let text = "the commit was not confirmed; the transaction takes effect in all of its partitions or in none";
+                (&mut stats.uncertain, Value::error("UNCERTAIN", text))
+            }
+            Ending::Failed(group) => {
+                stats.retries += 1;
+                self.failed_at = Some(group);
+                return self.wait(cx, cx.now_ns() + (MS << (self.id.attempt - 1).min(BACKOFF_DOUBLINGS)));
+            }
+            Ending::Conflict | Ending::NoCoordinator => {
+                stats.retries += 1;
+                self.is_ordered |= matches!(ending, Ending::Conflict);
+                self.needs_coordinator |= matches!(ending, Ending::NoCoordinator);
+                self.state = State::Waiting { until_ns: 0 };
+                return self.wake(cx, common);
+            }
+        };
+        *counter += 1;
+        cx.reply(self.caller.session, self.caller.seq, reply);
+    }
+}

@@ -1,0 +1,202 @@
+//! `TXN LIST`, `TXN INFO` and the counters.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_coordination::two_phase_commit::TransactionId;
+use keypact_data::Partition;
+use keypact_data::transaction::evaluated_at_ms;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+use serde::{Deserialize, Serialize};
+
+use crate::groups::Groups;
+use crate::services::Services;
+use crate::session::Caller;
+
+const ROWS_MAX: usize = 1_024;
+const KEY_NAMES_MAX: usize = 32;
+const KEY_NAME_BYTES_MAX: usize = 128;
+/// How many ticks a survey waits for slow nodes.
+const SURVEY_TICKS: u32 = 5;
+
+/// One node's figures for transactions across partitions. The counters cover its own clients since it started.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct TransactionStats {
+    /// Transactions that committed, including those that only read.
+    pub committed: u64,
+    /// Transactions that were refused, timed out, or found a watched key changed.
+    pub aborted: u64,
+    /// Transactions answered with `UNCERTAIN`.
+    pub uncertain: u64,
+    /// Transactions answered from their `ONCE` token.
+    pub repeated: u64,
+    /// Attempts that were started over, after a conflict or a failure.
+    pub retries: u64,
+    /// Transactions in progress.
+    pub active: u64,
+    /// Transactions prepared in a local partition that no other node leads.
+    pub in_doubt: u64,
+    /// The age of the oldest of those, or 0.
+    pub oldest_in_doubt_ms: u64,
+}
+
+fn field(name: &'static str, value: Value) -> (Value, Value) {
+    (Value::bulk(name), value)
+}
+
+fn integer(number: u64) -> Value {
+    Value::Integer(number as i64)
+}
+
+impl TransactionStats {
+    pub(super) fn with_doubts(mut self, groups: &Groups, wall_ms: u64) -> TransactionStats {
+        let mut ids = BTreeSet::new();
+        for prepared in partitions(groups).flat_map(|(_, partition)| partition.prepared()) {
+            ids.insert(prepared.attempt.transaction);
+            self.oldest_in_doubt_ms = self
+                .oldest_in_doubt_ms
+                .max(wall_ms.saturating_sub(evaluated_at_ms(&prepared.work.operations)));
+        }
+        TransactionStats { in_doubt: ids.len() as u64, ..self }
+    }
+
+    pub(super) fn to_value(self) -> Value {
+        let fields = [
+            ("committed", self.committed),
+            ("aborted", self.aborted),
+            ("uncertain", self.uncertain),
+            ("repeated", self.repeated),
+            ("retries", self.retries),
+            ("active", self.active),
+            ("in_doubt", self.in_doubt),
+            ("oldest_in_doubt_ms", self.oldest_in_doubt_ms),
+        ];
+        Value::Map(fields.map(|(name, number)| field(name, integer(number))).into())
+    }
+}
+
+/// The local partitions that no other node leads.
+fn partitions(groups: &Groups) -> impl Iterator<Item = (GroupId, &Partition)> {
+    let replicas = groups.ids().filter_map(|group| groups.get(group));
+    replicas
+        .filter(|replica| replica.leads() || replica.view().leader.is_none())
+        .filter_map(|replica| Some((replica.group(), replica.partition()?)))
+}
+
+/// What one group knows of an unfinished transaction.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Row {
+    id: [u64; 3],
+    /// The participant; `None` for the coordinator's decision.
+    group: Option<u64>,
+    writers: Vec<u64>,
+    age_ms: u64,
+    keys: u64,
+    key_names: Vec<Vec<u8>>,
+}
+
+impl Row {
+    fn new(id: TransactionId, writers: &[GroupId]) -> Row {
+        Row {
+            id: [id.coordinator.0, id.epoch, id.number],
+            writers: writers.iter().map(|group| group.0).collect(),
+            ..Row::default()
+        }
+    }
+
+    fn name(&self) -> String {
+        format!("{}@{}.{}", self.id[0], self.id[1], self.id[2])
+    }
+}
+
+pub(super) fn local_rows(cx: &Services<'_>, ended: &BTreeSet<TransactionId>) -> Vec<Row> {
+    let rows = partitions(&cx.plane.groups).flat_map(|(group, partition)| {
+        let prepared = partition.prepared().map(move |prepared| {
+            let keys =
+                prepared.work.locks.iter().map(|lock| &lock.key).filter(|key| !key.starts_with(b"\0("));
+            Row {
+                group: Some(group.0),
+                age_ms: cx.wall_ms().saturating_sub(evaluated_at_ms(&prepared.work.operations)),
+                keys: keys.clone().count() as u64,
+                key_names: keys
+                    .take(KEY_NAMES_MAX)
+                    .map(|key| key[..key.len().min(KEY_NAME_BYTES_MAX)].to_vec())
+                    .collect(),
+                ..Row::new(prepared.attempt.transaction, &prepared.writers)
+            }
+        });
+        let decided = partition
+            .coordinator_table()
+            .committed()
+            .filter(|decision| !ended.contains(&decision.attempt.transaction));
+        prepared.chain(decided.map(|decision| Row::new(decision.attempt.transaction, &decision.writers)))
+    });
+    rows.take(ROWS_MAX).collect()
+}
+
+/// A `TXN` command that waits for the other nodes.
+pub(super) struct Survey {
+    caller: Caller,
+    /// The argument of `TXN INFO`.
+    wanted: Option<Vec<u8>>,
+    awaited: Vec<NodeId>,
+    rows: BTreeMap<[u64; 3], BTreeMap<Option<u64>, Row>>,
+    ticks: u32,
+}
+
+impl Survey {
+    pub(super) fn new(caller: Caller, wanted: Option<&[u8]>, awaited: Vec<NodeId>) -> Survey {
+        Survey { caller, wanted: wanted.map(<[u8]>::to_vec), awaited, rows: BTreeMap::new(), ticks: 0 }
+    }
+
+    /// Returns whether it has answered the client.
+    pub(super) fn add(&mut self, cx: &mut Services<'_>, from: NodeId, rows: Vec<Row>) -> bool {
+        self.awaited.retain(|node| *node != from);
+        for row in rows
+            .into_iter()
+            .filter(|row| self.wanted.as_ref().is_none_or(|wanted| wanted == row.name().as_bytes()))
+        {
+            self.rows.entry(row.id).or_default().insert(row.group, row);
+        }
+        self.answer_if_due(cx)
+    }
+
+    /// Returns whether it has answered the client.
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>) -> bool {
+        self.ticks += 1;
+        self.answer_if_due(cx)
+    }
+
+    fn answer_if_due(&self, cx: &mut Services<'_>) -> bool {
+        if !self.awaited.is_empty() && self.ticks <= SURVEY_TICKS {
+            return false;
+        }
+        let mut described = self.rows.values().filter_map(|rows| describe(rows, self.wanted.is_some()));
+        let reply = match self.wanted {
+            Some(_) => {
+                described.next().unwrap_or(Value::error("ERR", "no such transaction; it may have finished"))
+            }
+            None => Value::Array(described.collect()),
+        };
+        cx.reply(self.caller.session, self.caller.seq, reply);
+        true
+    }
+}
+
+fn describe(rows: &BTreeMap<Option<u64>, Row>, with_keys: bool) -> Option<Value> {
+    let first = rows.values().next()?;
+    let mut fields = vec![
+        field("id", Value::bulk(first.name())),
+        field("state", Value::bulk(if first.group.is_none() { "committing" } else { "prepared" })),
+        field("age_ms", integer(rows.values().map(|row| row.age_ms).max()?)),
+        field("groups", Value::Array(first.writers.iter().copied().map(integer).collect())),
+        field("pending", Value::Array(rows.keys().flatten().copied().map(integer).collect())),
+        field("keys", integer(rows.values().map(|row| row.keys).sum())),
+    ];
+    if with_keys {
+        let names = rows.values().flat_map(|row| &row.key_names).take(KEY_NAMES_MAX);
+        fields.push(field("key_names", Value::Array(names.cloned().map(Value::bulk).collect())));
+    }
+    Some(Value::Map(fields))
+}

@@ -1,0 +1,124 @@
+//! Delivers messages at most once, in one frame per peer and flush.
+//!
+//! A repeated `Lock` could renew a reservation that had ended, and a repeated `Commit` could get a second, different answer.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use keypact_protocol::{GroupId, NodeId};
+
+use super::message::{AttemptId, Message, Response};
+use crate::services::{Module, Services};
+use crate::wire::Frame;
+use crate::wire::parts::{self, PART_BYTES};
+use crate::{PeerFrame, Traffic};
+
+/// Peer processes whose frames are tracked.
+const PROCESSES_MAX: usize = 1_024;
+
+/// The frames received from one process: the highest number, and a bit for it and for each of the 127 before it.
+#[derive(Default)]
+struct Window {
+    highest: u64,
+    seen: u128,
+}
+
+impl Window {
+    fn admit(&mut self, number: u64) -> bool {
+        let shifted = |bits: u128, by: u64| if by < 128 { bits << by } else { 0 };
+        self.seen = shifted(self.seen, number.saturating_sub(self.highest));
+        self.highest = self.highest.max(number);
+        let bit = shifted(1, self.highest - number) & !self.seen;
+        self.seen |= bit;
+        bit != 0
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Link {
+    inbox: VecDeque<(NodeId, Message)>,
+    outbox: BTreeMap<NodeId, Vec<Message>>,
+    sent: BTreeMap<NodeId, u64>,
+    /// By the sender's boot id, newest first.
+    windows: VecDeque<((NodeId, u64), Window)>,
+}
+
+impl Link {
+    pub(super) fn send(&mut self, cx: &Services<'_>, to: NodeId, message: Message) {
+        if to == cx.id() {
+            self.inbox.push_back((to, message))
+        } else {
+            self.outbox.entry(to).or_default().push(message)
+        }
+    }
+
+    pub(super) fn respond(&mut self, cx: &Services<'_>, group: GroupId, id: AttemptId, response: Response) {
+        self.send(cx, id.node, Message::Response(group, id, response));
+    }
+
+    pub(super) fn next_message(&mut self) -> Option<(NodeId, Message)> {
+        self.inbox.pop_front()
+    }
+
+    pub(super) fn has_input(&self) -> bool {
+        !self.inbox.is_empty()
+    }
+
+    pub(super) fn receive(&mut self, cx: &Services<'_>, from: NodeId, bytes: &[u8]) {
+        let Ok(([sender, receiver, number], messages)) =
+            postcard::from_bytes::<([u64; 3], Vec<Message>)>(bytes)
+        else {
+            return;
+        };
+        let at =
+            self.windows.iter().position(|(process, _)| *process == (from, sender)).unwrap_or_else(|| {
+                self.windows.truncate(PROCESSES_MAX - 1);
+                self.windows.push_front(((from, sender), Window::default()));
+                0
+            });
+        if receiver == cx.boot_id() && cx.is_reachable(from) && self.windows[at].1.admit(number) {
+            self.inbox.extend(messages.into_iter().map(|message| (from, message)));
+        }
+    }
+
+    #[inline]
+    pub(super) fn flush(&mut self, cx: &mut Services<'_>) {
+        while let Some((to, messages)) = self.outbox.pop_first() {
+            let Some(receiver) = cx.env.shared.peers.boot_id(to) else { continue };
+            let number = self.sent.entry(to).or_default();
+            *number += 1;
+            let bytes = postcard::to_allocvec(&([cx.boot_id(), receiver, *number], messages))
+                .expect("a vector takes any length");
+            let (size, frame) =
+                (bytes.len(), Frame::Module { module: Module::Transactions, bytes: bytes.into() });
+            if size <= PART_BYTES {
+                cx.env.send(to, Traffic::Bulk, frame);
+                continue;
+            }
+            cx.announce_load(size);
+            parts::split(&PeerFrame(frame), size, cx.boot_id() ^ *number)
+                .for_each(|part| cx.env.send(to, Traffic::Bulk, part));
+        }
+    }
+}
+
+/// The group's leader, if a message sent now would probably reach it.
+pub(super) fn live_leader(cx: &Services<'_>, group: GroupId) -> Option<NodeId> {
+    let peers = &cx.env.shared.peers;
+    cx.leader_of(group)
+        .filter(|node| *node == cx.id() || (peers.is_alive(*node) && peers.boot_id(*node).is_some()))
+}
+
+/// Improves the router's guess at the leader of a group: `from` named `leader`.
+pub(super) fn learn_leader(cx: &mut Services<'_>, group: GroupId, from: NodeId, leader: Option<NodeId>) {
+    cx.plane.router.redirected(group, from, leader, cx.env.shared);
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_window_admits_each_recent_number_once() {
+        let mut window = super::Window::default();
+        let admitted = [1, 1, 3, 2, 2, 500, 3, 372, 373, 373].map(|number| window.admit(number));
+        assert_eq!(admitted, [true, false, true, true, false, true, false, false, true, false]);
+    }
+}

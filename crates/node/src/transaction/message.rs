@@ -1,0 +1,200 @@
+//! What the transaction modules of two nodes send each other.
+
+use bytes::{Bytes, BytesMut};
+use keypact_coordination::two_phase_commit::{self, Lock, Mode, TransactionId};
+use keypact_data::{Command, once};
+use keypact_protocol::{GroupId, NodeId, Wire};
+use keypact_resp::{Value, binary};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::inspect::Row;
+use crate::catalog::repr::{self, Repr};
+use crate::wire::Token;
+
+/// One attempt of one driver.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct AttemptId {
+    #[serde(with = "repr")]
+    pub(super) node: NodeId,
+    pub(super) boot_id: u64,
+    pub(super) driver: u64,
+    pub(super) attempt: u16,
+}
+
+impl AttemptId {
+    /// The attempt as the owner of a reservation.
+    pub(super) fn owner(self) -> TransactionId {
+        TransactionId {
+            coordinator: GroupId(self.node.0),
+            epoch: self.boot_id,
+            number: self.driver << 16 | u64::from(self.attempt),
+        }
+    }
+}
+
+/// What a transaction needs of one partition before it evaluates anything there.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Claim {
+    #[serde(with = "repr")]
+    pub(super) keys: Vec<Lock>,
+    pub(super) is_whole: bool,
+    pub(super) watches: Vec<u128>,
+    #[serde(with = "repr")]
+    pub(super) token: Option<once::Token>,
+    /// It may need more memory.
+    pub(super) grows: bool,
+    /// The driver takes its locks in the order of the groups, so waiting cannot deadlock.
+    pub(super) may_wait: bool,
+    /// The catalog revision by which it was routed.
+    pub(super) revision: u64,
+}
+
+/// From a driver to a group's leader.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Call {
+    /// Reserve the locks, then evaluate the first round.
+    Lock(Box<Claim>, #[serde(with = "repr")] Vec<Command>),
+    Evaluate(#[serde(with = "repr")] Vec<Command>),
+    /// To a partition that was only read: prove that the locks are still held, then release them.
+    Confirm,
+    Release,
+    /// Extends the reservation's lease. `calls` counts the driver's calls to this group.
+    Renew {
+        calls: u32,
+    },
+    /// To the coordinator: commit what is reserved at these groups and nodes.
+    Commit(#[serde(with = "repr")] Vec<(GroupId, NodeId)>),
+}
+
+/// From a group's leader to a driver.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Response {
+    Evaluated {
+        #[serde(with = "repr")]
+        replies: Reply,
+        /// What scripts published.
+        #[serde(with = "repr")]
+        messages: Vec<Command>,
+        writes: bool,
+    },
+    /// The token is known; this is the client's reply.
+    Repeat(#[serde(with = "repr")] Reply),
+    /// The transaction cannot run; this is the client's reply.
+    Refused(#[serde(with = "repr")] Reply),
+    Confirmed,
+    /// A lock is taken, and the claim may not wait.
+    Conflict,
+    /// The attempt cannot continue, and has applied nothing.
+    Failed,
+    /// The answer to [`Call::Renew`] if no call is being worked on.
+    Idle {
+        calls: u32,
+    },
+    /// The position in each writer's log, where it is known.
+    Committed(Vec<Option<Token>>),
+    Uncertain,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Message {
+    Call(#[serde(with = "repr")] GroupId, AttemptId, Call),
+    Response(#[serde(with = "repr")] GroupId, AttemptId, Response),
+    /// Two-phase commit, between the leaders of two groups.
+    Protocol {
+        #[serde(with = "repr")]
+        from: GroupId,
+        #[serde(with = "repr")]
+        to: GroupId,
+        #[serde(with = "repr")]
+        message: two_phase_commit::Message,
+    },
+    NotLeader(#[serde(with = "repr")] GroupId, #[serde(with = "repr")] Option<NodeId>),
+    /// For `TXN`: which transactions are unfinished at the receiver?
+    Survey(u64),
+    Rows(u64, Vec<Row>),
+}
+
+/// Bytes that are serialized in one piece.
+pub(crate) struct Blob(Bytes);
+
+impl Serialize for Blob {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Blob {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Blob, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(|bytes| Blob(Bytes::copy_from_slice(bytes)))
+    }
+}
+
+impl Repr for Command {
+    type Raw = Blob;
+
+    fn to_raw(&self) -> Blob {
+        let mut out = BytesMut::new();
+        self.encode(&mut out);
+        Blob(out.freeze())
+    }
+
+    fn from_raw(raw: Blob) -> Option<Command> {
+        Command::decode(raw.0).ok()
+    }
+}
+
+impl Repr for Lock {
+    type Raw = (Blob, bool);
+
+    fn to_raw(&self) -> (Blob, bool) {
+        (Blob(self.key.clone()), self.mode == Mode::Exclusive)
+    }
+
+    fn from_raw((key, is_exclusive): (Blob, bool)) -> Option<Lock> {
+        Some(Lock { key: key.0, mode: if is_exclusive { Mode::Exclusive } else { Mode::Shared } })
+    }
+}
+
+impl Repr for once::Token {
+    type Raw = Vec<u8>;
+
+    fn to_raw(&self) -> Vec<u8> {
+        self.to_bytes()
+    }
+
+    fn from_raw(raw: Vec<u8>) -> Option<once::Token> {
+        once::Token::from_bytes(&raw)
+    }
+}
+
+impl Repr for two_phase_commit::Message {
+    type Raw = Blob;
+
+    fn to_raw(&self) -> Blob {
+        let mut out = Vec::with_capacity(128);
+        self.encode(&mut out);
+        Blob(out.into())
+    }
+
+    fn from_raw(raw: Blob) -> Option<two_phase_commit::Message> {
+        Wire::decode(raw.0).ok()
+    }
+}
+
+/// A reply whose RESP2 and RESP3 forms both survive the trip.
+#[derive(Debug)]
+pub(super) struct Reply(pub(super) Value);
+
+impl Repr for Reply {
+    type Raw = Blob;
+
+    fn to_raw(&self) -> Blob {
+        let mut out = Vec::new();
+        binary::encode(&self.0, &mut out);
+        Blob(out.into())
+    }
+
+    fn from_raw(raw: Blob) -> Option<Reply> {
+        binary::decode(raw.0).map(Reply)
+    }
+}

@@ -1,0 +1,282 @@
+//! Transactions across partitions: two-phase locking, then two-phase commit (`docs/decisions/0036`).
+//!
+//! ```text
+//! at the client's node      driver.rs        retries and the deadline      plan.rs     partitions, locks, refusals
+//!                           attempt.rs       lock, evaluate, commit        shares.rs   ATOMICITY partition
+//! at a group's leader       reservations.rs  locks and evaluation          site.rs     participant or coordinator
+//! ```
+//! The lock queue is in `replica/locks.rs`, because ordinary commands wait in it too.
+
+mod attempt;
+mod driver;
+mod inspect;
+mod link;
+mod message;
+mod plan;
+mod reservations;
+mod shares;
+mod site;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_data::Command;
+use keypact_data::transaction::Request;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use self::driver::Driver;
+use self::inspect::Survey;
+pub use self::inspect::TransactionStats;
+use self::link::{Link, learn_leader};
+use self::message::{Call, Message, Response};
+pub(crate) use self::plan::goes_key_by_key;
+use self::site::Site;
+use crate::catalog::System;
+use crate::env::MS;
+use crate::groups::Groups;
+use crate::services::{Module, Notice, Outcome, Services};
+use crate::session::{Caller, Sessions};
+use crate::timers::TimerKey;
+use crate::{Member, errors};
+
+/// The distinct keys of one transaction.
+const LOCKS_MAX: usize = 131_072;
+const PARTITIONS_MAX: usize = 4_096;
+/// One partition's keys and writes, unless the limit for a command is lower.
+const WORK_BYTES_MAX: usize = 64 << 20;
+/// The period of renewals, resends and timeouts, while any transaction is unfinished.
+const TICK_NS: u64 = 100 * MS;
+
+mod tag {
+    pub(super) const TICK: u64 = 0;
+    pub(super) const RETRY: u64 = 1;
+    /// The request that creates the coordinator's group. No share has this tag, since drivers count from 1.
+    pub(super) const CREATE: u64 = 0;
+}
+
+/// What all drivers share.
+#[derive(Default)]
+struct Common {
+    link: Link,
+    stats: TransactionStats,
+    is_creating_coordinator: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Transactions {
+    common: Common,
+    drivers: BTreeMap<u64, Driver>,
+    last_driver: u64,
+    sites: BTreeMap<GroupId, Site>,
+    /// Sites that have had input since their last flush.
+    active: BTreeSet<GroupId>,
+    /// Groups whose log refused an entry. They are not flushed before the next tick.
+    suspended: BTreeSet<GroupId>,
+    surveys: BTreeMap<u64, Survey>,
+    last_tag: u64,
+    is_ticking: bool,
+}
+
+fn coordinator(cx: &Services<'_>) -> Option<GroupId> {
+    cx.catalog().system_groups(System::Transactions).first().copied()
+}
+
+fn wake_by(cx: &mut Services<'_>, tag: u64, at_ns: u64) {
+    cx.env.shared.timers.set_no_later(TimerKey::Module(Module::Transactions, tag), at_ns);
+}
+
+impl Transactions {
+    /// Takes a `TXN` command, or one that the router found to span partitions.
+    pub(crate) fn command(&mut self, cx: &mut Services<'_>, caller: Caller, database: u8, command: Command) {
+        let reply = match (command.spec().name, command.arguments().len()) {
+            ("txn|info", 2) => self.stats(&cx.plane.groups, cx.wall_ms()).to_value(),
+            ("txn|info", 4..) => Value::error("ERR", "wrong number of arguments for 'txn|info' command"),
+            _ if cx.cluster_version() < 2 => errors::needs_upgrade(),
+            ("txn|list" | "txn|info", _) => return self.survey(cx, caller, command.argument(2)),
+            _ => match Request::of(command, database) {
+                Some(request) => {
+                    self.last_driver += 1;
+                    self.drivers.insert(self.last_driver, Driver::new(cx, self.last_driver, caller, request));
+                    self.keep_ticking(cx);
+                    return self.with_driver(self.last_driver, |driver, common| driver.wake(cx, common));
+                }
+                None => Value::NullArray,
+            },
+        };
+        cx.reply(caller.session, caller.seq, reply);
+    }
+
+    pub(crate) fn stats(&self, groups: &Groups, wall_ms: u64) -> TransactionStats {
+        TransactionStats { active: self.drivers.len() as u64, ..self.common.stats }
+            .with_doubts(groups, wall_ms)
+    }
+
+    fn survey(&mut self, cx: &mut Services<'_>, caller: Caller, wanted: Option<&[u8]>) {
+        let members = cx.roster().nodes().iter().map(Member::node_id);
+        let nodes: Vec<NodeId> =
+            members.filter(|node| *node == cx.id() || cx.env.shared.peers.is_alive(*node)).collect();
+        self.last_tag += 1;
+        nodes.iter().for_each(|node| self.common.link.send(cx, *node, Message::Survey(self.last_tag)));
+        self.surveys.insert(self.last_tag, Survey::new(caller, wanted, nodes));
+        self.keep_ticking(cx);
+    }
+
+    fn with_driver(&mut self, number: u64, act: impl FnOnce(&mut Driver, &mut Common)) {
+        let Some(driver) = self.drivers.get_mut(&number) else { return };
+        act(driver, &mut self.common);
+        if driver.is_done() {
+            self.drivers.remove(&number);
+        }
+    }
+
+    fn for_each_driver(&mut self, act: &mut dyn FnMut(&mut Driver, &mut Common)) {
+        self.drivers.retain(|_, driver| {
+            act(driver, &mut self.common);
+            !driver.is_done()
+        });
+    }
+
+    /// Drops the group's site if it is out of date. Returns the generation of the current one, if this node leads.
+    fn check_site(&mut self, cx: &mut Services<'_>, group: GroupId) -> Option<u64> {
+        let generation = cx.plane.groups.get_mut(group).and_then(|replica| replica.lock_generation());
+        if self.sites.get(&group).is_some_and(|site| Some(site.generation) != generation) {
+            self.sites.remove(&group)?.stop(cx, &mut self.common.link);
+        }
+        generation
+    }
+
+    /// The site of a group that this node leads, which is flushed later in the batch.
+    fn site(&mut self, cx: &mut Services<'_>, group: GroupId) -> Option<(&mut Site, &mut Link)> {
+        let generation = self.check_site(cx, group)?;
+        self.active.insert(group);
+        self.keep_ticking(cx);
+        Some((self.sites.entry(group).or_insert_with(|| Site::new(group, generation)), &mut self.common.link))
+    }
+
+    fn keep_ticking(&mut self, cx: &mut Services<'_>) {
+        if !core::mem::replace(&mut self.is_ticking, true) {
+            cx.set_timer(tag::TICK, cx.now_ns() + TICK_NS);
+        }
+    }
+
+    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+        match notice {
+            Notice::Message { from, bytes } => self.common.link.receive(cx, from, &bytes),
+            Notice::Applied { group }
+                if self.sites.contains_key(&group) || site::has_unfinished(cx, group) =>
+            {
+                _ = self.site(cx, group)
+            }
+            Notice::Leadership { group } => _ = self.check_site(cx, group),
+            Notice::Done { group, tag, outcome } => self.done(cx, group, tag, &outcome),
+            Notice::Reply { tag: tag::CREATE, .. } => self.common.is_creating_coordinator = false,
+            Notice::Reply { tag, value } => {
+                self.with_driver(tag >> shares::POSITION_BITS, |driver, common| {
+                    driver.replied(cx, common, tag, value)
+                });
+            }
+            Notice::Timer(tag::RETRY) => self.for_each_driver(&mut |driver, common| driver.wake(cx, common)),
+            Notice::Timer(tag::TICK) => self.tick(cx),
+            Notice::Unreachable(peer) => {
+                self.deliver(cx);
+                self.for_each_driver(&mut |driver, common| driver.peer_lost(cx, common, peer));
+                self.sites.values_mut().for_each(|site| site.reservations.end_all_of(cx, peer));
+            }
+            _ => {}
+        }
+    }
+
+    fn done(&mut self, cx: &mut Services<'_>, group: GroupId, tag: u64, outcome: &Outcome) {
+        if self.site(cx, group).is_some_and(|(site, link)| !site.done(cx, link, tag, outcome)) {
+            cx.plane.with_replica(group, &mut cx.env, |replica, _| replica.drop_reservations());
+            self.suspended.insert(group);
+            self.check_site(cx, group);
+        }
+    }
+
+    fn tick(&mut self, cx: &mut Services<'_>) {
+        self.is_ticking = false;
+        self.deliver(cx);
+        self.suspended.clear();
+        self.for_each_driver(&mut |driver, common| driver.tick(cx, common));
+        self.surveys.retain(|_, survey| !survey.tick(cx));
+        let busy: Vec<GroupId> =
+            self.sites.iter().filter(|(_, site)| site.is_busy(cx)).map(|(group, _)| *group).collect();
+        for group in busy {
+            if let Some((site, _)) = self.site(cx, group) {
+                site.tick(cx);
+            }
+        }
+        if !self.drivers.is_empty() || !self.surveys.is_empty() {
+            self.keep_ticking(cx);
+        }
+    }
+
+    fn deliver(&mut self, cx: &mut Services<'_>) {
+        while let Some((from, message)) = self.common.link.next_message() {
+            self.receive(cx, from, message);
+        }
+    }
+
+    fn receive(&mut self, cx: &mut Services<'_>, peer: NodeId, message: Message) {
+        match message {
+            Message::Call(group, id, call) => match self.site(cx, group) {
+                Some((site, link)) => site.call(cx, link, id, call),
+                None if matches!(call, Call::Release) => {}
+                None => {
+                    self.redirect(cx, peer, group);
+                    self.common.link.respond(cx, group, id, Response::Failed);
+                }
+            },
+            Message::Response(group, id, response) => {
+                self.with_driver(id.driver, |driver, common| driver.respond(cx, common, group, id, response));
+            }
+            Message::Protocol { from, to, message } => {
+                learn_leader(cx, from, peer, Some(peer));
+                match self.site(cx, to) {
+                    Some((site, _)) => site.receive(from, message),
+                    None => self.redirect(cx, peer, to),
+                }
+            }
+            Message::NotLeader(group, leader) => learn_leader(cx, group, peer, leader),
+            Message::Survey(tag) => {
+                let ended = self.sites.values().flat_map(Site::ended).collect();
+                self.common.link.send(cx, peer, Message::Rows(tag, inspect::local_rows(cx, &ended)));
+            }
+            Message::Rows(tag, rows) => {
+                if self.surveys.get_mut(&tag).is_some_and(|survey| survey.add(cx, peer, rows)) {
+                    self.surveys.remove(&tag);
+                }
+            }
+        }
+    }
+
+    fn redirect(&mut self, cx: &Services<'_>, peer: NodeId, group: GroupId) {
+        self.common.link.send(
+            cx,
+            peer,
+            Message::NotLeader(group, cx.view(group).and_then(|view| view.leader)),
+        );
+    }
+
+    #[inline]
+    pub(crate) fn has_input(&self) -> bool {
+        !self.active.is_empty() || self.common.link.has_input()
+    }
+
+    pub(crate) fn flush(&mut self, cx: &mut Services<'_>, sessions: &mut Sessions) {
+        self.deliver(cx);
+        while let Some(group) = self.active.pop_first() {
+            self.check_site(cx, group);
+            if let Some(site) = self.sites.get_mut(&group).filter(|_| !self.suspended.contains(&group)) {
+                site.flush(cx, &mut self.common.link, sessions, &mut self.last_tag);
+            }
+        }
+    }
+
+    /// Sends the batch's messages.
+    #[inline]
+    pub(crate) fn end_batch(&mut self, cx: &mut Services<'_>) {
+        self.common.link.flush(cx);
+    }
+}

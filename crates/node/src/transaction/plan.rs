@@ -1,0 +1,142 @@
+//! Decides which partitions a request touches, and whether they can commit together.
+
+use std::collections::BTreeMap;
+
+use keypact_coordination::two_phase_commit::{Lock, Mode};
+use keypact_data::Command;
+use keypact_data::transaction::{Layout, Program, Request};
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use super::message::Claim;
+use super::{LOCKS_MAX, PARTITIONS_MAX};
+use crate::catalog::{Atomicity, DATABASES, GroupDescriptor};
+use crate::{Catalog, MANIFEST, Replication};
+
+pub(super) struct Plan {
+    pub(super) program: Program,
+    pub(super) claims: BTreeMap<GroupId, Claim>,
+    /// Otherwise each partition gets its share as one entry of its own.
+    pub(super) needs_locks: bool,
+}
+
+pub(super) enum Obstacle {
+    /// This database must be created first.
+    NoDatabase(u8),
+    Refused(Value),
+}
+
+struct Routes<'a> {
+    catalog: &'a Catalog,
+    missing: Option<u8>,
+}
+
+impl Layout for Routes<'_> {
+    fn group_of(&mut self, database: u8, key: &[u8]) -> GroupId {
+        self.catalog.resolve(database, key).unwrap_or_else(|| {
+            self.missing = Some(database);
+            MANIFEST
+        })
+    }
+
+    fn groups(&self, database: Option<u8>) -> Vec<GroupId> {
+        let databases = database.map_or(0..DATABASES as u8, |database| database..database + 1);
+        databases.flat_map(|database| self.catalog.database_groups(database)).copied().collect()
+    }
+
+    fn is_partitioned(&self, group: GroupId) -> bool {
+        self.catalog
+            .group(group)
+            .and_then(|group| self.catalog.keyspace(group.keyspace))
+            .is_some_and(|keyspace| keyspace.groups.len() > 1)
+    }
+}
+
+/// Whether a keyspace without transactions still serves the command across partitions.
+pub(crate) fn goes_key_by_key(command: &Command) -> bool {
+    matches!(command.spec().name, "mget" | "del" | "unlink" | "exists" | "touch")
+}
+
+pub(super) fn plan(request: &Request, catalog: &Catalog) -> Result<Plan, Obstacle> {
+    let mut routes = Routes { catalog, missing: None };
+    let program = Program::new(request, &mut routes).map_err(|error| Obstacle::Refused(error.into()))?;
+    let mut claims: BTreeMap<GroupId, Claim> = BTreeMap::new();
+    program.for_each_lock(&mut |group, lock, grows| {
+        let claim = claims.entry(group).or_default();
+        claim.is_whole |= lock.is_none();
+        claim.grows |= grows;
+        claim.keys.extend(lock);
+    });
+    for watch in &request.watches {
+        for key in &watch.keys {
+            let claim = claims.entry(routes.group_of(watch.database, key)).or_default();
+            claim.keys.push(Lock { key: key.clone(), mode: Mode::Shared });
+            if claim.watches.last() != Some(&watch.id) {
+                claim.watches.push(watch.id);
+            }
+        }
+    }
+    if let Some((token, (database, key))) = request.token.as_ref().zip(request.first_key()) {
+        claims.entry(routes.group_of(database, key)).or_default().token = Some(token.clone());
+    }
+    if let Some(database) = routes.missing {
+        return Err(Obstacle::NoDatabase(database));
+    }
+    let needs_locks = needs_locks(request, &program, &claims, catalog).map_err(Obstacle::Refused)?;
+    for claim in claims.values_mut().filter(|_| needs_locks) {
+        claim.keys.sort_unstable_by(|a, b| (&a.key, b.mode).cmp(&(&b.key, a.mode)));
+        claim.keys.dedup_by(|later, first| later.key == first.key);
+    }
+    if claims.len() > PARTITIONS_MAX
+        || (needs_locks && claims.values().map(|claim| claim.keys.len()).sum::<usize>() > LOCKS_MAX)
+    {
+        let text = format!(
+            "a transaction across partitions is limited to {LOCKS_MAX} keys and {PARTITIONS_MAX} partitions; nothing was applied"
+        );
+        return Err(Obstacle::Refused(Value::error("ERR", text)));
+    }
+    Ok(Plan { program, claims, needs_locks })
+}
+
+fn needs_locks(
+    request: &Request,
+    program: &Program,
+    claims: &BTreeMap<GroupId, Claim>,
+    catalog: &Catalog,
+) -> Result<bool, Value> {
+    let groups = claims.keys().filter_map(|group| catalog.group(*group));
+    let weak: Vec<&GroupDescriptor> = groups.filter(|group| !group.policy.supports_transactions()).collect();
+    let refuse = |group: &GroupDescriptor, reason: &str| {
+        let name = catalog.keyspace(group.keyspace).map_or("", |keyspace| &keyspace.name);
+        Value::error("UNSUPPORTED", format!("keyspace {name} {reason}; nothing was applied"))
+    };
+    // Without locks, only the share that runs first can stop the others.
+    let conditions: usize =
+        claims.values().map(|claim| claim.watches.len().max(claim.token.iter().len())).sum();
+    let is_divisible = program.is_independent() && conditions <= 1;
+    if weak.is_empty() {
+        return Ok(claims.len() > 1 || !is_divisible || request.token.is_some());
+    }
+    let is_exempt = claims.len() == 1
+        || (request.is_single && request.commands.iter().all(|(_, command)| goes_key_by_key(command)));
+    if let Some(group) =
+        weak.iter().find(|group| !is_exempt && group.policy.atomicity() != Atomicity::Partition)
+    {
+        return Err(refuse(
+            group,
+            "cannot take part in a transaction across partitions; keep the keys in one partition with {tags}, or set ATOMICITY partition",
+        ));
+    }
+    // Partitions that promise atomicity with each other keep it, whatever else takes part.
+    let needs_locks = !is_divisible || (!is_exempt && claims.len() - weak.len() > 1);
+    match weak.iter().find(|group| group.policy.replication == Replication::Gossip) {
+        Some(group) if request.token.is_some() => {
+            Err(refuse(group, "uses gossip, which does not support ONCE"))
+        }
+        Some(group) if needs_locks => Err(refuse(
+            group,
+            "uses gossip, which has no locks, and this transaction's partitions depend on each other",
+        )),
+        _ => Ok(needs_locks),
+    }
+}

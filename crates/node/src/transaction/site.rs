@@ -1,0 +1,418 @@
+//! A group's part in two-phase commit, at its leader: connects the library's coordinator or participant to the group's log.
+//!
+//! Every replica applies the records to the table in its partition. The leader also runs the library's state machine, on a copy of that
+//! table. If a proposal fails or leadership changes, the site is dropped, and the next one starts a new epoch from the partition's table.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use keypact_coordination::two_phase_commit::{
+    self as protocol, Attempt, Body, Coordinator, CoordinatorBody, CoordinatorConfig, CoordinatorRecord, End,
+    Input, Lock, Mode, Outlet, Part, Participant, ParticipantConfig, ParticipantRecord, Refusal,
+    TransactionId, Vote, Work,
+};
+use keypact_data::transaction::{Record, TABLE_LIMITS, records_entry};
+use keypact_protocol::{GroupId, Incarnation, NodeId, RequestId};
+
+use super::link::{Link, learn_leader};
+use super::message::{AttemptId, Call, Message, Response};
+use super::reservations::Reservations;
+use super::{LOCKS_MAX, PARTITIONS_MAX};
+use crate::services::{Outcome, Services};
+use crate::session::Sessions;
+use crate::wire::Token;
+
+/// Records share an entry up to this size.
+const ENTRY_BYTES: usize = 32 << 10;
+/// Inputs kept until the state machine leads. Further ones are lost, and their senders try again.
+const BACKLOG_MAX: usize = 8_192;
+/// Long enough to log the largest transaction on a slow disk.
+const VOTE_MS: u64 = 2_500;
+
+enum Machine {
+    Participant(Box<Participant>),
+    Coordinator(Box<Coordinator>),
+}
+
+enum Task {
+    Message(GroupId, protocol::Message),
+    Commit(AttemptId, Vec<GroupId>),
+}
+
+/// A state machine's effects.
+#[derive(Default)]
+struct Output {
+    /// Each with the reservation that its locks replace.
+    records: VecDeque<(Record, Option<TransactionId>)>,
+    messages: Vec<(GroupId, protocol::Message)>,
+    answers: Vec<(RequestId, protocol::Outcome)>,
+}
+
+macro_rules! outlet {
+    ($record:ty, $variant:path) => {
+        impl Outlet<$record> for Output {
+            fn append(&mut self, record: $record) {
+                self.records.push_back(($variant(record), None));
+            }
+
+            fn send(&mut self, to: GroupId, message: protocol::Message) {
+                self.messages.push((to, message));
+            }
+
+            /// Never asked: the driver confirms read-only partitions before the commit begins.
+            fn prove(&mut self, _: u64, _: u64) {}
+
+            fn answer(&mut self, request: RequestId, outcome: protocol::Outcome) {
+                self.answers.push((request, outcome));
+            }
+        }
+    };
+}
+
+outlet!(ParticipantRecord, Record::Participant);
+outlet!(CoordinatorRecord, Record::Coordinator);
+
+/// The store as the leader's copy of the table sees it: the partition has already applied each commit, at this position or before.
+struct Applied(Token);
+
+impl protocol::Store for Applied {
+    fn admits(&self, operations: &[u8]) -> bool {
+        !operations.is_empty()
+    }
+
+    fn read(&self, _: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+
+    fn apply(&mut self, _: &Bytes) -> Bytes {
+        postcard::to_allocvec(&self.0).unwrap_or_default().into()
+    }
+}
+
+/// What the coordinator knows of a participant's work: that it writes, and which reservation has the rest.
+fn reference(id: Option<AttemptId>) -> Work {
+    let operations = id.and_then(|id| postcard::to_allocvec(&id).ok()).unwrap_or_default().into();
+    Work { locks: vec![Lock { key: Bytes::new(), mode: Mode::Exclusive }], operations }
+}
+
+/// The transaction that a record lets the coordinator forget. No client waits for such a record.
+fn ended(record: &Record) -> Option<TransactionId> {
+    match record {
+        Record::Coordinator(CoordinatorRecord { body: CoordinatorBody::End { transaction }, .. }) => {
+            Some(*transaction)
+        }
+        _ => None,
+    }
+}
+
+struct Proposal {
+    tag: u64,
+    records: Vec<Record>,
+    reservations: Vec<TransactionId>,
+}
+
+pub(super) struct Site {
+    group: GroupId,
+    pub(super) generation: u64,
+    pub(super) reservations: Reservations,
+    machine: Option<Machine>,
+    backlog: VecDeque<Task>,
+    output: Output,
+    proposals: VecDeque<Proposal>,
+    /// At the coordinator, the drivers that wait for an outcome.
+    requests: BTreeMap<RequestId, AttemptId>,
+    last_request: u64,
+    /// Even records that can wait are proposed at the next flush.
+    has_ticked: bool,
+}
+
+impl Site {
+    pub(super) fn new(group: GroupId, generation: u64) -> Site {
+        let (backlog, output, proposals, requests) = Default::default();
+        let reservations = Reservations::new(group);
+        Site {
+            group,
+            generation,
+            reservations,
+            machine: None,
+            backlog,
+            output,
+            proposals,
+            requests,
+            last_request: 0,
+            has_ticked: false,
+        }
+    }
+
+    pub(super) fn call(&mut self, cx: &mut Services<'_>, link: &mut Link, id: AttemptId, call: Call) {
+        match call {
+            Call::Commit(_) if self.backlog.len() >= BACKLOG_MAX => {
+                link.respond(cx, self.group, id, Response::Failed)
+            }
+            Call::Commit(writers) => {
+                writers.iter().for_each(|&(group, node)| learn_leader(cx, group, node, Some(node)));
+                self.backlog
+                    .push_back(Task::Commit(id, writers.into_iter().map(|(group, _)| group).collect()));
+            }
+            call => self.reservations.call(cx, link, id, call),
+        }
+    }
+
+    pub(super) fn receive(&mut self, from: GroupId, message: protocol::Message) {
+        if self.backlog.len() < BACKLOG_MAX {
+            self.backlog.push_back(Task::Message(from, message));
+        }
+    }
+
+    /// Whether it needs ticks.
+    pub(super) fn is_busy(&self, cx: &Services<'_>) -> bool {
+        !(self.reservations.is_empty()
+            && self.backlog.is_empty()
+            && self.requests.is_empty()
+            && self.output.records.is_empty())
+            || has_unfinished(cx, self.group)
+    }
+
+    /// Commits that every participant has applied, although the coordinator's table still lists them.
+    pub(super) fn ended(&self) -> impl Iterator<Item = TransactionId> {
+        let proposed = self.proposals.iter().flat_map(|proposal| &proposal.records);
+        proposed.chain(self.output.records.iter().map(|(record, _)| record)).filter_map(ended)
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
+        self.has_ticked = true;
+        self.reservations.expire(cx);
+        self.step_participant(cx, Input::Tick);
+        self.step_coordinator(cx, Input::Tick);
+    }
+
+    fn step_participant(&mut self, cx: &Services<'_>, input: Input<ParticipantRecord>) {
+        if let Some(Machine::Participant(participant)) = &mut self.machine {
+            let view = cx.view(self.group).unwrap_or_default();
+            let mut store = Applied(Token { term: view.term, index: view.applied });
+            participant.handle(input, cx.now_ns(), &mut store, &mut self.output);
+        }
+    }
+
+    fn step_coordinator(&mut self, cx: &Services<'_>, input: Input<CoordinatorRecord>) {
+        if let Some(Machine::Coordinator(coordinator)) = &mut self.machine {
+            coordinator.handle(input, cx.now_ns(), &mut self.output);
+        }
+    }
+
+    /// The end of a proposal or read barrier. Returns `false` if the site must be dropped.
+    pub(super) fn done(
+        &mut self,
+        cx: &mut Services<'_>,
+        link: &mut Link,
+        tag: u64,
+        outcome: &Outcome,
+    ) -> bool {
+        let is_applied = matches!(outcome, Outcome::Applied(reply) if reply.is_ok());
+        let Some(proposal) = self.proposals.pop_front_if(|proposal| is_applied && proposal.tag == tag) else {
+            self.reservations.confirmed(cx, link, tag, is_applied);
+            return self.proposals.iter().all(|proposal| proposal.tag != tag);
+        };
+        for record in proposal.records {
+            match record {
+                Record::Participant(record) => self.step_participant(cx, Input::Applied(record)),
+                Record::Coordinator(record) => self.step_coordinator(cx, Input::Applied(record)),
+                _ => unreachable!("a site proposes only these"),
+            }
+        }
+        proposal.reservations.into_iter().for_each(|owner| self.reservations.unlock(cx, owner));
+        true
+    }
+
+    /// Tells the waiting drivers what is known.
+    pub(super) fn stop(mut self, cx: &mut Services<'_>, link: &mut Link) {
+        self.step_coordinator(cx, Input::Follow);
+        self.send(cx, link);
+        for task in self.backlog {
+            if let Task::Commit(id, _) = task {
+                link.respond(cx, self.group, id, Response::Failed);
+            }
+        }
+        self.reservations.stop(cx, link);
+    }
+
+    pub(super) fn flush(
+        &mut self,
+        cx: &mut Services<'_>,
+        link: &mut Link,
+        sessions: &mut Sessions,
+        last_tag: &mut u64,
+    ) {
+        self.reservations.flush(cx, link, sessions, last_tag);
+        if self.machine.is_none() && (!self.backlog.is_empty() || has_unfinished(cx, self.group)) {
+            self.start(cx);
+        }
+        let leads = match &self.machine {
+            Some(Machine::Participant(participant)) => participant.leads(),
+            Some(Machine::Coordinator(coordinator)) => coordinator.leads(),
+            None => false,
+        };
+        while let Some(task) = self.backlog.pop_front_if(|_| leads) {
+            self.run(cx, link, task);
+        }
+        self.send(cx, link);
+        self.propose(cx, last_tag);
+        match &self.machine {
+            Some(Machine::Participant(participant)) => participant.assert_invariants(),
+            Some(Machine::Coordinator(coordinator)) => coordinator.assert_invariants(),
+            None => {}
+        }
+    }
+
+    /// Builds the state machine, once the records of all earlier sites are applied or lost.
+    fn start(&mut self, cx: &Services<'_>) {
+        let replica = cx.plane.groups.get(self.group).filter(|replica| !replica.is_recovering());
+        let Some(partition) = replica.and_then(|replica| replica.partition()) else { return };
+        let Some(keyspace) =
+            cx.catalog().group(self.group).and_then(|group| cx.catalog().keyspace(group.keyspace))
+        else {
+            return;
+        };
+        if keyspace.is_system() {
+            // A retry needs a new evaluation, so it is the driver's.
+            let config = CoordinatorConfig {
+                max_participants: PARTITIONS_MAX,
+                max_attempts: 1,
+                vote_ms: VOTE_MS,
+                ..CoordinatorConfig::new(self.group)
+            };
+            let table = partition.coordinator_table();
+            self.machine =
+                Some(Machine::Coordinator(Box::new(Coordinator::new(config, table.clone(), cx.boot_id()))));
+            self.step_coordinator(cx, Input::Lead { epoch: table.epoch() + 1 });
+        } else {
+            let config = ParticipantConfig {
+                max_locks: 2 * LOCKS_MAX,
+                max_work_bytes: super::WORK_BYTES_MAX,
+                max_finished: TABLE_LIMITS.finished,
+                max_coordinators: TABLE_LIMITS.coordinators,
+                ..ParticipantConfig::new(self.group)
+            };
+            let table = partition.participant_table();
+            self.machine = Some(Machine::Participant(Box::new(Participant::new(config, table.clone()))));
+            self.step_participant(cx, Input::Lead { epoch: table.epoch() + 1 });
+        }
+    }
+
+    fn run(&mut self, cx: &mut Services<'_>, link: &mut Link, task: Task) {
+        match (task, &mut self.machine) {
+            (Task::Commit(id, writers), Some(Machine::Coordinator(coordinator))) => {
+                self.last_request += 1;
+                self.requests.insert(RequestId(self.last_request), id);
+                let work = reference(Some(id));
+                let parts =
+                    writers.into_iter().map(|participant| Part { participant, work: work.clone() }).collect();
+                coordinator.begin(RequestId(self.last_request), parts, cx.now_ns(), &mut self.output);
+            }
+            (Task::Commit(id, _), _) => link.respond(cx, self.group, id, Response::Failed),
+            (Task::Message(from, message), Some(Machine::Coordinator(_))) => {
+                self.step_coordinator(cx, Input::Message { from, message })
+            }
+            (Task::Message(from, message), _) => self.participate(cx, from, message),
+        }
+    }
+
+    fn participate(&mut self, cx: &mut Services<'_>, from: GroupId, mut message: protocol::Message) {
+        let (mut owner, queued) = (None, self.output.records.len());
+        match &mut message.body {
+            Body::Prepare { work, .. } | Body::Once { work } => {
+                let id = postcard::from_bytes::<AttemptId>(&work.operations).ok();
+                let reserved = id.and_then(|id| self.reservations.take_work(cx, id));
+                owner = id.filter(|_| reserved.is_some()).map(AttemptId::owner);
+                *work = reserved.unwrap_or_else(|| reference(None));
+            }
+            Body::Commit => self.check_lost(cx, from, message.attempt),
+            _ => {}
+        }
+        self.step_participant(cx, Input::Message { from, message });
+        match (self.output.records.get_mut(queued), owner) {
+            (Some((_, replaces)), _) => *replaces = owner,
+            (None, Some(owner)) => self.reservations.unlock(cx, owner),
+            (None, None) => {}
+        }
+    }
+
+    /// A failover that loses writes can lose a prepare, and the coordinator would repeat its commit forever. A deposed leader
+    /// may lack the prepare too, so the loss counts only once a refusal is in the log.
+    fn check_lost(&mut self, cx: &Services<'_>, from: GroupId, attempt: Attempt) {
+        let Some(Machine::Participant(participant)) = &self.machine else { return };
+        match participant.table().finished_of(attempt.transaction).map(|finished| &finished.end) {
+            Some(End::Aborted) => {
+                self.output.messages.push((from, protocol::Message { attempt, body: Body::Contradicted }))
+            }
+            None if participant.table().prepared_of(attempt.transaction).is_none() => {
+                self.step_participant(
+                    cx,
+                    Input::Message { from, message: protocol::Message { attempt, body: Body::Inquire } },
+                );
+            }
+            _ => {}
+        }
+    }
+
+    fn send(&mut self, cx: &Services<'_>, link: &mut Link) {
+        for (to, mut message) in self.output.messages.drain(..) {
+            if let Some(leader) = cx.leader_of(to) {
+                link.send(cx, leader, Message::Protocol { from: self.group, to, message });
+            } else if cx.catalog().group(to).is_none()
+                && cx.catalog().is_retired(to, NodeId(0), Incarnation(0))
+            {
+                // The keyspace was dropped, and its share of the transaction with it.
+                message.body = match message.body {
+                    Body::Commit => Body::Applied { answer: None },
+                    Body::Prepare { .. } | Body::Once { .. } => {
+                        Body::Vote { epoch: 0, vote: Vote::No { why: Refusal::Stale } }
+                    }
+                    _ => continue,
+                };
+                link.send(cx, cx.id(), Message::Protocol { from: to, to: self.group, message });
+            }
+        }
+        for (request, outcome) in self.output.answers.drain(..) {
+            let response = match outcome {
+                protocol::Outcome::Committed { answers } => Response::Committed(
+                    answers.into_iter().map(|answer| postcard::from_bytes(&answer?).ok()).collect(),
+                ),
+                protocol::Outcome::NotApplied { .. } => Response::Failed,
+                protocol::Outcome::Uncertain | protocol::Outcome::ByHand { .. } => Response::Uncertain,
+            };
+            link.respond(
+                cx,
+                self.group,
+                self.requests.remove(&request).expect("each request is answered once"),
+                response,
+            );
+        }
+    }
+
+    fn propose(&mut self, cx: &mut Services<'_>, last_tag: &mut u64) {
+        let queue = &mut self.output.records;
+        let is_due =
+            core::mem::take(&mut self.has_ticked) || queue.iter().any(|(record, _)| ended(record).is_none());
+        while is_due && !queue.is_empty() && cx.view(self.group).is_some_and(|view| !view.paused) {
+            *last_tag += 1;
+            let (mut proposal, mut bytes) =
+                (Proposal { tag: *last_tag, records: Vec::new(), reservations: Vec::new() }, 0);
+            while let Some((record, owner)) =
+                queue.pop_front_if(|(record, _)| bytes == 0 || bytes + record.size_bytes() <= ENTRY_BYTES)
+            {
+                bytes += record.size_bytes();
+                proposal.records.push(record);
+                proposal.reservations.extend(owner);
+            }
+            cx.propose(self.group, proposal.tag, &records_entry(&proposal.records));
+            self.proposals.push_back(proposal);
+        }
+    }
+}
+
+/// Whether the group's log holds a prepare or a decision that someone must follow up.
+pub(super) fn has_unfinished(cx: &Services<'_>, group: GroupId) -> bool {
+    cx.partition(group)
+        .is_some_and(|partition| partition.prepared_count() > 0 || !partition.coordinator_table().is_empty())
+}
