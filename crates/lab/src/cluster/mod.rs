@@ -18,6 +18,7 @@ mod process;
 #[cfg(test)]
 mod tests;
 pub(crate) mod topics;
+pub(crate) mod transactions;
 
 use keypact_node::{NodeConfig, NodeOptions};
 use keypact_protocol::NodeId;

@@ -31,6 +31,7 @@ use std::ops::Range;
 
 use crate::cluster::ClusterScenario;
 use crate::cluster::topics::TopicsScenario;
+use crate::cluster::transactions::TransactionsScenario;
 use crate::sim::{Options, SimReport, run_scenario};
 
 pub use beyond::BeyondScenario;
@@ -98,6 +99,11 @@ pub(crate) static ENTRIES: &[Entry] = &[
         "cluster",
         "whole nodes with keyspaces of every replication, which are created, moved, split and dropped",
         |seeds, options| run_scenario(&ClusterScenario, seeds, options),
+    ),
+    entry(
+        "transactions",
+        "whole nodes with list-append and bank transactions across partitions",
+        |seeds, options| run_scenario(&TransactionsScenario, seeds, options),
     ),
     entry("topics", "whole nodes with publishers and subscribers of each order", |seeds, options| {
         run_scenario(&TopicsScenario, seeds, options)

@@ -1,0 +1,81 @@
+//! Scenario `transactions`: whole nodes commit across partitions and keyspaces, which move, split and are dropped under faults.
+//! See [`workload`] for what is checked.
+
+mod clients;
+mod workload;
+
+use keypact_simulator::{FaultSet, Judged, MILLISECOND_NS, Random, Scenario, Setup, Violation, World};
+
+use self::clients::{Pace, TransactionClients};
+use super::keyspace::{Keyspace, Replication};
+use super::{Admin, ClusterProcess, ClusterWatch, DAMAGE, assemble, draw_faults};
+
+const SOMETIMES: [&str; 14] = [
+    "list-committed",
+    "transfer-committed",
+    "watch-committed",
+    "watch-aborted",
+    "total-checked",
+    "token-repeated",
+    "token-resolved-doubt",
+    "listed-in-doubt",
+    "keyspace-dropped",
+    "move-accepted",
+    "split",
+    "manual-failover",
+    "snapshot-installed",
+    "lost-disk-rebuilt",
+];
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TransactionsScenario;
+
+impl Scenario for TransactionsScenario {
+    type Process = ClusterProcess;
+    type Clients = TransactionClients;
+    type Observer = ClusterWatch;
+
+    fn name(&self) -> &'static str {
+        "transactions"
+    }
+
+    fn setup(&self, random: &mut Random) -> Setup<ClusterProcess, TransactionClients, ClusterWatch> {
+        let (swarm, mut replications) = draw_faults(random);
+        replications.retain(|replication| replication.is_linearizable());
+        if replications.is_empty() {
+            replications = vec![Replication::Raft, Replication::Chain, Replication::Synchronous];
+        }
+        let loses_disks = swarm.faults.and(DAMAGE) != FaultSet::NONE;
+        let mut keyspaces = vec![Keyspace::initial()];
+        for number in 1..=workload::SCRATCH {
+            keyspaces.push(Keyspace::draw(number, random.pick(&replications), loses_disks, random));
+        }
+        let admin = Admin { nodes: swarm.nodes as u64, replications, loses_disks, ..Admin::default() };
+        let pace = Pace {
+            clients: random.between(3, 7) as u32,
+            think_max_ns: random.pick(&[30, 100, 300]) * MILLISECOND_NS,
+            admin_max_ns: random.pick(&[200, 1_000]) * MILLISECOND_NS,
+        };
+        let (checkpoint_after_bytes, quiesce_after_ms) =
+            (random.pick(&[4_000, 40_000]), random.pick(&[100, 1_000]));
+        let mut setup = assemble(swarm, TransactionClients::new(pace, admin, keyspaces));
+        for (options, _) in &mut setup.configs {
+            (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
+            options.config.checkpoint_after_bytes = checkpoint_after_bytes;
+            (options.quiesce_after_ms, options.command_timeout_ms) = (quiesce_after_ms, 4_000);
+        }
+        setup
+    }
+
+    /// The clients have judged the history by now.
+    fn judge(
+        &self,
+        _: &World<ClusterProcess, TransactionClients, ClusterWatch>,
+    ) -> Result<Judged, Violation> {
+        Ok(Judged::all_right(1))
+    }
+
+    fn sometimes(&self) -> &'static [&'static str] {
+        &SOMETIMES
+    }
+}

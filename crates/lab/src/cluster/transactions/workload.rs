@@ -1,0 +1,270 @@
+//! What the clients ask for, and how the replies are judged.
+//!
+//! | workload | must hold |
+//! |---|---|
+//! | lists: appends and reads, in `MULTI`, in scripts, by `MGET`, and alone | the checker finds the history strictly serializable |
+//! | the same under `ONCE`, repeated at any node | each element is appended once, and a repeat gets the first reply |
+//! | bank: transfers by increments, under `WATCH`, and by `LMOVE` | every read of all accounts sums to zero |
+
+use keypact_checker::list_append::{ListOutcome, ListTransaction, MicroOperation, check_list};
+use keypact_checker::{Moment, Value as Element};
+use keypact_resp::Value;
+use keypact_simulator::{Counters, Random, Tally, Violation};
+
+use crate::cluster::history::items;
+use crate::cluster::keyspace::{Keyspace, State};
+
+/// The index of the keyspace that may be dropped. Transactions write to it, but it is not judged.
+pub(super) const SCRATCH: usize = 3;
+const SCRIPT: &str = "return(redis.call(unpack(ARGV)))";
+/// Lists are replaced after this many transactions, which keeps them short.
+const TRANSACTIONS_PER_GENERATION: usize = 64;
+const TRIES_MAX: u32 = 4;
+
+#[derive(Debug)]
+pub(super) enum Job {
+    /// `index` is its place in the history. `tries` is 0 without a token.
+    List {
+        index: usize,
+        tries: u32,
+        first_reply: Option<Value>,
+    },
+    /// With the counter of its successes.
+    Transfer(&'static str),
+    /// The reads of a transfer under `WATCH`.
+    Watch([String; 2]),
+    Total,
+}
+
+/// A job and its pipeline.
+pub(super) type Order = (Job, Vec<String>);
+
+#[derive(Debug, Default)]
+pub(super) struct Workload {
+    history: Vec<ListTransaction>,
+    events: u64,
+    elements: i64,
+    pub(super) counters: Counters,
+    pub(super) tally: Tally,
+    pub(super) violation: Option<Violation>,
+}
+
+/// Two keys in each active keyspace, on different sides of any split.
+fn keys(keyspaces: &[Keyspace], suffix: &str) -> Vec<String> {
+    let active = keyspaces[..SCRATCH].iter().filter(|keyspace| keyspace.state == State::Active);
+    active.flat_map(|keyspace| [0, 3].map(|key| format!("{}:k{key}{suffix}", keyspace.name))).collect()
+}
+
+fn two(mut keys: Vec<String>, random: &mut Random) -> [String; 2] {
+    [(); 2].map(|()| keys.swap_remove(random.index(keys.len())))
+}
+
+fn multi(commands: impl IntoIterator<Item = String>) -> Vec<String> {
+    ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]).collect()
+}
+
+fn numbers(reply: &Value) -> Vec<i64> {
+    let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
+    text.split_terminator(',').map(|number| number.parse().unwrap_or(i64::MIN)).collect()
+}
+
+fn sum(reply: &Value) -> i64 {
+    match reply {
+        Value::Integer(number) => *number,
+        Value::Array(items) => items.iter().map(sum).sum(),
+        other => numbers(other).iter().sum(),
+    }
+}
+
+/// Reads every account and queue.
+pub(super) fn total(keyspaces: &[Keyspace]) -> Order {
+    let queues = keys(keyspaces, "q").into_iter().map(|key| format!("LLEN {key}"));
+    (Job::Total, multi(queues.chain([format!("MGET {}", keys(keyspaces, "a").join(" "))])))
+}
+
+impl Workload {
+    fn moment(&mut self) -> Moment {
+        self.events += 1;
+        Moment { position: self.events, time_ns: None, line: 0 }
+    }
+
+    pub(super) fn draw(&mut self, keyspaces: &[Keyspace], random: &mut Random) -> Order {
+        // A total must cover every account that a concurrent transfer can use.
+        let has_bank = keyspaces[..SCRATCH].iter().all(|keyspace| keyspace.state == State::Active);
+        let ([from, to], [source, target]) =
+            (two(keys(keyspaces, "a"), random), two(keys(keyspaces, "q"), random));
+        let (transfer, shift) =
+            (Job::Transfer("transfer-committed"), format!("LMOVE {source} {target} LEFT RIGHT"));
+        match random.below(16) {
+            _ if !has_bank => self.draw_list(keyspaces, random),
+            0 | 1 => {
+                let mut commands = vec![format!("DECRBY {from} 5"), format!("INCRBY {to} 5")];
+                if !matches!(keyspaces[SCRATCH].state, State::Planned | State::Creating) {
+                    let key = format!("{}:k0", keyspaces[SCRATCH].name);
+                    commands
+                        .extend([format!("INCR {key}"), format!("PEXPIRE {key} {}", random.between(1, 200))]);
+                }
+                (transfer, multi(commands))
+            }
+            2 => (transfer, multi([format!("DECR {from}"), format!("RPUSH {source} coin"), shift])),
+            3 => (
+                transfer,
+                vec![if random.chance(500_000) { shift } else { format!("RENAMENX {source} {target}") }],
+            ),
+            4 | 5 => {
+                let commands =
+                    vec!["UNWATCH".to_owned(), format!("WATCH {from} {to}"), format!("MGET {from} {to}")];
+                (Job::Watch([from, to]), commands)
+            }
+            6 => total(keyspaces),
+            _ => self.draw_list(keyspaces, random),
+        }
+    }
+
+    fn lists(&self, keyspaces: &[Keyspace]) -> Vec<String> {
+        keys(keyspaces, &format!("l{}", self.history.len() / TRANSACTIONS_PER_GENERATION))
+    }
+
+    fn draw_list(&mut self, keyspaces: &[Keyspace], random: &mut Random) -> Order {
+        let lists = self.lists(keyspaces);
+        if random.chance(150_000) {
+            let (job, _) = self.begin(lists.iter().map(|key| (key.clone(), false)).collect(), 0);
+            return (job, vec![format!("MGET {}", lists.join(" "))]);
+        }
+        let count = random.pick(&[1, 1, 2, 3, 4]);
+        let operations: Vec<_> =
+            (0..count).map(|_| (lists[random.index(lists.len())].clone(), random.chance(550_000))).collect();
+        let (first_key, has_token) = (operations[0].0.clone(), count > 1 && random.chance(400_000));
+        let (job, mut commands) = self.begin(operations, has_token.into());
+        if random.chance(100_000) {
+            commands[0] = format!("EVAL {SCRIPT} 1 {first_key} {}", commands[0]);
+        }
+        let token = has_token.then(|| format!("ONCE t{}", self.history.len()));
+        (job, if count == 1 { commands } else { multi(token.into_iter().chain(commands)) })
+    }
+
+    /// Appends to every current list, and reads all lists that were ever used.
+    pub(super) fn touch_all(&mut self, keyspaces: &[Keyspace]) -> Order {
+        let generations = 0..=self.history.len() / TRANSACTIONS_PER_GENERATION;
+        let reads = generations
+            .flat_map(|generation| keys(keyspaces, &format!("l{generation}")))
+            .map(|key| (key, false));
+        let (job, commands) =
+            self.begin(self.lists(keyspaces).into_iter().map(|key| (key, true)).chain(reads).collect(), 0);
+        (job, multi(commands))
+    }
+
+    /// Each operation is a key, and whether it appends.
+    fn begin(&mut self, wanted: Vec<(String, bool)>, tries: u32) -> Order {
+        let describe = |(key, appends): (String, bool)| {
+            self.elements += 1;
+            match appends {
+                true => (
+                    format!("APPEND {key} {},", self.elements),
+                    MicroOperation::Append { key: key.into(), element: Element::Integer(self.elements) },
+                ),
+                false => (format!("GET {key}"), MicroOperation::Read { key: key.into(), list: None }),
+            }
+        };
+        let ((commands, operations), index) = (wanted.into_iter().map(describe).unzip(), self.history.len());
+        let invoked = self.moment();
+        self.history.push(ListTransaction {
+            process: index as u64,
+            operations,
+            outcome: ListOutcome::Unknown,
+            invoked,
+            returned: None,
+        });
+        (Job::List { index, tries, first_reply: None }, commands)
+    }
+
+    fn require(&mut self, holds: bool, property: &'static str, commands: &[String], reply: &Value) {
+        if !holds {
+            self.violation.get_or_insert(Violation::new(property, format!("{commands:?} got {reply:?}")));
+        }
+    }
+
+    /// Takes the reply to the last command of a pipeline. Returns the order that continues the job.
+    pub(super) fn answered(
+        &mut self,
+        (job, commands): Order,
+        reply: &Value,
+        random: &mut Random,
+    ) -> Option<Order> {
+        let (outcome, count) = match reply {
+            Value::Error(error) if error.code == "UNCERTAIN" => {
+                (ListOutcome::Unknown, &mut self.tally.unknown)
+            }
+            Value::Error(_) | Value::NullArray => (ListOutcome::Aborted, &mut self.tally.failed),
+            _ => (ListOutcome::Committed, &mut self.tally.ok),
+        };
+        *count += 1;
+        let is_expected = match reply {
+            Value::Error(error) => {
+                matches!(&*error.code, "UNCERTAIN" | "TRYAGAIN" | "CLUSTERDOWN")
+                    || error.message == "no such key"
+            }
+            Value::Array(items) => !items.iter().any(|item| matches!(item, Value::Error(_))),
+            _ => true,
+        };
+        self.require(is_expected, "expected-reply", &commands, reply);
+        match (job, outcome) {
+            (Job::List { first_reply: Some(first), .. }, ListOutcome::Committed) => {
+                self.require(first == *reply, "same-reply", &commands, reply);
+                self.counters.add("token-repeated", 1);
+            }
+            (Job::List { index, tries, first_reply: None }, ListOutcome::Committed) => {
+                self.commit(index, reply);
+                self.counters.add("token-resolved-doubt", u64::from(tries > 1));
+                let repeat = Job::List { index, tries, first_reply: Some(reply.clone()) };
+                return (tries > 0 && random.chance(300_000)).then_some((repeat, commands));
+            }
+            (Job::List { index, tries: 0 | 1, first_reply: None }, ListOutcome::Aborted) => {
+                (self.history[index].outcome, self.history[index].returned) = (outcome, Some(self.moment()));
+            }
+            (Job::List { index, tries: tries @ 1..TRIES_MAX, first_reply: None }, _) => {
+                return Some((Job::List { index, tries: tries + 1, first_reply: None }, commands));
+            }
+            (Job::Transfer(counter), ListOutcome::Committed) => self.counters.add(counter, 1),
+            (Job::Transfer(_), _) => {
+                self.counters.add("watch-aborted", u64::from(*reply == Value::NullArray))
+            }
+            (Job::Watch(keys), ListOutcome::Committed) => {
+                let writes = keys
+                    .iter()
+                    .zip(items(reply)?)
+                    .zip([-3, 3])
+                    .map(|((key, balance), change)| format!("SET {key} {}", sum(balance) + change));
+                return Some((Job::Transfer("watch-committed"), multi(writes)));
+            }
+            (Job::Total, ListOutcome::Committed) => {
+                self.require(sum(reply) == 0, "constant-total", &commands, reply);
+                self.counters.add("total-checked", 1);
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn commit(&mut self, index: usize, reply: &Value) {
+        let returned = Some(self.moment());
+        let transaction = &mut self.history[index];
+        (transaction.outcome, transaction.returned) = (ListOutcome::Committed, returned);
+        // From the end, since a token has a reply too.
+        let replies = items(reply).unwrap_or(std::slice::from_ref(reply));
+        for (operation, reply) in transaction.operations.iter_mut().rev().zip(replies.iter().rev()) {
+            if let MicroOperation::Read { list, .. } = operation {
+                *list = Some(numbers(reply).into_iter().map(Element::Integer).collect());
+            }
+        }
+        self.counters.add("list-committed", 1);
+    }
+
+    pub(super) fn judge(&self) -> Result<(), Violation> {
+        self.violation.clone().map_or(Ok(()), Err)?;
+        let checked = check_list(&self.history).expect("every element is appended once");
+        checked.anomalies.first().map_or(Ok(()), |anomaly| {
+            Err(Violation::new("strictly-serializable", format!("{}: {}", anomaly.name, anomaly.text)))
+        })
+    }
+}
