@@ -23,6 +23,8 @@ pub(super) enum Task {
     /// Every key must be listed once, however often it has moved.
     ListKeys(usize),
     Losses(usize),
+    /// A deleted key must stay deleted.
+    ReadDeleted(usize, usize),
     /// Nothing that was written before the `DROP` may be left.
     ReadDropped(usize, usize),
 }
@@ -98,8 +100,9 @@ impl Admin {
         let task = *self.audit.get_or_insert_with(|| plan_audit(keyspaces)).front()?;
         let command = match task {
             Task::FinalRead(at, key) | Task::ReadDropped(at, key) => keyspaces[at].keys[key].read_command(),
-            Task::ListKeys(at) => format!("KEYS {}:*", keyspaces[at].name),
+            Task::ListKeys(at) => format!("KEYS {}:k?", keyspaces[at].name),
             Task::Losses(at) => format!("KEYSPACE LOSSES {}", keyspaces[at].name),
+            Task::ReadDeleted(at, key) => format!("EXISTS {}", keyspaces[at].removals[key].key),
             Task::AwaitMoves => "KEYSPACE MOVES".to_owned(),
             other => unreachable!("{other:?} is not part of the audit"),
         };
@@ -140,6 +143,9 @@ fn plan_audit(keyspaces: &[Keyspace]) -> VecDeque<Task> {
         }
         tasks.extend(keys.map(|key| Task::FinalRead(at, key)));
         let may_lose = keyspace.replication == Replication::Asynchronous;
+        let deleted =
+            (0..keyspace.removals.len()).filter(|key| keyspace.removals[*key].is_deleted && !may_lose);
+        tasks.extend(deleted.map(|key| Task::ReadDeleted(at, key)));
         tasks.push_back(if may_lose { Task::Losses(at) } else { Task::ListKeys(at) });
     }
     tasks
@@ -160,6 +166,7 @@ fn passes_audit(task: Task, reply: &Value, keyspaces: &mut [Keyspace]) -> bool {
             };
             listed == Some(keyspaces[at].keys.len())
         }
+        Task::ReadDeleted(..) => *reply == Value::Integer(0),
         Task::Losses(at) => {
             keyspaces[at].losses = reply.clone();
             true

@@ -13,6 +13,7 @@ use super::ClusterProcess;
 use super::admin::{Admin, Task, unfinished};
 use super::history::{Operation, Outcome};
 use super::keyspace::{Keyspace, Replication, State};
+use super::removals;
 use crate::node_process::{NodeReply, NodeRequest};
 
 type Out = ClientEffects<ClusterProcess>;
@@ -39,6 +40,8 @@ pub(super) struct Workload {
 struct Awaited {
     /// Indices of the keyspace, the key and the operation.
     operation: Option<(usize, usize, usize)>,
+    /// Indices of the keyspace and the short-lived key.
+    removal: Option<(usize, usize, removals::Step)>,
     task: Option<Task>,
 }
 
@@ -118,7 +121,7 @@ impl ClusterClients {
             returned_ns: u64::MAX,
             outcome: Outcome::Unknown,
         });
-        Awaited { operation: Some((at, key, operations.len() - 1)), task: None }
+        Awaited { operation: Some((at, key, operations.len() - 1)), ..Awaited::default() }
     }
 
     fn send_pipeline(&mut self, id: ClientId, now_ns: u64, random: &mut Random, out: &mut Out) {
@@ -127,6 +130,18 @@ impl ClusterClients {
             return;
         }
         let keys = [(); 2].map(|()| random.pick(&open));
+        let Keyspace { name, removals, .. } = &mut self.keyspaces[keys[0].0];
+        if self.healed_ns.is_none()
+            && random.chance(500_000)
+            && let Some((index, step, command)) = removals::draw(name, removals, random)
+        {
+            self.send(
+                id,
+                command,
+                Awaited { removal: Some((keys[0].0, index, step)), ..Awaited::default() },
+                out,
+            );
+        }
         for _ in 0..random.between(1, self.workload.pipeline) {
             let (at, index) = random.pick(&keys);
             self.elements += 1;
@@ -250,6 +265,13 @@ impl Clients<ClusterProcess> for ClusterClients {
                 }
             }
         }
+        if let Some((at, index, step)) = awaited.removal
+            && self.keyspaces[at].state == State::Active
+            && let Err(violation) = self.keyspaces[at].removals[index].answered(step, &reply.value)
+            && self.keyspaces[at].replication.is_linearizable()
+        {
+            self.unexpected.get_or_insert(violation);
+        }
         if let Some(task) = awaited.task {
             self.admin.answered(task, &reply.value, &mut self.keyspaces);
         }
@@ -318,6 +340,9 @@ impl Clients<ClusterProcess> for ClusterClients {
         counters.merge(&self.admin.counters);
         for (replication, operation) in self.operations() {
             counters.add(replication.counter(), u64::from(operation.is_acknowledged()));
+        }
+        for removal in self.keyspaces.iter().flat_map(|keyspace| &keyspace.removals) {
+            counters.add(if removal.expires { "key-expired" } else { "key-deleted" }, removal.is_gone.into());
         }
         let is_audited = |keyspace: &&Keyspace| self.satisfied() && keyspace.state == State::Active;
         for keyspace in self

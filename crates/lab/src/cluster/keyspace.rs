@@ -5,6 +5,7 @@ use keypact_simulator::{Random, Violation};
 
 use super::history::{Key, Kind};
 use super::judge::{check_integrity, check_linearizable, check_losses};
+use super::removals::Removal;
 
 /// The replication of a keyspace, as far as it decides the contract.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,6 +74,7 @@ pub(super) struct Keyspace {
     pub(super) can_split: bool,
     pub(super) state: State,
     pub(super) keys: Vec<Key>,
+    pub(super) removals: Vec<Removal>,
     /// When the first `DROP` was sent. Nothing is promised of later operations.
     pub(super) dropped_ns: u64,
     /// The reply of `KEYSPACE LOSSES` after the last reads.
@@ -84,6 +86,7 @@ impl Keyspace {
         let key = |(index, &kind)| Key { name: format!("{name}:k{index}"), kind, operations: Vec::new() };
         Keyspace {
             keys: kinds.iter().enumerate().map(key).collect(),
+            removals: Vec::new(),
             name,
             replication,
             options: String::new(),

@@ -15,6 +15,7 @@ mod history;
 mod judge;
 mod keyspace;
 mod process;
+mod removals;
 #[cfg(test)]
 mod tests;
 pub(crate) mod topics;
@@ -41,7 +42,7 @@ type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
 const DAMAGE: FaultSet =
     FaultSet::of(&[FaultKind::BitRot, FaultKind::DiskLost, FaultKind::MisdirectedWrite, FaultKind::DiskFull]);
 
-const SOMETIMES: [&str; 20] = [
+const SOMETIMES: [&str; 23] = [
     Replication::Raft.counter(),
     Replication::Chain.counter(),
     Replication::Synchronous.counter(),
@@ -51,6 +52,9 @@ const SOMETIMES: [&str; 20] = [
     "keyspace-dropped",
     "move-accepted",
     "split",
+    "key-deleted",
+    "key-expired",
+    "node-joined",
     "replicas-altered",
     "manual-failover",
     "rebalanced",
@@ -167,12 +171,20 @@ impl Scenario for ClusterScenario {
         let checkpoint_after_bytes = random.pick(&[2_000, 20_000]);
         let log_limit_bytes = random.pick(&[512 << 10, 8 << 20]);
         let quiesce_after_ms = random.pick(&[100, 1_000]);
+        let quiesce_all_above_groups = random.pick(&[0, 0, usize::MAX]);
+        let has_joiner = swarm.nodes > 3 && !admin.loses_disks && random.chance(500_000);
+        let founders = swarm.nodes - usize::from(has_joiner);
         let mut setup = assemble(swarm, ClusterClients::new(workload, admin, vec![Keyspace::initial()]));
         for (options, _) in &mut setup.configs {
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;
             (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
             options.log_limit_bytes = log_limit_bytes;
             options.quiesce_after_ms = quiesce_after_ms;
+            options.quiesce_all_above_groups = quiesce_all_above_groups;
+            options.config.founder = options.config.id.0 <= founders as u64;
+            if options.config.founder {
+                options.config.members.truncate(founders);
+            }
         }
         setup
     }

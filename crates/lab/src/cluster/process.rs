@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use keypact_node::{CATALOG, Event, Node, NodeOptions, PeerFrame, ReplicaReport};
+use keypact_node::{CATALOG, Event, Node, NodeOptions, Order, PeerFrame, ReplicaReport};
 use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_simulator::{
     Applied, Counters, Effects, Observer, Process, ProcessInput, StartRefused, Violation,
@@ -12,6 +12,7 @@ use keypact_storage::WalOptions;
 use crate::node_disk::NodeDisk;
 use crate::node_driver::NodeDriver;
 use crate::node_process::{NodeReply, NodeRequest};
+use crate::scenarios::members;
 
 /// States are compared at applied indices that are multiples of this.
 const COMPARED_EVERY: u64 = 8;
@@ -23,6 +24,14 @@ pub(crate) struct ClusterProcess {
 }
 
 impl ClusterProcess {
+    /// Plays the operator, who adds a waiting node once a keyspace has been placed without it. The node asks again after a refusal.
+    fn admit(&mut self, node: NodeId) {
+        if self.node().catalog().keyspaces().len() > 1 || self.node().catalog().applied_index() > 10 {
+            let member = members(node.0 as usize).pop().expect("node ids start at 1");
+            _ = self.driver.node.execute_order(&Order::Add(member), self.context, &mut self.driver.world);
+        }
+    }
+
     pub(super) fn node(&self) -> &Node {
         &self.driver.node
     }
@@ -63,7 +72,11 @@ impl Process for ClusterProcess {
         self.context = context;
         for input in batch.drain(..) {
             match input {
-                ProcessInput::Peer { from, message } => _ = self.driver.receive(from, message, context),
+                ProcessInput::Peer { from, message } => {
+                    if self.driver.receive(from, message, context).is_some() {
+                        self.admit(from);
+                    }
+                }
                 ProcessInput::Client { client, request } => _ = self.driver.client(client, request, context),
                 ProcessInput::WakeUp => self.driver.step(Event::Wake, context),
                 ProcessInput::Unreachable(peer) => self.driver.step(Event::Unreachable(peer), context),
@@ -114,6 +127,8 @@ impl Process for ClusterProcess {
         counters.add("snapshot-installed", node.snapshots_installed);
         let is_replaced = self.node().config().incarnation.0 > 1;
         counters.add("lost-disk-rebuilt", u64::from(is_replaced && self.node().is_settled()));
+        let has_joined = !is_replaced && !self.node().config().founder && self.data_replicas().count() > 1;
+        counters.add("node-joined", has_joined.into());
         let rafts = self.data_replicas().filter_map(|report| self.node().raft(GroupId(report.group)));
         counters.add("quiesced", rafts.filter(|raft| raft.is_quiesced()).count() as u64);
     }

@@ -1,0 +1,70 @@
+//! Keys that are set once and then deleted or left to expire. A key that is gone must never return, and no other may vanish.
+
+use keypact_resp::Value;
+use keypact_simulator::{Random, Violation};
+
+/// Of one keyspace. The audit reads each deleted one.
+const KEYS_MAX: usize = 12;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Step {
+    Set,
+    Delete,
+    Read { must_be_gone: bool },
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Removal {
+    pub(super) key: String,
+    pub(super) expires: bool,
+    is_set: bool,
+    /// It has an expiry time, or a `DEL` was sent.
+    may_be_gone: bool,
+    /// A reply has shown that it is gone.
+    pub(super) is_gone: bool,
+    /// A `DEL` has removed it, which even gossip must make permanent.
+    pub(super) is_deleted: bool,
+}
+
+/// A random step, with the index of its key and its command.
+pub(super) fn draw(
+    keyspace: &str,
+    removals: &mut Vec<Removal>,
+    random: &mut Random,
+) -> Option<(usize, Step, String)> {
+    let at = random.index(KEYS_MAX.min(removals.len() + 1));
+    let Some(removal) = removals.get_mut(at) else {
+        // These sort between the other keys, so splits move them too.
+        let (key, expires) = (format!("{keyspace}:k{}.{at}", at % 4), random.chance(500_000));
+        let expiry = if expires { format!("PX {}", random.between(1, 1_500)) } else { String::new() };
+        let command = format!("SET {key} v {expiry}");
+        removals.push(Removal { key, expires, may_be_gone: expires, ..Removal::default() });
+        return Some((at, Step::Set, command));
+    };
+    if !removal.is_set {
+        return None;
+    }
+    if !removal.expires && random.chance(400_000) {
+        removal.may_be_gone = true;
+        return Some((at, Step::Delete, format!("DEL {}", removal.key)));
+    }
+    Some((at, Step::Read { must_be_gone: removal.is_gone }, format!("EXISTS {}", removal.key)))
+}
+
+impl Removal {
+    /// The error is a violation only where the keyspace is linearizable.
+    pub(super) fn answered(&mut self, step: Step, reply: &Value) -> Result<(), Violation> {
+        match (step, reply) {
+            (_, Value::Error(_)) | (Step::Read { must_be_gone: false }, Value::Integer(1)) => {}
+            (Step::Set, _) => self.is_set = true,
+            (Step::Delete, Value::Integer(1)) if !self.is_deleted => {
+                (self.is_gone, self.is_deleted) = (true, true)
+            }
+            (_, Value::Integer(0)) if self.may_be_gone => self.is_gone = true,
+            _ => {
+                return Err(Violation::new("removal-is-final", format!("{step:?} of {self:?} got {reply:?}")));
+            }
+        }
+        Ok(())
+    }
+}
