@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use keypact_partitioning::range::RangeKey;
+use keypact_resp::Value;
 
-use super::Partition;
+use super::{Partition, View};
+use crate::types::Kind;
 use crate::{Command, EventClasses, EvictionPolicy, KeyEvent, entry};
 
 /// Figures for `INFO`. The counters are those of this replica since it started or they were reset.
@@ -66,6 +68,19 @@ impl Partition {
     /// Whether `key` is inside the partition's range and under no fenced prefix.
     pub fn owns(&self, key: &[u8]) -> bool {
         self.store.scope.owns(key)
+    }
+
+    /// The reply to an `SADD` whose members all exist at `wall_ms`; `None` for any other command.
+    #[inline]
+    pub fn reply_if_redundant(&self, command: &Command, wall_ms: u64) -> Option<Value> {
+        if command.spec().name != "sadd" {
+            return None;
+        }
+        let view = View { at_ms: wall_ms.max(self.applied_stamp_ms), ..self.view(wall_ms) };
+        self.store.local.observe_time(wall_ms);
+        let set = view.collection(command.argument(1)?, Kind::Set).ok()?;
+        let all_exist = command.arguments().iter().skip(2).all(|member| set.field(member).is_some());
+        (all_exist && view.owns(command)).then_some(Value::Integer(0))
     }
 
     /// Whether a split is in progress, during which commands on the whole keyspace get `WRONGPARTITION`.

@@ -276,3 +276,15 @@ fn approximate_trimming_removes_hundreds() {
         ["400", "10 LIMIT 150", "120", "0"].map(|rest| replica.run(&format!("XTRIM s MAXLEN ~ {rest}")));
     assert_eq!(trims, [":0", ":90", ":200", ":150"]);
 }
+
+#[test]
+fn only_an_sadd_of_existing_members_to_a_live_set_is_redundant() {
+    let mut replica = Replica::new();
+    for line in ["SADD s a b", "PEXPIRE s 10", "HSET h a 1"] {
+        replica.run(line);
+    }
+    let reply = |line, after_ms| replica.partition.reply_if_redundant(&command(line), START_MS + after_ms);
+    assert_eq!(reply("SADD s b a", 9), Some(Value::Integer(0)));
+    assert_eq!(reply("SADD s b a", 10), None);
+    assert!(["SADD s a c", "SADD h a", "SADD new a", "SREM s a"].iter().all(|line| reply(line, 0).is_none()));
+}

@@ -13,6 +13,7 @@ pub(crate) mod leader_follower;
 mod locks;
 mod maintenance;
 pub(crate) mod raft;
+mod redundant;
 mod report;
 pub(crate) mod requests;
 pub(crate) mod snapshots;

@@ -236,6 +236,12 @@ impl Stream {
             queue.answer(self.group, &header, value, env);
             return None;
         }
+        if self.local.is_empty()
+            && let Some((value, token)) = replica.answer_redundant(&request.command, env)
+        {
+            self.answer(&header, value, Some(token), queue, env);
+            return None;
+        }
         let command = self.prepare_local(request, queue, env);
         self.local.push_back(header);
         replica.execute(Ticket { origin, number: header.order }, command, freshness, env);
