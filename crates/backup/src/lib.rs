@@ -1,1 +1,48 @@
 //! Backup files in a directory or on S3.
+//!
+//! A backup is one byte stream, stored in numbered files, and a [`Manifest`] with their checksums. The manifest is written
+//! last, so a backup without one is incomplete. All calls block, and hold at most one file in memory.
+
+mod location;
+mod manifest;
+mod reader;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use location::{Location, S3Options};
+pub use manifest::{Keyspace, Manifest};
+pub use reader::Reader;
+pub use writer::Writer;
+
+/// Why a backup cannot be written or read.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The location or its settings cannot be used. Nothing was written.
+    #[error("{0}")]
+    Location(String),
+    /// The location already holds a backup, which is unchanged.
+    #[error("{0} already holds a backup; choose another target")]
+    Exists(String),
+    /// A file is missing, or differs from what was written.
+    #[error("{location} is damaged, incomplete or not a backup: {file} {problem}")]
+    Damaged {
+        /// The backup.
+        location: String,
+        /// The file's name.
+        file: String,
+        /// What is wrong with it.
+        problem: &'static str,
+    },
+    /// The file system or the S3 server failed.
+    #[error("cannot {operation} {location}: {source}")]
+    Storage {
+        /// What was tried.
+        operation: &'static str,
+        /// The backup.
+        location: String,
+        /// The cause.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+}
