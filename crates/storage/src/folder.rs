@@ -47,6 +47,10 @@ impl<D: Disk> Folder<D> {
     /// [`StorageError::Version`] if another version wrote it, [`StorageError::Damaged`] if a file is not what was written, or
     /// if there are files of a node but no format.
     pub fn open(disk: D) -> Result<Self, StorageError> {
+        if read_small(&disk, crate::replace::MARKER)?.is_some() {
+            let cause = std::io::Error::other("`keypact recover` was interrupted; run it again");
+            return Err(StorageError::io("open", disk.describe(""), cause));
+        }
         let format = read_small(&disk, FORMAT)?;
         let file = disk.describe(FORMAT);
         let version = match format {
