@@ -1,25 +1,225 @@
-//! Backup and restore.
+//! Backup and restore of a running cluster, and the salvage of stopped nodes' data.
+//!
+//! A backup or restore belongs to one client connection, whose node coordinates it, and ends when that closes.
 
+mod capture;
 mod holds;
+mod layout;
+mod message;
+mod restore;
+mod round;
+mod routing;
+mod salvage;
+mod sources;
 
-use keypact_data::Command;
-use keypact_resp::Value;
+use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use keypact_data::{Command, describe};
+use keypact_protocol::NodeId;
+use keypact_resp::{ErrorReply, Value};
+
+use self::capture::Capture;
 pub(crate) use self::holds::{Holds, loading};
-use crate::SessionId;
-use crate::services::{Notice, Services};
+pub use self::layout::KeyspaceSummary;
+use self::message::Message;
+use self::restore::Restore;
+pub use self::salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
+use self::sources::Sources;
+use crate::services::{Module, Notice, Services};
+use crate::timers::TimerKey;
+use crate::{LogLevel, SessionId, errors};
+
+/// Names the record stream that this release reads and writes.
+pub const FORMAT: &str = "keypact-backup-1";
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// Small enough that encoding one does not delay clients noticeably.
+const PAGE_BYTES: usize = 64 << 10;
+/// Each backup keeps the old values of overwritten keys.
+const BACKUPS_MAX: usize = 4;
+
+fn wake_at(cx: &mut Services<'_>, at_ns: u64) {
+    cx.env.shared.timers.set_no_later(TimerKey::Module(Module::Backup, 0), at_ns);
+}
+
+enum Job {
+    Backup(Box<Capture>),
+    Restore(Box<Restore>),
+}
 
 #[derive(Default)]
-pub(crate) struct Backups {}
+pub(crate) struct Backups {
+    /// Each with the number of the connection's unanswered command.
+    jobs: BTreeMap<SessionId, (Job, Option<u64>)>,
+    sources: Sources,
+    last_tag: u64,
+}
 
 impl Backups {
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
-        cx.reply(
-            session,
-            seq,
-            Value::error("UNSUPPORTED", format!("{} is not supported", command.spec().name)),
-        );
+        let reply = match command.spec().name {
+            "backup|help" => describe::help("backup"),
+            _ if cx.cluster_version() < 2 => errors::needs_upgrade(),
+            "backup|info" => info(cx),
+            "backup|begin" if cx.holds().is_restoring => loading(),
+            _ => match self.start(cx, session, &command) {
+                Ok(()) => {
+                    self.jobs.entry(session).and_modify(|(_, pending)| *pending = Some(seq));
+                    return self.advance(cx);
+                }
+                Err(error) => {
+                    self.end(cx, session);
+                    error.into()
+                }
+            },
+        };
+        cx.reply(session, seq, reply);
     }
 
-    pub(crate) fn notice(&mut self, _cx: &mut Services<'_>, _notice: Notice) {}
+    fn start(
+        &mut self,
+        cx: &mut Services<'_>,
+        session: SessionId,
+        command: &Command,
+    ) -> Result<(), ErrorReply> {
+        self.last_tag += 1;
+        let (id, argument) =
+            (cx.boot_id().wrapping_add(self.last_tag), command.argument(2).unwrap_or_default());
+        let job = match (command.spec().name, self.jobs.get_mut(&session).map(|(job, _)| job)) {
+            ("backup|begin" | "backup|restore", _) if argument != FORMAT.as_bytes() => {
+                return Err(ErrorReply::err(format!("unknown backup format; this node supports {FORMAT}")));
+            }
+            ("backup|begin", None) if self.sources.backups() >= BACKUPS_MAX => {
+                return Err(ErrorReply::err(format!("at most {BACKUPS_MAX} backups can run at a time")));
+            }
+            ("backup|begin", None) => Job::Backup(Box::new(Capture::new(id, cx.now_ns()))),
+            ("backup|restore", None) => Job::Restore(Box::new(Restore::new(cx, id, false)?)),
+            ("backup|abort", None | Some(Job::Restore(_))) => {
+                Job::Restore(Box::new(Restore::new(cx, id, true)?))
+            }
+            ("backup|read", Some(Job::Backup(capture))) => {
+                capture.read(cx);
+                return Ok(());
+            }
+            ("backup|load", Some(Job::Restore(restore))) => return restore.load(cx, argument),
+            ("backup|finish", Some(Job::Restore(restore))) => return restore.finish(cx),
+            (_, None) => {
+                return Err(ErrorReply::err("this connection has no backup or restore, or it timed out"));
+            }
+            (_, Some(_)) => {
+                return Err(ErrorReply::err(
+                    "unexpected step; this connection's backup or restore has ended",
+                ));
+            }
+        };
+        self.jobs.insert(session, (job, None));
+        Ok(())
+    }
+
+    fn end(&mut self, cx: &mut Services<'_>, session: SessionId) {
+        if let Some((Job::Backup(capture), _)) = self.jobs.remove(&session) {
+            Message::Release { job: capture.job }.broadcast(cx);
+        }
+    }
+
+    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+        match notice {
+            Notice::Start | Notice::CatalogChanged => follow_marker(cx),
+            Notice::Timer(_) => self.sources.tick(cx),
+            Notice::Closed(session) => self.end(cx, session),
+            Notice::Done { group, tag, outcome } => self.sources.on_barrier(cx, group, tag, &outcome),
+            Notice::Message { from, bytes } => self.receive(cx, from, &bytes),
+            Notice::Reply { tag, value } => {
+                for (job, _) in self.jobs.values_mut() {
+                    if let Job::Restore(restore) = job {
+                        restore.on_reply(cx, tag, &value);
+                    }
+                }
+            }
+            _ => return,
+        }
+        self.advance(cx);
+    }
+
+    fn receive(&mut self, cx: &mut Services<'_>, from: NodeId, bytes: &Bytes) {
+        match Message::decode(bytes) {
+            Some((Message::Lease { job, hold }, _)) => self.sources.renew(cx, job, hold),
+            Some((Message::Release { job }, _)) => self.sources.release(cx, job),
+            Some((Message::Ask(subject, question), _)) => self.sources.ask(cx, from, subject, question),
+            Some((Message::Answer(subject, answer), page)) => {
+                for (job, _) in self.jobs.values_mut() {
+                    match job {
+                        Job::Backup(capture) if capture.job == subject.job => {
+                            return capture.on_answer(cx, from, subject, answer, page);
+                        }
+                        Job::Restore(restore) if restore.job == subject.job => {
+                            return restore.on_answer(from, subject, answer);
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            None => cx.log(
+                LogLevel::Warn,
+                "peer",
+                None,
+                format!("ignored a malformed backup message from node {}", from.0),
+            ),
+        }
+    }
+
+    fn advance(&mut self, cx: &mut Services<'_>) {
+        let mut ended = Vec::new();
+        for (&session, (job, pending)) in &mut self.jobs {
+            let (reply, is_last) = match job {
+                Job::Backup(capture) => {
+                    capture.advance(cx);
+                    (capture.reply.take(), false)
+                }
+                Job::Restore(restore) => {
+                    restore.advance(cx, &mut self.last_tag);
+                    (restore.reply.take(), restore.is_last_command)
+                }
+            };
+            let Some(reply) = reply else { continue };
+            if let Value::Error(error) = &reply {
+                cx.log(LogLevel::Warn, "backup", None, format!("a backup or restore failed: {error}"));
+            }
+            if is_last || matches!(reply, Value::Error(_) | Value::Null) {
+                ended.push(session);
+            }
+            if let Some(seq) = pending.take() {
+                cx.reply(session, seq, reply);
+            }
+        }
+        ended.into_iter().for_each(|session| self.end(cx, session));
+    }
+}
+
+fn follow_marker(cx: &mut Services<'_>) {
+    let is_restoring = restore::is_unfinished(cx.catalog());
+    if core::mem::replace(&mut cx.env.shared.holds.is_restoring, is_restoring) != is_restoring {
+        let message = match is_restoring {
+            true => "a restore has started; data commands are refused until it finishes",
+            false => "the restore has ended; data commands are served again",
+        };
+        cx.log(LogLevel::Info, "backup", None, message.to_owned());
+    }
+}
+
+fn info(cx: &Services<'_>) -> Value {
+    let catalog = cx.catalog();
+    let nodes = catalog.nodes().iter().filter(|member| !catalog.topology().is_draining(member.node_id()));
+    let is_changing = catalog.topology().split().is_some()
+        || catalog.topology().user_keyspaces().count() > layout::keyspaces(catalog).count();
+    let fields = [
+        ("restoring", Value::Integer(cx.holds().is_restoring.into())),
+        ("backing_up", Value::Integer((cx.holds().moves_until_ns > cx.now_ns()).into())),
+        ("changing", Value::Integer(is_changing.into())),
+        ("nodes", Value::Integer(nodes.count() as i64)),
+        ("value_limit", Value::Integer(cx.options().config.value_limit_bytes as i64)),
+        ("keyspaces", layout::to_value(layout::summaries(catalog, &|_| 0))),
+    ];
+    Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
 }

@@ -1,0 +1,243 @@
+//! Coordinates one backup: starts a snapshot of every partition, then relays their pages to the client.
+//!
+//! ```text
+//! Survey ─▶ Open ─▶ Check ─▶ Read
+//!    ▲        ▲───────┤ a transaction was prepared
+//!    └── Pause ◀──────┘ a leader or the partition map changed
+//! ```
+//! No transaction is cut in half. If one is in the snapshot of partition A, it was prepared in B before that snapshot, and so
+//! before B's check. The check found no prepare since B's snapshot, and that was taken with none pending.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use keypact_data::backup::put_database;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::message::{Answer, Hold, Message, Question, Subject};
+use super::round::{Questions, Round, Versions, to_replicas};
+use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
+use crate::services::Services;
+
+const BEGIN_NS: u64 = 20 * SECOND_NS;
+const ATTEMPT_NS: u64 = 5 * SECOND_NS;
+const PAUSE_NS: u64 = SECOND_NS / 4;
+const READ_NS: u64 = 10 * SECOND_NS;
+/// A client that reads nothing for this long loses its backup.
+const IDLE_NS: u64 = 120 * SECOND_NS;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    Pause,
+    Survey,
+    Open,
+    Check,
+    /// Between two reads.
+    Idle,
+    Read,
+}
+
+struct Part {
+    node: NodeId,
+    database: u8,
+    keys: u64,
+}
+
+pub(super) struct Capture {
+    pub(super) job: u64,
+    phase: Phase,
+    round: Round,
+    /// When the pause, the attempt, the read or the wait for the client ends.
+    deadline_ns: u64,
+    give_up_ns: u64,
+    renew_ns: u64,
+    groups: Vec<GroupId>,
+    versions: Versions,
+    /// The partitions that are not read to their end.
+    parts: BTreeMap<GroupId, Part>,
+    /// Catalog rows and database records that precede the next page.
+    unsent: BytesMut,
+    finished_keys: u64,
+    /// For the client's pending command. An error ends the backup.
+    pub(super) reply: Option<Value>,
+}
+
+impl Capture {
+    pub(super) fn new(job: u64, now_ns: u64) -> Capture {
+        Capture {
+            job,
+            phase: Phase::Pause,
+            round: Round::default(),
+            deadline_ns: now_ns,
+            give_up_ns: now_ns + BEGIN_NS,
+            renew_ns: now_ns,
+            groups: Vec::new(),
+            versions: Versions::default(),
+            parts: BTreeMap::new(),
+            unsent: BytesMut::new(),
+            finished_keys: 0,
+            reply: None,
+        }
+    }
+
+    fn hold(&self) -> Hold {
+        match self.phase {
+            Phase::Pause | Phase::Survey => Hold::Splits,
+            Phase::Open | Phase::Check => Hold::Transactions,
+            Phase::Idle | Phase::Read => Hold::Moves,
+        }
+    }
+
+    fn enter(&mut self, phase: Phase, questions: Questions) {
+        let hold = self.hold();
+        self.phase = phase;
+        self.round.begin(questions);
+        if self.hold() != hold {
+            self.renew_ns = 0;
+        }
+    }
+
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>) {
+        let (now_ns, is_due) = (cx.now_ns(), cx.now_ns() >= self.deadline_ns);
+        if self.phase == Phase::Survey {
+            self.round.skip_dead_nodes(cx);
+        }
+        match (self.phase, self.round.awaited()) {
+            (_, Some((group, node))) if is_due => self.on_lost(cx, group, node),
+            (Phase::Pause, _) if is_due => self.survey(cx),
+            (Phase::Idle, _) if is_due => {
+                self.reply = Some(Value::error("ERR", "the client stopped reading"))
+            }
+            (Phase::Survey, None) => self.open(cx),
+            (Phase::Open, None) => {
+                let checks = self.parts.iter().map(|(group, part)| ((*group, part.node), Question::Check));
+                self.enter(Phase::Check, checks.collect());
+            }
+            (Phase::Check, None) => self.finish_opening(cx),
+            _ => {}
+        }
+        if now_ns >= self.renew_ns {
+            self.renew_ns = now_ns + SECOND_NS;
+            Message::Lease { job: self.job, hold: self.hold() }.broadcast(cx);
+        }
+        self.round.send_due(cx, self.job);
+        wake_at(cx, self.renew_ns.min(self.deadline_ns));
+    }
+
+    fn survey(&mut self, cx: &Services<'_>) {
+        if cx.catalog().topology().split().is_some() {
+            return self.retry(cx, String::from("a split is in progress"));
+        }
+        (self.groups, self.deadline_ns) = (layout::groups(cx.catalog()), cx.now_ns() + ATTEMPT_NS);
+        (self.parts, self.versions) = Default::default();
+        self.enter(Phase::Survey, to_replicas(cx, &self.groups, &|_| Question::Position));
+    }
+
+    fn open(&mut self, cx: &Services<'_>) {
+        let (catalog, mut questions) = (cx.catalog(), Questions::new());
+        for &group in &self.groups {
+            let Some((part, descriptor)) = self.parts.get(&group).zip(catalog.group(group)) else {
+                return self
+                    .retry(cx, format!("{} has no reachable leader", layout::describe(catalog, group)));
+            };
+            let (span, version) = (descriptor.span.clone(), self.versions.encoded(group));
+            questions
+                .insert((group, part.node), Question::Open { span, revision: catalog.revision(), version });
+        }
+        self.enter(Phase::Open, questions);
+    }
+
+    fn finish_opening(&mut self, cx: &Services<'_>) {
+        if layout::groups(cx.catalog()) != self.groups || cx.holds().is_restoring {
+            return self.retry(cx, String::from("the keyspaces keep changing"));
+        }
+        self.unsent = layout::rows(cx.catalog());
+        self.announce_database();
+        let summaries = layout::summaries(cx.catalog(), &|group| self.parts[&group].keys);
+        self.answer_client(cx, layout::to_value(summaries));
+    }
+
+    fn retry(&mut self, cx: &Services<'_>, reason: String) {
+        self.enter(Phase::Pause, Questions::new());
+        self.deadline_ns = cx.now_ns() + PAUSE_NS;
+        if cx.now_ns() >= self.give_up_ns {
+            self.reply = Some(Value::error("CLUSTERDOWN", format!("the backup cannot start: {reason}")));
+        }
+    }
+
+    fn on_lost(&mut self, cx: &Services<'_>, group: GroupId, NodeId(node): NodeId) {
+        let partition = layout::describe(cx.catalog(), group);
+        if self.phase == Phase::Read {
+            let reason = format!("the snapshot of {partition} on node {node} is no longer available");
+            self.reply = Some(Value::error("TRYAGAIN", reason));
+        } else {
+            self.retry(cx, format!("{partition} on node {node} is unavailable or has transactions in doubt"));
+        }
+    }
+
+    pub(super) fn on_answer(
+        &mut self,
+        cx: &Services<'_>,
+        from: NodeId,
+        subject: Subject,
+        answer: Answer,
+        page: Bytes,
+    ) {
+        let group = subject.group;
+        if !self.round.accept(from, subject) {
+            return;
+        }
+        match answer {
+            Answer::Position { leads, version } => {
+                self.versions.merge(group, version);
+                if leads {
+                    let database = layout::database(cx.catalog(), group);
+                    self.parts.entry(group).or_insert(Part { node: from, database, keys: 0 });
+                }
+            }
+            Answer::Opened { keys } => _ = self.parts.entry(group).and_modify(|part| part.keys = keys),
+            Answer::Confirmed => {}
+            Answer::Changed => self.open(cx),
+            Answer::Lost => self.on_lost(cx, group, from),
+            Answer::Page { keys, is_last } => {
+                self.answer_page(cx, keys, page);
+                if is_last {
+                    self.finished_keys += keys;
+                    self.parts.remove(&group);
+                    self.announce_database();
+                }
+            }
+        }
+    }
+
+    fn announce_database(&mut self) {
+        if let Some(part) = self.parts.values().next() {
+            put_database(part.database, &mut self.unsent);
+        }
+    }
+
+    /// `BACKUP READ`: the keys so far and the next bytes, or null at the end.
+    pub(super) fn read(&mut self, cx: &Services<'_>) {
+        assert!(self.phase == Phase::Idle, "a connection has one command at a time");
+        if !self.unsent.is_empty() {
+            let bytes = self.unsent.split_to(self.unsent.len().min(PAGE_BYTES));
+            self.answer_page(cx, 0, bytes.freeze());
+        } else if let Some((&group, part)) = self.parts.first_key_value() {
+            self.enter(Phase::Read, Questions::from([((group, part.node), Question::Read)]));
+            self.deadline_ns = cx.now_ns() + READ_NS;
+        } else {
+            self.reply = Some(Value::Null);
+        }
+    }
+
+    fn answer_page(&mut self, cx: &Services<'_>, keys: u64, bytes: Bytes) {
+        let keys = Value::Integer((self.finished_keys + keys) as i64);
+        self.answer_client(cx, Value::Array(vec![keys, Value::Bulk(bytes)]));
+    }
+
+    fn answer_client(&mut self, cx: &Services<'_>, reply: Value) {
+        self.enter(Phase::Idle, Questions::new());
+        (self.reply, self.deadline_ns) = (Some(reply), cx.now_ns() + IDLE_NS);
+    }
+}

@@ -1,0 +1,106 @@
+//! What a backup takes from the catalog: the keyspaces, their partitions, and the record tables.
+
+use bytes::BytesMut;
+use keypact_data::backup::put_row;
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use crate::catalog::{KeyspaceDescriptor, KeyspaceState, Options, SPLIT_POINT_BYTES_MAX, Span, Table};
+use crate::{Catalog, KeyOrdering, Partitioning, Policy, Replication};
+
+/// The tables in a backup, which names them by position: only append.
+pub(super) const TABLES: [Table; 5] =
+    [Table::Scripts, Table::Functions, Table::Settings, Table::Topics, Table::Users];
+
+/// A keyspace in a backup.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct KeyspaceSummary {
+    /// Its name.
+    pub name: String,
+    /// 0 if it owns a prefix.
+    pub database: u8,
+    /// Its policy, with the current range boundaries as split points.
+    pub policy: Policy,
+    /// Its keys, including expired ones that are not yet removed.
+    pub keys: u64,
+}
+
+pub(super) fn keyspaces(catalog: &Catalog) -> impl Iterator<Item = &KeyspaceDescriptor> {
+    catalog.topology().user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active)
+}
+
+/// The groups that serve clients' keys. The list changes with every creation, drop and split.
+pub(super) fn groups(catalog: &Catalog) -> Vec<GroupId> {
+    keyspaces(catalog).flat_map(|keyspace| keyspace.groups.iter().copied()).collect()
+}
+
+pub(super) fn database(catalog: &Catalog, group: GroupId) -> u8 {
+    let keyspace = catalog.group(group).and_then(|group| catalog.keyspace(group.keyspace));
+    keyspace.map_or(0, |keyspace| keyspace.database)
+}
+
+pub(super) fn is_gossip(catalog: &Catalog, group: GroupId) -> bool {
+    catalog.group(group).is_some_and(crate::replica::keeps_own_state)
+}
+
+/// Names a group in a message.
+pub(super) fn describe(catalog: &Catalog, group: GroupId) -> String {
+    let found = keyspaces(catalog).find_map(|keyspace| {
+        let index = keyspace.groups.iter().position(|other| *other == group)?;
+        Some(format!("partition {index} of keyspace '{}'", keyspace.name))
+    });
+    found.unwrap_or_else(|| String::from("a partition of a dropped keyspace"))
+}
+
+pub(super) fn summaries(catalog: &Catalog, keys: &dyn Fn(GroupId) -> u64) -> Vec<KeyspaceSummary> {
+    let summary = |keyspace: &KeyspaceDescriptor| KeyspaceSummary {
+        name: keyspace.name.clone(),
+        database: keyspace.database,
+        policy: portable_policy(catalog, keyspace),
+        keys: keyspace.groups.iter().map(|group| keys(*group)).sum(),
+    };
+    keyspaces(catalog).map(summary).collect()
+}
+
+/// `KEYSPACE CREATE` cannot express a boundary between keys with the same integer, so such partitions are merged.
+fn portable_policy(catalog: &Catalog, keyspace: &KeyspaceDescriptor) -> Policy {
+    let mut policy = keyspace.policy.clone();
+    if policy.replication == Replication::LeaderFollower {
+        // The text of a policy omits a default ACKS, whose value depends on the cluster that created it.
+        let acks = policy.acks.to_string();
+        let explicit = Options::parse(&[b"ACKS", acks.as_bytes()]).and_then(|options| options.alter(&policy));
+        policy = explicit.unwrap_or(policy);
+    }
+    if policy.partitioning == Partitioning::Range {
+        let points = keyspace.groups.iter().skip(1).filter_map(|group| {
+            let Span::Range { start, .. } = &catalog.group(*group)?.span else { return None };
+            match policy.order {
+                KeyOrdering::Bytes => {
+                    Some(start.bytes().iter().copied().take(SPLIT_POINT_BYTES_MAX).collect())
+                }
+                KeyOrdering::Integer => Some(start.number()?.to_string().into_bytes()),
+            }
+        });
+        policy.split_points = points.collect();
+        policy.split_points.dedup();
+        policy.partitions = policy.split_points.len() as u32 + 1;
+    }
+    policy
+}
+
+pub(super) fn to_value(summaries: Vec<KeyspaceSummary>) -> Value {
+    let rows = summaries.into_iter().map(|KeyspaceSummary { name, database, policy, keys }| {
+        let (database, keys) = (Value::Integer(database.into()), Value::Integer(keys as i64));
+        Value::Array(vec![Value::bulk(name), database, Value::bulk(policy.to_string()), keys])
+    });
+    Value::Array(rows.collect())
+}
+
+pub(super) fn rows(catalog: &Catalog) -> BytesMut {
+    let mut out = BytesMut::new();
+    for (number, table) in (0..).zip(TABLES) {
+        catalog.records(table).for_each(|(key, value)| put_row(number, key, value, &mut out));
+    }
+    out
+}

@@ -1,0 +1,102 @@
+//! Messages between the node that coordinates a backup or restore and the nodes that hold replicas. Any may be lost.
+
+use bytes::Bytes;
+use keypact_protocol::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::Traffic;
+use crate::catalog::{Span, repr};
+use crate::services::Services;
+
+/// Pairs an answer with its question.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(super) struct Subject {
+    pub(super) job: u64,
+    pub(super) round: u64,
+    #[serde(with = "repr")]
+    pub(super) group: GroupId,
+}
+
+/// What a backup holds back. Each level includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(super) enum Hold {
+    Moves,
+    Splits,
+    Transactions,
+}
+
+/// A replica that is not ready stays silent, and is asked again.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Question {
+    Position,
+    /// Starts an export, once no transaction is prepared and a gossip replica has reached `version`.
+    Open {
+        span: Span,
+        revision: u64,
+        version: Vec<u8>,
+    },
+    /// Whether a transaction was prepared, or the partition split, since the export started.
+    Check,
+    /// The next page, or the previous one again if the round is the same.
+    Read,
+    /// Whether the replica has applied a restore: up to `position` in a log, or `version` under gossip.
+    Restored {
+        position: (u64, u64),
+        version: Vec<u8>,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Answer {
+    Position {
+        leads: bool,
+        version: Vec<u8>,
+    },
+    Opened {
+        keys: u64,
+    },
+    Confirmed,
+    Changed,
+    /// The replica, its leadership or its export is gone.
+    Lost,
+    /// The bytes follow the message.
+    Page {
+        keys: u64,
+        is_last: bool,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Message {
+    /// Starts or renews a backup's lease.
+    Lease {
+        job: u64,
+        hold: Hold,
+    },
+    Release {
+        job: u64,
+    },
+    Ask(Subject, Question),
+    Answer(Subject, Answer),
+}
+
+impl Message {
+    pub(super) fn decode(bytes: &Bytes) -> Option<(Message, Bytes)> {
+        postcard::take_from_bytes(bytes).ok().map(|(message, rest)| (message, bytes.slice_ref(rest)))
+    }
+
+    pub(super) fn send(&self, cx: &mut Services<'_>, to: NodeId) {
+        self.send_with(cx, to, &[]);
+    }
+
+    pub(super) fn send_with(&self, cx: &mut Services<'_>, to: NodeId, page: &[u8]) {
+        let mut bytes = postcard::to_allocvec(self).expect("a vector takes any length");
+        bytes.extend_from_slice(page);
+        cx.send(to, if page.is_empty() { Traffic::Control } else { Traffic::Bulk }, bytes.into());
+    }
+
+    pub(super) fn broadcast(&self, cx: &mut Services<'_>) {
+        let nodes: Vec<NodeId> = cx.roster().nodes().iter().map(|member| member.node_id()).collect();
+        nodes.into_iter().for_each(|node| self.send(cx, node));
+    }
+}

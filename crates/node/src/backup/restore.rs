@@ -1,0 +1,338 @@
+//! Coordinates one restore.
+//!
+//! A marker in the catalog makes every node refuse data commands until the restore finishes or is aborted:
+//!
+//! ```text
+//! none ─▶ `closed` ─▶ `loading` ─▶ none
+//!            └─ a client wrote a key just before ─▶ none
+//! ```
+//! Invariant: keys are deleted only under `loading`, which is set only after the closed cluster was found empty.
+//! Each change of the marker is conditional on the table's revision, so a new attempt displaces the one before.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use keypact_data::backup::{self, Operation};
+use keypact_data::{Command, entry};
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::{ErrorReply, Value};
+
+use super::message::{Answer, Question, Subject};
+use super::round::{Round, Versions, to_replicas};
+use super::routing::{Router, batches};
+use super::{SECOND_NS, layout, wake_at};
+use crate::catalog::{RecordChange, System, Table, Update};
+use crate::services::Services;
+use crate::session::put;
+use crate::{CATALOG, Catalog};
+
+const MARKER: &[u8] = b"restore";
+const CLOSED: &[u8] = b"closed";
+const LOADING: &[u8] = b"loading";
+
+const ENTRY_BYTES: usize = 256 << 10;
+/// A restore fails after this long without progress.
+const STALL_NS: u64 = 30 * SECOND_NS;
+const RETRY_NS: u64 = SECOND_NS / 10;
+
+enum Step {
+    /// Refuses a cluster that holds keys, without disturbing it.
+    Count,
+    /// Sets or removes the marker, together with other changes.
+    Mark(Option<&'static [u8]>, Vec<RecordChange>),
+    /// An entry in every partition.
+    Everywhere(Operation<'static>),
+    Survey,
+    /// Waits for the running replicas, which may serve stale reads.
+    Replicate,
+    Change(Bytes),
+}
+
+enum Call {
+    Data(Command),
+    Catalog(Bytes),
+}
+
+/// The calls to one group, made one at a time.
+#[derive(Default)]
+struct Lane {
+    calls: VecDeque<Call>,
+    next_entry: u64,
+    /// The replica that takes a gossip group's writes. Another one might lack the earlier ones.
+    writer: Option<NodeId>,
+}
+
+#[derive(Default)]
+pub(super) struct Restore {
+    pub(super) job: u64,
+    attempt: u64,
+    /// The revision of the marker's table after this attempt's latest change.
+    revision: u64,
+    steps: VecDeque<Step>,
+    lanes: BTreeMap<GroupId, Lane>,
+    /// Groups whose next call is to be made, and not before when.
+    ready: BTreeMap<GroupId, u64>,
+    /// By tag.
+    in_flight: BTreeMap<u64, GroupId>,
+    round: Round,
+    versions: Versions,
+    router: Router,
+    /// The partitions at the first load.
+    groups: Vec<GroupId>,
+    /// Set while a command of the client is running.
+    deadline_ns: Option<u64>,
+    /// Reported once the remaining steps are done.
+    refusal: Option<ErrorReply>,
+    pub(super) is_last_command: bool,
+    /// For the client's pending command. An error ends the attempt.
+    pub(super) reply: Option<Value>,
+}
+
+pub(super) fn is_unfinished(catalog: &Catalog) -> bool {
+    catalog.record(Table::Backup, MARKER).is_some()
+}
+
+fn entry_bytes(cx: &Services<'_>) -> usize {
+    ENTRY_BYTES.min(cx.options().config.command_limit_bytes() / 2)
+}
+
+fn keyless(name: &[u8]) -> Call {
+    Call::Data(Command::from_parts(&[name]).expect("the command takes no argument"))
+}
+
+fn is_put_in(change: &RecordChange, wanted: Table) -> bool {
+    matches!(change, RecordChange::Put { table, .. } if *table == wanted)
+}
+
+impl Restore {
+    /// `BACKUP RESTORE`, or with `aborts`, `BACKUP ABORT`.
+    pub(super) fn new(cx: &Services<'_>, job: u64, aborts: bool) -> Result<Restore, ErrorReply> {
+        let mark = |marker| Step::Mark(marker, Vec::new());
+        let [check, clear] = [Operation::Check, Operation::Clear].map(Step::Everywhere);
+        let steps = match (cx.catalog().record(Table::Backup, MARKER).map(|marker| &marker[..]), aborts) {
+            (None, true) => return Err(ErrorReply::err("there is no unfinished restore")),
+            (None, false) => vec![Step::Count, mark(Some(CLOSED)), check, mark(Some(LOADING)), clear],
+            (Some(LOADING), _) => {
+                // A gossip replica deletes only the writes that have reached it.
+                let mut steps = vec![mark(Some(LOADING)), Step::Survey, Step::Replicate, clear];
+                steps.extend([Step::Survey, Step::Replicate, mark(None)].into_iter().filter(|_| aborts));
+                steps
+            }
+            (Some(_), true) => vec![mark(None)],
+            (Some(_), false) => vec![mark(Some(CLOSED)), check, mark(Some(LOADING)), clear],
+        };
+        let revision = cx.catalog().table_revision(Table::Backup);
+        Ok(Restore {
+            job,
+            attempt: revision + 1,
+            revision,
+            steps: steps.into(),
+            deadline_ns: Some(cx.now_ns() + STALL_NS),
+            is_last_command: aborts,
+            ..Restore::default()
+        })
+    }
+
+    fn begin_command(&mut self, cx: &Services<'_>) -> Result<(), ErrorReply> {
+        if cx.catalog().table_revision(Table::Backup) > self.revision {
+            return Err(ErrorReply::err("another restore has taken over"));
+        }
+        if !self.groups.is_empty() && self.groups != layout::groups(cx.catalog()) {
+            return Err(ErrorReply::err("a keyspace was created, dropped or split during the restore"));
+        }
+        self.deadline_ns = Some(cx.now_ns() + STALL_NS);
+        Ok(())
+    }
+
+    /// `BACKUP LOAD`. Without bytes it only confirms that this attempt is still the current one.
+    pub(super) fn load(&mut self, cx: &Services<'_>, bytes: &[u8]) -> Result<(), ErrorReply> {
+        self.begin_command(cx)?;
+        if self.groups.is_empty() && !bytes.is_empty() {
+            self.groups = layout::groups(cx.catalog());
+        }
+        let shares = self.router.divide(cx.catalog(), bytes)?;
+        for (group, records) in shares.records {
+            records.chunks(entry_bytes(cx)).for_each(|bytes| self.push_entry(group, Operation::Load(bytes)));
+        }
+        for (group, commands) in shares.commands {
+            for batch in batches(commands, entry_bytes(cx) / 4) {
+                // An envelope would push the largest values over the limit.
+                let command = if let [only] = &batch[..] { only.clone() } else { entry::batch(None, &batch) };
+                self.push(group, Call::Data(command));
+            }
+        }
+        Ok(())
+    }
+
+    /// `BACKUP FINISH`.
+    pub(super) fn finish(&mut self, cx: &Services<'_>) -> Result<(), ErrorReply> {
+        self.begin_command(cx)?;
+        self.is_last_command = true;
+        let mut rows = core::mem::take(&mut self.router).finish()?;
+        // An empty entry reveals whether a failover lost the last ones.
+        self.steps.extend([Step::Everywhere(Operation::Load(&[])), Step::Survey, Step::Replicate]);
+        let is_total = |change: &RecordChange| matches!(change, RecordChange::Put { table: Table::Topics, value, .. } if value == "total");
+        if rows.iter().any(|(_, change)| is_total(change)) {
+            self.steps.push_back(Step::Change(System::Topics.request()));
+        }
+        // Two libraries must not define the same function.
+        if rows.iter().any(|(_, change)| is_put_in(change, Table::Functions)) {
+            rows.insert(0, (0, RecordChange::Clear { table: Table::Functions }));
+        }
+        // Users change together with the marker, so that a rerun works with the credentials of the first run.
+        let users = rows.extract_if(.., |(_, change)| is_put_in(change, Table::Users)).collect();
+        let mut users = batches(users, entry_bytes(cx));
+        let last = users.pop().unwrap_or_default();
+        for mut changes in batches(rows, entry_bytes(cx)).into_iter().chain(users) {
+            changes.push(RecordChange::Expect { table: Table::Backup, revision: self.revision });
+            self.steps.push_back(Step::Change(Update::Records(changes).encode()));
+        }
+        self.steps.push_back(Step::Mark(None, last));
+        Ok(())
+    }
+
+    fn push(&mut self, group: GroupId, call: Call) {
+        self.lanes.entry(group).or_default().calls.push_back(call);
+        self.ready.insert(group, 0);
+    }
+
+    fn push_entry(&mut self, group: GroupId, operation: Operation<'_>) {
+        let lane = self.lanes.entry(group).or_default();
+        let command = backup::entry(self.attempt, lane.next_entry, operation);
+        lane.next_entry += 1;
+        self.push(group, Call::Data(command));
+    }
+
+    fn start(&mut self, cx: &Services<'_>, step: Step) {
+        let groups = layout::groups(cx.catalog());
+        match step {
+            Step::Count => groups.into_iter().for_each(|group| self.push(group, keyless(b"DBSIZE"))),
+            Step::Mark(marker, mut changes) => {
+                let (table, key) = (Table::Backup, Bytes::from_static(MARKER));
+                changes.push(RecordChange::Expect { table, revision: self.revision });
+                changes.push(
+                    marker.map_or(RecordChange::Delete { table, key }, |value| put(table, MARKER, value)),
+                );
+                self.revision += 1;
+                self.push(CATALOG, Call::Catalog(Update::Records(changes).encode()));
+            }
+            Step::Everywhere(operation) => {
+                for group in groups {
+                    match (layout::is_gossip(cx.catalog(), group), operation) {
+                        (false, _) => self.push_entry(group, operation),
+                        (true, Operation::Check) => self.push(group, keyless(b"DBSIZE")),
+                        (true, Operation::Clear) => self.push(group, keyless(b"FLUSHDB")),
+                        (true, _) => self.push(group, keyless(b"RANDOMKEY")),
+                    }
+                }
+            }
+            Step::Survey => {
+                self.versions = Versions::default();
+                self.round.begin(to_replicas(cx, &groups, &|_| Question::Position));
+            }
+            Step::Replicate => self.round.begin(to_replicas(cx, &groups, &|group| Question::Restored {
+                position: self.lanes.get(&group).map_or((0, 0), |lane| (self.attempt, lane.next_entry)),
+                version: self.versions.encoded(group),
+            })),
+            Step::Change(bytes) => self.push(CATALOG, Call::Catalog(bytes)),
+        }
+    }
+
+    fn awaited(&self) -> Option<GroupId> {
+        let calling = self.in_flight.values().chain(self.ready.keys()).next().copied();
+        calling.or(self.round.awaited().map(|(group, _)| group))
+    }
+
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>, last_tag: &mut u64) {
+        let Some(deadline_ns) = self.deadline_ns.filter(|_| self.reply.is_none()) else { return };
+        let now_ns = cx.now_ns();
+        self.round.skip_dead_nodes(cx);
+        if let Some(group) = self.awaited().filter(|_| now_ns >= deadline_ns) {
+            return self.fail(cx, group, &ErrorReply::fixed("CLUSTERDOWN", "no progress in 30 s"));
+        }
+        while self.awaited().is_none() {
+            let Some(step) = self.steps.pop_front() else {
+                self.deadline_ns = None;
+                self.reply = Some(self.refusal.take().map_or(Value::ok(), Value::Error));
+                return;
+            };
+            self.start(cx, step);
+        }
+        for (group, _) in self.ready.extract_if(.., |_, at_ns| *at_ns <= now_ns) {
+            *last_tag += 1;
+            self.in_flight.insert(*last_tag, group);
+            match self.lanes[&group].calls.front().expect("a ready group has a call") {
+                Call::Data(command) => cx.submit(group, *last_tag, command.clone()),
+                Call::Catalog(bytes) => cx.change_catalog(*last_tag, bytes.clone()),
+            }
+        }
+        self.round.send_due(cx, self.job);
+        wake_at(cx, self.ready.values().copied().fold(deadline_ns, u64::min));
+    }
+
+    pub(super) fn on_reply(&mut self, cx: &Services<'_>, tag: u64, value: &Value) {
+        let Some(group) = self.in_flight.remove(&tag) else { return };
+        let lane = self.lanes.entry(group).or_default();
+        let is_gossip = layout::is_gossip(cx.catalog(), group);
+        let is_count =
+            matches!(lane.calls.front(), Some(Call::Data(command)) if command.spec().name == "dbsize");
+        let replies =
+            if let Value::Array(replies) = value { &replies[..] } else { core::slice::from_ref(value) };
+        let error =
+            replies.iter().find_map(|reply| if let Value::Error(error) = reply { Some(error) } else { None });
+        let has_keys = match error {
+            None => is_count && *value != Value::Integer(0),
+            Some(error) if error.code == "NOTEMPTY" => true,
+            Some(error) if is_retryable(error, is_gossip) => {
+                self.ready.insert(group, cx.now_ns() + RETRY_NS);
+                return;
+            }
+            Some(error) => return self.fail(cx, group, error),
+        };
+        if is_gossip
+            && !self.groups.is_empty()
+            && core::mem::replace(&mut lane.writer, cx.leader_of(group))
+                .is_some_and(|old| Some(old) != lane.writer)
+        {
+            return self.fail(
+                cx,
+                group,
+                &ErrorReply::err("the replica that was being loaded is unreachable"),
+            );
+        }
+        lane.calls.pop_front();
+        if !lane.calls.is_empty() {
+            self.ready.insert(group, 0);
+        }
+        self.deadline_ns = Some(cx.now_ns() + STALL_NS);
+        if has_keys {
+            let reason = format!("{} holds keys", layout::describe(cx.catalog(), group));
+            let has_marked = self.revision >= self.attempt;
+            self.refusal = Some(ErrorReply::new("NOTEMPTY", reason));
+            self.steps = has_marked.then(|| Step::Mark(None, Vec::new())).into_iter().collect();
+        }
+    }
+
+    pub(super) fn on_answer(&mut self, from: NodeId, subject: Subject, answer: Answer) {
+        if self.round.accept(from, subject)
+            && let Answer::Position { version, .. } = answer
+        {
+            self.versions.merge(subject.group, version);
+        }
+    }
+
+    fn fail(&mut self, cx: &Services<'_>, group: GroupId, error: &ErrorReply) {
+        let place =
+            if group == CATALOG { "the catalog".to_owned() } else { layout::describe(cx.catalog(), group) };
+        self.reply = Some(Value::error("ERR", format!("{place}: {error}")));
+    }
+}
+
+/// Gossip commands are not numbered, so a late copy of one could undo a later one.
+fn is_retryable(error: &ErrorReply, is_gossip: bool) -> bool {
+    match &*error.code {
+        "TRYAGAIN" => !error.message.starts_with("CONFLICT"),
+        "UNCERTAIN" => !is_gossip,
+        code => code == "CLUSTERDOWN",
+    }
+}

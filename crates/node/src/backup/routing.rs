@@ -1,0 +1,114 @@
+//! Divides a backup's records among the partitions of the cluster that restores it.
+
+use std::collections::BTreeMap;
+
+use keypact_data::backup::{Reader, Sink};
+use keypact_data::{Command, Family};
+use keypact_protocol::GroupId;
+use keypact_resp::ErrorReply;
+
+use super::layout::{self, TABLES};
+use crate::Catalog;
+use crate::catalog::{DATABASES, RecordChange, Table, quoted};
+use crate::session::put;
+
+/// More than the catalog's tables can hold, counting [`ROW_BYTES`] for each row.
+const ROWS_BYTES_MAX: usize = 256 << 20;
+const ROW_BYTES: usize = 16;
+
+/// The position in a backup's stream, and the catalog rows found so far.
+#[derive(Default)]
+pub(super) struct Router {
+    reader: Reader,
+    state: State,
+}
+
+#[derive(Default)]
+struct State {
+    database: u8,
+    rows: Vec<(usize, RecordChange)>,
+    rows_bytes: usize,
+}
+
+/// Each partition's share of some bytes of the stream.
+#[derive(Default)]
+pub(super) struct Shares {
+    pub(super) records: BTreeMap<GroupId, Vec<u8>>,
+    /// For gossip groups, with their sizes.
+    pub(super) commands: BTreeMap<GroupId, Vec<(usize, Command)>>,
+}
+
+struct Dividing<'a> {
+    catalog: &'a Catalog,
+    state: &'a mut State,
+    shares: Shares,
+}
+
+impl Router {
+    pub(super) fn divide(&mut self, catalog: &Catalog, bytes: &[u8]) -> Result<Shares, ErrorReply> {
+        let mut dividing = Dividing { catalog, state: &mut self.state, shares: Shares::default() };
+        self.reader.read(bytes, &mut dividing)?;
+        Ok(dividing.shares)
+    }
+
+    /// The catalog rows with their sizes, after the last bytes.
+    pub(super) fn finish(self) -> Result<Vec<(usize, RecordChange)>, ErrorReply> {
+        let rows = self.reader.is_at_boundary().then_some(self.state.rows);
+        rows.ok_or(ErrorReply::err("the backup ends inside a record"))
+    }
+}
+
+impl Sink for Dividing<'_> {
+    fn database(&mut self, database: u64) -> Result<(), ErrorReply> {
+        let known = u8::try_from(database).ok().filter(|database| usize::from(*database) < DATABASES);
+        self.state.database = known.ok_or(ErrorReply::err("the backup names an unknown database"))?;
+        Ok(())
+    }
+
+    fn row(&mut self, table: u64, key: &[u8], value: &[u8]) -> Result<(), ErrorReply> {
+        let table: Table =
+            *TABLES.get(table as usize).ok_or(ErrorReply::err("the backup has an unknown table"))?;
+        let size = key.len() + value.len() + ROW_BYTES;
+        self.state.rows_bytes += size;
+        if self.state.rows_bytes > ROWS_BYTES_MAX {
+            return Err(ErrorReply::err("the backup's catalog is too large"));
+        }
+        self.state.rows.push((size, put(table, key, value)));
+        Ok(())
+    }
+
+    fn data(&mut self, key: &[u8], record: &[u8], command: Option<&Command>) -> Result<(), ErrorReply> {
+        let database = self.state.database;
+        let missing = || ErrorReply::err(format!("database {database} has no keyspace"));
+        let group = self.catalog.resolve(database, key).ok_or_else(missing)?;
+        if !layout::is_gossip(self.catalog, group) {
+            self.shares.records.entry(group).or_default().extend_from_slice(record);
+            return Ok(());
+        }
+        let command =
+            command.filter(|command| command.spec().family() != Family::Internal).ok_or_else(|| {
+                let (key, partition) = (quoted(key), layout::describe(self.catalog, group));
+                ErrorReply::err(format!(
+                    "key {key} would go to {partition}, which uses gossip, unlike its source"
+                ))
+            })?;
+        self.shares.commands.entry(group).or_default().push((record.len() + key.len(), command.clone()));
+        Ok(())
+    }
+}
+
+/// Groups items in order, so that each group has at most `max_bytes` or one item.
+pub(super) fn batches<T>(items: Vec<(usize, T)>, max_bytes: usize) -> Vec<Vec<T>> {
+    let (mut batches, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    for (size, item) in items {
+        bytes += size;
+        match batches.last_mut().filter(|_| bytes <= max_bytes) {
+            Some(batch) => batch.push(item),
+            None => {
+                batches.push(vec![item]);
+                bytes = size;
+            }
+        }
+    }
+    batches
+}

@@ -1,0 +1,333 @@
+//! Builds a backup from the data directories of nodes that have lost their majority.
+//!
+//! Of each group, the most advanced log is applied to its end. A survivor cannot tell which of its last entries were
+//! acknowledged, and applying one that was not is a legal outcome of an uncertain write. Gossip copies are merged.
+
+#[cfg(test)]
+mod tests;
+mod transactions;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::{Bytes, BytesMut};
+use keypact_data::backup::put_database;
+use keypact_data::{Command, Partition, Place, convergent};
+use keypact_log::{Entry, Kind};
+use keypact_protocol::{GroupId, Incarnation, NodeId};
+use serde::Serialize;
+
+pub use self::transactions::TransactionReport;
+use super::{KeyspaceSummary, PAGE_BYTES, layout};
+use crate::catalog::{Change, GroupDescriptor, PlacementState, Update};
+use crate::{CATALOG, Catalog, Durability, Member, Node, Partitioning, Replication};
+
+/// What a partition may have lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Loss {
+    /// Every acknowledgement needed one of the survivors, as far as they know the partition's members.
+    Nothing,
+    /// Writes that were acknowledged without the survivors.
+    RecentWrites,
+    /// No survivor holds a copy.
+    Everything,
+}
+
+/// What the survivors hold of one partition.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct PartitionReport {
+    /// Its keyspace.
+    pub keyspace: String,
+    /// Its number there.
+    pub partition: usize,
+    /// The name of its replication.
+    pub replication: &'static str,
+    /// How many replicas it had.
+    pub replicas: usize,
+    /// The surviving nodes among them.
+    pub survivors: Vec<u64>,
+    /// The keys found.
+    pub keys: u64,
+    /// When its last surviving entry was logged, in Unix milliseconds. `None` for gossip.
+    pub last_entry_ms: Option<u64>,
+    /// Entries left out at the end, because another partition lost its half of a transaction.
+    pub discarded_entries: usize,
+    /// What may be lost.
+    pub loss: Loss,
+}
+
+/// A checkpoint and the entries after it.
+struct Log {
+    /// The term and index of the last entry.
+    last: (u64, u64),
+    /// Unused for the catalog.
+    partition: Partition,
+    entries: Vec<Entry>,
+    discarded: usize,
+}
+
+/// Collects the best copy of each group.
+#[derive(Default)]
+pub struct Salvage {
+    catalog: Catalog,
+    logs: BTreeMap<GroupId, Log>,
+    stores: BTreeMap<GroupId, convergent::Store>,
+    replicas: BTreeSet<(GroupId, NodeId, Incarnation)>,
+}
+
+/// The survivors' data, ready to be read as a backup's stream.
+pub struct Salvaged {
+    /// The old cluster's nodes.
+    pub members: Vec<Member>,
+    /// Whether the survivors include a majority of its catalog's voters.
+    pub has_catalog_majority: bool,
+    /// Its keyspaces.
+    pub keyspaces: Vec<KeyspaceSummary>,
+    /// Their partitions.
+    pub partitions: Vec<PartitionReport>,
+    /// The transactions that were in doubt, or remain incomplete.
+    pub transactions: Vec<TransactionReport>,
+    catalog: Catalog,
+    /// Whose copy supplies each partition's keys.
+    suppliers: BTreeMap<GroupId, GroupId>,
+    unread: VecDeque<(GroupId, Source)>,
+    unsent: BytesMut,
+    finished_keys: u64,
+}
+
+enum Source {
+    Log(Box<Partition>),
+    Gossip(Box<convergent::Export>),
+}
+
+fn payload(entry: &Entry) -> Bytes {
+    if entry.header().kind == Kind::Command { entry.command() } else { Bytes::new() }
+}
+
+fn undecodable(group: GroupId, entry: &Entry) -> String {
+    format!("entry {} of group {} cannot be decoded; use the release that wrote it", entry.index(), group.0)
+}
+
+impl Salvage {
+    /// Takes what a recovered node, which was never started, holds beyond the nodes before it.
+    pub fn add(&mut self, mut node: Node) {
+        let id = node.id();
+        self.catalog.adopt(node.catalog().clone());
+        for replica in node.plane.groups.unordered_mut() {
+            let group = replica.group();
+            self.replicas.insert((group, id, replica.generation()));
+            if let Some(store) = replica.adapter().convergent_store() {
+                let merged = self.stores.entry(group).or_insert_with(|| store.clone());
+                merged.apply(&store.repair_part(merged.version(), None, usize::MAX).0);
+            }
+            let Some(tail) = replica.adapter().tail() else { continue };
+            let last = (tail.last().term, tail.last().index);
+            if self.logs.get(&group).is_none_or(|best| best.last < last) {
+                let slots = tail.slots_from(tail.base().index + 1).into_iter().flatten();
+                let entries = slots.map(|slot| slot.entry.clone()).collect();
+                let mut partition = Partition::new([0; 16]);
+                if let Some(own) = replica.partition_mut() {
+                    core::mem::swap(own, &mut partition);
+                }
+                self.logs.insert(group, Log { last, partition, entries, discarded: 0 });
+            }
+        }
+    }
+
+    /// Applies the logs and settles the transactions. `now_ms` is the Unix time.
+    ///
+    /// # Errors
+    /// An entry cannot be decoded, or no node knows the catalog.
+    pub fn finish(mut self, now_ms: u64) -> Result<Salvaged, String> {
+        self.apply_catalog()?;
+        self.logs.retain(|group, _| self.catalog.group(*group).is_some());
+        let lossy = self.catalog.groups().filter(|group| self.loss(group) != Loss::Nothing);
+        let lossy = lossy.map(|group| group.id).collect();
+        let evidence = transactions::cut(&mut self.logs, &lossy);
+        self.logs.iter_mut().try_for_each(|(group, log)| log.apply(*group))?;
+        let transactions = evidence.settle(&mut self.logs, &self.catalog);
+        if let Some(split) = self.catalog.topology().split().filter(|split| self.has_copy(split.target)) {
+            self.update(&Update::Topology(Change::SwitchSplit(split.target)));
+        }
+        let (suppliers, partitions) = (self.suppliers(), self.reports());
+        let keyspaces = layout::summaries(&self.catalog, &|group| self.keys(group));
+        let Salvage { catalog, logs, stores, replicas } = self;
+        let voters = || catalog.nodes().iter().filter(|member| catalog.is_voter(member.node_id()));
+        let has_survived = |member: &&Member| {
+            replicas.contains(&(CATALOG, member.node_id(), Incarnation(member.incarnation)))
+        };
+        let logs = logs.into_iter().map(|(group, mut log)| {
+            log.partition.begin_export(0);
+            (group, Source::Log(Box::new(log.partition)))
+        });
+        let stores = stores
+            .iter()
+            .map(|(group, store)| (*group, Source::Gossip(Box::new(convergent::Export::new(store, now_ms)))));
+        let mut salvaged = Salvaged {
+            members: catalog.nodes().to_vec(),
+            has_catalog_majority: 2 * voters().filter(has_survived).count() > voters().count(),
+            keyspaces,
+            partitions,
+            transactions,
+            unread: logs.chain(stores).filter(|(group, _)| suppliers.get(group) == Some(group)).collect(),
+            unsent: layout::rows(&catalog),
+            finished_keys: 0,
+            suppliers,
+            catalog,
+        };
+        salvaged.announce_database();
+        Ok(salvaged)
+    }
+
+    fn apply_catalog(&mut self) -> Result<(), String> {
+        for entry in self.logs.remove(&CATALOG).into_iter().flat_map(|log| log.entries) {
+            self.catalog
+                .apply_entry(entry.index(), &payload(&entry))
+                .map_err(|_| undecodable(CATALOG, &entry))?;
+        }
+        if !self.catalog.is_founded() {
+            return Err(String::from(
+                "these nodes hold no catalog: their cluster never started, or they never joined it",
+            ));
+        }
+        if self.catalog.version() < 2 {
+            self.update(&Update::Upgrade { nodes: self.catalog.nodes().to_vec() });
+        }
+        Ok(())
+    }
+
+    fn update(&mut self, update: &Update) {
+        let index = self.catalog.applied_index() + 1;
+        self.catalog.apply_entry(index, &update.encode()).expect("it was just encoded");
+    }
+
+    fn has_copy(&self, group: GroupId) -> bool {
+        self.stores.contains_key(&group)
+            || self.logs.get(&group).is_some_and(|log| !log.partition.may_await_import())
+    }
+
+    /// The keys of a range that was being split off may still be in the range before it.
+    fn suppliers(&self) -> BTreeMap<GroupId, GroupId> {
+        let mut suppliers = BTreeMap::new();
+        for keyspace in layout::keyspaces(&self.catalog) {
+            let mut supplier = None;
+            for &group in &keyspace.groups {
+                let previous = supplier.filter(|_| keyspace.policy.partitioning == Partitioning::Range);
+                supplier = self.has_copy(group).then_some(group).or(previous);
+                suppliers.extend(supplier.map(|supplier| (group, supplier)));
+            }
+        }
+        suppliers
+    }
+
+    fn keys(&self, group: GroupId) -> u64 {
+        let of_log = self.logs.get(&group).filter(|_| self.has_copy(group)).map(|log| log.partition.len());
+        of_log.or(self.stores.get(&group).map(convergent::Store::key_count)).unwrap_or(0) as u64
+    }
+
+    fn survivors(&self, group: &GroupDescriptor) -> Vec<u64> {
+        let full = group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
+        let found = full
+            .filter(|placement| self.replicas.contains(&(group.id, placement.node, placement.generation)));
+        found.map(|placement| placement.node.0).collect()
+    }
+
+    fn loss(&self, group: &GroupDescriptor) -> Loss {
+        let (policy, replicas, survivors) =
+            (&group.policy, group.replicas.len(), self.survivors(group).len());
+        let copies = match policy.replication {
+            _ if policy.durability != Durability::Always || group.is_moving() => 0,
+            Replication::Raft => replicas / 2 + 1,
+            // The chain may have gone on without the survivors.
+            Replication::Chain => 1,
+            Replication::LeaderFollower | Replication::Gossip => usize::from(policy.acks) + 1,
+        };
+        let has_entries = self.logs.get(&group.id).is_some_and(|log| log.last.1 > 0);
+        if survivors + copies > replicas {
+            Loss::Nothing
+        } else if has_entries || self.keys(group.id) > 0 || survivors > 0 {
+            Loss::RecentWrites
+        } else {
+            Loss::Everything
+        }
+    }
+
+    fn reports(&self) -> Vec<PartitionReport> {
+        let mut reports = Vec::new();
+        for keyspace in layout::keyspaces(&self.catalog) {
+            for (partition, group) in
+                keyspace.groups.iter().filter_map(|id| self.catalog.group(*id)).enumerate()
+            {
+                let log = self.logs.get(&group.id);
+                let unix_ms = |log: &Log| {
+                    log.partition.applied_stamp_ms().saturating_sub(log.partition.clock_offset_ms())
+                };
+                reports.push(PartitionReport {
+                    keyspace: keyspace.name.clone(),
+                    partition,
+                    replication: group.policy.replication.name(),
+                    replicas: group.replicas.len(),
+                    survivors: self.survivors(group),
+                    keys: self.keys(group.id),
+                    last_entry_ms: log.map(unix_ms).filter(|ms| *ms > 0),
+                    discarded_entries: log.map_or(0, |log| log.discarded),
+                    loss: self.loss(group),
+                });
+            }
+        }
+        reports
+    }
+}
+
+impl Log {
+    fn apply(&mut self, group: GroupId) -> Result<(), String> {
+        let applied = self.partition.applied_index();
+        for entry in core::mem::take(&mut self.entries).into_iter().filter(|entry| entry.index() > applied) {
+            let (header, bytes) = (entry.header(), payload(&entry));
+            if bytes.is_empty() {
+                self.partition.skip(header.index, header.stamp_ms);
+                continue;
+            }
+            let command =
+                Command::decode(bytes).ok().filter(|command| command.spec().place() == Place::Partition);
+            let command = command.ok_or_else(|| undecodable(group, &entry))?;
+            self.partition.apply(header.index, header.stamp_ms, header.seed, &command);
+        }
+        Ok(())
+    }
+}
+
+impl Salvaged {
+    /// The number of keys so far and the next bytes of the stream; `None` at its end.
+    pub fn read(&mut self) -> Option<(u64, Bytes)> {
+        if !self.unsent.is_empty() {
+            return Some((self.finished_keys, self.unsent.split().freeze()));
+        }
+        let (group, source) = self.unread.front_mut()?;
+        let database = layout::database(&self.catalog, *group);
+        let owns = |key: &[u8]| {
+            self.catalog.resolve(database, key).and_then(|owner| self.suppliers.get(&owner)) == Some(&*group)
+        };
+        let page = match source {
+            Source::Log(partition) => {
+                partition.export_page(0, PAGE_BYTES, &owns).expect("open until its last page")
+            }
+            Source::Gossip(export) => export.page(PAGE_BYTES, &owns),
+        };
+        let keys = self.finished_keys + page.keys;
+        if page.is_last {
+            self.finished_keys = keys;
+            self.unread.pop_front();
+            self.announce_database();
+        }
+        Some((keys, page.bytes))
+    }
+
+    fn announce_database(&mut self) {
+        if let Some((group, _)) = self.unread.front() {
+            put_database(layout::database(&self.catalog, *group), &mut self.unsent);
+        }
+    }
+}

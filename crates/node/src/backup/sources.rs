@@ -1,0 +1,244 @@
+//! The exports of this node's replicas. All state belongs to a lease, so a coordinator that dies leaves nothing behind.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use keypact_crdt::clock::DotContext;
+use keypact_data::backup::Page;
+use keypact_data::{Partition, convergent};
+use keypact_protocol::{GroupId, NodeId, Wire};
+
+use super::message::{Answer, Hold, Message, Question, Subject};
+use super::round::encode_version;
+use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
+use crate::Catalog;
+use crate::catalog::Span;
+use crate::env::MS;
+use crate::services::{Outcome, Services};
+use crate::session::leads;
+
+const LEASE_NS: u64 = 10 * SECOND_NS;
+/// The longest that transactions wait for one attempt to start the snapshots. Renewals do not extend it.
+const TRANSACTION_HOLD_NS: u64 = SECOND_NS;
+
+enum Data {
+    /// The partition holds the export.
+    Log {
+        prepares: u64,
+    },
+    Gossip(Box<convergent::Export>),
+}
+
+struct Source {
+    data: Data,
+    span: Span,
+    /// Decides which keys belong to the partition, whatever is split or created later.
+    catalog: Arc<Catalog>,
+    opened_round: u64,
+    keys: u64,
+}
+
+struct Lease {
+    until_ns: u64,
+    hold: Hold,
+    held_since_ns: u64,
+    catalog: Option<Arc<Catalog>>,
+    sources: BTreeMap<GroupId, Source>,
+    /// The latest page and its round.
+    page: (u64, Page),
+}
+
+#[derive(Default)]
+pub(super) struct Sources {
+    leases: BTreeMap<u64, Lease>,
+    /// Questions that wait for a read barrier, by group and tag.
+    barriers: BTreeMap<(GroupId, u64), (NodeId, Subject, Question)>,
+    last_tag: u64,
+    /// Frees gossip snapshots in steps.
+    garbage: convergent::Store,
+}
+
+fn gossip_store<'a>(cx: &'a Services<'_>, group: GroupId) -> Option<&'a convergent::Store> {
+    cx.plane.groups.get(group)?.adapter().convergent_store()
+}
+
+fn has_reached(store: &convergent::Store, version: &[u8]) -> bool {
+    DotContext::decode(version.to_vec().into()).is_ok_and(|version| store.version().contains_all(&version))
+}
+
+fn has_span(partition: &Partition, span: &Span) -> bool {
+    if let Span::Range { end, .. } = span { partition.ends_at(end.as_ref()) } else { true }
+}
+
+impl Sources {
+    pub(super) fn backups(&self) -> usize {
+        self.leases.len()
+    }
+
+    pub(super) fn renew(&mut self, cx: &mut Services<'_>, job: u64, hold: Hold) {
+        let now_ns = cx.now_ns();
+        let lease = self.leases.entry(job).or_insert_with(|| {
+            let (until_ns, catalog, sources, page) = Default::default();
+            Lease { until_ns, hold, held_since_ns: now_ns, catalog, sources, page }
+        });
+        if core::mem::replace(&mut lease.hold, hold) != hold {
+            lease.held_since_ns = now_ns;
+        }
+        lease.until_ns = now_ns + LEASE_NS;
+        self.tick(cx);
+    }
+
+    pub(super) fn release(&mut self, cx: &mut Services<'_>, job: u64) {
+        self.leases.entry(job).and_modify(|lease| lease.until_ns = 0);
+        self.tick(cx);
+    }
+
+    /// Ends expired leases and publishes the holds of the others.
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
+        let now_ns = cx.now_ns();
+        for (job, lease) in
+            self.leases.extract_if(.., |_, lease| lease.until_ns <= now_ns).collect::<Vec<_>>()
+        {
+            lease.sources.into_iter().for_each(|(group, source)| self.close(cx, job, group, source));
+        }
+        let latest = |hold, until_ns: fn(&Lease) -> u64| {
+            self.leases.values().filter(|lease| lease.hold >= hold).map(until_ns).max().unwrap_or(0)
+        };
+        let holds = &mut cx.env.shared.holds;
+        holds.transactions_until_ns =
+            latest(Hold::Transactions, |lease| lease.held_since_ns + TRANSACTION_HOLD_NS);
+        holds.splits_until_ns = latest(Hold::Splits, |lease| lease.until_ns);
+        holds.moves_until_ns = latest(Hold::Moves, |lease| lease.until_ns);
+        self.leases.values().for_each(|lease| wake_at(cx, lease.until_ns));
+        self.garbage.reclaim();
+        if self.garbage.has_discarded() {
+            wake_at(cx, now_ns + MS);
+        }
+    }
+
+    fn close(&mut self, cx: &mut Services<'_>, job: u64, group: GroupId, source: Source) {
+        if let Data::Gossip(export) = source.data {
+            self.garbage.discard(export.into_snapshot());
+            wake_at(cx, cx.now_ns() + MS);
+        } else if let Some(partition) = cx.partition_mut(group) {
+            partition.end_export(job);
+            // The replica's next flush starts freeing what the export kept.
+            cx.plane.groups.activate(group, cx.env.shared);
+        }
+    }
+
+    pub(super) fn ask(&mut self, cx: &mut Services<'_>, from: NodeId, subject: Subject, question: Question) {
+        let (group, store) = (subject.group, gossip_store(cx, subject.group));
+        let answer = match &question {
+            Question::Position => {
+                let version = encode_version(store.map(convergent::Store::version));
+                Some(Answer::Position { leads: leads(cx, group), version })
+            }
+            Question::Restored { position, version } => {
+                let is_behind = store.is_some_and(|store| !has_reached(store, version))
+                    || cx.partition(group).is_some_and(|partition| partition.restore_position() < *position);
+                (!is_behind).then_some(Answer::Confirmed)
+            }
+            Question::Read => return self.read(cx, from, subject),
+            Question::Open { .. } | Question::Check if store.is_some() => self.decide(cx, subject, question),
+            Question::Open { .. } | Question::Check => {
+                let mut waiting = self.barriers.range((group, 0)..=(group, u64::MAX));
+                if !waiting.any(|(_, (_, other, _))| *other == subject) {
+                    self.last_tag += 1;
+                    self.barriers.insert((group, self.last_tag), (from, subject, question));
+                    cx.read_barrier(group, self.last_tag);
+                }
+                None
+            }
+        };
+        if let Some(answer) = answer {
+            Message::Answer(subject, answer).send(cx, from);
+        }
+    }
+
+    pub(super) fn on_barrier(&mut self, cx: &mut Services<'_>, group: GroupId, tag: u64, outcome: &Outcome) {
+        let Some((from, subject, question)) = self.barriers.remove(&(group, tag)) else { return };
+        let is_current = matches!(outcome, Outcome::Applied(_));
+        if let Some(answer) = if is_current { self.decide(cx, subject, question) } else { Some(Answer::Lost) }
+        {
+            Message::Answer(subject, answer).send(cx, from);
+        }
+    }
+
+    /// Answers `Open` or `Check` from a state that is known to be current.
+    fn decide(&mut self, cx: &mut Services<'_>, subject: Subject, question: Question) -> Option<Answer> {
+        let Subject { job, round, group } = subject;
+        let Some(lease) = self.leases.get_mut(&job) else { return Some(Answer::Lost) };
+        let Question::Open { span, revision, version } = question else {
+            return Some(lease.sources.get(&group).map_or(Answer::Lost, |source| source.check(cx, subject)));
+        };
+        // A repeated question must not move the snapshot past the checks of other partitions.
+        if let Some(source) = lease.sources.get(&group).filter(|source| source.opened_round >= round) {
+            return Some(Answer::Opened { keys: source.keys });
+        }
+        if cx.catalog().revision() < revision {
+            return None;
+        }
+        let (data, keys) = if let Some(store) = gossip_store(cx, group) {
+            let export = has_reached(store, &version)
+                .then(|| convergent::Export::new(store, cx.group_wall_ms(group)))?;
+            (Data::Gossip(Box::new(export)), store.key_count() as u64)
+        } else {
+            let Some(partition) = cx.partition_mut(group).filter(|partition| has_span(partition, &span))
+            else {
+                return Some(Answer::Lost);
+            };
+            if partition.prepared_count() > 0 {
+                return None;
+            }
+            partition.begin_export(job);
+            (Data::Log { prepares: partition.prepares_applied() }, partition.len() as u64)
+        };
+        lease.catalog.take_if(|catalog| catalog.revision() < revision);
+        let catalog = lease.catalog.get_or_insert_with(|| Arc::new(cx.catalog().clone())).clone();
+        lease.sources.insert(group, Source { data, span, catalog, opened_round: round, keys });
+        Some(Answer::Opened { keys })
+    }
+
+    fn read(&mut self, cx: &mut Services<'_>, from: NodeId, subject: Subject) {
+        let Subject { job, round, group } = subject;
+        let lost = Message::Answer(subject, Answer::Lost);
+        let Some(lease) = self.leases.get_mut(&job) else { return lost.send(cx, from) };
+        if round < lease.page.0 {
+            return;
+        }
+        if round > lease.page.0 {
+            let page = lease.sources.get_mut(&group).and_then(|source| source.next_page(cx, subject));
+            let Some(page) = page else { return lost.send(cx, from) };
+            lease.page = (round, page);
+        }
+        let Page { ref bytes, keys, is_last, .. } = lease.page.1;
+        Message::Answer(subject, Answer::Page { keys, is_last }).send_with(cx, from, bytes);
+        if is_last && let Some(source) = lease.sources.remove(&group) {
+            self.close(cx, job, group, source);
+        }
+    }
+}
+
+impl Source {
+    fn check(&self, cx: &Services<'_>, Subject { job, group, .. }: Subject) -> Answer {
+        let Data::Log { prepares } = self.data else { return Answer::Confirmed };
+        match cx
+            .partition(group)
+            .filter(|partition| partition.has_export(job) && has_span(partition, &self.span))
+        {
+            Some(partition) if partition.prepares_applied() == prepares => Answer::Confirmed,
+            Some(_) => Answer::Changed,
+            None => Answer::Lost,
+        }
+    }
+
+    fn next_page(&mut self, cx: &mut Services<'_>, Subject { job, group, .. }: Subject) -> Option<Page> {
+        let database = layout::database(&self.catalog, group);
+        let owns = |key: &[u8]| self.catalog.resolve(database, key) == Some(group);
+        match &mut self.data {
+            Data::Log { .. } => cx.partition_mut(group)?.export_page(job, PAGE_BYTES, &owns),
+            Data::Gossip(export) => Some(export.page(PAGE_BYTES, &owns)),
+        }
+    }
+}
