@@ -1,9 +1,10 @@
-//! `keypact verify`: compares the state hashes of each partition's replicas at one log index.
+//! `keypact verify`: compares the state hashes of the replicas of each partition, and of the catalog, at one log index.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use keypact_client::Value;
+use keypact_node::CATALOG;
 use serde::Serialize;
 
 use super::status::Target;
@@ -22,7 +23,7 @@ Exit codes: 0 all replicas agree; 1 replicas differ; 2 some could not be compare
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Check that all replicas of each partition hold the same data
+/// Check that all replicas of each partition and of the catalog hold the same data
 #[derive(clap::Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Verify {
@@ -60,17 +61,18 @@ struct Comparison {
 struct Report {
     ok: bool,
     groups: Vec<Comparison>,
+    catalog: Option<Comparison>,
     /// Nodes that did not answer, with the reason.
     unreachable: BTreeMap<u64, String>,
 }
 
 type Answers = BTreeMap<u64, Result<Answer, String>>;
 
-/// The data replicas by group, each with its node.
+/// The replicas by group, each with its node.
 fn replicas(answers: &Answers) -> BTreeMap<u64, Vec<(u64, &Replica)>> {
     let mut groups: BTreeMap<u64, Vec<_>> = BTreeMap::new();
     for answer in answers.values().flatten() {
-        for replica in answer.replicas.iter().filter(|replica| replica.group != keypact_node::CATALOG.0) {
+        for replica in &answer.replicas {
             groups.entry(replica.group).or_default().push((answer.node, replica));
         }
     }
@@ -80,6 +82,8 @@ fn replicas(answers: &Answers) -> BTreeMap<u64, Vec<(u64, &Replica)>> {
 /// Hashes at or before index `stale` belong to an earlier run.
 fn compare(group: u64, replicas: &[(u64, &Replica)], stale: u64) -> Comparison {
     let has_log = replicas[0].1.replication != "gossip";
+    // The catalog logs no entry for this: each node hashes its copy at whatever index it has applied.
+    let stale = if group == CATALOG.0 { stale.saturating_sub(1) } else { stale };
     let index = replicas
         .iter()
         .filter_map(|(_, replica)| replica.state_hash)
@@ -115,10 +119,10 @@ impl Verify {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let (asking, first) = self.target.connect().map_err(|failure| Failure::cannot(failure.text))?;
         let mut report = self.collect(&asking, &first)?;
-        let count = |verdict| report.groups.iter().filter(|group| group.result == verdict).count();
+        let count = |verdict| report.comparisons().filter(|group| group.result == verdict).count();
         let (different, incomplete, total) =
-            (count(Verdict::Different), count(Verdict::Incomplete), report.groups.len());
-        report.ok = total > 0 && different + incomplete == 0 && report.unreachable.is_empty();
+            (count(Verdict::Different), count(Verdict::Incomplete), report.comparisons().count());
+        report.ok = !report.groups.is_empty() && different + incomplete == 0 && report.unreachable.is_empty();
         match self.json {
             true => say_json(&report)?,
             false => report.print(),
@@ -126,12 +130,12 @@ impl Verify {
         match different {
             _ if report.ok => Ok(()),
             0 => Err(Failure::cannot(format!(
-                "not everything was compared: {incomplete} of {total} partitions are incomplete and {} of {} nodes do not answer; see `keypact status --check`, or raise --timeout",
+                "not everything was compared: {incomplete} of {total} groups are incomplete and {} of {} nodes do not answer; see `keypact status --check`, or raise --timeout",
                 report.unreachable.len(),
                 first.nodes.len()
             ))),
             _ => Err(Failure::wrong(format!(
-                "replicas differ in {different} of {total} partitions: keep copies of the data directories, then replace the node that differs from the others"
+                "replicas differ in {different} of {total} groups: keep copies of the data directories, then replace the node that differs from the others"
             ))),
         }
     }
@@ -165,10 +169,16 @@ impl Verify {
             }
             let done = groups.values().filter(|comparison| comparison.result != Verdict::Incomplete).count();
             if done == groups.len() || began.elapsed().as_secs() >= self.timeout {
-                return Ok(Report { ok: false, groups: groups.into_values().collect(), unreachable });
+                let catalog = groups.remove(&CATALOG.0);
+                return Ok(Report {
+                    ok: false,
+                    catalog,
+                    groups: groups.into_values().collect(),
+                    unreachable,
+                });
             }
             if began.elapsed() >= progress_at {
-                note(format!("compared {done} of {} partitions", groups.len()));
+                note(format!("compared {done} of {} groups", groups.len()));
                 progress_at += PROGRESS_INTERVAL;
             }
         }
@@ -176,6 +186,10 @@ impl Verify {
 }
 
 impl Report {
+    fn comparisons(&self) -> impl Iterator<Item = &Comparison> {
+        self.catalog.iter().chain(&self.groups)
+    }
+
     fn print(&self) {
         let row = |group: &Comparison| {
             let nodes: Vec<String> = group.hashes.keys().map(u64::to_string).collect();
@@ -194,7 +208,7 @@ impl Report {
                 hashes.join(" "),
             ]
         };
-        let rows: Vec<_> = self.groups.iter().map(row).collect();
+        let rows: Vec<_> = self.comparisons().map(row).collect();
         say(table(&["keyspace", "group", "index", "nodes", "result", "hash"], &["group", "index"], &rows));
         for (node, error) in &self.unreachable {
             note(format!("node {node} does not answer: {error}"));
@@ -225,6 +239,17 @@ mod tests {
             });
             let by_node: Vec<_> = (1..).zip(&replicas).collect();
             assert_eq!(compare(2, &by_node, 5).result, verdict, "{replication} {hashes:?}");
+        }
+    }
+
+    #[test]
+    fn the_catalog_is_compared_without_a_new_entry() {
+        let own = Replica { state_hash: Some((5, 1)), ..Replica::default() };
+        for (hash, verdict) in
+            [((5, 1), Verdict::Equal), ((5, 2), Verdict::Different), ((4, 2), Verdict::Incomplete)]
+        {
+            let other = Replica { state_hash: Some(hash), ..Replica::default() };
+            assert_eq!(compare(CATALOG.0, &[(1, &own), (2, &other)], 5).result, verdict);
         }
     }
 }
