@@ -1,0 +1,119 @@
+"""Client p99 during a backup, and the time to restart beside Redis loading an RDB file."""
+
+import argparse
+import csv
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext
+
+from compare import COMMANDS, VALUE, Server, keypact, report
+
+
+def fill(server: Server, keys: int) -> None:
+    """The keys that redis-benchmark uses."""
+    pair = f"$16\r\nkey:%012d\r\n${len(VALUE)}\r\n{VALUE}\r\n".encode()
+    command = ["redis-cli", "-p", str(server.port), "--pipe"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as pipe:
+        assert pipe.stdin
+        for start in range(0, keys, 100):
+            batch = tuple(range(start, min(start + 100, keys)))
+            pipe.stdin.write(b"*%d\r\n$4\r\nMSET\r\n" % (2 * len(batch) + 1) + pair * len(batch) % batch)
+    assert int(server.call("DBSIZE")) == keys
+
+
+@contextmanager
+def backing_up(binary: str, server: Server) -> Iterator[None]:
+    """Runs one backup after another, at the default rate."""
+    stop = threading.Event()
+
+    def repeat() -> None:
+        while not stop.is_set():
+            with tempfile.TemporaryDirectory() as target:
+                subprocess.run([binary, "backup", target, "--port", str(server.port)], check=True, capture_output=True)
+
+    with ThreadPoolExecutor(1) as pool:
+        backups = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            stop.set()
+        backups.result()
+
+
+def latency(args: argparse.Namespace, keys: int) -> None:
+    with keypact(args.keypact, args.port, "") as server:
+        fill(server, keys)
+
+        def p99_us(name: str, with_backup: bool) -> float:
+            words = f"redis-benchmark --csv -c 50 -p {server.port} -n {args.requests} -r {keys} {name} {COMMANDS[name]}"
+            with backing_up(args.keypact, server) if with_backup else nullcontext():
+                output = subprocess.check_output(words.split(), text=True, timeout=300)
+            return 1000 * float(next(csv.DictReader(output.splitlines()))["p99_latency_ms"])
+
+        for name in ("GET", "SET"):
+            rounds = [{side: p99_us(name, side) for side in (n % 2 == 0, n % 2 == 1)} for n in range(args.rounds)]
+            report(f"`{name}` p99 in µs, with and without a backup", [(r[True], r[False]) for r in rounds], args.json)
+
+
+@contextmanager
+def serving(command: Sequence[str], port: int, keys: int) -> Iterator[tuple[Server, float]]:
+    """Starts a server. Yields it, and the milliseconds until it answered with all its keys."""
+    began = time.monotonic()
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as child:
+        try:
+            server = Server(port, child.pid)
+            while not (found := server.call("DBSIZE").strip()).isdigit():
+                assert child.poll() is None, f"{command[0]} exited"
+                time.sleep(0.02)
+            assert int(found) == keys
+            yield server, 1000 * (time.monotonic() - began)
+        finally:
+            child.kill()
+
+
+def restart(args: argparse.Namespace, keys: int) -> None:
+    """Both are killed. Keypact reads its last checkpoint and the log after it; Redis reads a complete RDB file."""
+    ours, theirs = args.port, args.port + 20
+    with tempfile.TemporaryDirectory() as directory:
+        subprocess.check_output([args.keypact, "init", "--nodes", f"127.0.0.1:{ours}", "--out", directory])
+        commands = {
+            ours: [args.keypact, "serve", "--config", f"{directory}/node-1/keypact.toml"],
+            theirs: [args.peer, "--bind", "127.0.0.1", "--port", str(theirs), "--dir", directory, "--save", ""],
+        }
+        for port, command in commands.items():
+            with serving(command, port, 0) as (server, _):
+                fill(server, keys)
+                assert port == ours or server.call("SAVE").strip() == "OK"
+        pairs = []
+        for turn in range(args.rounds):
+            times = {}
+            for port in (theirs, ours) if turn % 2 else (ours, theirs):
+                with serving(commands[port], port, keys) as (_, milliseconds):
+                    times[port] = milliseconds
+            pairs.append((times[ours], times[theirs]))
+        report(f"restart with {keys:,} keys, ms", pairs, args.json)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("suite", choices=["latency", "restart"])
+    parser.add_argument("keypact", help="keypact binary, by absolute path or on PATH")
+    parser.add_argument("peer", nargs="?", default="redis-server", help="for restart")
+    parser.add_argument("--keys", type=int, help="default: 1,000,000 for latency, 10,000,000 for restart")
+    parser.add_argument("--requests", type=int, default=60_000, help="per latency measurement")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--port", type=int, default=11001, help="first of the ports used, up to 202 above")
+    parser.add_argument("--json", action="store_true", help="one JSON object per row")
+    args = parser.parse_args()
+    if args.suite == "latency":
+        latency(args, args.keys or 1_000_000)
+    else:
+        restart(args, args.keys or 10_000_000)
+
+
+if __name__ == "__main__":
+    main()

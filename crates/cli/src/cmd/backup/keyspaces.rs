@@ -1,0 +1,132 @@
+//! The `KEYSPACE` commands that give a cluster the keyspaces of a backup.
+
+use keypact_backup::Keyspace;
+use keypact_node::{Eviction, Partitioning, Policy, Replication};
+
+use super::session::Info;
+use crate::failure::Failure;
+
+pub(super) const DEFAULT: &str = "default";
+
+/// A subcommand of `KEYSPACE` and its arguments.
+pub(super) type Words = Vec<Vec<u8>>;
+
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) before_loading: Vec<Words>,
+    /// Memory limits come last: a keyspace that was at its limit would refuse or evict part of its data.
+    pub(super) after_loading: Vec<Words>,
+    pub(super) warnings: Vec<String>,
+}
+
+fn words(text: &str) -> Words {
+    text.split_whitespace().map(Vec::from).collect()
+}
+
+fn parse(keyspace: &Keyspace) -> Result<Policy, Failure> {
+    let parsed = keyspace.policy.parse();
+    parsed.map_err(|error| Failure::cannot(format!("the policy of keyspace {:?}: {error}", keyspace.name)))
+}
+
+/// The keyspace's policy, with `REPLICAS` and `ACKS` lowered to what so many nodes allow.
+pub(super) fn fit(keyspace: &Keyspace, nodes: usize, warnings: &mut Vec<String>) -> Result<Policy, Failure> {
+    let (mut policy, most) = (parse(keyspace)?, u8::try_from(nodes).unwrap_or(u8::MAX));
+    let (name, reason) = (&keyspace.name, "the cluster has too few nodes");
+    if let Some(replicas) = policy.replicas.take_if(|replicas| *replicas > most) {
+        warnings.push(format!("keyspace '{name}': REPLICAS {replicas} becomes auto, because {reason}"));
+    }
+    if policy.acks >= most {
+        warnings.push(format!(
+            "keyspace '{name}': ACKS {} becomes {}, because {reason}",
+            policy.acks,
+            most - 1
+        ));
+        policy.acks = most - 1;
+    }
+    Ok(policy)
+}
+
+impl Plan {
+    pub(super) fn new(saved: &[Keyspace], cluster: &Info) -> Result<Plan, Failure> {
+        let mut plan = Plan::default();
+        for existing in cluster.keyspaces.iter().filter(|existing| existing.name != DEFAULT) {
+            let collides = |keyspace: &Keyspace| {
+                keyspace.name == existing.name
+                    || (existing.database > 0 && keyspace.database == existing.database)
+            };
+            if saved.iter().any(collides) {
+                plan.before_loading.push(words(&format!("DROP {}", existing.name)));
+            }
+        }
+        for keyspace in saved {
+            let policy = fit(keyspace, cluster.nodes, &mut plan.warnings)?;
+            if policy.max_memory > 0 || policy.eviction != Eviction::NoEviction {
+                let (name, bytes, eviction) = (&keyspace.name, policy.max_memory, policy.eviction.name());
+                plan.after_loading
+                    .push(words(&format!("ALTER {name} MAXMEMORY {bytes} EVICTION {eviction}")));
+            }
+            match cluster
+                .keyspaces
+                .iter()
+                .find(|existing| existing.name == DEFAULT && keyspace.name == DEFAULT)
+            {
+                Some(existing) => plan.alter_default(&policy, &parse(existing)?)?,
+                None => plan.create(keyspace, policy),
+            }
+        }
+        Ok(plan)
+    }
+
+    fn create(&mut self, keyspace: &Keyspace, mut policy: Policy) {
+        (policy.max_memory, policy.eviction) = (0, Eviction::NoEviction);
+        let points = std::mem::take(&mut policy.split_points);
+        let mut command = words(&format!("CREATE {} {policy}", keyspace.name));
+        if keyspace.database > 0 {
+            command.extend(words(&format!("DATABASE {}", keyspace.database)));
+        }
+        command.extend(points.into_iter().flat_map(|point| [Vec::from("SPLIT"), point]));
+        self.before_loading.push(command);
+    }
+
+    /// `default` cannot be dropped, so it keeps the options that are fixed at creation.
+    fn alter_default(&mut self, saved: &Policy, existing: &Policy) -> Result<(), Failure> {
+        let (wanted, found) = (fixed_flags(saved), fixed_flags(existing));
+        if existing.replication == Replication::Gossip && saved.replication != Replication::Gossip {
+            return Err(Failure::cannot(format!(
+                "keyspace 'default' uses gossip here but not in the backup; restore into a cluster created with `{wanted}`"
+            )));
+        }
+        if wanted != found {
+            self.warnings.push(format!(
+                "keyspace 'default' keeps this cluster's `{found}`; the backup has `{wanted}`"
+            ));
+        }
+        let same_protocol = saved.replication == existing.replication;
+        let are_ranges = [saved, existing].iter().all(|policy| policy.partitioning == Partitioning::Range);
+        let replicas = saved.replicas.map_or(String::from("auto"), |replicas| replicas.to_string());
+        let options = [
+            (true, format!("MAXMEMORY 0 EVICTION noeviction ATOMICITY {}", saved.atomicity().name())),
+            (same_protocol && saved.replicas != existing.replicas, format!("REPLICAS {replicas}")),
+            (same_protocol && saved.acks != existing.acks, format!("ACKS {}", saved.acks)),
+            (same_protocol && saved.reads != existing.reads, format!("READS {}", saved.reads.name())),
+            (are_ranges, format!("SPLITSIZE {} SPLITLOAD {}", saved.split_bytes, saved.split_load)),
+        ];
+        let options: Vec<String> =
+            options.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect();
+        self.before_loading.push(words(&format!("ALTER {DEFAULT} {}", options.join(" "))));
+        Ok(())
+    }
+}
+
+/// The flags of `keypact init` and `keypact up` for what `KEYSPACE ALTER` cannot change.
+fn fixed_flags(policy: &Policy) -> String {
+    let layout = match policy.partitioning {
+        Partitioning::Range => format!("--order {}", policy.order.name()),
+        _ => format!("--partitions {}", policy.partitions),
+    };
+    let (replication, partitioning) = (policy.replication.name(), policy.partitioning.name());
+    format!(
+        "--replication {replication} --partitioning {partitioning} {layout} --durability {}",
+        policy.durability.name()
+    )
+}

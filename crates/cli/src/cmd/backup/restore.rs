@@ -1,0 +1,145 @@
+//! `keypact restore`.
+
+use std::ffi::OsString;
+use std::time::{Duration, Instant};
+
+use keypact_backup::{Location, Reader};
+use keypact_node::backup::FORMAT;
+
+use super::keyspaces::{Plan, Words};
+use super::progress::Progress;
+use super::session::{Error, Session};
+use super::{S3Flags, report};
+use crate::connect::Connect;
+use crate::failure::Failure;
+use crate::output::{note, say, say_json};
+
+const AFTER: &str = "\
+Examples:
+  keypact restore /backups/monday --port 7601
+  keypact restore s3://bucket/keypact/monday --check
+  keypact restore --abort
+
+The cluster may have any number of nodes, and must hold no keys. Every checksum is verified before anything changes. Until the restore finishes, clients get -LOADING. If it is interrupted, run it again.
+Exit codes: 0 done; 1 the backup is damaged or incomplete; 2 any other failure.";
+
+const LOAD_BYTES: usize = 1 << 20;
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Load a backup into a running cluster that holds no keys
+#[derive(clap::Args)]
+#[command(after_help = AFTER)]
+pub(crate) struct Restore {
+    /// A directory on this host, or s3://bucket/prefix
+    #[arg(required_unless_present = "abort")]
+    source: Option<OsString>,
+    /// Only verify the backup's checksums; no cluster is needed
+    #[arg(long)]
+    check: bool,
+    /// Delete the keys of an interrupted restore and resume service
+    #[arg(long, conflicts_with = "check")]
+    abort: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: Connect,
+    #[command(flatten)]
+    s3: S3Flags,
+}
+
+impl Restore {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let began = Instant::now();
+        let Some(source) = self.source.as_ref().filter(|_| !self.abort) else { return self.abort() };
+        let backup = Reader::open(Location::open(source, &self.s3.options(), false)?)?;
+        if self.check {
+            verify(&backup)?;
+            return report("verified", backup.manifest(), &[], began, self.json);
+        }
+        // Wrong credentials should not cost a pass over the whole backup.
+        Session::open(&self.connect)?.info()?;
+        verify(&backup)?;
+        let warnings = restore(&mut Session::open(&self.connect)?, &backup, RERUN)?;
+        report("restored", backup.manifest(), &warnings, began, self.json)
+    }
+
+    fn abort(&self) -> Result<(), Failure> {
+        Session::open(&self.connect)?.call(&[b"BACKUP", b"ABORT"])?;
+        if self.json {
+            return say_json(&serde_json::json!({ "aborted": true }));
+        }
+        say("aborted the restore; the cluster serves again");
+        Ok(())
+    }
+}
+
+const RERUN: &str = "The restore did not finish: run it again, or end it with `keypact restore --abort`.";
+
+fn verify(backup: &Reader) -> Result<(), Failure> {
+    let format = &backup.manifest().format;
+    if format != FORMAT {
+        return Err(Failure::cannot(format!(
+            "the backup has format {format:?}; this release reads {FORMAT}"
+        )));
+    }
+    let (mut progress, mut done) = (Progress::bytes("verifying", backup.manifest().bytes), 0);
+    for file in backup.files() {
+        done += file?.len() as u64;
+        progress.set(done);
+    }
+    Ok(())
+}
+
+/// Returns the warnings, which are already printed. `advice` follows an error that leaves the restore unfinished.
+pub(super) fn restore(session: &mut Session, backup: &Reader, advice: &str) -> Result<Vec<String>, Failure> {
+    let (mut info, began) = (session.info()?, Instant::now());
+    // An interrupted run may have left a creation or a drop in progress.
+    while info.is_changing {
+        if began.elapsed() > SETTLE_TIMEOUT {
+            return Err(Failure::cannot(
+                "a keyspace is still being created, dropped or split; try again later",
+            ));
+        }
+        std::thread::sleep(Duration::from_millis(50));
+        info = session.info()?;
+    }
+    let plan = Plan::new(&backup.manifest().keyspaces, &info)?;
+    match load(session, backup, &plan, LOAD_BYTES.min(info.value_limit)) {
+        Ok(()) => Ok(plan.warnings),
+        Err(Error::Refused(reply)) if reply.code == "NOTEMPTY" => {
+            Err(Failure::cannot(format!("the cluster is not empty: {}; nothing was restored", reply.message)))
+        }
+        Err(error) => Err(Failure { text: format!("{error}\n{advice}"), ..error.into() }),
+    }
+}
+
+fn load(session: &mut Session, backup: &Reader, plan: &Plan, load_bytes: usize) -> Result<(), Error> {
+    session.call(&[b"BACKUP", b"RESTORE", FORMAT.as_bytes()])?;
+    plan.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
+    change_keyspaces(session, &plan.before_loading)?;
+    let (mut progress, mut done) = (Progress::bytes("restoring", backup.manifest().bytes), 0);
+    for file in backup.files() {
+        for bytes in file?.chunks(load_bytes) {
+            session.call(&[b"BACKUP", b"LOAD", bytes])?;
+            done += bytes.len() as u64;
+            progress.set(done);
+        }
+    }
+    change_keyspaces(session, &plan.after_loading)?;
+    session.call(&[b"BACKUP", b"FINISH"]).map(drop)
+}
+
+fn change_keyspaces(session: &mut Session, commands: &[Words]) -> Result<(), Error> {
+    for command in commands {
+        // Fails if another restore has taken over, whose keyspaces this must not drop.
+        session.call(&[b"BACKUP", b"LOAD", b""])?;
+        if command[0] == b"CREATE" {
+            note(format!("creating keyspace {}", command[1].escape_ascii()));
+        }
+        let words: Vec<&[u8]> =
+            [&b"KEYSPACE"[..]].into_iter().chain(command.iter().map(Vec::as_slice)).collect();
+        session.call(&words)?;
+    }
+    Ok(())
+}

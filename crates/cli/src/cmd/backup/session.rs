@@ -1,0 +1,123 @@
+//! The connection that a backup or restore belongs to.
+
+use std::fmt;
+use std::time::Duration;
+
+use keypact_backup::Keyspace;
+use keypact_client::{ClientError, Connection, Value};
+use keypact_resp::ErrorReply;
+
+use crate::connect::Connect;
+use crate::failure::Failure;
+
+/// Longer than a node takes to give up on any step, including the creation of a keyspace.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(150);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) enum Error {
+    Connection(ClientError),
+    Refused(ErrorReply),
+    Unexpected,
+    Files(keypact_backup::Error),
+}
+
+impl Error {
+    pub(super) fn has_code(&self, code: &str) -> bool {
+        matches!(self, Error::Refused(reply) if reply.code == code)
+    }
+
+    pub(super) fn is_transient(&self) -> bool {
+        matches!(self, Error::Connection(_)) || self.has_code("TRYAGAIN")
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Connection(error) => error.fmt(f),
+            Error::Refused(reply) if reply.message.starts_with("unknown command") => {
+                f.write_str("the server has no BACKUP command: it is an older release, or not Keypact")
+            }
+            Error::Refused(reply) if reply.code == "ERR" => f.write_str(&reply.message),
+            Error::Refused(reply) => reply.fmt(f),
+            Error::Unexpected => f.write_str("unexpected reply; use the same release as the cluster"),
+            Error::Files(error) => error.fmt(f),
+        }
+    }
+}
+
+impl From<keypact_backup::Error> for Error {
+    fn from(error: keypact_backup::Error) -> Error {
+        Error::Files(error)
+    }
+}
+
+impl From<keypact_backup::Error> for Failure {
+    fn from(error: keypact_backup::Error) -> Failure {
+        let is_damaged = matches!(error, keypact_backup::Error::Damaged { .. });
+        if is_damaged { Failure::wrong(error) } else { Failure::cannot(error) }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        if let Error::Files(error) = error { error.into() } else { Failure::cannot(error) }
+    }
+}
+
+pub(super) struct Session(pub(super) Connection);
+
+/// The reply of `BACKUP INFO`.
+pub(super) struct Info {
+    /// A keyspace is being created, dropped or split.
+    pub(super) is_changing: bool,
+    /// Those that can hold replicas.
+    pub(super) nodes: usize,
+    pub(super) value_limit: usize,
+    pub(super) keyspaces: Vec<Keyspace>,
+}
+
+impl Session {
+    pub(super) fn open(connect: &Connect) -> Result<Session, Failure> {
+        let mut connection = connect.open(GREETING_TIMEOUT)?;
+        connection.set_reply_timeout(REPLY_TIMEOUT).map_err(Failure::cannot)?;
+        Ok(Session(connection))
+    }
+
+    pub(super) fn call(&mut self, words: &[&[u8]]) -> Result<Value, Error> {
+        match self.0.call(words).map_err(Error::Connection)? {
+            Value::Error(reply) => Err(Error::Refused(reply)),
+            value => Ok(value),
+        }
+    }
+
+    pub(super) fn info(&mut self) -> Result<Info, Error> {
+        let Value::Array(pairs) = self.call(&[b"BACKUP", b"INFO"])? else { return Err(Error::Unexpected) };
+        let field = |name: &[u8]| {
+            pairs.chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name)).map(|pair| &pair[1])
+        };
+        match (field(b"nodes"), field(b"value_limit"), field(b"keyspaces")) {
+            (Some(&Value::Integer(nodes @ 1..)), Some(&Value::Integer(limit @ 1..)), Some(list)) => {
+                let is_changing = field(b"changing") == Some(&Value::Integer(1));
+                Ok(Info {
+                    is_changing,
+                    nodes: nodes as usize,
+                    value_limit: limit as usize,
+                    keyspaces: keyspaces(list)?,
+                })
+            }
+            _ => Err(Error::Unexpected),
+        }
+    }
+}
+
+pub(super) fn keyspaces(list: &Value) -> Result<Vec<Keyspace>, Error> {
+    let Value::Array(rows) = list else { return Err(Error::Unexpected) };
+    let text = |value: &Value| String::from_utf8(value.as_bytes()?.to_vec()).ok();
+    let parsed = rows.iter().map(|row| {
+        let Value::Array(fields) = row else { return None };
+        let [name, Value::Integer(database), policy, Value::Integer(keys)] = &fields[..] else { return None };
+        Some(Keyspace::new(text(name)?, u8::try_from(*database).ok()?, text(policy)?, keys.unsigned_abs()))
+    });
+    parsed.collect::<Option<_>>().ok_or(Error::Unexpected)
+}
