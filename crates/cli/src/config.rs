@@ -125,6 +125,11 @@ pub(crate) fn load_with(path: Option<&Path>, overrides: &[Override]) -> Result<C
     parse(path, &text::read(path).map_err(Failure::cannot)?, overrides)
 }
 
+/// The settings of a node without a file. The caller sets the data directory.
+pub(crate) fn from_environment() -> Result<Config, Failure> {
+    parse(Path::new(""), "dir = '.'", &overrides::environment(keys::all().filter(|key| !key.is_per_node()))?)
+}
+
 /// The password that the environment gives.
 pub(crate) fn password_from_environment() -> Result<Option<String>, Failure> {
     let (file, _) = merge(
