@@ -5,6 +5,7 @@
 
 mod command;
 mod descriptor;
+mod fences;
 mod history;
 mod options;
 mod policy;
@@ -31,6 +32,7 @@ pub(crate) use descriptor::{
     DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Placement,
     PlacementState, Span, Split,
 };
+pub(crate) use fences::Fences;
 pub(crate) use options::{Options, number, quoted};
 pub(crate) use policy::SPLIT_POINT_BYTES_MAX;
 pub use policy::{

@@ -128,6 +128,10 @@ impl Replica {
         if has_log && !command.spec().is_write() {
             return self.begin_read(ticket, command, freshness, env);
         }
+        if self.fences.block(&command) {
+            let ending = Ending::WrongPartition(Box::new(command));
+            return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
+        }
         if self.is_out_of_memory(env.shared)
             && command.spec().flags.contains(keypact_data::Flags::DENYOOM)
             && !self

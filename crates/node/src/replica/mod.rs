@@ -29,7 +29,7 @@ use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{Context, Delivery, GroupId, Incarnation, Lsn, NodeId, RequestId};
 use keypact_resp::Value;
 
-use crate::catalog::{GroupDescriptor, PlacementState, ReadPolicy, Replication, Span};
+use crate::catalog::{Fences, GroupDescriptor, PlacementState, ReadPolicy, Replication, Span};
 use crate::env::{Env, Shared};
 use crate::services::{Module, Notice};
 use crate::{CATALOG, DEFAULT, NodeConfig};
@@ -97,6 +97,7 @@ pub(crate) struct Replica {
     descriptor: Option<GroupDescriptor>,
     /// A catalog revision from which on the group's key range has been what it is now.
     span_revision: u64,
+    fences: Fences,
     reads: ReadPolicy,
     /// The adapter's view after its last step.
     view: View,
@@ -141,6 +142,7 @@ impl Replica {
             partition,
             descriptor: None,
             span_revision: 0,
+            fences: Fences::default(),
             reads: config.reads.into(),
             view,
             flushed_view: View::default(),
@@ -271,6 +273,7 @@ impl Replica {
     pub(crate) fn reconfigure(&mut self, env: &mut Env<'_>) {
         let catalog = &env.shared.catalog;
         let Some(descriptor) = catalog.group(self.group) else { return };
+        self.fences = Fences::of(catalog, descriptor);
         self.reads = match self.group {
             DEFAULT => catalog.default_reads().unwrap_or(env.config().reads.into()),
             _ => descriptor.policy.reads,

@@ -28,7 +28,9 @@ use crate::services::Services;
 
 /// A keyspace that cannot be activated in this time is dropped.
 const CREATE_NS: u64 = 120 * SECOND_NS;
-/// The most commands under way per keyspace.
+/// Time for the last writes before an unlogged fence to reach the replica that is scanned.
+const SPREAD_NS: u64 = SECOND_NS / 2;
+/// The most commands in flight per keyspace.
 const CALLS_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,7 +73,7 @@ pub(super) struct Keyspaces {
     tasks: BTreeMap<KeyspaceId, Task>,
 }
 
-/// Whether `default` keeps fences. Leader-follower may lose the entry that lifts one, and gossip has no log to put it in.
+/// Whether `default` keeps fences in its log. Otherwise see [`Fences`](crate::catalog::Fences).
 pub(super) fn default_has_fences(catalog: &Catalog) -> bool {
     catalog.keyspace(DEFAULT_KEYSPACE).is_some_and(|default| !default.policy.replication.is_tunable())
 }
@@ -151,6 +153,7 @@ impl Task {
             Step::Propagate(_) | Step::Settle if is_splitting(catalog, DEFAULT_KEYSPACE) => None,
             Step::Propagate(_) if default_has_fences(catalog) => Some(Step::Unfence),
             Step::Settle if default_has_fences(catalog) => Some(Step::Fence),
+            Step::Settle if cx.now_ns() < self.step_began_ns + SPREAD_NS => None,
             Step::Settle => Some(Step::Scan),
             _ => Some(Step::Commit),
         }

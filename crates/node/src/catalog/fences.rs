@@ -1,0 +1,34 @@
+//! Prefix fences for a `default` that cannot keep them in a log: leader-follower may lose the entry, and gossip has no log.
+//!
+//! Its replicas check writes against their node's catalog instead. Every running node has learned of a new keyspace before `default` is
+//! searched for keys with the prefix.
+
+use std::collections::BTreeSet;
+
+use keypact_data::Command;
+
+use super::{Catalog, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceState, NAME_BYTES_MAX};
+
+/// The prefixes under which a replica takes no writes.
+#[derive(Debug, Default)]
+pub(crate) struct Fences(BTreeSet<Vec<u8>>);
+
+impl Fences {
+    pub(crate) fn of(catalog: &Catalog, group: &GroupDescriptor) -> Fences {
+        if group.keyspace != DEFAULT_KEYSPACE || !group.policy.replication.is_tunable() {
+            return Fences::default();
+        }
+        let claiming =
+            catalog.topology.keyspaces().filter(|keyspace| keyspace.state != KeyspaceState::Dropping);
+        Fences(claiming.filter_map(|keyspace| keyspace.prefix()).map(String::into_bytes).collect())
+    }
+
+    #[inline]
+    pub(crate) fn block(&self, command: &Command) -> bool {
+        let is_fenced = |key: &[u8]| {
+            let colon = key.iter().take(NAME_BYTES_MAX + 1).position(|byte| *byte == b':');
+            colon.is_some_and(|colon| self.0.contains(&key[..=colon]))
+        };
+        !self.0.is_empty() && command.spec().is_write() && command.keys().any(is_fenced)
+    }
+}
