@@ -20,6 +20,8 @@ Clients are served while replicas move. The cluster carries out the plan: it con
 Run the command again to see the progress.
 Exit codes: 0 done; 1 refused, nothing has changed; 2 the cluster could not be reached, or no move ended within --timeout.";
 
+/// How often the cluster is asked to plan again.
+const ROUNDS_MAX: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Spread replicas and leaders evenly over the nodes
@@ -70,7 +72,11 @@ impl MoveArgs {
         let ask = |words: &[&str]| {
             Ok(items(&self.target.keyspace(words)?).iter().filter(&relevant).cloned().collect::<Vec<_>>())
         };
-        let plan = ask(&[command, self.dry_run.then_some("DRYRUN").as_slice()].concat())?;
+        let words = [command, self.dry_run.then_some("DRYRUN").as_slice()].concat();
+        // Planning twice does no harm.
+        let plan = ask(&words).or_else(|failure: Failure| {
+            if failure.text.starts_with("UNCERTAIN") { ask(&words) } else { Err(failure) }
+        })?;
         if !self.target.json && !plan.is_empty() {
             say(rows(&["keyspace", "partition", "add", "remove", "leader", "bytes"], &plan) + "\n");
         }
@@ -84,8 +90,14 @@ impl MoveArgs {
                 &format!("{}; the cluster carries them out", summary(&plan)),
             );
         }
-        self.follow(&|| ask(&["MOVES"]))?;
-        self.finish("done", &plan, done)
+        // A leadership transfer can time out, and elections during the moves can undo one.
+        for _ in 0..ROUNDS_MAX {
+            self.follow(&|| ask(&["MOVES"]))?;
+            if ask(command).is_ok_and(|remaining| remaining.is_empty()) {
+                return self.finish("done", &plan, done);
+            }
+        }
+        Err(Failure::cannot("some leaders keep changing or cannot be transferred; --dry-run shows which"))
     }
 
     fn follow(&self, remaining: &dyn Fn() -> Result<Vec<Json>, Failure>) -> Result<(), Failure> {

@@ -127,9 +127,20 @@ impl<'a> Planner<'a> {
         planner.candidates.sort_unstable_by_key(|candidate| candidate.id);
         for group in catalog.groups() {
             let nodes = planner.indexes(target_nodes(catalog, group));
-            planner.count(&nodes, 1);
+            planner.count(
+                &Partition { nodes, has_movable_leader: has_movable_leader(group), ..Partition::default() },
+                1,
+            );
         }
         planner
+    }
+
+    /// Counts the node that leads group 2 now, which no plan changes.
+    pub(super) fn with_fixed_leader(mut self, leader: Option<NodeId>) -> Planner<'a> {
+        if let Some(index) = leader.and_then(|leader| self.index(leader)) {
+            self.candidates[index].leaders.total += 1;
+        }
+        self
     }
 
     /// How many nodes can hold replicas.
@@ -178,11 +189,12 @@ impl<'a> Planner<'a> {
             let mut partition = Partition {
                 wanted: wanted_replicas(&policy, DEFAULT_REPLICAS),
                 order: self.ring_order(name, &policy, index),
+                has_movable_leader: true,
                 ..Partition::default()
             };
             self.resize(&mut partition);
             self.choose_leader(&mut partition);
-            self.count(&partition.nodes, 1);
+            self.count(&partition, 1);
             nodes.push(self.ids(&partition));
         }
         Layout { policy, nodes }
@@ -248,7 +260,7 @@ impl<'a> Planner<'a> {
                 let most = self.candidates.iter().map(|candidate| candidate.replicas).max();
                 let fullest =
                     before.iter().copied().find(|node| Some(self.candidates[*node].replicas) == most);
-                self.count(&before, -1);
+                self.count(partition, -1);
                 self.resize(partition);
                 if optimize {
                     self.improve(partition, &|node| !fullest_only || Some(node) == fullest);
@@ -256,7 +268,7 @@ impl<'a> Planner<'a> {
                 if partition.has_movable_leader && (optimize || partition.nodes != before) {
                     self.choose_leader(partition);
                 }
-                self.count(&partition.nodes, 1);
+                self.count(partition, 1);
                 changed |= partition.nodes != before;
             }
             any_changed |= changed;
@@ -361,16 +373,16 @@ impl<'a> Planner<'a> {
 
     /// Sets the per-keyspace loads to those of these partitions, which the totals include already.
     fn begin_keyspace(&mut self, partitions: &[Partition]) {
-        partitions.iter().for_each(|partition| self.count(&partition.nodes, -1));
+        partitions.iter().for_each(|partition| self.count(partition, -1));
         for candidate in &mut self.candidates {
             (candidate.replicas.keyspace, candidate.leaders.keyspace) = (0, 0);
         }
-        partitions.iter().for_each(|partition| self.count(&partition.nodes, 1));
+        partitions.iter().for_each(|partition| self.count(partition, 1));
     }
 
-    fn count(&mut self, nodes: &[usize], count: i32) {
-        nodes.iter().for_each(|node| self.candidates[*node].replicas.add(count));
-        if let Some(leader) = nodes.first() {
+    fn count(&mut self, partition: &Partition, count: i32) {
+        partition.nodes.iter().for_each(|node| self.candidates[*node].replicas.add(count));
+        if let Some(leader) = partition.nodes.first().filter(|_| partition.has_movable_leader) {
             self.candidates[*leader].leaders.add(count);
         }
     }

@@ -47,7 +47,8 @@ struct Shared {
 
 impl Shared {
     fn planner<'a>(&self, catalog: &'a Catalog, excluded: Option<NodeId>) -> Planner<'a> {
-        Planner::new(catalog, &|node| self.nodes.is_alive(node), excluded)
+        let leader = self.nodes.sample(crate::DEFAULT).map(|sample| sample.leader);
+        Planner::new(catalog, &|node| self.nodes.is_alive(node), excluded).with_fixed_leader(leader)
     }
 }
 

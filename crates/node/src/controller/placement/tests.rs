@@ -106,3 +106,22 @@ fn a_node_that_is_down_neither_gets_nor_loses_replicas() {
             .contains(&NodeId(4))
     );
 }
+
+#[test]
+fn leaders_are_balanced_around_that_of_default_and_without_gossip_groups() {
+    for (fixed, keyspaces) in [(1, 6), (2, 6), (3, 6), (1, 5), (3, 5)] {
+        let mut catalog = Catalog::of_nodes(3);
+        for index in 0..keyspaces {
+            create(&mut catalog, &format!("k{index}"), "");
+            create(&mut catalog, &format!("g{index}"), "REPLICATION gossip PARTITIONS 2");
+        }
+        for (group, nodes) in planner(&catalog).with_fixed_leader(Some(NodeId(fixed))).rebalance() {
+            catalog.complete_move(group, nodes);
+        }
+        let movable = || catalog.groups().filter(|group| has_movable_leader(group));
+        let led = [1, 2, 3].map(|id| {
+            movable().filter(|group| group.replicas[0].node.0 == id).count() + usize::from(id == fixed)
+        });
+        assert!(led.iter().all(|count| (2..=3).contains(count)), "{led:?}");
+    }
+}
