@@ -118,7 +118,7 @@ impl Members {
             Order::Transfer { group: CATALOG, to } if cx.options().external_catalog => {
                 self.check_leader(cx)?;
                 if !cx.is_reachable(*to) {
-                    return Err(ChangeRefusal::WrongSeat { node: to.0 }.into());
+                    return Err(ChangeRefusal::NotCaughtUp { node: to.0, missing: 0 }.into());
                 }
                 cx.order(CATALOG, to.0.to_le_bytes().to_vec().into());
                 return Ok(());

@@ -101,7 +101,7 @@ impl ExternalCatalog {
         self.applied = index;
         self.log_bytes += command.len();
         if index.is_multiple_of(COMPACT_ENTRIES) || self.log_bytes > COMPACT_BYTES {
-            (self.is_compaction_due, self.log_bytes) = (self.leads, 0);
+            (self.is_compaction_due, self.log_bytes) = (true, 0);
         }
         let request = self.proposals.pop_front().map(|(id, _)| id);
         fx.output.deliveries.push(Delivery { index, stamp_ms: 0, seed: 0, command, request });
@@ -144,7 +144,7 @@ impl ExternalCatalog {
         if !core::mem::take(&mut self.leads) {
             return;
         }
-        (self.leader, self.barred_term, self.is_compaction_due) = (None, Some(self.term), false);
+        (self.leader, self.barred_term) = (None, Some(self.term));
         self.unsent.clear();
         let why = Refusal::NotLeader { leader: None };
         fx.output.replies.extend(self.proposals.drain(..).map(|(id, _)| Reply::Uncertain { id }));
@@ -217,7 +217,7 @@ impl Adapter for ExternalCatalog {
                 StoreRequest::Append { first_index, entries: core::mem::take(&mut self.unsent) },
             );
         }
-        if core::mem::take(&mut self.is_compaction_due) {
+        if self.leads && core::mem::take(&mut self.is_compaction_due) {
             let (index, snapshot) = (fx.shared.catalog.applied_index(), fx.shared.catalog.to_chunk());
             fx.io.catalog_store(self.term, StoreRequest::Compact { index, snapshot });
         }

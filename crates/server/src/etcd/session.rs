@@ -20,6 +20,7 @@ use super::{Result, below};
 const LEASE_SECONDS: u32 = 2;
 /// Between renewals of the lease, and between reads of the state.
 const INTERVAL: Duration = Duration::from_millis(400);
+/// The pause grows by this with each failure in a row, up to ten times.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// Between warnings while etcd stays unusable.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,6 +32,7 @@ pub(super) struct Session {
     /// The leases of all nodes, as last read.
     leases: BTreeMap<LeaseHolder, i64>,
     confirmed: u64,
+    failures: u32,
     /// When the present outage was last logged.
     warned: Option<Instant>,
 }
@@ -50,7 +52,7 @@ impl Session {
         log: Log,
         requests: UnboundedReceiver<(u64, StoreRequest)>,
     ) -> Session {
-        Session { own, log, requests, leases: BTreeMap::new(), confirmed: 0, warned: None }
+        Session { own, log, requests, leases: BTreeMap::new(), confirmed: 0, failures: 0, warned: None }
     }
 
     /// Never returns. After any failure it continues at the next endpoint.
@@ -68,7 +70,8 @@ impl Session {
             }
             while self.requests.try_recv().is_ok() {}
             self.log.emit(StoreEvent::Disconnected).await;
-            sleep(RECONNECT_PAUSE).await;
+            self.failures = (self.failures + 1).min(10);
+            sleep(RECONNECT_PAUSE * self.failures).await;
         }
     }
 
@@ -94,6 +97,7 @@ impl Session {
     async fn serve(&mut self, client: &Client) -> Result<Infallible> {
         let state = below(&self.log.key("state"));
         let mut watch = client.watch(state.clone()).await?;
+        self.failures = 0;
         if self.warned.take().is_some() {
             tracing::info!("reconnected to etcd");
         }
