@@ -329,6 +329,11 @@ impl Policy {
         Ok(self)
     }
 
+    /// Whether the copy that a range split makes reaches a disk.
+    pub(crate) fn can_split(&self) -> bool {
+        self.durability != Durability::None
+    }
+
     /// Whether an acknowledged write survives the failure of the replica that acknowledged it, and a restart of all.
     pub(crate) fn is_synchronous(&self) -> bool {
         !self.replication.is_tunable() || (self.acks > 0 && self.durability == Durability::Always)

@@ -228,6 +228,9 @@ impl Topology {
             Change::FinishMove(group, version) => self.finish_move(group, version)?,
             Change::BeginSplit(source, at) => self.begin_split(source, at, roster)?,
             Change::SwitchSplit(target) => self.switch_split(target).ok_or("the split is out of date")?,
+            Change::RestartSplit(target) => {
+                self.restart_split(target, roster).ok_or("the split is out of date")?
+            }
             Change::FinishSplit(target) => {
                 _ = self.split.take_if(|split| split.target == target && split.switched)
             }
@@ -321,7 +324,9 @@ impl Topology {
     fn alter(&mut self, id: KeyspaceId, policy: Policy, sets_reads: bool) -> Result<(), String> {
         policy.validate()?;
         let splitting = self.split.and_then(|split| self.group(split.source));
-        if !policy.is_synchronous() && splitting.is_some_and(|group| group.keyspace == id) {
+        if splitting.is_some_and(|group| {
+            group.keyspace == id && group.policy.is_synchronous() != policy.is_synchronous()
+        }) {
             return Err("a split is in progress; try again".to_owned());
         }
         let reads = policy.reads;
@@ -398,9 +403,8 @@ impl Topology {
         };
         let is_busy =
             self.keyspaces().filter(is_concerned).any(|keyspace| keyspace.state != KeyspaceState::Active);
-        if !group.policy.is_synchronous() {
-            Err("a split needs ACKS 1 or more and DURABILITY always, or a failover could undo the copy"
-                .to_owned())
+        if !group.policy.can_split() {
+            Err("a split needs DURABILITY always or everysec, or a restart would undo the copy".to_owned())
         } else if group.policy.partitions >= PARTITIONS_MAX || self.groups.len() >= GROUPS_MAX {
             Err(format!("a keyspace has at most {PARTITIONS_MAX} partitions, and a cluster {GROUPS_MAX}"))
         } else if is_busy || self.split.is_some() || group.is_moving() {
@@ -418,13 +422,26 @@ impl Topology {
             }
             _ => return Err("the split point is not inside a range partition".to_owned()),
         };
+        self.add_split_target(source, span, roster).ok_or_else(|| "the partition has no replicas".to_owned())
+    }
+
+    fn add_split_target(&mut self, source: GroupId, span: Span, roster: &Roster) -> Option<()> {
+        let group = self.group(source)?;
         let nodes: Vec<NodeId> = group.staying().map(|placement| placement.node).collect();
-        let mut members = members(&nodes, roster).ok_or("the partition has no replicas")?;
+        let mut members = members(&nodes, roster)?;
         // The two halves get different leaders.
         members.rotate_left(1);
         let target = self.add_group(group.keyspace, span, group.policy.clone(), &members);
         self.split = Some(Split { source, target, switched: false });
-        Ok(())
+        Some(())
+    }
+
+    fn restart_split(&mut self, target: GroupId, roster: &Roster) -> Option<()> {
+        let split = self.split.filter(|split| split.target == target && !split.switched)?;
+        self.add_split_target(split.source, self.group(target)?.span.clone(), roster)?;
+        self.groups.remove(&target.0);
+        self.controllers.remove(&target);
+        Some(())
     }
 
     fn switch_split(&mut self, target: GroupId) -> Option<()> {

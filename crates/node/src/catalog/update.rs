@@ -93,6 +93,8 @@ pub(crate) enum Change {
     FinishSplit(#[serde(with = "repr")] GroupId),
     /// The nodes that are to vote in the catalog's own group.
     Voters(#[serde(with = "repr")] Vec<NodeId>),
+    /// Replaces this target group by an empty one, unless keys are routed to it.
+    RestartSplit(#[serde(with = "repr")] GroupId),
 }
 
 impl Update {

@@ -23,7 +23,7 @@ pub(super) fn contract(name: &str, policy: &Policy, replicas: usize) -> Value {
         fields.push(("conflicts", text(CONFLICTS)));
     }
     if policy.partitioning == Partitioning::Range {
-        fields.push(("splits", text(if policy.is_synchronous() { SPLITS } else { NO_SPLITS })));
+        fields.push(("splits", text(if policy.can_split() { SPLITS } else { NO_SPLITS })));
     }
     fields.push(("refused", text(refused_commands(policy).join(" "))));
     map(fields)
@@ -36,7 +36,7 @@ const CONFLICTS: &str = "The last write to a string or hash field wins. Incremen
     types, a string hides a hash and a hash hides a set.";
 const SPLITS: &str = "A partition splits above SPLITSIZE or SPLITLOAD. Commands on its upper half wait while that is copied. Any two keys \
     may end up in different partitions.";
-const NO_SPLITS: &str = "Partitions never split: that needs ACKS 1 or more and DURABILITY always.";
+const NO_SPLITS: &str = "Partitions never split: that needs DURABILITY always or everysec.";
 
 /// Gossip syncs a write before any peer sees it, whatever the policy allows.
 fn durability(policy: &Policy) -> Durability {

@@ -6,7 +6,7 @@ use keypact_resp::{Limits, Value, ValueParser, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::repr::{self, Repr};
-use crate::catalog::{Location, System};
+use crate::catalog::{Location, Options, System};
 use crate::services::Services;
 use crate::{Member, Traffic};
 
@@ -14,6 +14,9 @@ use crate::{Member, Traffic};
 const CONTROL_BYTES_MAX: usize = 48 << 10;
 /// Reports and orders are batched up to this size.
 const BATCH_BYTES: usize = 32 << 10;
+/// `KEYSPACE CREATE` gets more time for each partition beyond this number.
+const NARROW_PARTITIONS_MAX: u32 = 32;
+const EXTRA_MS_PER_PARTITION: u64 = 125;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Message {
@@ -99,6 +102,9 @@ pub(super) struct Heartbeat {
     pub(super) catalog_index: u64,
     /// The catalog revision whose replicas this node has started.
     pub(super) started_revision: u64,
+    /// The target of the running split, once this node's replicas have applied all of the copy.
+    #[serde(with = "repr")]
+    pub(super) copied_split: Option<GroupId>,
     /// Some or all of the groups that this node leads.
     pub(super) led: Vec<LedGroup>,
 }
@@ -177,6 +183,23 @@ pub(super) enum Request {
     Records(#[serde(with = "repr")] Bytes),
     /// Creates this keyspace, unless it exists.
     System(System),
+    /// Waits for the end of this `KEYSPACE CREATE`, which was sent to an earlier leader.
+    ResumeCreate(Vec<Vec<u8>>),
+}
+
+impl Request {
+    /// Time beyond the command timeout. Only the creation of a wide keyspace gets any: each of its groups must start and elect a leader.
+    pub(super) fn extra_ms(&self) -> u64 {
+        let (Request::Command(words) | Request::ResumeCreate(words)) = self else { return 0 };
+        if !words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"create")) {
+            return 0;
+        }
+        let options: Vec<&[u8]> = words.iter().skip(2).map(Vec::as_slice).collect();
+        let policy = Options::parse(&options).and_then(|options| options.create());
+        policy.map_or(0, |policy| {
+            u64::from(policy.partitions.saturating_sub(NARROW_PARTITIONS_MAX)) * EXTRA_MS_PER_PARTITION
+        })
+    }
 }
 
 impl Repr for Value {

@@ -56,6 +56,7 @@ struct Pending {
     /// Executing it twice does no harm.
     is_idempotent: bool,
     began_ns: u64,
+    extra_ms: u64,
     stage: Stage,
 }
 
@@ -90,7 +91,14 @@ impl Requests {
             return origin.answer(cx, error);
         }
         let stage = Stage::Unsent { not_before_ns: 0 };
-        self.pending.push(Pending { origin, request, is_idempotent, began_ns: cx.now_ns(), stage });
+        self.pending.push(Pending {
+            origin,
+            extra_ms: request.extra_ms(),
+            request,
+            is_idempotent,
+            began_ns: cx.now_ns(),
+            stage,
+        });
     }
 
     pub(super) fn rejected(&mut self, cx: &Services<'_>, id: u64) {
@@ -128,24 +136,26 @@ impl Pending {
         last_id: &mut u64,
     ) -> Option<Value> {
         let waited_ms = (cx.now_ns() - self.began_ns) / MILLISECOND_NS;
-        let is_overdue = waited_ms >= cx.options().command_timeout_ms;
+        let is_overdue = waited_ms >= cx.options().command_timeout_ms + self.extra_ms;
+        // The load of starting many groups can itself cost the catalog its leader.
+        if self.extra_ms > 0
+            && matches!(self.stage, Stage::Sent { leader, .. } if current != Some(leader))
+            && let Request::Command(words) = &self.request
+        {
+            (self.request, self.is_idempotent) = (Request::ResumeCreate(words.clone()), true);
+        }
+        let has_begun = matches!(self.request, Request::ResumeCreate(_));
         match &self.stage {
             Stage::Answered { index, value } => {
                 (is_overdue || cx.catalog().applied_index() >= *index).then(|| value.clone())
             }
             Stage::Sent { leader, .. } if !is_overdue && current == Some(*leader) => None,
-            Stage::Sent { .. } if is_overdue || !self.is_idempotent => {
-                let cause = if is_overdue {
-                    "the request did not finish in time"
-                } else {
-                    "the catalog lost its leader"
-                };
-                Some(Value::error(
-                    "UNCERTAIN",
-                    format!("{cause}; a change that has begun continues by itself"),
-                ))
-            }
-            Stage::Unsent { .. } if is_overdue || waited_ms >= cx.options().config.hold_ms => {
+            Stage::Sent { .. } if is_overdue => Some(uncertain("the request did not finish in time")),
+            Stage::Sent { .. } if !self.is_idempotent => Some(uncertain("the catalog lost its leader")),
+            Stage::Unsent { .. } if has_begun && is_overdue => Some(uncertain("the catalog lost its leader")),
+            Stage::Unsent { .. }
+                if !has_begun && (is_overdue || waited_ms >= cx.options().config.hold_ms) =>
+            {
                 Some(unavailable(cx))
             }
             Stage::Unsent { not_before_ns } if cx.now_ns() < *not_before_ns => None,
@@ -159,6 +169,10 @@ impl Pending {
             }
         }
     }
+}
+
+pub(super) fn uncertain(cause: &str) -> Value {
+    Value::error("UNCERTAIN", format!("{cause}; a change that has begun continues by itself"))
 }
 
 /// Why the catalog cannot serve a request at all.

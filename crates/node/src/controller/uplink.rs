@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use keypact_data::Partition;
 use keypact_protocol::{GroupId, NodeId};
 
 use super::message::{Envelope, Heartbeat, LedGroup, Message, send_batched};
 use super::{SECOND_NS, heartbeat_interval_ns, reconfigure, silence_limit_ns};
-use crate::catalog::{Catalog, GroupDescriptor, Partitioning, Replication};
+use crate::catalog::{Catalog, GroupDescriptor, Partitioning, Replication, Span};
 use crate::services::Services;
 use crate::{CATALOG, LogLevel};
 
@@ -105,6 +106,7 @@ impl Uplink {
             is_leaving: cx.is_leaving(),
             catalog_index,
             started_revision,
+            copied_split: copied_split(cx),
             led,
         })
         .send(cx, leader.node);
@@ -152,6 +154,16 @@ pub(super) fn deliver_orders(cx: &mut Services<'_>, orders: Vec<Envelope>) {
             cx.order(group, bytes);
         }
     }
+}
+
+fn copied_split(cx: &Services<'_>) -> Option<GroupId> {
+    let split = cx.catalog().topology().split()?;
+    let (source, target) = (cx.catalog().group(split.source)?, cx.catalog().group(split.target)?);
+    let Span::Range { start, .. } = &target.span else { return None };
+    let has_new_end = |partition: &Partition| partition.ends_at(Some(start)) && !partition.ends_at(None);
+    let is_narrowed = source.placement(cx.id()).is_none() || has_new_end(cx.partition(source.id)?);
+    let is_copied = target.placement(cx.id()).is_none() || cx.partition(target.id)?.has_imported();
+    (is_narrowed && is_copied).then_some(target.id)
 }
 
 fn led_group(cx: &Services<'_>, group: GroupId) -> Option<LedGroup> {

@@ -156,6 +156,17 @@ fn create(
     Ok(Decision::change(Change::Create { name, database, layout }, goal))
 }
 
+/// `None` unless the catalog has the keyspace that these words of `KEYSPACE CREATE` describe.
+pub(super) fn resume_create(catalog: &Catalog, words: &[Vec<u8>]) -> Option<Decision> {
+    let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+    let (keyspace, options) = (catalog.keyspace_named(words.get(1)?)?, Options::parse(&words[2..]).ok()?);
+    let mut policy = options.create().ok()?;
+    policy.split_points.clear();
+    let goal = Goal::Active { name: keyspace.name.clone(), failure: None };
+    (policy == keyspace.policy && options.database() == Ok(keyspace.database))
+        .then(|| Decision { goal, ..Decision::reply(Value::ok()) })
+}
+
 /// Creates the keyspace of a database on its first write.
 pub(super) fn create_database(cx: &Services<'_>, shared: &Shared, database: u8) -> Result<Decision, String> {
     let catalog = cx.catalog();

@@ -88,6 +88,13 @@ impl Nodes {
         self.peers.values().all(|peer| peer.last.as_ref().is_some_and(has_reached))
     }
 
+    /// Whether every live node has its share of the split into `target`.
+    pub(super) fn have_copied(&self, target: GroupId) -> bool {
+        self.peers
+            .values()
+            .all(|peer| peer.last.as_ref().is_some_and(|last| last.copied_split == Some(target)))
+    }
+
     pub(super) fn sample(&self, group: GroupId) -> Option<&Sample> {
         self.samples.get(&group)
     }

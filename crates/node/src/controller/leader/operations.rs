@@ -15,6 +15,7 @@ use crate::catalog::{KeyspaceState, Replication, Update};
 use crate::controller::MILLISECOND_NS;
 use crate::controller::message::{Message, Request};
 use crate::controller::reply::{has_code, refusal};
+use crate::controller::requests::uncertain;
 use crate::services::Services;
 
 /// The most requests in progress, and how many are remembered to recognize a duplicated message.
@@ -66,8 +67,9 @@ impl Operations {
         if self.running.len() == OPERATIONS_MAX {
             return Message::Rejected { id }.send(cx, from);
         }
-        let deadline_ns =
-            cx.now_ns().saturating_add(cx.options().command_timeout_ms.saturating_mul(MILLISECOND_NS));
+        let deadline_ns = cx.now_ns().saturating_add(
+            (cx.options().command_timeout_ms + request.extra_ms()).saturating_mul(MILLISECOND_NS),
+        );
         self.running.push(Operation {
             from,
             id,
@@ -121,6 +123,8 @@ impl Operation {
             Request::Command(words) => {
                 admin::decide(cx, shared, &words.iter().map(Vec::as_slice).collect::<Vec<_>>())
             }
+            Request::ResumeCreate(words) => Ok(admin::resume_create(cx.catalog(), words)
+                .unwrap_or_else(|| Decision::reply(uncertain("the catalog lost its leader")))),
             Request::Database(database) => admin::create_database(cx, shared, *database),
             Request::System(system) => admin::create_system(cx.catalog(), shared, *system),
             // An entry that cannot be decoded would stop every node.

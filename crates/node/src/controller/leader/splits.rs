@@ -4,6 +4,9 @@
 //! BeginSplit ─▶ the target answers ─▶ the source stops serving the upper half ─▶ copy ─▶ SwitchSplit ─▶ the source deletes it ─▶ FinishSplit
 //! ```
 //! At no time do two groups serve a key. Every step is idempotent, so a new leader resumes from the last catalog entry.
+//!
+//! An asynchronous failover can undo steps. Such a split switches only once all running replicas have the copy, starts over with an empty
+//! target if the source may have taken writes again, and each later leader of either half is told its range once more.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +27,7 @@ use crate::catalog::{
     SPLIT_POINT_BYTES_MAX, Span, Split,
 };
 use crate::controller::SECOND_NS;
+use crate::controller::reply::has_code;
 use crate::services::Services;
 
 /// A partition splits when so many samples in a row exceed a limit: one may predate its last split, or show a burst.
@@ -32,6 +36,9 @@ const SAMPLES_OVER_LIMIT: u32 = 2;
 const LOAD_PARTITIONS_PER_NODE: usize = 2;
 /// Nor does it split a partition with fewer keys, whose load is due to hot keys.
 const LOAD_KEYS_MIN: u64 = 64;
+
+/// Time for replicas to sync the copy under `DURABILITY everysec`.
+const SYNC_NS: u64 = SECOND_NS / 2;
 
 #[derive(Debug)]
 enum Step {
@@ -44,6 +51,9 @@ enum Step {
     Export(Bytes),
     Import(Bytes),
     Trim,
+    /// Outside a split: narrows a group that has a new leader in this term, then trims it.
+    RestoreRange(GroupId, u64),
+    RestoreKeys(GroupId, u64),
 }
 
 #[derive(Debug, Default)]
@@ -52,6 +62,11 @@ pub(super) struct Splits {
     step: Option<Step>,
     call: Option<Call>,
     not_before_ns: u64,
+    has_advanced: bool,
+    /// Since when all running replicas have had the copy.
+    copied_ns: Option<u64>,
+    /// The term in which each asynchronous partition's range was last restored.
+    restored: BTreeMap<GroupId, u64>,
     /// Each range partition's previous sample, and how many in a row were over a limit.
     history: BTreeMap<GroupId, (Sample, u32)>,
 }
@@ -82,33 +97,23 @@ fn set_range_end(group: &GroupDescriptor, end: Option<&RangeKey>) -> Option<Comm
 impl Splits {
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
         let split = cx.catalog().topology().split();
+        let is_inherited = !core::mem::replace(&mut self.has_advanced, true);
         if split != self.split {
-            (self.split, self.call, self.not_before_ns) = (split, None, 0);
-            self.step = split.map(|split| if split.switched { Step::Trim } else { Step::PrepareTarget });
-            if let Some(Split { source, target, switched }) = split {
-                let state = if switched { "was split off" } else { "is being split off" };
-                cx.log(LogLevel::Info, "split", Some(source), format!("group {} {state}", target.0));
-                shared.transfers.restore(cx, &shared.nodes, target);
-                self.history.remove(&source);
-            }
+            self.follow(cx, shared, split, is_inherited);
         }
         if let Some(call) = self.call {
             let Some(reply) = shared.calls.poll(call) else { return };
             self.call = None;
-            if matches!(reply, Value::Error(_)) {
-                self.not_before_ns = cx.now_ns() + RETRY_NS;
-                // A split that is in the catalog must be finished. One that is not is chosen afresh.
-                self.step.take_if(|_| split.is_none());
-            } else {
-                self.step = self.step.take().and_then(|step| next_step(cx.catalog(), step, reply));
-            }
+            self.step = self.step.take().and_then(|step| self.after(cx, shared, step, reply));
         }
         if cx.now_ns() < self.not_before_ns {
             return;
         }
         let is_held = cx.holds().is_restoring || cx.now_ns() < cx.holds().splits_until_ns;
         if self.step.is_none() && split.is_none() && !is_held {
-            self.step = self.choose(cx.catalog(), shared).map(Step::FindPoint);
+            self.step = self
+                .next_to_restore(cx, shared)
+                .or_else(|| self.choose(cx.catalog(), shared).map(Step::FindPoint));
         }
         self.call = match &self.step {
             Some(Step::Commit(change)) => Some(shared.calls.change(cx, change.clone())),
@@ -118,8 +123,78 @@ impl Splits {
             None => None,
         };
         if self.call.is_none() {
+            self.step.take_if(|_| split.is_none());
             self.not_before_ns = cx.now_ns() + SECOND_NS / 2;
         }
+    }
+
+    fn follow(
+        &mut self,
+        cx: &mut Services<'_>,
+        shared: &mut Shared,
+        split: Option<Split>,
+        is_inherited: bool,
+    ) {
+        (self.split, self.step, self.call, self.not_before_ns, self.copied_ns) = (split, None, None, 0, None);
+        let Some(Split { source, target, switched }) = split else { return };
+        self.step = Some(match switched {
+            true => Step::Trim,
+            // Narrowing the source again could hide that it has taken writes since the copy began.
+            false if is_inherited && is_asynchronous(cx.catalog(), source) => {
+                Step::Commit(Change::RestartSplit(target))
+            }
+            false => Step::PrepareTarget,
+        });
+        let state = if switched { "was split off" } else { "is being split off" };
+        cx.log(LogLevel::Info, "split", Some(source), format!("group {} {state}", target.0));
+        shared.transfers.restore(cx, &shared.nodes, target);
+        self.history.remove(&source);
+    }
+
+    /// The step after one that ended with `reply`.
+    fn after(&mut self, cx: &Services<'_>, shared: &Shared, step: Step, reply: Value) -> Option<Step> {
+        if matches!(reply, Value::Error(_)) {
+            self.not_before_ns = cx.now_ns() + RETRY_NS;
+            // A split that is in the catalog must be finished. Anything else is chosen afresh.
+            let target = self.split?.target;
+            // The source's range no longer ends at the split point.
+            return Some(match step {
+                Step::Export(_) if has_code(&reply, "ERR") => Step::Commit(Change::RestartSplit(target)),
+                Step::Trim if has_code(&reply, "ERR") => Step::NarrowSource,
+                step => step,
+            });
+        }
+        if let (Step::RestoreKeys(group, term), Value::Integer(0)) = (&step, &reply) {
+            self.restored.insert(*group, *term);
+            return None;
+        }
+        let next = next_step(cx.catalog(), step, reply)?;
+        if let Step::Commit(Change::SwitchSplit(target)) = next
+            && is_asynchronous(cx.catalog(), target)
+        {
+            self.copied_ns = shared.nodes.have_copied(target).then(|| self.copied_ns.unwrap_or(cx.now_ns()));
+            if self.copied_ns.is_none_or(|since_ns| cx.now_ns() < since_ns + SYNC_NS) {
+                // Another round finds out whether either leader has lost a step meanwhile.
+                self.not_before_ns = cx.now_ns() + 2 * RETRY_NS;
+                return Some(Step::Export(Bytes::new()));
+            }
+        }
+        Some(next)
+    }
+
+    fn next_to_restore(&mut self, cx: &Services<'_>, shared: &Shared) -> Option<Step> {
+        self.restored.retain(|group, _| cx.catalog().group(*group).is_some());
+        let bounded =
+            cx.catalog().groups().filter(|group| matches!(group.span, Span::Range { end: Some(_), .. }));
+        bounded.filter(|group| group.policy.can_split() && !group.policy.is_synchronous()).find_map(|group| {
+            let term = shared
+                .nodes
+                .sample(group.id)
+                .filter(|sample| cx.now_ns() < sample.at_ns + 2 * SECOND_NS)?
+                .status
+                .term;
+            (self.restored.get(&group.id) != Some(&term)).then_some(Step::RestoreRange(group.id, term))
+        })
     }
 
     /// The partition that has been over a limit the longest.
@@ -147,6 +222,10 @@ impl Splits {
     }
 }
 
+fn is_asynchronous(catalog: &Catalog, group: GroupId) -> bool {
+    catalog.group(group).is_some_and(|group| !group.policy.is_synchronous())
+}
+
 fn is_over_limit(catalog: &Catalog, group: &GroupDescriptor, previous: &Sample, sample: &Sample) -> bool {
     let limit = |value: u64| if value == 0 { u64::MAX } else { value };
     let limits = SplitPolicy {
@@ -172,8 +251,14 @@ fn is_over_limit(catalog: &Catalog, group: &GroupDescriptor, previous: &Sample, 
 }
 
 fn command(catalog: &Catalog, step: &Step) -> Option<(GroupId, Command)> {
-    if let Step::FindPoint(group) = step {
-        return Some((*group, entry::split_point()));
+    match *step {
+        Step::FindPoint(group) => return Some((group, entry::split_point())),
+        Step::RestoreRange(group, _) => return Some((group, set_range(catalog.group(group)?)?)),
+        Step::RestoreKeys(group, _) => {
+            let Span::Range { end, .. } = &catalog.group(group)?.span else { return None };
+            return Some((group, entry::trim(end.as_ref()?)));
+        }
+        _ => {}
     }
     let Split { source, target, .. } = catalog.topology().split()?;
     let Span::Range { start: point, .. } = &catalog.group(target)?.span else { return None };
@@ -184,7 +269,7 @@ fn command(catalog: &Catalog, step: &Step) -> Option<(GroupId, Command)> {
         Step::Export(cursor) => (source, entry::export(point, cursor)),
         Step::Import(page) => (target, entry::import(page)),
         Step::Trim => (source, entry::trim(point)),
-        Step::FindPoint(_) | Step::Commit(_) => return None,
+        Step::FindPoint(_) | Step::Commit(_) | Step::RestoreRange(..) | Step::RestoreKeys(..) => return None,
     })
 }
 
@@ -214,6 +299,10 @@ fn next_step(catalog: &Catalog, step: Step, reply: Value) -> Option<Step> {
             prefixes.pop();
             fence(prefixes)
         }
+        (Step::RestoreRange(group, term) | Step::RestoreKeys(group, term), _) => {
+            Step::RestoreKeys(group, term)
+        }
+        (Step::NarrowSource, _) if catalog.topology().split()?.switched => Step::Trim,
         (Step::Export(_), Value::Bulk(page)) => Step::Import(page),
         (Step::Import(_), Value::Bulk(cursor)) => Step::Export(cursor),
         (Step::Import(_), Value::Null) => Step::Commit(Change::SwitchSplit(target?)),

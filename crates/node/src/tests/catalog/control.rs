@@ -94,6 +94,75 @@ fn an_interrupted_split_keeps_every_key() {
     }
 }
 
+/// The partition's leader is cut off from its followers, then from everyone, so that the failover undoes steps of the split.
+#[test]
+fn an_asynchronous_split_survives_the_loss_of_its_steps() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let mut restarts = 0;
+    for (leader, delay_ms) in
+        (1..=3).flat_map(|leader| [0, 100, 400, 1_200].map(|delay_ms| (leader, delay_ms)))
+    {
+        ok(&mut cluster, 1, "KEYSPACE CREATE k REPLICATION leader-follower ACKS 0 PARTITIONING range");
+        cluster.advance(600);
+        ok(&mut cluster, 1, &format!("KEYSPACE FAILOVER k TO {leader}"));
+        ok(&mut cluster, 1, "MSET k:a a k:m m k:z z");
+        cluster.advance(300);
+        let (source, other) =
+            (cluster.nodes[&1].catalog().resolve(0, b"k:a").expect("created"), leader % 3 + 1);
+        cluster.loses = Box::new(move |from, _, frame| {
+            from == leader && matches!(frame.0, crate::wire::Frame::Replica { .. })
+        });
+        cluster.ask(other, 2, "KEYSPACE SPLIT k m");
+        cluster.until(|cluster| cluster.nodes[&other].catalog().topology().split().is_some());
+        cluster.advance(delay_ms);
+        cluster.loses = Box::new(move |from, to, _| from == leader || to == leader);
+        cluster.advance(6_000);
+        cluster.loses = Box::new(|_, _, _| false);
+        cluster.advance(1_500);
+        until_quiet(&mut cluster);
+        let target = cluster.nodes[&1].catalog().resolve(0, b"k:z").expect("split");
+        assert_ne!(source, target);
+        restarts += target.0 - source.0 - 1;
+        assert_eq!(cluster.call(2, 1, "EXISTS k:a k:m k:z"), Value::Integer(3), "{leader} {delay_ms}");
+        assert_eq!(cluster.call(3, 1, "DBSIZE"), Value::Integer(3), "{leader} {delay_ms}");
+        ok(&mut cluster, 1, "KEYSPACE DROP k");
+    }
+    assert!(restarts >= 3, "only {restarts} splits started over");
+}
+
+#[test]
+fn a_write_during_create_is_never_hidden_in_a_default_without_logged_fences() {
+    for replication in ["leader-follower", "gossip"] {
+        let mut cluster = Cluster::current(3, |options| {
+            options.default_policy = format!("REPLICATION {replication}").parse().ok()
+        });
+        let create = cluster.ask(1, 2, "KEYSPACE CREATE k");
+        cluster.until(|cluster| {
+            cluster.nodes.values().all(|node| node.catalog().keyspace_named(b"k").is_some())
+        });
+        assert_eq!(cluster.nodes[&2].catalog().keyspaces().len(), 1, "it is not active yet");
+        ok(&mut cluster, 2, "SET k:1 v");
+        cluster.until_told(&[create]);
+        assert_eq!(cluster.nodes[&2].catalog().keyspaces().len(), 2, "{replication}");
+        assert_eq!(cluster.call(3, 1, "GET k:1"), Value::bulk("v"));
+        ok(&mut cluster, 1, "KEYSPACE DROP k");
+        assert_eq!(cluster.call(2, 1, "INCR k:1"), Value::Integer(1));
+    }
+}
+
+#[test]
+fn a_wide_create_is_answered_after_the_catalog_changed_its_leader() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let leader = catalog_leader(&cluster).expect("the cluster is ready");
+    let mut frames = 12_usize;
+    cluster.loses = Box::new(move |from, to, _| {
+        frames = frames.saturating_sub(usize::from(from == leader));
+        frames == 0 && (from == leader || to == leader)
+    });
+    ok(&mut cluster, leader % 3 + 1, "KEYSPACE CREATE k PARTITIONS 40");
+    assert_ne!(catalog_leader(&cluster), Some(leader));
+}
+
 #[test]
 fn the_only_replica_moves_with_its_keys() {
     for replication in ["raft", "chain", "leader-follower", "gossip"] {
@@ -202,4 +271,23 @@ fn every_directory_can_be_replaced_in_turn() {
     for name in names {
         assert_eq!(cluster.call(1, 1, &format!("GET {name}:1")), Value::bulk("v"), "{name}");
     }
+}
+
+#[test]
+fn a_snapshot_for_a_move_is_sent_at_the_configured_rate() {
+    let [slow_ms, fast_ms] = [1 << 20, 1 << 30].map(|rate| {
+        let mut cluster = Cluster::current(2, |options| options.move_bytes_per_second = rate);
+        ok(&mut cluster, 1, "KEYSPACE CREATE k REPLICAS 1");
+        let group = cluster.nodes[&1].catalog().groups().last().expect("created").clone();
+        let from = group.replicas[0].node.0;
+        (0..16).for_each(|key| _ = cluster.call(from, 1, &format!("SETRANGE k:{key} 200000 v")));
+        cluster.input(from, crate::Event::LogLong(group.id));
+        cluster.advance(500);
+        let began_ns = cluster.context().now_ns;
+        ok(&mut cluster, 1, &format!("KEYSPACE MOVE k 0 {from} {}", 3 - from));
+        until_quiet(&mut cluster);
+        assert_eq!(cluster.call(1, 1, "STRLEN k:15"), Value::Integer(200_001));
+        (cluster.context().now_ns - began_ns) / 1_000_000
+    });
+    assert!(slow_ms >= fast_ms + 2_500, "3 MiB took {slow_ms} ms at 1 MiB/s and {fast_ms} ms at 1 GiB/s");
 }
