@@ -8,10 +8,13 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+from etcd import Etcd
 from harness import Error, keypact, wait_for
 
 ROUNDS = int(os.environ.get("KEYPACT_CHAOS_ROUNDS", 1))
 SEED = int(os.environ.get("KEYPACT_CHAOS_SEED", 1))
+NODE_FAULTS = ["kill", "pause", "isolate", "kill all"]
 
 
 def fields(reply):
@@ -129,8 +132,16 @@ def administer(cluster, workloads, stop):
                 continue
 
 
-def inject(fault, target, cluster, network):
-    if fault == "pause":
+def inject(fault, target, cluster, network, etcd=None):
+    if fault == "kill etcd":
+        etcd.kill()
+        time.sleep(3)
+        etcd.start()
+    elif fault == "isolate from etcd":
+        network.partition([target], [etcd])
+        time.sleep(5)
+        network.heal()
+    elif fault == "pause":
         target.pause()
         time.sleep(3)
         target.resume()
@@ -153,11 +164,24 @@ def wait_for_progress(workloads, tasks):
 
 
 def test_every_keyspace_keeps_its_contract(network, make_cluster):
-    cluster, rng, stop = (
-        make_cluster(5, network=network, checkpoint_after_bytes=65536),
-        random.Random(SEED),
-        threading.Event(),
-    )
+    run(make_cluster(5, network=network, checkpoint_after_bytes=65536), network, NODE_FAULTS)
+
+
+@pytest.mark.parametrize(
+    "faults",
+    [
+        pytest.param(["kill", "kill etcd"], id="kills"),
+        pytest.param([*NODE_FAULTS, "kill etcd", "isolate from etcd"], id="all faults", marks=pytest.mark.long),
+    ],
+)
+def test_contracts_hold_with_the_catalog_in_etcd(network, make_cluster, tmp_path, faults):
+    with Etcd(tmp_path, host=network.add(9), prefix=network.enter(9)) as etcd:
+        cluster = make_cluster(5, network=network, init=["--catalog", etcd.url], checkpoint_after_bytes=65536)
+        run(cluster, network, faults, etcd)
+
+
+def run(cluster, network, faults, etcd=None):
+    rng, stop = random.Random(SEED), threading.Event()
     workloads = [
         Linearizable("hashed", "PARTITIONS 4"),
         Linearizable("ranged", "PARTITIONING range SPLITSIZE 16384"),
@@ -174,10 +198,10 @@ def test_every_keyspace_keeps_its_contract(network, make_cluster):
         try:
             wait_for_progress(workloads, tasks)
             for _ in range(ROUNDS):
-                for fault in rng.sample(["kill", "pause", "isolate", "kill all"], 4):
-                    target = rng.choice(cluster.nodes)
-                    print(fault, "" if fault == "kill all" else target, flush=True)
-                    inject(fault, target, cluster, network)
+                for fault in rng.sample(faults, len(faults)):
+                    target = cluster.leader("catalog") if etcd else rng.choice(cluster.nodes)
+                    print(fault, "" if fault.startswith("kill ") else target, flush=True)
+                    inject(fault, target, cluster, network, etcd)
                     wait_for_progress(workloads, tasks)
                     assert all(node.running for node in cluster.nodes)
         finally:
