@@ -14,6 +14,7 @@ mod default_keyspace;
 mod failure;
 mod fleet;
 mod load;
+mod migrate;
 mod output;
 mod ports;
 mod probe;
@@ -49,6 +50,8 @@ enum Command {
     Keyspace(cmd::keyspace::Keyspace),
     Rebalance(cmd::rebalance::Rebalance),
     Verify(cmd::verify::Verify),
+    Import(cmd::migrate::Import),
+    Export(cmd::migrate::Export),
     Demo(cmd::demo::Demo),
     #[cfg(feature = "lab")]
     Sim(cmd::sim::Sim),
@@ -72,6 +75,8 @@ fn main() -> ExitCode {
         Command::Keyspace(keyspace) => keyspace.run(),
         Command::Rebalance(rebalance) => rebalance.run(),
         Command::Verify(verify) => verify.run(),
+        Command::Import(import) => import.run(),
+        Command::Export(export) => export.run(),
         Command::Demo(demo) => demo.run(),
         #[cfg(feature = "lab")]
         Command::Sim(sim) => sim.run(),

@@ -1,0 +1,162 @@
+//! `keypact import` and `keypact export`.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use clap::Args;
+
+use crate::address;
+use crate::connect::{Connect, Credentials, tls_config};
+use crate::failure::Failure;
+use crate::migrate::{self, Server, Source};
+use crate::output::{grouped, say, say_json};
+
+const IMPORT_HELP: &str = "\
+Examples:
+  keypact import redis://old-host:6379 --port 7001
+  keypact import dump.rdb --replace
+
+Stop writes to a running source first: it is read key by key.
+
+Exit codes: 0 all copied; 1 some keys were not copied, each named on standard error; 2 stopped early.";
+
+const EXPORT_HELP: &str = "\
+Example:
+  keypact export redis://new-host:6379 --port 7001
+
+Stop writes to the cluster first: it is read key by key.
+
+Exit codes: 0 all copied; 1 some keys were not copied, each named on standard error; 2 stopped early.";
+
+/// Copy all keys and functions from a running Redis or Valkey, or from an RDB file
+#[derive(Args)]
+#[command(after_help = IMPORT_HELP)]
+pub(crate) struct Import {
+    /// An RDB file, HOST:PORT, or a redis:// or rediss:// URL
+    source: PathBuf,
+    #[command(flatten)]
+    shared: Shared,
+}
+
+/// Copy all keys and functions to a running Redis or Valkey
+#[derive(Args)]
+#[command(after_help = EXPORT_HELP)]
+pub(crate) struct Export {
+    /// HOST:PORT, or a redis:// or rediss:// URL
+    target: String,
+    #[command(flatten)]
+    shared: Shared,
+}
+
+#[derive(Args)]
+struct Shared {
+    /// Allow a target that holds data, and overwrite keys and libraries of the same name
+    #[arg(long)]
+    replace: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+    /// Password of the Redis server, unless its URL has one
+    #[arg(long, env = "KEYPACT_REDIS_PASSWORD", hide_env_values = true, value_name = "PASSWORD")]
+    redis_password: Option<String>,
+    /// CA certificates for TLS to the Redis server, PEM [default: the system's]
+    #[arg(long, value_name = "FILE")]
+    redis_cacert: Option<PathBuf>,
+    /// Client certificate for the Redis server, PEM
+    #[arg(long, value_name = "FILE", requires = "redis_key")]
+    redis_cert: Option<PathBuf>,
+    /// Private key of that certificate, PEM
+    #[arg(long, value_name = "FILE", requires = "redis_cert")]
+    redis_key: Option<PathBuf>,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+impl Import {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let is_address = |text: &&str| text.contains("://") || (text.contains(':') && !text.contains('/'));
+        let source = match self.source.to_str().filter(is_address) {
+            Some(url) if !self.source.exists() => Source::Server(self.shared.redis(url)?),
+            _ => Source::File(self.source),
+        };
+        self.shared.copy(&source, self.shared.cluster()?)
+    }
+}
+
+impl Export {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        self.shared.copy(&Source::Server(self.shared.cluster()?), self.shared.redis(&self.target)?)
+    }
+}
+
+fn percent_decode(text: &str) -> String {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let escaped =
+            part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
+        let (byte, rest) = escaped.unwrap_or((b'%', part));
+        bytes.push(byte);
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+impl Shared {
+    fn cluster(&self) -> Result<Server, Failure> {
+        Ok(Server { addresses: self.connect.addresses(), credentials: self.connect.credentials()? })
+    }
+
+    /// Errors never repeat the URL, which may hold a password.
+    fn redis(&self, url: &str) -> Result<Server, Failure> {
+        let (is_secure, rest) = match url.trim().split_once("://") {
+            Some(("redis" | "valkey", rest)) => (false, rest),
+            Some(("rediss" | "valkeys", rest)) => (true, rest),
+            None if url.contains(':') => (false, url),
+            _ => {
+                return Err(Failure::cannot(
+                    "name a running server as HOST:PORT, redis://HOST or rediss://HOST",
+                ));
+            }
+        };
+        let (login, location) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let location = location.trim_end_matches('/');
+        if location.contains(['/', '?']) {
+            return Err(Failure::cannot("end the URL after the port: all databases are copied"));
+        }
+        let default_port = if location.contains(':') && !location.ends_with(']') { "" } else { ":6379" };
+        let (host, port) = address::parse(&format!("{location}{default_port}")).map_err(Failure::cannot)?;
+        let (user, password) = match login.split_once(':') {
+            Some((user, password)) => (user, Some(percent_decode(password))),
+            // As in redis-cli, a lone word is the password.
+            None if self.redis_password.is_none() => ("", Some(percent_decode(login))),
+            None => (login, self.redis_password.clone()),
+        };
+        let identity = self.redis_cert.as_deref().zip(self.redis_key.as_deref());
+        let is_secure = is_secure || self.redis_cacert.is_some() || identity.is_some();
+        let tls = is_secure.then(|| tls_config(self.redis_cacert.as_deref(), identity)).transpose()?;
+        let credentials = Credentials { user: Some(percent_decode(user)), password, tls };
+        Ok(Server { addresses: vec![format!("{host}:{port}")], credentials })
+    }
+
+    fn copy(&self, source: &Source, target: Server) -> Result<(), Failure> {
+        let started = Instant::now();
+        let mut report = migrate::copy(source, target, self.replace)?;
+        report.seconds = started.elapsed().as_secs_f64();
+        let [keys, libraries, expired, failed] =
+            [report.keys, report.libraries, report.expired, report.failed].map(grouped);
+        if self.json {
+            say_json(&report)?;
+        } else {
+            say(format!(
+                "copied {keys} keys and {libraries} function libraries in {:.1} s; {expired} keys had expired",
+                report.seconds
+            ));
+        }
+        if report.failed == 0 {
+            Ok(())
+        } else {
+            Err(Failure::wrong(format!("{failed} not copied; see above")))
+        }
+    }
+}

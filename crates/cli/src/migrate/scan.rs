@@ -1,0 +1,131 @@
+//! Reads a running server with `SCAN` and `DUMP`, which need no fork and work on managed services.
+
+use std::io;
+
+use bytes::BytesMut;
+use keypact_resp::encode_command;
+
+use super::peer::{Head, Peer, unexpected};
+use super::rdb;
+use super::writer::{Collection, Writer};
+
+/// The source buffers the replies of one pipeline, whose length adapts to keep them near this size.
+const WINDOW_BYTES: u64 = 4 << 20;
+const MAX_WINDOW_KEYS: usize = 1_024;
+
+pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
+    // Redis Cluster, or Keypact with `local_scans`.
+    if peer.info("cluster")?.contains("cluster_enabled:1") {
+        writer
+            .omit("the keys of other nodes", "this node lists only its own; repeat for each with --replace");
+    }
+    copy_functions(peer, writer)?;
+    for database in peer.databases()? {
+        peer.require(&[b"SELECT", database.to_string().as_bytes()])?;
+        writer.select(database)?;
+        let (mut cursor, mut window) = (b"0".to_vec(), 1);
+        loop {
+            let reply = peer.require(&[b"SCAN", &cursor, b"COUNT", b"1000"])?;
+            let (next, mut keys) = reply.split_first().ok_or_else(unexpected)?;
+            while let Some(part @ [_, ..]) = keys.split_off(..window.min(keys.len())) {
+                let bytes_per_key = copy_keys(peer, part, writer)? / part.len() as u64;
+                window = ((WINDOW_BYTES / bytes_per_key.max(1)) as usize)
+                    .clamp(1, MAX_WINDOW_KEYS.min(2 * window));
+            }
+            if next == b"0" {
+                break;
+            }
+            cursor.clone_from(next);
+        }
+    }
+    Ok(())
+}
+
+fn copy_functions(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
+    match peer.call(&[b"FUNCTION", b"LIST", b"WITHCODE"])? {
+        Ok(items) => {
+            let is_code = |pair: &&[Vec<u8>]| pair[0] == b"library_code" && pair[1].starts_with(b"#!");
+            items.windows(2).filter(is_code).try_for_each(|pair| writer.library(&pair[1]))?;
+        }
+        Err(error) => writer.omit("function libraries", &error),
+    }
+    Ok(())
+}
+
+/// Returns the size of the keys' payloads.
+fn copy_keys(peer: &mut Peer, keys: &[Vec<u8>], writer: &mut Writer) -> io::Result<u64> {
+    let (mut commands, mut total_bytes, mut undumpable) = (BytesMut::new(), 0_u64, Vec::new());
+    for key in keys {
+        encode_command(&[b"PEXPIRETIME", key], &mut commands);
+        encode_command(&[b"DUMP", key], &mut commands);
+    }
+    peer.send_encoded(&commands)?;
+    for key in keys {
+        let expiry = match peer.head()? {
+            // A missing key gives -2, which counts as expired.
+            Head::Integer(at_ms) => Ok(Some(at_ms).filter(|at_ms| *at_ms != -1)),
+            Head::Error(error) if error.starts_with("ERR unknown") => {
+                return Err(io::Error::other("PEXPIRETIME is missing; Redis 7.0 or later is required"));
+            }
+            Head::Error(error) => Err(error),
+            _ => return Err(unexpected()),
+        };
+        match (expiry, peer.head()?) {
+            (Ok(expiry), Head::Error(error)) if error.starts_with("UNSUPPORTED") => {
+                undumpable.push((key, expiry))
+            }
+            (expiry, head) => {
+                writer.begin(key.clone(), expiry.clone().unwrap_or_default());
+                expiry.map(drop).unwrap_or_else(|error| writer.fail(error));
+                total_bytes = total_bytes.saturating_add(copy_payload(peer, head, writer)?);
+                writer.finish()?;
+            }
+        }
+    }
+    for (key, expiry) in undumpable {
+        writer.begin(key.clone(), expiry);
+        copy_gossip_value(peer, key, writer)?;
+        writer.finish()?;
+    }
+    Ok(total_bytes)
+}
+
+fn copy_payload(peer: &mut Peer, head: Head, writer: &mut Writer) -> io::Result<u64> {
+    match head {
+        Head::Bulk(length) => {
+            let mut payload = peer.body(length);
+            match rdb::read_payload(&mut payload, writer) {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => writer.fail(error),
+                result => result?,
+            }
+            let unread = payload.limit();
+            return peer.end_bulk(unread).map(|()| length);
+        }
+        Head::Error(error) if error.starts_with("CLUSTERDOWN") => return Err(io::Error::other(error)),
+        Head::Error(error) => writer.fail(error),
+        Head::Null => {}
+        _ => return Err(unexpected()),
+    }
+    Ok(0)
+}
+
+/// Gossip keyspaces have no `DUMP`.
+fn copy_gossip_value(peer: &mut Peer, key: &[u8], writer: &mut Writer) -> io::Result<()> {
+    let (scan, collection) = match &peer.require(&[b"TYPE", key])?.concat()[..] {
+        b"set" => (b"SSCAN", Collection::Set),
+        b"hash" => (b"HSCAN", Collection::Hash),
+        _ => return peer.require(&[b"GET", key])?.iter().try_for_each(|value| writer.string(value)),
+    };
+    let mut cursor = b"0".to_vec();
+    loop {
+        let reply = peer.require(&[scan, key, &cursor, b"COUNT", b"100"])?;
+        let (next, elements) = reply.split_first().ok_or_else(unexpected)?;
+        for item in elements.chunks_exact(collection.width()) {
+            writer.item(collection, &item[0], item.get(1).map_or(&[], Vec::as_slice))?;
+        }
+        if next == b"0" {
+            return Ok(());
+        }
+        cursor.clone_from(next);
+    }
+}

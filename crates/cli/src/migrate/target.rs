@@ -1,0 +1,200 @@
+//! Sends batches, resends them across failovers, and accounts for every key.
+
+use std::io;
+use std::sync::mpsc::Receiver;
+use std::time::{Duration, Instant};
+
+use keypact_client::recovery::SECOND_NS;
+use keypact_client::recovery::retry::Policy;
+use serde::Serialize;
+
+use super::peer::{Head, Peer, Server, unexpected};
+use super::writer::{Batch, Expect, Step};
+use crate::output::{grouped, note};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_FOR_NS: u64 = 30 * SECOND_NS;
+const MAX_LISTED_PROBLEMS: usize = 1_000;
+const MAX_NAME_BYTES: usize = 256;
+/// Keypact's largest argument, assumed if the target does not report its own.
+const DEFAULT_ARGUMENT_BYTES: usize = 16 << 20;
+const TRANSIENT: [&str; 5] = ["UNCERTAIN", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY"];
+/// Errors that every later key would get too.
+const FATAL: [&str; 5] = ["OOM", "READONLY", "MISCONF", "DISKFULL", "MOVED"];
+
+#[derive(Default, Serialize)]
+pub(crate) struct Report {
+    pub(crate) keys: u64,
+    pub(crate) libraries: u64,
+    /// Keys that had expired, or were deleted during the scan.
+    pub(crate) expired: u64,
+    pub(crate) failed: u64,
+    pub(crate) seconds: f64,
+    /// The first failures. Standard error has them all.
+    problems: Vec<Problem>,
+}
+
+#[derive(Serialize)]
+struct Problem {
+    what: String,
+    reason: String,
+}
+
+pub(super) struct Target {
+    server: Server,
+    /// The connection, and the database that it is known to have selected.
+    connection: Option<(Peer, Option<u64>)>,
+    /// The first error of the key in progress, which can span batches.
+    error: Option<String>,
+    report: Report,
+}
+
+fn has_code(error: &str, codes: &[&str]) -> bool {
+    codes.contains(&error.split(' ').next().unwrap_or_default())
+}
+
+fn quoted(name: &[u8]) -> String {
+    let (shown, rest) = name.split_at(name.len().min(MAX_NAME_BYTES));
+    format!("\"{}\"{}", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
+}
+
+impl Target {
+    pub(super) fn open(server: Server, replace: bool) -> io::Result<Target> {
+        let mut peer = server.connect()?;
+        if !replace && let Some(database) = peer.databases()?.first() {
+            return Err(io::Error::other(format!(
+                "database {database} of the target holds keys; pass --replace to overwrite those with the same names"
+            )));
+        }
+        Ok(Target { server, connection: Some((peer, None)), error: None, report: Report::default() })
+    }
+
+    pub(super) fn max_argument_bytes(&mut self) -> io::Result<usize> {
+        let (peer, _) = self.connection.as_mut().expect("a new target is connected");
+        let reply = peer.call(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?.unwrap_or_default();
+        let limit = reply.last().and_then(|text| String::from_utf8_lossy(text).parse::<u32>().ok());
+        Ok(limit.map_or(DEFAULT_ARGUMENT_BYTES, |limit| limit as usize))
+    }
+
+    pub(super) fn run(mut self, batches: Receiver<Batch>) -> io::Result<Report> {
+        let mut last_progress = Instant::now();
+        for batch in batches {
+            let errors = self.send(&batch)?;
+            let cleanup = self.account(batch, errors)?;
+            self.send(&cleanup)?;
+            if last_progress.elapsed() >= PROGRESS_INTERVAL {
+                note(format!("{} keys copied", grouped(self.report.keys)));
+                last_progress = Instant::now();
+            }
+        }
+        Ok(self.report)
+    }
+
+    /// Returns each command's error, if it had one.
+    fn send(&mut self, batch: &Batch) -> io::Result<Vec<Option<String>>> {
+        let expected = batch
+            .steps
+            .iter()
+            .filter_map(|step| if let Step::Reply(expect) = step { Some(*expect) } else { None });
+        let expected: Vec<Expect> = expected.collect();
+        if expected.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.try_send(batch, &expected).or_else(|error| {
+            note(format!("retrying: {error}"));
+            let policy = Policy {
+                max_ns: SECOND_NS,
+                retries_max: u32::MAX,
+                deadline_ns: Some(RETRY_FOR_NS),
+                ..Policy::default()
+            };
+            let resend = || {
+                self.server.addresses.rotate_left(1);
+                self.try_send(batch, &expected)
+            };
+            policy.retry(resend).map_err(|gave_up| gave_up.error)
+        })
+    }
+
+    fn try_send(&mut self, batch: &Batch, expected: &[Expect]) -> io::Result<Vec<Option<String>>> {
+        let (mut peer, selected) = match self.connection.take() {
+            Some(connection) => connection,
+            None => (self.server.connect()?, None),
+        };
+        if selected != Some(batch.database)
+            && let Err(error) = peer.call(&[b"SELECT", batch.database.to_string().as_bytes()])?
+        {
+            return Ok(vec![Some(error); expected.len()]);
+        }
+        peer.send_encoded(&batch.commands)?;
+        // All replies are read first, so that no command of this try is still running during the next.
+        let errors =
+            expected.iter().map(|expect| check_reply(&mut peer, *expect)).collect::<io::Result<Vec<_>>>()?;
+        if let Some(error) = errors.iter().flatten().find(|error| has_code(error, &TRANSIENT)) {
+            return Err(io::Error::other(error.clone()));
+        }
+        self.connection = Some((peer, Some(batch.database)));
+        Ok(errors)
+    }
+
+    /// Returns the commands that delete partly written keys.
+    fn account(&mut self, batch: Batch, errors: Vec<Option<String>>) -> io::Result<Batch> {
+        let (mut errors, mut cleanup) =
+            (errors.into_iter(), Batch { database: batch.database, ..Batch::default() });
+        for step in batch.steps {
+            match step {
+                Step::Reply(_) => match errors.next().expect("every command has a reply") {
+                    Some(error) if has_code(&error, &FATAL) => return Err(io::Error::other(error)),
+                    error => self.error = self.error.take().or(error),
+                },
+                Step::Key { key, error, is_multipart } => match error.or(self.error.take()) {
+                    None => self.report.keys += 1,
+                    Some(reason) => {
+                        self.problem(format!("key {} of database {}", quoted(&key), batch.database), reason);
+                        if is_multipart {
+                            keypact_resp::encode_command(&[b"UNLINK", &key], &mut cleanup.commands);
+                            cleanup.steps.push(Step::Reply(Expect::Success));
+                        }
+                    }
+                },
+                Step::Library { header } => match self.error.take() {
+                    None => self.report.libraries += 1,
+                    Some(reason) => self.problem(format!("function library {}", quoted(&header)), reason),
+                },
+                Step::Expired => self.report.expired += 1,
+                Step::Omitted { what, reason } => self.problem(what, reason),
+            }
+        }
+        Ok(cleanup)
+    }
+
+    fn problem(&mut self, what: String, reason: String) {
+        note(format!("not copied: {what}: {reason}"));
+        self.report.failed += 1;
+        if self.report.problems.len() < MAX_LISTED_PROBLEMS {
+            self.report.problems.push(Problem { what, reason });
+        }
+    }
+}
+
+fn check_reply(peer: &mut Peer, expect: Expect) -> io::Result<Option<String>> {
+    match peer.head()? {
+        Head::Array(count) => {
+            (0..count).try_fold(None, |error, _| Ok(error.or(check_item(peer.head()?, peer, expect)?)))
+        }
+        head => check_item(head, peer, expect),
+    }
+}
+
+fn check_item(head: Head, peer: &mut Peer, expect: Expect) -> io::Result<Option<String>> {
+    Ok(match (head, expect) {
+        (Head::Error(error), Expect::Entry) if error.contains("equal or smaller") => None,
+        (Head::Error(error), _) => Some(error),
+        (Head::Integer(found), Expect::Length(length)) if found as u64 != length => {
+            Some(format!("the target has {found} elements instead of {length}"))
+        }
+        (Head::Bulk(length), _) => peer.end_bulk(length).map(|()| None)?,
+        (Head::Array(_), _) => return Err(unexpected()),
+        _ => None,
+    })
+}

@@ -1,0 +1,259 @@
+//! Turns values into batches of ordinary commands, which every kind of keyspace accepts at any size.
+//!
+//! Invariant: a batch may be sent again after any part of it was applied. A key's first command resets it. A list
+//! that continues from the previous batch is trimmed first, and a stream continues in a transaction.
+
+use std::io;
+use std::sync::mpsc::SyncSender;
+use std::time::UNIX_EPOCH;
+
+use bytes::BytesMut;
+use keypact_resp::{encode_bulk, encode_command};
+
+const BATCH_STEPS: usize = 16_384;
+const BATCH_BYTES: usize = 2 << 20;
+/// A collection's items are sent in commands of about this size.
+const CHUNK_BYTES: usize = 32 << 10;
+/// Keypact closes a connection whose command is larger than these.
+const MAX_ARGUMENTS: usize = 1 << 20;
+const COMMAND_SLACK_BYTES: usize = 64 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Collection {
+    List,
+    Set,
+    Hash,
+    SortedSet,
+}
+
+impl Collection {
+    /// Elements per item.
+    pub(super) fn width(self) -> usize {
+        if matches!(self, Collection::List | Collection::Set) { 1 } else { 2 }
+    }
+}
+
+/// What a command's reply must be.
+#[derive(Clone, Copy)]
+pub(super) enum Expect {
+    Success,
+    /// For commands that advance a stream: success, or the error of an `XADD` that is repeated.
+    Entry,
+    Length(u64),
+}
+
+pub(super) enum Step {
+    Reply(Expect),
+    /// The commands of a key have ended. If it failed and `is_multipart`, a part of it may have been written.
+    Key {
+        key: Vec<u8>,
+        error: Option<String>,
+        is_multipart: bool,
+    },
+    Library {
+        header: Vec<u8>,
+    },
+    Expired,
+    Omitted {
+        what: String,
+        reason: String,
+    },
+}
+
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) database: u64,
+    pub(super) commands: BytesMut,
+    pub(super) steps: Vec<Step>,
+}
+
+/// The key being written.
+#[derive(Default)]
+struct Current {
+    key: Vec<u8>,
+    /// Unix milliseconds, until a command has set it.
+    expiry: Option<i64>,
+    is_expired: bool,
+    error: Option<String>,
+    commands: u64,
+    collection: Option<Collection>,
+    items_sent: u64,
+    items_in_chunk: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Writer {
+    batches: Option<SyncSender<Batch>>,
+    max_argument_bytes: usize,
+    replace: bool,
+    in_transaction: bool,
+    batch: Batch,
+    current: Current,
+    /// Encoded items that wait for their command.
+    chunk: BytesMut,
+}
+
+impl Writer {
+    pub(super) fn new(batches: SyncSender<Batch>, max_argument_bytes: usize, replace: bool) -> Writer {
+        Writer { batches: Some(batches), max_argument_bytes, replace, ..Writer::default() }
+    }
+
+    /// For checking a file.
+    pub(super) fn discarding() -> Writer {
+        Writer::default()
+    }
+
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.set_transaction(false);
+        let next = Batch { database: self.batch.database, ..Batch::default() };
+        let batch = std::mem::replace(&mut self.batch, next);
+        let sent = self.batches.as_ref().map_or(Ok(()), |batches| batches.send(batch));
+        sent.map_err(|_| io::Error::other("the target has failed"))
+    }
+
+    fn set_transaction(&mut self, is_open: bool) {
+        if std::mem::replace(&mut self.in_transaction, is_open) != is_open {
+            encode_command(&[if is_open { &b"MULTI"[..] } else { b"EXEC" }], &mut self.batch.commands);
+            self.batch.steps.push(Step::Reply(Expect::Entry));
+        }
+    }
+
+    fn flush_if_full(&mut self) -> io::Result<()> {
+        let is_full = self.batch.steps.len() >= BATCH_STEPS || self.batch.commands.len() >= BATCH_BYTES;
+        if is_full { self.flush() } else { Ok(()) }
+    }
+
+    pub(super) fn select(&mut self, database: u64) -> io::Result<()> {
+        self.flush().map(|()| self.batch.database = database)
+    }
+
+    /// Reports something other than a key that is not copied.
+    pub(super) fn omit(&mut self, what: &str, reason: &str) {
+        self.batch.steps.push(Step::Omitted { what: what.to_owned(), reason: reason.to_owned() });
+    }
+
+    pub(super) fn library(&mut self, code: &[u8]) -> io::Result<()> {
+        let header = code.iter().copied().take_while(|byte| *byte != b'\n').collect();
+        let words: &[&[u8]] = if self.replace {
+            &[b"FUNCTION", b"LOAD", b"REPLACE", code]
+        } else {
+            &[b"FUNCTION", b"LOAD", code]
+        };
+        if code.len() > self.max_argument_bytes {
+            self.omit("a function library", "it is too large for the target");
+        } else {
+            encode_command(words, &mut self.batch.commands);
+            self.batch.steps.extend([Step::Reply(Expect::Success), Step::Library { header }]);
+        }
+        self.flush()
+    }
+
+    pub(super) fn begin(&mut self, key: Vec<u8>, expiry: Option<i64>) {
+        let now_ms = || UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        let is_expired = expiry.is_some_and(|at_ms| at_ms <= now_ms());
+        self.current = Current { key, expiry, is_expired, ..Current::default() };
+        self.chunk.clear();
+    }
+
+    /// Gives up the current key. The rest of its value is ignored.
+    pub(super) fn fail(&mut self, reason: impl ToString) {
+        self.current.error.get_or_insert_with(|| reason.to_string());
+    }
+
+    pub(super) fn is_ignoring(&self) -> bool {
+        self.batches.is_none() || self.current.is_expired || self.current.error.is_some()
+    }
+
+    fn accepts(&mut self, arguments: &[&[u8]]) -> bool {
+        let (limit, sizes) = (self.max_argument_bytes, arguments.iter().map(|argument| argument.len()));
+        let mut sizes = sizes.chain([self.current.key.len()]);
+        let fits =
+            sizes.clone().sum::<usize>() <= limit + COMMAND_SLACK_BYTES && sizes.all(|size| size <= limit);
+        if !self.is_ignoring() && (!fits || arguments.len() + 2 > MAX_ARGUMENTS) {
+            self.fail(format!("a part of it exceeds the target's limit of {limit} bytes"));
+        }
+        !self.is_ignoring()
+    }
+
+    /// Starts `name key`, which `count` arguments will follow.
+    fn start_command(&mut self, name: &str, count: usize, expect: Expect) {
+        self.batch.commands.extend_from_slice(format!("*{}\r\n", count + 2).as_bytes());
+        encode_bulk(name.as_bytes(), &mut self.batch.commands);
+        encode_bulk(&self.current.key, &mut self.batch.commands);
+        self.batch.steps.push(Step::Reply(expect));
+        self.current.commands += 1;
+    }
+
+    /// Adds `name key arguments`.
+    pub(super) fn command(&mut self, name: &str, arguments: &[&[u8]], expect: Expect) -> io::Result<()> {
+        self.flush_if_full()?;
+        if self.accepts(arguments) {
+            // A lost entry cannot be added once a later one has raised the stream's last ID.
+            let continues = self.in_transaction || self.batch.steps.is_empty();
+            self.set_transaction(continues && matches!(expect, Expect::Entry));
+            self.start_command(name, arguments.len(), expect);
+            arguments.iter().for_each(|argument| encode_bulk(argument, &mut self.batch.commands));
+        }
+        Ok(())
+    }
+
+    pub(super) fn string(&mut self, value: &[u8]) -> io::Result<()> {
+        match self.current.expiry.take() {
+            Some(at_ms) => {
+                self.command("SET", &[value, b"PXAT", at_ms.to_string().as_bytes()], Expect::Success)
+            }
+            None => self.command("SET", &[value], Expect::Success),
+        }
+    }
+
+    /// Adds an element, a field with its value, or a member with its score.
+    pub(super) fn item(&mut self, collection: Collection, first: &[u8], second: &[u8]) -> io::Result<()> {
+        let parts = if collection == Collection::SortedSet { [second, first] } else { [first, second] };
+        if self.accepts(&parts) {
+            if self.chunk.len() + first.len() + second.len() > CHUNK_BYTES {
+                self.send_chunk()?;
+            }
+            parts[..collection.width()].iter().for_each(|part| encode_bulk(part, &mut self.chunk));
+            self.current.collection = Some(collection);
+            self.current.items_in_chunk += 1;
+        }
+        Ok(())
+    }
+
+    fn send_chunk(&mut self) -> io::Result<()> {
+        let Some(collection) = self.current.collection.filter(|_| !self.is_ignoring()) else { return Ok(()) };
+        match (self.current.items_sent, collection) {
+            (0, _) => self.command("UNLINK", &[], Expect::Success)?,
+            // In the same batch as the `RPUSH`, whose earlier try it undoes.
+            (sent, Collection::List) => {
+                self.command("LTRIM", &[b"0", (sent - 1).to_string().as_bytes()], Expect::Success)?
+            }
+            _ => self.flush_if_full()?,
+        }
+        let items = std::mem::take(&mut self.current.items_in_chunk);
+        self.current.items_sent += items as u64;
+        let (name, expect) = match collection {
+            Collection::List => ("RPUSH", Expect::Length(self.current.items_sent)),
+            Collection::Set => ("SADD", Expect::Success),
+            Collection::Hash => ("HSET", Expect::Success),
+            Collection::SortedSet => ("ZADD", Expect::Success),
+        };
+        self.start_command(name, items * collection.width(), expect);
+        self.batch.commands.extend_from_slice(&self.chunk);
+        self.chunk.clear();
+        Ok(())
+    }
+
+    pub(super) fn finish(&mut self) -> io::Result<()> {
+        self.set_transaction(false);
+        self.send_chunk()?;
+        if let Some(at_ms) = self.current.expiry.filter(|_| self.current.commands > 0) {
+            self.command("PEXPIREAT", &[at_ms.to_string().as_bytes()], Expect::Success)?;
+        }
+        let Current { key, is_expired, error, commands, .. } = std::mem::take(&mut self.current);
+        let is_multipart = commands + u64::from(error.is_some()) > 1;
+        let is_gone = is_expired || (commands == 0 && error.is_none());
+        self.batch.steps.push(if is_gone { Step::Expired } else { Step::Key { key, error, is_multipart } });
+        self.flush_if_full()
+    }
+}
