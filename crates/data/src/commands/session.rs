@@ -26,12 +26,12 @@ pub(crate) const ROWS: &[Spec] = &[
         "Starts a transaction.", "", &[], Node),
     row!(513 "exec" 1, CONNECTION.and(Flags::SKIP_SLOWLOG), NONE &[], Transactions "1.2.0" "That of the queued commands",
         "Runs the queued commands atomically.", "", &[], Node)
-        .differs("All keys must be in one partition."),
+        .differs("Across partitions, the keyspaces must support [transactions](transactions.md)."),
     row!(514 "discard" 1, TRANSACTION, NONE &[], Transactions "2.0.0" "O(N)",
         "Drops the queued commands.", "", &[], Node),
     row!(515 "watch" -2, TRANSACTION, REST META, Transactions "2.2.0" "O(N)",
         "Makes the next transaction abort if a key changes.", "key [key ...]", &[], Node)
-        .differs("All keys must be in the transaction's partition."),
+        .differs("Across partitions, the keyspaces must support [transactions](transactions.md)."),
     row!(516 "unwatch" 1, TRANSACTION, NONE &[], Transactions "2.2.0" "O(1)",
         "Forgets the watched keys.", "", &[], Node),
     row!(517 "eval" -3, CALL_RW, COUNT_2 STEP, Scripting "2.6.0" "Depends on the script",

@@ -213,7 +213,8 @@ fn the_workload_reaches_every_version_2_command() {
         }
     }
     for spec in table::TABLE.iter().filter(|spec| spec.min_cluster_version() == 2) {
-        let left_out = ["object", "memory", "keyrange", "dump", "restore"]
+        // The node runs `MOVE` as a transaction, which `tests/e2e` covers.
+        let left_out = ["move", "object", "memory", "keyrange", "dump", "restore"]
             .iter()
             .any(|name| spec.name.starts_with(name));
         assert!(

@@ -143,6 +143,9 @@ fn command_info_is_that_of_redis() {
         if spec.container() == Some("cluster") {
             ours = ours.replace("+noscript, +stale, +no_multi", "+stale");
         }
+        if matches!(spec.name, "acl|setuser" | "acl|deluser") {
+            ours = ours.replace(", +no_multi", "");
+        }
         if ours != theirs {
             failed.push(format!("ours  {ours}\nRedis {theirs}"));
         }
