@@ -62,6 +62,11 @@ impl Node {
         self.sessions().pubsub.subscriptions().names_of(session)
     }
 
+    /// Whether a `PUBLISH` goes to an ordered topic.
+    pub fn publishes_to_topic(&self, publish: &keypact_data::Command) -> bool {
+        crate::pubsub::check_script_publish(self.catalog(), publish).is_err()
+    }
+
     /// Counts over all connections. O(blocked connections + scripts).
     pub fn session_stats(&self) -> SessionStats {
         let sessions = self.sessions();

@@ -19,6 +19,7 @@ pub(crate) use users::{Account, Users, hash, hex};
 use self::log::{Event, Log};
 use crate::admin;
 use crate::client::Connection;
+use crate::disk::space::Refusal;
 use crate::runtime::Core;
 
 const NOT_JOINED: ErrorReply = ErrorReply::fixed(
@@ -62,16 +63,17 @@ pub(crate) fn is_keypact(command: &Command, subcommand: &str) -> bool {
         && command.argument(1).is_some_and(|word| word.eq_ignore_ascii_case(subcommand.as_bytes()))
 }
 
-/// Deletions are how a client frees space.
-fn needs_space(command: &Command) -> bool {
-    match command.spec().name {
-        "del" | "unlink" | "flushdb" | "flushall" => false,
-        "backup|restore" | "backup|load" => true,
-        _ => command.spec().is_write(),
-    }
-}
-
 impl Core {
+    fn lacks_space(&self, command: &Command) -> bool {
+        match (self.world.links.refusal(), command.spec().name) {
+            (Refusal::Nothing, _) | (_, "flushdb" | "flushall") => false,
+            (refusal, "del" | "unlink" | "watch" | "once") => refusal == Refusal::Appends,
+            (_, "backup|restore" | "backup|load") => true,
+            (_, "publish") => self.node.publishes_to_topic(command),
+            _ => command.spec().is_write(),
+        }
+    }
+
     /// Checks a command, and the one inside `ONCE`, against a user's permissions.
     pub(crate) fn check(&self, account: &Account, command: &Command) -> Result<(), Denial> {
         // `JOIN` is authenticated by its token.
@@ -105,9 +107,9 @@ impl Core {
             self.log_denial(id, denial, context);
             return Err(error);
         }
-        let (is_disk_full, inner) = (self.world.links.is_any_disk_full(), once::inner(command));
+        let (is_disk_full, inner) = (self.world.links.refusal() != Refusal::Nothing, once::inner(command));
         let effective = inner.as_ref().unwrap_or(command);
-        if is_disk_full && needs_space(effective) {
+        if self.lacks_space(command) || self.lacks_space(effective) {
             return Err(DISK_FULL);
         }
         if effective.spec().family() == Family::Scripting {

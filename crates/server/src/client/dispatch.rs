@@ -13,6 +13,7 @@ use super::connection::{Connection, Profile, Request};
 use super::input::reparse;
 use crate::access::{Account, is_keypact};
 use crate::admin::{self, Outcome};
+use crate::disk::space::Refusal;
 use crate::platform::clock;
 use crate::runtime::Core;
 
@@ -245,7 +246,7 @@ impl Core {
             command.set_resp3(true);
         }
         let is_in_transaction = connection.transaction.is_some();
-        if (connection.profile.is_restricted || self.world.links.is_any_disk_full())
+        if (connection.profile.is_restricted || self.world.links.refusal() != Refusal::Nothing)
             && let Err(error) = self.admit(id, &mut command)
         {
             self.world.clients.statistics.count_rejection(spec.id);

@@ -59,6 +59,16 @@ pub(crate) enum Level {
     Full,
 }
 
+/// Which commands a node's disk makes the cluster refuse. The numbers are sent to peers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Refusal {
+    Nothing = 0,
+    /// Except deletions, which are how a client frees space.
+    Writes = 1,
+    /// Also the other commands that applications keep appending to the log: there is no space for another segment.
+    Appends = 2,
+}
+
 impl Level {
     /// Leaving a level takes an eighth more space than entering it, so that the state does not flap.
     fn next(self, available_bytes: u64, reserve_bytes: u64) -> Level {
@@ -131,7 +141,11 @@ impl Core {
             tracing::info!(available_bytes, reserve_bytes, "disk space is available again; accepting writes");
         }
         (space.usage, space.reserve_bytes, space.level) = (Some(usage), reserve_bytes, level);
-        self.world.links.set_disk_full(level == Level::Full);
+        self.world.links.set_own_refusal(match level {
+            Level::Full if available_bytes < segment_bytes + 2 * MIB => Refusal::Appends,
+            Level::Full => Refusal::Writes,
+            Level::Ample | Level::Low => Refusal::Nothing,
+        });
 
         space.peak_data_bytes = space.peak_data_bytes.max(data_bytes);
         let has_shrunk = data_bytes + data_bytes / 8 + MIB < space.peak_data_bytes;

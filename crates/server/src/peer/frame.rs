@@ -5,6 +5,7 @@ use keypact_node::PeerFrame;
 use keypact_protocol::{Lsn, Wire};
 
 use super::Cut;
+use crate::disk::space::Refusal;
 
 const LENGTH_BYTES: usize = 4;
 /// First byte of a probe. No message of a node begins with it.
@@ -22,12 +23,12 @@ pub(super) enum Frame {
     /// Shows that the connection works, and announces how far the sender's log is synced.
     Probe(Lsn),
     /// Whether the sender is short of disk space. Holds until the next one, or the end of the connection.
-    DiskFull(bool),
+    DiskFull(Refusal),
 }
 
-pub(super) fn encode_disk_full(is_full: bool, out: &mut Vec<u8>) {
+pub(super) fn encode_disk_full(refusal: Refusal, out: &mut Vec<u8>) {
     out.extend_from_slice(&2u32.to_le_bytes());
-    out.extend_from_slice(&[DISK_FULL, is_full.into()]);
+    out.extend_from_slice(&[DISK_FULL, refusal as u8]);
 }
 
 pub(super) fn encode_probe(synced: Lsn, out: &mut Vec<u8>) {
@@ -71,8 +72,9 @@ pub(super) fn next(input: &mut BytesMut, limit_bytes: usize) -> Result<Option<Fr
         let lsn = lsn.try_into().map_err(|_| Cut::BadMessage)?;
         return Ok(Some(Frame::Probe(Lsn(u64::from_le_bytes(lsn)))));
     }
-    if let [DISK_FULL, is_full] = content[..] {
-        return Ok(Some(Frame::DiskFull(is_full != 0)));
+    if let [DISK_FULL, number] = content[..] {
+        let known = [Refusal::Nothing, Refusal::Writes, Refusal::Appends].get(usize::from(number));
+        return Ok(Some(Frame::DiskFull(*known.ok_or(Cut::BadMessage)?)));
     }
     PeerFrame::decode(content).map(|message| Some(Frame::Message(message))).map_err(|error| {
         tracing::warn!(%error, "cannot decode a peer's message");
@@ -89,7 +91,7 @@ mod tests {
     fn frames_survive_any_split() {
         let mut bytes = Vec::new();
         for number in 0..3 {
-            encode_disk_full(number == 1, &mut bytes);
+            encode_disk_full(Refusal::Appends, &mut bytes);
             encode_probe(Lsn(number), &mut bytes);
             encode_message(&message(number), 1_000, &mut bytes).unwrap();
         }
@@ -99,7 +101,7 @@ mod tests {
                 input.extend_from_slice(part);
                 while let Some(frame) = next(&mut input, 1_000).unwrap() {
                     match frame {
-                        Frame::DiskFull(is_full) => encode_disk_full(is_full, &mut again),
+                        Frame::DiskFull(refusal) => encode_disk_full(refusal, &mut again),
                         Frame::Probe(lsn) => encode_probe(lsn, &mut again),
                         Frame::Message(message) => {
                             assert!(encode_message(&message, 1_000, &mut again).is_some())

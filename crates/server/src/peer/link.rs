@@ -12,6 +12,7 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::task::AbortHandle;
 
 use super::{Cut, frame};
+use crate::disk::space::Refusal;
 use crate::platform::sockets::Call;
 use crate::settings::Limits;
 use crate::tls::Session;
@@ -53,8 +54,8 @@ pub(super) struct Link {
     pub(super) socket: Rc<OwnedWriteHalf>,
     pub(super) tls: Option<Session>,
     /// What the peer was last told about this node's disk; `None` if it would not understand.
-    pub(super) told_disk_full: Option<bool>,
-    is_peer_disk_full: bool,
+    pub(super) told_refusal: Option<Refusal>,
+    peer_refusal: Refusal,
     pub(super) reader: Option<AbortHandle>,
     /// The task that waits while the socket is full.
     pub(super) waiter: Option<AbortHandle>,
@@ -88,8 +89,8 @@ pub(crate) struct Links {
     me: NodeId,
     peers: Vec<Peer>,
     next_number: u64,
-    is_disk_full: bool,
-    is_any_disk_full: bool,
+    own_refusal: Refusal,
+    refusal: Refusal,
     frame_bytes: usize,
     queue_bytes: [usize; 2],
     /// How far this node's log is synced. Announced ahead of any message that may rest on it.
@@ -112,8 +113,8 @@ impl Links {
             me,
             peers: Vec::new(),
             next_number: 0,
-            is_disk_full: false,
-            is_any_disk_full: false,
+            own_refusal: Refusal::Nothing,
+            refusal: Refusal::Nothing,
             frame_bytes: limits.frame_bytes,
             queue_bytes: [limits.control_bytes, limits.bulk_bytes],
             synced: Lsn::ZERO,
@@ -212,8 +213,8 @@ impl Links {
             id,
             socket,
             tls: None,
-            told_disk_full: None,
-            is_peer_disk_full: false,
+            told_refusal: None,
+            peer_refusal: Refusal::Nothing,
             reader: None,
             waiter: None,
             has_probes,
@@ -237,22 +238,22 @@ impl Links {
         closed
     }
 
-    /// Whether this node or a connected peer is short of disk space.
+    /// The strictest refusal that the disk of this node or of a connected peer calls for.
     #[inline]
-    pub(crate) fn is_any_disk_full(&self) -> bool {
-        self.is_any_disk_full
+    pub(crate) fn refusal(&self) -> Refusal {
+        self.refusal
     }
 
-    pub(crate) fn set_disk_full(&mut self, is_full: bool) {
-        self.is_disk_full = is_full;
+    pub(crate) fn set_own_refusal(&mut self, refusal: Refusal) {
+        self.own_refusal = refusal;
         self.share_disk_state();
     }
 
-    pub(super) fn set_peer_disk_full(&mut self, id: LinkId, is_full: bool) {
+    pub(super) fn set_peer_refusal(&mut self, id: LinkId, refusal: Refusal) {
         if let Some(link) = self.link(id) {
-            link.is_peer_disk_full = is_full;
+            link.peer_refusal = refusal;
         }
-        match is_full {
+        match refusal > Refusal::Nothing {
             true => tracing::warn!(peer = %id.peer, "a peer's disk is nearly full; refusing writes"),
             false => tracing::info!(peer = %id.peer, "a peer has disk space again"),
         }
@@ -261,13 +262,13 @@ impl Links {
 
     /// Tells the peers that do not know this node's state, and sums up theirs.
     fn share_disk_state(&mut self) {
-        self.is_any_disk_full = self.is_disk_full;
+        self.refusal = self.own_refusal;
         for peer in &mut self.peers {
             let Some(link) = &mut peer.links[index(Traffic::Control)] else { continue };
-            self.is_any_disk_full |= link.is_peer_disk_full;
-            if link.told_disk_full == Some(!self.is_disk_full) {
-                link.told_disk_full = Some(self.is_disk_full);
-                frame::encode_disk_full(self.is_disk_full, &mut link.tail);
+            self.refusal = self.refusal.max(link.peer_refusal);
+            if link.told_refusal.is_some_and(|told| told != self.own_refusal) {
+                link.told_refusal = Some(self.own_refusal);
+                frame::encode_disk_full(self.own_refusal, &mut link.tail);
                 peer.is_touched = true;
             }
         }

@@ -22,6 +22,7 @@ use super::handshake::{self, Cut, Failed, Hello};
 use super::link::{CLASSES, LinkId};
 use super::resolver::Resolver;
 use super::transport::Transport;
+use crate::disk::space::Refusal;
 use crate::platform::{self, random};
 use crate::runtime::{ACCEPT_PAUSE, Core, Engine};
 
@@ -263,8 +264,8 @@ impl Engine {
             drop(open);
         });
         let link = links.link(id).expect("it was just connected");
-        (link.reader, link.tls, link.told_disk_full) =
-            (Some(reader), tls, hello.has_disk_state().then_some(false));
+        (link.reader, link.tls, link.told_refusal) =
+            (Some(reader), tls, hello.has_disk_state().then_some(Refusal::Nothing));
         if CLASSES.into_iter().all(|traffic| links.has(peer, traffic)) {
             tracing::info!(%peer, "connected");
             core.inbox.push(Event::Reachable(peer));
@@ -351,7 +352,7 @@ impl Core {
         while let Some(frame) = frame::next(input, self.limits.frame_bytes)? {
             match frame {
                 Frame::Probe(synced) => position.ok_or(Cut::BadMessage)?.announce(synced),
-                Frame::DiskFull(is_full) => links.set_peer_disk_full(id, is_full),
+                Frame::DiskFull(refusal) => links.set_peer_refusal(id, refusal),
                 Frame::Message(message) => {
                     links.figures.messages_in += 1;
                     self.inbox.push(Event::Peer { from: id.peer, frame: message });
