@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use keypact_node::{Counters, Role};
+use keypact_node::{Counters, Role, TransactionStats};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -52,6 +52,7 @@ pub(crate) struct Report {
     in_flight_bytes: u64,
     clock_ahead_ms: i64,
     space: Space,
+    transactions: TransactionStats,
     once: (u64, u64),
     certificate_expiry: Option<u64>,
 }
@@ -76,6 +77,7 @@ impl Core {
                 .partitions()
                 .map(|(_, partition)| partition.statistics())
                 .fold((0, 0), |sum, each| (sum.0 + each.tokens, sum.1 + each.token_bytes)),
+            transactions: self.node.transaction_stats(),
             space: self.space,
             certificate_expiry: self.tls.as_ref().map(|tls| tls.configs().expiry),
             links: self.world.links.figures.clone(),
@@ -188,6 +190,22 @@ impl Report {
         out.counter("keys_evicted", "Keys removed to free memory", evicted)
     }
 
+    fn encode_transactions(&self, out: &mut Out<'_, '_>) -> fmt::Result {
+        let t = &self.transactions;
+        out.counter("transactions_committed", "Cross-partition transactions committed", t.committed)?;
+        out.counter("transactions_aborted", "Cross-partition transactions aborted", t.aborted)?;
+        out.counter("transactions_uncertain", "Transactions answered with UNCERTAIN", t.uncertain)?;
+        out.counter("transaction_retries", "Attempts restarted after a conflict or failure", t.retries)?;
+        out.gauge("transactions_active", "Cross-partition transactions in progress", t.active)?;
+        out.gauge("transactions_in_doubt", "Prepared transactions that await their outcome", t.in_doubt)?;
+        let oldest_ms = t.oldest_in_doubt_ms.cast_signed();
+        out.seconds(
+            "transaction_oldest_in_doubt_seconds",
+            "Age of the oldest transaction in doubt",
+            oldest_ms,
+        )
+    }
+
     fn encode_clients(&self, out: &mut Out<'_, '_>) -> fmt::Result {
         let c = &self.clients;
         out.gauge("connections", "Client connections", self.connections)?;
@@ -298,6 +316,7 @@ impl Collector for Report {
         self.encode_node(out)?;
         self.encode_groups(out)?;
         self.encode_keyspaces(out)?;
+        self.encode_transactions(out)?;
         self.encode_clients(out)?;
         self.encode_log(out)?;
         self.encode_links(out)
