@@ -52,6 +52,9 @@ enum Command {
     Verify(cmd::verify::Verify),
     Import(cmd::migrate::Import),
     Export(cmd::migrate::Export),
+    Backup(cmd::backup::Backup),
+    Restore(cmd::backup::Restore),
+    Recover(cmd::backup::Recover),
     Demo(cmd::demo::Demo),
     #[cfg(feature = "lab")]
     Sim(cmd::sim::Sim),
@@ -77,6 +80,9 @@ fn main() -> ExitCode {
         Command::Verify(verify) => verify.run(),
         Command::Import(import) => import.run(),
         Command::Export(export) => export.run(),
+        Command::Backup(backup) => backup.run(),
+        Command::Restore(restore) => restore.run(),
+        Command::Recover(recover) => recover.run(),
         Command::Demo(demo) => demo.run(),
         #[cfg(feature = "lab")]
         Command::Sim(sim) => sim.run(),

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "lab")]
 pub(crate) mod advise;
+pub(crate) mod backup;
 pub(crate) mod check;
 pub(crate) mod completions;
 pub(crate) mod demo;
