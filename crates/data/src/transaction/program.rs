@@ -66,6 +66,11 @@ impl Program {
         self.remaining.iter().all(Statement::is_independent)
     }
 
+    /// Before the first round: how many commands need a further round.
+    pub fn dependent_commands(&self) -> usize {
+        self.remaining.iter().filter(|statement| statement.has_follow_ups()).count()
+    }
+
     /// Takes one reply for each step of the last round, and returns the next round. It is empty at the end.
     pub fn advance(&mut self, replies: Vec<Value>) -> Vec<Step> {
         let (mut replies, mut steps) = (replies.into_iter().skip(self.follow_ups), Vec::new());

@@ -44,6 +44,8 @@ enum Barrier {
     Wait(Wait),
     /// A module has the command, and enforces its deadline.
     Admin,
+    /// The same, but the deadlines of later commands keep running.
+    Transaction,
 }
 
 /// A connection's streams, ordered by group.
@@ -280,7 +282,7 @@ impl Connection {
     ) -> Barrier {
         let (session, Header { seq, database, .. }) = (self.queue.session, header);
         scope.env.shared.calls.push_back(Call::AdminCommand { module, session, seq, database, command });
-        Barrier::Admin
+        if module == Module::Transactions { Barrier::Transaction } else { Barrier::Admin }
     }
 
     /// Returns whether the connection is free of barriers now.
@@ -288,7 +290,7 @@ impl Connection {
         while let Some((header, barrier)) = self.barrier.as_deref_mut().filter(|_| self.queue.routed == 0) {
             let header = *header;
             let progress = match barrier {
-                Barrier::Admin => return false,
+                Barrier::Admin | Barrier::Transaction => return false,
                 Barrier::Wait(wait) => match wait.poll(self.queue.session, scope) {
                     Some(reply) => Progress::Done(reply),
                     None => return false,
@@ -322,15 +324,21 @@ impl Connection {
 
     fn end_barrier(&mut self, reply: Value, env: &mut Env<'_>) {
         let (header, barrier) = *self.barrier.take().expect("a barrier ends once");
+        // Time spent behind a blocking command, or behind transactions that make progress, does not count against a deadline.
+        let restarts_deadlines = match barrier {
+            Barrier::FanOut(_) => false,
+            Barrier::Transaction => !matches!(reply, Value::Error(_)),
+            Barrier::Wait(_) | Barrier::Admin => true,
+        };
         self.queue.reply(&header, reply, env);
-        if !matches!(barrier, Barrier::FanOut(_)) {
-            // Time spent behind a blocking command does not count against a deadline.
+        if restarts_deadlines {
             self.queue.unrouted.iter_mut().for_each(|queued| queued.request.header.arrived_ns = env.now_ns());
         }
     }
 
     pub(super) fn admin_reply(&mut self, seq: u64, value: Value, env: &mut Env<'_>) {
-        if matches!(self.barrier.as_deref(), Some((header, Barrier::Admin)) if header.seq == seq) {
+        if matches!(self.barrier.as_deref(), Some((header, Barrier::Admin | Barrier::Transaction)) if header.seq == seq)
+        {
             self.end_barrier(value, env);
             env.shared.resumes.push_back(Resume::Connection(self.queue.session));
         }

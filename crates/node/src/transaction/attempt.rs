@@ -22,9 +22,6 @@ use crate::SessionId;
 use crate::env::MS;
 use crate::services::{Module, Notice, Services};
 
-/// How many ticks a deposed coordinator has to report on a commit.
-const DEPOSED_GRACE_TICKS: u32 = 2;
-
 struct Part {
     node: NodeId,
     /// Until it is sent.
@@ -50,7 +47,12 @@ impl Part {
 enum Phase {
     Evaluating,
     Confirming,
-    Committing { coordinator: GroupId, node: NodeId, since_ns: u64, deposed_ticks: u32 },
+    /// `node` is `None` once the coordinator can no longer report. The participants still can.
+    Committing {
+        coordinator: GroupId,
+        node: Option<NodeId>,
+        since_ns: u64,
+    },
 }
 
 pub(super) struct Attempt {
@@ -59,7 +61,7 @@ pub(super) struct Attempt {
     phase: Phase,
     program: Program,
     parts: BTreeMap<GroupId, Part>,
-    /// The group of each step of the round.
+    /// The group of each step of the round; at the end, the writers.
     order: Vec<GroupId>,
     awaited: usize,
     /// Locks are taken one group at a time, waiting for each. Otherwise all at once, and a conflict ends the attempt.
@@ -71,6 +73,8 @@ pub(super) struct Attempt {
     refusal: Option<Value>,
     reply: Option<Value>,
     messages: Vec<Command>,
+    /// A participant has applied the commit.
+    is_committed: bool,
     has_ticked: bool,
 }
 
@@ -118,6 +122,7 @@ impl Attempt {
             refusal: None,
             reply: None,
             messages: Vec::new(),
+            is_committed: false,
             has_ticked: false,
         };
         let steps = attempt.program.advance(Vec::new());
@@ -153,6 +158,12 @@ impl Attempt {
                     }
                 }
                 Phase::Confirming => return self.commit(cx, link),
+                // The other participants hold their locks until they have applied it too.
+                Phase::Committing { node, .. }
+                    if self.is_committed && (node.is_none() || self.parts.is_empty()) =>
+                {
+                    return self.committed(cx);
+                }
                 Phase::Committing { .. } => break,
             }
         }
@@ -202,9 +213,10 @@ impl Attempt {
         else {
             return Some(Ending::NoCoordinator);
         };
+        self.order = self.parts.keys().copied().collect();
         let writers = self.parts.iter().map(|(group, part)| (*group, part.node)).collect();
         link.send(cx, node, Message::Call(coordinator, self.id, Call::Commit(writers)));
-        self.phase = Phase::Committing { coordinator, node, since_ns: cx.now_ns(), deposed_ticks: 0 };
+        self.phase = Phase::Committing { coordinator, node: Some(node), since_ns: cx.now_ns() };
         None
     }
 
@@ -219,19 +231,27 @@ impl Attempt {
         group: GroupId,
         response: Response,
     ) -> Option<Ending> {
-        if let Phase::Committing { coordinator, .. } = self.phase {
-            return match response {
-                // Only the coordinator knows whether a missing reservation was prepared.
-                _ if group != coordinator => None,
+        if let Phase::Committing { coordinator, node, .. } = &mut self.phase {
+            match response {
+                Response::Applied(position) => {
+                    cx.plane.router.note_write(self.session, group, Some(position));
+                    self.parts.remove(&group);
+                    self.is_committed = true;
+                }
+                Response::Aborted if !self.is_committed => return Some(Ending::Failed),
+                // A participant's `Failed` only says that the reservation is gone, as it is once prepared.
+                _ if group != *coordinator => {}
                 Response::Committed(positions) => {
-                    for (group, position) in core::mem::take(&mut self.parts).into_keys().zip(positions) {
+                    for (group, position) in self.order.drain(..).zip(positions) {
                         cx.plane.router.note_write(self.session, group, position);
                     }
-                    self.committed(cx)
+                    self.parts.clear();
+                    self.is_committed = true;
                 }
-                Response::Failed => Some(Ending::Failed(group)),
-                _ => Some(Ending::Uncertain),
-            };
+                Response::Failed if !self.is_committed => return Some(Ending::Failed),
+                _ => *node = None,
+            }
+            return None;
         }
         let part = self.parts.get_mut(&group).filter(|part| part.is_reserved)?;
         match response {
@@ -244,7 +264,7 @@ impl Attempt {
             Response::Refused(Reply(reply)) => (part.is_reserved, self.refusal) = (false, Some(reply)),
             Response::Repeat(Reply(reply)) => return Some(Ending::Repeated(reply)),
             Response::Conflict => return Some(Ending::Conflict),
-            _ => return Some(Ending::Failed(group)),
+            _ => return Some(Ending::Failed),
         }
         self.unchecked_token.take_if(|unchecked| *unchecked == group);
         self.awaited -= usize::from(core::mem::take(&mut part.is_awaited));
@@ -252,29 +272,35 @@ impl Attempt {
     }
 
     /// Renews the reservations, and notices lost leaders and messages.
-    pub(super) fn tick(&mut self, cx: &Services<'_>, link: &mut Link) -> Option<Ending> {
-        if !core::mem::replace(&mut self.has_ticked, true) {
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>, link: &mut Link, is_late: bool) -> Option<Ending> {
+        if !core::mem::replace(&mut self.has_ticked, true) && !is_late {
             return None;
         }
         let mut reserved = self.parts.iter().filter(|(_, part)| part.is_reserved);
-        for (group, part) in reserved.clone() {
-            link.send(cx, part.node, Message::Call(*group, self.id, Call::Renew { calls: part.calls }));
+        if let Phase::Committing { coordinator, node, since_ns } = &mut self.phase {
+            let (config, waited_ms) = (&cx.options().config, (cx.now_ns() - *since_ns) / MS);
+            node.take_if(|node| {
+                live_leader(cx, *coordinator) != Some(*node) || waited_ms > config.forward_timeout_ms
+            });
+            let is_over = is_late || waited_ms > config.forward_timeout_ms + config.hold_ms;
+            let may_report = |(_, part): (_, &Part)| part.node == cx.id() || cx.is_reachable(part.node);
+            if is_over || (node.is_none() && (self.is_committed || !reserved.clone().any(may_report))) {
+                return if self.is_committed { self.committed(cx) } else { Some(Ending::Uncertain) };
+            }
+        } else if reserved.any(|(group, part)| live_leader(cx, *group) != Some(part.node)) {
+            return Some(Ending::Failed);
         }
-        let Phase::Committing { coordinator, node, since_ns, deposed_ticks } = &mut self.phase else {
-            return reserved
-                .find(|(group, part)| live_leader(cx, **group) != Some(part.node))
-                .map(|(group, _)| Ending::Failed(*group));
-        };
-        *deposed_ticks += u32::from(live_leader(cx, *coordinator) != Some(*node));
-        // A participant may fail over between its vote and its commit.
-        let patience_ms = cx.options().config.hold_ms + cx.options().config.forward_timeout_ms;
-        (*deposed_ticks > DEPOSED_GRACE_TICKS || cx.now_ns() > *since_ns + patience_ms * MS)
-            .then_some(Ending::Uncertain)
+        let cancels = matches!(self.phase, Phase::Committing { node: None, .. });
+        for (group, part) in self.parts.iter().filter(|(_, part)| part.is_reserved) {
+            let call = if cancels { Call::Cancel } else { Call::Renew { calls: part.calls } };
+            link.send(cx, part.node, Message::Call(*group, self.id, call));
+        }
+        None
     }
 
-    /// The node that was asked to commit.
-    pub(super) fn coordinator(&self) -> Option<NodeId> {
-        if let Phase::Committing { node, .. } = self.phase { Some(node) } else { None }
+    /// Whether the coordinator was asked to commit.
+    pub(super) fn is_committing(&self) -> bool {
+        matches!(self.phase, Phase::Committing { .. })
     }
 
     /// Frees whatever is still reserved. Prepared locks are not affected.

@@ -1,7 +1,7 @@
 //! Runs one client's transaction at the client's node: plans attempts, retries them, and enforces the deadline.
 
 use keypact_data::transaction::Request;
-use keypact_protocol::{GroupId, NodeId};
+use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::attempt::Attempt;
@@ -29,7 +29,7 @@ pub(super) enum Ending {
     /// The rest have applied nothing, and are retried.
     Conflict,
     NoCoordinator,
-    Failed(GroupId),
+    Failed,
 }
 
 enum State {
@@ -45,10 +45,8 @@ pub(super) struct Driver {
     request: Request,
     state: State,
     arrived_ns: u64,
-    /// Since when no attempt could start for lack of a leader.
-    leaderless_since_ns: Option<u64>,
-    /// The group at which the last attempt failed.
-    failed_at: Option<GroupId>,
+    /// The group without a leader that keeps attempts from starting, and since when.
+    leaderless: Option<(GroupId, u64)>,
     is_ordered: bool,
     needs_coordinator: bool,
 }
@@ -61,8 +59,7 @@ impl Driver {
             request,
             state: State::Waiting { until_ns: 0 },
             arrived_ns: cx.now_ns(),
-            leaderless_since_ns: None,
-            failed_at: None,
+            leaderless: None,
             is_ordered: false,
             needs_coordinator: false,
         }
@@ -93,8 +90,8 @@ impl Driver {
     }
 
     fn await_leader(&mut self, cx: &mut Services<'_>, group: GroupId) -> Option<Ending> {
-        let since_ns = *self.leaderless_since_ns.get_or_insert(cx.now_ns());
-        self.failed_at = Some(group);
+        self.leaderless.take_if(|(earlier, _)| *earlier != group);
+        let (_, since_ns) = *self.leaderless.get_or_insert((group, cx.now_ns()));
         self.wait(cx, cx.now_ns() + 10 * MS);
         // Creating a database or the coordinator takes several commits and an election, so only the deadline limits that.
         let is_late = group != CATALOG && cx.now_ns() > since_ns + cx.options().config.hold_ms * MS;
@@ -129,7 +126,7 @@ impl Driver {
         }
         let mut attempt = Box::new(Attempt::new(cx, self.id, self.caller.session, plan, self.is_ordered)?);
         let ending = attempt.advance(cx, &mut common.link, &self.request);
-        (self.state, self.leaderless_since_ns) = (State::Locked(attempt), None);
+        (self.state, self.leaderless) = (State::Locked(attempt), None);
         Ok(ending)
     }
 
@@ -158,18 +155,13 @@ impl Driver {
         }
     }
 
-    pub(super) fn peer_lost(&mut self, cx: &mut Services<'_>, common: &mut Common, peer: NodeId) {
-        if matches!(&self.state, State::Locked(attempt) if attempt.coordinator() == Some(peer)) {
-            self.end(cx, common, Some(Ending::Uncertain));
-        }
-    }
-
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, common: &mut Common) {
         let is_late = cx.now_ns() > self.arrived_ns + cx.options().command_timeout_ms * MS;
         let ending = match &mut self.state {
-            State::Locked(attempt) if !is_late => attempt.tick(cx, &mut common.link),
+            State::Locked(attempt) if !is_late || attempt.is_committing() => {
+                attempt.tick(cx, &mut common.link, is_late)
+            }
             _ if !is_late => None,
-            State::Locked(attempt) if attempt.coordinator().is_some() => Some(Ending::Uncertain),
             State::Divided(_) => Some(Ending::Aborted(errors::write_timed_out(cx.env.shared))),
             _ => Some(self.time_out(cx)),
         };
@@ -177,8 +169,8 @@ impl Driver {
     }
 
     fn time_out(&self, cx: &mut Services<'_>) -> Ending {
-        Ending::Aborted(match (self.failed_at, self.leaderless_since_ns) {
-            (Some(group), Some(_)) => errors::no_leader(cx.env.shared, group),
+        Ending::Aborted(match self.leaderless {
+            Some((group, _)) => errors::no_leader(cx.env.shared, group),
             _ => Value::error(
                 "TRYAGAIN",
                 "the transaction's keys stayed locked or unavailable until the timeout; nothing was applied; see TXN LIST",
@@ -205,9 +197,8 @@ impl Driver {
                 let text = "the commit was not confirmed; the transaction takes effect in all of its partitions or in none";
                 (&mut stats.uncertain, Value::error("UNCERTAIN", text))
             }
-            Ending::Failed(group) => {
+            Ending::Failed => {
                 stats.retries += 1;
-                self.failed_at = Some(group);
                 return self.wait(cx, cx.now_ns() + (MS << (self.id.attempt - 1).min(BACKOFF_DOUBLINGS)));
             }
             Ending::Conflict | Ending::NoCoordinator => {

@@ -58,6 +58,8 @@ pub(super) enum Call {
     /// To a partition that was only read: prove that the locks are still held, then release them.
     Confirm,
     Release,
+    /// The coordinator was lost: release the reservation unless it is prepared, and report that as [`Response::Aborted`].
+    Cancel,
     /// Extends the reservation's lease. `calls` counts the driver's calls to this group.
     Renew {
         calls: u32,
@@ -93,6 +95,10 @@ pub(super) enum Response {
     /// The position in each writer's log, where it is known.
     Committed(Vec<Option<Token>>),
     Uncertain,
+    /// From a participant, so that the outcome is known even if the coordinator is lost.
+    Applied(Token),
+    /// Likewise. No other participant can commit the attempt either.
+    Aborted,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -41,6 +41,8 @@ use crate::{Member, errors};
 
 /// The distinct keys of one transaction.
 const LOCKS_MAX: usize = 131_072;
+/// Each round repeats the writes of the earlier ones, so their cost is quadratic.
+const DEPENDENT_COMMANDS_MAX: usize = 1_024;
 const PARTITIONS_MAX: usize = 4_096;
 /// One partition's keys and writes, unless the limit for a command is lower.
 const WORK_BYTES_MAX: usize = 64 << 20;
@@ -179,7 +181,6 @@ impl Transactions {
             Notice::Timer(tag::TICK) => self.tick(cx),
             Notice::Unreachable(peer) => {
                 self.deliver(cx);
-                self.for_each_driver(&mut |driver, common| driver.peer_lost(cx, common, peer));
                 self.sites.values_mut().for_each(|site| site.reservations.end_all_of(cx, peer));
             }
             _ => {}

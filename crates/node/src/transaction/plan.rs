@@ -9,7 +9,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::message::Claim;
-use super::{LOCKS_MAX, PARTITIONS_MAX};
+use super::{DEPENDENT_COMMANDS_MAX, LOCKS_MAX, PARTITIONS_MAX};
 use crate::catalog::{Atomicity, DATABASES, GroupDescriptor};
 use crate::{Catalog, MANIFEST, Replication};
 
@@ -88,10 +88,12 @@ pub(super) fn plan(request: &Request, catalog: &Catalog) -> Result<Plan, Obstacl
         claim.keys.dedup_by(|later, first| later.key == first.key);
     }
     if claims.len() > PARTITIONS_MAX
+        || program.dependent_commands() > DEPENDENT_COMMANDS_MAX
         || (needs_locks && claims.values().map(|claim| claim.keys.len()).sum::<usize>() > LOCKS_MAX)
     {
         let text = format!(
-            "a transaction across partitions is limited to {LOCKS_MAX} keys and {PARTITIONS_MAX} partitions; nothing was applied"
+            "a transaction across partitions is limited to {LOCKS_MAX} keys, {PARTITIONS_MAX} partitions and \
+             {DEPENDENT_COMMANDS_MAX} commands that move data between partitions; nothing was applied"
         );
         return Err(Obstacle::Refused(Value::error("ERR", text)));
     }

@@ -128,6 +128,10 @@ impl Reservations {
         match (call, self.by_owner.get_mut(&owner)) {
             (Call::Lock(claim, commands), None) if has_room => self.lock(cx, link, id, claim, commands),
             (Call::Release, _) => self.end(cx, owner),
+            (Call::Cancel, Some(_)) => {
+                self.end(cx, owner);
+                link.respond(cx, self.group, id, Response::Aborted);
+            }
             (Call::Renew { calls }, Some(reservation)) => {
                 reservation.idle_ticks = 0;
                 if !reservation.owes_response {

@@ -21,7 +21,7 @@ pub(super) struct Shares {
     /// Ordered by group, except that the share with the watch or the token is first, and runs before the others.
     shares: Vec<(GroupId, Option<Command>)>,
     replies: BTreeMap<GroupId, std::vec::IntoIter<Value>>,
-    failure: Option<(GroupId, Value)>,
+    failure: Option<Value>,
     awaited: usize,
     driver: u64,
 }
@@ -84,7 +84,7 @@ impl Shares {
                 cx.plane.router.note_write(session, group, position);
             }
             failure if self.failure.is_none() || errors::has_code(&failure, "UNCERTAIN") => {
-                self.failure = Some((group, failure))
+                self.failure = Some(failure)
             }
             _ => {}
         }
@@ -96,14 +96,14 @@ impl Shares {
 
     fn ending(&mut self) -> Ending {
         match self.failure.take() {
-            Some((_, Value::Error(error))) if !self.replies.is_empty() => {
+            Some(Value::Error(error)) if !self.replies.is_empty() => {
                 let text = format!(
                     "some partitions applied their share (ATOMICITY partition), but one replied: {error}"
                 );
                 Ending::Aborted(Value::error("UNCERTAIN", text))
             }
-            Some((group, failure)) if entry::is_wrong_partition(&failure) => Ending::Failed(group),
-            Some((_, failure)) => Ending::Aborted(failure),
+            Some(failure) if entry::is_wrong_partition(&failure) => Ending::Failed,
+            Some(failure) => Ending::Aborted(failure),
             None => {
                 let next_reply =
                     |group| self.replies.get_mut(group).and_then(Iterator::next).unwrap_or(Value::Null);

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{
-    self as protocol, Attempt, Body, Coordinator, CoordinatorBody, CoordinatorConfig, CoordinatorRecord, End,
-    Input, Lock, Mode, Outlet, Part, Participant, ParticipantConfig, ParticipantRecord, Refusal,
-    TransactionId, Vote, Work,
+    self as protocol, Attempt, Body, Coordinator, CoordinatorBody, CoordinatorConfig, CoordinatorRecord,
+    Effect, End, Input, Lock, Mode, Outlet, Part, Participant, ParticipantBody, ParticipantConfig,
+    ParticipantRecord, Refusal, TransactionId, Vote, Work,
 };
 use keypact_data::transaction::{Record, TABLE_LIMITS, records_entry};
 use keypact_protocol::{GroupId, Incarnation, NodeId, RequestId};
@@ -121,6 +121,8 @@ pub(super) struct Site {
     proposals: VecDeque<Proposal>,
     /// At the coordinator, the drivers that wait for an outcome.
     requests: BTreeMap<RequestId, AttemptId>,
+    /// At a participant, the drivers of the transactions that this site has logged and not yet finished.
+    drivers: BTreeMap<TransactionId, AttemptId>,
     last_request: u64,
     /// Even records that can wait are proposed at the next flush.
     has_ticked: bool,
@@ -139,6 +141,7 @@ impl Site {
             output,
             proposals,
             requests,
+            drivers: BTreeMap::new(),
             last_request: 0,
             has_ticked: false,
         }
@@ -186,11 +189,40 @@ impl Site {
         self.step_coordinator(cx, Input::Tick);
     }
 
-    fn step_participant(&mut self, cx: &Services<'_>, input: Input<ParticipantRecord>) {
-        if let Some(Machine::Participant(participant)) = &mut self.machine {
-            let view = cx.view(self.group).unwrap_or_default();
-            let mut store = Applied(Token { term: view.term, index: view.applied });
-            participant.handle(input, cx.now_ns(), &mut store, &mut self.output);
+    fn position(&self, cx: &Services<'_>) -> Token {
+        cx.view(self.group).map(|view| Token { term: view.term, index: view.applied }).unwrap_or_default()
+    }
+
+    fn step_participant(&mut self, cx: &Services<'_>, input: Input<ParticipantRecord>) -> Effect {
+        let mut store = Applied(self.position(cx));
+        match &mut self.machine {
+            Some(Machine::Participant(participant)) => {
+                participant.handle(input, cx.now_ns(), &mut store, &mut self.output)
+            }
+            _ => Effect::Void,
+        }
+    }
+
+    fn apply(&mut self, cx: &Services<'_>, link: &mut Link, record: ParticipantRecord) {
+        let transaction = match &record.body {
+            ParticipantBody::Lead => None,
+            ParticipantBody::Prepare { attempt, .. }
+            | ParticipantBody::Finish { attempt, .. }
+            | ParticipantBody::Once { attempt, .. }
+            | ParticipantBody::Refuse { attempt } => Some(attempt.transaction),
+        };
+        let response = match self.step_participant(cx, Input::Applied(record)) {
+            Effect::Led { .. } | Effect::Prepared { .. } => return,
+            Effect::Finished { answer: Some(_), .. } | Effect::Ran { .. } => {
+                Response::Applied(self.position(cx))
+            }
+            // The reservation is used up, so a repeated prepare is refused.
+            Effect::Finished { answer: None, .. } | Effect::Refused { .. } | Effect::Void => {
+                Response::Aborted
+            }
+        };
+        if let Some(id) = transaction.and_then(|transaction| self.drivers.remove(&transaction)) {
+            link.respond(cx, self.group, id, response);
         }
     }
 
@@ -215,7 +247,7 @@ impl Site {
         };
         for record in proposal.records {
             match record {
-                Record::Participant(record) => self.step_participant(cx, Input::Applied(record)),
+                Record::Participant(record) => self.apply(cx, link, record),
                 Record::Coordinator(record) => self.step_coordinator(cx, Input::Applied(record)),
                 _ => unreachable!("a site proposes only these"),
             }
@@ -318,23 +350,25 @@ impl Site {
     }
 
     fn participate(&mut self, cx: &mut Services<'_>, from: GroupId, mut message: protocol::Message) {
-        let (mut owner, queued) = (None, self.output.records.len());
+        let (mut driver, transaction, queued) =
+            (None, message.attempt.transaction, self.output.records.len());
         match &mut message.body {
             Body::Prepare { work, .. } | Body::Once { work } => {
                 let id = postcard::from_bytes::<AttemptId>(&work.operations).ok();
                 let reserved = id.and_then(|id| self.reservations.take_work(cx, id));
-                owner = id.filter(|_| reserved.is_some()).map(AttemptId::owner);
+                driver = id.filter(|_| reserved.is_some());
                 *work = reserved.unwrap_or_else(|| reference(None));
             }
             Body::Commit => self.check_lost(cx, from, message.attempt),
             _ => {}
         }
         self.step_participant(cx, Input::Message { from, message });
-        match (self.output.records.get_mut(queued), owner) {
-            (Some((_, replaces)), _) => *replaces = owner,
-            (None, Some(owner)) => self.reservations.unlock(cx, owner),
-            (None, None) => {}
-        }
+        let Some(id) = driver else { return };
+        let Some((_, replaces)) = self.output.records.get_mut(queued) else {
+            return self.reservations.unlock(cx, id.owner());
+        };
+        *replaces = Some(id.owner());
+        self.drivers.insert(transaction, id);
     }
 
     /// A failover that loses writes can lose a prepare, and the coordinator would repeat its commit forever. A deposed leader
