@@ -77,13 +77,18 @@ impl Target {
     }
 
     pub(super) fn run(mut self, batches: Receiver<Batch>) -> io::Result<Report> {
-        let mut last_progress = Instant::now();
+        let (mut last_progress, mut sent_bytes) = (Instant::now(), 0);
         for batch in batches {
             let errors = self.send(&batch)?;
+            sent_bytes += batch.commands.len() as u64;
             let cleanup = self.account(batch, errors)?;
             self.send(&cleanup)?;
             if last_progress.elapsed() >= PROGRESS_INTERVAL {
-                note(format!("{} keys copied", grouped(self.report.keys)));
+                note(format!(
+                    "{} keys copied, {} MiB sent",
+                    grouped(self.report.keys),
+                    grouped(sent_bytes >> 20)
+                ));
                 last_progress = Instant::now();
             }
         }
