@@ -1,6 +1,7 @@
 //! Real members on loopback ports and temporary directories.
 
 use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::{BoxError, Error, Member, Replica, RequestError, StateMachine};
@@ -31,17 +32,23 @@ impl StateMachine for Blocks {
     }
 }
 
-struct Directory(PathBuf);
+struct Directory {
+    path: PathBuf,
+    _ports: MutexGuard<'static, ()>,
+}
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        let _ = std::fs::remove_dir_all(&self.path);
     }
 }
 
 fn group() -> (Directory, Vec<Member>) {
+    // One group at a time, so that none takes the port of another's stopped member.
+    static PORTS: Mutex<()> = Mutex::new(());
+    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let path = std::env::temp_dir().join(format!("keypact-driver-{:x}", crate::random()));
-    (Directory(path.clone()), Member::local_group(3, path).unwrap())
+    (Directory { path: path.clone(), _ports }, Member::local_group(3, path).unwrap())
 }
 
 fn start(member: &Member) -> Replica<Blocks> {
