@@ -53,6 +53,8 @@ pub(super) struct Capture {
     give_up_ns: u64,
     renew_ns: u64,
     groups: Vec<GroupId>,
+    /// The newest catalog that any node reported. An older one might lack a keyspace.
+    catalog_index: u64,
     versions: Versions,
     /// The partitions that are not read to their end.
     parts: BTreeMap<GroupId, Part>,
@@ -73,6 +75,7 @@ impl Capture {
             give_up_ns: now_ns + BEGIN_NS,
             renew_ns: now_ns,
             groups: Vec::new(),
+            catalog_index: 0,
             versions: Versions::default(),
             parts: BTreeMap::new(),
             unsent: BytesMut::new(),
@@ -109,7 +112,10 @@ impl Capture {
             (Phase::Idle, _) if is_due => {
                 self.reply = Some(Value::error("ERR", "the client stopped reading"))
             }
-            (Phase::Survey, None) => self.open(cx),
+            (Phase::Survey, None) if cx.catalog().applied_index() >= self.catalog_index => self.open(cx),
+            (Phase::Survey, None) if is_due => {
+                self.retry(cx, String::from("this node's catalog is outdated"))
+            }
             (Phase::Open, None) => {
                 let checks = self.parts.iter().map(|(group, part)| ((*group, part.node), Question::Check));
                 self.enter(Phase::Check, checks.collect());
@@ -189,7 +195,8 @@ impl Capture {
             return;
         }
         match answer {
-            Answer::Position { leads, version } => {
+            Answer::Position { leads, catalog_index, version } => {
+                self.catalog_index = self.catalog_index.max(catalog_index);
                 self.versions.merge(group, version);
                 if leads {
                     let database = layout::database(cx.catalog(), group);

@@ -50,6 +50,7 @@ pub(super) enum Question {
 pub(super) enum Answer {
     Position {
         leads: bool,
+        catalog_index: u64,
         version: Vec<u8>,
     },
     Opened {

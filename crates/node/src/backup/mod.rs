@@ -94,7 +94,9 @@ impl Backups {
                 return Err(ErrorReply::err(format!("at most {BACKUPS_MAX} backups can run at a time")));
             }
             ("backup|begin", None) => Job::Backup(Box::new(Capture::new(id, cx.now_ns()))),
-            ("backup|restore", None) => Job::Restore(Box::new(Restore::new(cx, id, false)?)),
+            ("backup|restore", None | Some(Job::Restore(_))) => {
+                Job::Restore(Box::new(Restore::new(cx, id, false)?))
+            }
             ("backup|abort", None | Some(Job::Restore(_))) => {
                 Job::Restore(Box::new(Restore::new(cx, id, true)?))
             }

@@ -23,12 +23,13 @@ use super::routing::{Router, batches};
 use super::{SECOND_NS, layout, wake_at};
 use crate::catalog::{RecordChange, System, Table, Update};
 use crate::services::Services;
-use crate::session::put;
 use crate::{CATALOG, Catalog};
 
 const MARKER: &[u8] = b"restore";
 const CLOSED: &[u8] = b"closed";
 const LOADING: &[u8] = b"loading";
+
+const TAKEN_OVER: &str = "another restore has taken over";
 
 const ENTRY_BYTES: usize = 256 << 10;
 /// A restore fails after this long without progress.
@@ -51,6 +52,7 @@ enum Step {
 enum Call {
     Data(Command),
     Catalog(Bytes),
+    Mark(Bytes),
 }
 
 /// The calls to one group, made one at a time.
@@ -68,6 +70,8 @@ pub(super) struct Restore {
     attempt: u64,
     /// The revision of the marker's table after this attempt's latest change.
     revision: u64,
+    /// What that change wrote: the job and the state.
+    marker: Option<Bytes>,
     steps: VecDeque<Step>,
     lanes: BTreeMap<GroupId, Lane>,
     /// Groups whose next call is to be made, and not before when.
@@ -92,6 +96,10 @@ pub(super) fn is_unfinished(catalog: &Catalog) -> bool {
     catalog.record(Table::Backup, MARKER).is_some()
 }
 
+fn state(catalog: &Catalog) -> Option<&[u8]> {
+    catalog.record(Table::Backup, MARKER).map(|marker| marker.get(size_of::<u64>()..).unwrap_or_default())
+}
+
 fn entry_bytes(cx: &Services<'_>) -> usize {
     ENTRY_BYTES.min(cx.options().config.command_limit_bytes() / 2)
 }
@@ -109,7 +117,7 @@ impl Restore {
     pub(super) fn new(cx: &Services<'_>, job: u64, aborts: bool) -> Result<Restore, ErrorReply> {
         let mark = |marker| Step::Mark(marker, Vec::new());
         let [check, clear] = [Operation::Check, Operation::Clear].map(Step::Everywhere);
-        let steps = match (cx.catalog().record(Table::Backup, MARKER).map(|marker| &marker[..]), aborts) {
+        let steps = match (state(cx.catalog()), aborts) {
             (None, true) => return Err(ErrorReply::err("there is no unfinished restore")),
             (None, false) => vec![Step::Count, mark(Some(CLOSED)), check, mark(Some(LOADING)), clear],
             (Some(LOADING), _) => {
@@ -135,7 +143,7 @@ impl Restore {
 
     fn begin_command(&mut self, cx: &Services<'_>) -> Result<(), ErrorReply> {
         if cx.catalog().table_revision(Table::Backup) > self.revision {
-            return Err(ErrorReply::err("another restore has taken over"));
+            return Err(ErrorReply::err(TAKEN_OVER));
         }
         if !self.groups.is_empty() && self.groups != layout::groups(cx.catalog()) {
             return Err(ErrorReply::err("a keyspace was created, dropped or split during the restore"));
@@ -207,14 +215,16 @@ impl Restore {
         let groups = layout::groups(cx.catalog());
         match step {
             Step::Count => groups.into_iter().for_each(|group| self.push(group, keyless(b"DBSIZE"))),
-            Step::Mark(marker, mut changes) => {
+            Step::Mark(state, mut changes) => {
                 let (table, key) = (Table::Backup, Bytes::from_static(MARKER));
+                self.marker = state.map(|state| [&self.job.to_be_bytes(), state].concat().into());
                 changes.push(RecordChange::Expect { table, revision: self.revision });
-                changes.push(
-                    marker.map_or(RecordChange::Delete { table, key }, |value| put(table, MARKER, value)),
-                );
+                changes.push(match self.marker.clone() {
+                    Some(value) => RecordChange::Put { table, key, value },
+                    None => RecordChange::Delete { table, key },
+                });
                 self.revision += 1;
-                self.push(CATALOG, Call::Catalog(Update::Records(changes).encode()));
+                self.push(CATALOG, Call::Mark(Update::Records(changes).encode()));
             }
             Step::Everywhere(operation) => {
                 for group in groups {
@@ -263,7 +273,7 @@ impl Restore {
             self.in_flight.insert(*last_tag, group);
             match self.lanes[&group].calls.front().expect("a ready group has a call") {
                 Call::Data(command) => cx.submit(group, *last_tag, command.clone()),
-                Call::Catalog(bytes) => cx.change_catalog(*last_tag, bytes.clone()),
+                Call::Catalog(bytes) | Call::Mark(bytes) => cx.change_catalog(*last_tag, bytes.clone()),
             }
         }
         self.round.send_due(cx, self.job);
@@ -274,6 +284,9 @@ impl Restore {
         let Some(group) = self.in_flight.remove(&tag) else { return };
         let lane = self.lanes.entry(group).or_default();
         let is_gossip = layout::is_gossip(cx.catalog(), group);
+        let is_mark = matches!(lane.calls.front(), Some(Call::Mark(_)));
+        let (revision, marker) =
+            (cx.catalog().table_revision(Table::Backup), cx.catalog().record(Table::Backup, MARKER));
         let is_count =
             matches!(lane.calls.front(), Some(Call::Data(command)) if command.spec().name == "dbsize");
         let replies =
@@ -283,6 +296,14 @@ impl Restore {
         let has_keys = match error {
             None => is_count && *value != Value::Integer(0),
             Some(error) if error.code == "NOTEMPTY" => true,
+            // A resent change of the marker conflicts with its own first copy, so the catalog has to tell.
+            Some(_) if is_mark && (revision, marker) == (self.revision, self.marker.as_ref()) => false,
+            Some(_) if revision + u64::from(is_mark) > self.revision => {
+                // Before its first change, this attempt may just have read an outdated catalog.
+                let code = if self.revision <= self.attempt { "TRYAGAIN" } else { "ERR" };
+                self.reply = Some(Value::error(code, TAKEN_OVER));
+                return;
+            }
             Some(error) if is_retryable(error, is_gossip) => {
                 self.ready.insert(group, cx.now_ns() + RETRY_NS);
                 return;
@@ -330,9 +351,5 @@ impl Restore {
 
 /// Gossip commands are not numbered, so a late copy of one could undo a later one.
 fn is_retryable(error: &ErrorReply, is_gossip: bool) -> bool {
-    match &*error.code {
-        "TRYAGAIN" => !error.message.starts_with("CONFLICT"),
-        "UNCERTAIN" => !is_gossip,
-        code => code == "CLUSTERDOWN",
-    }
+    matches!(&*error.code, "TRYAGAIN" | "CLUSTERDOWN") || (error.code == "UNCERTAIN" && !is_gossip)
 }

@@ -132,7 +132,11 @@ impl Sources {
         let answer = match &question {
             Question::Position => {
                 let version = encode_version(store.map(convergent::Store::version));
-                Some(Answer::Position { leads: leads(cx, group), version })
+                Some(Answer::Position {
+                    leads: leads(cx, group),
+                    catalog_index: cx.catalog().applied_index(),
+                    version,
+                })
             }
             Question::Restored { position, version } => {
                 let is_behind = store.is_some_and(|store| !has_reached(store, version))

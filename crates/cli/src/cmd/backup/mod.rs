@@ -30,7 +30,7 @@ Examples:
 The cluster keeps serving. A backup holds all keys, policies, ONCE tokens, scripts, functions, topics and users, and no transaction in part. An existing backup is never overwritten.
 S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.";
 
-/// A backup starts over when it loses a node that it reads from.
+/// How often a backup or restore is tried when nodes fail under it.
 const ATTEMPTS: u32 = 3;
 
 /// Copy a running cluster's data to a directory or S3

@@ -8,8 +8,8 @@ use keypact_node::backup::FORMAT;
 
 use super::keyspaces::{Plan, Words};
 use super::progress::Progress;
-use super::session::{Error, Session};
-use super::{S3Flags, report};
+use super::session::{Error, Info, Session};
+use super::{ATTEMPTS, S3Flags, report};
 use crate::connect::Connect;
 use crate::failure::Failure;
 use crate::output::{note, say, say_json};
@@ -24,6 +24,7 @@ The cluster may have any number of nodes, and must hold no keys. Every checksum 
 Exit codes: 0 done; 1 the backup is damaged or incomplete; 2 any other failure.";
 
 const LOAD_BYTES: usize = 1 << 20;
+const FAILOVER_PAUSE: Duration = Duration::from_secs(1);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Load a backup into a running cluster that holds no keys
@@ -93,6 +94,29 @@ fn verify(backup: &Reader) -> Result<(), Failure> {
 
 /// Returns the warnings, which are already printed. `advice` follows an error that leaves the restore unfinished.
 pub(super) fn restore(session: &mut Session, backup: &Reader, advice: &str) -> Result<Vec<String>, Failure> {
+    let mut attempt = 0;
+    loop {
+        attempt += 1;
+        let info = settled_info(session)?;
+        let plan = Plan::new(&backup.manifest().keyspaces, &info)?;
+        match load(session, backup, &plan, LOAD_BYTES.min(info.value_limit)) {
+            Ok(()) => return Ok(plan.warnings),
+            Err(error) if error.is_failover() && attempt < ATTEMPTS => {
+                note(format!("{error}; starting over"))
+            }
+            Err(Error::Refused(reply)) if reply.code == "NOTEMPTY" => {
+                return Err(Failure::cannot(format!(
+                    "the cluster is not empty: {}; nothing was restored",
+                    reply.message
+                )));
+            }
+            Err(error) => return Err(Failure { text: format!("{error}\n{advice}"), ..error.into() }),
+        }
+        std::thread::sleep(FAILOVER_PAUSE);
+    }
+}
+
+fn settled_info(session: &mut Session) -> Result<Info, Failure> {
     let (mut info, began) = (session.info()?, Instant::now());
     // An interrupted run may have left a creation or a drop in progress.
     while info.is_changing {
@@ -104,14 +128,7 @@ pub(super) fn restore(session: &mut Session, backup: &Reader, advice: &str) -> R
         std::thread::sleep(Duration::from_millis(50));
         info = session.info()?;
     }
-    let plan = Plan::new(&backup.manifest().keyspaces, &info)?;
-    match load(session, backup, &plan, LOAD_BYTES.min(info.value_limit)) {
-        Ok(()) => Ok(plan.warnings),
-        Err(Error::Refused(reply)) if reply.code == "NOTEMPTY" => {
-            Err(Failure::cannot(format!("the cluster is not empty: {}; nothing was restored", reply.message)))
-        }
-        Err(error) => Err(Failure { text: format!("{error}\n{advice}"), ..error.into() }),
-    }
+    Ok(info)
 }
 
 fn load(session: &mut Session, backup: &Reader, plan: &Plan, load_bytes: usize) -> Result<(), Error> {
@@ -139,7 +156,13 @@ fn change_keyspaces(session: &mut Session, commands: &[Words]) -> Result<(), Err
         }
         let words: Vec<&[u8]> =
             [&b"KEYSPACE"[..]].into_iter().chain(command.iter().map(Vec::as_slice)).collect();
-        session.call(&words)?;
+        let mut attempt = 1;
+        while let Err(error) = session.call(&words) {
+            if command[0] != b"ALTER" || !error.is_failover() || attempt == ATTEMPTS {
+                return Err(error);
+            }
+            attempt += 1;
+        }
     }
     Ok(())
 }

@@ -26,6 +26,11 @@ impl Error {
         matches!(self, Error::Refused(reply) if reply.code == code)
     }
 
+    /// Whether a leader changed under the command, which may or may not have been applied.
+    pub(super) fn is_failover(&self) -> bool {
+        ["TRYAGAIN", "UNCERTAIN", "CLUSTERDOWN"].iter().any(|code| self.has_code(code))
+    }
+
     pub(super) fn is_transient(&self) -> bool {
         matches!(self, Error::Connection(_)) || self.has_code("TRYAGAIN")
     }
