@@ -1,0 +1,194 @@
+"""`keypact backup` and `keypact restore`. The S3 test needs SeaweedFS's `weed` on PATH."""
+
+import json
+import os
+import random
+import subprocess
+from http.client import HTTPConnection
+
+import pytest
+from harness import BINARY, Error, free_port, keypact, wait_for
+from sample_data import check_other_state, contents, create_keyspaces, fill, is_balanced, policies, run, transfers
+
+FORMAT = "keypact-backup-1"
+
+
+def info(node, field):
+    reply = node("BACKUP", "INFO")
+    return reply[reply.index(field) + 1]
+
+
+def stream(backup):
+    return b"".join(path.read_bytes() for path in sorted(backup.glob("*.kpb")))
+
+
+def back_up_strings(node, target, count=2000):
+    with node.connect() as c:
+        run(c, *(f"SET key:{n} {n:0200}" for n in range(count)))
+    node.cli("backup", target)
+
+
+def test_everything_is_restored_into_a_smaller_and_a_larger_cluster(cluster, make_cluster, tmp_path):
+    source = cluster.nodes[0]
+    fill(source)
+    assert source("KEYSPACE", "ALTER", "range", "REPLICAS", 3) == "OK"
+    expected = contents(source), policies(source)
+    assert json.loads(cluster.nodes[1].cli("backup", tmp_path, "--json").stdout)["keys"] == len(expected[0])
+    for size in (1, 4):
+        target = make_cluster(size)
+        assert ("REPLICAS 3 becomes auto" in target.nodes[0].cli("restore", tmp_path).stderr) == (size == 1)
+        assert (contents(target.nodes[-1]), policies(target.nodes[-1])) == expected
+        check_other_state(target.nodes[-1])
+        assert json.loads(target.nodes[0].cli("verify", "--json").stdout)["catalog"]["result"] == "equal"
+
+
+def test_the_largest_values_are_restored_into_another_partitioning(node, make_cluster, tmp_path):
+    large = random.randbytes(16 << 20)
+    with node.connect() as c:
+        run(c, "KEYSPACE CREATE g REPLICATION gossip", ("SET", "g:large", large), ("SET", "large", large))
+        run(c, ("RENAME", "large", "k" * 200_000), ("RPUSH", "list", "a", large), ("RPUSH", "list", large))
+    node.cli("backup", tmp_path, "--rate", 0)
+    target = make_cluster(1, init=("--partitions", "4")).nodes[0]
+    assert "keeps this cluster's" in target.cli("restore", tmp_path).stderr
+    is_equal = contents(target) == contents(node)
+    assert is_equal
+
+
+def test_no_transaction_is_cut_in_half(cluster, node, tmp_path):
+    create_keyspaces(cluster.nodes[0])
+    with transfers(cluster.nodes) as commits:
+        for n in range(4):
+            cluster.nodes[n % 3].cli("backup", tmp_path / str(n))
+            commits.clear()
+            wait_for(lambda: len(commits) > 20, "transfers to continue")
+    for backup in tmp_path.iterdir():
+        node.cli("restore", backup)
+        assert is_balanced(node)
+        assert node("FLUSHALL") == "OK"
+
+
+def test_refusals_change_nothing(node, tmp_path):
+    back_up_strings(node, tmp_path)
+    assert "already holds a backup" in node.cli("backup", tmp_path, check=False).stderr
+    assert "not empty" in node.cli("restore", tmp_path, check=False).stderr
+    assert "no unfinished restore" in node.cli("restore", "--abort", check=False).stderr
+    assert (node("DBSIZE"), node("FLUSHALL")) == (2000, "OK")
+    for path in list(tmp_path.iterdir()):
+        good = path.read_bytes()
+        path.unlink()
+        for replacement in (good[:-1], good[:99] + b"?" + good[100:], good):
+            done = node.cli("restore", tmp_path, check=False)
+            assert done.returncode == 1 and path.name in done.stderr
+            path.write_bytes(replacement)
+    assert node("DBSIZE") == 0 and "restore has started" not in node.log()
+    keypact("restore", tmp_path, "--check")
+
+
+@pytest.mark.parametrize("replication", ["raft", "gossip"])
+def test_an_interrupted_restore_serves_nothing_and_can_be_rerun(make_cluster, tmp_path, replication):
+    cluster = make_cluster(init=("--replication", replication, "--partitions", "2"))
+    first, second, _ = cluster.nodes
+    back_up_strings(first, tmp_path)
+    assert first("FLUSHALL") == "OK"
+    half = (f"BACKUP RESTORE {FORMAT}", ("BACKUP", "LOAD", stream(tmp_path)[:200_001]))
+    with first.connect() as c:
+        run(c, *half)
+        second.cli("restore", "--abort")
+        assert isinstance(c("BACKUP", "FINISH"), Error)
+        wait_for(lambda: first("DBSIZE") == 0)
+        run(c, *half)
+    for node in cluster.nodes:
+        wait_for(lambda node=node: info(node, b"restoring"))
+        for command in ("GET key:1", "SET new v", "DBSIZE", "MGET key:1 key:2 key:3", "EVAL return 1 key:1"):
+            assert node(*command.split()).startswith("LOADING"), command
+    for node in cluster.nodes:
+        node.kill()
+    for node in cluster.nodes:
+        node.start()
+    assert wait_for(lambda: first("GET", "key:1")).startswith("LOADING")
+    wait_for(lambda: info(second, b"restoring"))
+    second.cli("restore", tmp_path)
+    assert second("DBSIZE") == 2000
+
+
+def test_a_backup_outlives_a_node_and_a_killed_one_holds_nothing(cluster, node, tmp_path):
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    back_up_strings(leader, tmp_path / "first")
+    command = [BINARY, "backup", tmp_path / "second", "--port", str(follower.port), "--rate"]
+    with subprocess.Popen([*command, "1kb"], stderr=subprocess.PIPE) as process:
+        assert b"backing up" in process.stderr.readline()
+        process.kill()
+    wait_for(lambda: not any(info(member, b"backing_up") for member in cluster.nodes))
+    assert keypact("restore", tmp_path / "second", "--check", check=False).returncode == 1
+    with subprocess.Popen([*command, "500kb"], stderr=subprocess.PIPE) as process:
+        assert b"backing up" in process.stderr.readline()
+        leader.kill()
+        assert process.wait(100) == 0, process.stderr.read()
+    node.cli("restore", tmp_path / "second")
+    assert node("DBSIZE") == 2000
+
+
+@pytest.mark.long
+def test_a_backup_between_splits_is_restored_through_a_node_failure(node, cluster, tmp_path):
+    with node.connect() as c:
+        run(c, "KEYSPACE CREATE r PARTITIONING range ORDER integer SPLITSIZE 200kb")
+        run(c, *(f"SET r:{n} {n:01500}" for n in range(3000)))
+    wait_for(lambda: "is being split" in node.log())
+    assert json.loads(node.cli("backup", tmp_path, "--json").stdout)["keys"] == 3000
+    leader, follower = cluster.leader("catalog"), cluster.followers("catalog")[0]
+    with subprocess.Popen(
+        [BINARY, "restore", tmp_path, "--port", str(follower.port)], stderr=subprocess.PIPE
+    ) as process:
+        assert any(b"restoring" in line for line in process.stderr)
+        leader.kill()
+        assert process.wait(100) == 0, process.stderr.read()
+    assert follower("DBSIZE") == 3000
+
+
+@pytest.fixture
+def s3(tmp_path):
+    """The environment for a SeaweedFS on loopback that has the bucket `backups`."""
+    port = free_port(8)
+    keys = {"accessKey": "keypact", "secretKey": "test-secret"}
+    config = tmp_path / "s3.json"
+    config.write_text(json.dumps({"identities": [{"name": "test", "credentials": [keys], "actions": ["Admin"]}]}))
+    flags = "-ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none -s3 -s3.port.iceberg=0".split()
+    flags += [f"-dir={tmp_path}", f"-s3.config={config}", "-volume.max=32", "-volume.minFreeSpace=0"]
+    for n, part in enumerate(("s3", "filer", "master", "volume")):
+        flags += [f"-{part}.port={port + n}", f"-{part}.port.grpc={port + 4 + n}"]
+    env = {name: os.environ[name] for name in ("PATH", "HOME")}
+
+    def status(to, method, path, body=None):
+        connection = HTTPConnection("127.0.0.1", to, timeout=30)
+        try:
+            connection.request(method, path, body)
+            return connection.getresponse().status
+        finally:
+            connection.close()
+
+    with subprocess.Popen(["weed", f"-logdir={tmp_path}", "server", *flags], cwd=tmp_path, env=env) as server:
+        try:
+            wait_for(lambda: status(port + 1, "PUT", "/buckets/backups/ready", b"1") == 201, "the filer", timeout=120)
+            wait_for(lambda: status(port, "GET", "/status") == 200, "S3", timeout=120)
+            credentials = {"AWS_ACCESS_KEY_ID": keys["accessKey"], "AWS_SECRET_ACCESS_KEY": keys["secretKey"]}
+            yield env | credentials | {"AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}"}
+        finally:
+            server.kill()
+
+
+def test_s3(node, s3):
+    def cli(command, url, **env):
+        flags = ("--port", node.port, "--s3-endpoint", s3["AWS_ENDPOINT_URL"])
+        return keypact(command, url, *flags, env=s3 | env, check=False)
+
+    value = random.randbytes(9 << 20)
+    assert node("SET", "key", value) == "OK"
+    denied = cli("backup", "s3://backups/a/monday", AWS_SECRET_ACCESS_KEY="wrong-secret")
+    assert denied.returncode == 2 and "403" in denied.stderr and "wrong-secret" not in denied.stderr
+    assert "backed up" in cli("backup", "s3://backups/a/monday").stdout
+    assert "already holds a backup" in cli("backup", "s3://backups/a/monday/").stderr
+    assert "manifest.json is missing" in cli("restore", "s3://backups/a").stderr
+    assert node("FLUSHALL") == "OK"
+    assert "restored" in cli("restore", "s3://backups/a/monday").stdout
+    is_equal = node("GET", "key") == value
+    assert is_equal

@@ -1,0 +1,113 @@
+"""`keypact recover`."""
+
+import json
+import shutil
+import subprocess
+
+import pytest
+from etcd import Etcd
+from harness import BINARY, keypact, wait_for
+from sample_data import check_other_state, contents, create_keyspaces, fill, is_balanced, policies, run, transfers
+
+
+def recover(*args):
+    return json.loads(keypact("recover", "--yes", "--json", *args).stdout)
+
+
+def refusal(*args, answer=""):
+    done = keypact("recover", *args, input=answer, check=False)
+    assert done.returncode == 2, done.stderr
+    return done.stderr
+
+
+def test_one_survivor_keeps_everything_and_refuses_old_members(cluster):
+    first, second, survivor = cluster.nodes
+    fill(first)
+    expected = contents(first), policies(first)
+    first.cli("verify")
+    assert "stop its node first" in refusal("--config", survivor.config, "--yes")
+    first.kill()
+    survivor.stop()
+    assert "node 2 seems to be running" in refusal("--config", survivor.config, "--yes")
+    second.kill()
+    assert "still hold every majority" in refusal("--dir", cluster.directory, "--yes")
+    assert "not confirmed" in refusal("--config", survivor.config, answer="no\n")
+    identity = (survivor.data / "identity").read_bytes()
+    with subprocess.Popen([BINARY, "recover", "--yes", "--config", survivor.config], stderr=subprocess.PIPE) as killed:
+        assert any(b"creating keyspace" in line for line in killed.stderr)
+        killed.kill()
+    assert "may be lost" in keypact("recover", "--config", survivor.config, "--force", input="yes\n").stdout
+    assert identity in [path.read_bytes() for path in survivor.data.glob("before-recovery-*/identity")]
+    survivor.start().wait_ready()
+    assert wait_for(lambda: (contents(survivor), policies(survivor))) == expected
+    check_other_state(survivor)
+    first.start()
+    wait_for(lambda: "belongs to another cluster" in first.log() + survivor.log())
+    assert first("SET", "stray", 1).startswith("CLUSTERDOWN")
+    assert [node["id"] for node in survivor.status()["nodes"]] == [3]
+
+
+def test_two_of_five_survive_and_partitions_without_a_copy_are_listed(make_cluster):
+    cluster = make_cluster(5)
+    first = cluster.nodes[0]
+    with first.connect() as c:
+        run(c, "KEYSPACE CREATE solo REPLICAS 1 PARTITIONS 5", *(f"SET solo:{n} v" for n in range(200)))
+    for node in cluster.nodes:
+        node.kill()
+    shutil.rmtree(cluster.node(5).directory)
+    report = recover("--dir", cluster.directory, "--survivors", "1,4")
+    assert (report["survivors"], report["missing"]) == ([1, 4], [2, 3, 5])
+    assert report["cluster_id"] != report["old_cluster_id"]
+    solo = [partition for partition in report["partitions"] if partition["keyspace"] == "solo"]
+    assert sorted(partition["loss"] for partition in solo) == ["everything"] * 3 + ["nothing"] * 2
+    cluster.nodes = [first, cluster.node(4)]
+    cluster.start()
+    assert 0 < first("DBSIZE") == sum(partition["keys"] for partition in solo) < 200
+    with first.connect() as c:
+        run(c, *(f"SET solo:{n} again" for n in range(200)))
+
+
+def test_a_copy_from_another_host_supplies_newer_data(cluster):
+    stale, current, lost = cluster.nodes
+    assert stale("KEYSPACE", "CREATE", "g", "REPLICATION", "gossip") == "OK"
+    stale.stop()
+    for key in ("g:new", "new"):
+        wait_for(lambda key=key: current("SET", key, 1) == "OK")
+    current.kill()
+    lost.kill()
+    recover("--dir", stale.data, "--from", current.data, "--force")
+    stale.start().wait_ready()
+    assert [stale("GET", "g:new"), stale("GET", "new")] == [b"1", b"1"]
+
+
+def test_transactions_in_doubt_stay_whole(cluster):
+    survivor = cluster.nodes[0]
+    create_keyspaces(survivor)
+    with transfers(cluster.nodes):
+        assert survivor("KEYSPACE", "DROP", "gossip") == "OK"
+        survivor.cli("verify")
+        for node in cluster.nodes:
+            node.kill()
+    report = recover("--config", survivor.config)
+    print(report["transactions"])
+    survivor.start().wait_ready()
+    # Only a survivor that lagged by over a second has partial transactions, and they must be listed.
+    assert is_balanced(survivor) == all(found["outcome"] != "partial" for found in report["transactions"])
+    assert survivor("TXN", "LIST") == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("keeps_etcd", [True, False])
+def test_a_cluster_whose_catalog_was_in_etcd(make_cluster, tmp_path, keeps_etcd):
+    with Etcd(tmp_path / "etcd") as etcd:
+        node = make_cluster(1, init=["--catalog", etcd.url]).nodes[0]
+        with node.connect() as c:
+            run(c, "KEYSPACE CREATE chain REPLICATION chain", "SET chain:k v", "ACL SETUSER ada on")
+        node.kill()
+        if not keeps_etcd:
+            etcd.kill()
+            node.config.write_text(node.config.read_text().replace("\ncatalog =", "\n# catalog ="))
+        recover("--config", node.config)
+        node.start()
+        wait_for(lambda: node("GET", "chain:k") == b"v")
+        assert b"ada" in node("ACL", "USERS")
