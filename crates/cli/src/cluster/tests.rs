@@ -10,7 +10,7 @@ fn member(id: u64, incarnation: u64) -> Member {
 #[test]
 fn a_torn_line_hides_no_life_after_it() {
     let dir = std::env::temp_dir().join(format!("keypact-cluster-lives-{}", std::process::id()));
-    private_folder(&dir).expect("it can be made");
+    private_directory(&dir).expect("it can be made");
     let last = |id| last_life(&dir, id).expect("it can be read");
     assert_eq!(last(2), None);
     note_lives(&dir, &[member(1, 1), member(2, 1), member(12, 30)]).expect("it can be written");
