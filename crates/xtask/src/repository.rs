@@ -103,17 +103,17 @@ impl Repository {
     pub(crate) fn keypact(&self, build: Build) -> Result<PathBuf, Failure> {
         let task = Task::cargo(self, ["build", "--quiet", "--bin", "keypact"]);
         let (task, folder) = match build {
-            Build::Server => self.release_in(
-                "server",
-                task.arguments(["--config", "profile.release.package.keypact-lab.opt-level=0"]),
-            ),
+            Build::Server => self.release_in("server", unoptimized(task, &["lab"])),
             Build::Dist => (task.arguments(["--profile", "dist"]), self.target.join("dist")),
             // With the features that `cargo test` selects, so that nothing is compiled again.
             Build::Debug => (
                 Task::cargo(self, ["test", "--quiet", "--no-run", "--test", "cli"]),
                 self.target.join("debug"),
             ),
-            Build::Plant => self.release_in("plant", task.arguments(["--features", "plant"])),
+            Build::Plant => self.release_in(
+                "plant",
+                unoptimized(task, &["server", "client", "cli"]).arguments(["--features", "plant"]),
+            ),
         };
         task.run()?;
         let binary = folder.join(format!("keypact{}", std::env::consts::EXE_SUFFIX));
@@ -139,4 +139,11 @@ impl Repository {
     pub(crate) fn shown(&self, path: &Path) -> String {
         path.strip_prefix(&self.root).unwrap_or(path).to_string_lossy().replace('\\', "/")
     }
+}
+
+/// Saves the time of optimizing crates that a build hardly runs.
+fn unoptimized(task: Task, crates: &[&str]) -> Task {
+    task.arguments(
+        crates.iter().map(|name| format!("--config=profile.release.package.keypact-{name}.opt-level=0")),
+    )
 }
