@@ -5,8 +5,8 @@
 //! | `raft` | [`raft`] | one log, as long as a majority lives |
 //! | `two-phase-commit` | [`two_phase_commit`] | whether a change of several groups happens, in all of them or in none |
 //!
-//! They are values that take inputs and write effects. Sockets, files and clocks are yours; how they come together stands in [`protocol`], and in
-//! `examples/` for each of them in less than 100 lines.
+//! They are values that take inputs and write effects. Sockets, files and clocks are yours; how they come together stands in [`protocol`].
+//! `keypact-driver` runs Raft on real ones, and `examples/` has a host for two-phase commit.
 //!
 //! ```
 //! # #[cfg(feature = "raft")] {

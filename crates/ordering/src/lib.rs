@@ -11,7 +11,7 @@
 //!
 //! `fifo` and `causal` share [`broadcast`]: streams, repair, membership, recovery. In all three a delivery's command is an [`Envelope`], which names its
 //! sender; see there for how a broadcast maps on the contract. Sockets, files and clocks are yours; how they come together stands in [`protocol`],
-//! and in `examples/` for each order in less than 100 lines.
+//! and `keypact-driver` provides them, with an example for each order.
 //!
 //! ```
 //! # #[cfg(feature = "causal")] {

@@ -28,8 +28,7 @@
 //!
 //! Write an [`Outlet`]: what becomes of a record, a message, a delivery, a timer. Make a [`Gate`] for it. Then, in a loop: collect what has come as
 //! [`Input`]s; give each to [`Protocol::handle`] with [`Gate::sink`]; [`Protocol::flush`]; sync the records, [`Gate::release`] what waited for them,
-//! and let [`Input::Durable`] be the next input. `crates/coordination/examples/raft_udp.rs` does all of that, over UDP and files, in less than 100
-//! lines.
+//! and let [`Input::Durable`] be the next input. `keypact-driver` does all of that over TCP and files.
 #![no_std]
 
 extern crate alloc;

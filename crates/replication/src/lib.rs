@@ -7,7 +7,7 @@
 //! | `gossip` | [`gossip`] | everybody | it is on one disk, and on its way to the others; types resolve conflicts |
 //!
 //! Each is a [`Protocol`](protocol::Protocol): a value that takes inputs and writes effects. Sockets, files and clocks are yours; how they come
-//! together stands in [`protocol`], and in `examples/` for each of them in less than 100 lines.
+//! together stands in [`protocol`]. `keypact-driver` provides them, with an example for each protocol.
 //!
 //! ```
 //! # #[cfg(feature = "chain")] {
