@@ -64,8 +64,8 @@ pub(super) fn to_error(text: &[u8]) -> ErrorReply {
     let text = String::from_utf8_lossy(text).replace(['\r', '\n'], " ");
     let (code, message) = text.split_once(' ').unwrap_or((&text, ""));
     let error = ErrorReply::new(code.to_owned(), message.to_owned());
-    // The router would take this code for a refusal and run the script again.
-    if code == "WRONGPARTITION" { ErrorReply::err(text) } else { error }
+    // The router would take these codes for its own and send the script again.
+    if matches!(code, "WRONGPARTITION" | "UNCERTAIN") { ErrorReply::err(text) } else { error }
 }
 
 /// Gives a script the reply of a command.

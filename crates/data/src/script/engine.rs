@@ -75,7 +75,12 @@ impl Engine {
     /// # Errors
     /// As [`Engine::load_script`]; also if the library fails, exceeds a limit or registers nothing.
     pub fn load_library(&mut self, digest: &Digest, source: &[u8]) -> Result<Library, ErrorReply> {
-        self.limited(|vm| vm.load_library(digest, source))
+        self.limited(|vm| vm.load_library(digest, source)).map_err(|error| {
+            match self.budget.has_timed_out() {
+                true => ErrorReply::err(format!("FUNCTION LOAD timeout: {}", error.message)),
+                false => error,
+            }
+        })
     }
 
     /// Evaluates the first request and as many more as fit a batch. Each sees the writes of those before it.

@@ -6,7 +6,7 @@ use super::call::Call;
 use super::source::ScriptFlags;
 use crate::acl::{DISK_FULL, Denial, Origin, Restrictions};
 use crate::commands::{integer_at, require};
-use crate::{Command, CommandId, Flags, Partition, Place, blocking, entry, table};
+use crate::{Command, CommandId, Flags, Partition, Place, blocking, entry};
 
 pub(super) const OUT_OF_MEMORY: ErrorReply =
     ErrorReply::fixed("OOM", "command not allowed when used memory > 'maxmemory'.");
@@ -217,10 +217,11 @@ impl Host<'_> {
 fn parse(arguments: Option<Arguments>) -> Result<Command, ErrorReply> {
     let arguments =
         arguments.ok_or(ErrorReply::err("Lua redis lib command arguments must be strings or integers"))?;
-    let name = arguments
+    arguments
         .get(0)
         .ok_or(ErrorReply::err("Please specify at least one argument for this redis lib call"))?;
-    table::find(name).ok_or(ErrorReply::err("Unknown Redis command called from script"))?;
-    Command::parse(arguments)
-        .map_err(|_| ErrorReply::err("Wrong number of args calling Redis command from script"))
+    Command::parse(arguments).map_err(|error| match error.message.starts_with("unknown") {
+        true => ErrorReply::err("Unknown Redis command called from script"),
+        false => ErrorReply::err("Wrong number of args calling Redis command from script"),
+    })
 }

@@ -113,6 +113,10 @@ impl Budget {
         mlua::Error::runtime("script limit exceeded")
     }
 
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.exceeded.load(Relaxed) == Exceeded::Time as u8
+    }
+
     /// The client's error, if a limit was exceeded.
     pub(super) fn failure(&self) -> Option<ErrorReply> {
         let limit = match self.exceeded.load(Relaxed) {

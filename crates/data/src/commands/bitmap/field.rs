@@ -128,6 +128,7 @@ pub(super) fn bitfield(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         .map(|field| field.bytes().end)
         .max()
         .unwrap_or(0);
+    let changes = write.store.local.changes;
     // Growing first means that no later step can fail.
     let grows = end > write.view().text(key)?.len();
     if grows {
@@ -148,6 +149,8 @@ pub(super) fn bitfield(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         changed |= new != old || (grows && field.action != Action::Get);
         replies.push(Value::Integer(if matches!(field.action, Action::Set(_)) { old } else { new } as i64));
     }
+    // However many steps it took, the key changed once.
+    write.store.local.changes = write.store.local.changes.min(changes + 1);
     if changed {
         write.store.notify(Class::String, "setbit", key);
     }
