@@ -126,6 +126,16 @@ def test_whatever_is_not_copied_is_named_and_absent(node, start_redis):
         assert (named, node("KEYS", "*")) == (["expiring", "far", "gossip:list", "half"], [b"fine"])
 
 
+def test_an_existing_library_counts_as_copied_only_if_its_code_is_equal(node, start_redis):
+    source = start_redis()
+    for server in (source, node):
+        assert server("FUNCTION", "LOAD", LIBRARY) == b"greetings"
+    assert copy(node, "import", source.address)["libraries"] == 1
+    assert source("FUNCTION", "LOAD", "REPLACE", LIBRARY.replace("'hi'", "'bye'")) == b"greetings"
+    assert copy(node, "import", source.address, code=1)["libraries"] == 0
+    assert node("FCALL", "hello", 0) == b"hi"
+
+
 def test_module_values_and_expired_keys_are_counted(node, tmp_path):
     module = b"\x81" + bytes(8) + b"\x02\x01\x05\x01x\x04" + bytes(8) + b"\x00"
     expiring = b"\x18\x01h" + bytes(8) + b"\x01\x01\x01f\x01v"

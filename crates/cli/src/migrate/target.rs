@@ -129,6 +129,9 @@ impl Target {
         if selected != Some(batch.database)
             && let Err(error) = peer.call(&[b"SELECT", batch.database.to_string().as_bytes()])?
         {
+            if has_code(&error, &TRANSIENT) {
+                return Err(io::Error::other(error));
+            }
             return Ok(vec![Some(error); expected.len()]);
         }
         peer.send_encoded(&batch.commands)?;
@@ -162,15 +165,30 @@ impl Target {
                         }
                     }
                 },
-                Step::Library { header } => match self.error.take() {
+                Step::Library { code } => match self.error.take() {
                     None => self.report.libraries += 1,
-                    Some(reason) => self.problem(format!("function library {}", quoted(&header)), reason),
+                    // An earlier try may have loaded it.
+                    Some(reason) if reason.contains("already exists") && self.has_library(&code) => {
+                        self.report.libraries += 1
+                    }
+                    Some(reason) => {
+                        let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                        self.problem(format!("function library {}", quoted(header)), reason);
+                    }
                 },
                 Step::Expired => self.report.expired += 1,
                 Step::Omitted { what, reason } => self.problem(what, reason),
             }
         }
         Ok(cleanup)
+    }
+
+    /// Whether the target is known to hold a library with exactly this code.
+    fn has_library(&mut self, code: &[u8]) -> bool {
+        let Some((mut peer, selected)) = self.connection.take() else { return false };
+        let Ok(reply) = peer.call(&[b"FUNCTION", b"LIST", b"WITHCODE"]) else { return false };
+        self.connection = Some((peer, selected));
+        reply.is_ok_and(|fields| fields.iter().any(|field| field == code))
     }
 
     fn problem(&mut self, what: String, reason: String) {

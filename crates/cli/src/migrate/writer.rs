@@ -51,7 +51,7 @@ pub(super) enum Step {
         is_multipart: bool,
     },
     Library {
-        header: Vec<u8>,
+        code: Vec<u8>,
     },
     Expired,
     Omitted {
@@ -133,7 +133,6 @@ impl Writer {
     }
 
     pub(super) fn library(&mut self, code: &[u8]) -> io::Result<()> {
-        let header = code.iter().copied().take_while(|byte| *byte != b'\n').collect();
         let words: &[&[u8]] = if self.replace {
             &[b"FUNCTION", b"LOAD", b"REPLACE", code]
         } else {
@@ -143,7 +142,7 @@ impl Writer {
             self.omit("a function library", "it is too large for the target");
         } else {
             encode_command(words, &mut self.batch.commands);
-            self.batch.steps.extend([Step::Reply(Expect::Success), Step::Library { header }]);
+            self.batch.steps.extend([Step::Reply(Expect::Success), Step::Library { code: code.to_vec() }]);
         }
         self.flush()
     }
