@@ -134,7 +134,13 @@ impl Client {
         let mut retry = self.cluster.options.retry.begin(false, self.cluster.now_ns());
         loop {
             let conflict = match body(client.watch(&keys).await?).await {
-                Err(error) if error.code() == Some(CONFLICT) => error,
+                // A script may use the same code after it has written.
+                Err(error)
+                    if error.code() == Some(CONFLICT)
+                        && crate::Outcome::of_error(&error) == crate::Outcome::NotApplied =>
+                {
+                    error
+                }
                 result => return result,
             };
             let wait_ns = retry.failed(Failure::NotApplied, None, self.cluster.now_ns(), nodes::random());
@@ -192,7 +198,9 @@ impl Client {
             }
         }
         let replies: Vec<Value> = requests.into_iter().map(Request::into_reply).collect();
-        let none_ran = || replies.iter().all(|reply| reply::code(reply) == Some(UNAVAILABLE));
+        let none_ran = || {
+            replies.iter().all(|reply| reply::code(reply) == Some(UNAVAILABLE) && !reply::is_marked(reply))
+        };
         match replies.first() {
             Some(Value::ServerError(error)) if none_ran() => Err(error.clone().into()),
             _ => Ok(replies),

@@ -16,7 +16,7 @@ use tokio::time::timeout_at;
 
 use super::link::Link;
 use super::options::invalid;
-use super::reply::{UNAVAILABLE, server_error};
+use super::reply::{self, UNAVAILABLE, server_error};
 use super::{Options, lock};
 
 const MAX_NODES: usize = 1_024;
@@ -269,6 +269,10 @@ impl Cluster {
                     if error.details().is_some_and(|text| text.starts_with("max number")) =>
                 {
                     return Err(unavailable("the node has too many clients"));
+                }
+                // The node is starting or cut off, and another may serve.
+                refusal if number < count && reply::is_transient(&refusal) => {
+                    return Err(unavailable(&reply::describe(&refusal)));
                 }
                 // Discovery is optional: a user may lack the permission.
                 Value::ServerError(error) if number < count || error.code() == "NOAUTH" => return Err(error),

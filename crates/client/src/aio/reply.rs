@@ -12,6 +12,8 @@ pub(super) const UNAVAILABLE: &str = "UNAVAILABLE";
 pub(super) const CONFLICT: &str = "CONFLICT";
 /// Ends the error of a script that may have run. The code stays, since applications match on it.
 const AFTER_WRITES: &str = "(the script's earlier writes, if any, were kept)";
+/// A node's temporary refusal contains one of these.
+const NODE_REFUSALS: [&str; 2] = ["; nothing was ", "a restore is unfinished"];
 
 pub(super) fn server_error(code: &str, message: &str) -> ServerError {
     // Parsing is the only way to the kinds that redis-rs knows, such as `NoScript`.
@@ -60,13 +62,24 @@ pub(super) fn refuses_token(reply: &Value, kind: Kind) -> bool {
     }
 }
 
-/// Whether a running script raised the error, in which case it names its source line.
+/// Whether a node's reply to a script is the script's own error, although its code may ask for a retry.
+///
+/// A raised error names its source line. A returned one differs from the node's refusals only in its text.
 pub(super) fn is_from_script(reply: &Value) -> bool {
-    code(reply).is_some() && describe(reply).contains("@user_")
+    let Value::ServerError(error) = reply else { return false };
+    let text = error.details().unwrap_or_default();
+    text.contains("@user_")
+        || (is_transient(reply) && !NODE_REFUSALS.iter().any(|phrase| text.contains(phrase)))
+}
+
+/// Whether [`mark_script_errors`] has marked the error.
+pub(super) fn is_marked(reply: &Value) -> bool {
+    matches!(reply, Value::ServerError(error) if error.details().is_some_and(|text| text.ends_with(AFTER_WRITES)))
 }
 
 pub(super) fn mark_script_errors(reply: &mut Value) {
     match reply {
+        _ if is_marked(reply) => {}
         Value::Array(items) => items.iter_mut().for_each(mark_script_errors),
         Value::ServerError(cause) if !matches!(cause.code(), "NOSCRIPT" | "ONCEMISMATCH" | "ONCEAPPLIED") => {
             *reply = error(cause.code(), &format!("{} {AFTER_WRITES}", cause.details().unwrap_or_default()));
@@ -105,6 +118,9 @@ impl Outcome {
             (Ok(reply), _) if reply.code() == UNCERTAIN => Outcome::Uncertain,
             (Ok(reply), _) if reply.details().is_some_and(|text| text.ends_with(AFTER_WRITES)) => {
                 Outcome::Uncertain
+            }
+            (Ok(reply), _) if reply.details().is_some_and(|text| text.starts_with("the command ran,")) => {
+                Outcome::Applied
             }
             (Ok(_), _) | (_, ErrorKind::Client | ErrorKind::InvalidClientConfig) => Outcome::NotApplied,
             // The reply arrived, but does not fit the type that the caller asked for.

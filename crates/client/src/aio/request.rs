@@ -135,6 +135,12 @@ impl<'a> Request<'a> {
         matches!(self.kind, Kind::Read | Kind::Session)
     }
 
+    fn is_script(&self) -> bool {
+        let wraps_script =
+            || self.possible_keys().take(4).any(|word| classify(Cmd::new().arg(word)).0 == Kind::Script);
+        self.kind == Kind::Script || (self.kind == Kind::Once && wraps_script())
+    }
+
     fn has_token(&self) -> bool {
         matches!(self.token, Token::Automatic(_) | Token::Given(..))
     }
@@ -144,7 +150,7 @@ impl<'a> Request<'a> {
     }
 
     pub(super) fn may_have_written(&self) -> bool {
-        !self.is_read() && (self.uncertain || self.kind == Kind::Script || reply::code(&self.reply).is_none())
+        !self.is_read() && (self.uncertain || self.is_script() || reply::code(&self.reply).is_none())
     }
 
     pub(super) fn ended_uncertain(&self) -> bool {
@@ -206,6 +212,7 @@ impl<'a> Request<'a> {
             (Body::Transaction(_), Value::ServerError(error)) if error.code() == "EXECABORT" => {
                 return replies.into_iter().find(|reply| reply::code(reply).is_some()).unwrap_or(last);
             }
+            (_, last) if reply::is_from_script(last) && self.is_script() => reply::mark_script_errors(last),
             _ => {}
         }
         last
@@ -217,7 +224,7 @@ impl<'a> Request<'a> {
         self.uncertain |= matches!(code, Some(UNCERTAIN | "NOMULTI")) && !self.is_read();
         self.next = match self.token {
             // A script can fail with any code after it has written.
-            _ if self.kind == Kind::Script && reply::is_from_script(&reply) => Next::Done,
+            _ if reply::is_marked(&reply) => Next::Done,
             _ if reply::is_transient(&reply) || (code == Some(UNCERTAIN) && self.is_repeatable()) => {
                 Next::Retry
             }
@@ -244,10 +251,7 @@ impl<'a> Request<'a> {
         if self.ended_uncertain() {
             return reply::error(UNCERTAIN, &reply::describe(&self.reply));
         }
-        let wraps_script =
-            || self.possible_keys().take(4).any(|word| classify(Cmd::new().arg(word)).0 == Kind::Script);
-        let is_script = self.kind == Kind::Script || (self.kind == Kind::Once && wraps_script());
-        if is_script && reply::code(&self.reply) != Some(UNAVAILABLE) {
+        if self.is_script() && reply::code(&self.reply) != Some(UNAVAILABLE) {
             reply::mark_script_errors(&mut self.reply);
         }
         self.reply

@@ -11,7 +11,7 @@ use tokio::time::timeout_at;
 use super::Client;
 use super::call::Call;
 use super::nodes::Lease;
-use super::reply::{UNAVAILABLE, misuse, server_error};
+use super::reply::{self, UNAVAILABLE, misuse, server_error};
 
 /// Beyond this the node buffers, and disconnects a subscriber that falls too far behind.
 const BUFFERED_MESSAGES: usize = 256;
@@ -91,6 +91,10 @@ impl Connection {
         let mut unconfirmed = command.args_iter().len() - 1;
         while unconfirmed > 0 {
             match timeout_at(until.into(), values.recv()).await {
+                Ok(Some(refusal)) if reply::is_transient(&refusal) => {
+                    client.cluster.demote(&lease.node);
+                    return Err(server_error(UNAVAILABLE, &reply::describe(&refusal)));
+                }
                 Ok(Some(Value::ServerError(error))) => return Err(error),
                 Ok(Some(value)) => match Msg::from_owned_value(value) {
                     Some(message) => early.push_back(message),
@@ -98,6 +102,7 @@ impl Connection {
                 },
                 Ok(None) | Err(_) => {
                     lease.record_failure();
+                    client.cluster.demote(&lease.node);
                     return Err(lost());
                 }
             }

@@ -25,7 +25,7 @@ fn options() -> Options {
 }
 
 /// Answers each command with the next of `replies`, on whichever connection it arrives.
-async fn scripted(options: Options, replies: &'static [&str]) -> (Client, Log) {
+fn listen(replies: &'static [&str]) -> (std::net::SocketAddr, Log) {
     let (listener, log) = (TcpListener::bind("127.0.0.1:0").unwrap(), Log::default());
     let (address, shared) = (listener.local_addr().unwrap(), log.clone());
     std::thread::spawn(move || {
@@ -34,6 +34,11 @@ async fn scripted(options: Options, replies: &'static [&str]) -> (Client, Log) {
             std::thread::spawn(move || serve(stream, replies, &log));
         }
     });
+    (address, log)
+}
+
+async fn scripted(options: Options, replies: &'static [&str]) -> (Client, Log) {
+    let (address, log) = listen(replies);
     (options.connect([address]).await.unwrap(), log)
 }
 
@@ -74,7 +79,7 @@ async fn retries_keep_their_token_and_each_call_has_its_own() {
 #[tokio::test]
 async fn each_result_has_its_outcome() {
     use Outcome::{Applied, NotApplied, Uncertain};
-    let cases: [(&str, &[&str], Outcome); 11] = [
+    let cases: [(&str, &[&str], Outcome); 15] = [
         ("INCR", &["-CLUSTERDOWN x"; 4], NotApplied),
         ("INCR", &["-WRONGTYPE x"], NotApplied),
         ("INCR", &["+not a number"], Applied),
@@ -84,6 +89,10 @@ async fn each_result_has_its_outcome() {
         ("BLPOP", &[CLOSE], Uncertain),
         ("PUBLISH", &["-TRYAGAIN x", "-UNCERTAIN x"], Uncertain),
         ("EVAL", &["-UNSUPPORTED x"], Uncertain),
+        ("EVAL", &["-TRYAGAIN from the script"], Uncertain),
+        ("EVAL", &["-UNAVAILABLE from the script"], Uncertain),
+        ("EVAL", &["-TRYAGAIN busy; nothing was applied"; 4], NotApplied),
+        ("SPOP", &["-ERR the command ran, but its reply is too large"], Applied),
         ("EVALSHA", &["-NOSCRIPT x"], NotApplied),
         ("SELECT", &[], NotApplied),
     ];
@@ -146,4 +155,25 @@ async fn a_watched_transaction_is_rerun_only_after_a_conflict() {
     let result = tokio::spawn(async move { client.transaction("k", body).await }).await.unwrap();
     assert_eq!(Outcome::of_result(&result), Outcome::Uncertain);
     assert_eq!(column(&log, 0), ["WATCH", "MULTI", "SET", "EXEC"].repeat(2));
+}
+
+#[tokio::test]
+async fn a_conflict_that_a_script_reports_is_not_rerun() {
+    let (client, log) = scripted(options(), &["+OK", "-CONFLICT x"]).await;
+    let body = async |mut watched: Client| redis::cmd("EVAL").arg(1).exec_async(&mut watched).await;
+    assert_eq!(Outcome::of_result(&client.transaction("k", body).await), Outcome::Uncertain);
+    assert_eq!(column(&log, 0), ["WATCH", "ONCE"]);
+}
+
+#[tokio::test]
+async fn a_node_that_is_not_ready_is_passed_over() {
+    let seeds = [listen(&["-CLUSTERDOWN x"]).0, listen(&["+OK", ":1"]).0];
+    let mut client = options().database(2).connect(seeds).await.unwrap();
+    assert_eq!(client.incr("k", 1).await, Ok(1));
+
+    let seeds =
+        [listen(&["-CLUSTERDOWN x"]).0, listen(&[CLOSE]).0, listen(&["*3\r\n+subscribe\r\n+news\r\n:1"]).0];
+    let client = options().connect(seeds).await.unwrap();
+    client.subscribe("news").await.unwrap();
+    assert_eq!(client.stats().retries, 2);
 }
