@@ -73,6 +73,16 @@ pub fn unpack_batch(command: &Command) -> Option<(Option<u128>, Vec<Command>)> {
     is_batch(command).then(|| parse_batch(command.arguments()).ok())?
 }
 
+/// The client writes in a logged command, which may be a transaction, a `ONCE` call or the effects of scripts.
+pub fn client_writes(command: Command) -> Vec<Command> {
+    let parts = match command.id() {
+        BATCH | GROWING_BATCH | EFFECTS => inner_commands(command.arguments(), can_evaluate).ok(),
+        _ if is_client_command(&command) && command.spec().is_write() => return vec![command],
+        _ => crate::once::unwrap(&command).map(|(_, inner)| vec![inner]),
+    };
+    parts.into_iter().flatten().flat_map(client_writes).collect()
+}
+
 pub(crate) fn is_batch(command: &Command) -> bool {
     matches!(command.id(), BATCH | GROWING_BATCH)
 }

@@ -150,7 +150,7 @@ impl ClusterClients {
             let (key, replication) = (&self.keyspaces[at].keys[index], self.keyspaces[at].replication);
             let command = element.map_or_else(|| key.read_command(), |element| key.write_command(element));
             match random.below(10) {
-                0 if element.is_some() && replication != Replication::Asynchronous => {
+                0 if element.is_some() => {
                     self.send(id, "MULTI".to_owned(), Awaited::default(), out);
                     self.send(id, command, Awaited::default(), out);
                     self.send(id, "EXEC".to_owned(), awaited, out);

@@ -98,6 +98,24 @@ fn a_leader_that_nobody_can_replace_refuses_writes_and_serves_reads() {
 }
 
 #[test]
+fn losses_list_the_writes_inside_transactions_scripts_and_once() {
+    let mut cluster = cluster_with("leader-follower ACKS 0");
+    let leader = info(&mut cluster, "leader")[0];
+    cluster.loses = Box::new(move |from, to, _| from == leader || to == leader);
+    let script = "EVAL redis.call('INCR',KEYS[1]) 1 a:3";
+    for text in ["MULTI", "GET a:1", "INCR a:1", "EXEC", "ONCE t INCR a:2", script] {
+        cluster.call(leader, 1, text);
+    }
+    cluster.advance(4_000);
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(2_000);
+    let Value::Array(rows) = cluster.call(1, 1, "KEYSPACE LOSSES a") else { panic!("a list") };
+    let lost = ["a:1", "a:2", "a:3"].map(|key| Value::Array(vec![Value::bulk("incr"), Value::bulk(key)]));
+    let commands = (Value::bulk("commands"), Value::Array(lost.to_vec()));
+    assert!(matches!(&rows[..], [Value::Map(row)] if row.contains(&commands)), "{rows:?}");
+}
+
+#[test]
 fn gossip_lag_counts_the_writes_that_a_replica_lacks() {
     let mut cluster = cluster_with("gossip");
     cluster.advance(500);

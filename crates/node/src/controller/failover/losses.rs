@@ -1,7 +1,6 @@
 //! The rows of `KEYSPACE LOSSES`.
 
-use bytes::Bytes;
-use keypact_data::Command;
+use keypact_data::{Command, entry};
 use keypact_replication::leader_follower::{Extent, Loss, Succession};
 use keypact_resp::Value;
 
@@ -14,7 +13,9 @@ fn row(loss: &Loss) -> Value {
     let number = |number: u64| Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let (count, commands) = match &loss.extent {
         Extent::Known { listed, .. } => {
-            ("exact", listed.iter().filter_map(|entry| words(entry.command())).collect())
+            // The protocol's own entries are empty.
+            let commands = listed.iter().filter_map(|entry| Command::decode(entry.command()).ok());
+            ("exact", commands.flat_map(entry::client_writes).map(words).collect())
         }
         Extent::Unknown { .. } => ("at most", Vec::new()),
     };
@@ -29,10 +30,7 @@ fn row(loss: &Loss) -> Value {
     Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
 }
 
-/// A logged command as its name and arguments. `None` for the protocol's own empty entries.
-fn words(entry: Bytes) -> Option<Value> {
-    let command = Command::decode(entry).ok()?;
-    let arguments =
-        (1..).map_while(|index| command.argument(index)).map(|argument| Value::bulk(argument.to_vec()));
-    Some(Value::Array([Value::bulk(command.spec().name)].into_iter().chain(arguments).collect()))
+fn words(command: Command) -> Value {
+    let arguments = command.arguments().iter().skip(1).map(|argument| Value::bulk(argument.to_vec()));
+    Value::Array([Value::bulk(command.spec().name)].into_iter().chain(arguments).collect())
 }
