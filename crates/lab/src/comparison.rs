@@ -6,7 +6,7 @@ use crate::report::{Source, Table, rounded};
 use crate::testbed::history::{percentile, stale_percent};
 use crate::testbed::workload::{self, Fault, without};
 use crate::testbed::{
-    Client, Cluster, Error, Launcher, MS, Model, Result, SECOND, Simulator, admin, ensure, in_parallel,
+    Client, Cluster, Error, Launcher, MS, Model, Result, SECOND, Simulator, admin, in_parallel,
 };
 
 const NODES: u64 = 3;
@@ -121,12 +121,16 @@ impl Trial {
     }
 
     pub(crate) fn legend(&self) -> Vec<String> {
-        vec![
-            format!("Latency is for one client per node, ops/s for {CLIENTS} clients with {} % GET and the rest SET, on 64-byte values.", rounded(self.read_share * 100.0)),
-            "Stale reads missed an acknowledged write to a frequently written key: the share without faults, the age in a partition.".to_owned(),
-            format!("Availability is the share of writes acknowledged within {} ms while a leader's node is killed or cut off for {} s.", self.deadline_ns() / MS, rounded(self.fault_ns() as f64 / SECOND as f64)),
-            "For the partition it is given at the other nodes / at the isolated node. Lost writes are acknowledged SADDs.".to_owned(),
-        ]
+        let (reads, deadline_ms) = (rounded(self.read_share * 100.0), self.deadline_ns() / MS);
+        let fault_s = rounded(self.fault_ns() as f64 / SECOND as f64);
+        let text = format!(
+            "Latency: one client per node. Ops/s: {CLIENTS} clients, {reads} % GET and the rest SET, 64-byte values.\n\
+             Stale: reads of a hot key that miss an acknowledged write; the share without faults, the age in a partition.\n\
+             Avail: writes acknowledged within {deadline_ms} ms while a leader's node is killed or cut off for {fault_s} s.\n\
+             Partition: at the other nodes / at the isolated node.\n\
+             Lost: acknowledged SADDs missing after both faults. Gossip merges these, but keeps one of concurrent SETs."
+        );
+        text.lines().map(str::to_owned).collect()
     }
 
     pub(crate) fn run(&self, launcher: &dyn Launcher, options: &str) -> Result<Figures> {
@@ -305,7 +309,9 @@ impl Selection {
                 }
             }
         }
-        ensure(!rows.is_empty(), "a policy is selected, but gossip cannot use range partitioning")?;
+        if rows.is_empty() {
+            return Err(Error::new("gossip cannot use range partitioning; use hash or ring"));
+        }
         Ok(rows)
     }
 }
@@ -367,8 +373,10 @@ impl Comparison {
             None => "measured on real processes that share one machine".to_owned(),
         };
         let mut notes = Trial::standard(self.source).legend();
-        notes.push("Moved is the share of stored data copied by a rebalance onto a fourth node; 25 % is an even share.".to_owned());
-        notes.push("Leader-follower sync is ACKS 1; async is ACKS 0 READS stale. Gossip cannot use range partitioning.".to_owned());
+        notes.push("Moved: the share of stored data copied by a rebalance onto a fourth node; 25 % is an even share.".to_owned());
+        notes.push(
+            "Sync: ACKS 1. Async: ACKS 0 READS stale. Gossip cannot use range partitioning.".to_owned(),
+        );
         Table {
             caption: format!("{NODES} nodes, {PARTITIONS} partitions. All figures are {origin}."),
             header: [&["replication", "partitioning"][..], &Figures::HEADER, &["join\nmoved %"]].concat(),

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::experiment::{claim, replicated};
 use super::{Claim, Effort, Finding};
 use crate::testbed::history::History;
-use crate::testbed::workload::{self, Fault};
+use crate::testbed::workload;
 use crate::testbed::{Client, Cluster, MS, Result, SECOND, admin, ensure, in_parallel};
 
 /// A side of the partition.
@@ -143,8 +143,13 @@ fn partition([replication, options, role]: [&'static str; 3], seed: u64) -> Resu
     let states = |field, promise| admin::text(admin::field(&contract, field)).contains(promise);
     let victim = bed.node_with_role(role)?;
     let nodes = [victim, victim % 3 + 1];
-    let run = Fault::Isolation.run(&mut bed, victim, clients(nodes, "lab:during", role != "peer"), CUT_NS)?;
-    admin::confirm_unreachable(&mut bed, nodes[1], victim)?;
+    let run =
+        workload::run_with(&mut bed, clients(nodes, "lab:during", role != "peer"), SECOND / 2, &mut |bed| {
+            let end_ns = bed.now_ns() + CUT_NS;
+            bed.isolate(victim);
+            admin::confirm_unreachable(bed, nodes[1], victim)?;
+            bed.run_for(end_ns.saturating_sub(bed.now_ns()))
+        })?;
     ensure(bed.nodes_with_role(role).iter().any(|node| *node != victim), "the majority side takes over")?;
     bed.heal();
     let healed_ns = bed.now_ns();

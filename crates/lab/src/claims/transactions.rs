@@ -125,9 +125,8 @@ pub(super) const BLOCKS: Claim = claim!(
 fn locked_ms(killed: usize, key: &str, seed: u64) -> Result<[f64; 1]> {
     let Separated { mut bed, coordinators, participants } = separated(seed)?;
     let node = participants[0];
-    let before = bed.replicas(node)[0].applied;
     bed.start_clients(vec![Client::repeating("transaction", node, "MSET lab:a 1 lab:z 1").times(1)]);
-    bed.wait_until("a participant prepares", &|bed| bed.replicas(node)[0].applied > before)?;
+    bed.wait_until("a participant prepares", &|bed| bed.node(node).transaction_stats().in_doubt > 0)?;
     coordinators[..killed].iter().try_for_each(|node| bed.kill(*node))?;
     let killed_ns = bed.now_ns();
     bed.start_clients(vec![Client::repeating("write", node, &format!("SET {key} 2")).every(50 * MS)]);
