@@ -131,6 +131,8 @@ def test_once_covers_a_transaction(nodes, client, keys):
     assert transact(client, *reversed(commands)).startswith("EXECABORT")
     assert transact(client, commands[0], "PING").startswith("UNSUPPORTED")
     assert [client("ONCE", "order-2", "DEL", *keys) for _ in range(2)] == [2, 2]
+    assert transact(client, "ONCE order-2", ("DEL", *keys)).startswith("ONCEMISMATCH")
+    assert transact(client, *commands, "PUBLISH c m").startswith("ONCEMISMATCH")
     with nodes[0].connect() as subscriber:
         subscriber("SUBSCRIBE", keys[0])
         announced = ["ONCE order-3", *commands[1:], f"PUBLISH {keys[0]} m"]
@@ -179,6 +181,33 @@ def test_contention_neither_fails_writers_nor_starves_readers(nodes, client):
     for writer in writers:
         writer.result()
     assert fields(client("TXN", "INFO"))["retries"] > 0
+
+
+def test_a_chain_shows_a_write_before_what_it_depends_on_can_change(nodes, client):
+    """A transaction that read `skew` before an increment precedes it, so a later read must see its write."""
+    stop, observed = threading.Event(), []
+
+    def observe():
+        with nodes[0].connect() as connection:
+            while not stop.is_set():
+                observed.append((connection("INCR", "skew"), int(connection("GET", "c:skew") or 0)))
+
+    with ThreadPoolExecutor(1) as pool:
+        observer = pool.submit(observe)
+        try:
+            commits = [transact(client, "GET skew", "INCR c:skew") for _ in range(50)]
+        finally:
+            stop.set()
+    observer.result()
+    assert all(seen >= written for read, written in commits for count, seen in observed if int(read or 0) < count)
+
+
+def test_keys_that_keep_expiring_do_not_starve_a_transaction(client):
+    keys = [f"r:brief{number}" for number in range(2000)]
+    pipeline(client, *(f"SET {key} 1 PX {1 + 10 * number}" for number, key in enumerate(keys)))
+    assert set(client("MGET", *keys)) <= {b"1", None}
+    counts = transact(client, *(f"{verb} {key}" for key in keys for verb in ("INCR", "PERSIST")))[::2]
+    assert list(map(int, client("MGET", *keys))) == counts
 
 
 def test_a_transaction_in_doubt_is_listed_and_then_resolved(cluster):

@@ -73,6 +73,8 @@ impl Program {
 
     /// Takes one reply for each step of the last round, and returns the next round. It is empty at the end.
     pub fn advance(&mut self, replies: Vec<Value>) -> Vec<Step> {
+        let expected = self.follow_ups + self.running.iter().map(|(_, count)| count).sum::<usize>();
+        assert!(replies.len() == expected, "each step has one reply");
         let (mut replies, mut steps) = (replies.into_iter().skip(self.follow_ups), Vec::new());
         for (statement, count) in self.running.drain(..) {
             self.replies.push(statement.finish(replies.by_ref().take(count).collect(), &mut steps));

@@ -133,6 +133,10 @@ impl Transactions {
                 _ => {}
             },
         }
+        assert!(
+            self.locks.holders() == self.participant.prepared_len(),
+            "exactly the prepared transactions hold locks"
+        );
         committed.0
     }
 }

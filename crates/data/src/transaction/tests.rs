@@ -71,3 +71,16 @@ fn a_request_survives_its_carrier() {
     };
     assert_eq!(Request::of(request.to_command(), 9), Some(request));
 }
+
+#[test]
+fn a_tolerant_trial_commits_what_it_evaluated_after_its_key_was_removed() {
+    let ((mut partition, _), locks) = (expiring_counter(), locks_of(&command("INCR n")));
+    let mut trial = Trial::tolerating_expiry(&partition, 50, &locks);
+    trial.evaluate(&mut partition, 0, &[command("INCR n"), command("PEXPIRE n 1000")]);
+    partition.skip(10, 500);
+    assert!(partition.is_empty());
+    let work = Work { locks, operations: trial.operations(&partition) };
+    assert!(apply(&mut partition, 600, &entry(ParticipantBody::Once { attempt: ATTEMPT, work })).is_ok());
+    assert_eq!(partition.read(600, &command("GET n")), Value::bulk("8"));
+    assert_eq!(partition.read(600, &command("PEXPIRETIME n")), Value::Integer(1050));
+}

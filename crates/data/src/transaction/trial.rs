@@ -8,17 +8,23 @@
 //! operations   valid until u64, Unix time of the evaluation u64, one packed effects entry per round
 //! ```
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use keypact_coordination::two_phase_commit::Lock;
+use keypact_coordination::two_phase_commit::{Lock, Mode};
 use keypact_resp::Value;
 
+use super::steps::{export, put};
 use crate::once::{self, Token};
 use crate::partition::{View, Write};
 use crate::store::Store;
 use crate::types::{packed, tail, u64_at};
-use crate::{Command, Partition};
+use crate::{Command, Partition, entry};
 
 const HEADER_BYTES: usize = 16;
+/// Keys that expire later than this are not worth preserving.
+const PRESERVED_WITHIN_MS: u64 = 10_000;
+const PRESERVED_BYTES_MAX: u64 = 4 << 20;
 
 /// The writes that a transaction has made so far in one partition.
 #[derive(Debug)]
@@ -27,19 +33,53 @@ pub struct Trial {
     bytes: usize,
     stamp_ms: u64,
     valid_until_ms: u64,
+    /// Keys whose values the first round restores, in case they expire.
+    preserved: BTreeSet<Bytes>,
 }
 
 impl Trial {
     /// Starts at `stamp_ms`, which is not before the partition's applied stamp.
     pub fn new(partition: &Partition, stamp_ms: u64, locks: &[Lock]) -> Trial {
-        let mut trial = Trial { rounds: Vec::new(), bytes: 0, stamp_ms, valid_until_ms: u64::MAX };
+        let mut trial = Trial {
+            rounds: Vec::new(),
+            bytes: 0,
+            stamp_ms,
+            valid_until_ms: u64::MAX,
+            preserved: BTreeSet::new(),
+        };
         locks.iter().for_each(|lock| trial.depend_on(partition, &lock.key));
         trial
     }
 
+    /// The same, but the trial stays valid when keys expire: those that it may write are copied into its writes.
+    /// The caller must keep others from reading any of its keys.
+    pub fn tolerating_expiry(partition: &Partition, stamp_ms: u64, locks: &[Lock]) -> Trial {
+        let (mut trial, mut copies, mut bytes) = (Trial::new(partition, stamp_ms, &[]), Vec::new(), 0);
+        let is_soon = |at| at > stamp_ms && at - stamp_ms <= PRESERVED_WITHIN_MS;
+        for Lock { key, .. } in locks.iter().filter(|lock| lock.mode == Mode::Exclusive) {
+            if let Some(slot) = partition.store.find(key).filter(|slot| slot.deadline().is_some_and(is_soon))
+                && bytes + slot.payload_bytes() <= PRESERVED_BYTES_MAX
+                && let value @ Value::Bulk(_) = partition.read(stamp_ms, &export(key))
+            {
+                let copy = put(key, &value, "").to_bytes();
+                bytes += copy.len() as u64;
+                copies.push(copy);
+                trial.preserved.insert(key.clone());
+            }
+        }
+        trial.close(
+            partition,
+            (bytes > 0).then(|| entry::effects(partition.applied_index, stamp_ms, 0, &copies)),
+        );
+        trial
+    }
+
     fn depend_on(&mut self, partition: &Partition, key: &[u8]) {
-        let deadline =
-            partition.store.find(key).and_then(|slot| slot.deadline()).filter(|at| *at > self.stamp_ms);
+        let deadline = partition
+            .store
+            .find(key)
+            .and_then(|slot| slot.deadline())
+            .filter(|at| *at > self.stamp_ms && !self.preserved.contains(key));
         self.valid_until_ms = self.valid_until_ms.min(deadline.unwrap_or(u64::MAX));
     }
 

@@ -56,6 +56,11 @@ impl Replica {
         }
     }
 
+    /// Whether the command writes under a prefix that another keyspace has claimed.
+    pub(crate) fn is_fenced(&self, command: &Command) -> bool {
+        self.fences.block(command)
+    }
+
     /// Whether the log must wait for a checkpoint or for evictions.
     pub(crate) fn is_backpressured_now(&self, config: &crate::NodeConfig) -> bool {
         self.is_backpressured(config.tail_limit_bytes)

@@ -157,6 +157,7 @@ impl Replica {
 
     /// Asks for locks, which [`Replica::take_granted`] reports. Returns `false` if they are taken and the caller may not wait.
     pub(crate) fn reserve(&mut self, owner: TransactionId, locks: &[Lock], may_wait: bool) -> bool {
+        assert!(self.locks.term.is_some(), "only a leader reserves");
         if self.try_reserve(owner, locks) {
             return true;
         }
@@ -228,6 +229,7 @@ impl Replica {
 
     /// O(the waiters' locks). Returns whether a stream was resumed.
     fn examine_waiters(&mut self, env: &mut Env<'_>) -> bool {
+        assert!(self.locks.streams.len() <= self.locks.waiting.len(), "each waiting stream is in the queue");
         let mut has_resumed = false;
         self.locks.wanted = Wanted::default();
         for waiter in core::mem::take(&mut self.locks.waiting) {

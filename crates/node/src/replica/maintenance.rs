@@ -192,7 +192,8 @@ impl Replica {
             return;
         }
         let wait_ms = deadline_ms.saturating_sub(self.context(env.context).wall_ms).min(EXPIRY_HORIZON_MS);
-        let is_backlog = deadline_ms <= partition.applied_stamp_ms();
+        // No tick removes a key that a prepared transaction has locked.
+        let is_backlog = deadline_ms <= partition.applied_stamp_ms() && partition.prepared_count() == 0;
         let at_ns = env.now_ns() + if is_backlog { BACKLOG_GAP_NS } else { wait_ms * MS + TICK_DELAY_NS };
         self.maintenance.expiry_timer_for_ms = Some(deadline_ms);
         env.shared.timers.set(TimerKey::Replica(self.group, ReplicaTimer::Expiry), at_ns);

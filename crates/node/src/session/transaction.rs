@@ -95,14 +95,7 @@ impl Transaction {
         Err(refusal)
     }
 
-    /// The error is the reply to `EXEC`; nothing has run.
-    pub(super) fn plan(
-        self,
-        cx: &Services<'_>,
-        scripts: &mut Scripts,
-        mut selected: u8,
-        watches: Option<Vec<Watch>>,
-    ) -> Result<Plan, Value> {
+    fn check(&self, cx: &Services<'_>, selected: u8) -> Result<(), Value> {
         if self.has_failed {
             return Err(Value::error("EXECABORT", "Transaction discarded because of previous errors."));
         }
@@ -113,6 +106,18 @@ impl Transaction {
                 format!("Transaction discarded because of: {OUT_OF_MEMORY}"),
             ));
         }
+        Ok(())
+    }
+
+    /// The error is the reply to `EXEC`; nothing has run.
+    pub(super) fn plan(
+        self,
+        cx: &Services<'_>,
+        scripts: &mut Scripts,
+        mut selected: u8,
+        watches: Option<Vec<Watch>>,
+    ) -> Result<Plan, Value> {
+        self.check(cx, selected)?;
         let (mut sources, mut commands, mut databases, mut bytes) =
             (VecDeque::new(), Vec::new(), Vec::new(), 0);
         sources.extend(self.token.as_ref().map(|_| Source::Known(Value::ok())));
@@ -141,7 +146,7 @@ impl Transaction {
             return Err(KEYLESS_ONCE.into());
         }
         let (token, watches) =
-            (self.token.map(|token| token.bind(&commands)), watches.ok_or(Value::NullArray)?);
+            (self.token.map(|token| bind(token, &sources, &commands)), watches.ok_or(Value::NullArray)?);
         is_across |= !may_be_one_entry(cx, &databases, &commands, &watches);
         let capture = is_across || sources.len() > commands.len();
         let database = databases.first().copied().or(watches.first().map(|watch| watch.database));
@@ -167,6 +172,17 @@ impl Transaction {
         });
         Ok(Plan { entry, execution: capture.then(|| Execution { sources, ..Execution::default() }) })
     }
+}
+
+/// Ties a token to all queued commands, in order. `MULTI` counts too, since one command's reply has another shape.
+fn bind(token: once::Token, sources: &VecDeque<Source>, commands: &[Command]) -> once::Token {
+    let mut commands = commands.iter();
+    let queued = sources.iter().filter_map(|source| match source {
+        Source::Entry => commands.next(),
+        Source::Node(command) => Some(command),
+        Source::Known(_) => None,
+    });
+    token.bind(&Command::from_parts(&[b"multi"]).into_iter().chain(queued.cloned()).collect::<Vec<_>>())
 }
 
 /// Whether the command may reach other partitions than those of its keys.

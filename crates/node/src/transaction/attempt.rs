@@ -1,11 +1,11 @@
 //! One attempt at a transaction, as the client's node runs it.
 //!
 //! ```text
-//! Evaluating ─▶ Confirming ─▶ Committing
-//! lock and run   partitions     partitions that were
-//! the rounds     only read      written, by two-phase commit
+//! Evaluating: lock, run the rounds ─┬─▶ Confirming: nothing was written; each leader proves that it held its locks
+//!                                   └─▶ Committing: two-phase commit
 //! ```
-//! All locks are held at the end of the first phase, which is the transaction's place in the serial order. The other two prove that.
+//! A transaction that writes takes its place in the serial order once all partitions are prepared, so those that it only read prepare too.
+//! If they released earlier, a client could overwrite what it read, and then miss its write at a chain's tail, which sees no reservations.
 
 use std::collections::BTreeMap;
 
@@ -32,11 +32,11 @@ struct Part {
     calls: u32,
     is_awaited: bool,
     is_reserved: bool,
-    writes: bool,
 }
 
 impl Part {
     fn call(&mut self, cx: &Services<'_>, link: &mut Link, group: GroupId, id: AttemptId, call: Call) {
+        assert!(!self.is_awaited, "a partition gets one call at a time");
         (self.is_awaited, self.is_reserved) = (true, true);
         self.calls += 1;
         link.send(cx, self.node, Message::Call(group, id, call));
@@ -61,7 +61,7 @@ pub(super) struct Attempt {
     phase: Phase,
     program: Program,
     parts: BTreeMap<GroupId, Part>,
-    /// The group of each step of the round; at the end, the writers.
+    /// The group of each step of the round; at the end, all groups.
     order: Vec<GroupId>,
     awaited: usize,
     /// Locks are taken one group at a time, waiting for each. Otherwise all at once, and a conflict ends the attempt.
@@ -75,6 +75,7 @@ pub(super) struct Attempt {
     messages: Vec<Command>,
     /// A participant has applied the commit.
     is_committed: bool,
+    writes: bool,
     has_ticked: bool,
 }
 
@@ -96,16 +97,7 @@ impl Attempt {
             let (node, (commands, replies)) = (live_leader(cx, group).ok_or(group)?, Default::default());
             parts.insert(
                 group,
-                Part {
-                    node,
-                    claim,
-                    commands,
-                    replies,
-                    calls: 0,
-                    is_awaited: false,
-                    is_reserved: false,
-                    writes: false,
-                },
+                Part { node, claim, commands, replies, calls: 0, is_awaited: false, is_reserved: false },
             );
         }
         let mut attempt = Attempt {
@@ -123,6 +115,7 @@ impl Attempt {
             reply: None,
             messages: Vec::new(),
             is_committed: false,
+            writes: false,
             has_ticked: false,
         };
         let steps = attempt.program.advance(Vec::new());
@@ -150,14 +143,15 @@ impl Attempt {
         while self.awaited == 0 && !self.send_round(cx, link) {
             match self.phase {
                 Phase::Evaluating if self.reply.is_none() => self.next_round(request),
+                Phase::Evaluating if self.writes => return self.commit(cx, link),
                 Phase::Evaluating => {
                     self.phase = Phase::Confirming;
-                    for (group, part) in self.parts.iter_mut().filter(|(_, part)| !part.writes) {
+                    for (group, part) in &mut self.parts {
                         part.call(cx, link, *group, self.id, Call::Confirm);
                         self.awaited += 1;
                     }
                 }
-                Phase::Confirming => return self.commit(cx, link),
+                Phase::Confirming => return self.committed(cx),
                 // The other participants hold their locks until they have applied it too.
                 Phase::Committing { node, .. }
                     if self.is_committed && (node.is_none() || self.parts.is_empty()) =>
@@ -204,10 +198,14 @@ impl Attempt {
     }
 
     fn commit(&mut self, cx: &mut Services<'_>, link: &mut Link) -> Option<Ending> {
-        self.parts.retain(|_, part| part.writes);
-        if self.parts.is_empty() {
-            return self.committed(cx);
-        }
+        assert!(
+            self.parts.values().all(|part| part.is_reserved && !part.is_awaited),
+            "a commit starts with all locks held"
+        );
+        assert!(
+            self.reply.is_some() && self.unchecked_token.is_none(),
+            "a commit starts with its reply known and its token new"
+        );
         let Some((coordinator, node)) =
             super::coordinator(cx).and_then(|group| Some((group, live_leader(cx, group)?)))
         else {
@@ -257,7 +255,8 @@ impl Attempt {
         match response {
             Response::Idle { calls } if !part.is_awaited || calls != part.calls => return None,
             Response::Evaluated { replies: Reply(Value::Array(replies)), messages, writes } => {
-                (part.replies, part.writes) = (replies.into_iter(), writes);
+                part.replies = replies.into_iter();
+                self.writes |= writes;
                 self.messages.extend(messages);
             }
             Response::Confirmed => part.is_reserved = false,

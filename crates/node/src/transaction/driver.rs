@@ -180,6 +180,7 @@ impl Driver {
 
     fn end(&mut self, cx: &mut Services<'_>, common: &mut Common, ending: Option<Ending>) {
         let Some(ending) = ending else { return };
+        assert!(!self.is_done(), "a transaction is answered once");
         if let State::Locked(attempt) = core::mem::replace(&mut self.state, State::Done) {
             attempt.release(cx, &mut common.link);
         }

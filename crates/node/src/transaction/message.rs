@@ -55,7 +55,7 @@ pub(super) enum Call {
     /// Reserve the locks, then evaluate the first round.
     Lock(Box<Claim>, #[serde(with = "repr")] Vec<Command>),
     Evaluate(#[serde(with = "repr")] Vec<Command>),
-    /// To a partition that was only read: prove that the locks are still held, then release them.
+    /// In a transaction without writes: prove that the locks are still held, then release them.
     Confirm,
     Release,
     /// The coordinator was lost: release the reservation unless it is prepared, and report that as [`Response::Aborted`].

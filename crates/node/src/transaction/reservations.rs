@@ -18,6 +18,8 @@ use crate::session::Sessions;
 
 /// A reservation ends after this many ticks without a renewal. Counting ticks excuses a stall of this node.
 const LEASE_TICKS: u32 = 10;
+/// Among many keys, one may expire during every attempt. From this attempt on that is tolerated, and exclusive locks hide it.
+const TOLERANT_ATTEMPT: u16 = 3;
 const RESERVATIONS_MAX: usize = 16_384;
 /// Room in an entry for a record's header and its list of writers.
 const RECORD_OVERHEAD_BYTES: usize = 1024 + 8 * super::PARTITIONS_MAX;
@@ -25,9 +27,8 @@ const RECORD_OVERHEAD_BYTES: usize = 1024 + 8 * super::PARTITIONS_MAX;
 struct Reservation {
     id: AttemptId,
     claim: Box<Claim>,
-    /// The claim's keys, then the locks on its token and the partition.
+    /// The claim's keys, and the locks on its token and the partition.
     locks: Vec<Lock>,
-    key_count: usize,
     /// `None` until the locks are granted.
     trial: Option<Trial>,
     commands: Vec<Command>,
@@ -40,13 +41,14 @@ impl Reservation {
     fn begin(&self, cx: &Services<'_>, group: GroupId) -> Result<Trial, Response> {
         let replica = cx.plane.groups.get(group).ok_or(Response::Failed)?;
         let (partition, claim, keys) =
-            (replica.partition().ok_or(Response::Failed)?, &self.claim, &self.locks[..self.key_count]);
+            (replica.partition().ok_or(Response::Failed)?, &self.claim, &self.claim.keys);
         if !keys.iter().all(|lock| partition.owns(&lock.key))
             || (claim.is_whole && claim.revision < replica.span_revision())
         {
             return Err(Response::Failed);
         }
-        let trial = Trial::new(partition, cx.group_wall_ms(group), keys);
+        let new = if self.id.attempt >= TOLERANT_ATTEMPT { Trial::tolerating_expiry } else { Trial::new };
+        let trial = new(partition, cx.group_wall_ms(group), keys);
         if let Some(reply) = claim.token.as_ref().and_then(|token| trial.check_token(partition, token)) {
             return Err(Response::Repeat(Reply(reply)));
         }
@@ -70,7 +72,10 @@ impl Reservation {
         seed: u64,
     ) -> Result<Response, Response> {
         let mut trial = self.trial.take().map_or_else(|| self.begin(cx, group), Ok)?;
-        if !trial.is_valid(cx.group_wall_ms(group)) {
+        let replica = cx.plane.groups.get(group).ok_or(Response::Failed)?;
+        if !trial.is_valid(cx.group_wall_ms(group))
+            || self.commands.iter().any(|command| replica.is_fenced(command))
+        {
             return Err(Response::Failed);
         }
         let commands = core::mem::take(&mut self.commands);
@@ -96,7 +101,7 @@ impl Reservation {
         let bytes = trial.bytes()
             + self.locks.iter().map(|lock| lock.key.len() + 8).sum::<usize>()
             + RECORD_OVERHEAD_BYTES;
-        if writes && bytes > config.command_limit_bytes().min(super::WORK_BYTES_MAX) {
+        if bytes > config.command_limit_bytes().min(super::WORK_BYTES_MAX) {
             return Err(Response::Refused(Reply(errors::too_large())));
         }
         (self.trial, self.owes_response) = (Some(trial), false);
@@ -155,10 +160,13 @@ impl Reservations {
         cx: &mut Services<'_>,
         link: &mut Link,
         id: AttemptId,
-        mut claim: Box<Claim>,
+        claim: Box<Claim>,
         commands: Vec<Command>,
     ) {
-        let (key_count, mut locks) = (claim.keys.len(), core::mem::take(&mut claim.keys));
+        let mut locks = claim.keys.clone();
+        if id.attempt >= TOLERANT_ATTEMPT {
+            locks.iter_mut().for_each(|lock| lock.mode = Mode::Exclusive);
+        }
         locks.extend(
             claim.token.as_ref().map(token_lock).into_iter().chain(claim.is_whole.then(partition_lock)),
         );
@@ -166,16 +174,8 @@ impl Reservations {
         if !replica.is_some_and(|replica| replica.reserve(id.owner(), &locks, claim.may_wait)) {
             return link.respond(cx, self.group, id, Response::Conflict);
         }
-        let reservation = Reservation {
-            id,
-            claim,
-            locks,
-            key_count,
-            trial: None,
-            commands,
-            owes_response: true,
-            idle_ticks: 0,
-        };
+        let reservation =
+            Reservation { id, claim, locks, trial: None, commands, owes_response: true, idle_ticks: 0 };
         self.by_owner.insert(id.owner(), reservation);
     }
 
@@ -239,8 +239,8 @@ impl Reservations {
         let operations = trial.operations(cx.partition(self.group)?);
         let mut work = Work { locks: self.by_owner.remove(&id.owner())?.locks, operations };
         if !work.writes() {
-            // A read that saw a key expire must be logged too, and only work with an exclusive lock is.
-            work.locks.push(Lock { key: format!("\0(expiry) {}", id.owner()).into(), mode: Mode::Exclusive });
+            // The participant logs only work with an exclusive lock.
+            work.locks.push(Lock { key: format!("\0(read) {}", id.owner()).into(), mode: Mode::Exclusive });
         }
         Some(work)
     }

@@ -59,7 +59,7 @@ macro_rules! outlet {
                 self.messages.push((to, message));
             }
 
-            /// Never asked: the driver confirms read-only partitions before the commit begins.
+            /// Never asked: every participant logs its prepare.
             fn prove(&mut self, _: u64, _: u64) {}
 
             fn answer(&mut self, request: RequestId, outcome: protocol::Outcome) {
@@ -305,6 +305,10 @@ impl Site {
         else {
             return;
         };
+        assert!(
+            self.proposals.is_empty() && self.output.records.is_empty(),
+            "a site logs nothing before it starts"
+        );
         if keyspace.is_system() {
             // A retry needs a new evaluation, so it is the driver's.
             let config = CoordinatorConfig {
