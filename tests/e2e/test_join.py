@@ -76,6 +76,7 @@ def test_nodes_create_and_join_a_cluster_over_tls(tmp_path):
     with FlagNode(tmp_path / "a", first, *flags, **env), FlagNode(tmp_path / "b", first + 1, *flags, **env) as second:
         wait_for(lambda: "joined the cluster" in second.log() and status(env) == 0, "a healthy cluster", timeout=60)
         assert status({}) != 0
+        assert "the cluster uses TLS" in FlagNode(tmp_path / "plain", free_port(), *flags[:-1]).refusal()
 
 
 def test_a_waiting_node_stops_on_sigterm(tmp_path):

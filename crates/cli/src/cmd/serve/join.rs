@@ -153,6 +153,13 @@ impl Joiner<'_> {
             Value::Error(error) if error.code == WRONG_TOKEN => {
                 Ok(Response::Refused("the join token is wrong".to_owned()))
             }
+            Value::Error(error)
+                if error.message.contains("requires TLS") && self.credentials.tls.is_none() =>
+            {
+                Ok(Response::Refused(
+                    "the cluster uses TLS: set tls_cert, tls_key and tls_ca; see `keypact cert`".to_owned(),
+                ))
+            }
             Value::Error(error) => Err(error.to_string()),
             reply => reply
                 .as_bytes()
