@@ -38,7 +38,7 @@ def shell(root, host, prefix):
             assert process.stdout.readline() == b"done\n", f"{host} failed: {commands}"
 
         try:
-            run(f"hostname {host}; mount --bind ../hosts /etc/hosts; touch node.log")
+            run(f"hostname {host}; mount --bind '{root}/hosts' /etc/hosts; touch node.log")
             yield run
         finally:
             os.killpg(process.pid, signal.SIGKILL)
