@@ -220,6 +220,7 @@ impl Catalog {
         if self.revision() != revision {
             let (key, value) = join_record(member, ticket);
             self.records.apply(vec![RecordChange::Put { table: Table::Joins, key, value }]);
+            assert!(self.joined_with(ticket).is_some(), "the admitted process can learn of its admission");
         }
     }
 

@@ -432,6 +432,7 @@ impl Topology {
         // The two halves get different leaders.
         members.rotate_left(1);
         let target = self.add_group(group.keyspace, span, group.policy.clone(), &members);
+        assert!(target > source, "a scan in the order of ids meets moved keys later");
         self.split = Some(Split { source, target, switched: false });
         Some(())
     }

@@ -45,6 +45,7 @@ pub(crate) fn release(env: &mut Env<'_>) {
         env.io.checkpoint_read(group, read.to, read.chunk);
     }
     if !throttle.waiting.is_empty() {
+        assert!(throttle.paid_ns > now_ns, "no read waits needlessly");
         env.shared.timers.set(TimerKey::MoveThrottle, throttle.paid_ns);
     }
 }

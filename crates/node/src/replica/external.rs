@@ -210,6 +210,15 @@ impl Adapter for ExternalCatalog {
             self.leads || (self.proposals.is_empty() && self.barriers.is_empty()),
             "only a leader has requests"
         );
+        assert!(self.unsent.len() <= self.proposals.len(), "each unsent entry is a proposal");
+        assert!(
+            !self.leads || self.barred_term.is_some_and(|barred| barred < self.term),
+            "a node leads only in a term of its present connection"
+        );
+        assert!(
+            self.leads == (self.leader == Some(own(fx.shared).0)),
+            "a node names itself only while it leads"
+        );
         if !self.unsent.is_empty() {
             let first_index = self.applied + 1 + (self.proposals.len() - self.unsent.len()) as u64;
             fx.io.catalog_store(
