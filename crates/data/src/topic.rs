@@ -86,6 +86,7 @@ pub(crate) fn apply_append(write: &mut Write<'_>, arguments: &Arguments) -> Resu
 fn push(write: &mut Write<'_>, bounds: &mut Bounds, body: &[u8]) {
     let value = [&bounds.bytes.to_be_bytes(), body].concat();
     bounds.last += 1;
+    assert!(bounds.trimmed < bounds.last, "the newest record is retained");
     bounds.bytes += body.len() as u64 + RECORD_OVERHEAD_BYTES;
     set(write, &bounds.last.to_be_bytes(), &value, Some(write.stamp_ms.saturating_add(RETENTION_MS)));
     let encoded = [bounds.trimmed, bounds.last, bounds.bytes].map(u64::to_be_bytes);

@@ -32,6 +32,16 @@ fn a_publish_waits_for_no_timer_and_no_dead_node() {
 }
 
 #[test]
+fn batches_fit_a_small_value_limit() {
+    let mut cluster = Cluster::current(3, |options| options.config.value_limit_bytes = 16 << 10);
+    assert_eq!(cluster.call(1, 1, "TOPIC CREATE t ORDER total"), Value::ok());
+    let publish = |bytes| format!("PUBLISH t {}", "x".repeat(bytes));
+    assert_eq!(cluster.run(2, 1, &publish(16 << 10)), "-ERR");
+    let asked = [(); 30].map(|()| cluster.ask(2, 1, &publish(10 << 10)));
+    assert_eq!(cluster.until_told(&asked), [":0"; 30]);
+}
+
+#[test]
 fn a_restarted_node_learns_of_new_topics_before_it_publishes() {
     let mut cluster = Cluster::current(3, |_| ());
     cluster.crash(3, true);

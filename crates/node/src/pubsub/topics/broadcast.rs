@@ -16,7 +16,7 @@ use keypact_protocol::{
 use super::definitions::Order;
 use super::journal::Recovered;
 use super::wire::Frame;
-use super::{Output, is_alive, retention_bytes};
+use super::{Output, batch_bytes, is_alive, retention_bytes};
 use crate::services::Services;
 use crate::{Member, Traffic};
 
@@ -65,6 +65,7 @@ fn recover<O: broadcast::Order>(cx: &Services<'_>, log: Recovered) -> Result<Bro
         window: u64::MAX,
         checkpoint_after_bytes: usize::MAX,
         held_back_max: 256,
+        max_batch_bytes: batch_bytes(cx),
         ..Config::new(cx.id(), vec![cx.id()])
     };
     let mut recovery = Broadcast::<O>::begin(config, log.checkpoint, 0)?;
@@ -218,6 +219,7 @@ struct Effects<'a, 'b> {
 
 impl<O: broadcast::Order> Sink<Broadcast<O>> for Effects<'_, '_> {
     fn append(&mut self, record: Record) -> Lsn {
+        assert!(self.cx.journal().is_used(self.order), "a checkpoint precedes the first record");
         self.gate.last_lsn = self.cx.journal_record(self.order, &record);
         self.gate.last_lsn
     }

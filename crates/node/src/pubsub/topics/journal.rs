@@ -103,6 +103,7 @@ impl Services<'_> {
     }
 
     pub(super) fn journal_release(&mut self, order: Order, before: Lsn) {
+        assert!(before <= self.journal_synced(), "records are released only behind a synced checkpoint");
         self.journal().needed[order as usize] = Some(before);
         self.env.shared.budgets.note_log_released();
     }

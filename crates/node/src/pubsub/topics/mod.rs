@@ -152,8 +152,11 @@ impl Topics {
         caller: Caller,
         publish: &Command,
     ) -> Result<Started, ErrorReply> {
-        if publish.arguments().iter().skip(1).map(<[u8]>::len).sum::<usize>() > MESSAGE_BYTES_MAX {
-            return Err(ErrorReply::err("a topic message is limited to 4 MiB, its channel included"));
+        let bytes: usize = publish.arguments().iter().skip(1).map(<[u8]>::len).sum();
+        if bytes > MESSAGE_BYTES_MAX.min(cx.options().config.value_limit_bytes) {
+            return Err(ErrorReply::err(
+                "a topic message is limited to 4 MiB and to value_limit_bytes, its channel included",
+            ));
         }
         if !is_supported(cx) {
             return Err(UNSUPPORTED_NODE);
@@ -477,6 +480,11 @@ fn live_peers(cx: &Services<'_>) -> Vec<NodeId> {
 pub(super) fn deadline_ns(cx: &Services<'_>) -> u64 {
     let config = &cx.options().config;
     cx.now_ns() + (config.hold_ms + config.forward_timeout_ms) * MS
+}
+
+/// How much is gathered into one batch or frame; a larger message goes alone. Entries and frames are limited by the largest value.
+fn batch_bytes(cx: &Services<'_>) -> usize {
+    cx.options().config.value_limit_bytes.min(256 << 10)
 }
 
 /// How much each order keeps for nodes that are behind: 64 MiB by default.

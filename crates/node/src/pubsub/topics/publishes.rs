@@ -11,13 +11,11 @@ use keypact_resp::Value;
 
 use super::definitions::Order;
 use super::wire::{Batch, put_part};
-use super::{deadline_ns, is_alive, live_peers};
+use super::{batch_bytes, deadline_ns, is_alive, live_peers};
 use crate::pubsub::ANSWER_NS;
 use crate::services::Services;
 use crate::session::{Caller, Completion};
 
-/// A batch ends with the message that reaches this size.
-const BATCH_BYTES: usize = 256 << 10;
 /// Further publishes of an order wait while this much is unanswered.
 const PENDING_BYTES: usize = 4 << 20;
 
@@ -59,7 +57,7 @@ impl Publishes {
 
     pub(super) fn add(&mut self, cx: &Services<'_>, order: Order, caller: Caller, publish: &Command) {
         let unsent = &mut self.unsent[order as usize];
-        if unsent.back().is_none_or(|(_, bytes)| bytes.len() >= BATCH_BYTES) {
+        if unsent.back().is_none_or(|(_, bytes)| bytes.len() + publish.encoded_len() > batch_bytes(cx)) {
             // The boot id keeps receipts for batches from before a restart apart.
             self.batches += 1;
             let id = (cx.boot_id() >> 1) + self.batches;
@@ -151,6 +149,8 @@ impl Publishes {
     fn finish(&mut self, id: u64, error: Option<Value>) {
         let Some(batch) = self.pending.remove(&id) else { return };
         self.bytes[batch.order as usize] -= batch.bytes;
+        assert!(batch.is_durable || error.is_some(), "only a durable batch is acknowledged");
+        assert!(!self.pending.is_empty() || self.bytes == [0; 3], "only pending batches take up room");
         let reply = |count: u32| error.clone().unwrap_or(Value::Integer(count.into()));
         self.done.extend(batch.callers.into_iter().map(|(caller, count)| (caller, reply(count))));
     }

@@ -36,6 +36,7 @@ impl Tokens {
             _ => return false,
         };
         let is_captured = clock.as_ref().is_none_or(|clock| !clock.is_empty());
+        assert!(!self.captured.contains_key(&session), "a captured command holds up its connection");
         self.captured.extend(is_captured.then_some((session, clock)));
         is_captured
     }

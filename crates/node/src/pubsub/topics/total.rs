@@ -19,7 +19,7 @@ use crate::services::Services;
 const WINDOW: usize = 4;
 /// A poll is repeated after this long, because it or its answer may be lost.
 const POLL_NS: u64 = 250 * MS;
-/// An answer ends with the record that reaches this size.
+/// The most that one answer holds, unless it has a single record.
 const ANSWER_BYTES: usize = 1 << 20;
 
 pub(super) struct TotalOrder {
@@ -79,6 +79,7 @@ impl TotalOrder {
     }
 
     pub(super) fn publish(&mut self, id: u64, batch: Bytes) {
+        assert!(self.has_room(), "a batch is submitted within the window, once the log is followed");
         self.submitter.push(RequestId(id), batch);
     }
 
@@ -153,7 +154,7 @@ impl TotalOrder {
         let Some(partition) = cx.partition(self.group) else { return };
         self.applied = partition.applied_index();
         if let Some(after) = self.position.filter(|position| *position < last) {
-            self.accept(after, records(partition, after), outputs);
+            self.accept(after, records(cx, partition, after), outputs);
             self.skip(after, last, outputs);
             if self.position < Some(last) {
                 // The rest follows with the next batch, so that subscribers can drain.
@@ -184,7 +185,7 @@ impl TotalOrder {
         for (node, after) in self.polls.extract_if(.., |_, after| *after < last) {
             let answer = answers.entry(after).or_insert_with(|| {
                 let partition = cx.partition(self.group).expect("it has records");
-                let mut records = records(partition, after).peekable();
+                let mut records = records(cx, partition, after).peekable();
                 let frame = if records.peek().is_some() {
                     Frame::Records { after }
                 } else {
@@ -220,11 +221,11 @@ impl TotalOrder {
 }
 
 /// One answer's worth of the records that follow `after`. Empty if the first is not retained.
-fn records(partition: &Partition, after: u64) -> impl Iterator<Item = Bytes> {
-    let mut bytes = 0;
+fn records(cx: &Services<'_>, partition: &Partition, after: u64) -> impl Iterator<Item = Bytes> {
+    let (mut bytes, max_bytes) = (0, ANSWER_BYTES.min(cx.options().config.value_limit_bytes));
     (after + 1..).map_while(move |position| {
-        let record = (bytes < ANSWER_BYTES).then(|| topic::record(partition, position))??;
-        bytes += record.len();
-        Some(record)
+        let record = topic::record(partition, position)?;
+        bytes += size_of::<u32>() + record.len();
+        (position == after + 1 || bytes <= max_bytes).then_some(record)
     })
 }

@@ -126,6 +126,10 @@ impl Quiescence {
             (self.state, self.held_proposals) = (State::Awake, 0);
             std::mem::take(&mut self.held).into_iter().for_each(|step| host.step(step, fx));
         }
+        assert!(
+            self.held.is_empty() || matches!(self.state, State::Resuming { .. }),
+            "input is held only until a deadline"
+        );
         host.flush(fx);
     }
 
