@@ -63,6 +63,15 @@ pub(crate) fn is_keypact(command: &Command, subcommand: &str) -> bool {
         && command.argument(1).is_some_and(|word| word.eq_ignore_ascii_case(subcommand.as_bytes()))
 }
 
+/// Not `KEYPACT NODE`, which reveals the join token.
+fn is_served_while_joining(command: &Command) -> bool {
+    let spec = command.spec();
+    (spec.family() == Family::Connection && !spec.flags.contains(Flags::ADMIN))
+        || matches!(spec.name, "info" | "metrics")
+        || is_keypact(command, "status")
+        || is_keypact(command, "join")
+}
+
 impl Core {
     fn lacks_space(&self, command: &Command) -> bool {
         match (self.world.links.refusal(), command.spec().name) {
@@ -94,12 +103,10 @@ impl Core {
 
     /// Decides whether a connection's command may run. A script gets the restrictions that apply inside it.
     pub(crate) fn admit(&mut self, id: SessionId, command: &mut Command) -> Result<(), ErrorReply> {
-        let (spec, connection) = (command.spec(), self.world.clients.current(id));
+        let connection = self.world.clients.current(id);
         let Some(account) = connection.profile.account.clone() else { return Ok(()) };
         let context = if connection.queued().is_some() { "multi" } else { "toplevel" };
-        let is_local =
-            spec.family() == Family::Connection || matches!(spec.name, "keypact" | "info" | "metrics");
-        if self.access.is_joining && !is_local && !spec.flags.contains(Flags::NO_AUTH) {
+        if self.access.is_joining && !is_served_while_joining(command) {
             return Err(NOT_JOINED);
         }
         if let Err(denial) = self.check(&account, command) {
@@ -180,8 +187,10 @@ impl Core {
             Some(new) if new.user == old.user || self.may_continue(connection, &new) => {
                 self.set_account(id, Some(new))
             }
-            // A client that deletes its own user gets the reply first.
-            _ if connection.last_command.starts_with("acl|") && connection.in_flight() > 0 => {
+            // A client that deletes or replaces its own user gets the reply first.
+            _ if matches!(connection.last_command, "acl|setuser" | "acl|deluser" | "backup|finish")
+                && connection.in_flight() > 0 =>
+            {
                 self.world.clients.current(id).close_after_replies();
             }
             _ => self.close(id),
