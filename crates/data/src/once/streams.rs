@@ -36,6 +36,7 @@ impl Streams {
 
     /// Keeps an existing record of the command.
     pub(super) fn insert(&mut self, token: &Token, reply: &[u8], stamp_ms: u64) {
+        assert!(token.is_stream(), "clients' tokens belong in the table");
         let key = |position: u64| join(&[token.name(), &position.to_be_bytes()]);
         let (own, deadline_ms) = (key(token.identity()), stamp_ms.saturating_add(token.expiry_ms()));
         let (rank, None) = self.replies.search(&own) else { return };

@@ -166,6 +166,7 @@ impl Tokens {
     }
 
     pub(super) fn insert(&mut self, record: Record<'_>) {
+        assert!(self.trial.is_empty(), "the table does not change during an evaluation");
         let ((shard, tag), len) = (self.locate(record.name), record.encoded_len());
         let freed_ms =
             record.deadline_ms.checked_next_multiple_of(1 << record.granularity).unwrap_or(u64::MAX);
@@ -178,7 +179,10 @@ impl Tokens {
                     Segment { rank: group.segments.len(), bytes: Arc::new(Vec::with_capacity(capacity)) };
                 let id = self.unused.pop().unwrap_or(self.segments.len() as u32);
                 match self.segments.get_mut(id as usize) {
-                    Some(unused) => *unused = new,
+                    Some(unused) => {
+                        assert!(unused.bytes.is_empty(), "a segment is freed before it is reused");
+                        *unused = new;
+                    }
                     None => self.segments.push(new),
                 }
                 group.segments.push(id);
@@ -215,6 +219,7 @@ impl Tokens {
         {
             (self.records, self.bytes) = (self.records - group.records, self.bytes - group.bytes);
             self.expired.extend(group.segments);
+            assert!(self.groups.is_empty() == (self.bytes == 0), "the total is the sum over the groups");
         }
     }
 
@@ -238,6 +243,7 @@ impl Tokens {
             }
             self.unused.push(segment);
             if self.unused.len() == self.segments.len() {
+                assert!(self.index.iter().all(HashTable::is_empty), "every index entry has a segment");
                 (self.unused, self.segments, self.index) = Default::default();
             }
         }

@@ -105,6 +105,7 @@ impl Partition {
         let Evaluation { stamp_ms, seed, writes, met_deadline, .. } =
             self.evaluation.take().expect(NOT_BEGUN);
         self.store.undo(0);
+        assert!(self.store.tokens.trial.is_empty(), "an evaluation leaves no token behind");
         (met_deadline || !writes.is_empty())
             .then(|| entry::effects(self.applied_index, stamp_ms, seed, &writes))
     }

@@ -103,6 +103,7 @@ impl Queue {
 
     /// Notes that the write's outcome is unknown. Returns whether it may be sent once more.
     pub(super) fn begin_resend(&mut self, header: &Header) -> bool {
+        assert!(header.is_write, "reads are retried without an envelope");
         let resends = self.resends.entry(header.order).or_default();
         *resends += 1;
         *resends <= MAX_RESENDS
@@ -158,6 +159,7 @@ impl Queue {
     #[inline]
     fn leave_stream(&mut self, env: &mut Env<'_>) {
         self.routed = self.routed.checked_sub(1).expect("each command leaves its stream once");
+        assert!(self.resends.len() <= self.routed, "a resent write stays in its stream until it is answered");
         if self.routed == 0 && (!self.unrouted.is_empty() || !self.parts.is_empty() || self.notifies_idle) {
             env.shared.resumes.push_back(Resume::Connection(self.session));
         }

@@ -271,6 +271,7 @@ impl Blocking {
         };
         match blocked.phase {
             Phase::Arriving { .. } if is_queued => {
+                assert!(!blocked.has_attempted, "a command arrives before its first attempt");
                 (blocked.phase, blocked.has_waited) = (Phase::Waiting, true);
                 blocked.renew_at_ns = cx.now_ns() + RENEW_NS;
             }
@@ -286,6 +287,7 @@ impl Blocking {
         if let Some(blocked) = self.blocked.get_mut(&ticket.id)
             && (blocked.ticket, blocked.phase) == (ticket, Phase::Waiting)
         {
+            assert!(blocked.has_waited && blocked.cancelled.is_none(), "a cancelled waiter is never woken");
             blocked.key_is_gone = key_is_gone;
             blocked.attempt(cx);
             if blocked.command.spec().is_write() {

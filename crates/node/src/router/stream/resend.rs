@@ -28,6 +28,7 @@ impl Stream {
         if !is_resendable && !is_resend {
             return None;
         }
+        assert!(!once::is_wrapped(command), "a queued request keeps the client's command");
         // A driver may reuse a session id, but not at the same instant.
         let epoch = *self.epoch.get_or_insert(shared.boot_id.rotate_left(40) ^ env.now_ns());
         let oldest =
