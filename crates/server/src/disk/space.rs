@@ -120,7 +120,7 @@ impl Core {
         let (space, data_bytes, segment_bytes) =
             (&mut self.space, self.node.used_memory(), self.limits.segment_bytes);
         let for_log = (usage.total_bytes / 8).min(256 * MIB);
-        let automatic = (for_log + data_bytes).min(usage.total_bytes / 3).max(segment_bytes + MIB);
+        let automatic = (for_log + data_bytes).min(usage.total_bytes / 2).max(segment_bytes + MIB);
         let (available_bytes, reserve_bytes) =
             (usage.available_bytes, self.options.disk_reserve_bytes.unwrap_or(automatic));
         let level = space.level.next(available_bytes, reserve_bytes);
