@@ -1,0 +1,89 @@
+"""A node whose data directory is on a small tmpfs. The mount lives in its own namespace, so nothing is left behind."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from harness import wait_for
+
+MIB = 1 << 20
+
+
+@pytest.fixture
+def on_small_disk():
+    """Moves a stopped node's data to 64 MiB of tmpfs, and returns the path of a file with which to fill it."""
+    command = ["unshare", "-m", "sh", "-c", "echo; exec cat"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        assert holder.stdout.readline(), "this test needs mount namespaces"
+
+        def move(node):
+            mount = node.directory / "disk"
+            mount.mkdir()
+            node.prefix = ["nsenter", "-m", "-t", str(holder.pid)]
+            subprocess.run([*node.prefix, "mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs", mount], check=True)
+            from_outside = Path(f"/proc/{holder.pid}/root{mount}")
+            shutil.move(node.data, from_outside)
+            node.configure(dir="disk/data")
+            return from_outside / "filler"
+
+        yield move
+
+
+def leave_free(filler, free_bytes):
+    with filler.open("ab", buffering=0) as file:
+        while (excess := shutil.disk_usage(filler).free - free_bytes) > 0:
+            try:
+                file.write(bytes(min(excess, MIB)))
+            except OSError:
+                return
+
+
+def refuses_writes(node):
+    return node("SET", "probe", 1).startswith("DISKFULL")
+
+
+def test_a_full_follower_warns_refuses_writes_everywhere_and_recovers(make_cluster, on_small_disk):
+    cluster = make_cluster(start=False)
+    leader, _, small = cluster.nodes
+    filler = on_small_disk(small)
+    cluster.start()
+    leader.lead()
+    assert leader("TOPIC", "CREATE", "t", "ORDER", "total") == "OK"
+    wait_for(lambda: any(filler.parent.glob("data/spare-*")), "the next log segment, which takes space")
+    leave_free(filler, 15 * MIB)
+    wait_for(lambda: "disk space is low" in small.log())
+    assert small("SET", "k", "v") == "OK"
+    leave_free(filler, 7 * MIB)
+    wait_for(lambda: all(map(refuses_writes, cluster.nodes)))
+    assert "keypact_disk_full 1" in small.http("/metrics")[1]
+    assert "node 3 has a nearly full disk" in leader.cli("status", "--json").stdout
+    for node in cluster.nodes:
+        assert node("ONCE", "t", "SET", "k", "w").startswith("DISKFULL")
+        assert node("EVAL", "return redis.call('set', 'k', 'w')", 0).startswith("DISKFULL")
+        assert node("PUBLISH", "t", "m").startswith("DISKFULL") and node("PUBLISH", "plain", "m") == 0
+        assert node("GET", "k") == node("EVAL", "return redis.call('get', 'k')", 0) == b"v"
+        assert node("DEL", "other") == 0
+    leave_free(filler, 0)
+    wait_for(lambda: all("DISKFULL" in str(node("DEL", "other")) for node in cluster.nodes))
+    leader.kill()
+    wait_for(lambda: small("GET", "k") == b"v", "reads after an election")
+    leader.start()
+    wait_for(lambda: refuses_writes(leader))
+    filler.unlink()
+    wait_for(lambda: all(node("SET", "k", "w") == "OK" for node in cluster.nodes))
+
+
+def test_a_disk_filled_by_data_survives_a_restart_and_recovers_by_deletion(make_cluster, on_small_disk):
+    node = make_cluster(1, start=False).nodes[0]
+    on_small_disk(node)
+    value, count = os.urandom(20_000), 0
+    with node.start().wait_ready().connect() as client:
+        while (reply := client("SET", count, value)) == "OK":
+            count += 1
+    assert reply.startswith("DISKFULL") and count * len(value) > 8 * MIB
+    node.kill()
+    assert node.start().wait_ready()("DBSIZE") == count
+    assert node("FLUSHALL") == "OK"
+    wait_for(lambda: node("SET", "k", value) == "OK")
