@@ -158,6 +158,7 @@ impl Capture {
         if layout::groups(cx.catalog()) != self.groups || cx.holds().is_restoring {
             return self.retry(cx, String::from("the keyspaces keep changing"));
         }
+        assert!(self.parts.len() == self.groups.len(), "every partition has exactly one snapshot");
         self.unsent = layout::rows(cx.catalog());
         self.announce_database();
         let summaries = layout::summaries(cx.catalog(), &|group| self.parts[&group].keys);
@@ -234,6 +235,7 @@ impl Capture {
             self.enter(Phase::Read, Questions::from([((group, part.node), Question::Read)]));
             self.deadline_ns = cx.now_ns() + READ_NS;
         } else {
+            assert!(self.round.awaited().is_none(), "no page is outstanding at the end of the stream");
             self.reply = Some(Value::Null);
         }
     }

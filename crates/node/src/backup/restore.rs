@@ -34,6 +34,8 @@ const TAKEN_OVER: &str = "another restore has taken over";
 const ENTRY_BYTES: usize = 256 << 10;
 /// A restore fails after this long without progress.
 const STALL_NS: u64 = 30 * SECOND_NS;
+/// A replica that fell behind may need a whole snapshot.
+const CATCH_UP_NS: u64 = 120 * SECOND_NS;
 const RETRY_NS: u64 = SECOND_NS / 10;
 
 enum Step {
@@ -227,6 +229,11 @@ impl Restore {
                 self.push(CATALOG, Call::Mark(Update::Records(changes).encode()));
             }
             Step::Everywhere(operation) => {
+                let is_loading = self.marker.as_ref().is_some_and(|marker| marker.ends_with(LOADING));
+                assert!(
+                    is_loading || matches!(operation, Operation::Check),
+                    "keys change only under the marker `loading`"
+                );
                 for group in groups {
                     match (layout::is_gossip(cx.catalog(), group), operation) {
                         (false, _) => self.push_entry(group, operation),
@@ -258,19 +265,29 @@ impl Restore {
         let now_ns = cx.now_ns();
         self.round.skip_dead_nodes(cx);
         if let Some(group) = self.awaited().filter(|_| now_ns >= deadline_ns) {
-            return self.fail(cx, group, &ErrorReply::fixed("CLUSTERDOWN", "no progress in 30 s"));
+            return self.fail(
+                cx,
+                group,
+                &ErrorReply::fixed("CLUSTERDOWN", "timed out waiting for its replicas"),
+            );
         }
         while self.awaited().is_none() {
             let Some(step) = self.steps.pop_front() else {
+                assert!(
+                    self.lanes.values().all(|lane| lane.calls.is_empty()),
+                    "a command is answered after all its calls"
+                );
                 self.deadline_ns = None;
                 self.reply = Some(self.refusal.take().map_or(Value::ok(), Value::Error));
                 return;
             };
+            self.deadline_ns =
+                Some(now_ns + if matches!(step, Step::Replicate) { CATCH_UP_NS } else { STALL_NS });
             self.start(cx, step);
         }
         for (group, _) in self.ready.extract_if(.., |_, at_ns| *at_ns <= now_ns) {
             *last_tag += 1;
-            self.in_flight.insert(*last_tag, group);
+            assert!(self.in_flight.insert(*last_tag, group).is_none(), "tags are never reused");
             match self.lanes[&group].calls.front().expect("a ready group has a call") {
                 Call::Data(command) => cx.submit(group, *last_tag, command.clone()),
                 Call::Catalog(bytes) | Call::Mark(bytes) => cx.change_catalog(*last_tag, bytes.clone()),
@@ -321,7 +338,7 @@ impl Restore {
                 &ErrorReply::err("the replica that was being loaded is unreachable"),
             );
         }
-        lane.calls.pop_front();
+        assert!(lane.calls.pop_front().is_some(), "a reply answers the first call of its lane");
         if !lane.calls.is_empty() {
             self.ready.insert(group, 0);
         }

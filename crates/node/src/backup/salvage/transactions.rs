@@ -81,6 +81,7 @@ pub(super) fn cut(logs: &mut BTreeMap<GroupId, Log>, lossy: &BTreeSet<GroupId>) 
         let is_kept = |group: &GroupId, index: u64| cuts.get(group).is_none_or(|cut| index < *cut);
         for (group, log) in logs.iter_mut() {
             let kept = log.entries.partition_point(|entry| is_kept(group, entry.index()));
+            assert!(kept == log.entries.len() || lossy.contains(group), "a complete log is never cut");
             log.discarded += log.entries.drain(kept..).count();
         }
         for trace in evidence.0.values_mut() {

@@ -7,9 +7,9 @@ mod survivors;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use keypact_client::{Connection, Timeouts};
+use keypact_client::{Connection, Timeouts, Value};
 use keypact_node::Member;
 use keypact_node::backup::{Salvage, Salvaged};
 use keypact_server::Identity;
@@ -75,9 +75,11 @@ impl Recover {
         let copies: Vec<Survivor> =
             self.from.iter().map(|path| survivors[0].open_copy(path)).collect::<Result<_, _>>()?;
         let identities = survivors::identities(survivors.iter().chain(&copies))?;
+        let warning = check_catalog(&survivors[0], &identities[0])?;
         let salvaged = read(survivors.iter().chain(&copies))?;
         let members = &identities[..survivors.len()];
         let mut report = Report::new(&salvaged, members)?;
+        report.warnings.extend(warning);
         if self.json && self.dry_run {
             return say_json(&report);
         }
@@ -139,6 +141,18 @@ fn read<'a>(nodes: impl Iterator<Item = &'a Survivor>) -> Result<Salvaged, Failu
     salvage.finish(now.as_millis() as u64).map_err(Failure::cannot)
 }
 
+/// Returns a warning if the new cluster will keep its catalog elsewhere.
+fn check_catalog(survivor: &Survivor, identity: &Identity) -> Result<Option<String>, Failure> {
+    let Some(etcd) = survivor.config()?.options.etcd else {
+        let warning = "The catalog moves from etcd into the nodes, so start them without --catalog. To keep etcd, set KEYPACT_CATALOG for this command.";
+        return Ok(identity.uses_etcd().then(|| warning.to_owned()));
+    };
+    keypact_server::check_etcd(&etcd).map_err(|error| {
+        Failure::cannot(format!("{error}; to recover without etcd, remove the `catalog` settings"))
+    })?;
+    Ok((!identity.uses_etcd()).then(|| String::from("The catalog moves to etcd, because `catalog` is set.")))
+}
+
 fn check_majority_is_lost(salvaged: &Salvaged, identities: &[Identity]) -> Result<(), Failure> {
     let has_majorities =
         salvaged.partitions.iter().all(|partition| 2 * partition.survivors.len() > partition.replicas);
@@ -153,9 +167,12 @@ fn check_majority_is_lost(salvaged: &Salvaged, identities: &[Identity]) -> Resul
 }
 
 fn check_stopped(member: &Member) -> Result<(), Failure> {
-    match Connection::open(&member.resp, Timeouts::default()) {
-        Err(_) => Ok(()),
-        Ok(_) => Err(Failure::cannot(format!(
+    let timeouts = Timeouts { answer: Duration::from_secs(2), ..Timeouts::default() };
+    let Ok(mut connection) = Connection::open(&member.resp, timeouts) else { return Ok(()) };
+    match connection.call(&[b"PING"]) {
+        // A replacement with an empty directory is not a member.
+        Ok(Value::Error(reply)) if reply.message.contains("waiting to join") => Ok(()),
+        _ => Err(Failure::cannot(format!(
             "node {} seems to be running at {}, so nothing was changed. Stop it; if another program has that port, pass --force.",
             member.id, member.resp
         ))),

@@ -60,6 +60,8 @@ impl Report {
         for keyspace in rebuild::keyspaces(salvaged) {
             fit(&keyspace, members.len(), &mut warnings)?;
         }
+        let mut transactions = salvaged.transactions.clone();
+        transactions.sort_by_key(|transaction| transaction.outcome != "partial");
         Ok(Report {
             old_cluster_id: members.first().map(cluster_id),
             cluster_id: None,
@@ -71,7 +73,7 @@ impl Report {
                 .collect(),
             survivors,
             partitions: salvaged.partitions.clone(),
-            transactions: salvaged.transactions.clone(),
+            transactions,
             warnings,
         })
     }
