@@ -183,7 +183,7 @@ fn check_keys<M: Model>(
 }
 
 /// Each round gives the remaining keys this many times the steps of the previous one.
-const ROUND_GROWTH: u64 = 32;
+const ROUND_GROWTH: u64 = 128;
 
 /// What a key gets in the first round: more than any key needs that is not hard.
 fn first_round_steps(operations: usize) -> u64 {
