@@ -112,7 +112,7 @@ impl Trial {
     }
 
     fn fault_ns(&self) -> u64 {
-        15 * self.deadline_ns()
+        (3 * SECOND).max(30 * self.rtt_ns)
     }
 
     /// Real processes are noisy and need longer runs.
@@ -164,7 +164,7 @@ impl Trial {
             let clients = clients.into_iter().map(|client| client.read_only(self.read_only));
             workload::run(cluster, clients.collect(), duration_ns)
         };
-        let long_ns = self.load_ns() + 40 * self.rtt_ns;
+        let long_ns = self.load_ns() + 20 * self.rtt_ns;
         let light =
             workload::mixed(&nodes, nodes.len(), 0.5).into_iter().map(|client| client.every(self.rtt_ns));
         let light = run(light.collect(), long_ns)?;
@@ -218,7 +218,7 @@ impl Trial {
         fault.repair(cluster, victim)?;
         admin::settle(cluster)?;
         // Long enough for anti-entropy to reach the replicas that are not read below.
-        cluster.run_for(5 * self.deadline_ns())?;
+        cluster.run_for(SECOND + 2 * self.rtt_ns)?;
         figures.acknowledged_writes += run.all().ok().0.len() as u64;
         figures.lost_writes += workload::lost_writes(cluster, &[witness, victim], &run.all())?;
         let elsewhere =

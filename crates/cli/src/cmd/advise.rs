@@ -52,7 +52,7 @@ pub(crate) struct Advise {
     /// Transactions must span partitions or keyspaces
     #[arg(long)]
     transactions: bool,
-    /// Cluster size, 1 to 128; at most 9 nodes are simulated
+    /// Cluster size, 1 to 128; at most 7 nodes are simulated
     #[arg(long, value_name = "N", default_value_t = Requirements::default().nodes)]
     nodes: u64,
     /// Round-trip time between nodes, 0 to 500

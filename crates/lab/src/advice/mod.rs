@@ -15,7 +15,10 @@ use crate::testbed::{MS, Model, Simulator, election_timeout_ms, in_parallel};
 use policies::{Candidate, Need};
 
 /// Larger clusters are simulated at this size, which bounds the running time.
-const SIMULATED_NODES_MAX: u64 = 9;
+const SIMULATED_NODES_MAX: u64 = 7;
+/// The same above [`LONG_RTT_MS`], where runs cover more simulated time.
+const DISTANT_NODES_MAX: u64 = 5;
+const LONG_RTT_MS: f64 = 100.0;
 const REPLICAS_MAX: u64 = 7;
 const RTT_MS_MAX: f64 = 500.0;
 /// Throughputs within this factor of the best count as equal.
@@ -219,7 +222,11 @@ impl Requirements {
 
     fn trial(&self) -> Trial {
         Trial {
-            nodes: self.nodes.min(SIMULATED_NODES_MAX),
+            nodes: self.nodes.min(if self.rtt_ms > LONG_RTT_MS {
+                DISTANT_NODES_MAX
+            } else {
+                SIMULATED_NODES_MAX
+            }),
             read_share: self.read_share,
             joins: false,
             rtt_ns: (self.rtt_ms * MS as f64) as u64,

@@ -15,7 +15,7 @@ macro_rules! claim {
             part: $crate::claims::experiment::part($number),
             text: $text,
             how: $how,
-            measure: |effort| $crate::claims::experiment::conclude(effort, $experiment(effort)),
+            measure: |effort| $crate::claims::experiment::conclude(effort, $experiment),
         }
     };
 }
@@ -32,7 +32,9 @@ pub(super) const fn part(number: u8) -> &'static str {
 }
 
 /// A failed experiment has no control that differs, so reports show it as inconclusive.
-pub(super) fn conclude(effort: Effort, result: Result<Finding>) -> Finding {
+pub(super) fn conclude(effort: Effort, experiment: fn(Effort) -> Result<Finding>) -> Finding {
+    let result = std::panic::catch_unwind(|| experiment(effort))
+        .unwrap_or_else(|_| Err(Error::new("an assertion failed")));
     let failed = |error| Finding::new(false, format!("The experiment failed: {error}."));
     Finding { seeds: effort.seeds, ..result.unwrap_or_else(failed) }
 }

@@ -188,7 +188,7 @@ fn measure(effort: Effort) -> Finding {
         })
     };
     let because = format!(
-        "An electable member lacked {} entries of the leader's term, and {} of older terms.",
+        "An electable member lacked {} entries of the leader's term, and {} of older terms; {ended_early} runs violate a property.",
         own[1], older[1]
     );
     let finding = Finding::new(is_safe(own) && is_safe(older) && ended_early == 0, because)

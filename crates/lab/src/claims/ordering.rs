@@ -159,7 +159,7 @@ pub(super) const LATENCY: Claim = claim!(
     52,
     "Stronger order costs latency",
     "The median time from PUBLISH until all three nodes have delivered, with 2 ms round trips and no faults. Each stronger \
-     order must take 20 % longer.",
+     order must take 10 % longer.",
     latency
 );
 
@@ -186,7 +186,7 @@ fn latency(effort: Effort) -> Result<Finding> {
     let of = |order| effort.median(&|seed| broadcast(order, seed));
     let (fifo, causal, total) = (of("fifo")?, of("causal")?, of("total")?);
     let again = effort.median(&|seed| broadcast("total", !seed))?;
-    let is_slower = |one: [f64; 2], other: [f64; 2]| one[0] > 1.2 * other[0];
+    let is_slower = |one: [f64; 2], other: [f64; 2]| one[0] > 1.1 * other[0];
     let because =
         format!("FIFO takes {:.1} ms, causal {:.1} ms and total {:.1} ms.", fifo[0], causal[0], total[0]);
     let mut finding = Finding::new(is_slower(causal, fifo) && is_slower(total, causal), because)

@@ -65,7 +65,7 @@ pub(super) const ATOMIC: Claim = claim!(
     27,
     "Two-phase commit is atomic",
     "Clients add a member to sets in two partitions with MULTI, while each of five nodes in turn loses power. No member may \
-     end up in one set only. Scenario two-phase-commit adds random faults.",
+     end up in one set only. Scenarios transactions and two-phase-commit add random faults.",
     atomic
 );
 
@@ -108,6 +108,7 @@ fn atomic(effort: Effort) -> Result<Finding> {
         format!("{partial} of {applied} transactions are applied in part."),
     )
     .figure("applied in part", partial, "");
+    let finding = effort.stress("transactions", 5, finding)?;
     Ok(effort
         .stress("two-phase-commit", 20, finding)?
         .control("the same writes without MULTI", plain > 0.0)

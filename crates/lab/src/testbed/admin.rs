@@ -132,7 +132,13 @@ pub(crate) fn settle(cluster: &mut dyn Cluster) -> Result<Vec<Partition>> {
 
 pub(crate) fn create(cluster: &mut dyn Cluster, options: &str) -> Result<Vec<Partition>> {
     wait_for_nodes(cluster)?;
-    run(cluster, 1, &format!("KEYSPACE CREATE lab {options}"))?;
+    // Over long distances the reply can time out while the creation continues.
+    if let Value::Error(error) = cluster.call(1, &format!("KEYSPACE CREATE lab {options}"))? {
+        ensure(error.code == "UNCERTAIN", &format!("the keyspace is created, but got {error}"))?;
+        wait_until(cluster, "the keyspace is active", &mut |cluster| {
+            Ok(text(field(&cluster.call(1, "KEYSPACE INFO lab")?, "state")) == "active")
+        })?;
+    }
     settle(cluster)
 }
 

@@ -18,7 +18,7 @@ pub struct Model {
 }
 
 impl Default for Model {
-    /// Fitted by `keypact lab calibrate`; `docs/lab.md` gives the machine and the error.
+    /// A small virtual machine. `keypact lab calibrate` prints the error of these values, and fitted ones.
     fn default() -> Model {
         Model { request_ns: 20_000, sync_ns: 300_000, client_rtt_ns: 60_000, peer_rtt_ns: 60_000 }
     }

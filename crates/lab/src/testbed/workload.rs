@@ -1,9 +1,8 @@
 //! Keys, clients and fault schedules that experiments share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use keypact_resp::Value;
 use keypact_simulator::Random;
 
 use super::admin::{self, strings};
@@ -123,25 +122,26 @@ pub(crate) fn probes(nodes: &[u64], deadline_ns: u64) -> Vec<Client> {
     nodes.iter().flat_map(|node| (0..PER_NODE).map(|index| probe(*node, index))).collect()
 }
 
-/// Waits until `nodes` agree on each set, and counts the acknowledged `SADD`s that are missing.
+/// Waits until `nodes` agree on each set, and counts the acknowledged `SADD`s that are missing. No client may be running.
 pub(crate) fn lost_writes(cluster: &mut dyn Cluster, nodes: &[u64], history: &History<'_>) -> Result<u64> {
     let writes = history.ok().filter(&|sample| sample.word(0) == "SADD");
-    let mut lost = 0;
-    for set in writes.0.iter().map(|write| write.word(1)).collect::<BTreeSet<_>>() {
-        let mut views: Vec<BTreeSet<String>> = Vec::new();
-        admin::wait_until(cluster, "the replicas converge", &mut |cluster| {
-            views.clear();
-            for node in nodes {
-                match cluster.call(*node, &format!("SMEMBERS {set}"))? {
-                    Value::Error(_) => return Ok(false),
-                    members => views.push(strings(&members).into_iter().collect()),
-                }
-            }
-            Ok(views.iter().all(|view| *view == views[0]))
-        })?;
-        lost += writes.filter(&|write| write.word(1) == set && !views[0].contains(write.word(2))).0.len();
-    }
-    Ok(lost as u64)
+    let sets: BTreeSet<&str> = writes.0.iter().map(|write| write.word(1)).collect();
+    let mut views: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    admin::wait_until(cluster, "the replicas converge", &mut |cluster| {
+        for request in sets.iter().map(|set| format!("SMEMBERS {set}")) {
+            cluster.start_clients(
+                nodes.iter().map(|node| Client::repeating("read", *node, &request).times(1)).collect(),
+            );
+        }
+        cluster.run_for(1)?;
+        views.clear();
+        Ok(cluster.stop_clients()?.iter().all(|read| {
+            let members: BTreeSet<String> = strings(&read.reply).into_iter().collect();
+            read.is_ok()
+                && *views.entry(read.word(1).to_owned()).or_insert_with(|| members.clone()) == members
+        }))
+    })?;
+    Ok(writes.filter(&|write| !views[write.word(1)].contains(write.word(2))).0.len() as u64)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
