@@ -19,6 +19,8 @@ use crate::node_process::{NodeReply, NodeRequest};
 type Out = ClientEffects<ClusterProcess>;
 
 const ADMIN: ClientId = ClientId(0);
+/// Sends commands back to back while another client commits.
+const PROBER: ClientId = ClientId(1);
 /// A connection is given up after waiting this long, or after the faults twice as long.
 const TIMEOUT_NS: u64 = 2 * SECOND_NS;
 const FINAL_JOBS: u32 = 2;
@@ -102,6 +104,7 @@ impl TransactionClients {
         let client = &mut self.clients[id.0 as usize];
         let (order, awaited): (_, fn(Order) -> Awaited) = match (client.next.take(), client.final_jobs) {
             (Some(order), _) => (order, Awaited::Order),
+            _ if id == PROBER && self.workload.is_probing() => (self.workload.probe(), Awaited::Order),
             _ if !self.is_healed => (self.workload.draw(&self.keyspaces, random), Awaited::Order),
             _ if unfinished(&self.keyspaces).is_some() => return None,
             (_, 0) => (self.workload.touch_all(&self.keyspaces), Awaited::FinalOrder),
@@ -142,6 +145,7 @@ impl TransactionClients {
         let pause_max_ns = match id {
             ADMIN if !self.is_healed && unfinished(&self.keyspaces).is_none() => self.pace.admin_max_ns,
             ADMIN => 20 * MILLISECOND_NS,
+            PROBER if self.workload.is_probing() => 1_000,
             // Back-to-back requests show what real-time order forbids.
             _ => random.pick(&[1_000, self.pace.think_max_ns, self.pace.think_max_ns]),
         };
@@ -194,6 +198,9 @@ impl Clients<ClusterProcess> for TransactionClients {
                 client.next_place += 1;
             }
             client.awaited = Some(awaited);
+        }
+        if self.workload.is_probing() && self.clients[PROBER.0 as usize].awaited.is_none() {
+            self.schedule(PROBER, now_ns, random, out);
         }
         self.schedule(id, now_ns, random, out);
     }

@@ -20,6 +20,7 @@ const SCRIPT: &str = "return(redis.call(unpack(ARGV)))";
 /// Lists are replaced after this many transactions, which keeps them short.
 const TRANSACTIONS_PER_GENERATION: usize = 64;
 const TRIES_MAX: u32 = 4;
+const PROBES_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) enum Job {
@@ -42,6 +43,8 @@ pub(super) type Order = (Job, Vec<String>);
 #[derive(Debug, Default)]
 pub(super) struct Workload {
     history: Vec<ListTransaction>,
+    /// The transaction whose keys are being probed, and how many probes are left.
+    probed: (usize, usize),
     events: u64,
     elements: i64,
     pub(super) counters: Counters,
@@ -139,8 +142,26 @@ impl Workload {
         if random.chance(100_000) {
             commands[0] = format!("EVAL {SCRIPT} 1 {first_key} {}", commands[0]);
         }
+        if count > 1 && !self.is_probing() && random.chance(500_000) {
+            self.probed = (self.history.len() - 1, PROBES_MAX);
+        }
         let token = has_token.then(|| format!("ONCE t{}", self.history.len()));
         (job, if count == 1 { commands } else { multi(token.into_iter().chain(commands)) })
+    }
+
+    pub(super) fn is_probing(&self) -> bool {
+        self.probed.1 > 0 && self.history[self.probed.0].returned.is_none()
+    }
+
+    /// A plain command against a running transaction: reads a key that it writes, or writes one that it reads.
+    pub(super) fn probe(&mut self) -> Order {
+        self.probed.1 -= 1;
+        let operations = &self.history[self.probed.0].operations;
+        let wanted = match &operations[self.probed.1 % operations.len()] {
+            MicroOperation::Append { key, .. } => (key.to_string(), false),
+            MicroOperation::Read { key, .. } => (key.to_string(), true),
+        };
+        self.begin(vec![wanted], 0)
     }
 
     /// Appends to every current list, and reads all lists that were ever used.
