@@ -42,7 +42,7 @@ struct Metadata {
 /// The ways in which the binary is built.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Build {
-    /// The release profile, except for the lab: it takes half of the build time, and a serving node does not use it.
+    /// The release profile.
     Server,
     /// As it is installed: profile `dist`.
     Dist,
@@ -103,7 +103,7 @@ impl Repository {
     pub(crate) fn keypact(&self, build: Build) -> Result<PathBuf, Failure> {
         let task = Task::cargo(self, ["build", "--quiet", "--bin", "keypact"]);
         let (task, folder) = match build {
-            Build::Server => self.release_in("server", unoptimized(task, &["lab"])),
+            Build::Server => self.release_in("server", task),
             Build::Dist => (task.arguments(["--profile", "dist"]), self.target.join("dist")),
             // With the features that `cargo test` selects, so that nothing is compiled again.
             Build::Debug => (

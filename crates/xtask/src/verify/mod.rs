@@ -1,6 +1,7 @@
 //! `cargo xtask verify`: everything that must hold, step by step, and a table at the end.
 
 mod api;
+mod claims;
 mod install;
 mod patterns;
 mod programs;
@@ -99,6 +100,11 @@ const STEPS: &[Step] = &[
         name: "install",
         about: "the crates can be packaged; with --long, installed binaries serve",
         run: install::check,
+    },
+    Step {
+        name: "claims",
+        about: "each claim of the lab has a verdict; with --long, injected bugs refute the safety claims",
+        run: claims::check,
     },
     Step { name: "plants", about: "each planted bug is caught in its budget", run: simulation::plants },
     Step { name: "seeds", about: "no violation on seeds derived from the sources", run: simulation::seeds },
