@@ -75,21 +75,23 @@ def test_repeats_are_answered_when_the_table_or_memory_is_full(make_cluster):
 def test_100_concurrent_calls_through_a_leader_kill_take_effect_once(cluster, replication):
     leader, others = create(cluster, replication)
     start = threading.Barrier(100, timeout=60)
+    commands = [["EVAL", INCR, 1, "s:n"], ["INCR", "s:n"]]
+    if replication == "chain":
+        commands.reverse()  # The kill then interrupts the script.
 
     def call_all(client):
         replies = []
         with others[client % 2].connect() as connection:
             for token in range(6):
                 start.wait()
-                command = ["EVAL", INCR, 1, "s:n"] if token % 2 == (replication == "chain") else ["INCR", "s:n"]
                 if (token, client) == (3, 50):
                     leader.kill()
-                replies.append(until_answered(connection, "ONCE", token, *command))
+                replies.append(until_answered(connection, "ONCE", token, *commands[token % 2]))
         return replies
 
     with ThreadPoolExecutor(100) as pool:
         assert list(pool.map(call_all, range(100))) == [[1, 2, 3, 4, 5, 6]] * 100
-    assert until_answered(others[0], "ONCE", 0, "INCR", "s:n") == 1
+    assert until_answered(others[0], "ONCE", 0, *commands[0]) == 1
     assert until_answered(others[0], "GET", "s:n") == b"6"
 
 
