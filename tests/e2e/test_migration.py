@@ -166,6 +166,7 @@ def test_passwords_are_decoded_and_never_printed(node, start_redis):
     assert copy(node, "import", f"redis://default:s3%40cret@{source.address}")["failed"] == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", [1, -1], ids=["through-leader", "through-follower"])
 @pytest.mark.parametrize("command", ["RPUSH big", "XADD big * field"])
 def test_a_large_value_survives_a_leader_kill(cluster, start_redis, command, order):
