@@ -149,6 +149,8 @@ pub(super) struct Blocking {
     serving: BTreeSet<u64>,
     /// Reads and pops of their keys. As in Redis, a client that pushes and then reads sees the element already taken.
     delayed: Vec<Delayed>,
+    /// A woken move ended in this batch. The waiters of its destination are woken only at the batch's end.
+    has_moved: bool,
     issued: u64,
     has_timer: bool,
 }
@@ -156,7 +158,7 @@ pub(super) struct Blocking {
 impl Blocking {
     #[inline]
     pub(super) fn is_serving(&self) -> bool {
-        !self.serving.is_empty()
+        !self.serving.is_empty() || self.has_moved
     }
 
     pub(super) fn id_of(&self, session: SessionId) -> Option<u64> {
@@ -180,7 +182,9 @@ impl Blocking {
         let timeout_ms =
             command.spec().flags.contains(Flags::BLOCKING).then(|| blocking::timeout_ms(&command));
         let Some(Ok(Some(timeout_ms))) = timeout_ms else {
-            if self.reads_served_key(&command, routing.database) {
+            if self.reads_served_key(&command, routing.database)
+                || (self.has_moved && command.spec().flags.contains(Flags::READONLY))
+            {
                 self.delayed.push(Delayed {
                     caller,
                     command,
@@ -240,8 +244,9 @@ impl Blocking {
         reply: Value,
     ) -> Option<Completion> {
         let Some(id) = self.id_of(caller.session) else { return Some((caller, reply)) };
-        self.serving.remove(&id);
+        let was_serving = self.serving.remove(&id);
         let blocked = self.blocked.get_mut(&id)?;
+        self.has_moved |= was_serving && matches!(blocked.command.spec().name, "blmove" | "brpoplpush");
         let code = error_code(&reply);
         if let (Phase::Resolving(index), None | Some("ERR" | "WRONGTYPE")) = (blocked.phase, code) {
             blocked.command = with_argument(&blocked.command, index, last_stream_id(&reply));
@@ -356,6 +361,7 @@ impl Blocking {
     }
 
     pub(super) fn flush(&mut self, cx: &mut Services<'_>) {
+        self.has_moved = false;
         for delayed in std::mem::take(&mut self.delayed) {
             let (command, database) = (&delayed.command, delayed.routing.database);
             // A move that has just been applied may be about to wake the next waiter.
