@@ -29,12 +29,12 @@ const AFTER: &str = "\
 Try it:
   keypact up                         three nodes on this machine
   redis-cli -p 7001 set greeting hello
-  keypact status                     who leads
+  keypact status                     nodes, leaders and lag
   keypact demo                       kills the leader under load and checks that nothing was lost
 
-Exit codes: 0 done; 1 checked and it does not hold; 2 could not be done (usage, configuration, a taken port).";
+Exit codes: 0 success; 1 a check failed or the request was refused; 2 usage, configuration or connection error.";
 
-/// A data store that speaks the Redis protocol; what was acknowledged is on a majority of disks.
+/// A Redis-compatible data store in which each keyspace chooses its replication and partitioning.
 #[derive(Parser)]
 #[command(name = "keypact", version, after_help = AFTER, max_term_width = 110)]
 struct Arguments {

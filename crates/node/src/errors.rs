@@ -41,7 +41,10 @@ pub(crate) fn lost_read(shared: &mut Shared) -> Value {
 
 pub(crate) fn overloaded(shared: &mut Shared) -> Value {
     shared.counters.overloaded += 1;
-    Value::error("TRYAGAIN", "OVERLOADED too much is under way; nothing was applied; try again later")
+    Value::error(
+        "TRYAGAIN",
+        "OVERLOADED too many commands are in flight; nothing was applied; try again later",
+    )
 }
 
 pub(crate) fn repartitioning() -> Value {

@@ -196,7 +196,7 @@ impl<D: Disk> Checkpoints<D> {
         };
         self.disk.rename(&writer.temporary, &name).map_err(error("rename"))?;
         writer.temporary.clear();
-        self.disk.sync_directory().map_err(error("sync the folder of"))?;
+        self.disk.sync_directory().map_err(error("sync the directory of"))?;
         let inner = Arc::new(Inner { file, name: described, group, id: writer.id, layout });
         self.replace(CheckpointReader { inner })?;
         Ok(writer.id)
@@ -241,7 +241,9 @@ impl<D: Disk> Checkpoints<D> {
     }
 
     fn sync_directory(&self) -> Result<(), StorageError> {
-        self.disk.sync_directory().map_err(|e| StorageError::io("sync the folder", self.disk.describe(""), e))
+        self.disk
+            .sync_directory()
+            .map_err(|e| StorageError::io("sync the directory", self.disk.describe(""), e))
     }
 }
 

@@ -50,7 +50,7 @@ pub enum StorageError {
         supported: u32,
     },
     /// Another process has the folder. Nothing was changed.
-    #[error("another process{} uses the folder {folder}: stop it first, or use another folder", Pid(*.pid))]
+    #[error("another process{} uses the directory {folder}: stop it, or choose another directory", Pid(*.pid))]
     Locked {
         /// The folder.
         folder: String,
@@ -58,7 +58,7 @@ pub enum StorageError {
         pid: Option<u32>,
     },
     /// The folder already has an identity; it is written only once. Nothing was changed.
-    #[error("{file} exists already: a folder's identity is written once and never changed")]
+    #[error("{file} exists already: a data directory's identity is written once and never changed")]
     IdentityExists {
         /// The file.
         file: String,
@@ -125,7 +125,7 @@ impl fmt::Display for Damage {
         }
         write!(
             f,
-            "; nothing was changed, and this node does not start on it: keep a copy of the folder, check the disk, then let this node join again with an empty folder: an older copy has forgotten what was confirmed"
+            "; nothing was changed, and this node does not start on it: keep a copy of the data directory, check the disk, then rejoin with an empty directory: an older copy lacks acknowledged writes"
         )
     }
 }

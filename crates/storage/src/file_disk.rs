@@ -36,11 +36,11 @@ impl FileDisk {
     pub fn open(folder: impl AsRef<Path>) -> Result<Self, StorageError> {
         let folder = folder.as_ref().to_path_buf();
         let name = folder.display().to_string();
-        make_folder(&folder).map_err(|e| StorageError::io("make the folder", name.clone(), e))?;
+        make_folder(&folder).map_err(|e| StorageError::io("create the directory", name.clone(), e))?;
         let lock = lock(&folder.join(LOCK), &name)?;
         let directory =
-            fs::File::open(&folder).map_err(|e| StorageError::io("open the folder", name.clone(), e))?;
-        directory.sync_all().map_err(|e| StorageError::io("sync the folder", name, e))?;
+            fs::File::open(&folder).map_err(|e| StorageError::io("open the directory", name.clone(), e))?;
+        directory.sync_all().map_err(|e| StorageError::io("sync the directory", name, e))?;
         Ok(Self { inner: Arc::new(Inner { folder, directory, _lock: Some(lock) }) })
     }
 
@@ -48,7 +48,8 @@ impl FileDisk {
     pub(crate) fn look(folder: &Path) -> Result<Self, StorageError> {
         let folder = folder.to_path_buf();
         let name = folder.display().to_string();
-        let directory = fs::File::open(&folder).map_err(|e| StorageError::io("open the folder", name, e))?;
+        let directory =
+            fs::File::open(&folder).map_err(|e| StorageError::io("open the directory", name, e))?;
         Ok(Self { inner: Arc::new(Inner { folder, directory, _lock: None }) })
     }
 

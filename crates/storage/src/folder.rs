@@ -140,7 +140,7 @@ impl<D: Disk> Folder<D> {
         if read_small(&self.disk, MARKER)?.is_some() {
             return Ok(true);
         }
-        let what = "it is missing, and with it perhaps the whole log: this folder was deleted in part";
+        let what = "it is missing, and with it perhaps the whole log: the data directory was partly deleted";
         Err(StorageError::damaged(self.disk.describe(MARKER), 0, what))
     }
 
@@ -151,7 +151,7 @@ impl<D: Disk> Folder<D> {
     pub fn log_was_made(&self) -> Result<(), StorageError> {
         for name in [IDENTITY, MARKER] {
             if read_small(&self.disk, name)?.is_none() {
-                let what = "it has just gone: somebody deletes this folder";
+                let what = "it disappeared: the data directory is being deleted";
                 return Err(StorageError::damaged(self.disk.describe(name), 0, what));
             }
         }
@@ -161,7 +161,7 @@ impl<D: Disk> Folder<D> {
                 move |e| StorageError::io(operation, name, e)
             };
             self.disk.remove(NEW).map_err(error("remove"))?;
-            self.disk.sync_directory().map_err(error("sync the folder of"))?;
+            self.disk.sync_directory().map_err(error("sync the directory of"))?;
         }
         Ok(())
     }

@@ -147,7 +147,7 @@ fn create<D: Disk>(disk: D, options: WalOptions, names: &[String]) -> Result<Rec
         move |e: io::Error| StorageError::io(operation, name, e)
     };
     let file = disk.create(&spare).map_err(error("create"))?;
-    file.reserve(options.segment_bytes).map_err(error("reserve room for"))?;
+    file.reserve(options.segment_bytes).map_err(error("reserve space for"))?;
     fill(&file, SECTOR_BYTES as u64, options.segment_bytes).map_err(error("fill"))?;
     let (sequence, first) = (1, Lsn::ZERO.next());
     let current = promote(&disk, &spare, file, sequence, options.seed, Lsn::ZERO, first)?;

@@ -103,7 +103,7 @@ pub(crate) fn promote<D: Disk>(
     file.write_uncached_at(0, &page).map_err(error("write to", spare))?;
     file.sync().map_err(error("sync", spare))?;
     disk.rename(spare, &segment_name(sequence)).map_err(error("rename", spare))?;
-    disk.sync_directory().map_err(error("sync the folder of", &segment_name(sequence)))?;
+    disk.sync_directory().map_err(error("sync the directory of", &segment_name(sequence)))?;
     Ok(Current { file, sequence, salt, offset: page.len() as u64 })
 }
 
@@ -178,7 +178,7 @@ impl<D: Disk> Wal<D> {
         if let Err(error) = file.reserve(self.options.segment_bytes) {
             // Kept, it would be taken for one that has its room.
             let _ = self.disk.remove(&name);
-            return Err(self.named_error("reserve room for", &name, error));
+            return Err(self.named_error("reserve space for", &name, error));
         }
         self.preparation = Preparation::Filling { name, file, filled: 0 };
         Ok(())
@@ -214,7 +214,7 @@ impl<D: Disk> Wal<D> {
         } else {
             self.disk.remove(&name).map_err(|e| self.named_error("remove", &name, e))?;
         }
-        self.disk.sync_directory().map_err(|e| self.named_error("sync the folder of", &name, e))?;
+        self.disk.sync_directory().map_err(|e| self.named_error("sync the directory of", &name, e))?;
         let dropped = self.segments.pop_front().expect("the oldest segment was found");
         assert_eq!(dropped.sequence, sequence, "segments are dropped in order");
         Ok(())

@@ -88,7 +88,7 @@ fn two_processes_can_not_share_a_folder() {
     assert!(matches!(error, StorageError::Locked { pid: Some(pid), .. } if pid == std::process::id()));
     let message = error.to_string();
     assert!(
-        message.contains(&format!("another process (pid {}) uses the folder", std::process::id())),
+        message.contains(&format!("another process (pid {}) uses the directory", std::process::id())),
         "{message}"
     );
     let clone = held.clone();

@@ -176,7 +176,7 @@ impl Sim {
 
 pub(super) fn known_plant(name: &str) -> Result<keypact_lab::PlantInfo, Failure> {
     keypact_lab::plants().find(|info| info.name == name).ok_or_else(|| {
-        Failure::cannot(format!("no planted bug {name:?}: `keypact sim --plant list` shows all"))
+        Failure::cannot(format!("no injected bug {name:?}: `keypact sim --plant list` shows all"))
     })
 }
 
@@ -188,7 +188,7 @@ pub(super) fn run_planted() -> Result<(), Failure> {
     let name = format!("release/keypact{}", std::env::consts::EXE_SUFFIX);
     let Some(binary) = places.iter().map(|place| place.join(&name)).find(|binary| binary.is_file()) else {
         return Err(Failure::cannot(format!(
-            "this binary has no planted bugs in it, and there is none with them at {}: build it with `cargo xtask plant`",
+            "this binary has no injected bugs in it, and there is none with them at {}: build it with `cargo xtask plant`",
             places[0].join(&name).display()
         )));
     };

@@ -259,7 +259,7 @@ impl View {
                 ]
             })
             .collect();
-        let header = ["node", "RESP", "peer", "HTTP", "alive", "seat", "role", "applied", "lag"];
+        let header = ["node", "RESP", "peer", "HTTP", "alive", "member", "role", "applied", "lag"];
         say(format!("cluster {}, version {}\n", self.cluster, self.cluster_version));
         say(table(&header, &["node", "applied", "lag"], &rows));
         let rows: Vec<Vec<String>> = self

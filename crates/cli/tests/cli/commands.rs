@@ -80,7 +80,7 @@ fn a_single_node_serves_from_its_file() {
 
     let second = keypact().args(["serve", "--config"]).arg(&config).output().unwrap();
     assert_eq!(second.status.code(), Some(2), "{}", text(&second.stderr));
-    assert!(text(&second.stderr).contains("uses the folder"), "{}", text(&second.stderr));
+    assert!(text(&second.stderr).contains("uses the directory"), "{}", text(&second.stderr));
     signal(child.id(), rustix::process::Signal::TERM);
     assert!(child.wait().unwrap().success(), "SIGTERM stops it cleanly");
 }
@@ -212,7 +212,7 @@ fn sim_runs_seeds_and_lists_what_it_has() {
 
     let rows: [(&[&str], &str); 6] = [
         (&["--scenario", "nonsense"], "no scenario"),
-        (&["--plant", "nonsense"], "no planted bug"),
+        (&["--plant", "nonsense"], "no injected bug"),
         (&["--seeds", "9..7"], "no seed is in 9..7"),
         (&["--seeds", "many"], "is not a number"),
         (&["--trace"], "--seed"),

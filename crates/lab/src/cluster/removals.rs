@@ -62,7 +62,10 @@ impl Removal {
             }
             (_, Value::Integer(0)) if self.may_be_gone => self.is_gone = true,
             _ => {
-                return Err(Violation::new("removal-is-final", format!("{step:?} of {self:?} got {reply:?}")));
+                return Err(Violation::new(
+                    "removal-is-final",
+                    format!("{step:?} of {self:?} got {reply:?}"),
+                ));
             }
         }
         Ok(())
