@@ -116,7 +116,7 @@ pub enum SimError {
     UnknownScenario(String),
     /// No plant of this name.
     UnknownPlant(String),
-    /// This build has no planted bugs in it.
+    /// This build has no injected bugs in it.
     PlantsNotBuiltIn,
     /// No seed at all.
     NoSeeds,
@@ -133,10 +133,10 @@ impl fmt::Display for SimError {
             }
             SimError::UnknownPlant(name) => {
                 let known: Vec<_> = plants().map(|info| info.name).collect();
-                write!(f, "no planted bug {name:?}; there are {}", known.join(", "))
+                write!(f, "no injected bug {name:?}; there are {}", known.join(", "))
             }
             SimError::PlantsNotBuiltIn => {
-                f.write_str("this build has no planted bugs in it (feature `plant`)")
+                f.write_str("this build has no injected bugs in it (feature `plant`)")
             }
             SimError::NoSeeds => f.write_str("no seeds to run"),
             SimError::TraceOfMany => f.write_str("a trace is of one seed"),
