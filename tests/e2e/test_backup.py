@@ -42,6 +42,7 @@ def test_everything_is_restored_into_a_smaller_and_a_larger_cluster(cluster, mak
         assert json.loads(target.nodes[0].cli("verify", "--json").stdout)["catalog"]["result"] == "equal"
 
 
+@pytest.mark.long
 def test_the_largest_values_are_restored_into_another_partitioning(node, make_cluster, tmp_path):
     large = random.randbytes(16 << 20)
     with node.connect() as c:
@@ -111,6 +112,7 @@ def test_an_interrupted_restore_serves_nothing_and_can_be_rerun(make_cluster, tm
     assert second("DBSIZE") == 2000
 
 
+@pytest.mark.long
 def test_a_backup_outlives_a_node_and_a_killed_one_holds_nothing(cluster, node, tmp_path):
     leader, follower = cluster.leader(), cluster.followers()[0]
     back_up_strings(leader, tmp_path / "first")

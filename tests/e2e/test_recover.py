@@ -47,6 +47,7 @@ def test_one_survivor_keeps_everything_and_refuses_old_members(cluster):
     assert [node["id"] for node in survivor.status()["nodes"]] == [3]
 
 
+@pytest.mark.long
 def test_two_of_five_survive_and_partitions_without_a_copy_are_listed(make_cluster):
     cluster = make_cluster(5)
     first = cluster.nodes[0]
