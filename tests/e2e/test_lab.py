@@ -98,8 +98,11 @@ def test_the_comparison_shows_each_trade_off(tmp_path):
     assert having(lambda row: row["lost_writes"] > 0) == {"leader-follower async"}
     assert having(lambda row: row["staleness_max_ms"] > 0) == {"leader-follower async", "gossip"}
     assert having(lambda row: row["partition_minority_availability_percent"] > 90) == {"gossip"}
-    assert having(lambda row: row["crash_availability_percent"] == 100) == {"gossip"}
     assert "All figures are simulated" in page.read_text()
+    # A Raft election makes only about two of 180 probes late, so one run can miss it.
+    for seed in (2, 3, 4):
+        rows += report("lab", "compare", "--partitioning", "hash", "--replication", "raft", "--seed", seed)["rows"]
+    assert having(lambda row: True) - having(lambda row: row["crash_availability_percent"] < 100) == {"gossip"}
 
 
 def test_a_live_comparison_partitions_real_nodes(tmp_path):
