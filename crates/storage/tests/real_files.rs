@@ -116,7 +116,7 @@ fn damage_names_file_place_and_what_to_do() {
     let disk = FileDisk::open(&folder.0).expect("the folder");
     let error = Wal::recover(disk, small_options(), |_| ()).map(|_| ()).expect_err("it is damaged");
     let message = error.to_string();
-    for part in [path.to_str().expect("text"), "at byte 4096", "l1 to l2", "join again"] {
+    for part in [path.to_str().expect("text"), "at byte 4096", "l1 to l2", "rejoin"] {
         assert!(message.contains(part), "{part} is not in: {message}");
     }
 }
