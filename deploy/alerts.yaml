@@ -63,7 +63,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps answering writes with UNCERTAIN."
       - alert: KeypactTransactionsInDoubt
-        expr: keypact_transactions_in_doubt > 0
+        expr: keypact_transaction_oldest_in_doubt_seconds > 10
         for: 2m
         labels: {severity: warning}
         annotations:
