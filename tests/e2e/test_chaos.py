@@ -57,15 +57,15 @@ class Workload:
 
 
 class Linearizable(Workload):
-    def __init__(self, *args):
+    def __init__(self, *args, value_bytes=100):
         super().__init__(*args)
-        self.events, self.keys = [], set()
+        self.events, self.keys, self.value_bytes = [], set(), value_bytes
 
     def step(self, client, number):
         key = f"{self.name}:{number // 100}-{random.randrange(4)}"
         self.keys.add(key)
         op = random.choice(["get", "get", "append", "append", "set"])
-        return self.record(client, number, op, key, *([] if op == "get" else [f"{number:0100}"]))
+        return self.record(client, number, op, key, *([] if op == "get" else [str(number).zfill(self.value_bytes)]))
 
     def record(self, client, process, op, key, *value):
         written = {"value": value[0]} if value else {}
@@ -184,7 +184,7 @@ def run(cluster, network, faults, etcd=None):
     rng, stop = random.Random(SEED), threading.Event()
     workloads = [
         Linearizable("hashed", "PARTITIONS 4"),
-        Linearizable("ranged", "PARTITIONING range SPLITSIZE 16384"),
+        Linearizable("ranged", "PARTITIONING range SPLITSIZE 16384", value_bytes=400),
         Linearizable("chained", "REPLICATION chain PARTITIONING ring PARTITIONS 3"),
         Linearizable("followed", "REPLICATION leader-follower ACKS 1 PARTITIONS 3"),
         Asynchronous("lossy", "REPLICATION leader-follower ACKS 0"),
@@ -197,6 +197,8 @@ def run(cluster, network, faults, etcd=None):
         administrator = pool.submit(administer, cluster, workloads, stop)
         try:
             wait_for_progress(workloads, tasks)
+            # A split needs seconds of a stable catalog, which the faults may never leave. More splits follow during them.
+            wait_for(lambda: fields(cluster.nodes[0]("KEYSPACE", "INFO", "ranged"))["partitions"] > 1, "a split")
             for _ in range(ROUNDS):
                 for fault in rng.sample(faults, len(faults)):
                     target = cluster.leader("catalog") if etcd else rng.choice(cluster.nodes)
@@ -212,5 +214,4 @@ def run(cluster, network, faults, etcd=None):
         counts = {outcome: len(numbers) for outcome, numbers in workload.outcomes.items()}
         print(workload.name, counts, workload.judge(cluster))
     assert administrator.result() == {"CREATE", "ALTER", "DROP"}
-    assert fields(cluster.nodes[0]("KEYSPACE", "INFO", "ranged"))["partitions"] > 1, "no split happened"
     cluster.nodes[0].cli("verify")
