@@ -61,7 +61,10 @@ pub(super) fn obstacle(cx: &Services<'_>, member: &Member) -> Option<JoinProgres
     }
     let roster = cx.catalog().roster();
     let replaced = roster.nodes().iter().find(|known| known.resp == member.resp).map(Member::node_id);
-    let ids = roster.nodes().iter().map(|known| known.id).chain(roster.gone().iter().map(|(id, _)| *id));
+    // The peers' roster can name a node whose admission was lost, and keeps that node's addresses under its id.
+    let others = cx.roster().nodes().iter().filter(|known| known.resp != member.resp);
+    let ids = roster.nodes().iter().chain(others).map(|known| known.id);
+    let ids = ids.chain(roster.gone().iter().map(|(id, _)| *id));
     let id = replaced.unwrap_or(NodeId(ids.max().unwrap_or(0).wrapping_add(1)));
     let offer = Member { id: id.0, incarnation: roster.next_life(id).0, ..member.clone() };
     if id == cx.id() || cx.is_reachable(id) {

@@ -217,6 +217,12 @@ impl Members {
                 self.propose(cx, &CatalogCommand::Admit { member }.encode());
             }
             Some(_) => {}
+            // An operator added it and the entry was lost in an election, but a node that restarted meanwhile has spread it.
+            None if cx.roster().node(member.node_id()) == Some(&member) => {
+                if let Ok(command) = self.check_leader(cx).and_then(|()| admission(cx, &member)) {
+                    self.propose(cx, &command.encode());
+                }
+            }
             None => {
                 self.asking.retain(|other| other.id != member.id);
                 if self.asking.len() < ASKING_MAX {

@@ -125,6 +125,27 @@ fn who_was_let_in_is_known_after_a_restart() {
     }
 }
 
+/// The leader logs an admission and restarts, which puts the node into its roster. The next leader overwrites the entry.
+#[test]
+fn an_admission_that_survives_only_in_the_roster_is_completed() {
+    let mut cluster = Cluster::new(3, Reads::Lease);
+    cluster.until(|cluster| cluster.nodes.values().all(|node| node.catalog().is_founded()));
+    let (member, leader) = (cluster.furnish(4, 1), cluster.catalog_leader().expect("someone leads"));
+    cluster.network(move |packet| if packet.from == leader { Fate::Lost } else { Fate::Arrives });
+    cluster.operate(&Order::Add(member));
+    cluster.settle();
+    cluster.crash(leader, true);
+    cluster.until(|cluster| cluster.catalog_leader().is_some());
+    cluster.network_heals();
+    cluster.start(leader);
+    cluster.advance(3_000);
+    for node in cluster.nodes.values() {
+        assert_eq!((node.roster().nodes().len(), node.catalog().nodes().len()), (4, 3));
+    }
+    cluster.start(4);
+    cluster.until(|cluster| cluster.is_made_of(&[1, 2, 3, 4]));
+}
+
 #[test]
 fn a_node_is_let_in_by_an_operator_only() {
     let mut cluster = Cluster::new(3, Reads::Lease);
