@@ -130,6 +130,21 @@ def test_a_backup_outlives_a_node_and_a_killed_one_holds_nothing(cluster, node, 
     assert node("DBSIZE") == 2000
 
 
+def test_a_node_that_missed_the_start_of_a_restore_gets_no_command_through(cluster, tmp_path):
+    leader, late = cluster.leader(), cluster.followers()[0]
+    back_up_strings(leader, tmp_path, count=10)
+    with leader.connect() as c, late.connect() as writer, late.connect() as reader:
+        assert (writer("FLUSHALL"), reader("GET", "key:1")) == ("OK", None)
+        late.pause()
+        writer.send("SET", "key:1", "late")
+        reader.send("GET", "key:2")
+        wait_for(lambda: c("BACKUP", "RESTORE", FORMAT) == "OK")
+        run(c, ("BACKUP", "LOAD", stream(tmp_path)))
+        late.resume()
+        assert isinstance(writer.read(), Error) and isinstance(reader.read(), Error)
+        assert run(c, "BACKUP FINISH", "STRLEN key:1") == ["OK", 200]
+
+
 @pytest.mark.long
 def test_a_backup_between_splits_is_restored_through_a_node_failure(node, cluster, tmp_path):
     with node.connect() as c:

@@ -2,7 +2,8 @@
 
 use keypact_resp::Value;
 
-use crate::services::Services;
+use crate::SessionId;
+use crate::services::{Module, Services};
 
 /// The deadlines are advisory and expire by themselves. A backup checks afterwards that nothing interfered.
 #[derive(Clone, Copy, Debug, Default)]
@@ -15,6 +16,15 @@ pub(crate) struct Holds {
     pub(crate) moves_until_ns: u64,
     /// Clients' data commands are refused with [`loading`].
     pub(crate) is_restoring: bool,
+}
+
+impl Holds {
+    /// Whether a restore forbids the data commands of this router connection. Those of `Transactions` are clients' too.
+    #[inline]
+    pub(crate) fn refuses(&self, session: SessionId) -> bool {
+        self.is_restoring
+            && ![Module::Session, Module::Controller, Module::Backup].map(Module::session).contains(&session)
+    }
 }
 
 impl Services<'_> {

@@ -44,6 +44,10 @@ pub(super) enum Question {
         position: (u64, u64),
         version: Vec<u8>,
     },
+    /// Whether the node refuses data commands, under the marker of this table revision or a later one.
+    Closed {
+        revision: u64,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -7,6 +7,7 @@
 //!            └─ a client wrote a key just before ─▶ none
 //! ```
 //! Invariant: keys are deleted only under `loading`, which is set only after the closed cluster was found empty.
+//! That check starts once the nodes of all running replicas have the marker, so it sees every write that they accepted.
 //! Each change of the marker is conditional on the table's revision, so a new attempt displaces the one before.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -43,6 +44,8 @@ enum Step {
     Count,
     /// Sets or removes the marker, together with other changes.
     Mark(Option<&'static [u8]>, Vec<RecordChange>),
+    /// Waits until the nodes of the running replicas have the marker.
+    Close,
     /// An entry in every partition.
     Everywhere(Operation<'static>),
     Survey,
@@ -121,7 +124,6 @@ impl Restore {
         let [check, clear] = [Operation::Check, Operation::Clear].map(Step::Everywhere);
         let steps = match (state(cx.catalog()), aborts) {
             (None, true) => return Err(ErrorReply::err("there is no unfinished restore")),
-            (None, false) => vec![Step::Count, mark(Some(CLOSED)), check, mark(Some(LOADING)), clear],
             (Some(LOADING), _) => {
                 // A gossip replica deletes only the writes that have reached it.
                 let mut steps = vec![mark(Some(LOADING)), Step::Survey, Step::Replicate, clear];
@@ -129,7 +131,13 @@ impl Restore {
                 steps
             }
             (Some(_), true) => vec![mark(None)],
-            (Some(_), false) => vec![mark(Some(CLOSED)), check, mark(Some(LOADING)), clear],
+            (found, false) => {
+                let mut steps = if found.is_none() { vec![Step::Count] } else { Vec::new() };
+                // The check asks one gossip replica, which must first have the writes of the others.
+                steps.extend([mark(Some(CLOSED)), Step::Close, Step::Survey, Step::Replicate]);
+                steps.extend([check, mark(Some(LOADING)), clear]);
+                steps
+            }
         };
         let revision = cx.catalog().table_revision(Table::Backup);
         Ok(Restore {
@@ -243,12 +251,20 @@ impl Restore {
                     }
                 }
             }
+            Step::Close => {
+                let revision = self.revision;
+                self.round.begin(to_replicas(cx, &groups, &|_| Question::Closed { revision }));
+            }
             Step::Survey => {
                 self.versions = Versions::default();
                 self.round.begin(to_replicas(cx, &groups, &|_| Question::Position));
             }
             Step::Replicate => self.round.begin(to_replicas(cx, &groups, &|group| Question::Restored {
-                position: self.lanes.get(&group).map_or((0, 0), |lane| (self.attempt, lane.next_entry)),
+                position: self
+                    .lanes
+                    .get(&group)
+                    .filter(|lane| lane.next_entry > 0)
+                    .map_or((0, 0), |lane| (self.attempt, lane.next_entry)),
                 version: self.versions.encoded(group),
             })),
             Step::Change(bytes) => self.push(CATALOG, Call::Catalog(bytes)),

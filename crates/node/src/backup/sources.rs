@@ -12,7 +12,7 @@ use super::message::{Answer, Hold, Message, Question, Subject};
 use super::round::encode_version;
 use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
 use crate::Catalog;
-use crate::catalog::Span;
+use crate::catalog::{Span, Table};
 use crate::env::MS;
 use crate::services::{Outcome, Services};
 use crate::session::leads;
@@ -142,6 +142,10 @@ impl Sources {
                 let is_behind = store.is_some_and(|store| !has_reached(store, version))
                     || cx.partition(group).is_some_and(|partition| partition.restore_position() < *position);
                 (!is_behind).then_some(Answer::Confirmed)
+            }
+            Question::Closed { revision } => {
+                let is_current = cx.catalog().table_revision(Table::Backup) >= *revision;
+                (is_current && cx.holds().is_restoring).then_some(Answer::Confirmed)
             }
             Question::Read => return self.read(cx, from, subject),
             Question::Open { .. } | Question::Check if store.is_some() => self.decide(cx, subject, question),

@@ -16,7 +16,7 @@ use crate::replica::{Admission, Freshness};
 use crate::timers::TimerKey;
 use crate::wire::parts::{self, PART_BYTES, REPLY_BYTES_MAX};
 use crate::wire::{Conditions, Frame, Token, value};
-use crate::{CATALOG, Forward, ForwardReply, PeerFrame, PeerMessage, Resolution, Traffic, errors};
+use crate::{CATALOG, Forward, ForwardReply, PeerFrame, PeerMessage, Resolution, SessionId, Traffic, errors};
 
 const STREAMS_MAX: usize = 65_536;
 /// Commands of one stream that wait for their turn. More are dropped, and time out at the sender.
@@ -118,7 +118,12 @@ impl Stream {
             return false;
         }
         self.next_place += 1;
-        if conditions.revision < replica.span_revision() && command.covers_keyspace() {
+        // A sender with a newer catalog has seen the restore end.
+        if env.shared.holds.refuses(SessionId(self.sender.key.session))
+            && conditions.revision <= env.shared.catalog.revision()
+        {
+            self.sender.reply(place, Resolution::Value(crate::backup::loading()), None, env);
+        } else if conditions.revision < replica.span_revision() && command.covers_keyspace() {
             self.sender.reply(place, Resolution::Value(errors::wrong_partition()), None, env);
         } else if !is_write
             && self.in_flight == 0

@@ -12,7 +12,7 @@ use crate::{SessionId, errors};
 
 const MAX_RESENDS: u8 = 4;
 /// Codes that say that one attempt was not applied. They say nothing of an earlier one.
-const REFUSALS: [&str; 4] = ["CLUSTERDOWN", "TRYAGAIN", "OOM", "WRONGPARTITION"];
+const REFUSALS: [&str; 5] = ["CLUSTERDOWN", "TRYAGAIN", "OOM", "WRONGPARTITION", "LOADING"];
 
 /// Who gets a reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

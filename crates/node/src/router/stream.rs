@@ -166,6 +166,11 @@ impl Stream {
             queue.answer(self.group, &request.header, errors::uncertain(scope.env.shared), scope.env);
             return None;
         }
+        if scope.env.shared.holds.refuses(queue.session) {
+            // It was routed before the restore began.
+            queue.answer(self.group, &request.header, crate::backup::loading(), scope.env);
+            return None;
+        }
         if !scope.env.shared.completions.is_empty() {
             // One of them may hand back an earlier command.
             self.resume(queue, scope.env);

@@ -44,6 +44,7 @@ impl Reservation {
             (replica.partition().ok_or(Response::Failed)?, &self.claim, &self.claim.keys);
         if !keys.iter().all(|lock| partition.owns(&lock.key))
             || (claim.is_whole && claim.revision < replica.span_revision())
+            || cx.holds().is_restoring
         {
             return Err(Response::Failed);
         }
