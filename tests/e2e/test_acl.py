@@ -131,6 +131,9 @@ def test_no_wrapper_escapes_the_rules_at_any_node(shared_cluster):
             assert "can't access" in across[-1][1]
             for line in ("ONCE t PX 9000 SET private 1", "KEYRANGE other - +", "KEYRANGE whole - +"):
                 assert run(app, line).startswith("NOPERM"), line
+            for keyspace in ("other", "whole", "default"):
+                assert app("KEYSPACE", "LOSSES", keyspace).startswith("NOPERM"), keyspace
+            assert "NOPERM" not in app("KEYSPACE", "LOSSES", "app")
             assert isinstance(run(app, "ONCE t ONCE u SET private 1"), Error)
             assert (run(app, "ONCE t SET mine 1"), run(app, "KEYRANGE app - +")) == ("OK", [])
     assert first("EXISTS", "private") == 0

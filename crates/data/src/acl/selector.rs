@@ -115,7 +115,7 @@ impl Selector {
             }
         }
         match command.spec().name {
-            "keyrange" if !self.reads_all_under(range_prefix) => {
+            "keyrange" | "keyspace|losses" if !self.reads_all_under(range_prefix) => {
                 Err(Denial::new(Reason::Key, &[range_prefix, b"*"].concat()))
             }
             "sort" | "sort_ro" if !self.reads_all_under(b"") => {

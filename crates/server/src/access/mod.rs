@@ -94,9 +94,13 @@ impl Core {
         once::inner(command).map_or(Ok(()), |inner| permissions.check(&inner, b""))
     }
 
-    /// What all keys start with that a `KEYRANGE` can list. A keyspace that is a whole database has no prefix.
+    /// What all keys start with that a `KEYRANGE` or `KEYSPACE LOSSES` can show. A keyspace that is a whole database has no prefix.
     fn range_prefix(&self, command: &Command) -> Vec<u8> {
-        let name = command.argument(1).filter(|_| command.spec().name == "keyrange");
+        let name = match command.spec().name {
+            "keyrange" => command.argument(1),
+            "keyspace|losses" => command.argument(2),
+            _ => None,
+        };
         name.filter(|name| self.node.is_prefix_keyspace(name))
             .map_or_else(Vec::new, |name| [name, b":"].concat())
     }
