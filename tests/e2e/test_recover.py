@@ -81,6 +81,12 @@ def test_a_copy_from_another_host_supplies_newer_data(cluster):
     assert [stale("GET", "g:new"), stale("GET", "new")] == [b"1", b"1"]
 
 
+def test_the_partial_data_of_an_unfinished_restore_is_refused(node):
+    assert node("BACKUP", "RESTORE", "keypact-backup-1") == "OK"
+    node.stop()
+    assert "a restore was unfinished" in refusal("--config", node.config, "--yes")
+
+
 def test_transactions_in_doubt_stay_whole(cluster):
     survivor = cluster.nodes[0]
     create_keyspaces(survivor)

@@ -83,6 +83,8 @@ pub struct Salvaged {
     pub members: Vec<Member>,
     /// Whether the survivors include a majority of its catalog's voters.
     pub has_catalog_majority: bool,
+    /// Whether a restore into it was unfinished, so that it holds only part of a backup.
+    pub has_unfinished_restore: bool,
     /// Its keyspaces.
     pub keyspaces: Vec<KeyspaceSummary>,
     /// Their partitions.
@@ -168,6 +170,7 @@ impl Salvage {
         let mut salvaged = Salvaged {
             members: catalog.nodes().to_vec(),
             has_catalog_majority: 2 * voters().filter(has_survived).count() > voters().count(),
+            has_unfinished_restore: super::restore::is_unfinished(&catalog),
             keyspaces,
             partitions,
             transactions,

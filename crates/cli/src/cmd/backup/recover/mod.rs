@@ -47,7 +47,7 @@ pub(crate) struct Recover {
     /// Confirm that all other members are stopped for good
     #[arg(long, short)]
     yes: bool,
-    /// Continue although the survivors are a majority, or a missing member's port is open
+    /// Continue although the survivors are a majority, a missing member's port is open, or a restore is unfinished
     #[arg(long)]
     force: bool,
     /// Print JSON
@@ -88,6 +88,11 @@ impl Recover {
             return Ok(());
         }
         if !self.force {
+            if salvaged.has_unfinished_restore {
+                return Err(Failure::cannot(
+                    "a restore was unfinished, so nothing was changed. Restore the backup into a new cluster, or pass --force to keep the partial data.",
+                ));
+            }
             check_majority_is_lost(&salvaged, &identities)?;
             salvaged
                 .members

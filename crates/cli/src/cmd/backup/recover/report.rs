@@ -60,6 +60,9 @@ impl Report {
         for keyspace in rebuild::keyspaces(salvaged) {
             fit(&keyspace, members.len(), &mut warnings)?;
         }
+        if salvaged.has_unfinished_restore {
+            warnings.push("A restore was unfinished, so the data may be only part of its backup.".to_owned());
+        }
         let mut transactions = salvaged.transactions.clone();
         transactions.sort_by_key(|transaction| transaction.outcome != "partial");
         Ok(Report {
