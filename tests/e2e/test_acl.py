@@ -241,7 +241,7 @@ def test_secrets_are_never_shown_or_stored(make_cluster):
     lines = f"""CONFIG SET slowlog-log-slower-than 0; ACL SETUSER u on +@all >{SECRET}; ACL SETUSER u {SECRET}
         ; AUTH u {SECRET}; AUTH {SECRET}; HELLO 2 AUTH u {SECRET}; HELLO 2 u {SECRET}; ONCE t AUTH {SECRET}; MULTI
         ; AUTH u {SECRET}; EXEC; ACL DRYRUN u AUTH {SECRET}; COMMAND GETKEYS AUTH {SECRET}; KEYPACT JOIN {SECRET}
-        ; CONFIG SET requirepass {SECRET}; ECHO end"""
+        ; CONFIG SET password {SECRET}; CONFIG SET join_token {SECRET}; CONFIG SET requirepass {SECRET}; ECHO end"""
     with node.connect() as monitor, node.connect() as client:
         shown = monitor("MONITOR")
         for line in lines.split(";"):

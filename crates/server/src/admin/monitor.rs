@@ -33,7 +33,7 @@ pub(crate) fn redacted(command: &Command) -> Arguments {
     let words: Vec<&[u8]> = command.arguments().iter().collect();
     let names_secret = |word: &[u8]| {
         let word = word.to_ascii_lowercase();
-        word.ends_with(b"pass") || word.ends_with(b"auth")
+        ["pass", "password", "auth", "token"].iter().any(|end| word.ends_with(end.as_bytes()))
     };
     let is_secret = |at: usize| match command.spec().name {
         "auth" => at > 0,
