@@ -56,6 +56,10 @@ impl Server {
         for address in &self.addresses {
             match self.connect_to(address) {
                 Ok(peer) => return Ok(peer),
+                // A port without TLS waits for the end of a command that the handshake never sends.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    causes.push(format!("cannot connect to {address}: no answer; does that port use TLS?"))
+                }
                 Err(error) => causes.push(format!("cannot connect to {address}: {error}")),
             }
         }
