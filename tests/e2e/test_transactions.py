@@ -1,5 +1,6 @@
 """Transactions across partitions, keyspaces and databases."""
 
+import hashlib
 import itertools
 import random
 import threading
@@ -137,6 +138,18 @@ def test_once_covers_a_transaction(nodes, client, keys):
         subscriber("SUBSCRIBE", keys[0])
         announced = ["ONCE order-3", *commands[1:], f"PUBLISH {keys[0]} m"]
         assert [transact(client, *announced) for _ in range(2)] == [["OK", 1, 1, 1], ["OK", 1, 1, 0]]
+
+
+def test_once_does_not_run_a_transaction_whose_script_is_unknown(nodes, client):
+    source = f"{INCR} -- cached at one node"
+    commands = ["ONCE order-4", ("EVALSHA", hashlib.sha1(source.encode()).hexdigest(), 1, "r:sha"), "INCR c:sha"]
+    assert client("EVAL", source, 1, "r:sha") == 1
+    assert transact(client, *commands) == ["OK", 2, 1]
+    with nodes[2].connect() as other:
+        refusal = transact(other, *commands)
+        assert other("GET", "c:sha") == b"1" and refusal.startswith("NOSCRIPT")
+        other("SCRIPT", "LOAD", source)
+        assert transact(other, *commands) == ["OK", 2, 1]
 
 
 @pytest.mark.parametrize(("name", "replication"), [("lossy", "leader-follower ACKS 0"), ("merged", "gossip")])

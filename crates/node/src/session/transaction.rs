@@ -136,6 +136,8 @@ impl Transaction {
                     databases.push(selected);
                     sources.push_back(Source::Entry);
                 }
+                // Another node may know the script, and the token's partition and fingerprint depend on it.
+                Err(error) if self.token.is_some() => return Err(error.into()),
                 Err(error) => sources.push_back(Source::Known(error.into())),
             }
             if bytes > MAX_BYTES {
