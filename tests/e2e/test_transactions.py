@@ -152,6 +152,21 @@ def test_once_does_not_run_a_transaction_whose_script_is_unknown(nodes, client):
         assert transact(other, *commands) == ["OK", 2, 1]
 
 
+def test_once_with_partition_atomicity_survives_a_split_and_covers_a_flush(client):
+    cache = "REPLICATION leader-follower ACKS 0 ATOMICITY partition"
+    create(client, ranged=f"{cache} PARTITIONING range", flushed=f"{cache} DATABASE 5 PARTITIONS 4")
+    commands = ["ONCE order-5", "INCR ranged:a", "INCR ranged:z"]
+    assert transact(client, *commands) == ["OK", 1, 1]
+    assert client("KEYSPACE", "SPLIT", "ranged", "m") == "OK"
+    assert transact(client, *commands) == ["OK", 1, 1]
+    assert client("MGET", "ranged:a", "ranged:z") == [b"1", b"1"]
+    assert client("SELECT", 5) == "OK"
+    for _ in range(2):
+        assert transact(client, "ONCE order-6", "FLUSHDB", "SET a 1") == ["OK"] * 3
+        added = pipeline(client, *(f"SETNX {number} 1" for number in range(20)))
+    assert added == [0] * 20
+
+
 @pytest.mark.parametrize(("name", "replication"), [("lossy", "leader-follower ACKS 0"), ("merged", "gossip")])
 def test_other_keyspaces_must_opt_in(client, name, replication):
     create(client, **{name: f"REPLICATION {replication} PARTITIONS 4"})

@@ -11,7 +11,7 @@ use keypact_resp::Value;
 use super::message::Claim;
 use super::{DEPENDENT_COMMANDS_MAX, LOCKS_MAX, PARTITIONS_MAX};
 use crate::catalog::{Atomicity, DATABASES, GroupDescriptor};
-use crate::{Catalog, MANIFEST, Replication};
+use crate::{Catalog, MANIFEST, Partitioning, Replication};
 
 pub(super) struct Plan {
     pub(super) program: Program,
@@ -115,7 +115,12 @@ fn needs_locks(
     // Without locks, only the share that runs first can stop the others.
     let conditions: usize =
         claims.values().map(|claim| claim.watches.len().max(claim.token.iter().len())).sum();
-    let is_divisible = program.is_independent() && conditions <= 1;
+    // Each share records the token under its first key, so a repeat must divide into the same shares, each with a key.
+    let may_split =
+        |id: GroupId| catalog.group(id).is_some_and(|group| group.policy.partitioning == Partitioning::Range);
+    let may_miss_token =
+        request.token.is_some() && claims.iter().any(|(id, claim)| claim.keys.is_empty() || may_split(*id));
+    let is_divisible = program.is_independent() && conditions <= 1 && !may_miss_token;
     if weak.is_empty() {
         return Ok(claims.len() > 1 || !is_divisible || request.token.is_some());
     }
