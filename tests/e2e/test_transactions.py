@@ -167,6 +167,14 @@ def test_once_with_partition_atomicity_survives_a_split_and_covers_a_flush(clien
     assert added == [0] * 20
 
 
+def test_once_commits_across_partitions_when_the_reply_is_too_large_to_store(client):
+    assert client("SETRANGE", "c:wide", 2**20 - 1, "v") == 2**20
+    commands = ["ONCE order-7", "INCR r:wide", *["GET c:wide"] * 17]
+    assert transact(client, *commands)[:2] == ["OK", 1]
+    assert transact(client, *commands).startswith("ONCEAPPLIED")
+    assert pipeline(client, "GET r:wide", "DEL c:wide") == [b"1", 1]
+
+
 @pytest.mark.parametrize(("name", "replication"), [("lossy", "leader-follower ACKS 0"), ("merged", "gossip")])
 def test_other_keyspaces_must_opt_in(client, name, replication):
     create(client, **{name: f"REPLICATION {replication} PARTITIONS 4"})

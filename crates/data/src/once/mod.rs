@@ -168,10 +168,11 @@ fn store_encoded(write: &mut Write<'_>, token: &Token, key: &[u8], reply: &[u8])
     if store.is_evaluating() { store.tokens.insert_trial(record) } else { store.tokens.insert(record) }
 }
 
-/// An entry that stores `reply` under `token` in the partition of `key`, without executing anything.
-pub fn record(token: &Token, key: &[u8], reply: &Value) -> Command {
+/// An entry that stores `reply` under `token` in the partition of `key`, without executing anything. If the key and
+/// the reply exceed `room_bytes`, it stores only that the command ran.
+pub fn record(room_bytes: usize, token: &Token, key: &[u8], reply: &Value) -> Command {
     let mut encoded = Vec::new();
-    binary::encode(reply, &mut encoded);
+    encode(room_bytes, key, reply, &mut encoded);
     record_entry(token, Some(key), &encoded)
 }
 

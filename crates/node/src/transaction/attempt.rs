@@ -142,7 +142,7 @@ impl Attempt {
         }
         while self.awaited == 0 && !self.send_round(cx, link) {
             match self.phase {
-                Phase::Evaluating if self.reply.is_none() => self.next_round(request),
+                Phase::Evaluating if self.reply.is_none() => self.next_round(cx, request),
                 Phase::Evaluating if self.writes => return self.commit(cx, link),
                 Phase::Evaluating => {
                     self.phase = Phase::Confirming;
@@ -184,7 +184,7 @@ impl Attempt {
         self.awaited > 0
     }
 
-    fn next_round(&mut self, request: &Request) {
+    fn next_round(&mut self, cx: &Services<'_>, request: &Request) {
         let next_reply =
             |group| self.parts.get_mut(&group).and_then(|part| part.replies.next()).unwrap_or(Value::Null);
         let mut steps = self.program.advance(self.order.drain(..).map(next_reply).collect());
@@ -192,7 +192,8 @@ impl Attempt {
         if let (Some(reply), Some(token), Some(group)) = (&self.reply, &request.token, self.token_group)
             && !Bug::TokenNotRecorded.is_planted()
         {
-            steps.push((group, once::record(token, request.first_key().unwrap_or_default().1, reply)));
+            let key = request.first_key().unwrap_or_default().1;
+            steps.push((group, once::record(cx.options().config.value_limit_bytes, token, key, reply)));
         }
         self.assign(steps);
     }
