@@ -49,21 +49,18 @@ pub fn violation(violation: &Violation) -> String {
     let line = if wrong.invoked.line > 0 { format!(" (line {})", wrong.invoked.line) } else { String::new() };
     let witness = &violation.witness;
     let number = witness.operations.len();
-    let first = if violation.exact {
-        "C"
-    } else {
-        "(The limits were reached: perhaps an earlier one is to blame.) C"
-    };
+    let caveat =
+        if violation.exact { "" } else { " The search hit its limit, so an earlier one may be the cause." };
     let before = if witness.past_left_out {
-        "what the value was before them does not matter".to_owned()
+        "the earlier value is irrelevant".to_owned()
     } else {
         format!("the value before them is {}", violation.initial)
     };
-    let exactly = if witness.minimal { "" } else { " (shrinking was cut short by the limits)" };
+    let exactly = if witness.minimal { "" } else { " (not minimal, because the search hit its limit)" };
     writeln!(
         text,
-        "{first}an't be explained{of_key}: process {} {} => {}{line}.\n\
-         Before it returned, {} operations can be explained, in an order that ends with:",
+        "No linearization includes this operation{of_key}: process {} {} => {}{line}.{caveat}\n\
+         Before it returned, {} operations are linearizable, in an order that ends with:",
         wrong.process,
         shortened(&call(&wrong.call)),
         shortened(&answer(wrong)),
@@ -76,7 +73,7 @@ pub fn violation(violation: &Violation) -> String {
         }
         writeln!(
             text,
-            "Enough to show it{exactly}: {number} operation{}; {before}:",
+            "Counterexample{exactly}: {number} operation{}; {before}:",
             if number == 1 { "" } else { "s" },
         )
     })
@@ -125,7 +122,7 @@ fn timeline(text: &mut String, operations: &[WitnessOperation], wrong: &Operatio
             Some(end) => format!("|{}|", "-".repeat(end.saturating_sub(start + 1))),
             None => format!("|{}...", "-".repeat(width.saturating_sub(start + 1))),
         };
-        let mark = if operation == wrong { "  <- can't be explained" } else { "" };
+        let mark = if operation == wrong { "  <- violation" } else { "" };
         let gap = " ".repeat(start);
         let line =
             if operation.invoked.line > 0 { operation.invoked.line.to_string() } else { String::new() };

@@ -43,12 +43,12 @@ macro_rules! plants {
 
 plants! {
     (ResultAfterEffect, "result-after-effect", "idempotency", "the result of an operation is stored after its effect, not with it"),
-    (FingerprintIgnored, "fingerprint-ignored", "idempotency", "a token that is used for another operation is answered with the first one's result"),
-    (FalsyRunAgain, "falsy-run-again", "idempotency", "a result that is nil, 0 or empty is taken for no result, and the operation runs again"),
-    (ForgottenTakenForNew, "forgotten-taken-for-new", "idempotency", "a token that was forgotten is taken for a new one"),
+    (FingerprintIgnored, "fingerprint-ignored", "idempotency", "a token reused for another operation returns the first operation's result"),
+    (FalsyRunAgain, "falsy-run-again", "idempotency", "a nil, 0 or empty result counts as missing, so the operation runs again"),
+    (ForgottenTakenForNew, "forgotten-taken-for-new", "idempotency", "an evicted token is treated as new"),
     (OverflowAtAttempt64, "overflow-at-attempt-64", "retry", "the delay wraps around after many attempts"),
-    (BudgetNeverRefilled, "budget-never-refilled", "retry", "neither first tries nor time put anything into the retry budget"),
-    (UncertainWithoutToken, "uncertain-without-token", "retry", "what may have been applied is tried again without a token"),
+    (BudgetNeverRefilled, "budget-never-refilled", "retry", "the retry budget is never refilled"),
+    (UncertainWithoutToken, "uncertain-without-token", "retry", "an operation with an unknown outcome is retried without a token"),
     (HalfOpenAdmitsAll, "half-open-admits-all", "circuit-breaker", "a half-open breaker lets every call through"),
     (WindowNeverEvicts, "window-never-evicts", "circuit-breaker", "calls that have left the window still count in its rates"),
     (ProbeSuccessLeavesOpen, "probe-success-leaves-open", "circuit-breaker", "a breaker opens again although its probes succeeded"),

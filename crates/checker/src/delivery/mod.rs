@@ -254,7 +254,7 @@ fn check_each(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
             let DeliveryEvent::Deliver(id) = placed.event else { continue };
             let Some(origin) = history.origins[id] else {
                 let witness = format!(
-                    "process {process} delivers {:?}{}, which nobody broadcast",
+                    "process {process} delivers {:?}{}, which was never broadcast",
                     history.names[id],
                     at(placed.line)
                 );
@@ -391,7 +391,7 @@ fn check_one_order(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
         if let Some(start) = path.iter().position(|id| *id == before) {
             let names: Vec<String> = path[start..].iter().rev().map(|id| history.told(*id)).collect();
             let witness = format!(
-                "in a circle, each is delivered before the next by some process: {}",
+                "in a cycle, each is delivered before the next by some process: {}",
                 names.join(", ")
             );
             return Err(violation("total", witness));

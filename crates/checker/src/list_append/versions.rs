@@ -112,7 +112,7 @@ impl<'a> Versions<'a> {
                 continue;
             }
             let text = format!(
-                "{}\n  read {key} as {}, against what it had read or appended itself",
+                "{}\n  read {key} as {}, which contradicts its own reads or appends",
                 described(index, transaction),
                 shown(list)
             );
@@ -182,11 +182,11 @@ impl Told<'_> {
                 self.say(
                     "duplicate-elements",
                     &[index],
-                    &format!("{element} stands twice in {}", shown(list)),
+                    &format!("{element} occurs twice in {}", shown(list)),
                 );
             }
             let Some(&(writer, _)) = of_key.writers.get(element) else {
-                self.say("unwritten-read", &[index], &format!("nobody appended {element}"));
+                self.say("unwritten-read", &[index], &format!("{element} was never appended"));
                 continue;
             };
             match self.transactions[writer].outcome {
@@ -201,7 +201,7 @@ impl Told<'_> {
                 _ => {
                     applied[writer] = true;
                     if let Some(aborted) = dirty {
-                        let what = format!("{element} stands after an element that was not applied");
+                        let what = format!("{element} follows an element that was not applied");
                         self.say("dirty-update", &[aborted, writer, index], &what);
                     }
                 }

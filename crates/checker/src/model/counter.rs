@@ -52,7 +52,7 @@ impl Model for Counter {
             (Call::Read, Some(Answer::Integer(seen))) => Ok(CounterOp::Read(Some(*seen))),
             (Call::Read, Some(Answer::Value(value))) => match number(value) {
                 Some(seen) => Ok(CounterOp::Read(Some(seen))),
-                None => Err(format!("read of {value}, which is no number")),
+                None => Err(format!("read of {value}, which is not a number")),
             },
             (&Call::Add(by), None) => Ok(CounterOp::Add { by, after: None }),
             (&Call::Add(by), Some(&Answer::Integer(after))) => Ok(CounterOp::Add { by, after: Some(after) }),

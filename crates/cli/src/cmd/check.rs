@@ -26,24 +26,24 @@ const AFTER: &str = r#"Examples:
 
 Models: register (read, write), cas-register (and compare-and-set), counter (add, read), kv (strings by key);
 list-append (transactions over lists: strict serializability, with the cycle that disproves it);
-fifo, causal, total (deliveries of broadcasts: the order, validity, no duplication, agreement; total says nothing of fifo).
+fifo, causal, total (deliveries of broadcasts: the order, validity, no duplication, agreement; total does not imply fifo).
 Deliveries are one JSON object a line, the lines of each process in its own order:
   {"process":1,"type":"broadcast","message":"a"}   {"process":2,"type":"deliver","message":"a"}
-  {"process":3,"type":"skip","of":1,"upto":4}      it joined behind the first 4 of process 1
+  {"process":3,"type":"skip","of":1,"upto":4}      it joined after the first 4 messages of process 1
   {"process":2,"type":"crash"}   {"process":2,"type":"start"}
-  {"type":"rest"}                                  all is quiet: agreement is judged
-Formats are told by their content: our own (one JSON object a line), EDN (Jepsen, Knossos), Jepsen logs.
+  {"type":"rest"}                                  nothing is in flight, so agreement is checked
+The format is detected from the content: JSON lines, EDN (Jepsen, Knossos) or a Jepsen log.
 A table of expected verdicts has the columns path, check, valid; an undecided row counts as wrong.
-Exit codes: 0 linearizable, strictly serializable, in order (all rows right); 1 not, or undecided; 2 can't be read."#;
+Exit codes: 0 the property holds (all rows are right); 1 it is violated or undecided; 2 a file is unreadable or has no operations."#;
 
 /// Check recorded histories for linearizability, strict serializability, or an order of delivery
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Check {
-    /// What the history is of
+    /// The data model and the property to check
     #[arg(long, value_parser = parse_model, required_unless_present = "expected")]
     model: Option<Model>,
-    /// What each object holds at first: a number, a string, or nil [default: nil; of a counter 0]
+    /// Each object's initial value: a number, a string, or nil [default: nil, or 0 for a counter]
     #[arg(long, value_name = "VALUE|nil", conflicts_with = "expected", allow_hyphen_values = true)]
     init: Option<String>,
     /// How long each file may take: 500ms, 60s, 5m
@@ -149,9 +149,7 @@ impl Check {
 
     fn lists(&self) -> Result<(), Failure> {
         if self.to_edn.is_some() || self.init.is_some() {
-            return Err(Failure::cannot(
-                "--to-edn and --init are not for list-append: lists are empty at first",
-            ));
+            return Err(Failure::cannot("--to-edn and --init are not for list-append: lists start empty"));
         }
         let mut reports = Vec::with_capacity(self.files.len());
         for file in &self.files {
@@ -206,7 +204,7 @@ impl Check {
                 note(format!(
                     "WRONG {}: {}",
                     row.path,
-                    row.error.as_deref().unwrap_or("another verdict than expected")
+                    row.error.as_deref().unwrap_or("the verdict differs from the expected one")
                 ));
             }
         });
@@ -315,7 +313,11 @@ fn say_delivery_report(report: &DeliveryReport) {
         None => format!("in {} order", report.model),
         Some(violation) => format!("not in {} order: {}", report.model, violation.property),
     };
-    let rest = if report.at_rest { "" } else { "; not at rest, so agreement was not judged" };
+    let rest = if report.at_rest {
+        ""
+    } else {
+        "; agreement was not checked, because the history has no rest event"
+    };
     say(format!(
         "{}: {verdict}\n  {} deliveries of {} messages at {} processes, {:.1} ms{rest}",
         report.path.display(),

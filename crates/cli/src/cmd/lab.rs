@@ -212,7 +212,7 @@ impl Cap {
             "available",
             "stops after",
             "resumes after",
-            "after healing",
+            "after recovery",
         ];
         say(table(&head, &head[3..], &report.rows.iter().map(cells).collect::<Vec<_>>()));
         say("\nAfter the partition heals:\n");

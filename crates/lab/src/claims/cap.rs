@@ -210,7 +210,7 @@ pub fn cap(seed: u64) -> CapReport {
 
 pub(super) const TRADE_OFF: Claim = claim!(
     53,
-    "Under a cut each keyspace keeps consistency or availability",
+    "In a network partition each keyspace keeps consistency or availability",
     "The leader, the head or one gossip replica is isolated for 5 s. Consistent means a linearizable history of writes and \
      read values, with no write lost. Available means writes on both sides 95 % of the time. Each keyspace must keep what its \
      contract states.",

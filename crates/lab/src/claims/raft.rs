@@ -51,7 +51,7 @@ fn safe(effort: Effort) -> Result<Finding> {
 
 pub(super) const LIVE: Claim = claim!(
     32,
-    "Raft is live: it elects a leader and goes on",
+    "Raft is live: it elects a leader and makes progress",
     "Five nodes are cut off from each other until none leads. Then three, without the old leader, are reconnected. In every \
      run they must acknowledge a write within 3 s.",
     live

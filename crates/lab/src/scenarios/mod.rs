@@ -113,7 +113,7 @@ pub(crate) static ENTRIES: &[Entry] = &[
         "leader-follower alone, with a small catalog that changes leaders",
         |seeds, options| run_scenario(&LeaderFollowerScenario, seeds, options),
     ),
-    entry("chain", "chain replication alone, with a small catalog that resplices it", |seeds, options| {
+    entry("chain", "chain replication alone, with a small catalog that repairs it", |seeds, options| {
         run_scenario(&ChainScenario, seeds, options)
     }),
     entry(
@@ -126,7 +126,7 @@ pub(crate) static ENTRIES: &[Entry] = &[
     }),
     entry(
         "gossip",
-        "replicas that all take writes, with a small catalog; they leave, come back, lose their disks",
+        "gossip alone, with a small catalog; replicas leave, return and lose their disks",
         |seeds, options| run_scenario(&GossipScenario, seeds, options),
     ),
     entry("range", "ordered slices split, merge and move under crashes; range queries", |seeds, options| {
@@ -138,21 +138,21 @@ pub(crate) static ENTRIES: &[Entry] = &[
     entry("ring", "nodes join and leave a ring under crashes", |seeds, options| {
         run_scenario(&RingScenario, seeds, options)
     }),
-    entry("fifo", "a broadcast group: each sender's messages in their order", |seeds, options| {
+    entry("fifo", "FIFO broadcast: each sender's messages in order", |seeds, options| {
         run_scenario(&FifoScenario, seeds, options)
     }),
-    entry("causal", "a broadcast group whose members change: nothing before its causes", |seeds, options| {
+    entry("causal", "causal broadcast while members change", |seeds, options| {
         run_scenario(&CausalScenario, seeds, options)
     }),
-    entry("total", "one order for all, by a sequencer whom a small catalog replaces", |seeds, options| {
+    entry("total", "total order broadcast by a sequencer that a small catalog replaces", |seeds, options| {
         run_scenario(&TotalScenario::<SequencerKind>::default(), seeds, options)
     }),
-    entry("total-raft", "one order for all, over Raft", |seeds, options| {
+    entry("total-raft", "total order broadcast over Raft", |seeds, options| {
         run_scenario(&TotalScenario::<RaftKind>::default(), seeds, options)
     }),
     entry(
         "beyond",
-        "whole nodes under more faults than they must bear: none may serve wrong data",
+        "whole nodes under more faults than a majority survives: none may serve wrong data",
         |seeds, options| run_scenario(&BeyondScenario, seeds, options),
     ),
     entry(
@@ -162,20 +162,20 @@ pub(crate) static ENTRIES: &[Entry] = &[
     ),
     entry(
         "idempotency",
-        "tokens and sessions, before a service that crashes between effect and answer",
+        "tokens and sessions, against a service that crashes between effect and reply",
         |seeds, options| run_scenario(&IdempotencyScenario, seeds, options),
     ),
     entry(
         "retry",
-        "policy, jitter and budget, before a service that fails in many ways",
+        "policy, jitter and budget, against a service that fails in many ways",
         |seeds, options| run_scenario(&RetryScenario, seeds, options),
     ),
     entry(
         "circuit-breaker",
-        "a breaker for each service, while services fail, are slow, fall silent and crash",
+        "a breaker for each service, while services fail, slow down, hang and crash",
         |seeds, options| run_scenario(&CircuitBreakerScenario, seeds, options),
     ),
-    entry("crdt", "conflict-free types on replicas that anybody may change at any time", |seeds, options| {
+    entry("crdt", "conflict-free types on replicas that are all written concurrently", |seeds, options| {
         run_scenario(&CrdtScenario, seeds, options)
     }),
 ];

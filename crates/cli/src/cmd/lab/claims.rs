@@ -19,7 +19,7 @@ Examples:
 
 Exit codes: 0 every claim has a verdict, whichever it is; 1 an experiment or its control failed; 2 invalid arguments.";
 
-/// Test common claims about the patterns, each beside a control
+/// Test common claims about the patterns, each against a control
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(super) struct Claims {
