@@ -33,6 +33,6 @@ impl Failure {
 
     /// The user stopped it.
     pub(crate) fn interrupted() -> Failure {
-        Failure { code: 130, text: String::from("stopped before it was done") }
+        Failure { code: 130, text: String::from("interrupted") }
     }
 }

@@ -64,7 +64,7 @@ pub enum StorageError {
         file: String,
     },
     /// The checkpoint that was asked for is not there (any more). Nothing was changed.
-    #[error("group {group} has no checkpoint {id} (any more): ask for the newest one")]
+    #[error("group {group} has no checkpoint {id}: ask for the newest one")]
     NoCheckpoint {
         /// Whose.
         group: GroupId,

@@ -100,7 +100,7 @@ impl fmt::Display for End {
                 write!(f, "the frame begins with record {found}, not with {expected}")
             }
             End::BadRecord { lsn } => write!(f, "record {lsn} is not what was written"),
-            End::Short => write!(f, "the frame goes on behind the end of the file"),
+            End::Short => write!(f, "the frame extends past the end of the file"),
         }
     }
 }

@@ -67,7 +67,7 @@ const TOKEN_AFTER: &str = "\
 Example:
   keypact node token --host db1 > token
 
-Whoever has the token can join the cluster and read all data. To change it, set `join_token` on every node.";
+Anyone with the token can join the cluster and read all data. To change it, set `join_token` on every node.";
 
 /// However short `--timeout` is, the catalog gets this long to take a change.
 const COMMIT_SECONDS: u64 = 10;
@@ -221,7 +221,7 @@ impl Transfer {
         let (node, target, deadline) = (self.node, &self.target, deadline(self.timeout));
         let view = target.view()?;
         if !view.knows(node) {
-            return Err(Failure::wrong(format!("refused: node {node} is no member")));
+            return Err(Failure::wrong(format!("refused: node {node} is not a member")));
         }
         // A drained node has no replica of `default` that could lead.
         for group in view.groups().filter(|group| *group == GROUPS[0] || view.needs(group, node)) {

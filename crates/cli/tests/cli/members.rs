@@ -392,8 +392,8 @@ fn orders_that_can_not_be_are_refused() {
         );
     };
     refused(&["add", "--id", "2"], "node 2 is a member already");
-    refused(&["remove", "9"], "node 9 is no member");
-    refused(&["transfer", "9"], "node 9 is no member");
+    refused(&["remove", "9"], "node 9 is not a member");
+    refused(&["transfer", "9"], "node 9 is not a member");
     let taken = format!("127.0.0.1:{}", up.port + 1);
     let output = node(&up, &dir, 0, &["add", "--at", &taken]);
     assert!(output.status.code() == Some(2), "{}", text(&output.stderr));

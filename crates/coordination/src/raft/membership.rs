@@ -142,17 +142,20 @@ impl core::fmt::Display for ChangeRefusal {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             ChangeRefusal::NotLeader { leader: 0 } => {
-                f.write_str("this node does not lead, nor knows who does")
+                f.write_str("this node is not the leader and knows of none")
             }
             ChangeRefusal::NotLeader { leader } => write!(f, "node {leader} leads, not this one"),
-            ChangeRefusal::NotReady => f.write_str("the leader has just begun; try again"),
-            ChangeRefusal::UnderWay => f.write_str("another change is under way; try again"),
+            ChangeRefusal::NotReady => f.write_str("the leader has not yet committed in its term; try again"),
+            ChangeRefusal::UnderWay => f.write_str("another change is in progress; try again"),
             ChangeRefusal::Nothing => f.write_str("nothing to change, or a node is named twice"),
-            ChangeRefusal::AlreadyMember { node } => write!(f, "node {node} is there already"),
-            ChangeRefusal::NotMember { node } => write!(f, "node {node} is no member"),
-            ChangeRefusal::WrongSeat { node } => write!(f, "node {node} has no seat for that"),
+            ChangeRefusal::AlreadyMember { node } => write!(f, "node {node} is already a member"),
+            ChangeRefusal::NotMember { node } => write!(f, "node {node} is not a member"),
+            ChangeRefusal::WrongSeat { node } => write!(f, "node {node} has the wrong role for that change"),
             ChangeRefusal::NotCaughtUp { node, missing } => {
-                write!(f, "node {node} has not caught up: {missing} entries are missing, or it is not heard")
+                write!(
+                    f,
+                    "node {node} has not caught up: {missing} entries are missing, or it does not respond"
+                )
             }
             ChangeRefusal::WouldLoseQuorum { alive, quorum } => {
                 write!(f, "would lose quorum: {alive} voters alive, {quorum} needed")

@@ -145,7 +145,7 @@ impl NodeConfig {
             return Err(ConfigError { what: "at most 7 members: each write waits for a majority of them" });
         }
         if self.members.len() > 2 * NODES_MAX {
-            return Err(ConfigError { what: "at most 14 nodes to ask" });
+            return Err(ConfigError { what: "at most 14 nodes to contact" });
         }
         self.validate_any_size()
     }
@@ -187,13 +187,10 @@ impl NodeConfig {
             ),
             (
                 self.election_jitter_ms > 0,
-                "election_jitter_ms must be at least 1, or candidates split the vote for ever",
+                "election_jitter_ms must be at least 1, or candidates split the vote indefinitely",
             ),
             (self.drift_bound_ppm < 500_000, "drift_bound_ppm must be under 500000"),
-            (
-                self.clock_skew_bound_ms > 0,
-                "clock_skew_bound_ms must be at least 1: clocks are never quite equal",
-            ),
+            (self.clock_skew_bound_ms > 0, "clock_skew_bound_ms must be at least 1"),
             (self.disk_hang_ms > 0, "disk_hang_ms must be at least 1"),
             (self.hold_ms > 0, "hold_ms must be at least 1"),
             (self.forward_timeout_ms > 0, "forward_timeout_ms must be at least 1"),

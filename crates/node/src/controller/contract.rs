@@ -106,7 +106,7 @@ fn loss(policy: &Policy, replicas: usize) -> String {
              failover lost."
         ),
         Replication::Gossip => format!(
-            "A write that has not spread when all replicas that hold it (at least {copies}) are lost for good, and all but one of \
+            "A write that has not spread when all replicas that hold it (at least {copies}) are lost permanently, and all but one of \
              concurrent writes to a string or hash field."
         ),
     };

@@ -59,8 +59,8 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             ConfigError::Members => "a group has 1 to 256 members, none of them number 0",
-            ConfigError::DuplicateMember => "a member stands twice",
-            ConfigError::NotAMember => "this node is no member, and does not join",
+            ConfigError::DuplicateMember => "a member is listed twice",
+            ConfigError::NotAMember => "this node is not a member and is not joining",
             ConfigError::Identity => "a node's number has 48 bits, its incarnation 16",
             ConfigError::Zero => "a limit or an interval is 0",
         })

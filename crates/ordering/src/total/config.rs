@@ -48,7 +48,7 @@ impl ConfigError {
     pub fn what(self) -> &'static str {
         match self {
             ConfigError::Members => "a group has 1 to 1,024 members, each once",
-            ConfigError::NotAMember => "this node is no member",
+            ConfigError::NotAMember => "this node is not a member",
             ConfigError::Identity => "a node's number is above 0 and has 48 bits",
             ConfigError::Zero => "a limit or an interval is 0",
         }

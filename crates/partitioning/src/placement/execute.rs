@@ -78,9 +78,9 @@ impl fmt::Display for ExecutorError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ExecutorError::Plan(error) => write!(f, "{error}; nothing changed"),
-            ExecutorError::Stale(id) => write!(f, "step {id} is not under way; nothing changed"),
+            ExecutorError::Stale(id) => write!(f, "step {id} is not in progress; nothing changed"),
             ExecutorError::Map(error) => write!(f, "{error}"),
-            ExecutorError::Busy => f.write_str("a plan is under way; nothing changed"),
+            ExecutorError::Busy => f.write_str("a plan is in progress; nothing changed"),
             ExecutorError::OldPlan { plan_id, newest } => {
                 write!(f, "plan {plan_id} comes after plan {newest}; nothing changed")
             }

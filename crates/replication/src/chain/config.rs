@@ -76,7 +76,7 @@ impl ConfigError {
         match self {
             ConfigError::Members => "a chain has 1 to 16 members, none of them n0",
             ConfigError::DuplicateMember => "a member is named twice",
-            ConfigError::NotAMember => "this node is no member",
+            ConfigError::NotAMember => "this node is not a member",
             ConfigError::Zero => "a time or a limit is zero",
             ConfigError::DriftBoundTooLarge => "the drift bound is half or more",
             ConfigError::TailTooSmall => {

@@ -84,8 +84,8 @@ impl ConfigError {
         match self {
             ConfigError::Members => "the first view has 1 to 16,384 members, none of them n0",
             ConfigError::Zero => "a time or a limit is zero",
-            ConfigError::NoFanOut => "a round speaks to nobody",
-            ConfigError::TooManyAcks => "more acknowledgements are wanted than there are others",
+            ConfigError::NoFanOut => "fan_out must be at least 1",
+            ConfigError::TooManyAcks => "acks exceeds the number of other replicas",
             ConfigError::IdleBelowInterval => "the idle interval is below the interval",
         }
     }

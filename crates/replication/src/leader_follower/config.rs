@@ -84,8 +84,8 @@ impl ConfigError {
         match self {
             ConfigError::Members => "a group has 1 to 16 members, none of them n0",
             ConfigError::DuplicateMember => "a member is named twice",
-            ConfigError::NotAMember => "this node, or the first leader, is no member",
-            ConfigError::TooManyAcks => "more acknowledgements are wanted than there are followers",
+            ConfigError::NotAMember => "this node, or the first leader, is not a member",
+            ConfigError::TooManyAcks => "acks exceeds the number of followers",
             ConfigError::Zero => "a time, a limit or the first epoch is zero",
             ConfigError::DriftBoundTooLarge => "the drift bound is half or more",
             ConfigError::TailTooSmall => {

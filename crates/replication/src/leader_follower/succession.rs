@@ -236,7 +236,7 @@ pub enum Blocked {
 impl fmt::Display for Blocked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Blocked::NotSealing => f.write_str("no change of leaders is under way"),
+            Blocked::NotSealing => f.write_str("no failover is in progress"),
             Blocked::TooFewSealed { sealed, needed } => {
                 write!(
                     f,

@@ -161,7 +161,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         if self.network.has_two_classes() && self.random.chance(300_000) {
             let traffic = self.random.pick(&[Traffic::Bulk, Traffic::Bulk, Traffic::Control]);
             self.counters.add("traffic-class-cut", 1);
-            self.print(format_args!("the next cut affects only {traffic:?} traffic"));
+            self.print(format_args!("the next network partition affects only {traffic:?} traffic"));
             self.network.cut_class(&cut, traffic, 1);
             self.go_on(kind, cut[0].0, Active::ClassCut(cut, traffic));
         } else {

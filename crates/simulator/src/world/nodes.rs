@@ -144,7 +144,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         self.trace.add(id.0 | u64::from(life) << 32);
         match started {
             Ok(process) => {
-                self.print(format_args!("{id} starts, life {life}"));
+                self.print(format_args!("{id} starts, boot {life}"));
                 let node = &mut self.nodes[index];
                 let process = node.process.insert(process);
                 // Before it speaks: it may be killed with its first words.
@@ -228,7 +228,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         self.observer.stepped(self.now_ns, node.id, process, &node.disk)?;
         self.stepping = None;
         if node.a_sync_failed && self.effects.stop.is_none() {
-            let detail = format!("{} goes on after a failed fsync", node.id);
+            let detail = format!("{} continues after a failed fsync", node.id);
             return Err(Violation::new("fail-stop", detail));
         }
         if node.damaged && process.caught_up() {

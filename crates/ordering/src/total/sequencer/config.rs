@@ -54,8 +54,8 @@ impl ConfigError {
     pub fn what(self) -> &'static str {
         match self {
             ConfigError::Members => "a group has 1 to 32 members, none of them number 0",
-            ConfigError::DuplicateMember => "a member stands twice",
-            ConfigError::NotAMember => "this node is no member",
+            ConfigError::DuplicateMember => "a member is listed twice",
+            ConfigError::NotAMember => "this node is not a member",
             ConfigError::Zero => "a time or limit is 0",
             ConfigError::LogTooSmall => "the log must hold twice what starts a checkpoint",
         }

@@ -25,7 +25,7 @@ Examples:
   keypact recover --config /etc/keypact/keypact.toml
   keypact recover --dir cluster --survivors 1,4 --yes
 
-Use it only when a majority of the nodes is lost for good. Stop the survivors first, and run it once, on one host: the survivors there become a new cluster with a new ID, which the old members cannot join.
+Use it only when a majority of the nodes is permanently lost. Stop the survivors first, and run it once, on one host: the survivors there become a new cluster with a new ID, which the old members cannot join.
 The old files are kept. If it is interrupted, run it again.";
 
 /// Form a new cluster from the survivors of a lost majority
@@ -111,8 +111,8 @@ impl Recover {
         if self.yes {
             return Ok(());
         }
-        note("If missing members run again, they may go on as a second cluster and accept writes.");
-        note("Type 'yes' to confirm that they are stopped for good:");
+        note("If missing members run again, they may form a second cluster and accept writes.");
+        note("Type 'yes' to confirm that they are stopped permanently:");
         let mut answer = String::new();
         std::io::stdin().read_line(&mut answer).map_err(Failure::cannot)?;
         if ["yes", "y"].iter().any(|word| answer.trim().eq_ignore_ascii_case(word)) {

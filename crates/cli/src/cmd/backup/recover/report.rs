@@ -40,7 +40,7 @@ fn row(partition: &PartitionReport) -> Vec<String> {
         (Loss::Nothing, _) => "no acknowledged write".to_owned(),
         (Loss::Everything, _) => "ALL KEYS".to_owned(),
         (_, 0) => "writes that had not reached a survivor".to_owned(),
-        (_, count) => format!("recent writes; {count} entries are cut to keep transactions whole"),
+        (_, count) => format!("recent writes; {count} entries are discarded to keep transactions whole"),
     };
     vec![
         partition.keyspace.clone(),
