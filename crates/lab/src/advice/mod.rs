@@ -285,11 +285,7 @@ impl Requirements {
                 "Keep the keys of one MULTI or multi-key write in one partition.",
             ),
             (
-                self.range_queries && is_asynchronous,
-                "With ACKS 0 partitions never split; add SPLIT points to get several.",
-            ),
-            (
-                self.range_queries && !is_asynchronous,
+                self.range_queries,
                 "The keyspace starts as one partition, as simulated, and splits as it grows.",
             ),
             (self.nodes < 3 && !candidate.is_gossip(), "Automatic failover needs at least three nodes."),

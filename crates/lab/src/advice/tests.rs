@@ -60,3 +60,12 @@ fn the_filter_agrees_with_the_contracts_that_nodes_state() {
         }
     }
 }
+
+#[test]
+fn every_range_keyspace_splits_as_its_note_states() {
+    let wanted = Requirements { range_queries: true, ..Requirements::default() };
+    for candidate in Candidate::all().iter().filter(|candidate| !candidate.is_gossip()) {
+        assert_ne!(candidate.policy.durability.name(), "none", "{} cannot split", candidate.name());
+        assert!(wanted.notes(candidate).iter().any(|note| note.contains("splits as it grows")));
+    }
+}
