@@ -242,20 +242,17 @@ impl<P: Protocol, M: StateMachine> Parent<P, M> {
 
 /// A checkpoint as it travels: applied index, then state.
 fn chunk_of(checkpoint: &Checkpoint, chunk: u32) -> Option<SnapshotChunk> {
-    let mut all = Vec::with_capacity(8 + checkpoint.state.len());
-    all.extend_from_slice(&checkpoint.applied.to_le_bytes());
-    all.extend_from_slice(&checkpoint.state);
-    let from = chunk as usize * CHUNK_BYTES;
-    if from >= all.len() {
+    let index = checkpoint.applied.to_le_bytes();
+    let (from, length) = (chunk as usize * CHUNK_BYTES, index.len() + checkpoint.state.len());
+    if from >= length {
         return None;
     }
-    let to = (from + CHUNK_BYTES).min(all.len());
-    Some(SnapshotChunk {
-        meta: checkpoint.meta.clone(),
-        chunk,
-        bytes: Bytes::copy_from_slice(&all[from..to]),
-        last: to == all.len(),
-    })
+    let to = (from + CHUNK_BYTES).min(length);
+    let bytes = match from {
+        0 => Bytes::from([&index[..], &checkpoint.state[..to - index.len()]].concat()),
+        _ => checkpoint.state.slice(from - index.len()..to - index.len()),
+    };
+    Some(SnapshotChunk { meta: checkpoint.meta.clone(), chunk, bytes, last: to == length })
 }
 
 /// The outlet behind the gate.
