@@ -97,6 +97,7 @@ def test_the_comparison_shows_each_trade_off(tmp_path):
     assert len(having(lambda row: row["source"] == "simulated" and 15 < row["join_moved_percent"] < 35)) == 5
     assert having(lambda row: row["lost_writes"] > 0) == {"leader-follower async"}
     assert having(lambda row: row["staleness_max_ms"] > 0) == {"leader-follower async", "gossip"}
+    assert having(lambda row: row["stale_reads_percent"] > 0) == {"leader-follower async", "gossip"}
     assert having(lambda row: row["partition_minority_availability_percent"] > 90) == {"gossip"}
     assert "All figures are simulated" in page.read_text()
     # A Raft election makes only about two of 180 probes late, so one run can miss it.

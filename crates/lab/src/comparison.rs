@@ -169,8 +169,12 @@ impl Trial {
             workload::mixed(&nodes, nodes.len(), 0.5).into_iter().map(|client| client.every(self.rtt_ns));
         let light = run(light.collect(), long_ns)?;
         let [reads, writes] = ["GET", "SET"].map(|name| light.all().filter(&|sample| sample.word(0) == name));
-        let counter = workload::counter_clients(1, &nodes, 2 * MS + self.rtt_ns);
-        let ages = run(counter, long_ns.max(100 * MS))?.all().read_ages_ms();
+        // The writer takes turns at each node: a forwarded write's reply is no faster than its replication, which hides staleness.
+        let mut ages = Vec::new();
+        for writer in &nodes {
+            let counter = workload::counter_clients(*writer, &nodes, 2 * MS + self.rtt_ns);
+            ages.extend(run(counter, long_ns.max(100 * MS) / self.nodes)?.all().read_ages_ms());
+        }
         Ok(Figures {
             read_p50_ms: reads.latency_ms(0.5),
             read_p99_ms: reads.latency_ms(0.99),
