@@ -215,7 +215,7 @@ impl Cap {
             "after recovery",
         ];
         say(table(&head, &head[3..], &report.rows.iter().map(cells).collect::<Vec<_>>()));
-        say("\nAfter the partition heals:\n");
+        say("\nGossip offers no strict reads, so none are attempted.\n\nAfter the partition heals:\n");
         let cells = |end: &CapEnd| {
             [
                 end.replication.to_owned(),

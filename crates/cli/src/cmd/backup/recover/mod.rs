@@ -44,7 +44,7 @@ pub(crate) struct Recover {
     /// Only list what may be lost
     #[arg(long)]
     dry_run: bool,
-    /// Confirm that all other members are stopped for good
+    /// Confirm that all other members are stopped permanently
     #[arg(long, short)]
     yes: bool,
     /// Continue although the survivors are a majority, a missing member's port is open, or a restore is unfinished
