@@ -59,14 +59,20 @@ pub fn violation(violation: &Violation) -> String {
     let exactly = if witness.minimal { "" } else { " (not minimal, because the search hit its limit)" };
     writeln!(
         text,
-        "No linearization includes this operation{of_key}: process {} {} => {}{line}.{caveat}\n\
-         Before it returned, {} operations are linearizable, in an order that ends with:",
+        "No linearization includes this operation{of_key}: process {} {} => {}{line}.{caveat}",
         wrong.process,
         shortened(&call(&wrong.call)),
         shortened(&answer(wrong)),
-        violation.explained.len(),
     )
     .and_then(|()| {
+        // It is also empty if the search for an order hit its limit.
+        if !violation.explained.is_empty() {
+            let count = violation.explained.len();
+            writeln!(
+                text,
+                "Before it returned, {count} operations are linearizable, in an order that ends with:"
+            )?;
+        }
         let from = violation.explained.len().saturating_sub(3);
         for operation in &violation.explained[from..] {
             writeln!(text, "  process {} {}", operation.process, label(operation, true))?;
