@@ -235,6 +235,16 @@ def test_ranges_split_by_size_through_a_kill(cluster):
     assert node("DBSIZE") == 1003
 
 
+def test_a_split_copies_more_than_one_command_holds(make_cluster):
+    node = make_cluster(1, value_limit_bytes=4096).nodes[0]
+    assert node("KEYSPACE", "CREATE", "r", "PARTITIONING", "range") == "OK"
+    keys, value = [f"r:x{n}" for n in range(100)], b"v" * 4000
+    fill(node, keys, value)
+    assert node("SETRANGE", "r:y", 300_000, "v") == 300_001
+    assert node("KEYSPACE", "SPLIT", "r", "m") == "OK"
+    assert has_all(node, keys, value) and node("STRLEN", "r:y") == 300_001
+
+
 def test_ranges_split_by_load(node):
     assert node("KEYSPACE", "CREATE", "r", "PARTITIONING", "range", "SPLITLOAD", 100) == "OK"
     keys = [f"r:{n}" for n in range(200)]

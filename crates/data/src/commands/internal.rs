@@ -40,7 +40,7 @@ pub(crate) const ROWS: &[Spec] = &[
     internal(REBASE_CLOCK, "entry-rebase-clock", 2, Flags::WRITE, NONE, Mutate(entry::apply_rebase_clock)),
     internal(STATE_HASH, "entry-state-hash", 1, Flags::WRITE, NONE, Mutate(entry::apply_state_hash)),
     internal(SET_RANGE, "entry-set-range", 4, Flags::WRITE, NONE, Mutate(range::apply_set_range)),
-    internal(IMPORT, "entry-import", 2, Flags::WRITE, NONE, Mutate(range::apply_import)),
+    internal(IMPORT, "entry-import", -2, Flags::WRITE, NONE, Mutate(range::apply_import)),
     internal(TRIM, "entry-trim", 2, Flags::WRITE, NONE, Mutate(range::apply_trim)),
     internal(EXPORT, "entry-export", 3, Flags::READONLY, NONE, Read(range::read_export)),
     internal(SPLIT_POINT, "entry-split-point", 1, Flags::READONLY, NONE, Read(range::read_split_point)),

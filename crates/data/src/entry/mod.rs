@@ -6,7 +6,7 @@ pub(crate) mod range;
 use bytes::Bytes;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
-pub use range::{export, import, set_range, split_point, trim};
+pub use range::{export, import, import_part, set_range, split_point, trim};
 
 use crate::command::Command;
 use crate::commands::internal::*;

@@ -131,8 +131,42 @@ pub fn import(page: &[u8]) -> Command {
     Command::internal(IMPORT, &[page])
 }
 
+/// Like [`import`], in commands that carry at most `max_bytes` of the page. The first `offset` is 0. Until the page is
+/// complete, the reply is the offset to send next.
+pub fn import_part(page: &[u8], offset: usize, max_bytes: usize) -> Command {
+    if page.len() <= max_bytes {
+        return import(page);
+    }
+    let header = [xxhash_rust::xxh3::xxh3_64(page), offset as u64, page.len() as u64].map(u64::to_be_bytes);
+    let rest = tail(page, offset);
+    Command::internal(IMPORT, &[&rest[..rest.len().min(max_bytes)], header.as_flattened()])
+}
+
 pub(crate) fn apply_import(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let (mut page, store) = (packed::Reader(argument(arguments, 1)), &mut *write.store);
+    let (part, store) = (argument(arguments, 1), &mut *write.store);
+    let Some(header) = arguments.get(2) else { return import_page(store, part) };
+    if store.scope.imported {
+        return Ok(Value::Null);
+    }
+    let (hash, offset, total) = (u64_at(header, 0).to_be_bytes(), u64_at(header, 8), u64_at(header, 16));
+    store.changed = true;
+    let parts = &mut store.scope.import_parts;
+    if !parts.starts_with(&hash) {
+        *parts = hash.to_vec();
+    }
+    if (parts.len() - hash.len()) as u64 == offset {
+        parts.extend_from_slice(part);
+    }
+    let received = (parts.len() - hash.len()) as u64;
+    if received < total {
+        return Ok(Value::Integer(received as i64));
+    }
+    let page = core::mem::take(parts);
+    import_page(store, &page[hash.len()..])
+}
+
+fn import_page(store: &mut Store, page: &[u8]) -> Reply {
+    let mut page = packed::Reader(page);
     let ((cursor, next), (clock, expired)) = page.next().zip(page.next()).ok_or(MALFORMED)?;
     if !store.scope.imported && cursor == store.scope.import_cursor {
         // To subscribers the keys are not new.
@@ -144,6 +178,7 @@ pub(crate) fn apply_import(write: &mut Write<'_>, arguments: &Arguments) -> Repl
         store.local.classes = classes;
         loaded?;
         store.clock_offset_ms = u64_at(clock, 0);
+        store.scope.import_parts = Vec::new();
         (store.scope.import_cursor, store.scope.imported) = (next.to_vec(), next.is_empty());
         store.changed = true;
     }

@@ -43,7 +43,8 @@ pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
     ];
     let order = scope.order.map(|order| (&b"order"[..], order_name(order)));
     let fences = scope.fences.iter().map(|prefix| (&b"fence"[..], &prefix[..]));
-    section(DESCRIPTOR, &mut fields.into_iter().chain(order).chain(fences));
+    let parts = (!scope.import_parts.is_empty()).then_some((&b"parts"[..], &scope.import_parts[..]));
+    section(DESCRIPTOR, &mut fields.into_iter().chain(order).chain(fences).chain(parts));
     if let Some(deadline) = store.streams.deadline_ms.map(u64::to_be_bytes) {
         section(STREAMS, &mut [(&[][..], &deadline[..])].into_iter().chain(store.streams.replies.iter()));
     }
@@ -97,6 +98,7 @@ fn load_field(store: &mut Store, (name, value): Item<'_>) -> Option<()> {
         b"end" => scope.end = value.to_vec(),
         b"splitting" => scope.splitting = value == [1],
         b"cursor" => scope.import_cursor = value.to_vec(),
+        b"parts" => scope.import_parts = value.to_vec(),
         b"imported" => scope.imported = value == [1],
         b"order" => scope.order = Some(parse_order(value)?),
         b"fence" => scope.fences.extend([value.to_vec()]),

@@ -26,6 +26,8 @@ pub(crate) struct Scope {
     pub(crate) splitting: bool,
     /// The export cursor of the page to import next.
     pub(crate) import_cursor: Vec<u8>,
+    /// The hash of a page that arrives in parts, followed by its bytes so far.
+    pub(crate) import_parts: Vec<u8>,
     pub(crate) imported: bool,
 }
 

@@ -288,3 +288,22 @@ fn only_an_sadd_of_existing_members_to_a_live_set_is_redundant() {
     assert_eq!(reply("SADD s b a", 10), None);
     assert!(["SADD s a c", "SADD h a", "SADD new a", "SREM s a"].iter().all(|line| reply(line, 0).is_none()));
 }
+
+#[test]
+fn a_page_is_imported_in_parts_despite_restarts_and_repeats() {
+    let (mut source, mut target, order) = (Replica::new(), Replica::new(), KeyOrder::Bytes);
+    let point = order.split_point(b"m");
+    source.partition.initialize(&entry::set_range(order, None, None));
+    source.run("SETRANGE x 2500 v");
+    source.apply(&entry::set_range(order, None, Some(&point)));
+    target.partition.initialize(&entry::set_range(order, Some(&point), None));
+    let page = source.apply(&entry::export(&point, b""));
+    let part = |offset| entry::import_part(page.as_bytes().unwrap(), offset, 1000);
+    assert_eq!(target.apply(&entry::import_part(&[0; 2000], 0, 1000)), Value::Integer(1000));
+    for (offset, next) in [(1000, 0), (0, 1000), (0, 1000), (2000, 1000), (1000, 2000)] {
+        assert_eq!(target.apply(&part(offset)), Value::Integer(next));
+        target.restart();
+    }
+    assert!(target.apply(&part(2000)).is_null() && target.apply(&part(0)).is_null());
+    assert_eq!(target.partition.state_hash(), source.partition.state_hash());
+}

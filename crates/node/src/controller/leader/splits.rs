@@ -36,6 +36,8 @@ const SAMPLES_OVER_LIMIT: u32 = 2;
 const LOAD_PARTITIONS_PER_NODE: usize = 2;
 /// Nor does it split a partition with fewer keys, whose load is due to hot keys.
 const LOAD_KEYS_MIN: u64 = 64;
+/// Room in an import command for everything but the page.
+const IMPORT_HEADER_BYTES: usize = 1 << 10;
 
 /// Time for replicas to sync the copy under `DURABILITY everysec`.
 const SYNC_NS: u64 = SECOND_NS / 2;
@@ -49,7 +51,8 @@ enum Step {
     Fence(Vec<String>),
     NarrowSource,
     Export(Bytes),
-    Import(Bytes),
+    /// A page, and how much of it the target has.
+    Import(Bytes, usize),
     Trim,
     /// Outside a split: narrows a group that has a new leader in this term, then trims it.
     RestoreRange(GroupId, u64),
@@ -117,9 +120,7 @@ impl Splits {
         }
         self.call = match &self.step {
             Some(Step::Commit(change)) => Some(shared.calls.change(cx, change.clone())),
-            Some(step) => {
-                command(cx.catalog(), step).map(|(group, command)| shared.calls.submit(cx, group, command))
-            }
+            Some(step) => command(cx, step).map(|(group, command)| shared.calls.submit(cx, group, command)),
             None => None,
         };
         if self.call.is_none() {
@@ -250,7 +251,8 @@ fn is_over_limit(catalog: &Catalog, group: &GroupDescriptor, previous: &Sample, 
     }
 }
 
-fn command(catalog: &Catalog, step: &Step) -> Option<(GroupId, Command)> {
+fn command(cx: &Services<'_>, step: &Step) -> Option<(GroupId, Command)> {
+    let catalog = cx.catalog();
     match *step {
         Step::FindPoint(group) => return Some((group, entry::split_point())),
         Step::RestoreRange(group, _) => return Some((group, set_range(catalog.group(group)?)?)),
@@ -267,7 +269,10 @@ fn command(catalog: &Catalog, step: &Step) -> Option<(GroupId, Command)> {
         Step::Fence(prefixes) => (target, entry::fence(prefixes.last()?.as_bytes(), catalog.revision())),
         Step::NarrowSource => (source, set_range_end(catalog.group(source)?, Some(point))?),
         Step::Export(cursor) => (source, entry::export(point, cursor)),
-        Step::Import(page) => (target, entry::import(page)),
+        Step::Import(page, offset) => {
+            let max_bytes = cx.options().config.command_limit_bytes() - IMPORT_HEADER_BYTES;
+            (target, entry::import_part(page, *offset, max_bytes))
+        }
         Step::Trim => (source, entry::trim(point)),
         Step::FindPoint(_) | Step::Commit(_) | Step::RestoreRange(..) | Step::RestoreKeys(..) => return None,
     })
@@ -303,10 +308,11 @@ fn next_step(catalog: &Catalog, step: Step, reply: Value) -> Option<Step> {
             Step::RestoreKeys(group, term)
         }
         (Step::NarrowSource, _) if catalog.topology().split()?.switched => Step::Trim,
-        (Step::Export(_), Value::Bulk(page)) => Step::Import(page),
-        (Step::Import(_), Value::Bulk(cursor)) => Step::Export(cursor),
-        (Step::Import(_), Value::Null) => Step::Commit(Change::SwitchSplit(target?)),
-        (Step::NarrowSource | Step::Export(_) | Step::Import(_), _) => Step::Export(Bytes::new()),
+        (Step::Export(_), Value::Bulk(page)) => Step::Import(page, 0),
+        (Step::Import(page, _), Value::Integer(offset)) => Step::Import(page, offset as usize),
+        (Step::Import(..), Value::Bulk(cursor)) => Step::Export(cursor),
+        (Step::Import(..), Value::Null) => Step::Commit(Change::SwitchSplit(target?)),
+        (Step::NarrowSource | Step::Export(_) | Step::Import(..), _) => Step::Export(Bytes::new()),
         (Step::Trim, Value::Integer(0)) => Step::Commit(Change::FinishSplit(target?)),
         (Step::Trim, _) => Step::Trim,
     })
