@@ -48,6 +48,17 @@ def test_writers_notice_no_split(shared_cluster):
     assert splits == ["OK", "OK"] and count > 0
 
 
+def test_a_node_that_missed_a_new_database_does_not_read_it_as_empty(cluster):
+    leader, (late, _) = cluster.leader("catalog"), cluster.followers("catalog")
+    with late.connect() as connection:
+        assert (connection("SELECT", 3), connection("GET", "k")) == ("OK", None)
+        late.pause()
+        wait_for(lambda: leader.client(db=3).set("k", "v"), "the database")
+        connection.send("GET", "k")
+        late.resume()
+        assert connection.read() is not None
+
+
 def test_a_partition_is_served_after_a_restart_without_a_catalog_quorum(cluster):
     node = cluster.nodes[0]
     assert node("KEYSPACE", "CREATE", "one", "REPLICAS", 1, "PARTITIONS", 6) == "OK"

@@ -43,6 +43,8 @@ pub(crate) enum Call {
         command: keypact_data::Command,
     },
     EnsureDatabase(u8),
+    /// Advances [`Shared::catalog_confirmed_ns`].
+    ConfirmCatalog,
 }
 
 pub(crate) struct Shared {
@@ -51,6 +53,8 @@ pub(crate) struct Shared {
     pub(crate) boot_id: u64,
     /// The newest known catalog. It can be ahead of the local catalog replica.
     pub(crate) catalog: Catalog,
+    /// `catalog` holds every change that was committed before this time.
+    pub(crate) catalog_confirmed_ns: Option<u64>,
     pub(crate) peers: Peers,
     pub(crate) timers: Timers,
     pub(crate) counters: Counters,
@@ -77,6 +81,7 @@ impl Shared {
             options,
             boot_id,
             catalog,
+            catalog_confirmed_ns: None,
             timers: Timers::default(),
             counters: Counters::default(),
             budgets: Budgets::default(),

@@ -185,6 +185,8 @@ pub(super) enum Request {
     System(System),
     /// Waits for the end of this `KEYSPACE CREATE`, which was sent to an earlier leader.
     ResumeCreate(Vec<Vec<u8>>),
+    /// Changes nothing. The response's index covers every change that was committed before the request.
+    Confirm,
 }
 
 impl Request {

@@ -124,6 +124,14 @@ impl Controller {
         }
     }
 
+    /// Finds out whether the local catalog is current, unless that is under way.
+    pub(crate) fn confirm_catalog(&mut self, cx: &mut Services<'_>) {
+        if !self.requests.contains(Origin::Confirmation) {
+            self.has_input = true;
+            self.requests.push(cx, Origin::Confirmation, Request::Confirm, true);
+        }
+    }
+
     /// Takes a `KEYSPACE` or `CLUSTER` command.
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
         self.has_input = true;

@@ -21,6 +21,8 @@ pub(super) enum Origin {
     Module(Module, u64),
     /// The router, which waits for this database to appear in the catalog.
     Database(u8),
+    /// The router, which waits to know that a database does not exist.
+    Confirmation,
 }
 
 impl Origin {
@@ -28,7 +30,7 @@ impl Origin {
         match self {
             Origin::Client(session, seq) => cx.reply(session, seq, value),
             Origin::Module(module, tag) => cx.notify(module, Notice::Reply { tag, value }),
-            Origin::Database(_) => {}
+            Origin::Database(_) | Origin::Confirmation => {}
         }
     }
 }
@@ -122,6 +124,12 @@ impl Requests {
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, leader: Option<CatalogLeader>) {
         self.pending.retain_mut(|pending| {
             let Some(value) = pending.advance(cx, leader, &mut self.last_id) else { return true };
+            let is_reached =
+                matches!(pending.stage, Stage::Answered { index, .. } if cx.catalog().applied_index() >= index);
+            if pending.origin == Origin::Confirmation && is_reached {
+                cx.env.shared.catalog_confirmed_ns = Some(pending.began_ns);
+                cx.env.shared.routes_changed = true;
+            }
             pending.origin.answer(cx, value);
             false
         });

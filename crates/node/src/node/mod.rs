@@ -166,7 +166,7 @@ impl Node {
     fn call(&mut self, call: Call, context: Context, io: &mut dyn NodeIo) {
         let module = match call {
             Call::Notice(module, _) | Call::AdminCommand { module, .. } => module,
-            Call::EnsureDatabase(_) => Module::Controller,
+            Call::EnsureDatabase(_) | Call::ConfirmCatalog => Module::Controller,
         };
         let cx = &mut Services::new(module, &mut self.plane, Env { shared: &mut self.shared, io, context });
         match call {
@@ -184,6 +184,7 @@ impl Node {
                 _ => self.controller.command(cx, session, seq, command),
             },
             Call::EnsureDatabase(database) => self.controller.ensure_database(cx, database),
+            Call::ConfirmCatalog => self.controller.confirm_catalog(cx),
         }
     }
 

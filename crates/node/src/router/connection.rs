@@ -34,6 +34,8 @@ enum Plan {
     Transaction,
     /// The database does not exist yet.
     NoDatabase,
+    /// The local catalog lacks the database, but may be out of date.
+    Unconfirmed,
     /// The catalog must change first.
     Hold,
     Refuse(fn() -> Value),
@@ -226,6 +228,10 @@ impl Connection {
                 scope.env.shared.calls.push_back(Call::EnsureDatabase(header.database));
                 true
             }
+            Plan::Unconfirmed => {
+                scope.env.shared.calls.push_back(Call::ConfirmCatalog);
+                true
+            }
             Plan::Hold => true,
             Plan::NoDatabase | Plan::Refuse(_) => false,
         };
@@ -243,7 +249,7 @@ impl Connection {
                 Ok(barrier) => self.barrier = Some(Box::new((header, barrier))),
                 Err(reply) => self.queue.reply(&header, reply, scope.env),
             },
-            Plan::NoDatabase | Plan::Hold => {
+            Plan::NoDatabase | Plan::Unconfirmed | Plan::Hold => {
                 let reply = Partition::new([0; 16]).read(scope.env.context.wall_ms, &request.command);
                 self.queue.reply(&header, reply, scope.env);
             }
@@ -361,7 +367,9 @@ impl Connection {
             self.queue.unrouted.pop_front_if(|queued| !is_blocked && is_late(queued, scope))
         {
             let error = match plan(&queued.request, queued.pinned_to, scope.env.shared) {
-                Plan::Hold | Plan::NoDatabase => errors::no_leader(scope.env.shared, CATALOG),
+                Plan::Hold | Plan::NoDatabase | Plan::Unconfirmed => {
+                    errors::no_leader(scope.env.shared, CATALOG)
+                }
                 _ if queued.rejected_by.is_some() => errors::repartitioning(),
                 _ => errors::overloaded(scope.env.shared),
             };
@@ -407,6 +415,14 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
     let limit = shared.options.config.command_limit_bytes();
     if header.is_write && command.arguments().buffer.len() > limit && command.encoded_len() > limit {
         return Plan::Refuse(errors::too_large);
+    }
+    // Other writes create the database, and so learn of one that exists.
+    if header.database != 0
+        && catalog.database_groups(header.database).is_empty()
+        && (!header.is_write || command.covers_keyspace())
+        && shared.catalog_confirmed_ns < Some(header.arrived_ns)
+    {
+        return Plan::Unconfirmed;
     }
     if transaction::names_database(command) {
         return Plan::Transaction;

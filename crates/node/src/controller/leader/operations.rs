@@ -24,6 +24,8 @@ const OPERATIONS_MAX: usize = 4_096;
 #[derive(Debug)]
 enum Stage {
     Queued,
+    /// Waits to know that this node still leads.
+    Confirming(Call),
     Committing(Vec<Call>, Goal),
     Waiting(Goal),
     Propagating {
@@ -92,7 +94,7 @@ impl Operations {
         let mut is_blocked = !new_locations(cx.catalog(), shared).is_empty();
         self.running.retain_mut(|operation| {
             if matches!(operation.stage, Stage::Queued)
-                && (!is_blocked || matches!(operation.request, Request::Records(_)))
+                && (!is_blocked || matches!(operation.request, Request::Records(_) | Request::Confirm))
             {
                 operation.start(cx, shared);
             }
@@ -127,6 +129,10 @@ impl Operation {
                 .unwrap_or_else(|| Decision::reply(uncertain("the catalog lost its leader")))),
             Request::Database(database) => admin::create_database(cx, shared, *database),
             Request::System(system) => admin::create_system(cx.catalog(), shared, *system),
+            Request::Confirm => {
+                self.stage = Stage::Confirming(shared.calls.confirm_leadership(cx));
+                return;
+            }
             // An entry that cannot be decoded would stop every node.
             Request::Records(entry) if Update::decode_records(entry).is_none() => {
                 Err("malformed catalog change".to_owned())
@@ -156,6 +162,9 @@ impl Operation {
     ) -> Option<Stage> {
         let (index, revision) = (cx.catalog().applied_index(), cx.catalog().revision());
         match &mut self.stage {
+            Stage::Confirming(call) => {
+                Some(if shared.calls.poll(*call)?.is_ok() { Stage::Done { index } } else { Stage::Rejected })
+            }
             Stage::Committing(calls, goal) => {
                 while let Some(call) = calls.last() {
                     let result = shared.calls.poll(*call)?;
