@@ -59,6 +59,20 @@ def test_a_node_that_missed_a_new_database_does_not_read_it_as_empty(cluster):
         assert connection.read() is not None
 
 
+def test_a_node_that_missed_a_new_prefix_does_not_read_it_from_default(make_cluster):
+    cluster = make_cluster(default_keyspace="REPLICATION leader-follower")
+    leader, (late, _) = cluster.leader("catalog"), cluster.followers("catalog")
+    assert leader("KEYSPACE", "FAILOVER", "default", "TO", leader.id) == "OK"
+    with late.connect() as connection:
+        wait_for(lambda: connection("GET", "cart:1") is None, "the new leader")
+        late.pause()
+        assert leader("KEYSPACE", "CREATE", "cart") == "OK"
+        wait_for(lambda: leader("SET", "cart:1", "v") == "OK", "a write")
+        connection.send("GET", "cart:1")
+        late.resume()
+        assert connection.read() is not None
+
+
 def test_a_partition_is_served_after_a_restart_without_a_catalog_quorum(cluster):
     node = cluster.nodes[0]
     assert node("KEYSPACE", "CREATE", "one", "REPLICAS", 1, "PARTITIONS", 6) == "OK"

@@ -1,6 +1,6 @@
 //! Prefix fences for a `default` that cannot keep them in a log: leader-follower may lose the entry, and gossip has no log.
 //!
-//! Its replicas check writes against their node's catalog instead. Every running node has learned of a new keyspace before `default` is
+//! Its replicas check commands against their node's catalog instead. Every running node has learned of a new keyspace before `default` is
 //! searched for keys with the prefix.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use keypact_data::Command;
 
 use super::{Catalog, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceState, NAME_BYTES_MAX};
 
-/// The prefixes under which a replica takes no writes.
+/// The prefixes under which a replica takes no commands.
 #[derive(Debug, Default)]
 pub(crate) struct Fences(BTreeSet<Vec<u8>>);
 
@@ -29,6 +29,6 @@ impl Fences {
             let colon = key.iter().take(NAME_BYTES_MAX + 1).position(|byte| *byte == b':');
             colon.is_some_and(|colon| self.0.contains(&key[..=colon]))
         };
-        !self.0.is_empty() && command.spec().is_write() && command.keys().any(is_fenced)
+        !self.0.is_empty() && command.keys().any(is_fenced)
     }
 }

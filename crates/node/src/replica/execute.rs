@@ -56,7 +56,7 @@ impl Replica {
         }
     }
 
-    /// Whether the command writes under a prefix that another keyspace has claimed.
+    /// Whether the command uses a prefix that another keyspace has claimed.
     pub(crate) fn is_fenced(&self, command: &Command) -> bool {
         self.fences.block(command)
     }
@@ -106,6 +106,7 @@ impl Replica {
         let wall_ms = self.context(env.context).wall_ms;
         if !self.adapter.can_read_now(self.read_level(freshness), now_ns)
             || is_listing(command)
+            || self.fences.block(command)
             || partition.read_meets_deadline(command, wall_ms)
         {
             return None;
@@ -129,13 +130,13 @@ impl Replica {
         env: &mut Env<'_>,
     ) {
         self.operations += 1;
-        let has_log = self.partition.is_some();
-        if has_log && !command.spec().is_write() {
-            return self.begin_read(ticket, command, freshness, env);
-        }
         if self.fences.block(&command) {
             let ending = Ending::WrongPartition(Box::new(command));
             return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
+        }
+        let has_log = self.partition.is_some();
+        if has_log && !command.spec().is_write() {
+            return self.begin_read(ticket, command, freshness, env);
         }
         if self.is_out_of_memory(env.shared)
             && command.spec().flags.contains(keypact_data::Flags::DENYOOM)
