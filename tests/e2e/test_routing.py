@@ -34,6 +34,17 @@ def test_every_node_gives_the_same_nested_nulls(shared_cluster):
             assert connection.input.read(len(expected)) == expected
 
 
+def test_commands_do_not_look_for_another_keyspace_in_their_own(shared_cluster):
+    node = shared_cluster.nodes[0]
+    assert node("KEYSPACE", "CREATE", "own", "PARTITIONING", "range") == "OK"
+    assert pipeline(node, [("RPUSH", "own:list", 1), ("SET", "own:w1", "a"), ("SET", "w1", "b")]) == [1, "OK", "OK"]
+    assert node("SORT", "own:list", "GET", "own:w*") == [b"a"]
+    sort = ("SORT", "own:list", "GET", "w*")
+    assert "CROSSSLOT" in node(*sort)
+    assert "CROSSSLOT" in pipeline(node, [("MULTI",), sort, ("EXEC",)])[-1]
+    assert "CROSSSLOT" in node("EVAL", "return redis.call(unpack(ARGV))", 1, "own:list", *sort)
+
+
 def test_writers_notice_no_split(shared_cluster):
     first, second, _ = shared_cluster.nodes
     assert first("KEYSPACE", "CREATE", "r", "PARTITIONING", "range") == "OK"

@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 
 use crate::acl::Caller;
 use crate::commands::parse::wrong_arity;
-use crate::table::keys::{Movable, has_sort_pattern};
+use crate::table::keys::{Movable, has_sort_pattern, sort_prefixes};
 use crate::table::{self, CommandId, Flags, Spec};
 
 const HEADER_BYTES: usize = 6;
@@ -107,6 +107,14 @@ impl Command {
         self.any_part(|part| {
             matches!(part.spec.name, "sort" | "sort_ro") && has_sort_pattern(&part.arguments)
         })
+    }
+
+    /// The text before the `*` of each pattern of a `SORT`, which may be in a `ONCE` envelope. Empty for other commands.
+    pub fn sort_prefixes(&self) -> Vec<Vec<u8>> {
+        match self.spec.name {
+            "sort" | "sort_ro" => sort_prefixes(&self.arguments).map(<[u8]>::to_vec).collect(),
+            _ => crate::once::unwrap(self).map_or_else(Vec::new, |(_, inner)| inner.sort_prefixes()),
+        }
     }
 
     /// Whether the command, or one inside its batch, concerns every partition of the keyspace.

@@ -7,8 +7,7 @@ mod sort;
 use super::*;
 
 const SORT_KEYS: Keys = (1, 1, 1, Movable::Store(2));
-const SORT_PATTERNS: &str =
-    "`BY` and `GET` patterns need a keyspace with one partition. `ALPHA` compares bytes.";
+const SORT_PATTERNS: &str = "`BY` and `GET` patterns need a keyspace with one partition, and must begin with its prefix. `ALPHA` compares bytes.";
 const ACROSS_DATABASES: &str = "Each database is a separate keyspace, with its own policy and replicas.";
 const OTHER_DATABASE: ErrorReply = ErrorReply::fixed("UNSUPPORTED", "a script cannot reach another database");
 const LOCAL_ACCESSES: &str = "Counts only the accesses that the answering replica has seen.";

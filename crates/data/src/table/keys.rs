@@ -47,8 +47,14 @@ fn streams(arguments: &Arguments) -> Option<Range<usize>> {
 
 /// Whether a `SORT` looks up other keys through a `BY` or `GET` pattern.
 pub(crate) fn has_sort_pattern(arguments: &Arguments) -> bool {
-    options(arguments, 2).any(|(at, name)| {
-        is_any(name, &["by", "get"]) && arguments.get(at + 1).is_some_and(|pattern| pattern.contains(&b'*'))
+    sort_prefixes(arguments).next().is_some()
+}
+
+/// The text before the `*` of each such pattern.
+pub(crate) fn sort_prefixes(arguments: &Arguments) -> impl Iterator<Item = &[u8]> {
+    options(arguments, 2).filter_map(move |(at, name)| {
+        let pattern = arguments.get(at + 1).filter(|_| is_any(name, &["by", "get"]))?;
+        Some(&pattern[..pattern.iter().position(|byte| *byte == b'*')?])
     })
 }
 

@@ -113,7 +113,10 @@ impl Statement {
                 _ => return Err(CROSS_PARTITION),
             }
         }
-        if command.reads_undeclared_keys() && layout.is_partitioned(first) {
+        if command.reads_undeclared_keys()
+            && (layout.is_partitioned(first)
+                || command.sort_prefixes().iter().any(|prefix| layout.group_of(database, prefix) != first))
+        {
             return Err(CROSS_PARTITION);
         }
         if statement.keys.iter().all(|(_, group)| *group == first) && !super::names_database(command) {

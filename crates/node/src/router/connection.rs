@@ -447,7 +447,11 @@ fn plan_by_keys(command: &Command, database: u8, pinned_to: Option<GroupId>, sha
     }
     let is_partitioned =
         || catalog.keyspace_of(database, first_key).is_some_and(|keyspace| keyspace.groups.len() > 1);
-    if command.covers_keyspace() || (command.reads_undeclared_keys() && is_partitioned()) {
+    let leaves_keyspace =
+        || command.sort_prefixes().iter().any(|prefix| catalog.resolve(database, prefix) != Some(group));
+    if command.covers_keyspace()
+        || (command.reads_undeclared_keys() && (is_partitioned() || leaves_keyspace()))
+    {
         return Plan::Transaction;
     }
     Plan::Group(pinned_to.unwrap_or(group))

@@ -195,8 +195,10 @@ struct Leader<'a> {
 impl Environment for Leader<'_> {
     fn is_local(&self, command: &Command) -> bool {
         let spans_keyspace = command.spec().is_keyspace_wide() || command.reads_undeclared_keys();
+        let is_here = |key: &[u8]| self.catalog.resolve(self.database, key) == Some(self.group);
         (self.partitions == 1 || !spans_keyspace)
-            && command.keys().all(|key| self.catalog.resolve(self.database, key) == Some(self.group))
+            && command.sort_prefixes().iter().all(|prefix| is_here(prefix.as_slice()))
+            && command.keys().all(is_here)
     }
 
     fn database(&self) -> u8 {
