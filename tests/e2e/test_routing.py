@@ -43,6 +43,9 @@ def test_commands_do_not_look_for_another_keyspace_in_their_own(shared_cluster):
     assert "CROSSSLOT" in node(*sort)
     assert "CROSSSLOT" in pipeline(node, [("MULTI",), sort, ("EXEC",)])[-1]
     assert "CROSSSLOT" in node("EVAL", "return redis.call(unpack(ARGV))", 1, "own:list", *sort)
+    keyrange = ("EVAL", "return redis.call('KEYRANGE', ARGV[1], '-', '+')", 1, "own:list")
+    assert node(*keyrange, "own") == [b"own:list", b"own:w1"]
+    assert "CROSSSLOT" in node(*keyrange, "default")
 
 
 def test_writers_notice_no_split(shared_cluster):

@@ -196,7 +196,12 @@ impl Environment for Leader<'_> {
     fn is_local(&self, command: &Command) -> bool {
         let spans_keyspace = command.spec().is_keyspace_wide() || command.reads_undeclared_keys();
         let is_here = |key: &[u8]| self.catalog.resolve(self.database, key) == Some(self.group);
+        let names_this_keyspace = || {
+            let named = self.catalog.keyspace_named(command.argument(1).unwrap_or_default());
+            named.is_some_and(|keyspace| keyspace.groups.contains(&self.group))
+        };
         (self.partitions == 1 || !spans_keyspace)
+            && (command.spec().name != "keyrange" || names_this_keyspace())
             && command.sort_prefixes().iter().all(|prefix| is_here(prefix.as_slice()))
             && command.keys().all(is_here)
     }
