@@ -216,6 +216,13 @@ def test_growing_and_draining_survive_kills(cluster):
     wait_for(lambda: has_all(new, keys))
 
 
+def test_the_contract_follows_a_removal_that_leaves_too_few_followers(cluster):
+    node, (gone, _) = cluster.leader("catalog"), cluster.followers("catalog")
+    assert node("KEYSPACE", "CREATE", "k", "REPLICATION", "leader-follower", "ACKS", 2) == "OK"
+    node.cli("node", "remove", gone.id)
+    wait_for(lambda: "1 of 1 followers" in keyspace(node, "CONTRACT", "k")["acknowledgement"])
+
+
 def test_ranges_split_by_size_through_a_kill(cluster):
     node, victim = cluster.followers("catalog")[0], cluster.leader("catalog")
     assert node("KEYSPACE", "CREATE", "r", "PARTITIONING", "range") == "OK"

@@ -22,7 +22,12 @@ pub(super) fn effective_policy(cx: &Services<'_>, keyspace: &KeyspaceDescriptor)
         policy.reads = cx.catalog().default_reads().unwrap_or(cx.options().config.reads.into());
     }
     let groups = keyspace.groups.iter().filter_map(|group| cx.catalog().group(*group));
-    (policy, groups.map(|group| group.staying().count()).min().unwrap_or(0))
+    let replicas = groups.map(|group| group.staying().count()).min().unwrap_or(0);
+    if policy.replication == Replication::LeaderFollower && replicas > 0 {
+        // A leader waits only for followers that exist.
+        policy.acks = usize::from(policy.acks).min(replicas - 1) as u8;
+    }
+    (policy, replicas)
 }
 
 fn summary(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Vec<(&'static str, Value)> {
