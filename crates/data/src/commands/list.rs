@@ -150,6 +150,7 @@ fn rpoplpush(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 
 /// Pushes before it pops, so that a wrong destination changes nothing and a rotated list keeps its expiry.
 fn move_element(write: &mut Write<'_>, arguments: &Arguments, from: bool, to: bool) -> Reply {
+    write.check_pop(argument(arguments, 1), Kind::List, 1, from)?;
     let source = list(&write.view(), arguments)?;
     let Some(element) = source.at(source.end(1, from).start).map(|item| item.0.to_vec()) else {
         return Ok(Value::Null);

@@ -78,7 +78,10 @@ impl Write<'_> {
     }
 
     fn value(&self, key: &[u8]) -> Result<Option<Bytes>, ErrorReply> {
-        Ok(self.view().string(key)?.map(Slot::value))
+        let view = self.view();
+        let slot = view.string(key)?;
+        view.check_room(slot.into_iter().map(|slot| slot.text().len()))?;
+        Ok(slot.map(Slot::value))
     }
 
     pub(super) fn exists(&self, key: &[u8]) -> bool {

@@ -104,7 +104,8 @@ pub(crate) fn apply_batch(write: &mut Write<'_>, arguments: &Arguments) -> Reply
             return Ok(Value::NullArray);
         }
     }
-    Ok(Value::Array(commands.iter().map(|command| write.execute(command)).collect()))
+    let mut reply_bytes = 0;
+    Ok(Value::Array(commands.iter().map(|command| write.execute_part(command, &mut reply_bytes)).collect()))
 }
 
 /// `WATCH`: registers `keys` under `id` for `ttl_ms`. Unless it is the `first` for this id, it only extends and renews

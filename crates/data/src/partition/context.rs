@@ -43,6 +43,17 @@ pub(crate) fn typed(slot: Option<&Slot>, kind: Kind) -> Result<Option<&Slot>, Er
     if slot.is_some_and(|slot| slot.kind() != kind) { Err(WRONG_TYPE) } else { Ok(slot) }
 }
 
+/// What a finished reply counts towards [`MAX_REPLY_BYTES`]. Error texts are left out: replicas may differ in them.
+fn counted_bytes(reply: &Value) -> u64 {
+    let content: u64 = match reply {
+        Value::Bulk(text) => text.len() as u64,
+        Value::Array(items) | Value::Set(items) => items.iter().map(counted_bytes).sum(),
+        Value::Map(pairs) => pairs.iter().map(|(key, value)| counted_bytes(key) + counted_bytes(value)).sum(),
+        _ => 0,
+    };
+    ELEMENT_BYTES + content
+}
+
 impl<'a> View<'a> {
     /// Whether the partition owns everything that `command` touches.
     #[inline]
@@ -60,6 +71,9 @@ impl<'a> View<'a> {
         };
         if !self.owns(command) {
             return WRONG_PARTITION.into();
+        }
+        if !self.has_room(0) {
+            return REPLY_TOO_LARGE.into();
         }
         let reply = handler(&View { resp3: command.is_resp3(), counted: true, ..*self }, command.arguments());
         if self.has_room(0) { table::reply(reply) } else { REPLY_TOO_LARGE.into() }
@@ -178,6 +192,15 @@ impl<'a> Write<'a> {
         }
     }
 
+    /// Executes one of several commands whose replies share the limit. `used_bytes` is their total so far.
+    pub(crate) fn execute_part(&mut self, command: &Command, used_bytes: &mut u64) -> Value {
+        self.store.local.reply_bytes.set(*used_bytes);
+        let reply = self.execute(command);
+        // A read that was refused halfway stays counted, or each later one could copy as much again.
+        *used_bytes = self.store.local.reply_bytes.get().max(*used_bytes + counted_bytes(&reply));
+        reply
+    }
+
     #[inline]
     pub(crate) fn view(&self) -> View<'_> {
         View {
@@ -202,7 +225,7 @@ impl<'a> Write<'a> {
         count: usize,
         from_tail: bool,
     ) -> Result<(), ErrorReply> {
-        if count <= 1 {
+        if count <= 1 && self.view().has_room(u64::from(self.store.limits.max_value_bytes) + ELEMENT_BYTES) {
             return Ok(());
         }
         let collection = self.view().collection(key, kind)?;

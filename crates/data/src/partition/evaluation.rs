@@ -44,6 +44,11 @@ impl Partition {
 
     /// Executes a client's partition command, a batch, a watch or an unwatch on top of the earlier ones.
     pub fn evaluate(&mut self, command: &Command) -> Value {
+        self.evaluate_part(command, &mut 0)
+    }
+
+    /// The same for one command of a transaction, whose earlier replies have used `reply_bytes` of the limit.
+    pub(crate) fn evaluate_part(&mut self, command: &Command, reply_bytes: &mut u64) -> Value {
         if !entry::can_evaluate(command) {
             // A script whose declared keys have moved away is routed again.
             if !command.keys().all(|key| self.owns(key)) {
@@ -61,8 +66,8 @@ impl Partition {
             false => self.store.local.random.get(),
         };
         self.store.changed = false;
-        let reply =
-            Write::new(&mut self.store, self.applied_index, evaluation.stamp_ms, seed).execute(command);
+        let reply = Write::new(&mut self.store, self.applied_index, evaluation.stamp_ms, seed)
+            .execute_part(command, reply_bytes);
         if self.store.changed {
             evaluation.bytes += command.encoded_len() + 4;
             evaluation.writes.push(command.to_bytes());

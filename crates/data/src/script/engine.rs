@@ -235,13 +235,13 @@ fn run_transaction(
     if host.environment.is_out_of_memory() && commands.iter().any(grows) {
         return Err(OUT_OF_MEMORY);
     }
-    let mut replies = Vec::with_capacity(commands.len());
+    let (mut replies, mut reply_bytes) = (Vec::with_capacity(commands.len()), 0);
     for command in commands {
         replies.push(if is_call(command) {
             let Some(Request::Call(call)) = Request::parse(command) else { return Err(MALFORMED) };
             vm.call(&call, host).unwrap_or_else(Value::Error)
         } else {
-            host.evaluate(command)
+            host.evaluate(command, &mut reply_bytes)
         });
         if budget.check_output(host.bytes()).is_err() {
             break;

@@ -145,7 +145,9 @@ impl Host<'_> {
             Box::new(command.clone())
         });
         let reply = match spec.place() {
-            Place::Partition if caller.database == self.environment.database() => self.evaluate(&command),
+            Place::Partition if caller.database == self.environment.database() => {
+                self.evaluate(&command, &mut 0)
+            }
             Place::Partition => self.violation.insert(OTHER_PARTITION).clone().into(),
             Place::Node => self.answer(command, caller)?,
         };
@@ -179,8 +181,10 @@ impl Host<'_> {
         Ok(Value::Integer(caller.restrictions.as_ref().is_none_or(allows).into()))
     }
 
-    pub(super) fn evaluate(&mut self, command: &Command) -> Value {
-        let reply = self.environment.is_local(command).then(|| self.partition.evaluate(command));
+    /// `reply_bytes` is the total of the replies that travel together with this one.
+    pub(super) fn evaluate(&mut self, command: &Command, reply_bytes: &mut u64) -> Value {
+        let reply =
+            self.environment.is_local(command).then(|| self.partition.evaluate_part(command, reply_bytes));
         reply.filter(|reply| !entry::is_wrong_partition(reply)).unwrap_or_else(|| {
             self.violation = Some(OTHER_PARTITION);
             OTHER_PARTITION.into()

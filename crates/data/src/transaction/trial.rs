@@ -102,17 +102,9 @@ impl Trial {
     pub fn evaluate(&mut self, partition: &mut Partition, seed: u64, commands: &[Command]) -> Vec<Value> {
         self.open(partition);
         partition.begin_evaluation(self.stamp_ms, seed);
-        // Each evaluated command starts the count afresh, but the replies travel together.
         let mut reply_bytes = 0;
-        let evaluate = |command: &Command| {
-            if reply_bytes > crate::partition::context::MAX_REPLY_BYTES && !command.spec().is_write() {
-                return crate::partition::context::REPLY_TOO_LARGE.into();
-            }
-            let reply = partition.evaluate(command);
-            reply_bytes += partition.store.local.reply_bytes.get();
-            reply
-        };
-        let replies = commands.iter().map(evaluate).collect();
+        let replies =
+            commands.iter().map(|command| partition.evaluate_part(command, &mut reply_bytes)).collect();
         let effects = partition.end_evaluation();
         self.close(partition, effects);
         replies

@@ -242,6 +242,22 @@ fn oversize_results_are_refused_and_change_nothing() {
 }
 
 #[test]
+fn the_writes_of_a_transaction_share_the_reply_limit() {
+    let (mut replica, large) = (Replica::new(), "x".repeat(1_000_000));
+    for line in ["SET t", "RPUSH l", "ZADD z 1"] {
+        replica.run(&format!("{line} {large}"));
+    }
+    let before = replica.partition.state_hash();
+    let takers = ["GETDEL t", "GETSET t v", "SET t v GET", "LPOP l", "RPOPLPUSH l m", "ZPOPMIN z"];
+    let commands: Vec<_> = core::iter::repeat_n("GETEX t", 600).chain(takers).map(command).collect();
+    let Value::Array(replies) = replica.apply(&entry::batch(None, &commands)) else { panic!("an array") };
+    let (served, refused) = replies.split_at((512 << 20) / (large.len() + 48));
+    assert!(served.iter().all(|reply| matches!(reply, Value::Bulk(_))));
+    assert!(refused.iter().all(|reply| matches!(reply, Value::Error(_))));
+    assert_eq!(replica.partition.state_hash(), before);
+}
+
+#[test]
 fn a_large_set_is_scanned_hashed_and_freed_in_steps() {
     let mut replica = Replica::new();
     replica.run(&format!("SADD s {}", numbered(5000, |n| format!("{n:0100}"))));

@@ -79,6 +79,7 @@ impl Claim {
     }
 
     fn reply(&self, view: &View<'_>, stream: Collection<'_>) -> Reply {
+        view.check_room(self.claimed.iter().chain(&self.deleted).map(|_| 0))?;
         if self.just_id {
             return Ok(array(self.claimed.iter().copied().map(id_reply)));
         }
