@@ -80,7 +80,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Inspects streams.", "", &[], Node),
     row!(191 "xinfo|stream" -3, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
         "Describes a stream.", "key [FULL [COUNT count]]", &[], Read(info::stream_info))
-        .differs("`radix-tree-keys` and `radix-tree-nodes` are 0: there is no radix tree."),
+        .differs("`radix-tree-keys` and `radix-tree-nodes` are estimates, from blocks of 100 entries."),
     row!(192 "xinfo|groups" 3, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
         "Describes the groups of a stream.", "key", &[], Read(info::groups)),
     row!(193 "xinfo|consumers" 4, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",

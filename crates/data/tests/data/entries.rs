@@ -288,6 +288,8 @@ fn a_large_set_is_scanned_hashed_and_freed_in_steps() {
 fn approximate_trimming_removes_hundreds() {
     let mut replica = Replica::new();
     (0..450).for_each(|_| drop(replica.run("XADD s MAXLEN 440 * f v")));
+    let Value::Map(info) = replica.apply(&command("XINFO STREAM s")) else { panic!("a map") };
+    assert_eq!(info[1], (Value::bulk("radix-tree-keys"), Value::Integer(5)));
     let trims =
         ["400", "10 LIMIT 150", "120", "0"].map(|rest| replica.run(&format!("XTRIM s MAXLEN ~ {rest}")));
     assert_eq!(trims, [":0", ":90", ":200", ":150"]);

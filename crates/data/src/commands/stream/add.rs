@@ -4,7 +4,7 @@ use super::*;
 use crate::types::packed;
 
 /// `~` trims in units of this many entries, the size of a node in Redis.
-const TRIM_UNIT: usize = 100;
+pub(super) const TRIM_UNIT: usize = 100;
 const DEFAULT_TRIM_LIMIT: usize = 100 * TRIM_UNIT;
 
 #[derive(Clone, Copy)]

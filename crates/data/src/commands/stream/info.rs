@@ -46,11 +46,11 @@ pub(super) fn stream_info(view: &View<'_>, arguments: &Arguments) -> Reply {
     let count = if full { words.option("count") } else { None };
     words.finish().map_err(|_| subcommand_syntax(arguments, "XINFO"))?;
     let count = usize::try_from(count.map_or(Ok(-1), integer_or_error)?).map_or(DEFAULT_COUNT, zero_is_all);
-    let header = stream.header();
+    let (header, blocks) = (stream.header(), stream.len().div_ceil(super::add::TRIM_UNIT));
     let mut fields = vec![
         ("length", number(stream.len())),
-        ("radix-tree-keys", Value::Integer(0)),
-        ("radix-tree-nodes", Value::Integer(0)),
+        ("radix-tree-keys", number(blocks)),
+        ("radix-tree-nodes", number(blocks + 1)),
         ("last-generated-id", id_reply(header.last)),
         ("max-deleted-entry-id", id_reply(header.max_deleted)),
         ("entries-added", unsigned(header.added)),
