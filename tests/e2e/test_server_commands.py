@@ -15,6 +15,7 @@ def test_time_and_role(server):
     before = int(time.time())
     assert before <= int(server("TIME")[0]) <= time.time()
     assert server("ROLE")[::2] == [b"master", []]
+    assert b"redis_git_sha1:00000000" in server("INFO", "server")
 
 
 def test_client_list_unblock_and_kill(server):

@@ -96,6 +96,9 @@ fn server(info: &mut Info<'_>) {
     let core = info.core;
     let up_seconds = clock::now_ns().saturating_sub(core.started_ns) / 1_000_000_000;
     info.put("redis_version", &REDIS_VERSION);
+    // What a Redis built from a release archive reports.
+    info.put("redis_git_sha1", &"00000000");
+    info.put("redis_git_dirty", &0);
     info.put("keypact_version", &env!("CARGO_PKG_VERSION"));
     info.put("redis_mode", &"standalone");
     info.put("os", &std::env::consts::OS);
