@@ -143,6 +143,17 @@ for name, search in pairs(pick(string, "find gmatch gsub match")) do
         return search(subject, pattern, ...)
     end
 end
+
+-- In a replacement, Lua 5.1 ignores a `%` before anything but a digit or another `%`. Luau raises an error.
+local limited_gsub = env.string.gsub
+local function unescape(character) return not find(character, "[%d%%]") and character end
+function env.string.gsub(subject, pattern, replacement, ...)
+    if type(replacement) == "string" and find(replacement, "%", 1, true) then
+        replacement = string.gsub(replacement, "%%(.)", unescape)
+    end
+    return limited_gsub(subject, pattern, __text(replacement), ...)
+end
+
 env.string.gfind = env.string.gmatch
 getmetatable("").__index = env.string
 freeze(getmetatable(""))
