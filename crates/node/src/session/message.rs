@@ -17,8 +17,8 @@ struct Group(u64);
 #[serde(remote = "NodeId")]
 struct Node(u64);
 
-/// Identifies a blocked command and orders it in the queue. The client's node issues it, so the order survives
-/// a failover.
+/// Identifies a blocked command. The client's node issues it, so a new leader can restore the order of the queue
+/// from `since_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Ticket {
     pub(super) since_ms: u64,

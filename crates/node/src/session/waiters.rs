@@ -18,7 +18,11 @@ use crate::services::Services;
 /// A silent node holds up the waiters behind its own for at most this long, plus one tick.
 const EXPIRY_NS: u64 = 2 * RENEW_NS;
 
+/// A position in the queues: a time in milliseconds, then the order of registration at this leader.
+type Place = (u64, u64);
+
 struct Waiter {
+    place: Place,
     command: Command,
     renewed_ns: u64,
     is_woken: bool,
@@ -30,20 +34,35 @@ struct Waiter {
 #[derive(Default)]
 struct Queues {
     waiters: BTreeMap<Ticket, Waiter>,
-    by_key: BTreeMap<Bytes, BTreeSet<Ticket>>,
+    by_key: BTreeMap<Bytes, BTreeMap<Place, Ticket>>,
+    /// No waiter's place is later.
+    last: Place,
 }
 
 impl Queues {
     /// Returns the keys that it waited for.
     fn remove(&mut self, ticket: Ticket) -> Vec<Bytes> {
-        let keys =
-            self.waiters.remove(&ticket).map_or(Vec::new(), |waiter| blocking::wait_keys(&waiter.command));
+        let Some(Waiter { place, command, .. }) = self.waiters.remove(&ticket) else { return Vec::new() };
+        let keys = blocking::wait_keys(&command);
         for key in &keys {
-            if self.by_key.get_mut(key).is_some_and(|queue| queue.remove(&ticket) && queue.is_empty()) {
+            if self
+                .by_key
+                .get_mut(key)
+                .is_some_and(|queue| queue.remove(&place).is_some() && queue.is_empty())
+            {
                 self.by_key.remove(key);
             }
         }
         keys
+    }
+
+    /// A waiter keeps its place. A new one is placed at `since_ms`, behind others of that millisecond.
+    fn place(&mut self, ticket: Ticket, since_ms: u64) -> Place {
+        if let Some(waiter) = self.waiters.get(&ticket) {
+            return waiter.place;
+        }
+        self.last = (self.last.0.max(since_ms), self.last.1 + 1);
+        (since_ms, self.last.1)
     }
 
     /// Wakes every reader that has something to read, and the oldest takers. Attempts from different nodes could
@@ -52,7 +71,7 @@ impl Queues {
         let (Some(queue), Some(partition)) = (self.by_key.get(key), cx.partition(group)) else { return };
         let (is_stream, mut elements) = inspect(partition, key);
         let (mut turn, mut woken, mut unclaimed) = (None, Vec::new(), elements);
-        for &ticket in queue {
+        for &ticket in queue.values() {
             let waiter = self.waiters.get_mut(&ticket).expect("a queued ticket has a waiter");
             let spec = waiter.command.spec();
             let takes = spec.is_write() && (is_stream || spec.name != "xreadgroup");
@@ -103,18 +122,32 @@ impl Waiters {
             let keys = blocking::wait_keys(&command);
             keys.iter()
                 .filter_map(|key| queues.by_key.get(key))
-                .flatten()
+                .flat_map(BTreeMap::values)
                 .any(|older| queues.waiters[older].is_starved)
         });
         let is_queued =
             is_behind && cx.partition_mut(group).is_some_and(|partition| partition.can_defer(&command));
         Message::Arrived { ticket, is_queued }.send(cx, &[ticket.node], None);
         if is_queued {
-            self.wait(cx, group, ticket, command);
+            // It is the youngest, even if its node's clock is behind.
+            let since_ms = ticket.since_ms.max(self.groups[&group].last.0);
+            self.enqueue(cx, group, ticket, since_ms, command);
         }
     }
 
+    /// Registers a waiter, or renews its registration.
     pub(super) fn wait(&mut self, cx: &mut Services<'_>, group: GroupId, ticket: Ticket, command: Command) {
+        self.enqueue(cx, group, ticket, ticket.since_ms, command);
+    }
+
+    fn enqueue(
+        &mut self,
+        cx: &mut Services<'_>,
+        group: GroupId,
+        ticket: Ticket,
+        since_ms: u64,
+        command: Command,
+    ) {
         if !super::leads(cx, group) {
             return Message::NotLeader { ticket }.send(cx, &[ticket.node], None);
         }
@@ -128,12 +161,12 @@ impl Waiters {
         let keys = blocking::wait_keys(&command);
         let is_starved = (!is_ready && command.spec().is_write())
             || queues.waiters.get(&ticket).is_some_and(|waiter| waiter.is_starved);
+        let place = queues.place(ticket, since_ms);
         queues.remove(ticket);
-        queues
-            .waiters
-            .insert(ticket, Waiter { command, renewed_ns: cx.now_ns(), is_woken: false, is_starved });
+        let waiter = Waiter { place, command, renewed_ns: cx.now_ns(), is_woken: false, is_starved };
+        queues.waiters.insert(ticket, waiter);
         for key in keys {
-            queues.by_key.entry(key.clone()).or_default().insert(ticket);
+            queues.by_key.entry(key.clone()).or_default().insert(place, ticket);
             if is_ready || was_woken {
                 queues.serve(cx, group, &key);
             }

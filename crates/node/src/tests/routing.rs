@@ -156,3 +156,21 @@ fn local_scans_count_each_key_on_one_node() {
         cluster.until_told(&counts).iter().map(|count| count[1..].parse().expect("a count")).collect();
     assert!(counts.iter().sum::<u64>() == 20 && !counts.contains(&0), "{counts:?}");
 }
+
+/// No time passes between the arrivals, and with a skew each node's clock is behind that of the one before.
+#[test]
+fn waiters_are_served_in_arrival_order_whatever_their_clocks_say() {
+    for skew_ms in [0, 20] {
+        let mut cluster = cluster_with(3, &[]);
+        cluster.skews_ms.extend([(2, skew_ms), (3, 2 * skew_ms)]);
+        cluster.call(1, 1, "DEL q");
+        let waiters = [3, 2, 1].map(|id| {
+            let asked = cluster.ask(id, 2, "BLPOP q 0");
+            cluster.settle();
+            asked
+        });
+        cluster.advance(1_500);
+        cluster.call(1, 1, "RPUSH q a b c");
+        assert_eq!(cluster.until_told(&waiters), ["a", "b", "c"], "skew {skew_ms} ms");
+    }
+}
