@@ -37,6 +37,18 @@ pub(super) fn reparse(text: &[u8]) -> Option<Command> {
     Command::parse(CommandParser::new(limits).next(&mut text.into()).ok()??).ok()
 }
 
+/// Splits a complete `GET` off the start of `bytes`. Returns its key and the rest.
+#[inline]
+fn split_get(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    const HEADER: &[u8] = b"*2\r\n$3\r\nGET\r\n$";
+    let (_, rest) =
+        bytes.split_at_checked(HEADER.len()).filter(|(header, _)| header.eq_ignore_ascii_case(HEADER))?;
+    let digits = rest.iter().take(4).take_while(|byte| byte.is_ascii_digit()).count();
+    let length = rest[..digits].iter().fold(0, |sum, digit| sum * 10 + usize::from(digit - b'0'));
+    let (key, rest) = rest[digits..].strip_prefix(b"\r\n")?.split_at_checked(length)?;
+    Some((key, rest.strip_prefix(b"\r\n")?))
+}
+
 impl Input {
     pub(super) fn new(limits: Limits) -> Input {
         let parser = CommandParser::new(limits);
@@ -100,6 +112,12 @@ impl Input {
         }
     }
 
+    /// The keys of the `GET` commands that come next, without consuming them. Only for prefetching: the parser decides what the commands are.
+    #[inline]
+    pub(super) fn upcoming_gets(&self) -> impl Iterator<Item = &[u8]> {
+        std::iter::successors(split_get(&self.buffer), |(_, rest)| split_get(rest)).map(|(key, _)| key)
+    }
+
     /// Frees the memory of an idle connection.
     pub(super) fn shrink(&mut self) {
         if self.len() == 0 {
@@ -111,6 +129,20 @@ impl Input {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn upcoming_gets_end_at_another_or_an_incomplete_command() {
+        let mut stream = BytesMut::new();
+        for command in [[&b"GET"[..], b"a"], [b"get", b"line\r\nbreak"], [b"DEL", b"c"], [b"GET", b"d"]] {
+            keypact_resp::encode_command(&command, &mut stream);
+        }
+        for length in 0..=stream.len() {
+            let input = Input { buffer: stream[..length].into(), ..Input::new(Limits::default()) };
+            let complete = usize::from(length >= 20) + usize::from(length >= 51);
+            let keys: Vec<_> = input.upcoming_gets().collect();
+            assert_eq!(keys, [&b"a"[..], b"line\r\nbreak"][..complete], "{length} bytes");
+        }
+    }
 
     #[test]
     fn commands_keep_their_order_through_the_backlog() {

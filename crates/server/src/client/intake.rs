@@ -3,10 +3,10 @@
 use std::io;
 use std::os::fd::AsFd;
 
-use keypact_node::{Event, SessionId};
+use keypact_node::{Event, Node, SessionId};
 use keypact_resp::Value;
 
-use super::connection::{Phase, Written};
+use super::connection::{Connection, Phase, Written};
 use super::input::{Input, ReadBuffer};
 use crate::platform::clock;
 use crate::platform::sockets::Call;
@@ -24,11 +24,25 @@ const UNAUTHENTICATED_INPUT_BYTES: usize = 1 << 20;
 const IDLE_NS: u64 = 1_000_000_000;
 /// A client with more than `output_bytes_max` unread may be idle this long.
 const OVER_MAXIMUM_MS: u64 = 10_000;
+/// The keys of this many pipelined `GET` commands are prefetched together.
+const PREFETCH_KEYS: usize = 16;
 
 /// What is left for dispatching in this batch.
 struct Budget {
     bytes: usize,
     until_ns: u64,
+}
+
+/// Lets the cache misses of a pipeline's reads overlap. Writes are prefetched when they are applied.
+#[inline]
+fn prefetch(node: &Node, connection: &Connection) {
+    let (mut keys, mut count) = ([&[][..]; PREFETCH_KEYS], 0);
+    for (place, key) in keys.iter_mut().zip(connection.input.upcoming_gets()) {
+        (*place, count) = (key, count + 1);
+    }
+    if count > 1 {
+        node.prefetch(connection.profile.database, &keys[..count]);
+    }
 }
 
 impl Core {
@@ -111,7 +125,7 @@ impl Core {
 
     /// Returns whether the budget sufficed.
     fn dispatch_connection(&mut self, id: SessionId, budget: &mut Budget) -> bool {
-        let mut is_first = true;
+        let (mut is_first, mut until_prefetch) = (true, 0);
         loop {
             let clients = &mut self.world.clients;
             let (all_bytes, now_ns) = (clients.in_flight_bytes, clients.now_ns);
@@ -133,6 +147,11 @@ impl Core {
                 self.dispatch(id, command);
                 continue;
             }
+            if until_prefetch == 0 {
+                prefetch(&self.node, connection);
+                until_prefetch = PREFETCH_KEYS;
+            }
+            until_prefetch -= 1;
             match connection.input.next() {
                 Ok(Some(arguments)) => {
                     budget.bytes = budget.bytes.saturating_sub(arguments.buffer.len());
