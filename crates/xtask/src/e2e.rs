@@ -30,13 +30,13 @@ pub(crate) fn suite(repository: &Repository) -> Result<Task, Failure> {
         .variable("KEYPACT_RELEASED_BIN", release::binary(repository)?))
 }
 
-/// Runs the suite. pytest fails if it finds no test.
-pub(crate) fn test(repository: &Repository, long: bool) -> Result<String, Failure> {
+/// Runs the suite, and calls `on_built` once its binaries exist. pytest fails if it finds no test.
+pub(crate) fn test(repository: &Repository, long: bool, on_built: impl FnOnce()) -> Result<String, Failure> {
     let marks = if long { "long or not long" } else { "not long" };
+    let pytest = suite(repository)?;
+    on_built();
     // Most of a test's time is spent waiting for timeouts, so two files run at once.
-    suite(repository)?
-        .arguments(["--quiet", "--durations=10", "-n", "2", "--dist=loadfile", "-m", marks])
-        .run()?;
+    pytest.arguments(["--quiet", "--durations=10", "-n", "2", "--dist=loadfile", "-m", marks]).run()?;
     Ok(String::new())
 }
 

@@ -9,6 +9,7 @@ mod purity;
 mod simulation;
 mod stray;
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -43,7 +44,12 @@ pub(crate) struct Options {
 struct Context<'a> {
     repository: &'a Repository,
     long: bool,
+    /// Whether one of [`SIMULATING_STEPS`] is chosen.
+    simulates: bool,
 }
+
+/// The steps that need the binary with injected bugs.
+const SIMULATING_STEPS: [&str; 4] = ["claims", "plants", "seeds", "determinism"];
 
 /// One thing that must hold.
 struct Step {
@@ -93,7 +99,7 @@ const STEPS: &[Step] = &[
     Step {
         name: "e2e",
         about: "real processes serve real clients through faults, upgrades and a short chaos run",
-        run: |c| e2e::test(c.repository, c.long),
+        run: end_to_end,
     },
     Step { name: "api", about: "the public Rust API of the release still compiles", run: api::check },
     Step {
@@ -143,7 +149,8 @@ pub(crate) fn verify(repository: &Repository, options: &Options) -> Result<(), F
     if options.ratchet_update {
         println!("{}", ratchet::write_improved(repository)?);
     }
-    let context = Context { repository, long: options.long };
+    let simulates = SIMULATING_STEPS.iter().any(|name| is_chosen(name, options));
+    let context = Context { repository, long: options.long, simulates };
     let chosen: Vec<&Step> = STEPS.iter().filter(|step| is_chosen(step.name, options)).collect();
     let mut outcomes = Vec::new();
     for (index, step) in chosen.iter().enumerate() {
@@ -168,7 +175,7 @@ pub(crate) fn verify(repository: &Repository, options: &Options) -> Result<(), F
 
 /// Compiles what the `peers` and `api` steps need, in target directories of their own.
 pub(crate) fn prepare(repository: &Repository) -> Result<(), Failure> {
-    peers(&Context { repository, long: false })?;
+    peers(&Context { repository, long: false, simulates: false })?;
     api::install(repository).map(drop)
 }
 
@@ -216,6 +223,20 @@ fn console(context: &Context) -> Result<String, Failure> {
             .run()?;
     }
     Ok(String::new())
+}
+
+/// The tests leave the CPUs mostly idle, so the binary with injected bugs compiles meanwhile, at the lowest priority. The first step that
+/// needs it waits for cargo's lock, repeats the build and reports any failure.
+fn end_to_end(context: &Context) -> Result<String, Failure> {
+    e2e::test(context.repository, context.long, || {
+        if context.simulates
+            && let Ok(xtask) = std::env::current_exe()
+        {
+            let mut build = Command::new("nice");
+            build.args(["-n", "19"]).arg(xtask).arg("plant");
+            std::thread::spawn(move || build.output());
+        }
+    })
 }
 
 fn edges(context: &Context) -> Result<String, Failure> {
