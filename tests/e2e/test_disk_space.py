@@ -67,6 +67,9 @@ def test_a_full_follower_warns_refuses_writes_everywhere_and_recovers(make_clust
         assert node("DEL", "other") == 0
     leave_free(filler, 0)
     wait_for(lambda: all("DISKFULL" in str(node("DEL", "other")) for node in cluster.nodes))
+    with small.connect() as client:
+        assert (client("MULTI"), client("GET", "k")) == ("OK", "QUEUED")
+        assert "DISKFULL" in client("EXEC") and client("GET", "k") == b"v"
     leader.kill()
     wait_for(lambda: small("GET", "k") == b"v", "reads after an election")
     leader.start()

@@ -76,7 +76,8 @@ impl Core {
     fn lacks_space(&self, command: &Command) -> bool {
         match (self.world.links.refusal(), command.spec().name) {
             (Refusal::Nothing, _) | (_, "flushdb" | "flushall") => false,
-            (refusal, "del" | "unlink" | "watch" | "once") => refusal == Refusal::Appends,
+            // A transaction on one partition is logged even if it only reads.
+            (refusal, "del" | "unlink" | "watch" | "once" | "exec") => refusal == Refusal::Appends,
             (_, "backup|restore" | "backup|load") => true,
             (_, "publish") => self.node.publishes_to_topic(command),
             _ => command.spec().is_write(),
