@@ -102,6 +102,9 @@ def test_an_interrupted_restore_serves_nothing_and_can_be_rerun(make_cluster, tm
         wait_for(lambda node=node: info(node, b"restoring"))
         for command in ("GET key:1", "SET new v", "DBSIZE", "MGET key:1 key:2 key:3", "EVAL return 1 key:1"):
             assert node(*command.split()).startswith("LOADING"), command
+    done = second.cli("status", "--check", "--json", check=False)
+    assert done.returncode == 1 and json.loads(done.stdout)["restoring"]
+    assert "a restore is unfinished" in second.cli("status", check=False).stderr
     for node in cluster.nodes:
         node.kill()
     for node in cluster.nodes:
@@ -110,6 +113,7 @@ def test_an_interrupted_restore_serves_nothing_and_can_be_rerun(make_cluster, tm
     wait_for(lambda: info(second, b"restoring"))
     second.cli("restore", tmp_path)
     assert second("DBSIZE") == 2000
+    wait_for(lambda: second.cli("status", "--check", check=False).returncode == 0, "a healthy status")
 
 
 @pytest.mark.long

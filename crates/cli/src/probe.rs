@@ -41,6 +41,8 @@ pub(crate) struct Answer {
     pub(crate) not_ready: Option<String>,
     #[serde(default)]
     pub(crate) disk_full: bool,
+    #[serde(default)]
+    pub(crate) restoring: bool,
     /// The details of `groups`, in the same order.
     #[serde(default)]
     pub(crate) replicas: Vec<Replica>,
@@ -382,6 +384,7 @@ pub(crate) mod tests {
             cluster_version: None,
             not_ready: None,
             disk_full: false,
+            restoring: false,
             replicas: Vec::new(),
             address: String::new(),
             nodes: (1..=3).map(member).collect(),

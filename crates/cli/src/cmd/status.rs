@@ -21,6 +21,9 @@ Examples:
 Gets the members from one node, then queries each. If the first is down, adjacent ports are tried.
 Exit code 1: no node answers, or a partition of `default` has no leader; with --check, any problem.";
 
+const UNFINISHED_RESTORE: &str = "a restore is unfinished, so data commands are refused; if it was interrupted, \
+    run `keypact restore` again, or `keypact restore --abort`";
+
 /// How long a node may take.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -30,7 +33,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub(crate) struct Status {
     #[command(flatten)]
     target: Target,
-    /// Exit with 1 if a node is down, not ready or out of disk space, a voter is stuck, or a group has no leader
+    /// Exit with 1 if a node is down, not ready or out of disk space, a voter is stuck, a group has no leader,
+    /// or a restore is unfinished
     #[arg(long)]
     check: bool,
     /// Print JSON
@@ -59,6 +63,8 @@ struct View {
     nodes: Vec<Node>,
     groups: Vec<GroupRow>,
     cluster_version: u32,
+    /// Whether any node knows of a restore that is running or was interrupted.
+    restoring: bool,
     /// What `--check` fails on.
     problems: Vec<String>,
 }
@@ -163,6 +169,10 @@ impl GroupRow {
     }
 }
 
+fn is_restoring(answers: &BTreeMap<u64, Result<Answer, String>>) -> bool {
+    answers.values().flatten().any(|answer| answer.restoring)
+}
+
 fn problems(answers: &BTreeMap<u64, Result<Answer, String>>, groups: &[GroupRow]) -> Vec<String> {
     let mut problems = Vec::new();
     for (id, answer) in answers {
@@ -191,6 +201,7 @@ fn problems(answers: &BTreeMap<u64, Result<Answer, String>>, groups: &[GroupRow]
     }
     let leaderless = groups.iter().filter(|row| row.group.leader.is_none());
     problems.extend(leaderless.map(|row| format!("group {} has no leader", row.group.name)));
+    problems.extend(is_restoring(answers).then(|| UNFINISHED_RESTORE.to_owned()));
     problems
 }
 
@@ -228,6 +239,7 @@ impl View {
         View {
             cluster: first.cluster.clone(),
             cluster_version: told.iter().filter_map(|answer| answer.cluster_version).max().unwrap_or(1),
+            restoring: is_restoring(answers),
             nodes: nodes.collect(),
             problems: problems(answers, &groups),
             groups,

@@ -199,6 +199,14 @@ impl Backups {
     }
 }
 
+impl crate::Node {
+    /// Whether a restore is running or was interrupted, so that data commands are refused.
+    #[must_use]
+    pub fn is_restoring(&self) -> bool {
+        restore::is_unfinished(self.catalog())
+    }
+}
+
 fn follow_marker(cx: &mut Services<'_>) {
     let is_restoring = restore::is_unfinished(cx.catalog());
     if core::mem::replace(&mut cx.env.shared.holds.is_restoring, is_restoring) != is_restoring {

@@ -26,6 +26,8 @@ pub(super) struct FullStatus {
     pub(super) not_ready: Option<String>,
     /// Whether this node's disk makes the cluster refuse writes.
     disk_full: bool,
+    /// Whether a restore is running or was interrupted.
+    restoring: bool,
     pub(super) replicas: Vec<ReplicaReport>,
 }
 
@@ -54,6 +56,7 @@ impl Core {
             cluster_version: self.node.cluster_version(),
             not_ready: self.readiness().err(),
             disk_full: self.space.level == Level::Full,
+            restoring: self.node.is_restoring(),
             replicas: self.node.replica_reports(clock::context()),
         }
     }
