@@ -57,8 +57,12 @@ impl Spool {
     }
 }
 
-fn read_id(input: &mut Input<'_>) -> io::Result<String> {
-    Ok(format!("{}-{}", input.length()?, input.length()?))
+fn read_id(input: &mut Input<'_>) -> io::Result<(u64, u64)> {
+    Ok((input.length()?, input.length()?))
+}
+
+fn id_text((ms, sequence): (u64, u64)) -> String {
+    format!("{ms}-{sequence}")
 }
 
 pub(super) fn read(input: &mut Input<'_>, tag: u8, writer: &mut Writer) -> io::Result<()> {
@@ -73,7 +77,7 @@ pub(super) fn read(input: &mut Input<'_>, tag: u8, writer: &mut Writer) -> io::R
     }
     let (length, last) = (input.length()?, read_id(input)?);
     // No nodes, no entries, and the last ID 0-0.
-    let (mut empty, mut max_deleted, mut added) = (vec![tag, 0, 0, 0, 0], "0-0".to_owned(), length);
+    let (mut empty, mut max_deleted, mut added) = (vec![tag, 0, 0, 0, 0], (0, 0), length);
     if tag != STREAM_1 {
         (_, max_deleted, added) = (read_id(input)?, read_id(input)?, input.length()?);
         empty.extend([0; 4]);
@@ -93,9 +97,13 @@ pub(super) fn read(input: &mut Input<'_>, tag: u8, writer: &mut Writer) -> io::R
     while !writer.is_ignoring() && !spooled.is_at_end()? {
         write_node(&spooled.string()?.unwrap_or_default(), &spooled.string()?.unwrap_or_default(), writer)?;
     }
-    let added = added.to_string();
-    let header = [&last, "ENTRIESADDED", &added, "MAXDELETEDID", &max_deleted].map(str::as_bytes);
+    let (highest, added, deleted) = (id_text(last.max(max_deleted)), added.to_string(), id_text(max_deleted));
+    let header = [&highest, "ENTRIESADDED", &added, "MAXDELETEDID", &deleted].map(str::as_bytes);
     writer.command("XSETID", &header, Expect::Entry)?;
+    // `XSETID` accepts an ID below the highest deleted one only without `MAXDELETEDID`.
+    if last < max_deleted {
+        writer.command("XSETID", &[id_text(last).as_bytes()], Expect::Entry)?;
+    }
     writer.command("XLEN", &[], Expect::Length(length))
 }
 
