@@ -87,6 +87,20 @@ def test_a_node_that_missed_a_new_prefix_does_not_read_it_from_default(make_clus
         assert connection.read() is not None
 
 
+def test_a_follower_that_missed_a_split_still_reads_its_own_writes(cluster):
+    leader = cluster.leader("catalog")
+    assert leader("KEYSPACE", "CREATE", "r", "PARTITIONING", "range") == "OK"
+    late = next(node for node in cluster.followers("r") if node is not leader)
+    assert set(pipeline(leader, [("SET", f"r:p{n}", "x" * 100_000) for n in range(60)])) == {"OK"}
+    with late.connect() as connection:
+        assert (connection("READONLY"), connection("SET", "r:z", "v"), connection("GET", "r:z")) == ("OK", "OK", b"v")
+        late.pause()
+        reply = leader("KEYSPACE", "SPLIT", "r", "m")
+        assert reply == "OK" or "needs all replicas" in reply
+        late.resume()
+        assert None not in [connection("GET", "r:z") for _ in range(2000)]
+
+
 def test_a_partition_is_served_after_a_restart_without_a_catalog_quorum(cluster):
     node = cluster.nodes[0]
     assert node("KEYSPACE", "CREATE", "one", "REPLICAS", 1, "PARTITIONS", 6) == "OK"

@@ -177,6 +177,8 @@ pub(crate) struct GroupDescriptor {
     pub(crate) leader: Option<NodeId>,
     /// Rises when the span, the policy or the replicas change.
     pub(crate) version: u64,
+    /// A split created the group, so its log begins with a copy of the source's keys. Never changes.
+    pub(crate) is_split_off: bool,
 }
 
 impl GroupDescriptor {

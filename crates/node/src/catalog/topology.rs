@@ -309,8 +309,17 @@ impl Topology {
         let replicas: Vec<Placement> =
             members.iter().map(|member| self.generations.place(id, member, PlacementState::Active)).collect();
         let founders = replicas.iter().map(|placement| (placement.node, placement.generation)).collect();
-        let group =
-            GroupDescriptor { id, keyspace, span, policy, replicas, founders, leader: None, version: 1 };
+        let group = GroupDescriptor {
+            id,
+            keyspace,
+            span,
+            policy,
+            replicas,
+            founders,
+            leader: None,
+            version: 1,
+            is_split_off: false,
+        };
         assert!(self.groups.insert(id.0, group).is_none(), "group ids are never reused");
         id
     }
@@ -433,6 +442,7 @@ impl Topology {
         members.rotate_left(1);
         let target = self.add_group(group.keyspace, span, group.policy.clone(), &members);
         assert!(target > source, "a scan in the order of ids meets moved keys later");
+        self.groups.get_mut(&target.0).expect("it was just added").is_split_off = true;
         self.split = Some(Split { source, target, switched: false });
         Some(())
     }

@@ -73,7 +73,15 @@ impl Replica {
 
     /// Whether this replica may answer the read without knowing that it is up to date.
     pub(crate) fn is_relaxed(&self, freshness: Freshness) -> bool {
-        self.view.serves_stale && (freshness != Freshness::Policy || self.reads == ReadPolicy::Stale)
+        self.view.serves_stale
+            && (freshness != Freshness::Policy || self.reads == ReadPolicy::Stale)
+            && !self.awaits_import()
+    }
+
+    /// Whether this replica still lacks keys that a split copies to its group. No client has seen such a state.
+    fn awaits_import(&self) -> bool {
+        self.descriptor.as_ref().is_some_and(|descriptor| descriptor.is_split_off)
+            && self.partition().is_some_and(|partition| !partition.has_imported())
     }
 
     fn read_level(&self, freshness: Freshness) -> ReadLevel {
