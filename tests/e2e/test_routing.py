@@ -87,6 +87,18 @@ def test_a_node_that_missed_a_new_prefix_does_not_read_it_from_default(make_clus
         assert connection.read() is not None
 
 
+def test_a_session_token_holds_at_a_node_that_missed_its_keyspace(cluster):
+    leader, (late, _) = cluster.leader("catalog"), cluster.followers("catalog")
+    with late.connect() as reader, leader.connect() as writer:
+        assert reader("READONLY") == "OK"
+        late.pause()
+        wait_for(lambda: writer("KEYSPACE", "CREATE", "cart") == "OK", "the keyspace")
+        wait_for(lambda: writer("SET", "cart:1", "v") == "OK", "a write")
+        reader.socket.sendall(encode("SESSION", "SET", writer("SESSION", "GET")) + encode("GET", "cart:1"))
+        late.resume()
+        assert isinstance(reader.read(), Error) or reader.read() is not None
+
+
 def test_a_follower_that_missed_a_split_still_reads_its_own_writes(cluster):
     leader = cluster.leader("catalog")
     assert leader("KEYSPACE", "CREATE", "r", "PARTITIONING", "range") == "OK"

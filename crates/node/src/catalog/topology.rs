@@ -172,6 +172,14 @@ impl Topology {
         self.default_reads
     }
 
+    /// Whether a later change could be the first to route keys to this group.
+    pub(crate) fn may_activate(&self, group: GroupId) -> bool {
+        let keyspace = self.group(group).and_then(|group| self.keyspace(group.keyspace));
+        group.0 >= self.next_group
+            || keyspace.is_some_and(|keyspace| keyspace.state == KeyspaceState::Creating)
+            || self.split.is_some_and(|split| split.target == group && !split.switched)
+    }
+
     pub(super) fn is_retired(&self, group: GroupId, node: NodeId, generation: Incarnation) -> bool {
         let Some(descriptor) = self.group(group) else {
             return (DEFAULT.0..self.next_group).contains(&group.0);

@@ -21,7 +21,7 @@ pub(super) enum Origin {
     Module(Module, u64),
     /// The router, which waits for this database to appear in the catalog.
     Database(u8),
-    /// The router, which waits to know that a database does not exist.
+    /// The router, which waits to know that a database or group does not exist.
     Confirmation,
 }
 

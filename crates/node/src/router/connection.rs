@@ -34,7 +34,7 @@ enum Plan {
     Transaction,
     /// The database does not exist yet.
     NoDatabase,
-    /// The local catalog lacks the database, but may be out of date.
+    /// The local catalog lacks the database, or a group of the session token, but may be out of date.
     Unconfirmed,
     /// The catalog must change first.
     Hold,
@@ -396,7 +396,9 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
         return Plan::Hold;
     }
     if spec.place() != Place::Partition {
-        return Plan::Barrier;
+        let must_confirm = shared.catalog_confirmed_ns < Some(header.arrived_ns)
+            && consistency::is_ahead_of(command, catalog);
+        return if must_confirm { Plan::Unconfirmed } else { Plan::Barrier };
     }
     if catalog.version() < 2 {
         return match spec.min_cluster_version() < 2 && header.database == 0 {

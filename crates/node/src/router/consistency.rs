@@ -48,6 +48,15 @@ pub(super) fn answer(
     Value::ok()
 }
 
+/// Whether the command is a `SESSION SET` whose token names a group to which this catalog routes no keys yet.
+pub(super) fn is_ahead_of(command: &Command, catalog: &Catalog) -> bool {
+    let token =
+        command.argument(2).filter(|_| command.spec().name == "session|set" && catalog.version() >= 2);
+    token
+        .and_then(parse_token)
+        .is_some_and(|tokens| tokens.iter().any(|(group, _)| catalog.topology().may_activate(*group)))
+}
+
 fn tokens(streams: &Streams) -> impl Iterator<Item = (GroupId, Token)> {
     streams.iter().filter_map(|stream| Some((stream.group(), stream.token?)))
 }
