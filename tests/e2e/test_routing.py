@@ -25,6 +25,16 @@ def test_pipelines_keep_their_order_on_nodes_with_and_without_a_replica(shared_c
     assert len(set(client.scan_iter(f"{replication}:*", count=3))) == 30
 
 
+@pytest.mark.parametrize("replication", ["raft", "chain", "leader-follower"])
+def test_a_token_beyond_the_log_gets_a_strong_read(shared_cluster, replication):
+    name, writer = f"token-{replication}", shared_cluster.nodes[0]
+    assert writer("KEYSPACE", "CREATE", name, "REPLICATION", replication) == "OK"
+    _, token = pipeline(writer, [("SET", f"{name}:k", "v"), ("SESSION", "GET")])
+    commands = [("READONLY",), ("SESSION", "SET", token + b"000000"), ("GET", f"{name}:k")]
+    for node in shared_cluster.nodes:
+        assert pipeline(node, commands) == ["OK", "OK", b"v"]
+
+
 def test_every_node_gives_the_same_nested_nulls(shared_cluster):
     expected = b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n*-1\r\n$-1\r\n"
     for node in shared_cluster.nodes:

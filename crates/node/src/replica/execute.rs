@@ -86,6 +86,12 @@ impl Replica {
 
     fn read_level(&self, freshness: Freshness) -> ReadLevel {
         match (freshness, self.reads) {
+            // A token from another cluster, for example. A strong read covers every write that exists.
+            (Freshness::After(Token { term, index }), _)
+                if self.leads() && index > self.view.last && !self.adapter.has_lost(term, index) =>
+            {
+                ReadLevel::Linearizable
+            }
             (Freshness::After(Token { term, index }), _) => ReadLevel::Session { epoch: term, index },
             _ if self.is_relaxed(freshness) => ReadLevel::Stale,
             (_, ReadPolicy::ReadIndex | ReadPolicy::Stale) => ReadLevel::Linearizable,
