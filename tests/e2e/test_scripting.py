@@ -105,3 +105,11 @@ def test_a_pause_and_a_lack_of_memory_spare_scripts_that_do_not_write(node):
     assert node("EVAL", "redis.call('set', 'k', 'v')", 0).startswith("OOM ")
     assert node("CLIENT", "PAUSE", 600_000, "WRITE") == "OK"
     assert node("EVAL", "#!lua flags=no-writes\nreturn redis.call('dbsize')", 0) == 0
+
+
+def test_writes_that_fit_an_entry_only_singly_are_not_batched(make_cluster):
+    node = make_cluster(1, value_limit_bytes=100_000).nodes[0]
+    script = ("EVAL", "redis.call('SET', 'a', ('x'):rep(90000)) return redis.call('INCR', 'n')", 0)
+    with node.connect() as connection:
+        connection.socket.sendall(b"".join(encode(*command) for command in [script] * 3 + [("SET", "b", "x" * 90_000)]))
+        assert [connection.read() for _ in range(4)] == [1, 2, 3, "OK"]

@@ -110,20 +110,23 @@ impl Engine {
         };
         let ends_ns = self.budget.now_ns() + BATCH_NS;
         let (mut replies, mut optional_records) = (Vec::new(), Vec::new());
+        let entry_limit = environment.value_limits().max_entry_bytes();
         for request in requests {
-            // The partition itself refuses a call whose declared keys have moved away.
-            let runs = is_call(request) && request.keys().all(|key| host.partition.owns(key));
-            replies.push(if runs {
-                self.run(request, &mut host, &mut optional_records)
-            } else {
-                host.partition.evaluate(request)
-            });
+            let max_bytes = if replies.is_empty() { usize::MAX } else { entry_limit };
+            let Some(reply) = self.run_if_fits(request, max_bytes, &mut host, &mut optional_records) else {
+                break;
+            };
+            replies.push(reply);
             if host.bytes() >= BATCH_BYTES || self.budget.now_ns() >= ends_ns {
                 break;
             }
         }
         if host.partition.effects_bytes() > 0 {
-            optional_records.iter().for_each(|record| drop(host.partition.evaluate(record)));
+            for record in &optional_records {
+                if host.partition.effects_bytes() + record.encoded_len() <= entry_limit {
+                    drop(host.partition.evaluate(record));
+                }
+            }
         }
         let log = self.vm.as_deref().map(Vm::take_log).unwrap_or_default();
         Evaluation {
@@ -134,6 +137,33 @@ impl Engine {
             denials: host.denials,
             log,
         }
+    }
+
+    /// Evaluates a request. Returns `None`, and leaves no trace of it, if the batch's writes would exceed `max_bytes`.
+    fn run_if_fits(
+        &mut self,
+        request: &Command,
+        max_bytes: usize,
+        host: &mut Host<'_>,
+        optional_records: &mut Vec<Command>,
+    ) -> Option<Value> {
+        // The partition itself refuses a call whose declared keys have moved away.
+        if !is_call(request) || !request.keys().all(|key| host.partition.owns(key)) {
+            let fits = host.partition.effects_bytes() + request.encoded_len() <= max_bytes;
+            return fits.then(|| host.partition.evaluate(request));
+        }
+        let (savepoint, records) = (host.partition.savepoint(), optional_records.len());
+        let (messages, called, denials) = (host.messages.len(), host.called.len(), host.denials.len());
+        let reply = self.run(request, host, optional_records);
+        if host.partition.effects_bytes() <= max_bytes {
+            return Some(reply);
+        }
+        host.partition.roll_back_to(savepoint);
+        host.messages.truncate(messages);
+        host.called.truncate(called);
+        host.denials.truncate(denials);
+        optional_records.truncate(records);
+        None
     }
 
     /// Runs a call, unless its token is known. A forwarded script that only reads is recorded only if the batch needs
