@@ -72,6 +72,7 @@ def test_subscribed_mode_ends_with_reset(server):
 
 def test_config_set(node):
     client = node.client()
+    assert client.info()["used_memory"] > 0
     for wrong in [("maxclients", "x"), ("nosuch", 1), ("dir", "x"), ("maxmemory", 1), ("maxmemory-policy", "x")]:
         assert isinstance(node("CONFIG", "SET", "maxmemory", "1gb", *wrong), Error)
     assert client.config_get("maxmemory", "tcp-keepalive") == {"maxmemory": "0", "tcp-keepalive": "300"}

@@ -98,6 +98,13 @@ impl Shared {
         }
     }
 
+    /// What `maxmemory` limits. A node without keys counts for a little, so that `maxmemory 1` refuses writes as it does in Redis.
+    #[inline]
+    pub(crate) fn counted_memory(&self) -> u64 {
+        const EMPTY_NODE_BYTES: u64 = 64;
+        self.used_memory.max(EMPTY_NODE_BYTES)
+    }
+
     #[inline]
     pub(crate) fn note_payload(&mut self, bytes: usize) {
         self.largest_payload = self.largest_payload.max(bytes);

@@ -155,6 +155,12 @@ impl Node {
         self.shared.used_memory
     }
 
+    /// What `maxmemory` limits: [`Node::used_memory`], but never 0.
+    #[must_use]
+    pub fn counted_memory(&self) -> u64 {
+        self.shared.counted_memory()
+    }
+
     /// Requests in flight at the local replicas.
     #[must_use]
     pub fn in_flight(&self) -> usize {

@@ -26,8 +26,6 @@ const SLICE_GAP_NS: u64 = 100_000;
 const FREE_GAP_NS: u64 = MS;
 /// Entries freed in one slice: about half a millisecond.
 const FREE_ENTRIES: usize = 4_096;
-/// What a node without keys counts for, so that `maxmemory 1` refuses writes as it does in Redis.
-const EMPTY_NODE_BYTES: u64 = 64;
 const HASH_BYTES: usize = 256 << 10;
 /// Writes may exceed a memory limit by this much, or by an eighth of the limit, before they wait for evictions.
 const EVICTION_SLACK_BYTES: u64 = 1 << 20;
@@ -82,7 +80,7 @@ impl Replica {
     #[inline]
     fn excess_bytes(&self, shared: &Shared) -> u64 {
         let of_keyspace = excess(self.maintenance.accounted_bytes, self.maintenance.memory_limit);
-        of_keyspace.max(excess(shared.used_memory.max(EMPTY_NODE_BYTES), shared.options.maxmemory_bytes))
+        of_keyspace.max(excess(shared.counted_memory(), shared.options.maxmemory_bytes))
     }
 
     /// Caches keep the node a twentieth below its limit, so that keyspaces without eviction can still grow. Each evicts its share.
@@ -91,7 +89,7 @@ impl Replica {
             return 0;
         };
         let of_node = excess(
-            shared.used_memory.max(EMPTY_NODE_BYTES),
+            shared.counted_memory(),
             shared.options.maxmemory_bytes - shared.options.maxmemory_bytes / 20,
         );
         let share = (u128::from(of_node) * u128::from(accounted_bytes))

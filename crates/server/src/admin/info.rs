@@ -128,8 +128,9 @@ fn memory(info: &mut Info<'_>) {
     let tails: u64 = info.status.groups.iter().map(|group| group.tail_bytes).sum();
     let buffers: usize =
         clients.iter().map(|c| c.input_bytes().0 + c.input_bytes().1 + c.output_bytes()).sum();
-    info.put_bytes("used_memory", data);
-    info.put_bytes("used_memory_peak", clients.statistics.counters.peak_memory_bytes.max(data));
+    let used = core.node.counted_memory();
+    info.put_bytes("used_memory", used);
+    info.put_bytes("used_memory_peak", clients.statistics.counters.peak_memory_bytes.max(used));
     if let Some(usage) = platform::usage() {
         info.put_bytes("used_memory_rss", usage.resident_bytes);
         let accounted = (data + tails + buffers as u64).max(1);
