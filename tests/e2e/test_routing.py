@@ -123,6 +123,15 @@ def test_a_follower_that_missed_a_split_still_reads_its_own_writes(cluster):
         assert None not in [connection("GET", "r:z") for _ in range(2000)]
 
 
+def test_a_removed_node_ends_its_waiters(cluster):
+    leader, (removed, _) = cluster.leader("catalog"), cluster.followers("catalog")
+    with removed.connect() as waiter, removed.client() as client:
+        waiter.send("BLPOP", "queue", 0)
+        wait_for(lambda: client.info()["blocked_clients"] == 1, "the waiter")
+        leader.cli("node", "remove", removed.id)
+        assert waiter.read().startswith("UNBLOCKED")
+
+
 def test_a_partition_is_served_after_a_restart_without_a_catalog_quorum(cluster):
     node = cluster.nodes[0]
     assert node("KEYSPACE", "CREATE", "one", "REPLICAS", 1, "PARTITIONS", 6) == "OK"

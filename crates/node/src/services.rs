@@ -213,10 +213,15 @@ impl<'a> Services<'a> {
             None,
             format!("the cluster's nodes are now {}", ids.join(", ")),
         );
-        if self.roster().is_gone(self.id(), self.env.config().incarnation) {
+        if self.is_removed() {
             let message = "this node was removed from the cluster; stop it and delete its data directory";
             self.log(LogLevel::Warn, "removal", None, message.to_owned());
         }
+    }
+
+    /// Whether this node knows that it is no longer a member of the cluster.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.roster().is_gone(self.id(), self.env.config().incarnation)
     }
 
     /// Sends the roster to one peer or to all. `joins` asks for this node to be admitted.

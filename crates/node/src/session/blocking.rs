@@ -325,6 +325,17 @@ impl Blocking {
         None
     }
 
+    /// Ends every wait on a removed node, which no leader will wake again.
+    fn cancel_if_removed(&mut self, cx: &mut Services<'_>) -> Vec<Completion> {
+        if !cx.is_removed() {
+            return Vec::new();
+        }
+        let reply =
+            Value::error("UNBLOCKED", "this node was removed from the cluster; connect to another node");
+        let ids: Vec<u64> = self.blocked.keys().copied().collect();
+        ids.into_iter().filter_map(|id| self.cancel(cx, id, reply.clone())).collect()
+    }
+
     pub(super) fn close(&mut self, cx: &mut Services<'_>, session: SessionId) {
         self.delayed.retain(|delayed| delayed.caller.session != session);
         if let Some(id) = self.id_of(session) {
@@ -341,7 +352,8 @@ impl Blocking {
         Some((blocked.caller, reply))
     }
 
-    pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>) -> Vec<Completion> {
+        let done = self.cancel_if_removed(cx);
         for blocked in self.blocked.values_mut() {
             match blocked.phase {
                 Phase::Waiting => blocked.tick(cx),
@@ -358,6 +370,7 @@ impl Blocking {
         if self.has_timer {
             cx.set_timer(tag::BLOCKING, cx.now_ns() + TICK_NS);
         }
+        done
     }
 
     pub(super) fn flush(&mut self, cx: &mut Services<'_>) {

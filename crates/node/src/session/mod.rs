@@ -335,7 +335,7 @@ impl Sessions {
                 self.scripts.catalog_changed(cx);
                 self.notifications.catalog_changed(cx);
             }
-            Notice::Timer(tag::BLOCKING) => self.blocking.tick(cx),
+            Notice::Timer(tag::BLOCKING) => done = self.blocking.tick(cx),
             Notice::Timer(tag::WAITERS) => self.waiters.tick(cx),
             Notice::Timer(tag::WATCHES) => self.watches.renew(cx),
             Notice::Timer(tag::PUBSUB) => done = self.pubsub.tick(cx),
