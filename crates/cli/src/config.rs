@@ -230,6 +230,9 @@ impl File {
         };
         self.timeouts.apply(&mut config);
         self.limits.apply(&mut config);
+        if !self.timeouts.has_command_timeout() {
+            config.options.command_timeout_ms = config.settings.default_command_timeout_ms();
+        }
         Ok(config)
     }
 

@@ -156,6 +156,13 @@ impl Settings {
         }
     }
 
+    /// The default [`Options::command_timeout_ms`], raised if it would cut `hold_ms` and `forward_timeout_ms` short.
+    #[must_use]
+    pub fn default_command_timeout_ms(&self) -> u64 {
+        let waits_ms = self.node.hold_ms.saturating_add(self.node.forward_timeout_ms);
+        waits_ms.clamp(Options::default().command_timeout_ms, 3_600_000)
+    }
+
     /// Checks that a new node with this identity could start with these settings, without touching its directory.
     ///
     /// # Errors

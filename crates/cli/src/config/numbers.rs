@@ -73,6 +73,12 @@ table! {
     }
 }
 
+impl TimeoutTable {
+    pub(super) fn has_command_timeout(&self) -> bool {
+        self.command_timeout_ms.is_some()
+    }
+}
+
 table! {
     LimitTable {
         connections: usize => settings.limits, "Client connections; at most 65535.";

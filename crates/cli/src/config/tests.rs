@@ -58,6 +58,16 @@ fn the_smallest_file_takes_all_defaults() {
 }
 
 #[test]
+fn the_default_command_timeout_covers_longer_waits() {
+    let timeout_ms =
+        |keys: &str| read(&format!("{RIGHT}[timeouts]\n{keys}")).unwrap().options.command_timeout_ms;
+    assert_eq!(timeout_ms("hold_ms = 5"), 10_000);
+    assert_eq!(timeout_ms("hold_ms = 30000"), 33_000);
+    assert_eq!(timeout_ms("hold_ms = 3600000"), 3_600_000);
+    assert_eq!(timeout_ms("hold_ms = 30000\ncommand_timeout_ms = 500"), 500);
+}
+
+#[test]
 fn all_keys_arrive() {
     let config = read(
         "id = 1\ndir = \"/d\"\nresp = \"127.0.0.1:1\"\npeer = \"[::1]:2\"\nhttp = \"host:3\"\npassword = \"x y\"\n\

@@ -45,12 +45,13 @@ pub struct Served {
     pub commands: u64,
 }
 
-/// [`run_with`] the default [`Options`].
+/// [`run_with`] the default [`Options`] and [`Settings::default_command_timeout_ms`].
 ///
 /// # Errors
 /// As [`run_with`].
 pub fn run(settings: Settings, shutdown: &Shutdown) -> Result<Served, ServeError> {
-    run_with(settings, Options::default(), shutdown)
+    let options = Options { command_timeout_ms: settings.default_command_timeout_ms(), ..Options::default() };
+    run_with(settings, options, shutdown)
 }
 
 /// Runs the node of a directory on the calling thread until `shutdown` is requested or the node fails.
