@@ -1,7 +1,9 @@
 """Addresses, directories, histories and tables as people, editors and spreadsheets write them."""
 
+import os
+
 import pytest
-from harness import Connection, Node, keypact, up
+from harness import Connection, Node, keypact, up, wait_for
 
 STALE_READ = """; the read is stale
 {:process 0 :type :invoke :f :write :value 1}
@@ -16,6 +18,15 @@ def test_init_understands_lists_of_addresses(form, tmp_path):
     keypact("init", "--nodes", form.format("127.0.0.1:7001", "127.0.0.1:7002"), "--out", tmp_path)
     nodes = [Node(path) for path in sorted(tmp_path.glob("node-*"))]
     assert [(node.host, node.port) for node in nodes] == [("127.0.0.1", 7001), ("127.0.0.1", 7002)]
+
+
+def test_a_line_ending_in_the_password_variable_is_part_of_the_password(make_cluster):
+    env = {"KEYPACT_PASSWORD": "sesame\n"}
+    node = make_cluster(1, start=False, env=env).nodes[0]
+    node.password = env["KEYPACT_PASSWORD"]
+    node.start()
+    wait_for(lambda: node("EXISTS", "k") == 0, "the node to serve")
+    keypact("status", "--port", node.port, env=os.environ | env)
 
 
 def test_a_cluster_is_formed_on_a_new_volume(tmp_path):

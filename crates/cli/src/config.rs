@@ -17,6 +17,7 @@ pub(crate) use self::overrides::Flags;
 use self::overrides::Override;
 pub(crate) use self::template::Template;
 use crate::failure::Failure;
+use crate::output::note;
 
 /// The file's name in a node's directory.
 pub(crate) const FILE_NAME: &str = "keypact.toml";
@@ -296,10 +297,15 @@ fn read_secret(
             let text = text::read(&path).map_err(|error| format!("cannot read the {key} file: {error}"))?;
             let secret = trim_secret(&text);
             if secret.contains('\n') || secret.trim() != secret {
-                return Err(format!(
+                let doubt = format!(
                     "the {key} file {} has several lines, or white space around the {key}",
                     path.display()
-                ));
+                );
+                // The first release accepts such a password.
+                if key != "password" {
+                    return Err(doubt);
+                }
+                note(format!("warning: {doubt}; clients must send all of it"));
             }
             (secret.to_owned(), format!("the {key} in {}", path.display()))
         }

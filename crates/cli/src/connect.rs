@@ -168,11 +168,17 @@ impl Credentials {
             Some(config) => Connection::open_tls(address, timeouts, Arc::clone(config))?,
             None => Connection::open(address, timeouts)?,
         };
-        let password = self.password.as_deref().map(trim_secret).unwrap_or_default();
-        match self.user.as_deref().filter(|user| !user.is_empty()) {
-            Some(user) => connection.auth_user(user, password)?,
-            None if password.is_empty() => {}
-            None => connection.auth(password)?,
+        let user = self.user.as_deref().filter(|user| !user.is_empty());
+        let mut authenticate = |password: &str| match user {
+            Some(user) => connection.auth_user(user, password),
+            None if password.is_empty() => Ok(()),
+            None => connection.auth(password),
+        };
+        let given = self.password.as_deref().unwrap_or_default();
+        match authenticate(trim_secret(given)) {
+            // The line ending may be part of the password.
+            Err(ClientError::Refused(_)) if trim_secret(given) != given => authenticate(given)?,
+            result => result?,
         }
         Ok(connection)
     }

@@ -100,6 +100,8 @@ impl Override {
         let text = self.text.trim();
         match self.key.kind {
             Kind::Text(_) | Kind::List => text.into(),
+            // Clients that are given the same variable send it unchanged.
+            Kind::Secret if self.key.name == "password" => self.text.as_str().into(),
             Kind::Secret => trim_secret(&self.text).into(),
             Kind::Path if text.starts_with('~') => text.into(),
             Kind::Path => std::path::absolute(text)

@@ -141,6 +141,9 @@ fn the_password_comes_from_one_place() {
     assert_eq!(with("password = \"a\"", None).unwrap(), some("a"));
     assert_eq!(with("password_file = \"secret\"", None).unwrap(), some("from file"));
     assert_eq!(with("password_file = \"secret\"", Some("variable")).unwrap(), some("variable"));
+    assert_eq!(with("", Some("variable\n")).unwrap(), some("variable\n"));
+    fs::write(folder.join("spaced"), " a\nb \n").unwrap();
+    assert_eq!(with("password_file = \"spaced\"", None).unwrap(), some(" a\nb "));
     for (line, said) in [
         ("password = \"\"", "must have 1 to 512 bytes"),
         ("password_file = \"empty\"", "must have 1 to 512 bytes"),
