@@ -5,6 +5,7 @@ mod numbers;
 mod overrides;
 mod template;
 
+use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
 use keypact_checker::text;
@@ -45,11 +46,11 @@ struct File {
     #[serde(deserialize_with = "secret")]
     join_token: Option<String>,
     join_token_file: Option<PathBuf>,
-    #[serde(deserialize_with = "address")]
+    #[serde(deserialize_with = "listen_address")]
     resp: Option<String>,
-    #[serde(deserialize_with = "address")]
+    #[serde(deserialize_with = "listen_address")]
     peer: Option<String>,
-    #[serde(deserialize_with = "address")]
+    #[serde(deserialize_with = "listen_address")]
     http: Option<String>,
     #[serde(deserialize_with = "secret")]
     password: Option<String>,
@@ -324,10 +325,23 @@ fn place(text: &str, offset: usize) -> (usize, usize) {
 }
 
 fn address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    normalize_address(&String::deserialize(deserializer)?).map(Some).map_err(de::Error::custom)
+}
+
+/// Also the numeric hosts that the system's resolver accepts, as in `:::7001` and `0:7001`.
+fn listen_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     let text = String::deserialize(deserializer)?;
-    let text = text.trim().strip_prefix("http://").map_or(text.as_str(), |rest| rest.trim_end_matches('/'));
-    let (host, port) = crate::address::parse(text).map_err(de::Error::custom)?;
-    Ok(Some(format!("{host}:{port}")))
+    match text.rsplit_once(':').filter(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
+        Some((host, port)) if host.parse::<Ipv6Addr>().is_ok() => Ok(Some(format!("[{host}]:{port}"))),
+        Some((host, _)) if host.chars().all(|c| c.is_ascii_digit() || c == '.') => Ok(Some(text.clone())),
+        _ => normalize_address(&text).map(Some).map_err(de::Error::custom),
+    }
+}
+
+fn normalize_address(text: &str) -> Result<String, String> {
+    let text = text.trim().strip_prefix("http://").map_or(text, |rest| rest.trim_end_matches('/'));
+    let (host, port) = crate::address::parse(text)?;
+    Ok(format!("{host}:{port}"))
 }
 
 /// An array, or one text with commas.

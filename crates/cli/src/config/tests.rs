@@ -226,6 +226,14 @@ fn sizes_labels_and_addresses_are_read_as_people_write_them() {
 }
 
 #[test]
+fn numeric_listen_addresses_of_the_first_release_are_accepted() {
+    for (text, expected) in [(":::7001", "[::]:7001"), ("::1:7001", "[::1]:7001"), ("0:7001", "0:7001")] {
+        let config = read(&format!("{RIGHT}resp = \"{text}\"")).unwrap();
+        assert_eq!(config.settings.bind.resp.as_deref(), Some(expected));
+    }
+}
+
+#[test]
 fn the_manual_lists_every_key_with_its_default() {
     let manual =
         fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md")).unwrap();
