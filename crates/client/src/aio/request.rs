@@ -52,6 +52,15 @@ pub(super) struct Request<'a> {
     uncertain: bool,
 }
 
+/// Whether the command is a script that may write, alone or under `ONCE`.
+fn runs_script(command: &Cmd) -> bool {
+    let is_script = |word| classify(Cmd::new().arg(word)).0 == Kind::Script;
+    match classify(command).0 {
+        Kind::Once => arguments(command).skip(1).take(4).any(is_script),
+        kind => kind == Kind::Script,
+    }
+}
+
 impl<'a> Request<'a> {
     fn new(body: Body<'a>, kind: Kind, keys: Keys, blocks: Option<Duration>) -> Request<'a> {
         Request {
@@ -136,9 +145,10 @@ impl<'a> Request<'a> {
     }
 
     fn is_script(&self) -> bool {
-        let wraps_script =
-            || self.possible_keys().take(4).any(|word| classify(Cmd::new().arg(word)).0 == Kind::Script);
-        self.kind == Kind::Script || (self.kind == Kind::Once && wraps_script())
+        match (self.kind, &self.body) {
+            (Kind::Once, Body::Command(command)) => runs_script(command),
+            (kind, _) => kind == Kind::Script,
+        }
     }
 
     fn has_token(&self) -> bool {
@@ -206,8 +216,10 @@ impl<'a> Request<'a> {
             return reply::error("NOMULTI", &reply::describe(refusal));
         }
         match (&self.body, &mut last) {
-            (Body::Transaction(_), Value::Array(items)) if self.has_token() && !items.is_empty() => {
-                _ = items.remove(0)
+            (Body::Transaction(pipeline), Value::Array(items)) => {
+                items.drain(..items.len().min(usize::from(self.has_token())));
+                let scripts = pipeline.cmd_iter().zip(items).filter(|(command, _)| runs_script(command));
+                scripts.for_each(|(_, item)| reply::mark_script_errors(item));
             }
             (Body::Transaction(_), Value::ServerError(error)) if error.code() == "EXECABORT" => {
                 return replies.into_iter().find(|reply| reply::code(reply).is_some()).unwrap_or(last);

@@ -177,3 +177,14 @@ async fn a_node_that_is_not_ready_is_passed_over() {
     client.subscribe("news").await.unwrap();
     assert_eq!(client.stats().retries, 2);
 }
+
+#[tokio::test]
+async fn a_script_that_fails_in_a_transaction_is_uncertain() {
+    let replies = &["+OK", "+QUEUED", "+QUEUED", "+QUEUED", "*3\r\n+OK\r\n-ERR late\r\n-WRONGTYPE x"];
+    let (mut client, _) = scripted(options(), replies).await;
+    let mut pipeline = pipe();
+    pipeline.atomic().ignore_errors().cmd("EVAL").arg(1).incr("k", 1);
+    let results: Vec<RedisResult<i64>> = pipeline.query_async(&mut client).await.unwrap();
+    let outcomes: Vec<_> = results.iter().map(Outcome::of_result).collect();
+    assert_eq!(outcomes, [Outcome::Uncertain, Outcome::NotApplied]);
+}
