@@ -1,6 +1,8 @@
 //! One connection, on which many calls pipeline their commands.
 
 use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use keypact_resp::{Limits, ValueParser};
@@ -11,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc::{self, Receiver, Sender, UnboundedReceiver, UnboundedSender};
 use tokio::task::JoinHandle;
 
-use super::{Options, reply};
+use super::{Options, lock, reply};
 
 const QUEUED_BATCHES: usize = 1_024;
 const BUFFER_BYTES: usize = 64 << 10;
@@ -24,9 +26,13 @@ struct Expected {
     replies: Sender<Value>,
 }
 
+/// When the first command since the last received byte was sent.
+type SilentSince = Mutex<Option<Instant>>;
+
 /// Dropping it closes the connection.
 pub(super) struct Link {
     batches: Sender<(Vec<u8>, Expected)>,
+    silent_since: Arc<SilentSince>,
     task: JoinHandle<()>,
 }
 
@@ -56,7 +62,13 @@ impl Link {
             }
         };
         let (batches, queue) = mpsc::channel(QUEUED_BATCHES);
-        Ok(Link { batches, task: tokio::spawn(run(socket, queue)) })
+        let silent_since = Arc::<SilentSince>::default();
+        Ok(Link { batches, task: tokio::spawn(run(socket, queue, silent_since.clone())), silent_since })
+    }
+
+    /// Whether a command has met with silence for `limit`, even if its caller no longer waits.
+    pub(super) fn is_silent_for(&self, limit: Duration) -> bool {
+        lock(&self.silent_since).is_some_and(|since| since.elapsed() >= limit)
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -81,11 +93,15 @@ impl Link {
     }
 }
 
-async fn run(socket: Box<dyn Socket>, mut queue: Receiver<(Vec<u8>, Expected)>) {
+async fn run(
+    socket: Box<dyn Socket>,
+    mut queue: Receiver<(Vec<u8>, Expected)>,
+    silent_since: Arc<SilentSince>,
+) {
     let ((reader, writer), (sent, mut awaited)) = (tokio::io::split(socket), mpsc::unbounded_channel());
     tokio::select! {
-        _ = write(writer, &mut queue, &sent) => {}
-        _ = read(reader, &mut awaited) => {}
+        _ = write(writer, &mut queue, &sent, &silent_since) => {}
+        _ = read(reader, &mut awaited, &silent_since) => {}
     }
     queue.close();
 }
@@ -94,6 +110,7 @@ async fn write(
     writer: impl AsyncWrite + Unpin,
     queue: &mut Receiver<(Vec<u8>, Expected)>,
     sent: &UnboundedSender<Expected>,
+    silent_since: &SilentSince,
 ) -> Option<()> {
     let mut writer = BufWriter::with_capacity(BUFFER_BYTES, writer);
     loop {
@@ -102,6 +119,7 @@ async fn write(
             writer.write_all(&bytes).await.ok()?;
         } else if !expected.replies.is_closed() {
             sent.send(expected).ok()?;
+            lock(silent_since).get_or_insert_with(Instant::now);
             writer.write_all(&bytes).await.ok()?;
         }
         if queue.is_empty() {
@@ -110,7 +128,11 @@ async fn write(
     }
 }
 
-async fn read(mut reader: impl AsyncRead + Unpin, awaited: &mut UnboundedReceiver<Expected>) -> Option<()> {
+async fn read(
+    mut reader: impl AsyncRead + Unpin,
+    awaited: &mut UnboundedReceiver<Expected>,
+    silent_since: &SilentSince,
+) -> Option<()> {
     let max = MAX_REPLY_BYTES;
     let limits =
         Limits { max_arguments: max, max_bulk_bytes: max, max_command_bytes: max, ..Limits::default() };
@@ -124,5 +146,6 @@ async fn read(mut reader: impl AsyncRead + Unpin, awaited: &mut UnboundedReceive
         }
         input.reserve(BUFFER_BYTES);
         reader.read_buf(&mut input).await.ok().filter(|length| *length > 0)?;
+        *lock(silent_since) = None;
     }
 }

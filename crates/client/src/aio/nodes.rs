@@ -96,6 +96,23 @@ impl Lease {
     }
 }
 
+/// Demotes a node if the caller gives up while connecting, so that short calls do not all wait for the same node.
+struct Connecting<'a> {
+    cluster: &'a Cluster,
+    node: &'a Arc<Node>,
+    /// `None` once the attempt has ended.
+    since: Option<Instant>,
+}
+
+impl Drop for Connecting<'_> {
+    fn drop(&mut self) {
+        let is_in_use = || lock(&self.node.shared).as_ref().is_some_and(|link| link.is_open());
+        if self.since.is_some_and(|since| since.elapsed() >= MIN_SUSPECT_SILENCE || !is_in_use()) {
+            self.cluster.demote(self.node);
+        }
+    }
+}
+
 pub(super) struct Cluster {
     pub(super) options: Options,
     pub(super) budget: Mutex<Budget>,
@@ -219,7 +236,7 @@ impl Cluster {
             let mut cause = "its circuit breaker is open".to_owned();
             if let Ok(permit) = SharedPermit::of(&node.breaker) {
                 let until = deadline.min(now + self.options.connect_timeout);
-                cause = match timeout_at(until.into(), self.link(&node, is_exclusive)).await {
+                cause = match timeout_at(until.into(), self.link_or_demote(&node, is_exclusive)).await {
                     Ok(Ok(link)) => return Ok(Lease { node, link, is_exclusive, permit: Some(permit) }),
                     Ok(Err(error)) if error.code() != UNAVAILABLE => return Err(error),
                     Ok(Err(error)) => error.details().unwrap_or_default().to_owned(),
@@ -232,6 +249,18 @@ impl Cluster {
             self.demote(&node);
         }
         Err(server_error(UNAVAILABLE, &format!("no node was reached: {}", causes.join("; "))))
+    }
+
+    /// As `link`, but also notices a node whose callers all give up before their timeouts.
+    async fn link_or_demote(&self, node: &Arc<Node>, is_exclusive: bool) -> Result<Arc<Link>, ServerError> {
+        if lock(&node.shared).take_if(|link| link.is_silent_for(self.options.reply_timeout)).is_some() {
+            lock(&node.idle).clear();
+            return Err(server_error(UNAVAILABLE, "no reply in time"));
+        }
+        let mut connecting = Connecting { cluster: self, node, since: Some(Instant::now()) };
+        let link = self.link(node, is_exclusive).await;
+        connecting.since = None;
+        link
     }
 
     async fn link(&self, node: &Node, is_exclusive: bool) -> Result<Arc<Link>, ServerError> {

@@ -14,6 +14,7 @@ use redis::{AsyncTypedCommands, RedisResult, pipe};
 use crate::{Client, Options, Outcome, Value};
 
 const CLOSE: &str = "";
+const SILENCE: &str = "silence";
 type Log = Arc<Mutex<Vec<Vec<String>>>>;
 
 fn options() -> Options {
@@ -43,6 +44,7 @@ async fn scripted(options: Options, replies: &'static [&str]) -> (Client, Log) {
 }
 
 fn serve(mut stream: std::net::TcpStream, replies: &[&str], log: &Log) -> Option<()> {
+    stream.set_nodelay(true).ok()?;
     let (mut parser, mut input, mut chunk) =
         (ValueParser::new(Limits::default()), BytesMut::new(), [0; 1024]);
     loop {
@@ -56,7 +58,9 @@ fn serve(mut stream: std::net::TcpStream, replies: &[&str], log: &Log) -> Option
                 log.push(words);
                 reply = replies.get(log.len() - 1).filter(|reply| **reply != CLOSE)?;
             }
-            write!(stream, "{reply}\r\n").ok()?;
+            if reply != SILENCE {
+                write!(stream, "{reply}\r\n").ok()?;
+            }
         }
     }
 }
@@ -187,4 +191,27 @@ async fn a_script_that_fails_in_a_transaction_is_uncertain() {
     let results: Vec<RedisResult<i64>> = pipeline.query_async(&mut client).await.unwrap();
     let outcomes: Vec<_> = results.iter().map(Outcome::of_result).collect();
     assert_eq!(outcomes, [Outcome::Uncertain, Outcome::NotApplied]);
+}
+
+/// Repeats a read, and drops each call long before any of the client's timeouts.
+async fn read_impatiently(client: &mut Client) -> Option<isize> {
+    for _ in 0..1_000 {
+        if let Ok(Ok(value)) = tokio::time::timeout(Duration::from_millis(100), client.get_int("k")).await {
+            return value;
+        }
+    }
+    None
+}
+
+#[tokio::test]
+async fn dropped_calls_leave_a_silent_node() {
+    let seeds = [listen(&[SILENCE; 1_000]).0, listen(&[":1"; 1_000]).0];
+    let mut client = options().reply_timeout(Duration::from_millis(500)).connect(seeds).await.unwrap();
+    assert_eq!(read_impatiently(&mut client).await, Some(1));
+
+    // This one never completes the handshake.
+    let paused = TcpListener::bind("127.0.0.1:0").unwrap();
+    let seeds = [listen(&["-CLUSTERDOWN x"]).0, paused.local_addr().unwrap(), listen(&[":1"; 1_000]).0];
+    let mut client = options().connect(seeds).await.unwrap();
+    assert_eq!(read_impatiently(&mut client).await, Some(1));
 }
