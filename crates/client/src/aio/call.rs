@@ -135,22 +135,28 @@ impl Call<'_> {
             // Giving up early only helps a request that can be retried.
             let patience = if request.is_repeatable() { self.reply_timeout + blocks } else { FOREVER };
             while replies.len() < request.reply_count() {
-                let cause =
-                    match timeout_at(self.deadline.min(since + patience).into(), receiver.recv()).await {
-                        Ok(Some(reply)) => {
-                            replies.push(reply);
-                            continue;
-                        }
-                        Ok(None) => {
-                            lease.record_failure();
-                            "the connection was lost"
-                        }
-                        Err(_) => {
-                            self.cluster.timed_out(lease, since + blocks);
-                            self.reply_timeout = (self.reply_timeout * 2).min(FOREVER);
-                            "no reply in time"
-                        }
-                    };
+                let received = tokio::select! {
+                    biased;
+                    received = timeout_at(self.deadline.min(since + patience).into(), receiver.recv()) => {
+                        received.map_err(|_| since + blocks)
+                    }
+                    () = self.cluster.until_silent(&lease.node), if !blocks.is_zero() => Err(since),
+                };
+                let cause = match received {
+                    Ok(Some(reply)) => {
+                        replies.push(reply);
+                        continue;
+                    }
+                    Ok(None) => {
+                        lease.record_failure();
+                        "the connection was lost"
+                    }
+                    Err(silent_since) => {
+                        self.cluster.timed_out(lease, silent_since);
+                        self.reply_timeout = (self.reply_timeout * 2).min(FOREVER);
+                        "no reply in time"
+                    }
+                };
                 self.fail(
                     &mut requests[index..],
                     &reply::error(UNCERTAIN, &format!("{}: {cause}", lease.node.address)),

@@ -224,6 +224,28 @@ impl Cluster {
         }
     }
 
+    /// Returns once a node no longer answers on its shared link. A command that blocks cannot tell by itself.
+    pub(super) async fn until_silent(&self, node: &Node) {
+        let Options { connect_timeout, reply_timeout, .. } = self.options;
+        loop {
+            tokio::time::sleep(reply_timeout).await;
+            // Any reply will do, including a refusal.
+            let is_alive = async {
+                let link = match self.link(node, false).await {
+                    Ok(link) => link,
+                    Err(error) => return error.code() != UNAVAILABLE,
+                };
+                if let Some(mut reply) = link.send(redis::cmd("PING").get_packed_command(), 1, 1).await {
+                    reply.recv().await;
+                }
+                true
+            };
+            if tokio::time::timeout(connect_timeout + reply_timeout, is_alive).await != Ok(true) {
+                return;
+            }
+        }
+    }
+
     /// A link to the first node that is reachable. Fails with `UNAVAILABLE`, or with a node's refusal of the credentials.
     pub(super) async fn acquire(&self, is_exclusive: bool, deadline: Instant) -> Result<Lease, ServerError> {
         let (nodes, mut causes) = (lock(&self.nodes).clone(), Vec::new());

@@ -215,3 +215,12 @@ async fn dropped_calls_leave_a_silent_node() {
     let mut client = options().connect(seeds).await.unwrap();
     assert_eq!(read_impatiently(&mut client).await, Some(1));
 }
+
+#[tokio::test]
+async fn a_blocking_command_ends_when_its_node_falls_silent() {
+    let options = options().reply_timeout(Duration::from_millis(50)).connect_timeout(Duration::from_secs(2));
+    let (mut client, log) = scripted(options, &[SILENCE, "+PONG", "-NOPERM x", SILENCE]).await;
+    let result = tokio::time::timeout(Duration::from_secs(60), client.blpop("jobs", 0.0)).await.unwrap();
+    assert_eq!(Outcome::of_result(&result), Outcome::Uncertain);
+    assert_eq!(column(&log, 0), ["BLPOP", "PING", "PING", "PING"]);
+}
