@@ -321,6 +321,11 @@ impl Cluster {
                 {
                     return Err(unavailable("the node has too many clients"));
                 }
+                Value::ServerError(error)
+                    if error.details().is_some_and(|text| text.contains("requires TLS")) =>
+                {
+                    return Err(unavailable("the node requires TLS; see Options::tls_ca"));
+                }
                 // The node is starting or cut off, and another may serve.
                 refusal if number < count && reply::is_transient(&refusal) => {
                     return Err(unavailable(&reply::describe(&refusal)));

@@ -224,3 +224,17 @@ async fn a_blocking_command_ends_when_its_node_falls_silent() {
     assert_eq!(Outcome::of_result(&result), Outcome::Uncertain);
     assert_eq!(column(&log, 0), ["BLPOP", "PING", "PING", "PING"]);
 }
+
+#[tokio::test]
+async fn a_node_that_requires_tls_fails_the_connect() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept()?;
+        stream.read_exact(&mut [0])?;
+        stream.write_all(b"-ERR this port requires TLS\r\n")?;
+        std::io::copy(&mut stream, &mut std::io::sink())
+    });
+    let error = options().connect([address]).await.unwrap_err();
+    assert!(error.to_string().contains("Options::tls_ca"), "{error}");
+}
