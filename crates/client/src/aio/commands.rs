@@ -32,6 +32,10 @@ pub(super) enum Kind {
 pub(super) enum Keys {
     None,
     First,
+    /// Each followed by its value.
+    Pairs,
+    /// A script's declared keys.
+    Declared,
     Any,
 }
 
@@ -69,11 +73,12 @@ const TABLE: &[(Kind, Keys, &str)] = &[
     (
         Kind::Write,
         Keys::Any,
-        "bitop copy del georadius georadiusbymember geosearchstore lmove lmpop mset msetnx pfmerge rename \
+        "bitop copy del georadius georadiusbymember geosearchstore lmove lmpop pfmerge rename \
          renamenx rpoplpush sdiffstore sinterstore smove sort sunionstore unlink xgroup xreadgroup \
          zdiffstore zinterstore zmpop zrangestore zunionstore",
     ),
-    (Kind::Script, Keys::Any, "eval evalsha fcall"),
+    (Kind::Write, Keys::Pairs, "mset msetnx"),
+    (Kind::Script, Keys::Declared, "eval evalsha fcall"),
     (Kind::Once, Keys::Any, "once"),
     (Kind::Session, Keys::None, "session"),
     (

@@ -127,13 +127,15 @@ impl<'a> Request<'a> {
     /// Two requests are independent if these are disjoint. All barriers share the empty key.
     pub(super) fn possible_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let command = if let Body::Command(command) = self.body { Some(command) } else { None };
-        let count = if self.keys == Keys::First { 1 } else { usize::MAX };
-        command
-            .into_iter()
-            .flat_map(arguments)
-            .skip(1)
-            .take(count)
-            .chain(self.is_barrier().then_some(&[][..]))
+        let declared = || std::str::from_utf8(argument(command?, 2)).ok()?.parse().ok();
+        let (skip, step, count) = match self.keys {
+            Keys::First => (1, 1, 1),
+            Keys::Pairs => (1, 2, usize::MAX),
+            Keys::Declared => (3, 1, declared().unwrap_or(0)),
+            Keys::None | Keys::Any => (1, 1, usize::MAX),
+        };
+        let keys = command.into_iter().flat_map(arguments).skip(skip).step_by(step).take(count);
+        keys.chain(self.is_barrier().then_some(&[][..]))
     }
 
     pub(super) fn is_barrier(&self) -> bool {

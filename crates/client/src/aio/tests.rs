@@ -238,3 +238,16 @@ async fn a_node_that_requires_tls_fails_the_connect() {
     let error = options().connect([address]).await.unwrap_err();
     assert!(error.to_string().contains("Options::tls_ca"), "{error}");
 }
+
+#[tokio::test]
+async fn equal_values_and_scripts_do_not_prevent_a_retry() {
+    let replies = &["-UNSUPPORTED ONCE", "+OK", "-TRYAGAIN x; nothing was applied", ":1", "+OK", ":1"];
+    let (mut client, log) = scripted(options(), replies).await;
+    let mut pipeline = pipe();
+    pipeline.mset(&[("g:a", 1)]).mset(&[("b", 1)]);
+    for key in ["c", "d"] {
+        pipeline.cmd("EVALSHA").arg("digest").arg(1).arg(key);
+    }
+    assert_eq!(pipeline.exec_async(&mut client).await, Ok(()));
+    assert_eq!(column(&log, 0)[4..], ["MSET", "ONCE"]);
+}
