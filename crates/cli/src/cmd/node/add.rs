@@ -16,8 +16,6 @@ use crate::output::note;
 use crate::ports;
 
 const CATCH_UP_SECONDS: u64 = 60;
-/// How long `keypact up` may take to start a local node.
-const START_SECONDS: u64 = 15;
 /// Ports that are tried for a new local node.
 const PORTS_TRIED: u16 = 20;
 const PORT_MAX: u16 = u16::MAX - ports::HTTP_OFFSET;
@@ -35,7 +33,7 @@ pub(super) struct Add {
     /// Its id [default: one that was never used]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     id: Option<u64>,
-    /// How long to wait until it has caught up; 0: do not wait [default: 60, if the node starts]
+    /// How long to wait until it has caught up; 0: do not wait [default: 60; 0 for another host]
     #[arg(long, alias = "patience", value_name = "SECONDS")]
     timeout: Option<u64>,
 }
@@ -80,7 +78,7 @@ impl Add {
         Some(member)
     }
 
-    /// Waits until the node has caught up, unless nothing is going to start it.
+    /// Waits until the node has caught up, unless it has yet to be started on another host.
     fn follow(&self, member: &Member) -> Result<(), Failure> {
         let (id, target) = (member.id, &self.target);
         let standing = |view: &View| view.standing(id, member.incarnation);
@@ -92,11 +90,7 @@ impl Add {
             _ => format!("node {id} is catching up"),
         };
         let is_local = crate::address::parse(&member.resp).is_ok_and(|(host, _)| ports::is_loopback(&host));
-        if self.timeout.is_none()
-            && target
-                .wait(if is_local { START_SECONDS } else { 0 }, &|view| view.is_alive(id), &progress)
-                .is_err()
-        {
+        if self.timeout.is_none() && !is_local && !target.view()?.is_alive(id) {
             return target.done(
                 &target.view()?,
                 &format!("node {id} is added but not running; it catches up once it is started"),
