@@ -266,7 +266,7 @@ def test_nine_nodes_survive_the_loss_of_a_zone(make_cluster):
     cluster.start()
     for node_id in range(6, 10):
         last = add_node(cluster, zone=f"zone{node_id % 3}")
-    assert Counter(row["catalog"] for row in keyspace(last, "NODES")) == {"voter": 5, "subscriber": 4}
+    assert Counter(row["catalog"] for row in keyspace(last, "NODES")) == {"voter": 7, "subscriber": 2}
     assert last("KEYSPACE", "CREATE", "k", "PARTITIONS", 9) == "OK"
     assert holders(last, "k") == dict.fromkeys(range(1, 10), 3)
     keys = [f"k:{n}" for n in range(100)]

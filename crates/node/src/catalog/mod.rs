@@ -62,8 +62,13 @@ pub(crate) const KEYSPACES_MAX: usize = 1_024;
 pub(crate) const GROUPS_MAX: usize = 4_096;
 /// The longest keyspace name.
 pub(crate) const NAME_BYTES_MAX: usize = 64;
-/// A growing cluster gives this many nodes a vote in the catalog.
-pub(crate) const VOTERS: usize = 5;
+/// The catalog's voters in a cluster that is too large for one Raft group.
+const VOTERS: usize = 5;
+
+/// The fewest nodes that vote in the catalog and in group 2. While one group can hold all nodes, all vote, as at version 1.
+pub(crate) fn voters_wanted(nodes: usize) -> usize {
+    if nodes <= NODES_MAX { nodes } else { VOTERS }
+}
 
 /// Which of a new cluster's nodes bootstrap groups 1 and 2: all of them if one group can hold them, else those with the lowest ids.
 pub(crate) fn founders(members: &[Member]) -> Vec<&Member> {

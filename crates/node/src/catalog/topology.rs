@@ -14,7 +14,7 @@ use super::descriptor::{
 };
 use super::policy::{PARTITIONS_MAX, Policy, ReadPolicy, Replication};
 use super::update::{Change, ControllerState, Layout};
-use super::{GROUPS_MAX, KEYSPACES_MAX, SYSTEM_DATABASE, VOTERS, founders, repr};
+use super::{GROUPS_MAX, KEYSPACES_MAX, SYSTEM_DATABASE, founders, repr, voters_wanted};
 use crate::{DEFAULT, Member, Roster};
 
 /// Allocated generations begin here, above the directory incarnations that group 2 starts with.
@@ -515,7 +515,7 @@ impl Topology {
 
     fn fill_voters(&mut self, roster: &Roster) {
         for member in roster.nodes() {
-            if self.voters.len() < VOTERS {
+            if self.voters.len() < voters_wanted(roster.nodes().len()) {
                 self.voters.insert(member.id);
             }
         }

@@ -10,7 +10,7 @@ use keypact_protocol::{GroupId, NodeId, Wire};
 
 use crate::catalog::{
     Catalog, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
-    PlacementState, Policy, Replication, VOTERS,
+    PlacementState, Policy, Replication, voters_wanted,
 };
 use crate::{DEFAULT, Member};
 
@@ -283,7 +283,8 @@ impl<'a> Planner<'a> {
     fn partition(&self, group: &GroupDescriptor) -> Partition {
         let nodes = target_nodes(self.catalog, group);
         // Group 2 grows with the cluster, as the catalog's own group does.
-        let automatic = if group.id == DEFAULT { nodes.len().max(VOTERS) } else { DEFAULT_REPLICAS };
+        let voters = voters_wanted(self.catalog.nodes().len());
+        let automatic = if group.id == DEFAULT { nodes.len().max(voters) } else { DEFAULT_REPLICAS };
         let leaving = group.replicas.iter().filter(|placement| placement.state == PlacementState::Leaving);
         Partition {
             nodes: self.indexes(nodes),

@@ -125,6 +125,23 @@ fn who_was_let_in_is_known_after_a_restart() {
     }
 }
 
+#[test]
+fn every_node_votes_up_to_seven_and_the_eighth_subscribes() {
+    let mut cluster = Cluster::current(3, |_| ());
+    for id in 4..=8 {
+        let member = cluster.furnish(id, 1);
+        cluster.options.insert(id, crate::NodeOptions::new(cluster.configs[&id].clone()));
+        cluster.start(id);
+        cluster.operate(&Order::Add(member));
+        cluster.until_ready();
+        cluster.advance(1_000);
+        let voters: Vec<u64> = (1..=id.min(7)).collect();
+        cluster.until(|cluster| cluster.is_made_of(&voters));
+    }
+    cluster.hand_over(CATALOG, 7);
+    cluster.hand_over(DEFAULT, 7);
+}
+
 /// The leader logs an admission and restarts, which puts the node into its roster. The next leader overwrites the entry.
 #[test]
 fn an_admission_that_survives_only_in_the_roster_is_completed() {
