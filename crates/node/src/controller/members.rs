@@ -124,7 +124,11 @@ impl Members {
                 return Ok(());
             }
             Order::Transfer { group, to } => {
-                cx.raft(*group).ok_or(OrderRefusal::NoGroup)?;
+                let raft = cx.raft(*group).ok_or(OrderRefusal::NoGroup)?;
+                // Raft would count a disconnected peer as alive for another election timeout, and pause writes for it.
+                if raft.peers().any(|peer| peer.id == *to && peer.seat.votes()) && !cx.is_reachable(*to) {
+                    return Err(ChangeRefusal::NotCaughtUp { node: to.0, missing: 0 }.into());
+                }
                 return Ok(cx.ask_raft(*group, Body::Transfer { to: *to })?);
             }
             Order::Add(member) => self.check_leader(cx).and_then(|()| admission(cx, member))?,

@@ -126,6 +126,17 @@ fn who_was_let_in_is_known_after_a_restart() {
 }
 
 #[test]
+fn a_transfer_to_a_node_that_has_just_disconnected_is_refused() {
+    let mut cluster = Cluster::new(3, Reads::Lease);
+    assert_eq!(cluster.run(1, 1, "SET k v"), "+OK");
+    cluster.advance(100);
+    let (leader, follower) = cluster.pair();
+    cluster.crash(follower, true);
+    let refusal = cluster.order(leader, &Order::Transfer { group: DEFAULT, to: NodeId(follower) });
+    assert_eq!(refusal, Err(ChangeRefusal::NotCaughtUp { node: follower, missing: 0 }.into()));
+}
+
+#[test]
 fn every_node_votes_up_to_seven_and_the_eighth_subscribes() {
     let mut cluster = Cluster::current(3, |_| ());
     for id in 4..=8 {
