@@ -1,7 +1,7 @@
 //! The log of totally ordered topics, stored as strings in a partition of its own.
 //!
-//! A record's key is its position, counted from 1. Its value is the log's size before it, then the body. Records expire, and the oldest
-//! are deleted when the log exceeds its limit.
+//! A record's key is its position, counted from 1. Its value is the log's size before it, then the body. The oldest are deleted when
+//! the log exceeds its limit. They have no deadline, because a clock step would expire records that no node has read yet.
 
 use bytes::{Buf, Bytes};
 use keypact_ordering::total::{Progress, SenderTable};
@@ -15,7 +15,6 @@ use crate::{Command, Partition};
 
 const BOUNDS_KEY: &[u8] = b"bounds";
 const SENDERS_KEY: &[u8] = b"senders";
-const RETENTION_MS: u64 = 5 * 60 * 1_000;
 const RECORD_OVERHEAD_BYTES: u64 = 128;
 const TRIMS_PER_ENTRY: usize = 4_096;
 const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "malformed topic entry");
@@ -74,7 +73,7 @@ pub(crate) fn apply_append(write: &mut Write<'_>, arguments: &Arguments) -> Resu
         (progress, body) = senders.apply(arguments.slice(2)).map_err(|_| MALFORMED)?;
         let mut encoded = Vec::new();
         senders.encode(&mut encoded);
-        set(write, SENDERS_KEY, &encoded, None);
+        set(write, SENDERS_KEY, &encoded);
         if let Some(body) = body {
             trim(write, &mut bounds, limit_bytes);
             push(write, &mut bounds, &body);
@@ -88,9 +87,9 @@ fn push(write: &mut Write<'_>, bounds: &mut Bounds, body: &[u8]) {
     bounds.last += 1;
     assert!(bounds.trimmed < bounds.last, "the newest record is retained");
     bounds.bytes += body.len() as u64 + RECORD_OVERHEAD_BYTES;
-    set(write, &bounds.last.to_be_bytes(), &value, Some(write.stamp_ms.saturating_add(RETENTION_MS)));
+    set(write, &bounds.last.to_be_bytes(), &value);
     let encoded = [bounds.trimmed, bounds.last, bounds.bytes].map(u64::to_be_bytes);
-    set(write, BOUNDS_KEY, encoded.as_flattened(), None);
+    set(write, BOUNDS_KEY, encoded.as_flattened());
 }
 
 fn trim(write: &mut Write<'_>, bounds: &mut Bounds, limit_bytes: u64) {
@@ -105,6 +104,6 @@ fn trim(write: &mut Write<'_>, bounds: &mut Bounds, limit_bytes: u64) {
     }
 }
 
-fn set(write: &mut Write<'_>, key: &[u8], value: &[u8], deadline: Option<u64>) {
-    write.store.set(write.store.locate(key), key, value, deadline);
+fn set(write: &mut Write<'_>, key: &[u8], value: &[u8]) {
+    write.store.set(write.store.locate(key), key, value, None);
 }

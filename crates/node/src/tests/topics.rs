@@ -52,3 +52,19 @@ fn a_restarted_node_learns_of_new_topics_before_it_publishes() {
     let Value::Map(info) = cluster.call(1, 1, "TOPIC INFO t") else { panic!("the topic exists") };
     assert!(info.contains(&(Value::bulk("delivered"), Value::Integer(1))), "{info:?}");
 }
+
+#[test]
+fn a_clock_step_removes_no_message_that_a_node_has_yet_to_fetch() {
+    let mut cluster = cluster_with_topics();
+    cluster.loses = Box::new(|from, to, _| from == 4 || to == 4);
+    cluster.advance(3_000);
+    for _ in 0..2 {
+        assert_eq!(cluster.call(1, 1, "PUBLISH total m"), Value::Integer(0));
+        cluster.wall_ms += 86_400_000;
+        cluster.advance(3_000);
+    }
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(3_000);
+    let Value::Map(info) = cluster.call(4, 1, "TOPIC INFO total") else { panic!("the topic exists") };
+    assert!(info.contains(&(Value::bulk("delivered"), Value::Integer(2))), "{info:?}");
+}
