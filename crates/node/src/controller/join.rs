@@ -5,12 +5,15 @@
 
 use keypact_protocol::{Context, NodeId};
 
-use super::Controller;
 use super::members::{admission, check_addresses};
 use super::message::Message;
-use crate::catalog::{Catalog, PlacementState, Replication};
+use super::{Controller, SECOND_NS};
+use crate::catalog::{Catalog, GroupDescriptor, PlacementState, Replication};
 use crate::services::Services;
 use crate::{Member, Node, NodeIo};
+
+/// A refusal ends the joining process, so it needs a catalog that was current at most this long ago.
+const CONFIRMED_WITHIN_NS: u64 = SECOND_NS;
 
 /// How far a node is with joining. It asks again until it is admitted or refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,10 +50,20 @@ impl Controller {
         let Some(leader) = self.uplink.leader() else {
             return JoinProgress::Waiting("the catalog has no leader".to_owned());
         };
-        obstacle(cx, member).unwrap_or_else(|| {
-            Message::Join { member: member.clone(), ticket }.send(cx, leader.node);
-            JoinProgress::Waiting(format!("the catalog is admitting it as node {}", member.id))
-        })
+        let confirmed_ns = cx.env.shared.catalog_confirmed_ns;
+        match obstacle(cx, member) {
+            Some(JoinProgress::Refused(reason))
+                if confirmed_ns.is_none_or(|at_ns| at_ns + CONFIRMED_WITHIN_NS < cx.now_ns()) =>
+            {
+                self.confirm_catalog(cx);
+                JoinProgress::Waiting(reason)
+            }
+            Some(progress) => progress,
+            None => {
+                Message::Join { member: member.clone(), ticket }.send(cx, leader.node);
+                JoinProgress::Waiting(format!("the catalog is admitting it as node {}", member.id))
+            }
+        }
     }
 }
 
@@ -75,23 +88,29 @@ pub(super) fn obstacle(cx: &Services<'_>, member: &Member) -> Option<JoinProgres
     if let Err(refusal) = checked {
         return Some(JoinProgress::Refused(refusal.to_string()));
     }
-    if let Some(keyspace) = dependent_keyspace(cx.catalog(), id) {
-        return Some(JoinProgress::Refused(format!(
+    if let Some(group) = dependent_group(cx.catalog(), id) {
+        let keyspace = cx.catalog().keyspace(group.keyspace).map_or("", |keyspace| &keyspace.name);
+        let reason = format!(
             "{} is the address of node {}, and keyspace '{keyspace}' cannot be rebuilt without that node's data; start it on its own \
              data directory, drop the keyspace, or see `keypact recover`",
             member.resp, id.0
-        )));
+        );
+        // A new replica may have caught up before the catalog records it.
+        return Some(if group.is_moving() {
+            JoinProgress::Waiting(reason)
+        } else {
+            JoinProgress::Refused(reason)
+        });
     }
     (offer != *member).then_some(JoinProgress::Offered(offer))
 }
 
-/// A keyspace that would be lost with the node's directory. That may only be unmounted, and replacing it makes it useless.
-fn dependent_keyspace(catalog: &Catalog, node: NodeId) -> Option<&str> {
-    let group = catalog.groups().find(|group| {
+/// A group that would be lost with the node's directory. That may only be unmounted, and replacing it makes it useless.
+fn dependent_group(catalog: &Catalog, node: NodeId) -> Option<&GroupDescriptor> {
+    catalog.groups().find(|group| {
         let holders = || group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
         // One of two Raft voters is no majority.
         let needed = if group.policy.replication == Replication::Raft { 2 } else { 1 };
         holders().any(|placement| placement.node == node) && holders().count() <= needed
-    })?;
-    Some(&catalog.keyspace(group.keyspace)?.name)
+    })
 }

@@ -6,7 +6,8 @@ use keypact_protocol::{GroupId, Incarnation, NodeId};
 use super::cluster::{Asked, Cluster, Fate, World, members};
 use crate::roster::NODES_MAX;
 use crate::{
-    CATALOG, DEFAULT, GROUPS, Member, NodeConfig, NodeInput, Order, OrderRefusal, PeerMessage, Reads, Roster,
+    CATALOG, DEFAULT, GROUPS, JoinProgress, Member, NodeConfig, NodeInput, Order, OrderRefusal, PeerMessage,
+    Reads, Roster,
 };
 
 impl Cluster {
@@ -134,6 +135,30 @@ fn a_transfer_to_a_node_that_has_just_disconnected_is_refused() {
     cluster.crash(follower, true);
     let refusal = cluster.order(leader, &Order::Transfer { group: DEFAULT, to: NodeId(follower) });
     assert_eq!(refusal, Err(ChangeRefusal::NotCaughtUp { node: follower, missing: 0 }.into()));
+}
+
+/// A node that was down while a keyspace was dropped must not refuse a replacement because of that keyspace.
+#[test]
+fn a_join_is_not_refused_by_an_outdated_catalog() {
+    let mut cluster = Cluster::current(5, |_| ());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE one REPLICAS 1 PARTITIONS 5").is_ok());
+    cluster.hand_over(CATALOG, 1);
+    cluster.crash(5, true);
+    let ask = |cluster: &mut Cluster| {
+        let (context, member) = (cluster.context(), Member { id: 0, ..members(5)[4].clone() });
+        let world = cluster.worlds.get_mut(&2).expect("it has a directory");
+        let progress = cluster.nodes.get_mut(&2).expect("it runs").join(&member, 7, context, world);
+        cluster.advance(100);
+        progress
+    };
+    assert!(matches!([ask(&mut cluster), ask(&mut cluster)], [_, JoinProgress::Refused(_)]));
+    cluster.advance(2_000);
+    cluster.paused.insert(2);
+    assert!(cluster.call(1, 1, "KEYSPACE DROP one").is_ok());
+    cluster.paused.clear();
+    assert!(matches!(ask(&mut cluster), JoinProgress::Waiting(_)));
+    cluster.advance(1_000);
+    assert!(matches!(ask(&mut cluster), JoinProgress::Offered(_)));
 }
 
 #[test]
