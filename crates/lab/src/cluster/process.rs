@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use keypact_node::{CATALOG, Event, Node, NodeOptions, Order, PeerFrame, ReplicaReport};
 use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_simulator::{
-    Applied, Counters, Effects, Observer, Process, ProcessInput, StartRefused, Violation,
+    Applied, Counters, Effects, Observer, Process, ProcessInput, SECOND_NS, StartRefused, Violation,
 };
 use keypact_storage::WalOptions;
 
@@ -21,12 +21,16 @@ pub(crate) struct ClusterProcess {
     driver: NodeDriver,
     /// The clocks at its last step.
     context: Context,
+    started_ns: u64,
 }
 
 impl ClusterProcess {
     /// Plays the operator, who adds a waiting node once a keyspace has been placed without it. The node asks again after a refusal.
+    /// The operator does not wait for ever, because the client that creates keyspaces may be connected to the waiting node.
     fn admit(&mut self, node: NodeId) {
-        if self.node().catalog().keyspaces().len() > 1 || self.node().catalog().applied_index() > 10 {
+        let catalog = self.node().catalog();
+        let is_overdue = self.context.now_ns > self.started_ns + 10 * SECOND_NS;
+        if catalog.keyspaces().len() > 1 || catalog.applied_index() > 10 || is_overdue {
             let member = members(node.0 as usize).pop().expect("node ids start at 1");
             _ = self.driver.node.execute_order(&Order::Add(member), self.context, &mut self.driver.world);
         }
@@ -59,7 +63,7 @@ impl Process for ClusterProcess {
         let mut driver = NodeDriver::start(options.clone(), *wal, disk, seed, context)
             .map_err(|why| StartRefused { why })?;
         driver.end_batch(context, |frame| frame, out);
-        Ok(ClusterProcess { driver, context })
+        Ok(ClusterProcess { driver, context, started_ns: context.now_ns })
     }
 
     fn step(

@@ -52,6 +52,19 @@ fn isolating_the_leader_breaks_linearizability_only_without_acknowledgements() {
     }
 }
 
+#[test]
+fn a_waiting_node_is_admitted_although_no_keyspace_is_created() {
+    let workload = Workload { clients: 0, pipeline: 1, think_max_ns: SECOND_NS, admin_max_ns: SECOND_NS };
+    let clients = ClusterClients::new(workload, Admin { nodes: 4, ..Admin::default() }, Vec::new());
+    let mut setup = assemble(Swarm::calm(4), clients);
+    setup.configs[..3].iter_mut().for_each(|(options, _)| options.config.members.truncate(3));
+    setup.configs[3].0.config.founder = false;
+    let mut world = World::new(setup, 1);
+    world.begin().unwrap();
+    run(&mut world, 15);
+    assert_eq!(world.process(NodeId(4)).unwrap().node().catalog().nodes().len(), 4);
+}
+
 /// Prints the table of `docs/cluster-simulation.md`. Every node holds about twelve replicas, three of each replication.
 #[test]
 fn idle_work_per_node_at_3_12_and_100_nodes() {
