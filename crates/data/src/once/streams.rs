@@ -47,12 +47,10 @@ impl Streams {
         let is_answered = |(key, _): &(&[u8], _)| u64_at(key, token.name().len()) < token.bound();
         let answered = self.replies.range(first..rank).take_while(is_answered).count();
         self.replies.remove(first..first + answered);
-        if answered == 0 {
-            self.remove_some_expired(xxh3_64(&own), stamp_ms);
-        }
+        self.remove_some_expired(xxh3_64(&own), stamp_ms);
     }
 
-    /// Closed connections leave their last records behind. Sampling on every growth removes them faster than they come.
+    /// Closed connections leave their last records behind. Sampling on every insertion removes them faster than they come.
     fn remove_some_expired(&mut self, random: u64, stamp_ms: u64) {
         let start = (random % self.replies.len().max(1) as u64) as usize;
         for rank in (start..start + 4).rev() {

@@ -164,6 +164,19 @@ fn a_resent_command_runs_once_and_never_after_a_later_one() {
     assert_eq!(replica.partition.next_deadline_ms(), None);
 }
 
+#[test]
+fn a_steady_stream_removes_the_reply_that_a_closed_one_left() {
+    let mut replica = Replica::new();
+    replica.run(&format!("SET big {}", "x".repeat(10_000)));
+    replica.apply(&once::wrap(&Token::in_stream([9; 3], 1, 1, 1000, false), &command("GETDEL big")));
+    for position in 1..=4 {
+        let bytes: usize = replica.snapshot().iter().map(bytes::Bytes::len).sum();
+        assert_eq!(bytes > 10_000, position < 4, "before position {position}");
+        replica.now_ms += 400;
+        replica.apply(&sent(position, position, false, "INCR n"));
+    }
+}
+
 struct OnePartition;
 
 impl Environment for OnePartition {
