@@ -86,7 +86,7 @@ def test_a_node_that_missed_a_new_database_does_not_read_it_as_empty(cluster):
 def test_a_node_that_missed_a_new_prefix_does_not_read_it_from_default(make_cluster):
     cluster = make_cluster(default_keyspace="REPLICATION leader-follower")
     leader, (late, _) = cluster.leader("catalog"), cluster.followers("catalog")
-    assert leader("KEYSPACE", "FAILOVER", "default", "TO", leader.id) == "OK"
+    wait_for(lambda: leader("KEYSPACE", "FAILOVER", "default", "TO", leader.id) == "OK", "a replica in sync")
     with late.connect() as connection:
         wait_for(lambda: connection("GET", "cart:1") is None, "the new leader")
         late.pause()
