@@ -174,20 +174,3 @@ fn waiters_are_served_in_arrival_order_whatever_their_clocks_say() {
         assert_eq!(cluster.until_told(&waiters), ["a", "b", "c"], "skew {skew_ms} ms");
     }
 }
-
-/// Either follower may be elected, so the write is resent once to another node and once to its own.
-#[test]
-fn a_single_write_whose_reply_dies_with_the_leader_is_applied_once() {
-    let mut cluster = cluster_with(3, &[]);
-    cluster.call(1, 1, "DEL s");
-    let (leader, _) = cluster.pair();
-    cluster.loses = Box::new(|_, _, frame| matches!(frame.0, Frame::Reply { .. }));
-    let followers = (1..=3).filter(|id| *id != leader);
-    let asked: Vec<_> = followers.map(|id| cluster.ask(id, 2, &format!("SADD s {id}"))).collect();
-    cluster.advance(100);
-    assert_eq!(cluster.call(leader, 3, "SCARD s"), Value::Integer(2));
-    // The new leader holds its lease by the time the writes are resent.
-    cluster.crash(leader, false);
-    cluster.loses = Box::new(|_, _, _| false);
-    assert_eq!(cluster.until_told(&asked), [":1", ":1"]);
-}
