@@ -124,7 +124,7 @@ impl Controller {
         }
     }
 
-    /// Finds out whether the local catalog is current, unless that is under way.
+    /// Finds out whether the local catalog is current, unless a check is in progress.
     pub(crate) fn confirm_catalog(&mut self, cx: &mut Services<'_>) {
         if !self.requests.contains(Origin::Confirmation) {
             self.has_input = true;

@@ -36,7 +36,7 @@ const SAMPLES_OVER_LIMIT: u32 = 2;
 const LOAD_PARTITIONS_PER_NODE: usize = 2;
 /// Nor does it split a partition with fewer keys, whose load is due to hot keys.
 const LOAD_KEYS_MIN: u64 = 64;
-/// Room in an import command for everything but the page.
+/// Bytes of an import command reserved for everything but the page.
 const IMPORT_HEADER_BYTES: usize = 1 << 10;
 
 /// Time for replicas to sync the copy under `DURABILITY everysec`.
