@@ -210,10 +210,7 @@ impl Partition {
     /// else is proposed; each tick removes up to 256 expired keys.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let store = &self.store;
-        [store.contents.deadlines.first(), store.tokens.next_deadline_ms(), store.streams.deadline_ms]
-            .into_iter()
-            .flatten()
-            .min()
+        [store.contents.deadlines.first(), store.tokens.next_deadline_ms()].into_iter().flatten().min()
     }
 
     /// Index of the last applied entry; 0 before the first.
@@ -339,7 +336,6 @@ impl Partition {
         self.applied_stamp_ms = stamp_ms;
         self.store.changed = false;
         self.store.tokens.expire(stamp_ms);
-        self.store.streams.expire(stamp_ms);
     }
 
     #[inline]

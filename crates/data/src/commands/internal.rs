@@ -27,6 +27,7 @@ pub(crate) const GROWING_ONCE: CommandId = CommandId(1041);
 /// An envelope around a script call, which the leader evaluates.
 pub(crate) const ONCE_CALL: CommandId = CommandId(1042);
 pub(crate) const ONCE_RECORD: CommandId = CommandId(1043);
+pub(crate) const EXPIRE_REPLIES: CommandId = CommandId(1044);
 
 pub(crate) const ROWS: &[Spec] = &[
     internal(BATCH, "entry-batch", -3, Flags::WRITE, COUNT_2, Mutate(entry::apply_batch)),
@@ -49,6 +50,14 @@ pub(crate) const ROWS: &[Spec] = &[
     internal(GROWING_ONCE, "entry-growing-once", -4, GROW, COUNT_2, Mutate(once::apply)),
     internal(ONCE_CALL, "entry-once-call", -4, Flags::WRITE, COUNT_2, Mutate(once::apply)),
     internal(ONCE_RECORD, "entry-once-record", -4, Flags::WRITE, COUNT_2, Mutate(once::apply_record)),
+    internal(
+        EXPIRE_REPLIES,
+        "entry-expire-replies",
+        2,
+        Flags::WRITE,
+        NONE,
+        Mutate(once::apply_expire_replies),
+    ),
 ];
 
 /// The row of an entry that no client can name.

@@ -19,9 +19,10 @@ use smallvec::SmallVec;
 use self::table::Record;
 use self::token::Kind;
 pub use self::token::{Token, inner, parse};
-use crate::commands::internal::{GROWING_ONCE, ONCE, ONCE_CALL, ONCE_RECORD};
+use crate::commands::internal::{EXPIRE_REPLIES, GROWING_ONCE, ONCE, ONCE_CALL, ONCE_RECORD};
 use crate::entry::{self, MALFORMED};
 use crate::partition::{Reply, View, Write, argument};
+use crate::types::u64_at;
 use crate::{Command, Family, Flags, Partition, script};
 
 const MISMATCH: ErrorReply =
@@ -153,7 +154,7 @@ fn store_encoded(write: &mut Write<'_>, token: &Token, key: &[u8], reply: &[u8])
     let store = &mut *write.store;
     store.changed = true;
     let deadline_ms = match token.kind() {
-        Kind::FirstSend | Kind::Resend => return store.streams.insert(token, reply, write.stamp_ms),
+        Kind::FirstSend | Kind::Resend => return store.streams.insert(token, reply),
         Kind::Relative => write.stamp_ms.saturating_add(token.expiry_ms()),
         Kind::Absolute => store.clock_offset_ms.saturating_add(token.expiry_ms()),
     };
@@ -197,7 +198,25 @@ pub(crate) fn apply_record(write: &mut Write<'_>, arguments: &Arguments) -> Repl
     Ok(Value::ok())
 }
 
+/// An entry that releases the replies kept for resends, up to a serial number from [`Partition::kept_replies`].
+pub fn expire_replies(through: u64) -> Command {
+    Command::internal(EXPIRE_REPLIES, &[&through.to_be_bytes()])
+}
+
+pub(crate) fn apply_expire_replies(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.store.streams.expire(u64_at(argument(arguments, 1), 0));
+    write.store.changed = true;
+    Ok(Value::ok())
+}
+
 impl Partition {
+    /// If replies are kept for resends: the latest one's serial number, and for how many milliseconds from now a resend
+    /// may still need any of them. O(1).
+    #[inline]
+    pub fn kept_replies(&self) -> Option<(u64, u64)> {
+        self.store.streams.unexpired()
+    }
+
     /// Whether the command is an envelope whose token is known, so that applying it needs no memory.
     pub fn is_repeat(&self, command: &Command, wall_ms: u64) -> bool {
         let view = View { at_ms: wall_ms.max(self.applied_stamp_ms), ..self.view(wall_ms) };

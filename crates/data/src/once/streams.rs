@@ -1,14 +1,17 @@
 //! The replies that routers may still ask for by resending a command.
 //!
 //! Each command tells which earlier ones of its stream were answered, so a stream keeps only the replies in flight
-//! and its last one. Items map a stream id and position to a deadline and reply.
+//! and its last one. Items map a stream id and position to a serial number and reply.
+//!
+//! Invariant: records expire only by an [`expire_replies`](super::expire_replies) entry, never by a stamp. Stamps step
+//! forward when a majority's clocks are set, and a resent command would then run again.
 
 use keypact_resp::{ErrorReply, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Token;
 use crate::types::tree::Tree;
-use crate::types::{join, tail, u64_at};
+use crate::types::{Joined, join, tail, u64_at};
 
 /// Beyond this, a record says only that its command ran.
 const MAX_BYTES: usize = 32 << 20;
@@ -21,8 +24,12 @@ const UNKNOWN: ErrorReply = ErrorReply::fixed(
 #[derive(Clone, Default)]
 pub(crate) struct Streams {
     pub(crate) replies: Tree,
-    /// When the last record expires.
-    pub(crate) deadline_ms: Option<u64>,
+    /// The serial number of the latest record.
+    latest: u64,
+    /// Records up to this serial number may be removed.
+    expired: u64,
+    /// The longest time for which the sender of a record may resend its command.
+    retention_ms: u64,
 }
 
 impl Streams {
@@ -35,35 +42,54 @@ impl Streams {
     }
 
     /// Keeps an existing record of the command.
-    pub(super) fn insert(&mut self, token: &Token, reply: &[u8], stamp_ms: u64) {
+    pub(super) fn insert(&mut self, token: &Token, reply: &[u8]) {
         assert!(token.is_stream(), "clients' tokens belong in the table");
         let key = |position: u64| join(&[token.name(), &position.to_be_bytes()]);
-        let (own, deadline_ms) = (key(token.identity()), stamp_ms.saturating_add(token.expiry_ms()));
+        let own = key(token.identity());
         let (rank, None) = self.replies.search(&own) else { return };
         let reply = if self.replies.memory_bytes() + reply.len() <= MAX_BYTES { reply } else { &[] };
-        self.replies.insert(rank, (&own, &join(&[&deadline_ms.to_be_bytes(), reply])));
-        self.deadline_ms = self.deadline_ms.max(Some(deadline_ms));
+        self.latest += 1;
+        self.retention_ms = self.retention_ms.max(token.expiry_ms());
+        self.replies.insert(rank, (&own, &join(&[&self.latest.to_be_bytes(), reply])));
         let first = self.replies.search(&key(0)).0;
         let is_answered = |(key, _): &(&[u8], _)| u64_at(key, token.name().len()) < token.bound();
         let answered = self.replies.range(first..rank).take_while(is_answered).count();
         self.replies.remove(first..first + answered);
-        self.remove_some_expired(xxh3_64(&own), stamp_ms);
+        self.remove_some_expired(xxh3_64(&own));
     }
 
     /// Closed connections leave their last records behind. Sampling on every insertion removes them faster than they come.
-    fn remove_some_expired(&mut self, random: u64, stamp_ms: u64) {
+    fn remove_some_expired(&mut self, random: u64) {
         let start = (random % self.replies.len().max(1) as u64) as usize;
         for rank in (start..start + 4).rev() {
-            if self.replies.at(rank).is_some_and(|(_, record)| u64_at(record, 0) <= stamp_ms) {
+            if self.replies.at(rank).is_some_and(|(_, record)| u64_at(record, 0) <= self.expired) {
                 self.replies.remove(rank..rank + 1);
             }
         }
     }
 
+    /// The latest serial number and the retention time, if a record has not expired.
     #[inline]
-    pub(crate) fn expire(&mut self, stamp_ms: u64) {
-        if self.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= stamp_ms) {
-            *self = Streams::default();
+    pub(super) fn unexpired(&self) -> Option<(u64, u64)> {
+        (self.latest > self.expired).then_some((self.latest, self.retention_ms))
+    }
+
+    pub(super) fn expire(&mut self, through: u64) {
+        self.expired = through.clamp(self.expired, self.latest);
+        if self.expired == self.latest {
+            (self.replies, self.retention_ms) = Default::default();
         }
+    }
+
+    /// What a snapshot needs besides the replies; `None` if there never was a record.
+    pub(crate) fn header(&self) -> Option<Joined> {
+        let numbers = [self.latest, self.expired, self.retention_ms].map(u64::to_be_bytes);
+        (self.latest > 0).then(|| join(&[numbers.as_flattened()]))
+    }
+
+    /// The inverse of [`Streams::header`].
+    pub(crate) fn load(header: &[u8], replies: Tree) -> Option<Streams> {
+        let [latest, expired, retention_ms] = [0, 8, 16].map(|offset| u64_at(header, offset));
+        (expired <= latest).then_some(Streams { replies, latest, expired, retention_ms })
     }
 }

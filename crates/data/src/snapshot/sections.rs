@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::records::{Record, SECTION};
 use crate::backup::restore;
+use crate::once::streams::Streams;
 use crate::store::Store;
 use crate::store::scope::{encode_slots, order_name, parse_order, parse_slots};
 use crate::store::watches::Watches;
@@ -19,7 +20,7 @@ const WATCHES: u64 = 2;
 const TRANSACTIONS: u64 = 3;
 /// One segment of the token table, in that table's format.
 const TOKENS: u64 = 4;
-/// The replies kept for resent commands, after an item with their last deadline.
+/// The replies kept for resent commands, after an item with their header.
 const STREAMS: u64 = 5;
 
 pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
@@ -45,8 +46,8 @@ pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
     let fences = scope.fences.iter().map(|prefix| (&b"fence"[..], &prefix[..]));
     let parts = (!scope.import_parts.is_empty()).then_some((&b"parts"[..], &scope.import_parts[..]));
     section(DESCRIPTOR, &mut fields.into_iter().chain(order).chain(fences).chain(parts));
-    if let Some(deadline) = store.streams.deadline_ms.map(u64::to_be_bytes) {
-        section(STREAMS, &mut [(&[][..], &deadline[..])].into_iter().chain(store.streams.replies.iter()));
+    if let Some(header) = store.streams.header() {
+        section(STREAMS, &mut [(&[][..], &header[..])].into_iter().chain(store.streams.replies.iter()));
     }
     section(WATCHES, &mut store.watches.0.iter());
     if let Some([participant, coordinator]) = store.transactions.encode() {
@@ -77,10 +78,7 @@ pub(super) fn load(store: &mut Store, watches: &mut Watches, section: Record<'_>
         DESCRIPTOR if store.contents.len() == 0 => items.try_for_each(|field| load_field(store, field))?,
         restore::SNAPSHOT_SECTION => store.restore = restore::Progress::decode(section.value)?,
         TRANSACTIONS => store.transactions = Transactions::decode(items.next()?)?,
-        STREAMS => {
-            store.streams.deadline_ms = Some(u64_at(items.next()?.1, 0));
-            store.streams.replies = items.collect();
-        }
+        STREAMS => store.streams = Streams::load(items.next()?.1, items.collect())?,
         WATCHES => watches.0 = items.collect(),
         _ => return None,
     }

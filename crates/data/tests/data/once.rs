@@ -159,9 +159,23 @@ fn a_resent_command_runs_once_and_never_after_a_later_one() {
         expect(&mut replica, &sent(position, first_unanswered, true, "LPOP q"), reply);
         replica.restart();
     }
-    replica.now_ms += 1000;
     assert_eq!(replica.run("LLEN q"), ":1");
-    assert_eq!(replica.partition.next_deadline_ms(), None);
+}
+
+#[test]
+fn kept_replies_expire_by_an_entry_and_not_by_time() {
+    let mut replica = Replica::new();
+    expect(&mut replica, &sent(1, 1, false, "INCR n"), ":1");
+    replica.now_ms += 86_400_000;
+    expect(&mut replica, &sent(1, 1, true, "INCR n"), ":1");
+    assert_eq!(replica.partition.kept_replies(), Some((1, 1000)));
+    replica.apply(&once::expire_replies(1));
+    replica.restart();
+    assert_eq!(replica.partition.kept_replies(), None);
+    // Two leaders may each have logged the entry.
+    expect(&mut replica, &sent(2, 2, false, "INCR n"), ":2");
+    replica.apply(&once::expire_replies(1));
+    expect(&mut replica, &sent(2, 2, true, "INCR n"), ":2");
 }
 
 #[test]
@@ -172,7 +186,9 @@ fn a_steady_stream_removes_the_reply_that_a_closed_one_left() {
     for position in 1..=4 {
         let bytes: usize = replica.snapshot().iter().map(bytes::Bytes::len).sum();
         assert_eq!(bytes > 10_000, position < 4, "before position {position}");
-        replica.now_ms += 400;
+        if position == 3 {
+            replica.apply(&once::expire_replies(1));
+        }
         replica.apply(&sent(position, position, false, "INCR n"));
     }
 }

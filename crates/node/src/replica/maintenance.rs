@@ -3,10 +3,11 @@
 //! Expiry, eviction and clock rebases change replicated state, so the leader proposes them as entries. Listing, hashing and freeing are
 //! local, and run in slices between other work.
 
-use keypact_data::{Command, EvictionPolicy, Partition, entry, transaction};
+use keypact_data::{Command, EvictionPolicy, Partition, entry, once, transaction};
 use keypact_protocol::{Draft, Request, RequestId};
 
 use super::adapter::Step;
+use super::reply_expiry::ReplyExpiry;
 use super::requests::{Ending, Pending};
 use super::{Replica, draft};
 use crate::LogLevel;
@@ -36,6 +37,7 @@ pub(super) struct Maintenance {
     expiry_timer_for_ms: Option<u64>,
     /// The last tick, eviction or rebase. Only one is in flight, or a leader without a quorum would fill its log with them.
     proposal: Option<RequestId>,
+    reply_expiry: ReplyExpiry,
     /// This partition's share of the keyspace's memory limit; 0 means none.
     memory_limit: u64,
     evicts: bool,
@@ -118,12 +120,17 @@ impl Replica {
         if !self.leads() {
             return false;
         }
+        if let Some(at_ns) =
+            self.maintenance.reply_expiry.advance(partition.kept_replies(), self.view.term, env.now_ns())
+        {
+            env.shared.timers.set_no_later(TimerKey::Replica(self.group, ReplicaTimer::Background), at_ns);
+        }
         self.set_expiry_timer(env);
         let is_far_over = self.excess_bytes(env.shared) > EVICTION_SLACK_BYTES.max(bytes / 8);
         let has_proposed = self.may_propose()
             && env.shared.catalog.version() >= 2
             && !self.is_recovering()
-            && ((!self.has_locks() && self.rebase_clock(env)) || self.evict(env));
+            && ((!self.has_locks() && self.rebase_clock(env)) || self.expire_replies(env) || self.evict(env));
         self.maintenance.is_behind_on_evictions = is_far_over && !self.is_out_of_memory(env.shared);
         has_proposed
     }
@@ -142,6 +149,11 @@ impl Replica {
         self.step(Step::Request(Request::Propose { id, command }), env);
         self.locks.last_command = self.view.last;
         self.view.last > last
+    }
+
+    fn expire_replies(&mut self, env: &mut Env<'_>) -> bool {
+        let Some(through) = self.maintenance.reply_expiry.take_due() else { return false };
+        self.propose_maintenance(Some(&once::expire_replies(through)), env)
     }
 
     fn evict(&mut self, env: &mut Env<'_>) -> bool {

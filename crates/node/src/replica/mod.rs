@@ -14,6 +14,7 @@ mod locks;
 mod maintenance;
 pub(crate) mod raft;
 mod redundant;
+mod reply_expiry;
 mod report;
 pub(crate) mod requests;
 pub(crate) mod snapshots;

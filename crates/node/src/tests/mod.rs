@@ -13,6 +13,7 @@ mod pipelines;
 mod reads;
 mod recovery;
 mod replication;
+mod resend;
 mod routing;
 mod time;
 mod topics;

@@ -11,7 +11,7 @@ use crate::catalog::Replication;
 use crate::env::Env;
 use crate::router::queue::{Queue, Recipient, Request};
 
-/// Replies are kept this much longer than a command can wait, which covers clock differences between leaders.
+/// Replies are kept this much longer than a command can wait, which covers clock drift and a resend's time in transit.
 const RETENTION_MARGIN_MS: u64 = 20_000;
 
 impl Stream {
@@ -33,8 +33,7 @@ impl Stream {
         let epoch = *self.epoch.get_or_insert(shared.boot_id.rotate_left(40) ^ env.now_ns());
         let oldest =
             self.local.front().or(self.sent.front().map(|sent| &sent.request.header)).unwrap_or(header);
-        let ttl_ms =
-            shared.options.command_timeout_ms + 2 * env.config().clock_skew_bound_ms + RETENTION_MARGIN_MS;
+        let ttl_ms = shared.options.command_timeout_ms + RETENTION_MARGIN_MS;
         let stream = [epoch, queue.session.0, env.id().0];
         let token = Token::in_stream(stream, header.order, oldest.order.min(header.order), ttl_ms, is_resend);
         Some(once::wrap(&token, command))

@@ -1,0 +1,41 @@
+//! Writes that are resent because their reply was lost.
+
+use keypact_resp::Value;
+
+use super::cluster::Cluster;
+use crate::wire::Frame;
+
+const DAY_MS: u64 = 86_400_000;
+
+fn keeps_replies(cluster: &Cluster, id: u64) -> bool {
+    cluster.nodes[&id].partition().kept_replies().is_some()
+}
+
+/// Guards against replies that expire by stamps, which step forward when a majority's clocks are set.
+#[test]
+fn a_resent_pop_runs_once_although_all_clocks_step_forward() {
+    let mut cluster = Cluster::current(3, |_| ());
+    cluster.call(1, 1, "RPUSH q a b c");
+    let (leader, follower) = cluster.pair();
+    cluster.loses = Box::new(|_, _, frame| matches!(frame.0, Frame::Reply { .. }));
+    let asked = cluster.ask(follower, 2, "LPOP q");
+    cluster.advance(100);
+    cluster.wall_ms += DAY_MS;
+    cluster.advance(200);
+    assert_eq!(cluster.call(leader, 3, "RPUSH q d"), Value::Integer(3));
+    cluster.crash(leader, false);
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.until_told(&[asked]), ["a"]);
+    assert_eq!(cluster.call(follower, 2, "LLEN q"), Value::Integer(3));
+}
+
+#[test]
+fn an_idle_partition_releases_its_replies_after_the_last_possible_resend() {
+    let mut cluster = Cluster::current(3, |_| ());
+    cluster.call(1, 1, "RPUSH q a");
+    assert_eq!(cluster.call(cluster.pair().1, 2, "LPOP q"), Value::bulk("a"));
+    cluster.advance(29_000);
+    assert!((1..=3).all(|id| keeps_replies(&cluster, id)));
+    cluster.advance(2_000);
+    assert!(!(1..=3).any(|id| keeps_replies(&cluster, id)));
+}
