@@ -241,7 +241,9 @@ impl Stream {
             queue.answer(self.group, &header, value, env);
             return None;
         }
+        // A resent write may look redundant because of its own first attempt.
         if self.local.is_empty()
+            && !queue.is_resent(&header)
             && let Some((value, token)) = replica.answer_redundant(&request.command, env)
         {
             self.answer(&header, value, Some(token), queue, env);

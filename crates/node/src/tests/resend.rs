@@ -39,3 +39,20 @@ fn an_idle_partition_releases_its_replies_after_the_last_possible_resend() {
     cluster.advance(2_000);
     assert!(!(1..=3).any(|id| keeps_replies(&cluster, id)));
 }
+
+/// Either follower may be elected, so the write is resent once to another node and once to its own.
+#[test]
+fn a_single_write_whose_reply_dies_with_the_leader_is_applied_once() {
+    let mut cluster = Cluster::current(3, |_| ());
+    cluster.call(1, 1, "DEL s");
+    let (leader, _) = cluster.pair();
+    cluster.loses = Box::new(|_, _, frame| matches!(frame.0, Frame::Reply { .. }));
+    let followers = (1..=3).filter(|id| *id != leader);
+    let asked: Vec<_> = followers.map(|id| cluster.ask(id, 2, &format!("SADD s {id}"))).collect();
+    cluster.advance(100);
+    assert_eq!(cluster.call(leader, 3, "SCARD s"), Value::Integer(2));
+    // The new leader holds its lease by the time the writes are resent.
+    cluster.crash(leader, false);
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.until_told(&asked), [":1", ":1"]);
+}

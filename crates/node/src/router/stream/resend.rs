@@ -1,10 +1,10 @@
-//! Resending of pops, scripts and transactions whose leader was lost.
+//! Resending of writes whose leader was lost: pops, scripts, transactions, and any write that is not pipelined.
 //!
 //! They are sent in an envelope that names their stream and position. The partition stores the reply with the effect, so
 //! a second copy returns that reply instead of running again.
 
 use keypact_data::once::{self, Token};
-use keypact_data::{Command, Flags};
+use keypact_data::{Command, Family, Flags};
 
 use super::Stream;
 use crate::catalog::Replication;
@@ -19,7 +19,13 @@ impl Stream {
     #[inline]
     pub(super) fn envelope(&mut self, request: &Request, queue: &Queue, env: &Env<'_>) -> Option<Command> {
         let (Request { header, command }, shared) = (request, &*env.shared);
-        let is_resendable = once::is_worth_resending(command)
+        // A client that awaits each reply hardly notices an envelope's cost, and may well stop at the first error.
+        let is_lone_write = || {
+            (header.is_write && queue.routed == 1 && queue.unrouted.is_empty())
+                && command.spec().family() != Family::Internal
+                && command.keys().next().is_some()
+        };
+        let is_resendable = (once::is_worth_resending(command) || is_lone_write())
             && matches!(header.recipient, Recipient::Client | Recipient::Session)
             // The envelope repeats the keys, and must still fit an entry.
             && command.encoded_len() <= env.config().command_limit_bytes() / 4
