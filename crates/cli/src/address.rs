@@ -22,7 +22,8 @@ pub(crate) fn parse(text: &str) -> Result<(String, u16), String> {
         .rsplit_once(':')
         .filter(|(_, port)| !port.is_empty() && !port.ends_with(']'))
         .ok_or_else(|| wrong("the port is missing"))?;
-    if name.parse::<Ipv6Addr>().is_ok() || address.parse::<Ipv6Addr>().is_ok() {
+    // Without brackets, the last group is the port, as in `::1:7001`.
+    if name.parse::<Ipv6Addr>().is_err() && address.parse::<Ipv6Addr>().is_ok() {
         return Err(wrong("write an IPv6 address in brackets, as in [::1]:7001"));
     }
     let port = port.parse().map_err(|_| wrong("the port must be a number up to 65535"))?;
@@ -46,13 +47,25 @@ pub(crate) fn host(text: &str) -> Result<String, String> {
     if let Some(c) = name.chars().find(|c| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '.' | '_')) {
         return Err(format!("a host name cannot contain {c:?}"));
     }
-    if name.chars().all(|c| c.is_ascii_digit() || c == '.') && name.parse::<Ipv4Addr>().is_err() {
-        return Err("an IPv4 address is four numbers from 0 to 255, without leading zeros".to_owned());
+    if name.chars().all(|c| c.is_ascii_digit() || c == '.') {
+        let address =
+            ipv4(name).ok_or("an IPv4 address is four numbers from 0 to 255, without leading zeros")?;
+        return Ok(address.to_string());
     }
     if name.len() > NAME_BYTES_MAX || name.starts_with(['.', '-']) || name.contains("..") {
         return Err("the host is not a valid DNS name".to_owned());
     }
     Ok(name.to_ascii_lowercase())
+}
+
+/// Also the short forms that the system's resolver accepts, such as `127.1`. A final zero suggests a forgotten number.
+fn ipv4(text: &str) -> Option<Ipv4Addr> {
+    let short = || {
+        let (network, host) = text.rsplit_once('.').filter(|(_, host)| *host != "0")?;
+        let zeros = ".0".repeat(3usize.checked_sub(network.split('.').count())?);
+        format!("{network}{zeros}.{host}").parse().ok()
+    };
+    text.parse().ok().or_else(short)
 }
 
 fn without_scheme(text: &str) -> Result<&str, String> {
@@ -82,6 +95,9 @@ mod tests {
             ("\"LocalHost:7001\"", "localhost"),
             ("redis://127.0.0.1:7001/0", "127.0.0.1"),
             ("[0:0:0:0:0:0:0:1]:7001", "[::1]"),
+            ("::1:7001", "[::1]"),
+            ("127.1:7001", "127.0.0.1"),
+            ("10.2.3:7001", "10.2.0.3"),
             ("db-1.example.org.:7001", "db-1.example.org."),
         ];
         for (text, host) in rows {
@@ -96,7 +112,8 @@ mod tests {
             ("db1", "port is missing"),
             ("[::1]", "port is missing"),
             (":7001", "host is missing"),
-            ("::1:7001", "in brackets"),
+            ("2001:db8::1", "in brackets"),
+            ("10.0.0.010:7001", "leading zeros"),
             ("db1:70001", "up to 65535"),
             ("127.0.0:7001", "four numbers"),
             ("db 1:7001", "cannot contain ' '"),
