@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 use self::table::Record;
 use self::token::Kind;
 pub use self::token::{Token, inner, parse};
-use crate::commands::internal::{EXPIRE_REPLIES, GROWING_ONCE, ONCE, ONCE_CALL, ONCE_RECORD};
+use crate::commands::internal::{EXPIRE_REPLIES, GROWING_ONCE, ONCE, ONCE_CALL, ONCE_RECORD, WATCH};
 use crate::entry::{self, MALFORMED};
 use crate::partition::{Reply, View, Write, argument};
 use crate::types::u64_at;
@@ -76,13 +76,17 @@ fn open(arguments: &Arguments) -> Option<(Token, Command)> {
     Some((Token::from_bytes(argument(arguments, 1)).filter(|_| is_valid)?, command))
 }
 
-/// Whether the router should make a client's command safe to resend: scripts, transactions, and commands that
-/// take elements, whose lost reply would lose a job.
+/// Whether the router should make a client's command safe to resend: scripts, transactions and their watches, and
+/// commands that take elements, whose lost reply would lose a job.
 #[inline]
 pub fn is_worth_resending(command: &Command) -> bool {
     let spec = command.spec();
     match spec.family() {
-        Family::Internal => entry::is_batch(command) || (script::is_call(command) && !is_wrapped(command)),
+        Family::Internal => {
+            entry::is_batch(command)
+                || command.id() == WATCH
+                || (script::is_call(command) && !is_wrapped(command))
+        }
         Family::List | Family::Set | Family::SortedSet => spec.key_flags.ends_with(&["access", "delete"]),
         Family::Stream => spec.name == "xreadgroup",
         _ => false,

@@ -32,8 +32,9 @@ fn a_resent_pop_runs_once_although_all_clocks_step_forward() {
 #[test]
 fn an_idle_partition_releases_its_replies_after_the_last_possible_resend() {
     let mut cluster = Cluster::current(3, |_| ());
-    cluster.call(1, 1, "RPUSH q a");
-    assert_eq!(cluster.call(cluster.pair().1, 2, "LPOP q"), Value::bulk("a"));
+    let (leader, follower) = cluster.pair();
+    cluster.call(leader, 1, "RPUSH q a");
+    assert_eq!(cluster.call(follower, 2, "LPOP q"), Value::bulk("a"));
     cluster.advance(29_000);
     assert!((1..=3).all(|id| keeps_replies(&cluster, id)));
     cluster.advance(2_000);
@@ -55,4 +56,19 @@ fn a_single_write_whose_reply_dies_with_the_leader_is_applied_once() {
     cluster.crash(leader, false);
     cluster.loses = Box::new(|_, _, _| false);
     assert_eq!(cluster.until_told(&asked), [":1", ":1"]);
+}
+
+#[test]
+fn a_watch_whose_leader_dies_is_registered_with_the_next() {
+    for (change, reply) in [("GET k", Value::Array(vec![Value::ok()])), ("SET k other", Value::NullArray)] {
+        let mut cluster = Cluster::current(3, |_| ());
+        cluster.call(1, 1, "SET k v");
+        let (leader, follower) = cluster.pair();
+        cluster.crash(leader, false);
+        assert_eq!(cluster.call(follower, 2, "WATCH k"), Value::ok());
+        cluster.call(follower, 3, change);
+        cluster.call(follower, 2, "MULTI");
+        cluster.call(follower, 2, "SET k mine");
+        assert_eq!(cluster.call(follower, 2, "EXEC"), reply);
+    }
 }
