@@ -5,6 +5,7 @@ use keypact_partitioning::range::RangeKey;
 use keypact_resp::Value;
 
 use super::{Partition, View};
+use crate::events::Class;
 use crate::types::Kind;
 use crate::{Command, EventClasses, EvictionPolicy, KeyEvent, entry};
 
@@ -92,6 +93,11 @@ impl Partition {
     pub fn set_notifications(&mut self, classes: EventClasses) {
         let published = classes.keyspace() || classes.keyevent();
         self.store.local.classes = if published { classes } else { EventClasses::default() };
+    }
+
+    /// Whether this replica collects `expired` events.
+    pub fn notifies_expiry(&self) -> bool {
+        self.store.local.classes.has(Class::Expired)
     }
 
     /// Whether [`Partition::take_events`] has any.

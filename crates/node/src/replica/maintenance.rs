@@ -17,6 +17,8 @@ use crate::timers::{ReplicaTimer, TimerKey};
 
 /// A tick follows an expiry time by this much, so that it also removes the keys that expire meanwhile.
 const TICK_DELAY_NS: u64 = 1_000 * MS;
+/// The same while clients may be waiting for `expired` events: Redis's default period.
+const NOTIFYING_TICK_DELAY_NS: u64 = 100 * MS;
 /// The gap between ticks while more keys have expired than one tick removes.
 const BACKLOG_GAP_NS: u64 = 10 * MS;
 /// A later expiry time is checked again after this long, because the wall clock may be set.
@@ -204,7 +206,8 @@ impl Replica {
         let wait_ms = deadline_ms.saturating_sub(self.context(env.context).wall_ms).min(EXPIRY_HORIZON_MS);
         // No tick removes a key that a prepared transaction has locked.
         let is_backlog = deadline_ms <= partition.applied_stamp_ms() && partition.prepared_count() == 0;
-        let at_ns = env.now_ns() + if is_backlog { BACKLOG_GAP_NS } else { wait_ms * MS + TICK_DELAY_NS };
+        let delay_ns = if partition.notifies_expiry() { NOTIFYING_TICK_DELAY_NS } else { TICK_DELAY_NS };
+        let at_ns = env.now_ns() + if is_backlog { BACKLOG_GAP_NS } else { wait_ms * MS + delay_ns };
         self.maintenance.expiry_timer_for_ms = Some(deadline_ms);
         env.shared.timers.set(TimerKey::Replica(self.group, ReplicaTimer::Expiry), at_ns);
     }
