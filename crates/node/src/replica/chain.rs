@@ -10,7 +10,7 @@ use super::host::{Host, Hosted};
 use super::leader_follower::RENEW_MS;
 use super::leader_follower::quiescence::{Leased, Quiescence};
 use crate::Traffic;
-use crate::catalog::{GroupDescriptor, ReadPolicy};
+use crate::catalog::{Eviction, GroupDescriptor, ReadPolicy};
 
 /// Reads that may wait for the tail's commit index at one member.
 const PENDING_READS_MAX: usize = 65_536;
@@ -44,6 +44,7 @@ impl Recovering for Recovery {
             host: Host::new(self.0.finish(), durable),
             quiescence: Quiescence::default(),
             reads: ReadPolicy::Tail,
+            evicts_by_use: false,
             now_ns: 0,
         }))
     }
@@ -85,6 +86,8 @@ struct ChainAdapter {
     host: Host<Managed>,
     quiescence: Quiescence,
     reads: ReadPolicy,
+    /// The head chooses what to evict, so it must see the reads.
+    evicts_by_use: bool,
     /// The time of the last step. The protocol checks its lease again on every request.
     now_ns: u64,
 }
@@ -124,7 +127,9 @@ impl Adapter for ChainAdapter {
             term: member.epoch(),
             leader: member.head_node(),
             paused: member.orders() && !self.host.protocol().accepts_writes(self.now_ns),
-            reader: if serves && self.reads != ReadPolicy::Tail {
+            reader: if self.evicts_by_use {
+                None
+            } else if serves && self.reads != ReadPolicy::Tail {
                 Some(member.config().id)
             } else {
                 member.tail_node()
@@ -140,6 +145,10 @@ impl Adapter for ChainAdapter {
 
     fn reconfigure(&mut self, descriptor: &GroupDescriptor, _fx: &mut Effects<'_>) {
         self.reads = descriptor.policy.reads;
+        self.evicts_by_use = matches!(
+            descriptor.policy.eviction,
+            Eviction::AllKeysLru | Eviction::AllKeysLfu | Eviction::VolatileLru | Eviction::VolatileLfu
+        );
     }
 
     /// Every serving member has all that is committed. The head does not know how far the others are.

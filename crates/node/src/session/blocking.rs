@@ -18,7 +18,7 @@ use crate::SessionId;
 use crate::services::{Routing, Services};
 
 /// How often waiters look for a new leader.
-const TICK_NS: u64 = 100_000_000;
+pub(super) const TICK_NS: u64 = 100_000_000;
 /// How often a registration is repeated. This also repairs lost messages.
 pub(super) const RENEW_NS: u64 = 1_000_000_000;
 

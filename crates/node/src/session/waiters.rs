@@ -10,13 +10,15 @@ use keypact_data::{Command, Partition, blocking};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
-use super::blocking::RENEW_NS;
+use super::blocking::{RENEW_NS, TICK_NS};
 use super::message::{Message, Ticket};
 use super::tag;
 use crate::services::Services;
 
 /// A silent node holds up the waiters behind its own for at most this long, plus one tick.
 const EXPIRY_NS: u64 = 2 * RENEW_NS;
+/// A new leader wakes no waiter for this long, so that all have registered again and the oldest comes first.
+const RECOVERY_NS: u64 = 3 * TICK_NS / 2;
 
 /// A position in the queues: a time in milliseconds, then the order of registration at this leader.
 type Place = (u64, u64);
@@ -37,6 +39,8 @@ struct Queues {
     by_key: BTreeMap<Bytes, BTreeMap<Place, Ticket>>,
     /// No waiter's place is later.
     last: Place,
+    /// Waiters of the previous leader may still be missing.
+    is_recovering: bool,
 }
 
 impl Queues {
@@ -69,6 +73,9 @@ impl Queues {
     /// overtake each other, so the takers that are awake at one time all belong to one node.
     fn serve(&mut self, cx: &mut Services<'_>, group: GroupId, key: &[u8]) {
         let (Some(queue), Some(partition)) = (self.by_key.get(key), cx.partition(group)) else { return };
+        if self.is_recovering {
+            return;
+        }
         let (is_stream, mut elements) = inspect(partition, key);
         let (mut turn, mut woken, mut unclaimed) = (None, Vec::new(), elements);
         for &ticket in queue.values() {
@@ -113,10 +120,12 @@ fn inspect(partition: &Partition, key: &[u8]) -> (bool, i64) {
 #[derive(Default)]
 pub(super) struct Waiters {
     groups: BTreeMap<GroupId, Queues>,
+    /// The groups that this node has just taken over, and when their waiters may be woken.
+    recovering: BTreeMap<GroupId, u64>,
 }
 
 impl Waiters {
-    /// Queues a new command if an older one waits for one of its keys.
+    /// Queues a new command if an older one waits, or may be about to register, for one of its keys.
     pub(super) fn arrive(&mut self, cx: &mut Services<'_>, group: GroupId, ticket: Ticket, command: Command) {
         let is_behind = self.groups.get(&group).is_some_and(|queues| {
             let keys = blocking::wait_keys(&command);
@@ -125,12 +134,13 @@ impl Waiters {
                 .flat_map(BTreeMap::values)
                 .any(|older| queues.waiters[older].is_starved)
         });
+        let is_behind = is_behind || (self.recovering.contains_key(&group) && super::leads(cx, group));
         let is_queued =
             is_behind && cx.partition_mut(group).is_some_and(|partition| partition.can_defer(&command));
         Message::Arrived { ticket, is_queued }.send(cx, &[ticket.node], None);
         if is_queued {
             // It is the youngest, even if its node's clock is behind.
-            let since_ms = ticket.since_ms.max(self.groups[&group].last.0);
+            let since_ms = ticket.since_ms.max(self.groups.get(&group).map_or(0, |queues| queues.last.0));
             self.enqueue(cx, group, ticket, since_ms, command);
         }
     }
@@ -151,11 +161,13 @@ impl Waiters {
         if !super::leads(cx, group) {
             return Message::NotLeader { ticket }.send(cx, &[ticket.node], None);
         }
-        if self.groups.is_empty() {
+        if self.groups.is_empty() && self.recovering.is_empty() {
             cx.set_timer(tag::WAITERS, cx.now_ns() + RENEW_NS);
         }
         track(cx, group, true);
-        let queues = self.groups.entry(group).or_default();
+        let is_recovering = self.recovering.contains_key(&group);
+        let queues =
+            self.groups.entry(group).or_insert_with(|| Queues { is_recovering, ..Queues::default() });
         let was_woken = queues.waiters.get(&ticket).is_some_and(|waiter| waiter.is_woken);
         let is_ready = cx.partition(group).is_some_and(|partition| partition.can_serve(&command));
         let keys = blocking::wait_keys(&command);
@@ -198,9 +210,14 @@ impl Waiters {
     }
 
     pub(super) fn leadership(&mut self, cx: &mut Services<'_>, group: GroupId) {
-        if !super::leads(cx, group)
-            && let Some(queues) = self.groups.remove(&group)
-        {
+        if super::leads(cx, group) {
+            if cx.view(group).is_some_and(|view| view.term > 1) {
+                if self.recovering.is_empty() {
+                    cx.set_timer(tag::WAITERS, cx.now_ns() + RECOVERY_NS);
+                }
+                self.recovering.entry(group).or_insert(cx.now_ns() + RECOVERY_NS);
+            }
+        } else if let Some(queues) = self.groups.remove(&group) {
             track(cx, group, false);
             for ticket in queues.waiters.into_keys() {
                 Message::NotLeader { ticket }.send(cx, &[ticket.node], None);
@@ -215,8 +232,16 @@ impl Waiters {
     pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
         let now_ns = cx.now_ns();
         self.remove_if(cx, &|_, waiter| now_ns >= waiter.renewed_ns + EXPIRY_NS);
-        if !self.groups.is_empty() {
-            cx.set_timer(tag::WAITERS, now_ns + RENEW_NS);
+        for (group, _) in self.recovering.extract_if(.., |_, until_ns| now_ns >= *until_ns) {
+            let Some(queues) = self.groups.get_mut(&group) else { continue };
+            queues.is_recovering = false;
+            for key in queues.by_key.keys().cloned().collect::<Vec<_>>() {
+                queues.serve(cx, group, &key);
+            }
+        }
+        let renewal_ns = (!self.groups.is_empty()).then_some(now_ns + RENEW_NS);
+        if let Some(at_ns) = self.recovering.values().copied().chain(renewal_ns).min() {
+            cx.set_timer(tag::WAITERS, at_ns);
         }
     }
 

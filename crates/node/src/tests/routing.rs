@@ -174,3 +174,42 @@ fn waiters_are_served_in_arrival_order_whatever_their_clocks_say() {
         assert_eq!(cluster.until_told(&waiters), ["a", "b", "c"], "skew {skew_ms} ms");
     }
 }
+
+#[test]
+fn waiters_keep_their_order_when_elements_arrive_right_after_a_failover() {
+    let mut cluster = cluster_with(3, &[]);
+    cluster.call(1, 1, "DEL q");
+    let (leader, _) = cluster.pair();
+    let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    let waiters = [0, 1, 2, 3].map(|turn| {
+        let asked = cluster.ask(followers[turn % 2], 2 + turn as u64, "BLPOP q 0");
+        cluster.advance(30);
+        asked
+    });
+    cluster.crash(leader, true);
+    assert_eq!(cluster.call(followers[0], 1, "RPUSH q a b c d"), Value::Integer(4));
+    assert_eq!(cluster.until_told(&waiters), ["a", "b", "c", "d"]);
+}
+
+#[test]
+fn a_cache_keeps_the_keys_that_are_read_under_every_replication() {
+    for replication in ["raft", "chain", "leader-follower"] {
+        let mut cluster =
+            cluster_with(3, &[&format!("c REPLICATION {replication} MAXMEMORY 100kb EVICTION lru")]);
+        let set = |cluster: &mut Cluster, key: u64| {
+            assert!(cluster.call(1, 1, &format!("SET c:{key} {key:01000}")).is_ok())
+        };
+        (0..3).for_each(|key| set(&mut cluster, key));
+        for round in 1..=15 {
+            (0..15).for_each(|key| set(&mut cluster, 100 * round + key));
+            cluster.advance(1_000);
+            for node in 1..=3 {
+                assert!(
+                    !cluster.call(node, 1, &format!("GET c:{}", node - 1)).is_null(),
+                    "{replication}, round {round}"
+                );
+            }
+        }
+        assert!(matches!(cluster.call(1, 1, "DBSIZE"), Value::Integer(50..100)), "{replication}");
+    }
+}
