@@ -15,7 +15,19 @@ fn monotonic() -> Timespec {
 
 /// Monotonic nanoseconds.
 pub(crate) fn now_ns() -> u64 {
-    let time = monotonic();
+    nanoseconds(monotonic())
+}
+
+/// Monotonic nanoseconds that may be a few milliseconds old, and are several times cheaper to read. Not for leases.
+pub(crate) fn coarse_ns() -> u64 {
+    #[cfg(target_os = "linux")]
+    if !super::is_portable() {
+        return nanoseconds(clock_gettime(ClockId::MonotonicCoarse));
+    }
+    now_ns()
+}
+
+fn nanoseconds(time: Timespec) -> u64 {
     let seconds = u64::try_from(time.tv_sec).expect("the machine was started in the past");
     let nanoseconds = u64::try_from(time.tv_nsec).expect("nanoseconds are positive");
     seconds * 1_000_000_000 + nanoseconds
