@@ -81,6 +81,18 @@ def test_runaway_scripts_apply_nothing_and_cause_no_election(cluster):
     assert [node.group()["term"] for node in cluster.nodes] == [term] * 3
 
 
+def test_a_script_that_outlasts_the_election_timeout_commits_once_and_causes_no_election(cluster):
+    term = cluster.leader().group()["term"]
+    # Scripts have no clock, so the work grows until it runs out of time even in its second attempt.
+    script = "local n = redis.call('incr', 'n') for i = 1, ARGV[1] do end return n"
+    follower, runs = cluster.followers()[0], 0
+    while (reply := follower("EVAL", script, 0, 1_000_000 << runs)) == runs + 1:
+        runs += 1
+    assert "time limit of 1000 ms" in reply
+    assert follower("GET", "n") == b"%d" % runs
+    assert [node.group()["term"] for node in cluster.nodes] == [term] * 3
+
+
 @pytest.mark.long
 def test_compiling_the_longest_script_causes_no_election(cluster):
     leader, follower = cluster.leader(), cluster.followers()[0]

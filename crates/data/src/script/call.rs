@@ -4,6 +4,10 @@
 //! numkeys key... "rw"|"ro" digest source user function argument...    a script (function is empty) or a function
 //! numkeys key... "multi"   watch  command...                          a transaction; watch is empty or 16 bytes
 //! ```
+//!
+//! In a transaction, only the first call with a given digest needs the source. The others may leave it empty.
+
+use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use keypact_resp::ErrorReply;
@@ -13,6 +17,8 @@ use crate::integer::{integer, integer_or_error};
 use crate::{Command, CommandId};
 
 const SCRIPT_CALL: CommandId = CommandId(639);
+/// The most that [`restore_sources`] adds to a transaction.
+const MAX_RESTORED_BYTES: usize = 32 << 20;
 
 /// Whether the command must be evaluated by an [`Engine`](super::Engine) instead of being logged.
 #[inline]
@@ -107,6 +113,22 @@ pub(crate) fn unpack_transaction(command: &Command) -> Option<(Option<u128>, Vec
         Request::Transaction { watch, commands } => Some((watch, commands)),
         Request::Call(_) => None,
     }
+}
+
+/// Gives every call of a transaction its source, so that the calls can go to different partitions. `None` if that
+/// would take too much memory.
+pub(crate) fn restore_sources<'a>(commands: impl Iterator<Item = &'a mut Command>) -> Option<()> {
+    let (mut sources, mut restored_bytes) = (BTreeMap::new(), 0);
+    for command in commands.filter(|command| command.id() == SCRIPT_CALL) {
+        let Some(Request::Call(call)) = Request::parse(command) else { continue };
+        let source: &Vec<u8> = sources.entry(*call.digest).or_insert_with(|| call.source.to_vec());
+        if call.source.is_empty() {
+            restored_bytes += source.len();
+            *command =
+                (restored_bytes <= MAX_RESTORED_BYTES).then(|| Call { source, ..call }.to_command())?;
+        }
+    }
+    Some(())
 }
 
 fn build(keys: &[&[u8]], header: &[&[u8]], rest: &[&[u8]]) -> Command {

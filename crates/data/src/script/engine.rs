@@ -1,12 +1,13 @@
 //! Evaluation of a batch of scripts, and of the writes queued between them.
 
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use keypact_resp::{ErrorReply, Value, binary};
 
-use super::call::{Request, is_call};
-use super::host::{Called, Environment, Host, OUT_OF_MEMORY};
+use super::call::{Call, Request, is_call};
+use super::host::{Attempt, Called, Environment, Host, OUT_OF_MEMORY};
 use super::limits::{Budget, Limits};
 use super::source::{Digest, Library};
 use super::vm::Vm;
@@ -30,6 +31,8 @@ pub struct Engine {
     vm: AssertUnwindSafe<Option<Box<Vm>>>,
     budget: Arc<Budget>,
     busy_ns: u64,
+    /// A script of the current batch ran out of time.
+    has_timed_out: bool,
 }
 
 /// The result of [`Engine::evaluate`]. It holds only once the entry is applied, or, without an entry, once a read
@@ -49,12 +52,19 @@ pub struct Evaluation {
     pub denials: Vec<(Origin, Denial)>,
     /// Lines from `redis.log`, escaped.
     pub log: Vec<String>,
+    /// Whether a script ran out of time.
+    pub has_timed_out: bool,
 }
 
 impl Engine {
     /// An engine without an interpreter yet.
     pub fn new(limits: Limits) -> Engine {
-        Engine { vm: AssertUnwindSafe(None), budget: Arc::new(Budget::new(limits)), busy_ns: 0 }
+        Engine {
+            vm: AssertUnwindSafe(None),
+            budget: Arc::new(Budget::new(limits)),
+            busy_ns: 0,
+            has_timed_out: false,
+        }
     }
 
     /// The time spent compiling and running since the last call of this method.
@@ -108,6 +118,8 @@ impl Engine {
             output_bytes: 0,
             violation: None,
         };
+        self.has_timed_out = false;
+        self.budget.extend(environment.attempt() == Attempt::Second);
         let ends_ns = self.budget.now_ns() + BATCH_NS;
         let (mut replies, mut optional_records) = (Vec::new(), Vec::new());
         let entry_limit = environment.value_limits().max_entry_bytes();
@@ -121,6 +133,7 @@ impl Engine {
                 break;
             }
         }
+        self.budget.extend(false);
         if host.partition.effects_bytes() > 0 {
             for record in &optional_records {
                 if host.partition.effects_bytes() + record.encoded_len() <= entry_limit {
@@ -136,10 +149,12 @@ impl Engine {
             called: host.called,
             denials: host.denials,
             log,
+            has_timed_out: self.has_timed_out,
         }
     }
 
-    /// Evaluates a request. Returns `None`, and leaves no trace of it, if the batch's writes would exceed `max_bytes`.
+    /// Evaluates a request. Returns `None`, and leaves no trace of it, if the batch's writes would exceed `max_bytes`
+    /// or if it needs a second attempt.
     fn run_if_fits(
         &mut self,
         request: &Command,
@@ -155,7 +170,8 @@ impl Engine {
         let (savepoint, records) = (host.partition.savepoint(), optional_records.len());
         let (messages, called, denials) = (host.messages.len(), host.called.len(), host.denials.len());
         let reply = self.run(request, host, optional_records);
-        if host.partition.effects_bytes() <= max_bytes {
+        let is_postponed = self.has_timed_out && host.environment.attempt() == Attempt::First;
+        if host.partition.effects_bytes() <= max_bytes && !is_postponed {
             return Some(reply);
         }
         host.partition.roll_back_to(savepoint);
@@ -244,6 +260,7 @@ impl Engine {
         let result = work(&mut vm);
         self.busy_ns += self.budget.now_ns().saturating_sub(started_ns);
         if let Some(failure) = self.budget.failure() {
+            self.has_timed_out |= self.budget.has_timed_out();
             return Err(failure);
         }
         *self.vm = Some(vm);
@@ -266,10 +283,12 @@ fn run_transaction(
         return Err(OUT_OF_MEMORY);
     }
     let (mut replies, mut reply_bytes) = (Vec::with_capacity(commands.len()), 0);
+    let mut sources = BTreeMap::new();
     for command in commands {
         replies.push(if is_call(command) {
             let Some(Request::Call(call)) = Request::parse(command) else { return Err(MALFORMED) };
-            vm.call(&call, host).unwrap_or_else(Value::Error)
+            let source = *sources.entry(call.digest).or_insert(call.source);
+            vm.call(&Call { source, ..call }, host).unwrap_or_else(Value::Error)
         } else {
             host.evaluate(command, &mut reply_bytes)
         });

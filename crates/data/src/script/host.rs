@@ -49,6 +49,23 @@ pub trait Environment {
     fn is_monitored(&self) -> bool {
         false
     }
+
+    /// Which time limit applies, and what happens to a script that exceeds it.
+    fn attempt(&self) -> Attempt {
+        Attempt::Only
+    }
+}
+
+/// A script that runs out of time leaves no trace, so it can run again once the node has warned its peers of the stall.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Attempt {
+    /// A script that runs out of time gets an error.
+    Only,
+    /// It gets no reply, and the batch ends before it.
+    First,
+    /// The longer time limit applies, and then the error.
+    Second,
 }
 
 /// A command that a script ran.

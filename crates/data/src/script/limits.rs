@@ -1,6 +1,6 @@
 //! Limits of a script, and the budget that enforces them while it runs.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 
 use keypact_resp::ErrorReply;
 
@@ -19,13 +19,14 @@ const STEP_NS: u64 = 100;
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     time_ms: u64,
+    extended_ms: u64,
     clock: Option<fn() -> u64>,
 }
 
 impl Default for Limits {
-    /// 150 ms, estimated by counting interpreter steps, which is deterministic.
+    /// 150 ms, and 1 s for a second attempt. Time is estimated by counting interpreter steps, which is deterministic.
     fn default() -> Limits {
-        Limits { time_ms: 150, clock: None }
+        Limits { time_ms: 150, extended_ms: 1_000, clock: None }
     }
 }
 
@@ -41,6 +42,11 @@ impl Limits {
     pub fn with_time_ms(self, time_ms: u64) -> Limits {
         Limits { time_ms, ..self }
     }
+
+    /// Whether a [second attempt](super::Attempt::Second) has more time than the first.
+    pub fn allows_second_attempt(&self) -> bool {
+        self.extended_ms > self.time_ms
+    }
 }
 
 /// The limit that stopped a script.
@@ -55,6 +61,7 @@ pub(super) enum Exceeded {
 /// fails, so `pcall` cannot keep a script alive.
 pub(super) struct Budget {
     limits: Limits,
+    is_extended: AtomicBool,
     started_ns: AtomicU64,
     checked_ns: AtomicU64,
     longest_gap_ns: AtomicU64,
@@ -66,6 +73,7 @@ impl Budget {
         let zero = || AtomicU64::new(0);
         Budget {
             limits,
+            is_extended: AtomicBool::new(false),
             started_ns: zero(),
             checked_ns: zero(),
             longest_gap_ns: zero(),
@@ -75,6 +83,15 @@ impl Budget {
 
     pub(super) fn now_ns(&self) -> u64 {
         self.limits.clock.map_or_else(|| self.checked_ns.load(Relaxed) + STEP_NS, |clock| clock())
+    }
+
+    /// Chooses between the time limits of a first and a second attempt.
+    pub(super) fn extend(&self, is_extended: bool) {
+        self.is_extended.store(is_extended, Relaxed);
+    }
+
+    fn time_ms(&self) -> u64 {
+        if self.is_extended.load(Relaxed) { self.limits.extended_ms } else { self.limits.time_ms }
     }
 
     pub(super) fn restart(&self) {
@@ -94,7 +111,7 @@ impl Budget {
         self.checked_ns.store(now_ns, Relaxed);
         self.longest_gap_ns.store(gap_ns, Relaxed);
         let used_ns = now_ns.saturating_sub(self.started_ns.load(Relaxed) + gap_ns);
-        if self.exceeded.load(Relaxed) != 0 || used_ns / 1_000_000 >= self.limits.time_ms {
+        if self.exceeded.load(Relaxed) != 0 || used_ns / 1_000_000 >= self.time_ms() {
             return Err(self.exceed(Exceeded::Time));
         }
         Ok(())
@@ -121,7 +138,7 @@ impl Budget {
     pub(super) fn failure(&self) -> Option<ErrorReply> {
         let limit = match self.exceeded.load(Relaxed) {
             0 => return None,
-            1 => format!("time limit of {} ms", self.limits.time_ms),
+            1 => format!("time limit of {} ms", self.time_ms()),
             2 => format!("memory limit of {} MiB", MAX_HEAP_BYTES >> 20),
             _ => format!("output limit of {} MiB", MAX_OUTPUT_BYTES >> 20),
         };

@@ -19,9 +19,9 @@ mod structs;
 mod vm;
 
 pub use call::{Call, is_call, key_count, transaction};
-pub(crate) use call::{incidental_arguments, unpack_transaction};
+pub(crate) use call::{incidental_arguments, restore_sources, unpack_transaction};
 pub use engine::{Engine, Evaluation};
-pub use host::{Called, Environment};
+pub use host::{Attempt, Called, Environment};
 pub use limits::Limits;
 pub use source::{Digest, FunctionInfo, Library, declares_no_writes, digest};
 

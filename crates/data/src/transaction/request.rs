@@ -77,8 +77,14 @@ impl Request {
     }
 
     /// The request that a routed command stands for. `None` for a single-partition transaction with a watch: its keys
-    /// were together when it was planned, so it must abort.
+    /// were together when it was planned, so it must abort. Likewise if its scripts are too long to be repeated for each call.
     pub fn of(command: Command, database: u8) -> Option<Request> {
+        let mut request = Request::unpack(command, database)?;
+        script::restore_sources(request.commands.iter_mut().map(|(_, command)| command))?;
+        Some(request)
+    }
+
+    fn unpack(command: Command, database: u8) -> Option<Request> {
         if Request::is_carried_by(&command) {
             return Request::decode(&command);
         }

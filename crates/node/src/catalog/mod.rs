@@ -349,6 +349,11 @@ impl Catalog {
         self.database(database).map(|keyspace| (keyspace.name.as_str(), &keyspace.policy))
     }
 
+    /// One for each keyspace.
+    pub(crate) fn policies(&self) -> impl Iterator<Item = &Policy> {
+        self.topology.keyspaces().map(|keyspace| &keyspace.policy)
+    }
+
     pub(crate) fn group(&self, id: GroupId) -> Option<&GroupDescriptor> {
         self.topology.group(id)
     }

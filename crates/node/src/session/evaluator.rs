@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use keypact_data::script::{self, Called, Engine, Environment, Evaluation};
+use keypact_data::script::{self, Attempt, Called, Engine, Environment, Evaluation};
 use keypact_data::{Command, Limits, entry};
 use keypact_protocol::{GroupId, RequestId};
 use keypact_resp::Value;
@@ -24,6 +24,8 @@ struct Queue {
     requests: VecDeque<(RequestId, Command)>,
     /// Covers the first `replies.len()` requests.
     in_flight: Option<Evaluation>,
+    /// The next request to be evaluated ran out of time in its first attempt.
+    has_timed_out: bool,
 }
 
 impl Queue {
@@ -97,12 +99,21 @@ impl Evaluator {
                 && is_settled(cx, group)
                 && let source_bytes =
                     lua.longest_uncompiled(queue.requests.iter().take(length).map(|(_, command)| command))
-                && lua.is_ready_to_compile(cx, source_bytes)
+                && let attempt = lua.attempt(cx, queue.has_timed_out)
+                && match attempt {
+                    Attempt::Second => lua.is_ready_to_stall(cx),
+                    _ => lua.is_ready_to_compile(cx, source_bytes),
+                }
             {
                 self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
                 let mut requests = queue.requests.iter().take(length).map(|(_, command)| command);
-                queue.in_flight =
-                    evaluate(cx, group, lua.engine(), pubsub, self.seed, self.is_monitored, &mut requests);
+                let run = Run { seed: self.seed, is_monitored: self.is_monitored, attempt };
+                queue.in_flight = evaluate(cx, group, lua.engine(), pubsub, run, &mut requests);
+                let has_timed_out = queue.in_flight.as_ref().is_some_and(|batch| batch.has_timed_out);
+                queue.has_timed_out = has_timed_out && attempt == Attempt::First;
+                if has_timed_out && attempt == Attempt::Second {
+                    lua.note_runaway(cx.now_ns());
+                }
                 match queue.in_flight.as_ref().map(|evaluation| &evaluation.entry) {
                     Some(Some(entry)) => cx.propose(group, tag::EVALUATOR, entry),
                     Some(None) => cx.read_barrier(group, tag::EVALUATOR),
@@ -153,13 +164,20 @@ pub(super) fn is_routed(catalog: &Catalog, group: GroupId) -> bool {
     keyspace.is_none_or(|keyspace| catalog.database_groups(keyspace.database).contains(&group))
 }
 
+/// How one batch is evaluated.
+#[derive(Clone, Copy)]
+pub(super) struct Run {
+    pub(super) seed: u64,
+    pub(super) is_monitored: bool,
+    pub(super) attempt: Attempt,
+}
+
 pub(super) fn evaluate(
     cx: &mut Services<'_>,
     group: GroupId,
     engine: &mut Engine,
     pubsub: &PubSub,
-    seed: u64,
-    is_monitored: bool,
+    run: Run,
     requests: &mut dyn Iterator<Item = &Command>,
 ) -> Option<Evaluation> {
     let (stamp_ms, is_out_of_memory) = (cx.group_wall_ms(group), cx.is_out_of_memory(group));
@@ -168,9 +186,8 @@ pub(super) fn evaluate(
     let keyspace = catalog.group(group).and_then(|descriptor| catalog.keyspace(descriptor.keyspace));
     let (database, partitions) =
         keyspace.map_or((0, 1), |keyspace| (keyspace.database, keyspace.groups.len()));
-    let leader =
-        Leader { catalog, pubsub, group, database, partitions, is_out_of_memory, is_monitored, limits };
-    let mut evaluation = engine.evaluate(partition, &leader, stamp_ms, seed, requests);
+    let leader = Leader { catalog, pubsub, group, database, partitions, is_out_of_memory, run, limits };
+    let mut evaluation = engine.evaluate(partition, &leader, stamp_ms, run.seed, requests);
     for (origin, denial) in &evaluation.denials {
         crate::acl::report_denial(cx, *origin, denial);
     }
@@ -189,7 +206,7 @@ struct Leader<'a> {
     partitions: usize,
     limits: Limits,
     is_out_of_memory: bool,
-    is_monitored: bool,
+    run: Run,
 }
 
 impl Environment for Leader<'_> {
@@ -219,7 +236,11 @@ impl Environment for Leader<'_> {
     }
 
     fn is_monitored(&self) -> bool {
-        self.is_monitored
+        self.run.is_monitored
+    }
+
+    fn attempt(&self) -> Attempt {
+        self.run.attempt
     }
 
     fn check_publish(&self, publish: &Command) -> Result<(), keypact_resp::ErrorReply> {

@@ -305,8 +305,8 @@ impl Sessions {
             group,
             lua.engine(),
             &self.pubsub,
-            seed,
-            false,
+            // The transaction's reservations would not outlast a second attempt.
+            evaluator::Run { seed, is_monitored: false, attempt: keypact_data::script::Attempt::Only },
             &mut [&call].into_iter(),
         )?;
         trial.close(cx.partition(group)?, evaluation.entry);

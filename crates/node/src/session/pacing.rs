@@ -1,9 +1,10 @@
 //! Keeps slow scripts from adding up to an election timeout: after a slow batch, the node runs no Lua for a while.
 
 use keypact_data::Command;
-use keypact_data::script::{Engine, Limits};
+use keypact_data::script::{Attempt, Engine, Limits};
 
 use super::tag;
+use crate::catalog::Replication;
 use crate::env::MS;
 use crate::services::Services;
 
@@ -13,10 +14,12 @@ const SLICE_NS: u64 = 20_000_000;
 const SLOW_BATCH_BYTES: usize = 20 << 20;
 /// Compilation cannot be interrupted, so a longer source is announced before it is compiled.
 pub(super) const LONG_SOURCE_BYTES: usize = 32 << 10;
-/// Extends election timeouts by 4 s. The longest source takes about a second to compile.
-const COMPILATION_BYTES: usize = 40 << 20;
+/// Extends election timeouts as far as possible. The longest source takes about a second to compile, and so may a second attempt.
+const STALL_BYTES: usize = 40 << 20;
 /// The time after an announcement in which it has reached the peers and still holds.
 const ANNOUNCED_NS: std::ops::Range<u64> = 5 * MS..1_000 * MS;
+/// After a second attempt has timed out, there is none for this long. Runaway scripts would otherwise keep the node blocked.
+const RUNAWAY_PAUSE_NS: u64 = 10_000 * MS;
 
 pub(super) struct PacedEngine {
     engine: Engine,
@@ -25,6 +28,7 @@ pub(super) struct PacedEngine {
     busy_ns: u64,
     resumes_ns: u64,
     announced_ns: Option<u64>,
+    second_attempts_resume_ns: u64,
 }
 
 impl PacedEngine {
@@ -35,6 +39,7 @@ impl PacedEngine {
             busy_ns: 0,
             resumes_ns: 0,
             announced_ns: None,
+            second_attempts_resume_ns: 0,
         }
     }
 
@@ -58,13 +63,18 @@ impl PacedEngine {
 
     /// As [`PacedEngine::is_ready`], for work that compiles this much source.
     pub(super) fn is_ready_to_compile(&mut self, cx: &mut Services<'_>, source_bytes: usize) -> bool {
+        if source_bytes < LONG_SOURCE_BYTES { self.is_ready(cx) } else { self.is_ready_to_stall(cx) }
+    }
+
+    /// As [`PacedEngine::is_ready`], for work that may take a second. The peers are warned first.
+    pub(super) fn is_ready_to_stall(&mut self, cx: &mut Services<'_>) -> bool {
         let (is_ready, now_ns) = (self.is_ready(cx), cx.now_ns());
-        if !is_ready || source_bytes < LONG_SOURCE_BYTES {
-            return is_ready;
+        if !is_ready {
+            return false;
         }
         self.announced_ns.take_if(|at_ns| now_ns >= *at_ns + ANNOUNCED_NS.end);
         let announced_ns = *self.announced_ns.get_or_insert_with(|| {
-            cx.announce_load(COMPILATION_BYTES);
+            cx.announce_load(STALL_BYTES);
             now_ns
         });
         let is_early = now_ns < announced_ns + ANNOUNCED_NS.start;
@@ -72,6 +82,29 @@ impl PacedEngine {
             cx.set_timer(tag::EVALUATOR, announced_ns + ANNOUNCED_NS.start);
         }
         !is_early
+    }
+
+    /// How to run the next script, given whether it has timed out before.
+    pub(super) fn attempt(&self, cx: &Services<'_>, has_timed_out: bool) -> Attempt {
+        // A warning extends Raft's timeouts, but no leases.
+        let has_leases = || {
+            let is_leased =
+                |replication| matches!(replication, Replication::Chain | Replication::LeaderFollower);
+            cx.options().external_catalog
+                || cx.catalog().policies().any(|policy| is_leased(policy.replication))
+        };
+        let is_allowed = cx.now_ns() >= self.second_attempts_resume_ns
+            && cx.options().script_limits.allows_second_attempt()
+            && !has_leases();
+        match (is_allowed, has_timed_out) {
+            (false, _) => Attempt::Only,
+            (true, false) => Attempt::First,
+            (true, true) => Attempt::Second,
+        }
+    }
+
+    pub(super) fn note_runaway(&mut self, now_ns: u64) {
+        self.second_attempts_resume_ns = now_ns + RUNAWAY_PAUSE_NS;
     }
 
     /// The longest source that evaluating one of the requests would compile, if it is long.

@@ -149,14 +149,23 @@ impl Scripts {
 
     /// Turns an invocation into a call that carries its source, so that any leader can run it.
     pub(super) fn resolve(&mut self, cx: &Services<'_>, command: &Command) -> Result<Command, ErrorReply> {
+        let (digest, source) = self.source(cx, command)?;
+        Ok(Call::new(command, &digest, source)?.to_command())
+    }
+
+    /// The script or library that an invocation names.
+    pub(super) fn source<'a>(
+        &'a mut self,
+        cx: &'a Services<'_>,
+        command: &'a Command,
+    ) -> Result<(Digest, &'a [u8]), ErrorReply> {
         require_upgrade(cx)?;
         let first = command.argument(1).unwrap_or_default();
-        let (digest, source) = match command.spec().name {
-            "eval" | "eval_ro" => (script::key_count(command).and_then(|_| self.cache(first))?, first),
-            "evalsha" | "evalsha_ro" => self.find(cx.catalog(), first).ok_or(NO_SCRIPT)?,
-            _ => self.functions.find(first).ok_or(ErrorReply::err("Function not found"))?,
-        };
-        Ok(Call::new(command, &digest, source)?.to_command())
+        match command.spec().name {
+            "eval" | "eval_ro" => Ok((script::key_count(command).and_then(|_| self.cache(first))?, first)),
+            "evalsha" | "evalsha_ro" => self.find(cx.catalog(), first).ok_or(NO_SCRIPT),
+            _ => self.functions.find(first).ok_or(ErrorReply::err("Function not found")),
+        }
     }
 
     /// A subcommand of `SCRIPT` or `FUNCTION`.

@@ -1,8 +1,9 @@
 //! `MULTI` and `EXEC`. The data commands and scripts become one log entry, or one transaction across partitions.
 //! Commands that the node answers, such as `PUBLISH`, run in order after that has committed.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
+use keypact_data::script::{Call, Digest};
 use keypact_data::transaction::{Request, Watch, names_database};
 use keypact_data::{Command, Flags, Place, entry, once, script};
 use keypact_resp::{ErrorReply, Value};
@@ -44,6 +45,33 @@ enum Source {
     Entry,
     Known(Value),
     Node(Command),
+}
+
+/// The scripts that a transaction already carries.
+#[derive(Default)]
+struct CarriedScripts {
+    digests: BTreeSet<Digest>,
+    /// Of the sources that later calls left out. Across partitions, each call needs its own copy.
+    omitted_bytes: usize,
+}
+
+impl CarriedScripts {
+    fn resolve(
+        &mut self,
+        cx: &Services<'_>,
+        scripts: &mut Scripts,
+        command: Command,
+    ) -> Result<Command, ErrorReply> {
+        if !scripts::is_invocation(&command) {
+            return Ok(command);
+        }
+        let (digest, source) = scripts.source(cx, &command)?;
+        let is_carried = self.digests.contains(&digest);
+        let call = Call::new(&command, &digest, if is_carried { &[] } else { source })?;
+        self.digests.insert(digest);
+        self.omitted_bytes += if is_carried { source.len() } else { 0 };
+        Ok(call.to_command())
+    }
 }
 
 fn is_for_partition(command: &Command) -> bool {
@@ -123,13 +151,14 @@ impl Transaction {
         sources.extend(self.token.as_ref().map(|_| Source::Known(Value::ok())));
         // Only a transaction across partitions reports that it was a repeat.
         let mut is_across = self.token.is_some() && self.commands.iter().any(super::is_publish);
+        let mut carried = CarriedScripts::default();
         for command in self.commands {
             if !is_for_partition(&command) {
                 sources.push_back(plan_node_command(cx, scripts, &mut selected, command));
                 continue;
             }
             is_across |= leaves_partition(cx, selected, &command);
-            match if scripts::is_invocation(&command) { scripts.resolve(cx, &command) } else { Ok(command) } {
+            match carried.resolve(cx, scripts, command) {
                 Ok(command) => {
                     bytes += command.encoded_len();
                     commands.push(command);
@@ -150,6 +179,11 @@ impl Transaction {
         let (token, watches) =
             (self.token.map(|token| bind(token, &sources, &commands)), watches.ok_or(Value::NullArray)?);
         is_across |= !may_be_one_entry(cx, &databases, &commands, &watches);
+        if bytes + carried.omitted_bytes > MAX_BYTES
+            && (is_across || spans_partitions(cx, databases[0], &commands))
+        {
+            return Err(TOO_LARGE.into());
+        }
         let capture = is_across || sources.len() > commands.len();
         let database = databases.first().copied().or(watches.first().map(|watch| watch.database));
         let entry = database.map(|database| {
@@ -196,6 +230,11 @@ fn leaves_partition(cx: &Services<'_>, database: u8, command: &Command) -> bool 
     names_database(command)
         || (spans_database
             && (groups(database) > 1 || (command.spec().name == "flushall" && has_other_database())))
+}
+
+fn spans_partitions(cx: &Services<'_>, database: u8, commands: &[Command]) -> bool {
+    let mut groups = commands.iter().flat_map(Command::keys).map(|key| cx.locate(database, key));
+    groups.next().is_some_and(|first| groups.any(|group| group != first))
 }
 
 /// Without a watch the keys are not looked up here: the router notices if an entry spans partitions.

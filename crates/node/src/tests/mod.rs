@@ -15,6 +15,7 @@ mod recovery;
 mod replication;
 mod resend;
 mod routing;
+mod scripts;
 mod time;
 mod topics;
 mod versions;
