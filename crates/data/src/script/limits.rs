@@ -106,6 +106,10 @@ impl Budget {
     /// system descheduled the process once.
     pub(super) fn check(&self) -> mlua::Result<()> {
         let now_ns = self.now_ns();
+        // A coarse clock has usually not moved.
+        if now_ns == self.checked_ns.load(Relaxed) && self.exceeded.load(Relaxed) == 0 {
+            return Ok(());
+        }
         let gap_ns =
             now_ns.saturating_sub(self.checked_ns.load(Relaxed)).max(self.longest_gap_ns.load(Relaxed));
         self.checked_ns.store(now_ns, Relaxed);

@@ -54,7 +54,10 @@ pub(crate) fn prefetch(slots: &[&Slot]) {
         .iter()
         .map(|slot| slot.parts())
         .map(|(key, value)| key.first().unwrap_or(&0) ^ value.last().unwrap_or(&0));
-    core::hint::black_box(ends.fold(0, |sum, byte| sum ^ byte));
+    // An entry that has been read has its reference count in another allocation.
+    let counted =
+        slots.iter().filter(|slot| matches!(&slot.payload, Payload::Inline(data) if data.is_unique()));
+    core::hint::black_box((ends.fold(0, |sum, byte| sum ^ byte), counted.count()));
 }
 
 impl Slot {

@@ -15,6 +15,9 @@ const PAGE_BYTES: usize = 2048;
 const MAX_CHILDREN: usize = 32;
 /// A leaf's buffer grows in steps of this size, which bounds its unused space.
 const GROWTH_BYTES: usize = 256;
+const CACHE_LINE_BYTES: usize = 64;
+/// How much of a leaf a search loads on each side of its guess.
+const PREFETCH_BYTES: usize = 4 * CACHE_LINE_BYTES;
 
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
@@ -366,6 +369,7 @@ impl Leaf {
     fn search(&self, key: &[u8], guess: Option<usize>) -> (usize, Option<&[u8]>) {
         let (mut low, mut high) = (0, self.starts.len());
         let (mut at, mut step) = guess.map_or((high / 2, high), |guess| (guess, 2));
+        self.prefetch_around(at);
         while low < high {
             let (other, value) = self.item(at);
             match compare(other, key) {
@@ -376,6 +380,14 @@ impl Leaf {
             step *= 2;
         }
         (low, None)
+    }
+
+    /// These cache misses overlap each other and that of `starts`. Those of the search would come one after the other.
+    #[inline]
+    fn prefetch_around(&self, index: usize) {
+        let start = (index * self.data.len() / self.starts.len()).saturating_sub(PREFETCH_BYTES);
+        let lines = self.data[start..].iter().take(2 * PREFETCH_BYTES + 1).step_by(CACHE_LINE_BYTES);
+        core::hint::black_box(lines.fold(0, |sum, byte| sum ^ byte));
     }
 
     #[inline]
