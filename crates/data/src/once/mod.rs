@@ -70,6 +70,13 @@ pub fn unwrap(command: &Command) -> Option<(Token, Command)> {
     if is_wrapped(command) { open(command.arguments()) } else { None }
 }
 
+/// Whether the command is an envelope of which an earlier copy may have been applied.
+#[inline]
+pub fn is_resend(command: &Command) -> bool {
+    let token = || Token::from_bytes(argument(command.arguments(), 1));
+    is_wrapped(command) && token().is_some_and(|token| token.kind() == Kind::Resend)
+}
+
 fn open(arguments: &Arguments) -> Option<(Token, Command)> {
     let command = Command::decode(arguments.slice(arguments.len() - 1)).ok()?;
     let is_valid = !is_wrapped(&command) && (entry::can_evaluate(&command) || script::is_call(&command));

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a write is reported as applied only after its entry was delivered, and as not applied only if it had no effect.
 
-use keypact_data::{Command, Partition, entry, is_listing};
+use keypact_data::{Command, Partition, entry, is_listing, once};
 use keypact_protocol::{Bug, Draft, DraftArena, ReadLevel, Refusal, Reply, Request, RequestId};
 use keypact_resp::Value;
 
@@ -181,6 +181,9 @@ impl Replica {
             });
         } else if is_held {
             self.held_writes += 1;
+            if once::is_resend(&command) {
+                self.maintenance.held_resend = Some(id);
+            }
             env.notify(Module::Session, Notice::Intercepted { group: self.group, id, command });
         } else {
             self.propose_write(id, command, env);

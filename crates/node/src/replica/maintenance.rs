@@ -40,6 +40,8 @@ pub(super) struct Maintenance {
     /// The last tick, eviction or rebase. Only one is in flight, or a leader without a quorum would fill its log with them.
     proposal: Option<RequestId>,
     reply_expiry: ReplyExpiry,
+    /// The last resend that was queued behind a script. No reply expires until it has ended.
+    pub(super) held_resend: Option<RequestId>,
     /// This partition's share of the keyspace's memory limit; 0 means none.
     memory_limit: u64,
     evicts: bool,
@@ -154,6 +156,9 @@ impl Replica {
     }
 
     fn expire_replies(&mut self, env: &mut Env<'_>) -> bool {
+        if self.maintenance.held_resend.is_some_and(|id| self.requests.at(id).is_some()) {
+            return false;
+        }
         let Some(through) = self.maintenance.reply_expiry.take_due() else { return false };
         self.propose_maintenance(Some(&once::expire_replies(through)), env)
     }

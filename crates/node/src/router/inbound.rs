@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use keypact_data::Command;
+use keypact_data::{Command, once};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
+use super::stream::RETENTION_MARGIN_MS;
 use crate::env::{Env, MS, Resume, Table};
 use crate::groups::Groups;
 use crate::replica::requests::{Ending, Origin, Ticket};
@@ -21,6 +22,8 @@ use crate::{CATALOG, Forward, ForwardReply, PeerFrame, PeerMessage, Resolution, 
 const STREAMS_MAX: usize = 65_536;
 /// Commands of one stream that wait for their turn. More are dropped, and time out at the sender.
 const PARKED_MAX: usize = 4_096;
+/// A resend that has waited longer is not executed, because the stored reply to its first copy may have expired.
+const RESEND_WAIT_NS: u64 = RETENTION_MARGIN_MS / 2 * MS;
 const IDLE_NS: u64 = 60_000 * MS;
 const SWEEP_NS: u64 = 10_000 * MS;
 /// Peer processes for which the highest forgotten generation is kept.
@@ -72,6 +75,13 @@ impl Sender {
     }
 }
 
+#[derive(Debug)]
+struct Received {
+    command: Command,
+    conditions: Conditions,
+    at_ns: u64,
+}
+
 /// The current generation of one forwarded stream.
 #[derive(Debug)]
 struct Stream {
@@ -79,7 +89,7 @@ struct Stream {
     next_place: u64,
     is_refused: bool,
     in_flight: usize,
-    parked: BTreeMap<u64, (Command, Conditions)>,
+    parked: BTreeMap<u64, Received>,
     used_ns: u64,
 }
 
@@ -92,14 +102,8 @@ impl Stream {
     }
 
     /// Starts the command whose turn it is, or parks it. Returns whether it started.
-    fn start(
-        &mut self,
-        id: u64,
-        command: Command,
-        conditions: Conditions,
-        groups: &mut Groups,
-        env: &mut Env<'_>,
-    ) -> bool {
+    fn start(&mut self, id: u64, received: Received, groups: &mut Groups, env: &mut Env<'_>) -> bool {
+        let Received { command, conditions, at_ns } = received;
         let (group, place, origin) = (self.sender.key.group, self.next_place, Origin::Remote(id));
         let (is_write, freshness) =
             (command.spec().is_write(), conditions.after.map_or(Freshness::Policy, Freshness::After));
@@ -107,17 +111,21 @@ impl Stream {
         let admission = replica.as_ref().map(|replica| replica.admission(&command, freshness, env));
         let Some(replica) = replica.filter(|_| admission == Some(Admission::Now)) else {
             env.shared.counters.waits_for_room += u64::from(admission == Some(Admission::Backpressured));
-            self.parked.insert(place, (command, conditions));
+            self.parked.insert(place, Received { command, conditions, at_ns });
             self.refuse(groups, env);
             return false;
         };
         if (is_write && !replica.admits_write(origin))
             || !replica.is_unlocked(origin, &command, freshness, env)
         {
-            self.parked.insert(place, (command, conditions));
+            self.parked.insert(place, Received { command, conditions, at_ns });
             return false;
         }
         self.next_place += 1;
+        if env.now_ns() > at_ns + RESEND_WAIT_NS && once::is_resend(&command) {
+            self.sender.reply(place, Resolution::Uncertain, None, env);
+            return true;
+        }
         // A sender with a newer catalog has seen the restore end.
         if env.shared.holds.refuses(SessionId(self.sender.key.session))
             && conditions.revision <= env.shared.catalog.revision()
@@ -146,8 +154,8 @@ impl Stream {
                     .resumes
                     .push_back(Resume::Stream(self.sender.key.group, Origin::Remote(id)));
             }
-            let (command, conditions) = entry.remove();
-            if !self.start(id, command, conditions, groups, env) {
+            let received = entry.remove();
+            if !self.start(id, received, groups, env) {
                 return;
             }
         }
@@ -207,10 +215,11 @@ impl Inbound {
         }
         stream.used_ns = env.now_ns();
         stream.is_refused |= is_outdated;
+        let received = Received { command, conditions: conditions.unwrap_or_default(), at_ns: env.now_ns() };
         if place == stream.next_place && stream.parked.is_empty() {
-            stream.start(id, command, conditions.unwrap_or_default(), groups, env);
+            stream.start(id, received, groups, env);
         } else if stream.parked.len() < PARKED_MAX {
-            stream.parked.entry(place).or_insert((command, conditions.unwrap_or_default()));
+            stream.parked.entry(place).or_insert(received);
             if stream.is_refused { stream.refuse(groups, env) } else { stream.resume(id, groups, env) }
         }
     }

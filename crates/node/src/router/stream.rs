@@ -12,6 +12,7 @@ use keypact_data::entry;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
+pub(super) use self::resend::RETENTION_MARGIN_MS;
 use super::leaders::Target;
 use super::queue::{Header, Queue, Request};
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};

@@ -4,6 +4,7 @@ use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use crate::wire::Frame;
+use crate::{CATALOG, DEFAULT, PeerMessage};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -71,4 +72,34 @@ fn a_watch_whose_leader_dies_is_registered_with_the_next() {
         cluster.call(follower, 2, "SET k mine");
         assert_eq!(cluster.call(follower, 2, "EXEC"), reply);
     }
+}
+
+/// The transaction stays in doubt, because its coordinator's group can commit nothing.
+#[test]
+fn a_resend_that_waits_for_a_lock_until_the_first_reply_has_expired_is_not_executed() {
+    let mut cluster = Cluster::current(3, |_| ());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE other").is_ok());
+    let (leader, follower) = cluster.pair();
+    assert!(cluster.call(leader, 1, "MSET n 0 other:n 0").is_ok());
+    let other = cluster.nodes[&1].catalog().resolve(0, b"other:n");
+    cluster.loses = Box::new(move |_, to, frame| match frame.0 {
+        Frame::Reply { .. } => to == follower,
+        Frame::Message(PeerMessage::Group { group, .. }) => {
+            ![Some(CATALOG), Some(DEFAULT), other].contains(&Some(group))
+        }
+        _ => false,
+    });
+    let asked = cluster.ask(follower, 2, "APPEND n 1");
+    cluster.advance(100);
+    for command in ["MULTI", "APPEND n 2", "SET other:n 2", "EXEC"] {
+        cluster.ask(leader, 1, command);
+    }
+    cluster.advance(40_000);
+    assert!(cluster.nodes[&leader].partition().prepared_count() == 1 && !keeps_replies(&cluster, leader));
+    assert!(cluster.told(asked).starts_with("-UNCERTAIN"));
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.until(|cluster| cluster.nodes[&leader].partition().prepared_count() == 0);
+    cluster.advance(100);
+    let value = cluster.call(leader, 3, "GET n");
+    assert!(value == Value::bulk("01") || value == Value::bulk("012"), "{value:?}");
 }

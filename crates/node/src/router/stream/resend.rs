@@ -12,7 +12,7 @@ use crate::env::Env;
 use crate::router::queue::{Queue, Recipient, Request};
 
 /// Replies are kept this much longer than a command can wait, which covers clock drift and a resend's time in transit.
-const RETENTION_MARGIN_MS: u64 = 20_000;
+pub(in crate::router) const RETENTION_MARGIN_MS: u64 = 20_000;
 
 impl Stream {
     /// The envelope in which to forward a request; `None` if it will not be resent.
