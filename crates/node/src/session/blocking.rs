@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keypact_data::{Command, Flags, Partition, blocking};
+use keypact_data::{Command, Flags, Partition, blocking, entry};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 
@@ -107,17 +107,15 @@ impl Blocked {
         }
     }
 
-    fn tick(&mut self, cx: &mut Services<'_>) {
+    /// Returns its group if this node must search for that group's leader.
+    fn tick(&mut self, cx: &mut Services<'_>) -> Option<GroupId> {
         let was_refused = std::mem::take(&mut self.was_refused);
         let is_lost = was_refused || self.has_lost_leader(cx);
-        if is_lost && self.group(cx).is_some_and(|group| cx.view(group).is_none()) {
-            // A node without a replica learns of a new leader by sending a command.
-            return self.attempt(cx);
-        }
         if was_refused {
             self.renew_at_ns = 0;
         }
         self.register(cx);
+        self.group(cx).filter(|group| is_lost && cx.view(*group).is_none())
     }
 
     /// Redis's errors for a consumer whose stream or group was removed while it waited.
@@ -354,9 +352,10 @@ impl Blocking {
 
     pub(super) fn tick(&mut self, cx: &mut Services<'_>) -> Vec<Completion> {
         let done = self.cancel_if_removed(cx);
+        let mut leaderless = BTreeSet::new();
         for blocked in self.blocked.values_mut() {
             match blocked.phase {
-                Phase::Waiting => blocked.tick(cx),
+                Phase::Waiting => leaderless.extend(blocked.tick(cx)),
                 // The leader may be gone; the router finds the next.
                 Phase::Arriving { since_ns }
                     if cx.now_ns() >= since_ns + RENEW_NS || blocked.has_lost_leader(cx) =>
@@ -366,11 +365,21 @@ impl Blocking {
                 _ => {}
             }
         }
+        // A node without a replica finds a new leader by routing a write. An attempt would overtake older waiters.
+        for group in leaderless {
+            cx.submit(group, tag::BLOCKING, entry::unwatch(0));
+        }
         self.has_timer = !self.blocked.is_empty() || !self.delayed.is_empty();
         if self.has_timer {
             cx.set_timer(tag::BLOCKING, cx.now_ns() + TICK_NS);
         }
         done
+    }
+
+    /// The search for a leader has ended.
+    pub(super) fn register_all(&mut self, cx: &mut Services<'_>) {
+        let waiting = self.blocked.values_mut().filter(|blocked| blocked.phase == Phase::Waiting);
+        waiting.for_each(|blocked| blocked.register(cx));
     }
 
     pub(super) fn flush(&mut self, cx: &mut Services<'_>) {

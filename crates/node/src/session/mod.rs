@@ -361,6 +361,7 @@ impl Sessions {
                 self.waiters.applied(cx, group);
             }
             Notice::Reply { tag: tag::NOTIFICATIONS, value } => self.notifications.saved(cx, &value),
+            Notice::Reply { tag: tag::BLOCKING, .. } => self.blocking.register_all(cx),
             Notice::Reply { tag, value } => done.extend(self.scripts.saved(cx, tag, value)),
             Notice::Intercepted { group, id, command } => self.evaluator.push(group, id, command),
             Notice::Done { group, outcome, .. } => self.evaluator.done(cx, group, outcome, &self.pubsub),

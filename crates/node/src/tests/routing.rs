@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
@@ -212,4 +213,25 @@ fn a_cache_keeps_the_keys_that_are_read_under_every_replication() {
         }
         assert!(matches!(cluster.call(1, 1, "DBSIZE"), Value::Integer(50..100)), "{replication}");
     }
+}
+
+#[test]
+fn waiters_at_nodes_without_a_replica_keep_their_order_in_a_failover() {
+    let mut cluster = Cluster::current(5, |options| options.default_policy = "REPLICAS 3".parse().ok());
+    cluster.call(1, 1, "DEL q");
+    let group = cluster.nodes[&1].catalog().resolve(0, b"q").expect("a partition");
+    let leads =
+        |id: &u64| cluster.nodes[id].raft(group).is_some_and(|raft| raft.leader() == Some(NodeId(*id)));
+    let leader = (1..=5).find(leads).expect("a leader");
+    let mut others: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
+    others.sort_by_key(|id| cluster.nodes[id].raft(group).is_none());
+    assert!(cluster.nodes[&others[2]].raft(group).is_none());
+    let waiters = [0, 2, 1, 3].map(|turn| {
+        let asked = cluster.ask(others[turn], 2, "BLPOP q 0");
+        cluster.advance(30);
+        asked
+    });
+    cluster.crash(leader, true);
+    assert_eq!(cluster.call(others[0], 1, "RPUSH q a b c d"), Value::Integer(4));
+    assert_eq!(cluster.until_told(&waiters), ["a", "b", "c", "d"]);
 }
