@@ -31,8 +31,9 @@ pub struct Engine {
     vm: AssertUnwindSafe<Option<Box<Vm>>>,
     budget: Arc<Budget>,
     busy_ns: u64,
-    /// A script of the current batch ran out of time.
+    /// These two describe the current batch, as in [`Evaluation`].
     has_timed_out: bool,
+    has_exceeded_limit: bool,
 }
 
 /// The result of [`Engine::evaluate`]. It holds only once the entry is applied, or, without an entry, once a read
@@ -54,6 +55,8 @@ pub struct Evaluation {
     pub log: Vec<String>,
     /// Whether a script ran out of time.
     pub has_timed_out: bool,
+    /// Whether a script exceeded that or any other limit.
+    pub has_exceeded_limit: bool,
 }
 
 impl Engine {
@@ -64,6 +67,7 @@ impl Engine {
             budget: Arc::new(Budget::new(limits)),
             busy_ns: 0,
             has_timed_out: false,
+            has_exceeded_limit: false,
         }
     }
 
@@ -118,7 +122,7 @@ impl Engine {
             output_bytes: 0,
             violation: None,
         };
-        self.has_timed_out = false;
+        (self.has_timed_out, self.has_exceeded_limit) = (false, false);
         self.budget.extend(environment.attempt() == Attempt::Second);
         let ends_ns = self.budget.now_ns() + BATCH_NS;
         let (mut replies, mut optional_records) = (Vec::new(), Vec::new());
@@ -150,6 +154,7 @@ impl Engine {
             denials: host.denials,
             log,
             has_timed_out: self.has_timed_out,
+            has_exceeded_limit: self.has_exceeded_limit,
         }
     }
 
@@ -240,6 +245,8 @@ impl Engine {
             Request::Transaction { watch, commands } => run_transaction(vm, host, &budget, watch, &commands),
         });
         let too_large = (result.is_ok() && host.partition.effects_bytes() > max_bytes).then_some(TOO_LARGE);
+        self.has_exceeded_limit |=
+            too_large.is_some() || (result.is_err() && self.budget.failure().is_some());
         host.violation.take().or(too_large).map_or(result, Err).inspect_err(|_| {
             host.partition.roll_back_to(savepoint);
             host.messages.truncate(messages);

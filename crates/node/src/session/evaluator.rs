@@ -109,9 +109,10 @@ impl Evaluator {
                 let mut requests = queue.requests.iter().take(length).map(|(_, command)| command);
                 let run = Run { seed: self.seed, is_monitored: self.is_monitored, attempt };
                 queue.in_flight = evaluate(cx, group, lua.engine(), pubsub, run, &mut requests);
-                let has_timed_out = queue.in_flight.as_ref().is_some_and(|batch| batch.has_timed_out);
-                queue.has_timed_out = has_timed_out && attempt == Attempt::First;
-                if has_timed_out && attempt == Attempt::Second {
+                let batch = queue.in_flight.as_ref();
+                queue.has_timed_out =
+                    attempt == Attempt::First && batch.is_some_and(|batch| batch.has_timed_out);
+                if attempt == Attempt::Second && batch.is_some_and(|batch| batch.has_exceeded_limit) {
                     lua.note_runaway(cx.now_ns());
                 }
                 match queue.in_flight.as_ref().map(|evaluation| &evaluation.entry) {

@@ -18,7 +18,7 @@ pub(super) const LONG_SOURCE_BYTES: usize = 32 << 10;
 const STALL_BYTES: usize = 40 << 20;
 /// The time after an announcement in which it has reached the peers and still holds.
 const ANNOUNCED_NS: std::ops::Range<u64> = 5 * MS..1_000 * MS;
-/// After a second attempt has timed out, there is none for this long. Runaway scripts would otherwise keep the node blocked.
+/// After a second attempt has exceeded a limit, there is none for this long. Runaway scripts would otherwise keep the node blocked.
 const RUNAWAY_PAUSE_NS: u64 = 10_000 * MS;
 
 pub(super) struct PacedEngine {

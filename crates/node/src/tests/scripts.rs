@@ -62,3 +62,11 @@ fn a_cluster_with_leases_makes_no_second_attempt() {
     assert!(cluster.call(1, 1, "KEYSPACE CREATE c REPLICATION chain").is_ok());
     assert_error(&cluster.call(1, 1, SLOW), "limit of 10 ms");
 }
+
+#[test]
+fn a_second_attempt_that_exceeds_another_limit_counts_as_a_runaway() {
+    let mut cluster = cluster_with_a_short_limit();
+    let allocates = "EVAL for\ti=1,200000\tdo\tend\treturn(('x'):rep(2^28)) 0";
+    assert_error(&cluster.call(1, 1, allocates), "memory limit");
+    assert_error(&cluster.call(1, 1, SLOW), "limit of 10 ms");
+}
