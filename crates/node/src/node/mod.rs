@@ -137,6 +137,13 @@ impl Node {
         self.settle(context, io);
     }
 
+    /// Reports that this many bytes of one client command have arrived. If it is large, the peers are warned when the batch ends,
+    /// before executing it stalls this node.
+    #[inline]
+    pub fn expect_command(&mut self, bytes: usize) {
+        self.shared.note_payload(bytes);
+    }
+
     fn finish_batch(&mut self, context: Context, io: &mut dyn NodeIo) {
         let env = Env { shared: &mut self.shared, io, context };
         self.transactions.end_batch(&mut Services::new(Module::Transactions, &mut self.plane, env));

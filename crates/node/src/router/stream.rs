@@ -316,6 +316,8 @@ impl Stream {
             has_envelope,
         });
         scope.env.shared.counters.forwarded += 1;
+        // The warning overtakes the command, so it arrives before the leader stalls.
+        scope.env.shared.note_payload(forward.command.arguments().buffer.len());
         let frame = match target.boot_id {
             Some(_) => Frame::Forward { group, conditions, forward },
             None => Frame::Message(PeerMessage::Forward(forward)),

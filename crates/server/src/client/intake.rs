@@ -159,6 +159,7 @@ impl Core {
                 }
                 Ok(None) => {
                     connection.is_waiting = false;
+                    self.node.expect_command(connection.input.len());
                     return true;
                 }
                 Err(error) => {
