@@ -58,10 +58,11 @@ pub(crate) fn host(text: &str) -> Result<String, String> {
     Ok(name.to_ascii_lowercase())
 }
 
-/// Also the short forms that the system's resolver accepts, such as `127.1`. A final zero suggests a forgotten number.
+/// Also the short forms of loopback addresses, such as `127.1`. Any other short form is taken for a forgotten number.
 fn ipv4(text: &str) -> Option<Ipv4Addr> {
     let short = || {
-        let (network, host) = text.rsplit_once('.').filter(|(_, host)| *host != "0")?;
+        let (network, host) =
+            text.rsplit_once('.').filter(|(_, host)| text.starts_with("127.") && *host != "0")?;
         let zeros = ".0".repeat(3usize.checked_sub(network.split('.').count())?);
         format!("{network}{zeros}.{host}").parse().ok()
     };
@@ -97,7 +98,6 @@ mod tests {
             ("[0:0:0:0:0:0:0:1]:7001", "[::1]"),
             ("::1:7001", "[::1]"),
             ("127.1:7001", "127.0.0.1"),
-            ("10.2.3:7001", "10.2.0.3"),
             ("db-1.example.org.:7001", "db-1.example.org."),
         ];
         for (text, host) in rows {
@@ -116,6 +116,7 @@ mod tests {
             ("10.0.0.010:7001", "leading zeros"),
             ("db1:70001", "up to 65535"),
             ("127.0.0:7001", "four numbers"),
+            ("192.168.1:7001", "four numbers"),
             ("db 1:7001", "cannot contain ' '"),
             ("rediss://db1:7001", "\"rediss\" is not supported"),
             ("redis://:hunter2@db1:7001", "user or password"),
