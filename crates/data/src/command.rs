@@ -300,7 +300,7 @@ pub enum DecodeError {
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            DecodeError::CutOff => f.write_str("command is cut off"),
+            DecodeError::CutOff => f.write_str("the command is truncated"),
             DecodeError::TooBig => f.write_str("command has 4 GiB or more"),
             DecodeError::UnknownCommand(id) => write!(f, "no command has number {id}"),
             DecodeError::WrongArity(id) => write!(f, "command {id} takes another number of arguments"),

@@ -16,10 +16,11 @@ pub(crate) const ROWS: &[Spec] = &[
         "Creates a keyspace that owns the keys `name:*`, or one database.",
         "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n] \
          [ACKS n] [READS level] [DURABILITY always|everysec|none] [DATABASE n] [MAXMEMORY size] [EVICTION policy] \
-         [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [SPLIT point ...]", &[], Node),
+         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [SPLIT point ...]", &[], Node),
     row!(642 "keyspace|alter" -4, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
         "Changes a keyspace's policy.",
-        "name [REPLICAS n] [ACKS n] [READS level] [MAXMEMORY size] [EVICTION policy] [SPLITSIZE size] [SPLITLOAD n]", &[], Node),
+        "name [REPLICAS n] [ACKS n] [READS level] [ATOMICITY global|partition] [MAXMEMORY size] [EVICTION policy] \
+         [SPLITSIZE size] [SPLITLOAD n]", &[], Node),
     row!(643 "keyspace|drop" 3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
         "Deletes a keyspace and all its keys.", "name", &[], Node),
     row!(644 "keyspace|list" 2, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in keyspaces",

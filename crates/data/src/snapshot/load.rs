@@ -53,7 +53,7 @@ impl fmt::Display for LoadError {
             LoadError::Incomplete => "snapshot ends too early",
             LoadError::Head => "snapshot has a wrong head",
             LoadError::Entry => "snapshot has a wrong entry",
-            LoadError::Contents => "snapshot has other contents than it says",
+            LoadError::Contents => "the snapshot's contents do not match its key count or checksum",
             LoadError::Failed => "snapshot was refused before",
         })
     }

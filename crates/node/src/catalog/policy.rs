@@ -143,6 +143,13 @@ named_enum! {
     }
 }
 
+impl Eviction {
+    /// Whether reads affect which keys are evicted.
+    pub(crate) fn ranks_by_use(self) -> bool {
+        matches!(self, Self::AllKeysLru | Self::AllKeysLfu | Self::VolatileLru | Self::VolatileLfu)
+    }
+}
+
 named_enum! {
     /// What happens to a write that spans partitions, in a keyspace that cannot take part in transactions.
     Atomicity {

@@ -73,6 +73,10 @@ fn reads(policy: &Policy) -> &'static str {
         ReadPolicy::ReadIndex => {
             "Linearizable whatever the clocks do: a read sees every write acknowledged before it began. After READONLY, reads may be stale."
         }
+        ReadPolicy::Tail | ReadPolicy::Any if policy.eviction.ranks_by_use() => {
+            "Linearizable while clock rates differ by less than drift_bound_ppm; at the head, which chooses evictions. \
+             After READONLY, reads may be stale."
+        }
         ReadPolicy::Tail => {
             "Linearizable, at the tail, while clock rates differ by less than drift_bound_ppm. After READONLY, reads may be stale."
         }

@@ -10,7 +10,7 @@ use super::host::{Host, Hosted};
 use super::leader_follower::RENEW_MS;
 use super::leader_follower::quiescence::{Leased, Quiescence};
 use crate::Traffic;
-use crate::catalog::{Eviction, GroupDescriptor, ReadPolicy};
+use crate::catalog::{GroupDescriptor, ReadPolicy};
 
 /// Reads that may wait for the tail's commit index at one member.
 const PENDING_READS_MAX: usize = 65_536;
@@ -145,10 +145,7 @@ impl Adapter for ChainAdapter {
 
     fn reconfigure(&mut self, descriptor: &GroupDescriptor, _fx: &mut Effects<'_>) {
         self.reads = descriptor.policy.reads;
-        self.evicts_by_use = matches!(
-            descriptor.policy.eviction,
-            Eviction::AllKeysLru | Eviction::AllKeysLfu | Eviction::VolatileLru | Eviction::VolatileLfu
-        );
+        self.evicts_by_use = descriptor.policy.eviction.ranks_by_use();
     }
 
     /// Every serving member has all that is committed. The head does not know how far the others are.

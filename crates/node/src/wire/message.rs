@@ -231,7 +231,7 @@ pub(super) fn decode_forward(mut bytes: Bytes) -> Result<Forward, DecodeError> {
     let head: ForwardHead = take_head(&mut bytes)?;
     let command = Command::decode(bytes).map_err(|_| DecodeError::new("a forwarded command"))?;
     if command.spec().place() != keypact_data::Place::Partition {
-        return Err(DecodeError::new("a command that a partition carries out"));
+        return Err(DecodeError::new("a command that a partition executes"));
     }
     let ForwardHead { life, session, term, generation, place } = head;
     Ok(Forward { life, session, term, generation, place, command })
