@@ -57,10 +57,14 @@ def test_large_values_and_replies_cause_no_election(cluster):
     term = cluster.leader().group()["term"]
 
     def write_and_read(node):
-        return all(node("SET", "k", value) == "OK" and node("MGET", *"kkkk") == [value] * 4 for _ in range(6))
+        for _ in range(6):
+            assert node("SET", "k", value) == "OK"
+            reply = node("MGET", *"kkkk")
+            is_whole = reply == [value] * 4
+            assert is_whole, reply if isinstance(reply, str) else "other values"
 
     with ThreadPoolExecutor(6) as pool:
-        assert all(pool.map(write_and_read, cluster.nodes * 2))
+        list(pool.map(write_and_read, cluster.nodes * 2))
     assert cluster.leader().group()["term"] == term
 
 

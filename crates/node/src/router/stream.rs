@@ -27,6 +27,8 @@ use crate::{Forward, ForwardReply, PeerMessage, Resolution, Traffic, errors};
 const BACKOFF_NS: u64 = 20 * MS;
 /// How long a deposed leader may take to report on the commands that it was sent.
 const DEPOSED_GRACE_NS: u64 = 200 * MS;
+/// A large command takes longer to forward, and again to replicate.
+const TIMEOUT_MS_PER_MIB: u64 = 300;
 
 /// The commands for which an idle stream keeps memory.
 const IDLE_CAPACITY: usize = 128;
@@ -533,8 +535,10 @@ impl Stream {
         let progress_ns = scope.env.shared.peers.part_received_ns(route.target.node);
         let is_late = |sent: &&Sent| {
             let progress_ns = if sent.is_overtaken { progress_ns } else { progress_ns.max(self.answered_ns) };
+            let mebibytes = sent.request.command.arguments().buffer.len() as u64 >> 20;
+            let timeout_ms = scope.env.config().forward_timeout_ms + mebibytes * TIMEOUT_MS_PER_MIB;
             is_given_up
-                || scope.has_passed(sent.sent_ns.max(progress_ns), scope.env.config().forward_timeout_ms)
+                || scope.has_passed(sent.sent_ns.max(progress_ns), timeout_ms)
                 || scope.is_past_deadline(sent.request.header.arrived_ns)
         };
         let late = self.sent.iter().take_while(is_late).count();

@@ -103,3 +103,15 @@ fn a_resend_that_waits_for_a_lock_until_the_first_reply_has_expired_is_not_execu
     let value = cluster.call(leader, 3, "GET n");
     assert!(value == Value::bulk("01") || value == Value::bulk("012"), "{value:?}");
 }
+
+/// It is too large to be resent, so a timeout would make it uncertain.
+#[test]
+fn a_large_write_has_more_time_to_commit() {
+    let mut cluster = Cluster::current(3, |options| options.config.disk_hang_ms = 60_000);
+    let (_, follower) = cluster.pair();
+    cluster.worlds.values_mut().for_each(|world| world.disk_hangs = true);
+    let asked = cluster.ask(follower, 2, &format!("SET k {}", "v".repeat(8 << 20)));
+    cluster.advance(4_000);
+    cluster.worlds.values_mut().for_each(|world| world.disk_hangs = false);
+    assert_eq!(cluster.until_told(&[asked]), ["+OK"]);
+}
