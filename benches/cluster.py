@@ -53,7 +53,7 @@ def write_gap_ms(args: argparse.Namespace, replication: str, catalog_leader: int
 
 
 def failover(args: argparse.Namespace, *options: str) -> Iterator[Row]:
-    for replication in ("leader-follower", "chain"):
+    for replication in args.replication or ("raft", "leader-follower", "chain"):
         for case, catalog_leader in (("its leader", 3), ("its and the catalog's leader", 1)):
             gaps = [write_gap_ms(args, replication, catalog_leader, *options) for _ in range(args.rounds)]
             yield f"{replication}, ms without writes after killing {case}", gaps
@@ -131,7 +131,7 @@ def main() -> None:
     parser.add_argument("keypact", help="keypact binary, by absolute path or on PATH")
     parser.add_argument("--rounds", type=int, default=3, help="failover: kills per case")
     parser.add_argument("--groups", type=int, default=1000, help="idle: partitions")
-    parser.add_argument("--replication", action="append", help="idle: only this one; may be repeated")
+    parser.add_argument("--replication", action="append", help="idle, failover: only this one; may be repeated")
     parser.add_argument("--mib", type=int, default=1024, help="move: size of the partition")
     parser.add_argument("--seconds", type=float, default=5, help="idle, move: time to settle, and to measure")
     parser.add_argument("--port", type=int, default=11001, help="first of the ports used, up to 203 above")
