@@ -3,6 +3,9 @@
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
+use crate::services::Module;
+use crate::wire::Frame;
+use crate::{CATALOG, PeerMessage};
 
 const ORDERS: [&str; 3] = ["fifo", "causal", "total"];
 
@@ -67,4 +70,37 @@ fn a_clock_step_removes_no_message_that_a_node_has_yet_to_fetch() {
     cluster.advance(3_000);
     let Value::Map(info) = cluster.call(4, 1, "TOPIC INFO total") else { panic!("the topic exists") };
     assert!(info.contains(&(Value::bulk("delivered"), Value::Integer(2))), "{info:?}");
+}
+
+/// A gap is reported again when the node learns of topics that it did not know at the time.
+#[test]
+fn a_subscriber_is_not_disconnected_for_a_gap_from_before_its_subscription() {
+    let mut cluster = Cluster::current(3, |_| ());
+    assert_eq!(cluster.call(1, 1, "TOPIC CREATE t ORDER total"), Value::ok());
+    assert_eq!(cluster.call(1, 1, "PUBLISH t old"), Value::Integer(0));
+    cluster.crash(3, true);
+    cluster.advance(2_000);
+    assert_eq!(cluster.call(1, 1, "TOPIC CREATE other ORDER fifo"), Value::ok());
+    let is_catalog = |frame: &Frame| {
+        matches!(
+            frame,
+            Frame::Message(PeerMessage::Group { group: CATALOG, .. })
+                | Frame::Module { module: Module::Controller, .. }
+        )
+    };
+    // Node 3 hears of the newer definitions before it finds the end of the log and skips to it.
+    cluster.loses = Box::new(move |_, to, frame| {
+        to == 3 && (is_catalog(&frame.0) || matches!(frame.0, Frame::Reply { .. }))
+    });
+    cluster.start(3);
+    cluster.ask(3, 1, "PUBLISH plain m");
+    cluster.advance(1_000);
+    cluster.loses = Box::new(move |_, to, frame| to == 3 && is_catalog(&frame.0));
+    cluster.advance(4_000);
+    cluster.ask(3, 2, "SUBSCRIBE t");
+    cluster.advance(100);
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(2_000);
+    assert!(matches!(cluster.call(3, 3, "TOPIC INFO other"), Value::Map(_)));
+    assert_eq!(cluster.call(1, 1, "PUBLISH t new"), Value::Integer(1));
 }

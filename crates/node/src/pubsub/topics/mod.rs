@@ -142,7 +142,10 @@ impl Topics {
             Order::Total => self.total.as_ref().is_some_and(|total| total.position().is_none()),
             _ => self.broadcaster(order).is_some_and(|broadcaster| !broadcaster.has_caught_up()),
         };
-        is_starting || self.outputs.iter().any(|output| matches!(output, Output::Gap(gap) if *gap == order))
+        // The last gap is reported again when the missing definitions arrive.
+        is_starting
+            || self.revision < self.gap_revisions[order as usize]
+            || self.outputs.iter().any(|output| matches!(output, Output::Gap(gap) if *gap == order))
     }
 
     pub(super) fn publish(
