@@ -139,3 +139,15 @@ fn a_wrong_clock_is_bounded_when_leadership_is_handed_over() {
         assert_eq!(cluster.run(heir, 2, "GET k"), "v");
     }
 }
+
+#[test]
+fn a_key_is_removed_sooner_while_expired_events_are_on() {
+    for (classes, left) in [("", 1), ("Ex", 0)] {
+        let mut cluster = Cluster::current(1, |_| ());
+        let (context, world) = (cluster.context(), cluster.worlds.get_mut(&1).expect("node 1"));
+        cluster.nodes.get_mut(&1).expect("node 1").set_notifications(classes, context, world).unwrap();
+        assert!(cluster.call(1, 1, "SET k v PX 50").is_ok());
+        cluster.advance(160);
+        assert_eq!(keys(&cluster), [left], "classes {classes:?}");
+    }
+}
