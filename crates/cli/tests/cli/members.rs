@@ -229,7 +229,10 @@ fn a_lost_folder_ends_in_three_healthy_nodes() {
             if killed {
                 signal(pid, rustix::process::Signal::KILL);
             }
-            fs::remove_dir_all(dir.join(format!("node-{}", index + 1))).expect("the folder is there");
+            // Moved first, because the node or `up` may create a file at that path during a recursive removal.
+            let removed = folder.path("removed");
+            fs::rename(dir.join(format!("node-{}", index + 1)), &removed).expect("the folder is there");
+            fs::remove_dir_all(removed).expect("nothing writes to the new path");
             life[index] += 1;
             let expected: Vec<(u64, u64)> = (1..).zip(life).collect();
             let other = u16::try_from((index + 1) % 3).expect("three");
