@@ -29,6 +29,8 @@ def visit():
             origin = f"http://{node.host}:{node.port + HTTP_OFFSET}/"
             page = browsers[0].new_page(viewport={"width": 1280, "height": 800}, **options)
             page.on("pageerror", lambda error: problems.append(error))
+            page.on("requestfailed", lambda request: print(request.url, request.failure))
+            page.on("response", lambda response: response.ok or print(response.url, response.status))
             page.on("request", lambda request: request.url.startswith(origin) or problems.append(request.url))
             page.goto(f"{origin}#{fragment}")
             return page
