@@ -3,7 +3,8 @@
 import os
 import subprocess
 
-from harness import PEER_OFFSET, free_port, wait_for
+from harness import wait_for
+from ports import PEER_OFFSET, free_port
 
 
 class Etcd:

@@ -2,7 +2,6 @@
 
 import json
 import os
-import random
 import re
 import signal
 import socket
@@ -14,12 +13,12 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import redis
+from ports import HTTP_OFFSET, free_port
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.environ.get("KEYPACT_BIN", str(ROOT / "target/release/keypact"))
-PEER_OFFSET, HTTP_OFFSET = 100, 200
 
 
 def keypact(*args, check=True, binary=BINARY, timeout=120, **options):
@@ -40,21 +39,6 @@ def wait_for(condition, what="a condition", timeout=30):
             last = error
         assert time.monotonic() < deadline, f"waited {timeout} s for {what}; last result: {last!r}"
         time.sleep(0.05)
-
-
-def free_port(count=1):
-    """The first of `count` consecutive client ports that are free, with their peer and HTTP ports."""
-    for _ in range(100):
-        first = random.SystemRandom().randrange(12_000, 31_000)
-        try:
-            for port in range(first, first + count):
-                for offset in (0, PEER_OFFSET, HTTP_OFFSET):
-                    with socket.socket() as probe:
-                        probe.bind(("127.0.0.1", port + offset))
-            return first
-        except OSError:
-            continue
-    raise AssertionError("no free ports")
 
 
 @contextmanager

@@ -11,7 +11,8 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 import pytest
-from harness import HTTP_OFFSET, Connection, Error, Node, free_port, keypact, up, wait_for
+from harness import Connection, Error, Node, keypact, up, wait_for
+from ports import HTTP_OFFSET, free_port
 
 SECRET = "correct-horse"
 HASH = hashlib.sha256(SECRET.encode()).hexdigest()

@@ -7,7 +7,8 @@ import subprocess
 from http.client import HTTPConnection
 
 import pytest
-from harness import BINARY, Error, free_port, keypact, wait_for
+from harness import BINARY, Error, keypact, wait_for
+from ports import free_port
 from sample_data import check_other_state, contents, create_keyspaces, fill, is_balanced, policies, run, transfers
 
 FORMAT = "keypact-backup-1"

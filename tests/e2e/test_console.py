@@ -6,8 +6,9 @@ import shutil
 from http.client import HTTPConnection
 
 import pytest
-from harness import HTTP_OFFSET, wait_for
+from harness import wait_for
 from playwright.sync_api import expect, sync_playwright
+from ports import HTTP_OFFSET
 from test_replication import Keyspace
 
 MARKUP = "<img src=x onerror=alert(1)>"

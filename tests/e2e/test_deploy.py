@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 import yaml
-from harness import BINARY, HTTP_OFFSET, ROOT, Connection, up, wait_for
+from harness import BINARY, ROOT, Connection, up, wait_for
+from ports import HTTP_OFFSET
 
 DEPLOY = ROOT / "deploy"
 SECRET = {"password": "password-of-the-test", "join-token": "join-token-of-the-test"}

@@ -7,8 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from etcd import Etcd
-from harness import Connection, free_port, keypact, up, wait_for
+from harness import Connection, keypact, up, wait_for
 from joining import FlagNode, address, wait_for_voters
+from ports import free_port
 
 
 @pytest.fixture

@@ -7,8 +7,9 @@ import tomllib
 from contextlib import ExitStack
 
 import pytest
-from harness import free_port, keypact, wait_for
+from harness import keypact, wait_for
 from joining import FlagNode, address, wait_for_voters
+from ports import free_port
 
 TOKEN = "-a token from a Secret"
 

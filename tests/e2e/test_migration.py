@@ -8,7 +8,8 @@ import time
 from contextlib import ExitStack
 
 import pytest
-from harness import BINARY, Connection, Error, encode, free_port, wait_for
+from harness import BINARY, Connection, Error, encode, wait_for
+from ports import free_port
 
 VALKEY = os.environ.get("KEYPACT_VALKEY_BIN", "valkey-server")
 FUTURE_MS = 4_000_000_000_123

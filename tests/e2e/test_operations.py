@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
-from harness import PEER_OFFSET, Node, free_port, keypact, wait_for
+from harness import Node, keypact, wait_for
+from ports import PEER_OFFSET, free_port
 
 
 @pytest.mark.parametrize("portable", ["0", "1"])

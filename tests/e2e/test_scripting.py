@@ -4,7 +4,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from harness import Connection, encode, free_port, wait_for
+from harness import Connection, encode, wait_for
+from ports import free_port
 
 SCRIPTS = [line.replace("\\n", "\n") for line in Path(__file__).with_name("scripts.txt").read_text().splitlines()]
 HEADERS = ["x", "#!lua", "#!foo name=a", "#!lua name=a name=b", "#!lua name=a x=b", "#!lua name=a-b", "#!lua name=a"]

@@ -7,7 +7,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from harness import ROOT, Connection, Error, encode, free_port, wait_for
+from harness import ROOT, Connection, Error, encode, wait_for
+from ports import free_port
 
 DATABASES = {"raft": 1, "chain": 2, "leader-follower": 3, "gossip": 4}
 ROW = re.compile(

@@ -12,7 +12,8 @@ from contextlib import closing
 from http.client import HTTPSConnection
 
 import pytest
-from harness import HTTP_OFFSET, PEER_OFFSET, Connection, encode, keypact, up, wait_for
+from harness import Connection, encode, keypact, up, wait_for
+from ports import HTTP_OFFSET, PEER_OFFSET
 
 
 def trusting(node):
