@@ -104,6 +104,25 @@ fn a_resend_that_waits_for_a_lock_until_the_first_reply_has_expired_is_not_execu
     assert!(value == Value::bulk("01") || value == Value::bulk("012"), "{value:?}");
 }
 
+/// The script waits for an earlier write, which the disks hold up for longer than replies are kept.
+#[test]
+fn a_resend_queued_behind_a_script_finds_the_first_reply() {
+    let mut cluster = Cluster::current(3, |options| options.config.disk_hang_ms = 60_000);
+    let (leader, follower) = cluster.pair();
+    assert!(cluster.call(leader, 1, "SET n 0").is_ok());
+    cluster.loses = Box::new(|_, _, frame| matches!(frame.0, Frame::Reply { .. }));
+    cluster.ask(follower, 2, "APPEND n 1");
+    cluster.advance(100);
+    cluster.worlds.values_mut().for_each(|world| world.disk_hangs = true);
+    cluster.ask(leader, 1, "SET other 1");
+    cluster.ask(leader, 1, "EVAL return(redis.call('append','n','2')) 0");
+    cluster.advance(40_000);
+    cluster.worlds.values_mut().for_each(|world| world.disk_hangs = false);
+    cluster.advance(2_000);
+    assert_eq!(cluster.call(leader, 3, "GET n"), Value::bulk("012"));
+    assert!(!keeps_replies(&cluster, leader));
+}
+
 /// It is too large to be resent, so a timeout would make it uncertain.
 #[test]
 fn a_large_write_has_more_time_to_commit() {
