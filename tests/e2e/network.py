@@ -34,7 +34,8 @@ class Network:
         holder.stdout.readline()
         router, host = f"192.0.2.{4 * n + 1}", f"192.0.2.{4 * n + 2}"
         ip(f"link add n{n} type veth peer name eth0 netns {holder.pid}", f"addr add {router}/30 dev n{n}")
-        ip(f"link set n{n} up")
+        # An IPv6 link-local address would appear a second or two later, and Chromium aborts its requests when one does.
+        ip(f"link set n{n} addrgenmode none", f"link set n{n} up")
         inside = ["link set lo up", f"addr add {host}/30 dev eth0", "link set eth0 up"]
         ip(*inside, f"route add default via {router}", prefix=self.enter(n))
         return host
