@@ -68,7 +68,7 @@ pub(crate) fn recover(
         cluster = identity.cluster,
         directory = ?settings.folder,
         records = recovered.report.records,
-        cut_bytes = recovered.report.cut_bytes,
+        truncated_bytes = recovered.report.cut_bytes,
         milliseconds = (clock::now_ns() - began_ns) / 1_000_000,
         "recovered"
     );
