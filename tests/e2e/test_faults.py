@@ -1,10 +1,13 @@
 """Operational faults: outages, damaged directories, wrong clocks, and demanding clients."""
 
 import os
+import re
 import shutil
 import subprocess
 import time
+from pathlib import Path
 
+import pytest
 from harness import Error, encode, wait_for
 
 
@@ -144,6 +147,25 @@ def test_every_node_answers_a_large_mget(cluster):
     assert cluster.nodes[0]("SET", "k", value) == "OK"
     for node in cluster.nodes:
         assert sum(item == value for item in node("MGET", *["k"] * 80)) == 80
+
+
+def peak_memory_mib(node):
+    return int(re.search(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{node.process.pid}/status").read_text())[1]) >> 10
+
+
+@pytest.mark.parametrize("reads", ["lease", "read-index"])
+def test_a_forwarded_pipeline_of_large_reads_takes_bounded_memory(make_cluster, reads):
+    cluster = make_cluster(2)
+    assert cluster.nodes[0]("KEYSPACE", "CREATE", "blob", "REPLICAS", 1, "READS", reads) == "OK"
+    value = b"x" * (2 << 20)
+    assert cluster.nodes[0]("SET", "blob:k", value) == "OK"
+    for node in cluster.nodes:
+        with node.connect() as client:
+            assert client("GET", "blob:missing") is None
+            client.socket.sendall(encode("GET", "blob:k") * 600)
+            assert sum(client.read() == value for _ in range(600)) == 600
+    # The replies to one pipeline add up to 1,200 MiB.
+    assert max(map(peak_memory_mib, cluster.nodes)) < 500
 
 
 def test_a_pipeline_sent_before_reading_is_answered(node):

@@ -17,6 +17,7 @@ use tokio::task::AbortHandle;
 use super::dispatch::FollowUp;
 use super::input::{Input, ReadBuffer, reparse};
 use super::output::{Output, reply_bytes};
+use super::read_window::ReadWindow;
 use super::transaction::Transaction;
 use crate::access::Account;
 use crate::settings::Limits;
@@ -68,6 +69,7 @@ pub(super) struct Request {
     pub(super) started_ns: u64,
     /// The clock is read for its reply, because it may take long.
     pub(super) is_timed: bool,
+    pub(super) is_read: bool,
 }
 
 /// A position in the order of replies.
@@ -153,6 +155,7 @@ pub(crate) struct Connection {
     answered_bytes: usize,
     /// Size of the last reply, as an estimate for those to come.
     last_reply_bytes: usize,
+    reads: ReadWindow,
 }
 
 impl Connection {
@@ -196,6 +199,7 @@ impl Connection {
             running_bytes: 0,
             answered_bytes: 0,
             last_reply_bytes: 0,
+            reads: ReadWindow::default(),
         })
     }
 
@@ -270,10 +274,19 @@ impl Connection {
         self.awaited = self.awaited.map(|(seq, _)| (seq, FollowUp::Cancelled));
     }
 
+    /// Called before commands are dispatched, to notice the start of a pipeline.
+    #[inline]
+    pub(super) fn prepare_dispatch(&mut self, limits: &Limits) {
+        if !self.is_waiting && self.slots.is_empty() {
+            self.reads.restart(limits.output_bytes);
+        }
+    }
+
     /// Whether the next command may be dispatched. A connection with nothing in flight is exempt from the limits on that.
     #[inline]
     pub(super) fn can_dispatch(&self, limits: &Limits, all_in_flight_bytes: usize) -> bool {
-        self.output_bytes() + self.slots.len() * self.last_reply_bytes < limits.output_bytes
+        let expected_bytes = (self.slots.len() * self.last_reply_bytes).max(self.reads.expected_bytes());
+        self.output_bytes().saturating_add(expected_bytes) < limits.output_bytes
             && (self.slots.is_empty()
                 || (self.held.is_none()
                     && self.awaited.is_none()
@@ -303,6 +316,9 @@ impl Connection {
     #[inline]
     pub(super) fn begin(&mut self, request: Request) -> u64 {
         self.running_bytes += request.text.len();
+        if request.is_read {
+            self.reads.begin();
+        }
         let version = self.next_reply_version();
         self.slots.push_back(Slot { state: SlotState::Running(request), version });
         self.first + self.slots.len() as u64 - 1
@@ -330,6 +346,9 @@ impl Connection {
         };
         let SlotState::Running(request) = state else { unreachable!("a command is answered once") };
         self.running_bytes -= request.text.len();
+        if request.is_read {
+            self.reads.end(bytes);
+        }
         request
     }
 

@@ -285,7 +285,8 @@ impl Core {
         }
         let text = resp_text(command.arguments());
         clients.in_flight_bytes += text.len();
-        let request = Request { id: command.id(), text, started_ns: clients.now_ns, is_timed };
+        let is_read = command.spec().flags.contains(Flags::READONLY);
+        let request = Request { id: command.id(), text, started_ns: clients.now_ns, is_timed, is_read };
         let connection = clients.current(id);
         let seq = connection.begin(request);
         connection.awaited = follow_up.map(|follow_up| (seq, follow_up));

@@ -130,6 +130,7 @@ impl Core {
             let clients = &mut self.world.clients;
             let (all_bytes, now_ns) = (clients.in_flight_bytes, clients.now_ns);
             let Some(connection) = clients.get_mut(id) else { return true };
+            connection.prepare_dispatch(&self.limits);
             connection.is_waiting = connection.phase != Phase::Closing;
             if !connection.is_waiting
                 || !connection.can_dispatch(&self.limits, all_bytes)

@@ -6,6 +6,7 @@ mod input;
 mod intake;
 mod output;
 mod pause;
+mod read_window;
 mod registry;
 mod tasks;
 mod transaction;

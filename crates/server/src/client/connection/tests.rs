@@ -15,7 +15,7 @@ fn connection(runtime: &Runtime) -> (Connection, std::net::TcpStream) {
 }
 
 fn request(bytes: usize) -> Request {
-    Request { id: CommandId(1), text: vec![0; bytes].into(), started_ns: 1, is_timed: false }
+    Request { id: CommandId(1), text: vec![0; bytes].into(), started_ns: 1, is_timed: false, is_read: false }
 }
 
 #[test]
@@ -52,6 +52,32 @@ fn each_limit_stops_dispatch() {
         assert_eq!(connection.write(usize::MAX).1, Written::Done, "{row}");
         assert!(connection.can_dispatch(&limits, 0), "{row}");
     }
+}
+
+#[test]
+fn the_reads_of_a_pipeline_start_as_their_replies_prove_small() {
+    let (runtime, limits) = (runtime(), Limits::default());
+    let (mut connection, _theirs) = connection(&runtime);
+    // Starts as many commands as it may, answers them with replies of these sizes in turn, and returns their number.
+    let mut round = |is_new: bool, is_read: bool, sizes: &[usize]| {
+        connection.is_waiting = !is_new;
+        connection.prepare_dispatch(&limits);
+        let mut numbers = Vec::new();
+        while connection.can_dispatch(&limits, 0) {
+            numbers.push(connection.begin(Request { is_read, ..request(1) }));
+        }
+        connection.discard_output();
+        for (seq, size) in numbers.iter().zip(sizes.iter().cycle()) {
+            connection.answer(*seq, Value::bulk(vec![0; *size]));
+        }
+        numbers.len()
+    };
+    assert_eq!(round(true, false, &[2]), limits.in_flight, "writes are not limited");
+    assert_eq!(round(true, true, &[10]), 32);
+    assert_eq!(round(false, true, &[10]), limits.in_flight);
+    assert_eq!(round(true, true, &[16 << 20, 0]), 32);
+    assert_eq!(round(false, true, &[16 << 20]), 5);
+    assert_eq!(round(true, true, &[0]), 4);
 }
 
 #[test]
