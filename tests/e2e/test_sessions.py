@@ -3,6 +3,7 @@
 import itertools
 import re
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -240,6 +241,22 @@ def test_a_job_queue_survives_its_leader(cluster, connect, replication):
     assert transact(dirty, "INCR y") is None
     clean("RPUSH", "idle", "first", "second")
     assert [waiter.read()[1] for waiter in idle] == [b"first", b"second"]
+
+
+def test_waiters_that_block_in_quick_succession_keep_their_order_in_a_failover(cluster, connect):
+    leader, nodes = cluster.leader(), cluster.followers()
+    waiters = [(node, connect(node), connect(node)) for node in nodes * 30]
+    # Without pauses, so that neighbours often block in the same millisecond.
+    for number, (node, waiter, observer) in enumerate(waiters):
+        waiter.send("BLPOP", "queue", 0)
+        while f"blocked_clients:{number // 2 + 1}\r".encode() not in observer("INFO", "clients"):
+            assert node.running
+    leader.kill()
+    cluster.leader()
+    # No command shows when the waiters have registered with the new leader.
+    time.sleep(1)
+    assert nodes[0]("RPUSH", "queue", *range(len(waiters))) == len(waiters)
+    assert [int(waiter.read()[1]) for _, waiter, _ in waiters] == list(range(len(waiters)))
 
 
 def test_a_pop_queued_by_a_closed_connection_takes_nothing(node):

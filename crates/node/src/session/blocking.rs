@@ -12,7 +12,7 @@ use keypact_data::{Command, Flags, Partition, blocking, entry};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 
-use super::message::{Message, Ticket};
+use super::message::{Message, Position, Ticket};
 use super::{Caller, Completion, Started, route, tag};
 use crate::SessionId;
 use crate::services::{Routing, Services};
@@ -39,6 +39,7 @@ enum Phase {
 struct Blocked {
     caller: Caller,
     ticket: Ticket,
+    position: Option<Position>,
     command: Command,
     routing: Routing,
     phase: Phase,
@@ -97,7 +98,11 @@ impl Blocked {
         }
         (self.registered, self.renew_at_ns) = (leader, cx.now_ns() + RENEW_NS);
         if let Some((group, node)) = leader {
-            Message::Wait { group, ticket: self.ticket }.send(cx, &[node], Some(&self.command));
+            Message::Wait { group, ticket: self.ticket, position: self.position }.send(
+                cx,
+                &[node],
+                Some(&self.command),
+            );
         }
     }
 
@@ -205,6 +210,7 @@ impl Blocking {
         let mut blocked = Blocked {
             caller,
             ticket: Ticket { since_ms: cx.wall_ms(), node: cx.id(), id },
+            position: None,
             command,
             routing: captured,
             phase: Phase::Waiting,
@@ -267,11 +273,18 @@ impl Blocking {
         None
     }
 
-    pub(super) fn arrived(&mut self, cx: &mut Services<'_>, ticket: Ticket, is_queued: bool) {
+    pub(super) fn arrived(
+        &mut self,
+        cx: &mut Services<'_>,
+        ticket: Ticket,
+        position: Position,
+        is_queued: bool,
+    ) {
         let Some(blocked) = self.blocked.get_mut(&ticket.id).filter(|blocked| blocked.ticket == ticket)
         else {
             return;
         };
+        blocked.position = Some(position);
         match blocked.phase {
             Phase::Arriving { .. } if is_queued => {
                 assert!(!blocked.has_attempted, "a command arrives before its first attempt");

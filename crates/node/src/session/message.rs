@@ -17,14 +17,21 @@ struct Group(u64);
 #[serde(remote = "NodeId")]
 struct Node(u64);
 
-/// Identifies a blocked command. The client's node issues it, so a new leader can restore the order of the queue
-/// from `since_ms`.
+/// Identifies a blocked command. The client's node issues it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Ticket {
     pub(super) since_ms: u64,
     #[serde(with = "Node")]
     pub(super) node: NodeId,
     pub(super) id: u64,
+}
+
+/// A waiter's position in its queues. A leader assigns it and the client's node keeps it, so a new leader can restore the order.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub(super) since_ms: u64,
+    /// The order of arrival at the leader, for waiters of one millisecond.
+    pub(super) sequence: u64,
 }
 
 /// New variants go at the end.
@@ -35,6 +42,7 @@ pub(crate) enum Message {
         #[serde(with = "Group")]
         group: GroupId,
         ticket: Ticket,
+        position: Option<Position>,
     },
     Leave {
         #[serde(with = "Group")]
@@ -70,6 +78,7 @@ pub(crate) enum Message {
     /// The answer to [`Message::Arrive`]. A queued command is registered behind older waiters.
     Arrived {
         ticket: Ticket,
+        position: Position,
         is_queued: bool,
     },
 }

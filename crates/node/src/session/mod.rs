@@ -390,13 +390,15 @@ impl Sessions {
 
     fn message(&mut self, cx: &mut Services<'_>, from: NodeId, bytes: &Bytes) -> Option<Completion> {
         match Message::decode(bytes) {
-            Some((Message::Wait { group, ticket }, Some(command))) => {
-                self.waiters.wait(cx, group, ticket, command)
+            Some((Message::Wait { group, ticket, position }, Some(command))) => {
+                self.waiters.wait(cx, group, ticket, position, command)
             }
             Some((Message::Arrive { group, ticket }, Some(command))) => {
                 self.waiters.arrive(cx, group, ticket, command)
             }
-            Some((Message::Arrived { ticket, is_queued }, _)) => self.blocking.arrived(cx, ticket, is_queued),
+            Some((Message::Arrived { ticket, position, is_queued }, _)) => {
+                self.blocking.arrived(cx, ticket, position, is_queued)
+            }
             Some((Message::Leave { group, ticket }, _)) => self.waiters.leave(cx, group, ticket),
             Some((Message::Wake { ticket, key_is_gone }, _)) => self.blocking.wake(cx, ticket, key_is_gone),
             Some((Message::NotLeader { ticket }, _)) => self.blocking.refused(ticket),

@@ -11,7 +11,7 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::blocking::{RENEW_NS, TICK_NS};
-use super::message::{Message, Ticket};
+use super::message::{Message, Position, Ticket};
 use super::tag;
 use crate::services::Services;
 
@@ -20,11 +20,8 @@ const EXPIRY_NS: u64 = 2 * RENEW_NS;
 /// A new leader wakes no waiter for this long, so that all have registered again and the oldest comes first.
 const RECOVERY_NS: u64 = 3 * TICK_NS / 2;
 
-/// A position in the queues: a time in milliseconds, then the order of registration at this leader.
-type Place = (u64, u64);
-
 struct Waiter {
-    place: Place,
+    position: Position,
     command: Command,
     renewed_ns: u64,
     is_woken: bool,
@@ -36,9 +33,10 @@ struct Waiter {
 #[derive(Default)]
 struct Queues {
     waiters: BTreeMap<Ticket, Waiter>,
-    by_key: BTreeMap<Bytes, BTreeMap<Place, Ticket>>,
-    /// No waiter's place is later.
-    last: Place,
+    /// Two leaders may have assigned the same position.
+    by_key: BTreeMap<Bytes, BTreeSet<(Position, Ticket)>>,
+    /// No waiter's position has a later time.
+    last_ms: u64,
     /// Waiters of the previous leader may still be missing.
     is_recovering: bool,
 }
@@ -46,27 +44,18 @@ struct Queues {
 impl Queues {
     /// Returns the keys that it waited for.
     fn remove(&mut self, ticket: Ticket) -> Vec<Bytes> {
-        let Some(Waiter { place, command, .. }) = self.waiters.remove(&ticket) else { return Vec::new() };
+        let Some(Waiter { position, command, .. }) = self.waiters.remove(&ticket) else { return Vec::new() };
         let keys = blocking::wait_keys(&command);
         for key in &keys {
             if self
                 .by_key
                 .get_mut(key)
-                .is_some_and(|queue| queue.remove(&place).is_some() && queue.is_empty())
+                .is_some_and(|queue| queue.remove(&(position, ticket)) && queue.is_empty())
             {
                 self.by_key.remove(key);
             }
         }
         keys
-    }
-
-    /// A waiter keeps its place. A new one is placed at `since_ms`, behind others of that millisecond.
-    fn place(&mut self, ticket: Ticket, since_ms: u64) -> Place {
-        if let Some(waiter) = self.waiters.get(&ticket) {
-            return waiter.place;
-        }
-        self.last = (self.last.0.max(since_ms), self.last.1 + 1);
-        (since_ms, self.last.1)
     }
 
     /// Wakes every reader that has something to read, and the oldest takers. Attempts from different nodes could
@@ -78,7 +67,7 @@ impl Queues {
         }
         let (is_stream, mut elements) = inspect(partition, key);
         let (mut turn, mut woken, mut unclaimed) = (None, Vec::new(), elements);
-        for &ticket in queue.values() {
+        for &(_, ticket) in queue {
             let waiter = self.waiters.get_mut(&ticket).expect("a queued ticket has a waiter");
             let spec = waiter.command.spec();
             let takes = spec.is_write() && (is_stream || spec.name != "xreadgroup");
@@ -122,40 +111,44 @@ pub(super) struct Waiters {
     groups: BTreeMap<GroupId, Queues>,
     /// The groups that this node has just taken over, and when their waiters may be woken.
     recovering: BTreeMap<GroupId, u64>,
+    /// The highest sequence number of a position that this node has assigned or seen.
+    sequence: u64,
 }
 
 impl Waiters {
+    fn next_position(&mut self, since_ms: u64) -> Position {
+        self.sequence += 1;
+        Position { since_ms, sequence: self.sequence }
+    }
+
     /// Queues a new command if an older one waits, or may be about to register, for one of its keys.
     pub(super) fn arrive(&mut self, cx: &mut Services<'_>, group: GroupId, ticket: Ticket, command: Command) {
         let is_behind = self.groups.get(&group).is_some_and(|queues| {
             let keys = blocking::wait_keys(&command);
             keys.iter()
                 .filter_map(|key| queues.by_key.get(key))
-                .flat_map(BTreeMap::values)
-                .any(|older| queues.waiters[older].is_starved)
+                .flatten()
+                .any(|(_, older)| queues.waiters[older].is_starved)
         });
         let is_behind = is_behind || (self.recovering.contains_key(&group) && super::leads(cx, group));
         let is_queued =
             is_behind && cx.partition_mut(group).is_some_and(|partition| partition.can_defer(&command));
-        Message::Arrived { ticket, is_queued }.send(cx, &[ticket.node], None);
+        // It is the youngest, even if its node's clock is behind.
+        let last_ms = self.groups.get(&group).map_or(0, |queues| queues.last_ms);
+        let position = self.next_position(ticket.since_ms.max(last_ms));
+        Message::Arrived { ticket, position, is_queued }.send(cx, &[ticket.node], None);
         if is_queued {
-            // It is the youngest, even if its node's clock is behind.
-            let since_ms = ticket.since_ms.max(self.groups.get(&group).map_or(0, |queues| queues.last.0));
-            self.enqueue(cx, group, ticket, since_ms, command);
+            self.wait(cx, group, ticket, Some(position), command);
         }
     }
 
-    /// Registers a waiter, or renews its registration.
-    pub(super) fn wait(&mut self, cx: &mut Services<'_>, group: GroupId, ticket: Ticket, command: Command) {
-        self.enqueue(cx, group, ticket, ticket.since_ms, command);
-    }
-
-    fn enqueue(
+    /// Registers a waiter, or renews its registration. One without a position is placed by its node's clock.
+    pub(super) fn wait(
         &mut self,
         cx: &mut Services<'_>,
         group: GroupId,
         ticket: Ticket,
-        since_ms: u64,
+        position: Option<Position>,
         command: Command,
     ) {
         if !super::leads(cx, group) {
@@ -165,6 +158,9 @@ impl Waiters {
             cx.set_timer(tag::WAITERS, cx.now_ns() + RENEW_NS);
         }
         track(cx, group, true);
+        let known = self.groups.get(&group).and_then(|queues| Some(queues.waiters.get(&ticket)?.position));
+        let position = known.or(position).unwrap_or_else(|| self.next_position(ticket.since_ms));
+        self.sequence = self.sequence.max(position.sequence);
         let is_recovering = self.recovering.contains_key(&group);
         let queues =
             self.groups.entry(group).or_insert_with(|| Queues { is_recovering, ..Queues::default() });
@@ -173,12 +169,12 @@ impl Waiters {
         let keys = blocking::wait_keys(&command);
         let is_starved = (!is_ready && command.spec().is_write())
             || queues.waiters.get(&ticket).is_some_and(|waiter| waiter.is_starved);
-        let place = queues.place(ticket, since_ms);
+        queues.last_ms = queues.last_ms.max(position.since_ms);
         queues.remove(ticket);
-        let waiter = Waiter { place, command, renewed_ns: cx.now_ns(), is_woken: false, is_starved };
+        let waiter = Waiter { position, command, renewed_ns: cx.now_ns(), is_woken: false, is_starved };
         queues.waiters.insert(ticket, waiter);
         for key in keys {
-            queues.by_key.entry(key.clone()).or_default().insert(place, ticket);
+            queues.by_key.entry(key.clone()).or_default().insert((position, ticket));
             if is_ready || was_woken {
                 queues.serve(cx, group, &key);
             }

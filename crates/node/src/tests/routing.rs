@@ -192,6 +192,26 @@ fn waiters_keep_their_order_when_elements_arrive_right_after_a_failover() {
     assert_eq!(cluster.until_told(&waiters), ["a", "b", "c", "d"]);
 }
 
+/// All block in one millisecond, so their nodes' clocks cannot tell the new leader who came first.
+#[test]
+fn waiters_keep_their_arrival_order_in_a_failover_whatever_their_clocks_say() {
+    for (skew_ms, first) in [(0, 0), (0, 1), (20, 0), (20, 1)] {
+        let mut cluster = cluster_with(3, &[]);
+        cluster.skews_ms.extend([(2, skew_ms), (3, 2 * skew_ms)]);
+        cluster.call(1, 1, "DEL q");
+        let (leader, _) = cluster.pair();
+        let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+        let waiters = [0, 1, 2, 3].map(|turn| {
+            let asked = cluster.ask(followers[(first + turn) % 2], 2 + turn as u64, "BLPOP q 0");
+            cluster.settle();
+            asked
+        });
+        cluster.crash(leader, true);
+        assert_eq!(cluster.call(followers[0], 1, "RPUSH q a b c d"), Value::Integer(4));
+        assert_eq!(cluster.until_told(&waiters), ["a", "b", "c", "d"], "skew {skew_ms} ms, first {first}");
+    }
+}
+
 #[test]
 fn a_cache_keeps_the_keys_that_are_read_under_every_replication() {
     for replication in ["raft", "chain", "leader-follower"] {
