@@ -61,6 +61,14 @@ pub(super) fn is_settled(cx: &Services<'_>, group: GroupId) -> bool {
         && all_staying_vote(membership, descriptor)
 }
 
+/// Whether every removed node has left both groups of version 1, by a committed change. Until then it receives their entries.
+pub(super) fn have_removed_nodes_left(cx: &Services<'_>) -> bool {
+    [CATALOG, DEFAULT].into_iter().filter_map(|group| cx.raft(group)).all(|raft| {
+        let is_gone = |member: &Member| cx.roster().is_gone(member.id, member.incarnation);
+        raft.commit_index() >= raft.membership_index() && !raft.membership().members().iter().any(is_gone)
+    })
+}
+
 fn all_staying_vote(membership: &Membership, descriptor: &GroupDescriptor) -> bool {
     descriptor.staying().next().is_some()
         && descriptor.staying().all(|placement| {

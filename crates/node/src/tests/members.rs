@@ -339,6 +339,30 @@ fn leaders_are_removed_one_after_another() {
 }
 
 /// The folder of each in turn, the leader's too. Nobody does anything; and until the node is let in it has no vote to give.
+/// Seed 3089767803 of `node`. The default group can commit nothing for a while, so the old node stays a voter there.
+#[test]
+fn the_upgrade_waits_until_a_removed_old_node_has_left_the_groups() {
+    let mut cluster = Cluster::new(3, crate::Reads::Lease);
+    for id in [2, 3] {
+        cluster.crash(id, true);
+        let options = crate::NodeOptions::new(cluster.configs[&id].clone());
+        cluster.options.insert(id, crate::NodeOptions { format: 1, ..options });
+        cluster.start(id);
+        cluster.advance(2_000);
+    }
+    cluster.hand_over(CATALOG, 2);
+    cluster.hand_over(DEFAULT, 3);
+    cluster.loses = Box::new(|_, _, frame| {
+        matches!(frame.0, crate::wire::Frame::Message(PeerMessage::Group { group: DEFAULT, .. }))
+    });
+    cluster.operate(&Order::Remove(NodeId(1)));
+    cluster.advance(1_000);
+    assert!(cluster.nodes.values().all(|node| node.cluster_version() == 1 && node.fatal().is_none()));
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.until(|cluster| [2, 3].iter().all(|id| cluster.nodes[id].cluster_version() == 2));
+    assert!(cluster.is_made_of(&[2, 3]) && cluster.nodes[&1].fatal().is_none());
+}
+
 #[test]
 fn a_lost_folder_comes_back_by_itself() {
     let mut cluster = Cluster::new(3, Reads::Lease);

@@ -19,6 +19,7 @@ use keypact_resp::Value;
 
 use super::message::{Envelope, Heartbeat, Request};
 use super::placement::Planner;
+use super::reconfigure::have_removed_nodes_left;
 use super::{MILLISECOND_NS, SECOND_NS, silence_limit_ns};
 use crate::catalog::{Catalog, CatalogCommand, Keyspace, Update};
 use crate::services::Services;
@@ -168,7 +169,7 @@ impl Leader {
             return;
         }
         let entry = if cx.catalog().is_founded() {
-            cx.all_directories_raised()
+            (cx.all_directories_raised() && have_removed_nodes_left(cx))
                 .then(|| Update::Upgrade { nodes: cx.catalog().nodes().to_vec() }.encode())
         } else {
             self.first_entry(cx)
