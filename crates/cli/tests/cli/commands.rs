@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Stdio;
+use std::path::Path;
+use std::process::{Command, Stdio};
 
 use crate::support::{Folder, connect, eventually, free_port, keypact, run, signal, text};
 use serde_json::Value as Json;
@@ -225,24 +226,31 @@ fn sim_runs_seeds_and_lists_what_it_has() {
     }
 }
 
+/// Copies a file and makes the copy executable.
+///
+/// Another process writes it. A file written here would stay open in any process that another test is starting, and
+/// running it would fail with `ETXTBSY`.
+fn install(source: &Path, target: &Path) {
+    fs::create_dir_all(target.parent().expect("a file in a directory")).expect("a writable directory");
+    assert!(Command::new("install").args([source, target]).status().expect("install runs").success());
+}
+
 /// Without the planted build the command says how to get it. The binary is copied, so that none can lie beside it.
 #[test]
 fn a_plant_without_its_build_says_how_to_build_it() {
     let folder = Folder::new("plant");
-    fs::create_dir_all(folder.path("target/release")).unwrap();
     let binary = folder.path("target/release/keypact");
-    fs::copy(env!("CARGO_BIN_EXE_keypact"), &binary).unwrap();
-    let mut sim = std::process::Command::new(&binary);
+    install(Path::new(env!("CARGO_BIN_EXE_keypact")), &binary);
+    let mut sim = Command::new(&binary);
     let output = sim.args(["sim", "--plant", "gate-always-open"]).current_dir(&folder.0).output().unwrap();
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).contains("cargo xtask plant"), "{}", text(&output.stderr));
 
     // One that is there gets the same arguments, and its exit code is ours.
-    let planted = folder.path("target/plant/release/keypact");
-    fs::create_dir_all(planted.parent().unwrap()).unwrap();
-    fs::write(&planted, "#!/bin/sh\necho \"$@\"\nexit 1\n").unwrap();
-    fs::set_permissions(&planted, fs::Permissions::from_mode(0o755)).unwrap();
-    let mut sim = std::process::Command::new(&binary);
+    let script = folder.path("script");
+    fs::write(&script, "#!/bin/sh\necho \"$@\"\nexit 1\n").unwrap();
+    install(&script, &folder.path("target/plant/release/keypact"));
+    let mut sim = Command::new(&binary);
     let output = sim.args(["sim", "--plant", "gate-always-open", "--json"]).output().unwrap();
     assert_eq!(
         (output.status.code(), text(&output.stdout)),

@@ -2,7 +2,7 @@
 //! and a trace that differs are each seen to be judged as they must be.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::json;
@@ -19,9 +19,12 @@ impl Script {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("keypact-xtask-{}-{number}.sh", std::process::id()));
         let find = "for a in \"$@\"; do case $a in *..*) seeds=$a;; esac; done";
-        fs::write(&path, format!("#!/bin/sh\n{find}\n{body}\n"))
-            .expect("the temporary folder can be written");
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("it is our file");
+        // Another process writes the file. Written here, it would stay open in any process that another test is
+        // starting, and running it would fail with `ETXTBSY`.
+        let mut write = Command::new("sh");
+        write.args(["-c", r#"printf %s "$1" >"$2" && chmod +x "$2""#, "sh"]);
+        write.arg(format!("#!/bin/sh\n{find}\n{body}\n")).arg(&path);
+        assert!(write.status().expect("sh runs").success(), "the temporary directory is writable");
         Script(path)
     }
 }
