@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use crate::support::{Folder, LIMIT, Up, bulk, eventually, free_port, keypact, lives, signal, text};
+use crate::support::{
+    Folder, LIMIT, TakenPort, Up, bulk, eventually, free_port, keypact, lives, signal, text,
+};
 use keypact_client::{Connection, Outcome, Timeouts, Value};
 use keypact_node::Member;
 use serde_json::Value as Json;
@@ -301,7 +302,7 @@ fn a_folder_that_is_missing_at_the_start_comes_back_under_its_next_life() {
     up.port = port;
     // At another address of this machine, with node 1's port.
     let at = format!("127.0.0.2:{}", up.port);
-    let taken = TcpListener::bind(&at).expect("nobody is there yet");
+    let taken = TakenPort::bind(&at).expect("nobody is there yet");
     let refused = node(&up, &dir, 0, &["add", "--at", &at]);
     assert!(refused.status.code() == Some(2) && text(&refused.stderr).contains(&at), "{refused:?}");
     drop(taken);

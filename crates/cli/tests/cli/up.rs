@@ -1,13 +1,12 @@
 //! `keypact up` with real processes: what a newcomer does, and what goes wrong around it.
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use crate::support::{
-    Folder, LIMIT, Up, bulk, connect, eventually, free_port, keypact, lives, run, signal, text,
+    Folder, LIMIT, TakenPort, Up, bulk, connect, eventually, free_port, keypact, lives, run, signal, text,
 };
 use keypact_client::{Outcome, Value};
 
@@ -220,7 +219,7 @@ fn a_taken_port_is_refused_before_anything_starts() {
     let folder = Folder::new("taken");
     let port = free_port();
     for (offset, of) in [(1, "clients of node 2"), (102, "peers of node 3"), (200, "admin HTTP of node 1")] {
-        let _taken = TcpListener::bind(("127.0.0.1", port + offset)).unwrap();
+        let _taken = TakenPort::bind(("127.0.0.1", port + offset)).unwrap();
         let dir = folder.path("data");
         let output =
             keypact().arg("up").arg("--port").arg(port.to_string()).arg("--dir").arg(&dir).output().unwrap();

@@ -1,17 +1,18 @@
 //! Real processes for tests: the binary, clusters of it, and waiting on conditions.
 
 pub(crate) mod nodes;
+mod ports;
 
 use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use keypact_client::{Connection, Timeouts, Value};
 use serde_json::Value as Json;
+
+pub(crate) use ports::{TakenPort, free_port};
 
 /// No wait in these tests is longer; on a busy machine things take their time.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
@@ -64,22 +65,6 @@ impl Drop for Folder {
             let _ = std::fs::remove_dir_all(&self.0);
         }
     }
-}
-
-/// A port from which a cluster of up to five can take all it needs: below what the system hands out, above what `demo` chooses.
-pub(crate) fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = (std::process::id() % 150) as u16;
-    for _ in 0..160 {
-        // Fourteen clusters per 300 ports, so that no cluster's client ports are another's peer or HTTP ports.
-        let slot = (start + NEXT.fetch_add(1, Ordering::Relaxed)) % 56;
-        let port = 31_300 + slot / 14 * 300 + slot % 14 * 7;
-        let needed = (0..5).flat_map(|node| [port + node, port + 100 + node, port + 200 + node]);
-        if needed.map(|port| TcpListener::bind(("127.0.0.1", port))).all(|bound| bound.is_ok()) {
-            return port;
-        }
-    }
-    panic!("no free ports");
 }
 
 /// A connection to a node of this machine.
