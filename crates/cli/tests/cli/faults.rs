@@ -213,6 +213,7 @@ fn a_paused_leader_answers_no_stale_read() {
 /// leave nothing behind that a start would take for a checkpoint.
 #[test]
 fn a_snapshot_is_interrupted_by_the_death_of_either_end() {
+    const INSTALLED: &str = "default: installed a snapshot";
     let mut nodes = Nodes::start("halfway", &SHORT_LOG);
     let leader = nodes.leader_among(&[0, 1, 2]);
     let (away, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -232,13 +233,17 @@ fn a_snapshot_is_interrupted_by_the_death_of_either_end() {
     assert!(nodes.files(away, CHECKPOINT, ".snap").is_empty(), "half a snapshot is no checkpoint");
 
     nodes.begin(away);
+    // The first snapshot's partial file is there until the node has recovered.
+    eventually("it has restarted", || nodes.status(away).is_some());
     eventually("the next comes in", || is_halfway(&nodes));
     nodes.kill(leader);
-    assert_eq!(nodes.metric(away, "snapshots_installed_total"), 0, "it was in the middle");
+    // Not by `snapshots_installed_total`, which also counts the catalog's snapshot.
+    assert!(nodes.files(away, CHECKPOINT, ".snap").is_empty(), "it was in the middle");
+    assert!(!nodes.said(away).contains(INSTALLED), "{}", nodes.said(away));
     assert_eq!(nodes.leader_among(&[other, away]), other, "who lacks entries is not elected");
     fill(&nodes, other, "more", 50, 100);
     eventually("the new leader's snapshot is installed", || {
-        nodes.metric(away, "keys") == 850 && nodes.metric(away, "snapshots_installed_total") >= 1
+        nodes.metric(away, "keys") == 850 && nodes.said(away).contains(INSTALLED)
     });
     check_filled(&nodes, away, "big", 800, 4_000);
     nodes.begin(leader);
