@@ -315,7 +315,7 @@ fn a_folder_that_is_missing_at_the_start_comes_back_under_its_next_life() {
     let mut up = Up::start(&dir, port, &[]);
     up.port = port;
     // It is said a while later: a folder may come.
-    std::thread::sleep(std::time::Duration::from_secs(5));
+    eventually("the missing directory is reported", || up.stderr().contains("has no directory in"));
     let removed = node(&up, &dir, 0, &["remove", "4"]);
     assert!(removed.status.success(), "{}", text(&removed.stderr));
     let said = up.stop();

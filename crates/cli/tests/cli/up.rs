@@ -82,8 +82,8 @@ fn a_killed_leader_loses_nothing_that_was_acknowledged() {
     let acknowledged: Vec<Vec<String>> = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..6u16)
             .map(|writer| {
-                let (up, stop) = (&up, &stop);
-                scope.spawn(move || write_until(up.port, writer, stop))
+                let (port, stop) = (up.port, &stop);
+                scope.spawn(move || write_until(port, writer, stop))
             })
             .collect();
         eventually("some keys are written", || count(&up, leader) > 50);
@@ -192,16 +192,14 @@ fn without_restart_a_killed_node_stays_down() {
 #[test]
 fn a_node_that_can_not_be_started_now_is_started_later() {
     let folder = Folder::new("later");
-    let up = Up::start(&folder.path("data"), free_port(), &[]);
+    let mut up = Up::start(&folder.path("data"), free_port(), &[]);
     let log = folder.path("data").join("node-2/node.log");
     std::fs::remove_file(&log).unwrap();
     std::fs::create_dir(&log).unwrap();
     signal(up.pid(1), rustix::process::Signal::KILL);
     let mut client = up.connect(0);
-    let began = Instant::now();
-    while began.elapsed() < std::time::Duration::from_secs(1) {
-        eventually("the others serve", || client.call(&[b"SET", b"k", b"v"]).ok() == Some(Value::ok()));
-    }
+    eventually("two restarts have failed", || up.stderr().matches("cannot start node 2").count() >= 2);
+    eventually("the others serve", || client.call(&[b"SET", b"k", b"v"]).ok() == Some(Value::ok()));
     std::fs::remove_dir(&log).unwrap();
     eventually("all are alive again", || {
         up.status(0).is_some_and(|status| {

@@ -3,10 +3,11 @@
 pub(crate) mod nodes;
 mod ports;
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
+use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
 use keypact_client::{Connection, Timeouts, Value};
@@ -93,6 +94,9 @@ pub(crate) struct Up {
     pub(crate) port: u16,
     /// Keeps the pipe open.
     _out: BufReader<ChildStdout>,
+    /// Lines of its standard error that are not in `stderr` yet.
+    lines: Receiver<String>,
+    stderr: String,
 }
 
 impl Up {
@@ -106,15 +110,25 @@ impl Up {
         let mut child =
             command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
         let mut out = BufReader::new(child.stdout.take().expect("piped"));
+        let (sender, lines) = mpsc::channel();
+        let stderr = BufReader::new(child.stderr.take().expect("piped"));
+        std::thread::spawn(move || {
+            stderr.lines().map_while(Result::ok).try_for_each(|line| sender.send(line + "\n"))
+        });
         let mut line = String::new();
         out.read_line(&mut line).expect("its output can be read");
         if line.is_empty() {
-            let mut said = String::new();
-            let _ = child.stderr.take().expect("piped").read_to_string(&mut said);
+            let said: String = lines.iter().collect();
             panic!("up ended: {:?}: {said}", child.wait());
         }
         let json = serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"));
-        Up { child, json, port, _out: out }
+        Up { child, json, port, _out: out, lines, stderr: String::new() }
+    }
+
+    /// Its standard error so far.
+    pub(crate) fn stderr(&mut self) -> &str {
+        self.stderr.extend(self.lines.try_iter());
+        &self.stderr
     }
 
     /// Node `index` (from 0) as `up` announced it.
@@ -153,8 +167,8 @@ impl Up {
     /// Ctrl-C; what it said on standard error.
     pub(crate) fn stop(mut self) -> String {
         signal(self.child.id(), rustix::process::Signal::INT);
-        let mut said = String::new();
-        let _ = self.child.stderr.take().expect("piped").read_to_string(&mut said);
+        let mut said = std::mem::take(&mut self.stderr);
+        said.extend(self.lines.iter());
         let status = self.child.wait().expect("it ends");
         assert!(status.success(), "{status}: {said}");
         said
