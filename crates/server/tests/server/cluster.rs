@@ -119,7 +119,10 @@ fn silent_strangers_keep_no_peer_out() {
 fn a_leader_that_is_stopped_leaves_another_behind() {
     let root = Folder::new();
     let mut nodes = cluster(&root, 3);
-    assert_eq!(nodes[0].client().ask_until_served("SET n 0"), Value::ok());
+    // The leader hands over only if the nodes that remain are connected to it.
+    for node in &nodes {
+        assert_eq!(node.client().ask_until_served("SET n 0"), Value::ok());
+    }
     let gone = leader(&nodes, &[0, 1, 2]);
     nodes[gone].stop().expect("a clean end");
     let leads = |at: &usize| metric(&nodes[*at], "keypact_role{role=\"leader\"}") == Some(1.0);

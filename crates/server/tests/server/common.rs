@@ -1,9 +1,9 @@
 //! Nodes in threads of the test, on ephemeral loopback ports and temporary folders, and a small client that speaks RESP.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -39,8 +39,12 @@ impl Drop for Folder {
     }
 }
 
+/// Each node has a loopback address of its own, so that no other test gets its ports while it is stopped.
 fn listeners() -> Listeners {
-    let bind = || TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
+    static COUNT: AtomicU8 = AtomicU8::new(1);
+    let [.., high, low] = std::process::id().to_be_bytes();
+    let host = Ipv4Addr::new(127, COUNT.fetch_add(1, Ordering::Relaxed), high, low);
+    let bind = || TcpListener::bind((host, 0)).expect("loopback has free ports");
     Listeners { resp: bind(), peer: bind(), http: bind() }
 }
 
