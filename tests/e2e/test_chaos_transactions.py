@@ -97,6 +97,8 @@ def test_transactions_stay_strictly_serializable(network, make_cluster):
         administrator = pool.submit(administer, cluster, [Workload(*item) for item in POLICIES.items()], stop)
         try:
             wait_for_progress(workloads, tasks)
+            # A split needs seconds of a stable catalog, which the faults may never leave.
+            wait_for(lambda: fields(cluster.nodes[0]("KEYSPACE", "INFO", "ranged"))["partitions"] > 1, "a split")
             for _ in range(ROUNDS):
                 for fault in rng.sample(["kill", "pause", "isolate", "kill all"], 4):
                     inject(fault, rng.choice(cluster.nodes), cluster, network)
