@@ -243,7 +243,9 @@ fn a_snapshot_is_interrupted_by_the_death_of_either_end() {
     assert_eq!(nodes.leader_among(&[other, away]), other, "who lacks entries is not elected");
     fill(&nodes, other, "more", 50, 100);
     eventually("the new leader's snapshot is installed", || {
-        nodes.metric(away, "keys") == 850 && nodes.said(away).contains(INSTALLED)
+        nodes.metric(away, "keys") == 850
+            && nodes.metric(away, "snapshots_installed_total") >= 1
+            && nodes.said(away).contains(INSTALLED)
     });
     check_filled(&nodes, away, "big", 800, 4_000);
     nodes.begin(leader);

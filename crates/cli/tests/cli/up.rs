@@ -198,8 +198,11 @@ fn a_node_that_can_not_be_started_now_is_started_later() {
     std::fs::create_dir(&log).unwrap();
     signal(up.pid(1), rustix::process::Signal::KILL);
     let mut client = up.connect(0);
-    eventually("two restarts have failed", || up.stderr().matches("cannot start node 2").count() >= 2);
-    eventually("the others serve", || client.call(&[b"SET", b"k", b"v"]).ok() == Some(Value::ok()));
+    let began = Instant::now();
+    eventually("a second has passed and two restarts have failed", || {
+        eventually("the others serve", || client.call(&[b"SET", b"k", b"v"]).ok() == Some(Value::ok()));
+        began.elapsed().as_secs() >= 1 && up.stderr().matches("cannot start node 2").count() >= 2
+    });
     std::fs::remove_dir(&log).unwrap();
     eventually("all are alive again", || {
         up.status(0).is_some_and(|status| {
