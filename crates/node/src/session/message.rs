@@ -27,7 +27,7 @@ pub(crate) struct Ticket {
 }
 
 /// A waiter's position in its queues. A leader assigns it and the client's node keeps it, so a new leader can restore the order.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub(super) since_ms: u64,
     /// The order of arrival at the leader, for waiters of one millisecond.

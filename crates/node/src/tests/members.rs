@@ -338,7 +338,6 @@ fn leaders_are_removed_one_after_another() {
     assert_eq!(cluster.run(first, 2, "GET k"), "w");
 }
 
-/// The folder of each in turn, the leader's too. Nobody does anything; and until the node is let in it has no vote to give.
 /// Seed 3089767803 of `node`. The default group can commit nothing for a while, so the old node stays a voter there.
 #[test]
 fn the_upgrade_waits_until_a_removed_old_node_has_left_the_groups() {
@@ -363,6 +362,7 @@ fn the_upgrade_waits_until_a_removed_old_node_has_left_the_groups() {
     assert!(cluster.is_made_of(&[2, 3]) && cluster.nodes[&1].fatal().is_none());
 }
 
+/// The folder of each in turn, the leader's too. Nobody does anything; and until the node is let in it has no vote to give.
 #[test]
 fn a_lost_folder_comes_back_by_itself() {
     let mut cluster = Cluster::new(3, Reads::Lease);
