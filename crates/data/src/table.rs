@@ -21,6 +21,8 @@ static ROWS: [Spec; row_count()] = all_rows().0;
 
 /// The highest id of a partition command at cluster version 1.
 const LAST_VERSION_1_ID: u16 = 59;
+/// Partition commands that cluster version 3 adds are numbered from here.
+const FIRST_VERSION_3_ID: u16 = 1_536;
 
 /// The number of a command in the table, in the log and on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -205,7 +207,12 @@ impl Spec {
     /// The cluster version from which the command may be logged or forwarded; 1 for the node's own commands.
     #[inline]
     pub fn min_cluster_version(&self) -> u32 {
-        if self.id.0 <= LAST_VERSION_1_ID || self.place() == Place::Node { 1 } else { 2 }
+        match self.id.0 {
+            ..=LAST_VERSION_1_ID => 1,
+            _ if self.place() == Place::Node => 1,
+            FIRST_VERSION_3_ID.. => 3,
+            _ => 2,
+        }
     }
 
     /// Whether the command takes keys, at fixed positions or not.

@@ -3,6 +3,7 @@
 use keypact_coordination::raft;
 use keypact_protocol::{GroupId, NodeId};
 
+use crate::catalog::Feature;
 use crate::env::{Env, MS, Resume};
 use crate::groups::Groups;
 use crate::groups::lifecycle::Lifecycle;
@@ -100,7 +101,8 @@ impl DataPlane {
         self.on_peer_heard(from, env);
         match frame {
             Frame::Message(message) => self.receive_message(from, message, env),
-            _ if env.shared.options.highest_version < 2 && !matches!(frame, Frame::Advertisement(..)) => {}
+            _ if !Feature::PeerFrames.is_in(env.shared.options.highest_version)
+                && !matches!(frame, Frame::Advertisement(..)) => {}
             Frame::Advertisement(message, versions) => {
                 env.shared.peers.record_versions(from, versions);
                 self.receive_message(from, message, env);
@@ -218,7 +220,7 @@ impl DataPlane {
         self.wake_quiesced(peer, true, env);
         if !was_reachable {
             env.shared.peers.send_roster(Some(peer), None, env.io);
-            if env.shared.catalog.version() >= 2 {
+            if env.shared.catalog.supports(Feature::PeerFrames) {
                 env.shared.peers.ping(peer, env.context.wall_ms, env.io);
             }
         }
@@ -299,7 +301,7 @@ impl DataPlane {
                 replica.leads() && replica.bytes_to_evict(env.shared) > 0
             });
         }
-        if version < 2 || !is_on_time {
+        if !Feature::PeerFrames.is_in(version) || !is_on_time {
             return;
         }
         let (bytes, since_ns) = self.allowance;

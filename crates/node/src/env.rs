@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId};
 
 use crate::backup::Holds;
+use crate::catalog::Feature;
 use crate::groups::budgets::Budgets;
 use crate::peers::Peers;
 use crate::replica::requests::{Completion, Origin};
@@ -123,7 +124,7 @@ impl Shared {
 
     /// Whether keys cannot be routed yet, because the node has not learned how the cluster was founded.
     pub(crate) fn awaits_catalog(&self) -> bool {
-        self.options.format >= 2 && !self.catalog.is_founded()
+        Feature::Keyspaces.is_in(self.options.format) && !self.catalog.is_founded()
     }
 }
 

@@ -71,7 +71,7 @@ pub(crate) fn lost_write() -> Value {
 pub(crate) fn needs_upgrade() -> Value {
     Value::error(
         "UNSUPPORTED",
-        "this command needs cluster version 2, which starts once every node is upgraded and connected; nothing was applied",
+        "this command needs a later cluster version, which starts once every node is upgraded and connected; nothing was applied",
     )
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keypact_coordination::raft;
 use keypact_protocol::{Context, GroupId, NodeId};
 
+use crate::catalog::Feature;
 use crate::env::MS;
 use crate::wire::message::HEARTBEATS_LIMIT;
 use crate::wire::parts::{Assembly, Part};
@@ -39,7 +40,8 @@ pub(crate) struct Peers {
     own: NodeId,
     boot_id: u64,
     versions: Versions,
-    is_raising_format: bool,
+    /// The highest directory version that the driver was asked for.
+    requested_format: u32,
     roster: Roster,
     peers: BTreeMap<NodeId, Peer>,
     /// The peers that share a data group with this node.
@@ -56,7 +58,7 @@ impl Peers {
             own: options.config.id,
             boot_id,
             versions: Versions { supported: options.highest_version, directory: options.format },
-            is_raising_format: false,
+            requested_format: options.format,
             roster,
             peers: BTreeMap::new(),
             neighbors: BTreeSet::new(),
@@ -153,19 +155,19 @@ impl Peers {
         io.send(to, Traffic::Control, PeerFrame(Frame::Signal(ping)));
     }
 
-    /// Sends one round of pings, or of version advertisements while the cluster is at version 1.
+    /// Sends one round of pings, and repeats version advertisements while an upgrade is pending.
     pub(crate) fn ping_round(&mut self, cluster_version: u32, wall_ms: u64, io: &mut dyn NodeIo) {
         self.ping_round += 1;
         let is_full_round = self.ping_round.is_multiple_of(RARE_PING_ROUNDS);
-        if cluster_version < 2 && is_full_round {
-            self.send_roster(None, None, io);
+        if cluster_version < self.versions.supported {
+            self.repeat_advertisement(io);
         }
         for id in self.others() {
             let peer = self.peers.get(&id);
             let is_urgent = peer.is_some_and(|peer| {
                 peer.wants_frequent_pings || (peer.is_reachable && peer.boot_id.is_none())
             });
-            let understands = cluster_version >= 2 || self.boot_id(id).is_some();
+            let understands = Feature::PeerFrames.is_in(cluster_version) || self.boot_id(id).is_some();
             if understands && (is_full_round || is_urgent || self.neighbors.contains(&id)) {
                 self.ping(id, wall_ms, io);
             }
@@ -210,31 +212,45 @@ impl Peers {
         self.peers.entry(id).or_default().versions = versions;
     }
 
-    fn all_advertise(&self, holds: fn(Versions) -> bool) -> bool {
-        holds(self.versions)
-            && self.others().all(|id| self.peers.get(&id).is_some_and(|peer| holds(peer.versions)))
+    /// Advertisements can be lost. One peer per round gets another, which keeps the traffic linear in the cluster's size.
+    fn repeat_advertisement(&self, io: &mut dyn NodeIo) {
+        let turn = self.ping_round % self.others().count().max(1) as u64;
+        if let Some(peer) = self.others().nth(turn as usize) {
+            self.send_roster(Some(peer), None, io);
+        }
     }
 
-    pub(crate) fn all_support_upgrade(&self) -> bool {
-        self.all_advertise(|versions| versions.supported >= 2)
+    /// 0 while a member is disconnected or has advertised nothing.
+    fn lowest_advertised(&self, field: fn(Versions) -> u32) -> u32 {
+        let advertised = |id| self.peers.get(&id).map_or(0, |peer| field(peer.versions));
+        self.others().map(advertised).fold(field(self.versions), u32::min)
     }
 
-    pub(crate) fn all_directories_raised(&self) -> bool {
-        self.all_advertise(|versions| versions.directory >= 2)
+    /// The highest cluster version that all members are known to support.
+    pub(crate) fn common_version(&self) -> u32 {
+        self.lowest_advertised(|versions| versions.supported)
     }
 
-    /// Raises the directory's format once no member can still need version 1.
+    /// The highest version that all members' data directories are known to have.
+    pub(crate) fn lowest_directory_version(&self) -> u32 {
+        self.lowest_advertised(|versions| versions.directory)
+    }
+
+    /// Raises the directory's format as far as all members can follow. Until then the node can return to its previous release.
     pub(crate) fn raise_format_if_due(&mut self, cluster_version: u32, io: &mut dyn NodeIo) {
-        let may_raise = self.versions.directory < self.versions.supported && !self.is_raising_format;
-        if may_raise && (cluster_version >= 2 || self.all_support_upgrade()) {
-            self.is_raising_format = true;
-            io.raise_format(self.versions.supported);
+        if self.requested_format == self.versions.supported {
+            return;
+        }
+        let version = self.common_version().max(cluster_version).min(self.versions.supported);
+        if version > self.requested_format {
+            self.requested_format = version;
+            io.raise_format(version);
         }
     }
 
     pub(crate) fn format_raised(&mut self, version: u32, io: &mut dyn NodeIo) {
         assert!(version <= self.versions.supported, "the format is raised only on request");
-        self.versions.directory = version;
+        self.versions.directory = self.versions.directory.max(version);
         self.send_roster(None, None, io);
     }
 

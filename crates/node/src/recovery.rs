@@ -9,6 +9,7 @@ use keypact_data::Partition;
 use keypact_log::Kind;
 use keypact_protocol::{GroupId, Incarnation, Lsn, Recover, RecoveryError, Wire};
 
+use crate::catalog::Feature;
 use crate::env::Shared;
 use crate::groups::Groups;
 use crate::groups::lifecycle::{Lifecycle, group_seed};
@@ -103,8 +104,9 @@ impl NodeRecovery {
     ///
     /// # Errors
     /// [`StartError::Config`] if the settings are inconsistent.
-    pub fn begin_with(options: NodeOptions, seed: u64) -> Result<NodeRecovery, StartError> {
+    pub fn begin_with(mut options: NodeOptions, seed: u64) -> Result<NodeRecovery, StartError> {
         options.validate().map_err(StartError::Config)?;
+        options.format = options.directory_version();
         Ok(NodeRecovery {
             manifest: Manifest::founding(options.config.incarnation),
             options,
@@ -127,7 +129,7 @@ impl NodeRecovery {
         if self.groups.contains_key(&group) || (group == MANIFEST && !self.groups.is_empty()) {
             return Err(bad("it comes twice, or after records"));
         }
-        let loader = if group == MANIFEST && self.options.highest_version >= 2 {
+        let loader = if group == MANIFEST && Feature::Keyspaces.is_in(self.options.highest_version) {
             self.manifest = Manifest::decode(&meta).ok_or_else(|| bad("the manifest cannot be decoded"))?;
             Some(StateLoader::new(CATALOG))
         } else if self.manifest.was_dropped(group) {
@@ -289,7 +291,8 @@ fn initial_roster(options: &NodeOptions, catalog: &Catalog, mentioned: BTreeMap<
     let configured = config.members.iter().filter(|member| config.founder || member.node_id() != config.id);
     let mut roster = Roster::of(configured.cloned().collect());
     roster.merge(catalog.roster());
-    let nodes_max = if options.format >= 2 { catalog::CLUSTER_NODES_MAX } else { crate::NODES_MAX };
+    let nodes_max =
+        if Feature::Keyspaces.is_in(options.format) { catalog::CLUSTER_NODES_MAX } else { crate::NODES_MAX };
     for member in mentioned.into_values().filter(|member| member.node_id() != config.id) {
         if roster.nodes().len() < 2 * nodes_max {
             roster.admit(&member);

@@ -9,6 +9,7 @@ use keypact_protocol::{Draft, GroupId, Incarnation, NodeId, RequestId};
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::Feature;
 use crate::data_plane::DataPlane;
 use crate::env::Env;
 use crate::replica::adapter::{Step, View};
@@ -183,13 +184,9 @@ impl<'a> Services<'a> {
         self.env.shared.is_leaving
     }
 
-    pub(crate) fn cluster_version(&self) -> u32 {
-        self.catalog().version()
-    }
-
-    /// Whether every member's data directory is at version 2, so that the catalog may follow.
-    pub(crate) fn all_directories_raised(&self) -> bool {
-        self.env.shared.peers.all_directories_raised()
+    /// The highest version that all members' data directories are known to have.
+    pub(crate) fn lowest_directory_version(&self) -> u32 {
+        self.env.shared.peers.lowest_directory_version()
     }
 
     pub(crate) fn roster(&self) -> &Roster {
@@ -238,7 +235,8 @@ impl<'a> Services<'a> {
     pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, bytes: Bytes) {
         if to == self.id() {
             self.env.notify(self.module, Notice::Message { from: to, bytes });
-        } else if self.cluster_version() >= 2 || self.env.shared.peers.boot_id(to).is_some() {
+        } else if self.catalog().supports(Feature::PeerFrames) || self.env.shared.peers.boot_id(to).is_some()
+        {
             self.env.send(to, traffic, Frame::Module { module: self.module, bytes });
         }
     }

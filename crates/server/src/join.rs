@@ -7,11 +7,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use hmac::{Hmac, KeyInit, Mac};
-use keypact_node::{JoinProgress, Member};
+use keypact_node::{CLUSTER_VERSION, JoinProgress, Member};
 use keypact_resp::{ErrorReply, Value};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use sha2::Sha256;
 
 use crate::platform::random;
@@ -34,6 +34,14 @@ pub struct Request {
     ticket: u128,
     election_timeout_ms: u64,
     etcd_prefix: Option<String>,
+    /// The highest cluster version that it supports. This field must stay last: members that end at version 2 ignore it as trailing bytes.
+    #[serde(deserialize_with = "highest_version")]
+    highest_version: u32,
+}
+
+/// The request of a release that ends at cluster version 2 lacks the field.
+fn highest_version<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    Ok(u32::deserialize(deserializer).unwrap_or(2))
 }
 
 /// What it gets back.
@@ -60,6 +68,7 @@ impl Request {
             ticket: u128::from_le_bytes(random::bytes()),
             election_timeout_ms: settings.node.election_timeout_ms,
             etcd_prefix: options.etcd.as_ref().map(|etcd| etcd.prefix().to_owned()),
+            highest_version: CLUSTER_VERSION,
         }
     }
 }
@@ -184,7 +193,13 @@ fn mismatch(core: &Core, request: &Request) -> Option<String> {
         address.starts_with("localhost:")
             || address.parse::<std::net::SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
     };
-    if request.etcd_prefix.as_deref() != etcd.map(|etcd| etcd.prefix()) {
+    let version = core.node.cluster_version();
+    if request.highest_version < version {
+        Some(format!(
+            "the cluster is at version {version}, and this node's release supports only up to {}; upgrade it",
+            request.highest_version
+        ))
+    } else if request.etcd_prefix.as_deref() != etcd.map(|etcd| etcd.prefix()) {
         Some(etcd.map_or_else(
             || "the cluster has an embedded catalog; leave out --catalog".to_owned(),
             |etcd| format!("the cluster's catalog is in etcd; pass --catalog {etcd}"),

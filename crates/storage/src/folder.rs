@@ -23,8 +23,8 @@ pub fn peek_identity(folder: &Path) -> Result<Option<Bytes>, StorageError> {
     read_small(&FileDisk::look(folder)?, IDENTITY)
 }
 
-/// The newest directory version that this program reads. Version 2 may hold the groups and entries of cluster version 2.
-pub const DIRECTORY_VERSION: u32 = 2;
+/// The newest directory version that this program reads. A directory may hold the formats of the cluster version with its number.
+pub const DIRECTORY_VERSION: u32 = 3;
 const FIRST_VERSION: u32 = 1;
 
 const FORMAT: &str = "format";

@@ -1,10 +1,10 @@
 //! A node's settings.
 
-use crate::catalog::{CLUSTER_NODES_MAX, Location, Policy};
+use crate::catalog::{CLUSTER_NODES_MAX, Feature, Location, Policy};
 use crate::{ConfigError, NodeConfig};
 
 /// The newest cluster version that this release supports.
-pub const CLUSTER_VERSION: u32 = 2;
+pub const CLUSTER_VERSION: u32 = 3;
 
 /// A node's settings. Start from [`NodeOptions::new`] and assign fields.
 #[derive(Clone, Debug)]
@@ -12,7 +12,7 @@ pub const CLUSTER_VERSION: u32 = 2;
 pub struct NodeOptions {
     /// Identity, members, timeouts and limits.
     pub config: NodeConfig,
-    /// The data directory's version. A cluster founded from version 2 directories starts at cluster version 2.
+    /// The data directory's version. A new cluster starts at this version, or at `highest_version` if that is lower.
     pub format: u32,
     /// The highest cluster version that the node agrees to.
     pub highest_version: u32,
@@ -69,20 +69,28 @@ impl NodeOptions {
         }
     }
 
+    /// `format`, except that its default follows a `highest_version` of 2 or more: limiting the version needs no second setting.
+    pub(crate) fn directory_version(&self) -> u32 {
+        match self.format == CLUSTER_VERSION && Feature::Keyspaces.is_in(self.highest_version) {
+            true => self.highest_version.min(CLUSTER_VERSION),
+            false => self.format,
+        }
+    }
+
     /// Checks that the settings are consistent.
     ///
     /// # Errors
     /// [`ConfigError`] names the first setting that is not.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        match self.format {
-            1 => self.config.validate()?,
-            _ => self.config.validate_any_size()?,
+        match Feature::Keyspaces.is_in(self.format) {
+            false => self.config.validate()?,
+            true => self.config.validate_any_size()?,
         }
         let checks = [
             (self.config.members.len() <= CLUSTER_NODES_MAX, "a cluster has at most 128 nodes"),
-            (self.highest_version <= CLUSTER_VERSION, "highest_version must be 1 or 2"),
+            (self.highest_version <= CLUSTER_VERSION, "highest_version must be 1, 2 or 3"),
             (
-                (1..=self.highest_version).contains(&self.format),
+                (1..=self.highest_version).contains(&self.directory_version()),
                 "the data directory's version is not supported",
             ),
             (

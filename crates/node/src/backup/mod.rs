@@ -26,6 +26,7 @@ use self::message::Message;
 use self::restore::Restore;
 pub use self::salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
 use self::sources::Sources;
+use crate::catalog::Feature;
 use crate::services::{Module, Notice, Services};
 use crate::timers::TimerKey;
 use crate::{LogLevel, SessionId, errors};
@@ -60,7 +61,7 @@ impl Backups {
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
         let reply = match command.spec().name {
             "backup|help" => describe::help("backup"),
-            _ if cx.cluster_version() < 2 => errors::needs_upgrade(),
+            _ if !cx.catalog().supports(Feature::Backups) => errors::needs_upgrade(),
             "backup|info" => info(cx),
             "backup|begin" if cx.holds().is_restoring => loading(),
             _ => match self.start(cx, session, &command) {

@@ -19,6 +19,7 @@ mod system;
 pub(crate) mod tests;
 mod topology;
 mod update;
+mod version;
 
 use std::collections::BTreeMap;
 
@@ -43,6 +44,7 @@ pub(crate) use snapshot::CatalogLoader;
 pub use store::{LeaseHolder, StoreEvent, StoreRequest};
 pub(crate) use system::{SYSTEM_DATABASE, System};
 pub(crate) use update::{Change, ControllerState, Layout, Update};
+pub(crate) use version::Feature;
 
 use crate::Member;
 use crate::roster::{NODES_MAX, Roster};
@@ -51,6 +53,7 @@ use records::Records;
 use routes::Routes;
 use topology::Topology;
 use update::Entry;
+use version::Version;
 
 /// The most nodes of a cluster from version 2 on.
 pub const CLUSTER_NODES_MAX: usize = 128;
@@ -84,7 +87,8 @@ pub(crate) fn founders(members: &[Member]) -> Vec<&Member> {
 pub(crate) fn members_in_entry(entry: &[u8], members: &mut BTreeMap<u64, Member>) {
     match Entry::decode(entry) {
         Ok(
-            Entry::Command(CatalogCommand::Found { nodes, .. }) | Entry::Update(Update::Found { nodes, .. }),
+            Entry::Command(CatalogCommand::Found { nodes, .. })
+            | Entry::Update(Update::Found { nodes, .. } | Update::FoundAt { nodes, .. }),
         ) => {
             members.extend(nodes.into_iter().map(|member| (member.id, member)));
         }
@@ -96,6 +100,10 @@ pub(crate) fn members_in_entry(entry: &[u8], members: &mut BTreeMap<u64, Member>
     }
 }
 
+fn read_policy(name: &str) -> ReadPolicy {
+    ReadPolicy::from_name(name).unwrap_or(ReadPolicy::Lease)
+}
+
 fn join_record(member: &Member, ticket: u128) -> (Bytes, Bytes) {
     (member.id.to_string().into(), format!("{} {ticket}", member.incarnation).into())
 }
@@ -104,6 +112,7 @@ fn join_record(member: &Member, ticket: u128) -> (Bytes, Bytes) {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Catalog {
     applied_index: u64,
+    version: Version,
     cluster: String,
     roster: Roster,
     summaries: Vec<Keyspace>,
@@ -131,7 +140,7 @@ impl Catalog {
         }
     }
 
-    /// Applies a committed entry of either version, unless it was applied before. Returns `OK`, or the reason why nothing changed.
+    /// Applies a committed entry of any version, unless it was applied before. Returns `OK`, or the reason why nothing changed.
     ///
     /// After a [`DecodeError`] the node must stop: skipping the entry would let it diverge.
     pub(crate) fn apply_entry(&mut self, index: u64, entry: &[u8]) -> Result<Value, DecodeError> {
@@ -159,22 +168,24 @@ impl Catalog {
     }
 
     fn update(&mut self, update: Update) -> Result<Value, String> {
-        let read_policy = |name: &str| ReadPolicy::from_name(name).unwrap_or(ReadPolicy::Lease);
         let revision = self.revision();
         match update {
             Update::Found { cluster, nodes, reads, default } if !self.is_founded() => {
-                let roster = Roster::of(nodes);
-                *self.topology = Topology::new(&roster, read_policy(&reads), default)?;
-                (self.cluster, self.roster) = (cluster, roster);
+                self.found(Feature::Keyspaces.version(), cluster, nodes, &reads, default)?;
             }
-            Update::Upgrade { nodes } if self.version() == 1 && nodes == self.nodes() => {
+            Update::FoundAt { version, cluster, nodes, reads, default } if !self.is_founded() => {
+                self.found(version, cluster, nodes, &reads, default)?;
+            }
+            Update::Upgrade { nodes } if !self.supports(Feature::Keyspaces) && nodes == self.nodes() => {
                 let reads = self.summaries.first().map_or("", |default| &default.reads);
                 *self.topology = Topology::new(&self.roster, read_policy(reads), None)?;
+                self.version = Version(Feature::Keyspaces.version());
             }
-            Update::Found { .. } | Update::Upgrade { .. } => {
+            Update::Found { .. } | Update::FoundAt { .. } | Update::Upgrade { .. } => {
                 return Err("the entry is out of date".to_owned());
             }
-            _ if self.version() == 1 => return Err("the cluster is at version 1".to_owned()),
+            _ if !self.supports(Feature::Keyspaces) => return Err("the cluster is at version 1".to_owned()),
+            Update::RaiseVersion { version, nodes } => self.raise_version(version, &nodes)?,
             Update::Records(changes) => return Ok(self.change_records(changes)),
             Update::Join { member, ticket } => self.join(&member, ticket),
             Update::Controllers(states) => {
@@ -186,6 +197,20 @@ impl Catalog {
             self.rebuild_routes();
         }
         Ok(Value::ok())
+    }
+
+    fn found(
+        &mut self,
+        version: u32,
+        cluster: String,
+        nodes: Vec<Member>,
+        reads: &str,
+        default: Option<Layout>,
+    ) -> Result<(), String> {
+        let roster = Roster::of(nodes);
+        *self.topology = Topology::new(&roster, read_policy(reads), default)?;
+        (self.version, self.cluster, self.roster) = (Version(version), cluster, roster);
+        Ok(())
     }
 
     fn change_records(&mut self, changes: Vec<RecordChange>) -> Value {
@@ -213,7 +238,7 @@ impl Catalog {
 
     fn admit(&mut self, member: &Member) {
         let has_room = self.roster.node(member.node_id()).is_some() || self.nodes().len() < self.nodes_max();
-        if self.is_founded() && has_room && self.roster.admit(member) && self.version() > 1 {
+        if self.is_founded() && has_room && self.roster.admit(member) && self.supports(Feature::Keyspaces) {
             self.topology.admit(member, &self.roster);
         }
         assert!(self.nodes().len() <= self.nodes_max(), "a cluster's size is bounded");
@@ -239,7 +264,10 @@ impl Catalog {
 
     fn dismiss(&mut self, node: NodeId, incarnation: Incarnation) {
         let is_known = self.roster.node(node).is_some_and(|member| member.incarnation <= incarnation.0);
-        if is_known && self.nodes().len() > 1 && self.roster.dismiss(node, incarnation) && self.version() > 1
+        if is_known
+            && self.nodes().len() > 1
+            && self.roster.dismiss(node, incarnation)
+            && self.supports(Feature::Keyspaces)
         {
             self.topology.dismiss(node, &self.roster);
         }
@@ -255,12 +283,6 @@ impl Catalog {
     #[must_use]
     pub fn applied_index(&self) -> u64 {
         self.applied_index
-    }
-
-    /// The cluster version, which decides what may be logged and sent. 1 until every member supports 2.
-    #[must_use]
-    pub fn version(&self) -> u32 {
-        if self.revision() == 0 { 1 } else { 2 }
     }
 
     /// The current and the removed members.
@@ -312,12 +334,12 @@ impl Catalog {
     }
 
     pub(crate) fn nodes_max(&self) -> usize {
-        if self.version() == 1 { NODES_MAX } else { CLUSTER_NODES_MAX }
+        if self.supports(Feature::Keyspaces) { CLUSTER_NODES_MAX } else { NODES_MAX }
     }
 
     /// Whether a member is to vote in the catalog's own group.
     pub(crate) fn is_voter(&self, node: NodeId) -> bool {
-        self.version() == 1 || self.topology.is_voter(node)
+        !self.supports(Feature::Keyspaces) || self.topology.is_voter(node)
     }
 
     /// The read policy of `default`, once an operator has chosen one. Until then each node follows its own `reads` setting.

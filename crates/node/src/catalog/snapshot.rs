@@ -1,13 +1,13 @@
 //! The catalog as checkpoint chunks.
 //!
 //! Version 1 is a single chunk: index, cluster name, nodes, keyspaces and, optionally, removed nodes. Version 2 is [`MAGIC`] followed by
-//! tagged sections, cut into chunks anywhere.
+//! tagged sections, cut into chunks anywhere. From version 3 on, a last section holds the version.
 
 use bytes::Bytes;
 use keypact_protocol::DecodeError;
 use serde::de::DeserializeOwned;
 
-use super::{Catalog, Keyspace};
+use super::{Catalog, Feature, Keyspace, Version};
 use crate::{Member, Roster};
 
 /// Version 1 cannot begin like this: its first field is a varint of at most ten bytes.
@@ -19,6 +19,7 @@ const SNAPSHOT_BYTES_MAX: usize = 1 << 30;
 const SECTION_MEMBERS: u8 = 1;
 const SECTION_TOPOLOGY: u8 = 2;
 const SECTION_RECORDS: u8 = 3;
+const SECTION_VERSION: u8 = 4;
 
 const INVALID: DecodeError = DecodeError::new("a catalog");
 
@@ -27,7 +28,7 @@ impl Catalog {
     #[must_use]
     pub fn to_chunk(&self) -> Bytes {
         let (index, roster) = (self.applied_index, &self.roster);
-        let bytes = if self.version() == 1 {
+        let bytes = if !self.supports(Feature::Keyspaces) {
             postcard::to_allocvec(&(index, &self.cluster, roster.nodes(), &self.summaries, roster.gone()))
         } else {
             let sections = (
@@ -35,7 +36,10 @@ impl Catalog {
                 (SECTION_TOPOLOGY, &self.topology),
                 (SECTION_RECORDS, &self.records),
             );
-            postcard::to_extend(&sections, MAGIC.to_vec())
+            match self.supports(Feature::StoredVersion) {
+                true => postcard::to_extend(&(sections, (SECTION_VERSION, self.version())), MAGIC.to_vec()),
+                false => postcard::to_extend(&sections, MAGIC.to_vec()),
+            }
         };
         Bytes::from(bytes.expect("a vector takes any length"))
     }
@@ -55,7 +59,9 @@ impl Catalog {
         let (applied_index, cluster, roster) = section(SECTION_MEMBERS, &mut rest)?;
         let topology = section(SECTION_TOPOLOGY, &mut rest)?;
         let records = section(SECTION_RECORDS, &mut rest)?;
-        let mut catalog = Catalog { applied_index, cluster, roster, topology, records, ..Catalog::default() };
+        let version = stored_version(&mut rest)?;
+        let mut catalog =
+            Catalog { applied_index, version, cluster, roster, topology, records, ..Catalog::default() };
         if !rest.is_empty() || !catalog.roster.is_sound() || !catalog.topology.is_consistent() {
             return Err(INVALID);
         }
@@ -71,6 +77,14 @@ fn section<T: DeserializeOwned>(tag: u8, bytes: &mut &[u8]) -> Result<T, DecodeE
     Ok(value)
 }
 
+fn stored_version(bytes: &mut &[u8]) -> Result<Version, DecodeError> {
+    if bytes.is_empty() {
+        return Ok(Version(Feature::Keyspaces.version()));
+    }
+    let version = section(SECTION_VERSION, bytes)?;
+    Feature::StoredVersion.is_in(version).then_some(Version(version)).ok_or(INVALID)
+}
+
 fn from_version_1(bytes: &[u8]) -> Result<Catalog, DecodeError> {
     let ((applied_index, cluster, nodes, summaries), rest) =
         postcard::take_from_bytes::<(u64, String, Vec<Member>, Vec<Keyspace>)>(bytes).map_err(|_| INVALID)?;
@@ -79,7 +93,7 @@ fn from_version_1(bytes: &[u8]) -> Result<Catalog, DecodeError> {
     Ok(Catalog { applied_index, cluster, roster, summaries, ..Catalog::default() })
 }
 
-/// Collects the chunks of a catalog of either version.
+/// Collects the chunks of a catalog of any version.
 #[derive(Debug, Default)]
 pub(crate) struct CatalogLoader {
     bytes: Vec<u8>,

@@ -1,4 +1,4 @@
-//! Catalog entries of cluster version 2.
+//! Catalog entries from cluster version 2 on.
 //!
 //! An entry carries the controller's decision, never the inputs of a heuristic, so a log replays identically under a later release.
 //! Variants are stored by position: only append.
@@ -38,14 +38,14 @@ pub(crate) struct ControllerState {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Update {
-    /// The first entry of a new cluster. Without a layout, `default` is group 2 on the founders.
+    /// The first entry of a new cluster at version 2. Without a layout, `default` is group 2 on the founders.
     Found {
         cluster: String,
         nodes: Vec<Member>,
         reads: String,
         default: Option<Layout>,
     },
-    /// Raises a cluster to version 2, unless its members are no longer these.
+    /// Raises a cluster from version 1 to 2, unless its members are no longer these.
     Upgrade {
         nodes: Vec<Member>,
     },
@@ -56,6 +56,19 @@ pub(crate) enum Update {
     Join {
         member: Member,
         ticket: u128,
+    },
+    /// [`Update::Found`] at version 3 or later.
+    FoundAt {
+        version: u32,
+        cluster: String,
+        nodes: Vec<Member>,
+        reads: String,
+        default: Option<Layout>,
+    },
+    /// Raises a cluster from version 2 or later, unless its members are no longer these.
+    RaiseVersion {
+        version: u32,
+        nodes: Vec<Member>,
     },
 }
 

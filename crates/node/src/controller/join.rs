@@ -8,7 +8,7 @@ use keypact_protocol::{Context, NodeId};
 use super::members::{admission, check_addresses};
 use super::message::Message;
 use super::{Controller, SECOND_NS};
-use crate::catalog::{Catalog, GroupDescriptor, PlacementState, Replication};
+use crate::catalog::{Catalog, Feature, GroupDescriptor, PlacementState, Replication};
 use crate::services::Services;
 use crate::{Member, Node, NodeIo};
 
@@ -69,7 +69,7 @@ impl Controller {
 
 /// `None` if exactly this member can be admitted now.
 pub(super) fn obstacle(cx: &Services<'_>, member: &Member) -> Option<JoinProgress> {
-    if cx.cluster_version() < 2 {
+    if !cx.catalog().supports(Feature::Joining) {
         return Some(JoinProgress::Waiting("the cluster is not at version 2 yet".to_owned()));
     }
     let roster = cx.catalog().roster();

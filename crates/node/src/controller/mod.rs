@@ -27,7 +27,7 @@ use keypact_partitioning::hash::Slot;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
-use crate::catalog::{RecordChange, System, Table, Update};
+use crate::catalog::{Feature, RecordChange, System, Table, Update};
 use crate::services::{Notice, Outcome, Services};
 use crate::{CATALOG, Member, NodeOptions, Order, OrderRefusal, SessionId};
 use cluster::SlotMap;
@@ -290,7 +290,7 @@ fn answer(cx: &Services<'_>, command: &Command, statuses: &Statuses) -> Result<V
         "cluster|myid" => reply::text(cluster::node_name(cx.id())),
         "cluster|help" => describe::help("cluster"),
         "keyspace|help" => describe::help("keyspace"),
-        _ if cx.catalog().version() == 1 => requests::unavailable(cx),
+        _ if !cx.catalog().supports(Feature::Keyspaces) => requests::unavailable(cx),
         "keyspace|list" => info::list(cx),
         "keyspace|info" => info::info(cx, info::find_keyspace(cx.catalog(), argument)?, statuses),
         "keyspace|contract" => {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use keypact_coordination::raft::{Body, Change, ChangeRefusal, Member, Membership, Role, Seat};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 
-use crate::catalog::{GroupDescriptor, PlacementState};
+use crate::catalog::{Feature, GroupDescriptor, PlacementState};
 use crate::services::Services;
 use crate::{CATALOG, DEFAULT};
 
@@ -87,7 +87,9 @@ fn take_step(cx: &mut Services<'_>, group: GroupId) {
     };
     let steps = match cx.catalog().group(group) {
         Some(descriptor) => steps_to_descriptor(cx, membership, descriptor),
-        None if group == CATALOG || cx.catalog().version() == 1 => steps_to_roster(cx, membership),
+        None if group == CATALOG || !cx.catalog().supports(Feature::Keyspaces) => {
+            steps_to_roster(cx, membership)
+        }
         None => return,
     };
     for step in steps {

@@ -6,6 +6,7 @@ use super::MILLISECOND_NS;
 use super::message::{Message, Request};
 use super::uplink::CatalogLeader;
 use crate::SessionId;
+use crate::catalog::Feature;
 use crate::services::{Module, Notice, Services};
 
 /// The most requests that wait at one node.
@@ -168,7 +169,7 @@ impl Pending {
             }
             Stage::Unsent { not_before_ns } if cx.now_ns() < *not_before_ns => None,
             Stage::Unsent { .. } | Stage::Sent { .. } => {
-                let leader = current.filter(|_| cx.catalog().version() > 1)?;
+                let leader = current.filter(|_| cx.catalog().supports(Feature::Keyspaces))?;
                 *last_id = last_id.wrapping_add(1);
                 self.stage = Stage::Sent { id: *last_id, leader };
                 Message::Request { id: *last_id, term: leader.term, request: self.request.clone() }
@@ -185,7 +186,7 @@ pub(super) fn uncertain(cause: &str) -> Value {
 
 /// Why the catalog cannot serve a request at all.
 pub(super) fn unavailable(cx: &Services<'_>) -> Value {
-    if cx.catalog().is_founded() && cx.catalog().version() == 1 {
+    if cx.catalog().is_founded() && !cx.catalog().supports(Feature::Keyspaces) {
         return Value::error(
             "UNSUPPORTED",
             "this needs cluster version 2, which begins once every node is upgraded and running",

@@ -119,9 +119,11 @@ impl Lifecycle {
     }
 
     fn reconcile(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
-        if env.shared.options.highest_version < 2 {
-            env.shared.fatal =
-                Some(String::from("the cluster is at version 2, but this node is limited to version 1"));
+        let (version, highest) = (env.shared.catalog.version(), env.shared.options.highest_version);
+        if version > highest {
+            env.shared.fatal = Some(format!(
+                "the cluster is at version {version}, but this node is limited to version {highest}"
+            ));
             return;
         }
         let (node, incarnation) = (env.id(), env.config().incarnation);

@@ -5,7 +5,7 @@ use keypact_data::Partition;
 use keypact_protocol::{Context, GroupId, Incarnation, NodeId};
 
 use super::Node;
-use crate::catalog::{DEFAULT_KEYSPACE, PlacementState};
+use crate::catalog::{DEFAULT_KEYSPACE, Feature, PlacementState};
 use crate::replica::Replica;
 use crate::{
     CATALOG, Catalog, Counters, DEFAULT, GoneStatus, Member, NodeConfig, NodeOptions, NodeStatus,
@@ -53,6 +53,13 @@ impl Node {
     #[must_use]
     pub fn cluster_version(&self) -> u32 {
         self.catalog().version()
+    }
+
+    /// Whether the cluster version has keyspaces and numbered databases.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_keyspaces(&self) -> bool {
+        self.catalog().supports(Feature::Keyspaces)
     }
 
     /// The cluster's current and removed members, as far as known here.
@@ -114,7 +121,7 @@ impl Node {
             |raft: &Raft| raft.seat() == Some(Seat::Voter) && raft.commit_index() >= raft.membership_index();
         let must_vote = |replica: &&Replica| replica.group() != CATALOG || self.catalog().is_voter(self.id());
         let mut placed = self.catalog().placed_on(self.id(), self.config().incarnation);
-        (self.cluster_version() < 2 || self.is_admitted())
+        (!self.catalog().supports(Feature::Keyspaces) || self.is_admitted())
             && placed.all(|(group, placement)| {
                 placement.state != PlacementState::Joining && self.plane.groups.get(group.id).is_some()
             })
@@ -222,7 +229,8 @@ impl Node {
                     .leader_of(*group)
                     .is_some_and(|leader| leader == self.id() || self.shared.peers.is_alive(leader))
         };
-        let is_upgrading = self.cluster_version() < 2 && self.shared.peers.all_support_upgrade();
+        let is_upgrading =
+            !self.has_keyspaces() && Feature::Keyspaces.is_in(self.shared.peers.common_version());
         let checks = [
             (!self.is_gone(), "this node was removed from the cluster"),
             (self.catalog().is_founded(), "the catalog has no leader yet"),

@@ -6,6 +6,7 @@ use keypact_protocol::{Context, NodeId};
 
 use crate::acl::Acl;
 use crate::backup::Backups;
+use crate::catalog::Feature;
 use crate::controller::Controller;
 use crate::data_plane::DataPlane;
 use crate::env::{Call, Env, MS, Shared};
@@ -263,7 +264,7 @@ impl Node {
     /// # Errors
     /// If the cluster is still at version 1.
     pub fn begin_verify(&mut self, context: Context, io: &mut dyn NodeIo) -> Result<(), String> {
-        if self.cluster_version() < 2 {
+        if !self.catalog().supports(Feature::Verification) {
             return Err(String::from("verification needs cluster version 2; upgrade every node first"));
         }
         self.for_each_replica(context, io, &mut |replica, env| replica.begin_verify(env));
@@ -314,7 +315,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
                 replica.step(Step::Start, env);
                 replica.reconfigure(env);
             });
-            if env.shared.options.highest_version >= 2 {
+            if Feature::PeerFrames.is_in(env.shared.options.highest_version) {
                 plane.ping_round(env);
             }
             env.notify_all(Notice::Start);

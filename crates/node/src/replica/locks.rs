@@ -15,6 +15,7 @@ use keypact_protocol::Bug;
 
 use super::requests::Origin;
 use super::{Freshness, Replica};
+use crate::catalog::Feature;
 use crate::env::{Env, Resume, Table};
 use crate::services::{Module, Notice};
 
@@ -95,7 +96,7 @@ impl Replica {
         env: &Env<'_>,
     ) -> bool {
         let is_write = command.spec().is_write();
-        if env.shared.options.highest_version < 2
+        if !Feature::Transactions.is_in(env.shared.options.highest_version)
             || (!is_write && (self.is_relaxed(freshness) || Bug::ReadIgnoresLocks.is_planted()))
         {
             return true;

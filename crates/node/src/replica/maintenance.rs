@@ -11,7 +11,7 @@ use super::reply_expiry::ReplyExpiry;
 use super::requests::{Ending, Pending};
 use super::{Replica, draft};
 use crate::LogLevel;
-use crate::catalog::{Eviction, Policy};
+use crate::catalog::{Eviction, Feature, Policy};
 use crate::env::{Env, MS, Shared};
 use crate::timers::{ReplicaTimer, TimerKey};
 
@@ -132,7 +132,7 @@ impl Replica {
         self.set_expiry_timer(env);
         let is_far_over = self.excess_bytes(env.shared) > EVICTION_SLACK_BYTES.max(bytes / 8);
         let has_proposed = self.may_propose()
-            && env.shared.catalog.version() >= 2
+            && env.shared.catalog.supports(Feature::MaintenanceEntries)
             && !self.is_recovering()
             && ((!self.has_locks() && self.rebase_clock(env)) || self.expire_replies(env) || self.evict(env));
         self.maintenance.is_behind_on_evictions = is_far_over && !self.is_out_of_memory(env.shared);

@@ -9,6 +9,7 @@ use super::fan_out::{FanOut, Progress};
 use super::queue::{Header, Queue, Queued, Recipient, Request};
 use super::stream::Stream;
 use super::{Input, SWEEP_NS, Scope};
+use crate::catalog::Feature;
 use crate::env::{Call, Env, Resume, Shared};
 use crate::services::{Module, Notice, Routing};
 use crate::wire::Token;
@@ -400,12 +401,14 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
             && consistency::is_ahead_of(command, catalog);
         return if must_confirm { Plan::Unconfirmed } else { Plan::Barrier };
     }
-    if catalog.version() < 2 {
-        return match spec.min_cluster_version() < 2 && header.database == 0 {
-            true => Plan::Group(DEFAULT),
-            false if shared.peers.all_support_upgrade() => Plan::Hold,
-            false => Plan::Refuse(errors::needs_upgrade),
-        };
+    let for_database = if header.database == 0 { 1 } else { Feature::Keyspaces.version() };
+    let needed = spec.min_cluster_version().max(for_database);
+    if needed > catalog.version() {
+        let is_imminent = needed <= shared.peers.common_version();
+        return if is_imminent { Plan::Hold } else { Plan::Refuse(errors::needs_upgrade) };
+    }
+    if !catalog.supports(Feature::Keyspaces) {
+        return Plan::Group(DEFAULT);
     }
     if let Some(group) = pinned_to.filter(|_| matches!(header.recipient, Recipient::Module(_))) {
         return Plan::Group(group);

@@ -7,7 +7,7 @@ use keypact_resp::Value;
 use super::connection::Streams;
 use super::queue::Queue;
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
-use crate::catalog::GROUPS_MAX;
+use crate::catalog::{Feature, GROUPS_MAX};
 use crate::env::{Env, MS};
 use crate::replica::keeps_own_state;
 use crate::wire::{Frame, Signal, Token};
@@ -26,7 +26,9 @@ pub(super) fn answer(
     match command.spec().name {
         "readonly" => queue.is_read_only = true,
         "readwrite" => queue.is_read_only = false,
-        "session|get" | "session|set" if catalog.version() < 2 => return errors::needs_upgrade(),
+        "session|get" | "session|set" if !catalog.supports(Feature::SessionTokens) => {
+            return errors::needs_upgrade();
+        }
         "session|get" => {
             let parts =
                 tokens(streams).map(|(group, token)| format!("-{}.{}.{}", group.0, token.term, token.index));
@@ -50,8 +52,9 @@ pub(super) fn answer(
 
 /// Whether the command is a `SESSION SET` whose token names a group to which this catalog routes no keys yet.
 pub(super) fn is_ahead_of(command: &Command, catalog: &Catalog) -> bool {
-    let token =
-        command.argument(2).filter(|_| command.spec().name == "session|set" && catalog.version() >= 2);
+    let token = command
+        .argument(2)
+        .filter(|_| command.spec().name == "session|set" && catalog.supports(Feature::SessionTokens));
     token
         .and_then(parse_token)
         .is_some_and(|tokens| tokens.iter().any(|(group, _)| catalog.topology().may_activate(*group)))
@@ -93,7 +96,7 @@ impl Wait {
             integer(2).ok_or(Value::error("ERR", "timeout is not an integer or out of range"))?;
         let timeout_ms = u64::try_from(timeout_ms).map_err(|_| Value::error("ERR", "timeout is negative"))?;
         let catalog = &env.shared.catalog;
-        if catalog.version() < 2 {
+        if !catalog.supports(Feature::SessionTokens) {
             return Err(errors::needs_upgrade());
         }
         let mut writes: Vec<_> = tokens(streams).map(|(group, token)| (group, token, None)).collect();

@@ -4,6 +4,7 @@
 
 use keypact_protocol::{GroupId, NodeId};
 
+use crate::catalog::Feature;
 use crate::env::{Shared, Table};
 use crate::groups::Groups;
 use crate::{Catalog, DEFAULT};
@@ -30,8 +31,10 @@ impl Target {
         let boot_id = shared.peers.boot_id(node);
         // After a reconnect the peer may be a new process, so at version 1 it must first speak as the leader again.
         let is_confirmed = || {
-            let raft =
-                groups.get(group).filter(|_| group == DEFAULT && shared.catalog.version() < 2)?.raft()?;
+            let raft = groups
+                .get(group)
+                .filter(|_| group == DEFAULT && !shared.catalog.supports(Feature::PeerFrames))?
+                .raft()?;
             Some(raft.leader_heard_ns() > shared.peers.disconnected_ns(node))
         };
         (shared.peers.is_alive(node) && (boot_id.is_some() || is_confirmed() == Some(true)))

@@ -16,7 +16,7 @@ pub(super) use self::resend::RETENTION_MARGIN_MS;
 use super::leaders::Target;
 use super::queue::{Header, Queue, Request};
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
-use crate::catalog::ReadPolicy;
+use crate::catalog::{Feature, ReadPolicy};
 use crate::env::{Env, MS, Resume};
 use crate::replica::requests::{Ending, Origin, Ticket};
 use crate::replica::{Admission, Freshness, Replica};
@@ -267,7 +267,7 @@ impl Stream {
     ) -> Option<Request> {
         let (group, shared) = (self.group, &*scope.env.shared);
         let descriptor = shared.catalog.group(group);
-        if descriptor.is_none() && shared.catalog.version() >= 2 {
+        if descriptor.is_none() && shared.catalog.supports(Feature::Keyspaces) {
             queue.reroute(group, request, false, scope.env);
             return None;
         }

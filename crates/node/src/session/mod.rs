@@ -34,6 +34,7 @@ pub(crate) use self::scripts::put;
 use self::transaction::{Execution, Transaction};
 use self::waiters::Waiters;
 use self::watch::Watches;
+use crate::catalog::Feature;
 use crate::pubsub::{Notifications, PubSub};
 use crate::services::{Module, Notice, Routing, Services};
 use crate::{LogLevel, NodeOptions, SessionId};
@@ -443,7 +444,9 @@ fn selected_database(cx: &Services<'_>, select: &Command) -> Result<u8, ErrorRep
 
 /// Refuses a feature while the cluster may contain nodes that do not know it.
 pub(crate) fn require_upgrade(cx: &Services<'_>) -> Result<(), ErrorReply> {
-    if cx.cluster_version() < 2 && (cx.options().format < 2 || cx.catalog().is_founded()) {
+    if !cx.catalog().supports(Feature::Sessions)
+        && (!Feature::Sessions.is_in(cx.options().format) || cx.catalog().is_founded())
+    {
         return Err(ErrorReply::fixed(
             "UNSUPPORTED",
             "this command needs cluster version 2: upgrade all nodes first",

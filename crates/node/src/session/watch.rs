@@ -12,6 +12,7 @@ use keypact_resp::{ErrorReply, Value};
 
 use super::{Caller, Started, route, tag};
 use crate::SessionId;
+use crate::catalog::Feature;
 use crate::services::{Routing, Services};
 
 const TTL_MS: u64 = 120_000;
@@ -124,7 +125,9 @@ impl Watches {
     }
 
     pub(super) fn release(&mut self, cx: &mut Services<'_>, session: SessionId) {
-        if let Some(watcher) = self.by_session.remove(&session).filter(|_| cx.cluster_version() >= 2) {
+        if let Some(watcher) =
+            self.by_session.remove(&session).filter(|_| cx.catalog().supports(Feature::Sessions))
+        {
             watcher.submit(cx, entry::unwatch);
         }
     }

@@ -18,5 +18,6 @@ mod routing;
 mod scripts;
 mod time;
 mod topics;
+mod upgrades;
 mod versions;
 mod wire;

@@ -24,8 +24,8 @@ fn a_rolling_upgrade_raises_the_version_after_the_last_node() {
             assert_eq!(cluster.call(node, 2, "INCR n"), Value::Integer((3 * id - 3 + node).cast_signed()));
         }
     }
-    assert!(cluster.nodes.values().all(|node| node.cluster_version() == 2));
-    assert!(cluster.worlds.values().all(|world| world.format == 2));
+    assert!(cluster.nodes.values().all(|node| node.cluster_version() == 3));
+    assert!(cluster.worlds.values().all(|world| world.format == 3));
     assert_eq!(cluster.call(1, 1, "HSET h f v"), Value::Integer(1));
 }
 

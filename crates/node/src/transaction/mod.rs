@@ -31,7 +31,7 @@ use self::link::{Link, learn_leader};
 use self::message::{Call, Message, Response};
 pub(crate) use self::plan::goes_key_by_key;
 use self::site::Site;
-use crate::catalog::System;
+use crate::catalog::{Feature, System};
 use crate::env::MS;
 use crate::groups::Groups;
 use crate::services::{Module, Notice, Outcome, Services};
@@ -93,7 +93,7 @@ impl Transactions {
         let reply = match (command.spec().name, command.arguments().len()) {
             ("txn|info", 2) => self.stats(&cx.plane.groups, cx.wall_ms()).to_value(),
             ("txn|info", 4..) => Value::error("ERR", "wrong number of arguments for 'txn|info' command"),
-            _ if cx.cluster_version() < 2 => errors::needs_upgrade(),
+            _ if !cx.catalog().supports(Feature::Transactions) => errors::needs_upgrade(),
             ("txn|list" | "txn|info", _) => return self.survey(cx, caller, command.argument(2)),
             _ => match Request::of(command, database) {
                 Some(request) => {

@@ -104,7 +104,7 @@ fn parameters(core: &Core, id: SessionId) -> BTreeMap<String, String> {
         ("tls-port", &if core.tls.is_some() { port } else { 0 }),
         ("save", &""),
         ("cluster-enabled", &if options.local_scans { "yes" } else { "no" }),
-        ("databases", &if core.node.cluster_version() >= 2 { 16 } else { 1 }),
+        ("databases", &if core.node.has_keyspaces() { 16 } else { 1 }),
         ("dir", &core.directory),
         ("port", &port),
         ("tcp-backlog", &platform::LISTEN_BACKLOG),

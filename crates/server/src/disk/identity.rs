@@ -37,6 +37,8 @@ pub struct Identity {
 
 /// What follows the identity of a node that joins. A program that does not know of such must not take it for a founder's.
 const JOINS: u8 = 1;
+/// The version of a joining node's new directory. Its cluster may be in the middle of an upgrade; the node raises the version when due.
+const JOINING_VERSION: u32 = 2;
 
 impl std::fmt::Debug for Identity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -125,7 +127,8 @@ pub fn init(folder: &Path, identity: &Identity) -> Result<(), ServeError> {
     bytes.extend(identity.joins.then_some(JOINS));
     // The version of an existing node's directory is raised only with its cluster's consent.
     if opened.identity().is_none() {
-        opened.raise_version(keypact_storage::DIRECTORY_VERSION)?;
+        let version = if identity.joins { JOINING_VERSION } else { keypact_storage::DIRECTORY_VERSION };
+        opened.raise_version(version)?;
     }
     opened.write_identity(&bytes)?;
     Ok(())

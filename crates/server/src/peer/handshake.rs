@@ -24,7 +24,7 @@
 //! ```
 
 use core::fmt;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 
 use hmac::{Hmac, KeyInit, Mac};
@@ -34,8 +34,8 @@ use sha2::Sha256;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const MAGIC: [u8; 8] = *b"KEYPACTP";
-/// The peer protocol that this program speaks.
-pub(crate) const VERSION: u16 = 1;
+/// The highest peer protocol version that this program speaks.
+const VERSION: u16 = lowest_version(keypact_node::CLUSTER_VERSION);
 /// Feature bit: greetings follow the proofs, and the connection carries probes.
 const FEATURE_PROBES: u64 = 1;
 /// Feature bit: the node understands frames about a full disk.
@@ -44,6 +44,12 @@ const HELLO_BYTES: usize = 89;
 const PROOF_BYTES: usize = 32;
 /// Length of a refusal: the reason's number.
 const REFUSAL_BYTES: usize = 1;
+
+/// The peer protocol version that a cluster requires. Releases that end at cluster version 1 or 2 speak only version 1. From 3 on the
+/// two numbers are equal, so a release that is too old for a cluster cannot connect to it.
+const fn lowest_version(cluster_version: u32) -> u16 {
+    if cluster_version <= 2 { 1 } else { cluster_version as u16 }
+}
 
 /// What one side says first.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -186,7 +192,9 @@ impl fmt::Display for Cut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Cut::NotAPeer => "it does not use the peer protocol, or uses TLS while this node does not",
-            Cut::Version => "it has no protocol version in common with this node",
+            Cut::Version => {
+                "its release and this node's have no cluster version in common; upgrade the older of the two"
+            }
             Cut::Cluster => "it belongs to another cluster",
             Cut::Stranger => "it is not the expected member",
             Cut::Incarnation => "its incarnation was removed or replaced",
@@ -232,12 +240,14 @@ pub(crate) struct Credentials {
     pub(crate) roster: RefCell<Roster>,
     /// Removed ones that are needed until their groups have let them go.
     pub(crate) needed: RefCell<Vec<(NodeId, Incarnation)>>,
+    /// As far as this node knows now.
+    pub(crate) cluster_version: Cell<u32>,
 }
 
 impl Credentials {
     fn hello(&self, traffic: Traffic, nonce: [u8; 32]) -> Hello {
         Hello {
-            versions: (VERSION, VERSION),
+            versions: (lowest_version(self.cluster_version.get()), VERSION),
             features: FEATURE_PROBES | FEATURE_DISK_STATE,
             cluster: self.cluster,
             node: self.node,
@@ -249,7 +259,7 @@ impl Credentials {
 
     /// Whether this hello is one of a member; `expected` if it was dialled.
     fn judge(&self, hello: &Hello, expected: Option<(NodeId, Traffic)>) -> Result<(), Cut> {
-        if hello.versions.0 > VERSION || hello.versions.1 < VERSION {
+        if hello.versions.0 > VERSION || hello.versions.1 < lowest_version(self.cluster_version.get()) {
             return Err(Cut::Version);
         }
         if hello.cluster != self.cluster {

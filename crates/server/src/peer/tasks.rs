@@ -158,6 +158,7 @@ impl Engine {
         let exchange = async {
             let mut transport = Transport::dial(stream, tls.as_deref(), name).await.map_err(Failed::Tls)?;
             let (binding, mut stream) = (transport.binding()?, transport.stream());
+            self.credentials.cluster_version.set(self.core.borrow().node.cluster_version());
             let hello =
                 handshake::dial(&mut stream, &self.credentials, (peer, traffic), random::bytes(), &binding)
                     .await?;
@@ -227,6 +228,7 @@ impl Engine {
         let needed = self.core.borrow().node.needed();
         self.core.borrow_mut().world.links.expect(&needed);
         self.credentials.needed.replace(needed);
+        self.credentials.cluster_version.set(self.core.borrow().node.cluster_version());
         let hello = handshake::accept(&mut stream, &self.credentials, random::bytes(), &binding).await?;
         let mut position = None;
         if hello.has_probes() {

@@ -183,5 +183,6 @@ fn credentials(identity: &Identity, node: &Node) -> Credentials {
         secret: identity.secret,
         roster: RefCell::new(node.roster().clone()),
         needed: RefCell::new(node.needed()),
+        cluster_version: node.cluster_version().into(),
     }
 }

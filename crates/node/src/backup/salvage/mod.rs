@@ -18,7 +18,7 @@ use serde::Serialize;
 
 pub use self::transactions::TransactionReport;
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
-use crate::catalog::{Change, GroupDescriptor, PlacementState, Update};
+use crate::catalog::{Change, Feature, GroupDescriptor, PlacementState, Update};
 use crate::{CATALOG, Catalog, Durability, Member, Node, Partitioning, Replication};
 
 /// What a partition may have lost.
@@ -195,7 +195,7 @@ impl Salvage {
                 "these nodes hold no catalog: their cluster never started, or they never joined it",
             ));
         }
-        if self.catalog.version() < 2 {
+        if !self.catalog.supports(Feature::Keyspaces) {
             self.update(&Update::Upgrade { nodes: self.catalog.nodes().to_vec() });
         }
         Ok(())

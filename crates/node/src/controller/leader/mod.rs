@@ -13,15 +13,15 @@ mod roles;
 mod splits;
 mod subscribers;
 mod transfers;
+mod upgrade;
 
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::message::{Envelope, Heartbeat, Request};
 use super::placement::Planner;
-use super::reconfigure::have_removed_nodes_left;
 use super::{MILLISECOND_NS, SECOND_NS, silence_limit_ns};
-use crate::catalog::{Catalog, CatalogCommand, Keyspace, Update};
+use crate::catalog::{Catalog, CatalogCommand, Feature, Keyspace, Update};
 use crate::services::Services;
 use calls::{Call, Calls};
 use keyspaces::Keyspaces;
@@ -58,8 +58,10 @@ pub(super) struct Leader {
     began_ns: u64,
     /// The catalog revision that the tasks have seen.
     revision: u64,
-    /// The proposal that founds or upgrades the cluster.
+    /// The proposal that founds the cluster, or upgrades it from version 1.
     bootstrap: Vec<Call>,
+    /// The proposal that raises a later version.
+    upgrade: Vec<Call>,
     shared: Shared,
     subscribers: Subscribers,
     keyspaces: Keyspaces,
@@ -75,6 +77,7 @@ impl Leader {
             began_ns: cx.now_ns(),
             revision: 0,
             bootstrap: Vec::new(),
+            upgrade: Vec::new(),
             shared: Shared {
                 calls: Calls::new(term),
                 nodes: Nodes::new(cx),
@@ -120,11 +123,14 @@ impl Leader {
     /// The periodic work.
     pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
         self.shared.calls.expire(cx.now_ns());
-        if cx.catalog().version() == 1 {
+        if !cx.catalog().supports(Feature::Keyspaces) {
             return self.found_or_upgrade(cx);
         }
         self.follow_catalog(cx);
         let Shared { calls, nodes, roles, transfers } = &mut self.shared;
+        if !calls.any_running(&mut self.upgrade) {
+            self.upgrade.extend(upgrade::next_step(cx).map(|update| calls.propose(cx, &update.encode())));
+        }
         nodes.expire(cx);
         roles.tick(cx, calls);
         transfers.tick(cx, nodes, roles);
@@ -136,7 +142,7 @@ impl Leader {
 
     /// Continues every task that the events of this batch may have unblocked.
     pub(super) fn advance(&mut self, cx: &mut Services<'_>) {
-        if cx.catalog().version() == 1 {
+        if !cx.catalog().supports(Feature::Keyspaces) {
             return;
         }
         self.follow_catalog(cx);
@@ -169,8 +175,7 @@ impl Leader {
             return;
         }
         let entry = if cx.catalog().is_founded() {
-            (cx.all_directories_raised() && have_removed_nodes_left(cx))
-                .then(|| Update::Upgrade { nodes: cx.catalog().nodes().to_vec() }.encode())
+            upgrade::next_step(cx).map(|update| update.encode())
         } else {
             self.first_entry(cx)
         };
@@ -182,7 +187,7 @@ impl Leader {
         let (options, config) = (cx.options(), &cx.options().config);
         let (cluster, nodes, reads) =
             (config.cluster.clone(), config.members.clone(), config.reads.name().to_owned());
-        if options.format == 1 {
+        if !Feature::Keyspaces.is_in(options.format) {
             let default =
                 Keyspace { name: "default".to_owned(), replication: "raft".to_owned(), partitions: 1, reads };
             return Some(CatalogCommand::Found { cluster, nodes, keyspaces: vec![default] }.encode().into());
@@ -201,6 +206,10 @@ impl Leader {
             default =
                 Some(Planner::with_members(cx.catalog(), &members, &|_| true).layout("default", policy));
         }
-        Some(Update::Found { cluster, nodes, reads, default }.encode())
+        let update = match Feature::StoredVersion.is_in(options.format) {
+            true => Update::FoundAt { version: options.format, cluster, nodes, reads, default },
+            false => Update::Found { cluster, nodes, reads, default },
+        };
+        Some(update.encode())
     }
 }

@@ -153,7 +153,7 @@ fn overview(core: &mut Core, cursors: &BTreeMap<u64, u64>) -> Overview {
     let status = core.node.status();
     core.world.console.peers.retain(|id, _| status.nodes.iter().any(|node| node.id == id.0));
     let now_ns = clock::now_ns();
-    if core.node.cluster_version() >= 2 && now_ns >= core.world.console.polled_ns + POLL_INTERVAL_NS {
+    if core.node.has_keyspaces() && now_ns >= core.world.console.polled_ns + POLL_INTERVAL_NS {
         core.world.console.polled_ns = now_ns;
         for peer in status.nodes.iter().filter(|node| node.alive && node.id != status.node) {
             let after = core.world.console.peers.get(&NodeId(peer.id)).map_or(0, History::last_sequence);

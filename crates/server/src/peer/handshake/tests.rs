@@ -12,6 +12,7 @@ fn credentials(node: u64) -> Credentials {
         secret: [9; 32],
         roster: RefCell::new(Roster::of((1..=3).map(|id| member(id, id)).collect())),
         needed: RefCell::default(),
+        cluster_version: Cell::new(2),
     }
 }
 
@@ -158,10 +159,19 @@ fn hello_comes_back_as_it_went() {
 
 #[test]
 fn versions_must_meet() {
-    let rows = [((1, 1), Ok(())), ((0, 9), Ok(())), ((2, 9), Err(Cut::Version)), ((0, 0), Err(Cut::Version))];
-    for (versions, expected) in rows {
+    let rows = [
+        (2, (1, 1), Ok(())),
+        (2, (0, 9), Ok(())),
+        (2, (3, 3), Ok(())),
+        (2, (4, 9), Err(Cut::Version)),
+        (2, (0, 0), Err(Cut::Version)),
+        (3, (1, 1), Err(Cut::Version)),
+        (3, (1, 3), Ok(())),
+    ];
+    for (cluster_version, versions, expected) in rows {
+        let acceptor = Credentials { cluster_version: Cell::new(cluster_version), ..credentials(2) };
         let hello = Hello { versions, ..credentials(1).hello(Traffic::Control, [1; 32]) };
-        assert_eq!(credentials(2).judge(&hello, None), expected, "{versions:?}");
+        assert_eq!(acceptor.judge(&hello, None), expected, "{versions:?} at {cluster_version}");
     }
 }
 

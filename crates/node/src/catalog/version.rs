@@ -1,0 +1,101 @@
+//! The cluster version, and the features that each version enables.
+//!
+//! Nodes of several releases serve together during a rolling upgrade. A log entry, peer message, stored format or change of replicated
+//! behaviour that an earlier release does not know is therefore used only once [`Catalog::supports`] its [`Feature`].
+//!
+//! The version never falls, but nodes learn of a rise at different times. A receiver must accept what a feature sends even if its own
+//! catalog is behind, and applying a data entry must never depend on the local catalog's version: the proposer decides, and logs it.
+
+use super::Catalog;
+use crate::Member;
+
+macro_rules! features {
+    ($($(#[$doc:meta])* $name:ident = $version:literal,)*) => {
+        /// Something that only nodes from a certain cluster version on understand.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub(crate) enum Feature {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Feature {
+            /// The cluster version that introduces it.
+            #[inline]
+            pub(crate) const fn version(self) -> u32 {
+                match self {
+                    $(Feature::$name => $version,)*
+                }
+            }
+        }
+
+        const _: () = {
+            $(assert!($version <= crate::CLUSTER_VERSION, "this release supports all of its features");)*
+        };
+    };
+}
+
+features! {
+    /// The catalog's topology and tables, the manifest, and the controllers that maintain them.
+    Keyspaces = 2,
+    /// Peer frames other than the messages of version 1, including node-level heartbeats.
+    PeerFrames = 2,
+    /// Admission with a join token.
+    Joining = 2,
+    /// Numbered databases, watches, blocking commands, scripts, `ONCE`, topics and users.
+    Sessions = 2,
+    /// `SESSION` and `WAIT`.
+    SessionTokens = 2,
+    /// Locks and two-phase commit across partitions.
+    Transactions = 2,
+    /// Backup and restore.
+    Backups = 2,
+    /// Entries at which replicas hash their state.
+    Verification = 2,
+    /// Entries that a leader logs by itself to evict keys, expire replies and rebase its clock.
+    MaintenanceEntries = 2,
+    /// The catalog stores its version. Earlier versions follow from whether it has a topology.
+    StoredVersion = 3,
+}
+
+impl Feature {
+    /// Whether a cluster, data directory or release of this version has it.
+    #[inline]
+    pub(crate) const fn is_in(self, version: u32) -> bool {
+        version >= self.version()
+    }
+}
+
+/// A cluster version, from 1 on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Version(pub(super) u32);
+
+impl Default for Version {
+    fn default() -> Version {
+        Version(1)
+    }
+}
+
+impl Catalog {
+    /// The cluster version, which decides what may be logged and sent. It rises once every member supports a later one.
+    #[must_use]
+    #[inline]
+    pub fn version(&self) -> u32 {
+        self.version.0
+    }
+
+    /// Whether every member understands the feature, now and in the future.
+    #[inline]
+    pub(crate) fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.version())
+    }
+
+    /// Applies [`Update::RaiseVersion`](super::Update::RaiseVersion).
+    pub(super) fn raise_version(&mut self, version: u32, nodes: &[Member]) -> Result<(), String> {
+        if version <= self.version() || nodes != self.nodes() {
+            return Err("the entry is out of date".to_owned());
+        }
+        self.version = Version(version);
+        // Makes every node store the version with its manifest.
+        self.topology.raise_revision();
+        Ok(())
+    }
+}
