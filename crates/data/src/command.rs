@@ -90,6 +90,18 @@ impl Command {
         Command { spec, arguments, resp3: false, caller: None }
     }
 
+    pub(crate) fn replace_argument(&mut self, index: usize, value: &[u8]) {
+        let mut parts: Vec<&[u8]> = self.arguments.iter().collect();
+        parts[index] = value;
+        self.arguments = Arguments::from_parts(&parts);
+    }
+
+    /// The database that a `SELECT` names.
+    #[doc(hidden)]
+    pub fn selected_database(&self) -> Result<u8, ErrorReply> {
+        crate::integer::database_index(self.argument(1).unwrap_or_default())
+    }
+
     pub(crate) fn to_bytes(&self) -> Bytes {
         let mut out = BytesMut::new();
         self.encode(&mut out);

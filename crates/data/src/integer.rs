@@ -2,6 +2,7 @@
 
 use keypact_resp::ErrorReply;
 
+const DATABASES: i32 = 16;
 pub(crate) const NOT_AN_INTEGER: ErrorReply =
     ErrorReply::fixed("ERR", "value is not an integer or out of range");
 
@@ -32,6 +33,17 @@ pub(crate) fn integer(text: &[u8]) -> Option<i64> {
 #[inline]
 pub(crate) fn integer_or_error(text: &[u8]) -> Result<i64, ErrorReply> {
     integer(text).ok_or(NOT_AN_INTEGER)
+}
+
+/// The number of a database, with Redis's three errors.
+pub(crate) fn database_index(text: &[u8]) -> Result<u8, ErrorReply> {
+    match i32::try_from(integer_or_error(text)?) {
+        Ok(index @ 0..DATABASES) => Ok(index as u8),
+        Ok(_) => Err(ErrorReply::err("DB index is out of range")),
+        Err(_) => {
+            Err(ErrorReply::err("value is out of range, value must between -2147483648 and 2147483647"))
+        }
+    }
 }
 
 #[cfg(test)]

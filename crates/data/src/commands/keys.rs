@@ -105,12 +105,12 @@ pub(crate) const ROWS: &[Spec] = &[
         "Lists the subcommands of MEMORY.", "", &[], Node),
     row!(246 "dump" 2, Flags::READONLY, ONE LOOK, Generic "2.6.0" "O(N)",
         "Serializes a value in Redis's format.", "key", &[VARIES], Read(dump::dump))
-        .differs("The payload is not compressed. Redis 7.0 restores it."),
+        .differs("The payload is not compressed. Redis and Valkey restore it, except a stream with a field or value of exactly 16,378 or 2,097,146 bytes."),
     row!(247 "restore" -4, GROW.and(Flags::DANGEROUS), ONE REPLACE, Generic "2.6.0" "O(N log N)",
         "Creates a key from the result of DUMP.",
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         &[], Mutate(dump::restore))
-        .differs("Reads RDB versions up to 11, except the ziplists of Redis 6 and module values."),
+        .differs("Reads payloads up to Redis 8.8 and Valkey 9, except ziplists, module values, and types added after Redis 7.2."),
     // The node runs it as a transaction, so only a script reaches the handler.
     row!(244 "move" 3, WRITE_FAST, ONE STEP, Generic "1.0.0" "O(N)",
         "Moves a key to another database.", "key db", &[], Mutate(|_, _| Err(OTHER_DATABASE)))

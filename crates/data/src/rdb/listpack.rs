@@ -1,4 +1,7 @@
-//! Redis's listpack: total bytes u32, count u16, elements, 0xff. Each element is followed by its own size.
+//! Redis's listpack: total bytes u32, count u16, elements, 0xff. Each element is followed by its back-length: its size in 7-bit groups.
+//!
+//! The back-length of a [boundary size](BOUNDARIES) has two forms. Redis 7.0 writes the *wide* one, with a leading zero
+//! group; Redis 8.8 and Valkey 9.1 write the *narrow* one. Each of them crashes on the other's.
 
 use super::Element;
 use super::codec::{Reader, decimal};
@@ -6,25 +9,44 @@ use crate::integer::integer;
 
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
+/// The element sizes that fill two, three and four groups exactly.
+const BOUNDARIES: [usize; 3] = [16_383, 2_097_151, 268_435_455];
 
-/// The number of 7-bit groups in which an element's size is written.
-fn size_bytes(size: usize) -> usize {
-    1 + [128, 16_383, 2_097_151, 268_435_455].partition_point(|limit| size >= *limit)
+/// The back-length of an element, in the wide form.
+fn back_length(size: usize) -> impl ExactSizeIterator<Item = u8> {
+    let width = 1 + usize::from(size >= 128) + BOUNDARIES.partition_point(|limit| size >= *limit);
+    (0..width).map(move |at| (size >> (7 * (width - 1 - at))) as u8 & 0x7f | u8::from(at > 0) << 7)
 }
 
-pub struct Elements<'a>(Reader<'a>);
+pub struct Elements<'a> {
+    reader: Reader<'a>,
+    reads_narrow: bool,
+    has_read_narrow: bool,
+}
 
 impl<'a> Elements<'a> {
+    /// Reads back-lengths of both forms.
     pub fn new(bytes: &'a [u8]) -> Option<Elements<'a>> {
-        Some(Elements(Reader::new(bytes.get(HEADER_BYTES..)?.strip_suffix(&[END])?, 0)))
+        let reader = Reader::new(bytes.get(HEADER_BYTES..)?.strip_suffix(&[END])?, 0);
+        Some(Elements { reader, reads_narrow: true, has_read_narrow: false })
+    }
+
+    /// Takes every back-length to be wide. Replicas of all releases must decode a logged `RESTORE` alike, so this cannot change.
+    pub(super) fn logged(bytes: &'a [u8]) -> Option<Elements<'a>> {
+        Some(Elements { reads_narrow: false, ..Elements::new(bytes)? })
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.rest.is_empty()
+        self.reader.rest.is_empty()
     }
 
     pub fn element(&mut self) -> Option<Element<'a>> {
-        let (before, reader) = (self.0.rest.len(), &mut self.0);
+        self.next_encoded().map(|(element, _)| element)
+    }
+
+    /// The next element, and its encoding without the back-length.
+    fn next_encoded(&mut self) -> Option<(Element<'a>, &'a [u8])> {
+        let (before, reader) = (self.reader.rest, &mut self.reader);
         let element = match reader.byte()? {
             small @ 0..0x80 => decimal(small.into()),
             high @ 0xc0..0xe0 => decimal((i16::from_be_bytes([high, reader.byte()?]) << 3 >> 3).into()),
@@ -39,7 +61,12 @@ impl<'a> Elements<'a> {
                 reader.take(len)?.into()
             }
         };
-        reader.take(size_bytes(before - reader.rest.len())).map(|_| element)
+        let size = before.len() - reader.rest.len();
+        // The wide form starts with 0, the narrow one with 0x7f.
+        let is_narrow = self.reads_narrow && BOUNDARIES.contains(&size) && reader.rest.first() == Some(&0x7f);
+        self.has_read_narrow |= is_narrow;
+        reader.take(back_length(size).len() - usize::from(is_narrow))?;
+        Some((element, &before[..size]))
     }
 
     pub fn integer(&mut self) -> Option<i64> {
@@ -47,10 +74,23 @@ impl<'a> Elements<'a> {
     }
 }
 
+/// The same listpack with wide back-lengths. `None` if it has no narrow one, or is malformed.
+pub(super) fn widen(bytes: &[u8]) -> Option<Vec<u8>> {
+    if bytes.len() < BOUNDARIES[0] {
+        return None;
+    }
+    let (mut elements, mut wide) = (Elements::new(bytes)?, Builder::default());
+    while !elements.is_empty() {
+        wide.push(elements.next_encoded()?.1, &[]);
+    }
+    elements.has_read_narrow.then(|| wide.finish())
+}
+
 #[derive(Default)]
 pub(super) struct Builder {
     body: Vec<u8>,
     count: u16,
+    has_boundary_size: bool,
 }
 
 impl Builder {
@@ -70,14 +110,16 @@ impl Builder {
 
     fn push(&mut self, head: &[u8], bytes: &[u8]) {
         let size = head.len() + bytes.len();
-        let groups = (0..size_bytes(size)).rev().map(|group| (size >> (7 * group)) as u8 & 0x7f);
         self.body.extend(head.iter().chain(bytes));
-        self.body.extend(groups.enumerate().map(|(index, group)| group | u8::from(index > 0) << 7));
+        self.body.extend(back_length(size));
+        self.has_boundary_size |= BOUNDARIES.contains(&size);
         self.count = self.count.saturating_add(1);
     }
 
+    /// A listpack with an element of a boundary size would crash some servers in either form. It gets a total of 0, which
+    /// makes Redis and Valkey refuse the payload, and which every release of Keypact ignores.
     pub(super) fn finish(self) -> Vec<u8> {
-        let total = (HEADER_BYTES + self.body.len() + 1) as u32;
+        let total = if self.has_boundary_size { 0 } else { (HEADER_BYTES + self.body.len() + 1) as u32 };
         [&total.to_le_bytes()[..], &self.count.to_le_bytes(), &self.body, &[END]].concat()
     }
 }

@@ -7,6 +7,7 @@
 
 mod codec;
 mod listpack;
+mod normalize;
 mod stream;
 
 use std::borrow::Cow;
@@ -132,7 +133,7 @@ fn add_scored(value: &mut Collection<'_>, member: &[u8], score: f64) -> Option<(
 }
 
 fn add_listpack(value: &mut Collection<'_>, bytes: &[u8]) -> Option<()> {
-    let mut elements = listpack::Elements::new(bytes)?;
+    let mut elements = listpack::Elements::logged(bytes)?;
     while !elements.is_empty() {
         add(value, &mut || elements.element())?;
     }

@@ -87,7 +87,7 @@ pub(super) fn read(reader: &mut Reader<'_>, tag: u8, clock_offset_ms: u64) -> Op
 
 fn read_node(reader: &mut Reader<'_>, stream: &mut Collection<'_>) -> Option<()> {
     let (base, bytes) = (halves(Id::from_be_bytes(reader.string()?[..].try_into().ok()?)), reader.string()?);
-    let (mut node, mut names) = (Elements::new(&bytes)?, Vec::new());
+    let (mut node, mut names) = (Elements::logged(&bytes)?, Vec::new());
     let (_live, _deleted, shared) = (node.integer()?, node.integer()?, node.integer()?);
     for _ in 0..shared {
         packed::push(&mut names, (&node.element()?, &[]));

@@ -5,7 +5,6 @@ use keypact_resp::{Arguments, ErrorReply, Value};
 use super::call::Call;
 use super::source::ScriptFlags;
 use crate::acl::{DISK_FULL, Denial, Origin, Restrictions};
-use crate::commands::{integer_at, require};
 use crate::{Command, CommandId, Flags, Partition, Place, blocking, entry};
 
 pub(super) const OUT_OF_MEMORY: ErrorReply =
@@ -135,6 +134,7 @@ impl Host<'_> {
     ) -> Result<Value, ErrorReply> {
         let mut command = parse(arguments)?;
         command.set_resp3(resp3);
+        command.normalize();
         let spec = command.spec();
         if spec.flags.contains(Flags::NOSCRIPT) {
             return Err(NOT_ALLOWED);
@@ -217,9 +217,7 @@ impl Host<'_> {
                 Ok(Value::Array(vec![number(self.wall_ms / 1000), number(self.wall_ms % 1000 * 1000)]))
             }
             ("select", _) => {
-                let index = integer_at(command.arguments(), 1)?;
-                require((0..16).contains(&index), "DB index is out of range")?;
-                caller.database = index as u8;
+                caller.database = command.selected_database()?;
                 Ok(Value::ok())
             }
             ("info", _) => Ok(super::info::info(&command, self.partition, self.environment.database())),

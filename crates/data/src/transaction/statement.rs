@@ -9,7 +9,7 @@ use keypact_resp::{ErrorReply, Value};
 use super::locks::{mode_of, needs_partition};
 use super::program::{Layout, Step};
 use super::steps::{export, probe, put};
-use crate::integer::integer_or_error;
+use crate::integer::database_index;
 use crate::partition::argument;
 use crate::{Command, EventClasses, Family, Flags, Partition, blocking};
 
@@ -20,7 +20,6 @@ const CROSS_PARTITION: ErrorReply = ErrorReply::fixed(
      inside MULTI must stay in one partition of one keyspace (use {tags}); nothing was applied",
 );
 const SAME_OBJECT: ErrorReply = ErrorReply::fixed("ERR", "source and destination objects are the same");
-const DATABASES: u8 = 16;
 
 #[derive(Debug)]
 enum Method {
@@ -66,19 +65,15 @@ fn total(replies: &[Value]) -> i64 {
 
 /// The destination's database, and whether an existing destination is replaced.
 fn transfer_options(command: &Command, mut database: u8) -> Result<(u8, bool), ErrorReply> {
-    let parse = |text| {
-        let index = u8::try_from(integer_or_error(text)?).ok().filter(|index| *index < DATABASES);
-        index.ok_or(ErrorReply::err("DB index is out of range"))
-    };
     if command.spec().name == "move" {
-        return Ok((parse(argument(command.arguments(), 2))?, false));
+        return Ok((database_index(argument(command.arguments(), 2))?, false));
     }
     let (mut words, mut replace) = (command.arguments().iter().skip(3), command.spec().name == "rename");
     while let Some(word) = words.next() {
         if word.eq_ignore_ascii_case(b"replace") {
             replace = true;
         } else {
-            database = parse(
+            database = database_index(
                 words
                     .next()
                     .filter(|_| word.eq_ignore_ascii_case(b"db"))

@@ -134,7 +134,14 @@ impl Sessions {
 
     /// Every client command enters here.
     #[inline]
-    pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
+    pub(crate) fn command(
+        &mut self,
+        cx: &mut Services<'_>,
+        session: SessionId,
+        seq: u64,
+        mut command: Command,
+    ) {
+        command.normalize();
         let spec = command.spec();
         if spec.place() == Place::Partition
             && !spec.flags.contains(Flags::BLOCKING)
@@ -433,12 +440,9 @@ fn route(cx: &mut Services<'_>, caller: Caller, command: Command, routing: Routi
 }
 
 fn selected_database(cx: &Services<'_>, select: &Command) -> Result<u8, ErrorReply> {
-    let text = String::from_utf8_lossy(select.argument(1).unwrap_or_default());
-    match text.parse::<i64>().ok().filter(|index| index.to_string() == text) {
-        Some(0) => Ok(0),
-        Some(index @ 1..DATABASES) => require_upgrade(cx).map(|()| index as u8),
-        Some(_) => Err(ErrorReply::err("DB index is out of range")),
-        None => Err(ErrorReply::err("value is not an integer or out of range")),
+    match select.selected_database()? {
+        0 => Ok(0),
+        index => require_upgrade(cx).map(|()| index),
     }
 }
 
