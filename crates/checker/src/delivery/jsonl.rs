@@ -22,6 +22,7 @@ use serde_json::{Map, Value as Json};
 
 use super::{DeliveryEvent, DeliveryHistory};
 use crate::error::{HistoryError, Problem};
+use crate::format::json_events::for_each_event;
 
 const FIELDS: [&str; 5] = ["process", "type", "message", "of", "upto"];
 
@@ -31,16 +32,10 @@ const FIELDS: [&str; 5] = ["process", "type", "message", "of", "upto"];
 /// The first line that is malformed or impossible.
 pub fn read_delivery(text: &str) -> Result<DeliveryHistory, HistoryError> {
     let mut history = DeliveryHistory::new();
-    for (number, line) in text.lines().enumerate() {
-        let number = u32::try_from(number + 1).unwrap_or(u32::MAX);
-        if line.trim().is_empty() {
-            continue;
-        }
-        let event: Map<String, Json> = serde_json::from_str(line).map_err(|error| {
-            HistoryError::at(number, error.column().max(1) as u32, Problem::Json(error.to_string()))
-        })?;
-        record(&mut history, &event, number).map_err(|problem| HistoryError::at(number, 1, problem))?;
-    }
+    for_each_event(text, |event| {
+        event.check_spelling(&FIELDS)?;
+        record(&mut history, &event.fields, event.line).map_err(|problem| event.error(None, problem))
+    })?;
     Ok(history)
 }
 
@@ -57,9 +52,6 @@ fn text<'a>(event: &'a Map<String, Json>, field: &'static str) -> Result<&'a str
 }
 
 fn record(history: &mut DeliveryHistory, event: &Map<String, Json>, line: u32) -> Result<(), Problem> {
-    if let Some(unknown) = event.keys().find(|name| !FIELDS.contains(&name.as_str())) {
-        return Err(Problem::UnknownField(unknown.clone()));
-    }
     let kind = text(event, "type")?;
     if kind == "rest" {
         history.comes_to_rest();

@@ -110,7 +110,7 @@ fn malformed_lines_are_named() {
             "{\"process\":1,\"type\":\"broadcast\",\"message\":\"a\"}\n{\"process\":2,\"type\":\"broadcast\",\"message\":\"a\"}",
             "broadcast before",
         ),
-        ("[]", "not JSON"),
+        ("[1]", "not JSON"),
     ];
     for (text, what) in table {
         let error = read_delivery(text).expect_err(text).to_string();

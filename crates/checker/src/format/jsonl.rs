@@ -25,6 +25,7 @@ use std::fmt::Write as _;
 
 use serde_json::{Map, Value as Json};
 
+use super::json_events::for_each_event;
 use super::{canonical, is_named, other_operation};
 use crate::error::{HistoryError, Problem};
 use crate::history::{Answer, Call, History, Outcome, Recorder, Value};
@@ -37,24 +38,11 @@ const FIELDS: [&str; 7] = ["process", "type", "time_ns", "op", "key", "value", "
 /// The first line that is malformed or impossible.
 pub fn read_jsonl(text: &str) -> Result<History, HistoryError> {
     let mut recorder = Recorder::new();
-    for (number, line) in text.lines().enumerate() {
-        let number = u32::try_from(number + 1).unwrap_or(u32::MAX);
-        if line.trim().is_empty() {
-            continue;
-        }
-        let event: Map<String, Json> = serde_json::from_str(line).map_err(|error| {
-            let mut message = error.to_string();
-            if let Some(place) = message.find(" at line ") {
-                message.truncate(place);
-            }
-            HistoryError::at(number, error.column().max(1) as u32, Problem::Json(message))
-        })?;
-        record(&mut recorder, &event, number).map_err(|(field, problem)| {
-            let at = field.and_then(|field| line.find(&format!("\"{field}\"")));
-            let column = at.map_or(1, |at| line[..at].chars().count() as u32 + 1);
-            HistoryError::at(number, column, problem)
-        })?;
-    }
+    for_each_event(text, |event| {
+        event.check_spelling(&FIELDS)?;
+        record(&mut recorder, &event.fields, event.line)
+            .map_err(|(field, problem)| event.error(field, problem))
+    })?;
     Ok(recorder.into_history())
 }
 
@@ -66,9 +54,6 @@ fn bad(field: &'static str, found: &Json, wanted: &'static str) -> FieldProblem 
 }
 
 fn record(recorder: &mut Recorder, event: &Map<String, Json>, line: u32) -> Result<(), FieldProblem> {
-    if let Some(unknown) = event.keys().find(|name| !FIELDS.contains(&name.as_str())) {
-        return Err((None, Problem::UnknownField(unknown.clone())));
-    }
     let process = event.get("process").ok_or((None, Problem::MissingField("process")))?;
     let process = process.as_u64().ok_or_else(|| bad("process", process, "a whole number from 0"))?;
     let time_ns = match event.get("time_ns") {
@@ -157,6 +142,10 @@ fn answer(call: &Call, event: &Map<String, Json>) -> Result<Answer, FieldProblem
     let told = event.get("value");
     match call {
         Call::Read | Call::GetSet(_) => match told {
+            // The answer may be in the unknown field, and a read without one would pass any check.
+            None if event.keys().any(|name| !FIELDS.contains(&name.as_str())) => {
+                Err((None, Problem::MissingField("value")))
+            }
             None => Ok(Answer::Nothing),
             told => Ok(Answer::Value(value("value", told)?)),
         },

@@ -3,6 +3,7 @@
 pub mod edn;
 pub mod edn_history;
 pub mod jepsen_log;
+pub(crate) mod json_events;
 pub mod jsonl;
 #[cfg(test)]
 mod tests;
@@ -52,7 +53,7 @@ impl Format {
         let text = text.trim_start_matches(|c: char| c.is_whitespace() || c == ',' || c == '\u{feff}');
         match text.chars().next() {
             None => Format::Jsonl,
-            Some('{') if text[1..].trim_start().starts_with(['"', '}']) => Format::Jsonl,
+            Some(_) if json_events::is_json(text) => Format::Jsonl,
             Some('{' | '[' | '(' | ';' | '#') => Format::Edn,
             Some(_) => Format::JepsenLog,
         }

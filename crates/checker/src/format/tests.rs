@@ -63,7 +63,7 @@ fn json_lines_are_refused_where_they_are_wrong() {
             42,
             "BadField",
         ),
-        ("{\"process\":1,\"type\":\"invoke\",\"op\":\"get\",\"colour\":1}", 1, "UnknownField"),
+        ("{\"process\":1,\"type\":\"invoke\",\"op\":\"get\",\"kye\":1}", 41, "UnknownField"),
         ("{\"process\":1,\"type\":\"invoke\",\"op\":\"get\",\"time_ns\":\"now\"}", 41, "BadField"),
     ] {
         let (at, found, problem) = refused(line);

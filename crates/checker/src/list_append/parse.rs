@@ -24,6 +24,7 @@ use super::{ListOutcome, ListTransaction, MicroOperation};
 use crate::error::{CheckError, HistoryError, Problem};
 use crate::format::Format;
 use crate::format::edn::{self, Edn, Located};
+use crate::format::json_events::for_each_event;
 use crate::history::{Moment, Value};
 
 /// Reads a file, whose format is told by its first characters.
@@ -132,17 +133,11 @@ const WANTED: &str = "a list of [append key element] and [r key list]";
 
 fn json_events(text: &str) -> Result<Vec<Event>, HistoryError> {
     let mut events = Vec::new();
-    for (number, line) in text.lines().enumerate() {
-        let number = u32::try_from(number + 1).unwrap_or(u32::MAX);
-        if line.trim().is_empty() {
-            continue;
-        }
-        let wrong = |problem| HistoryError::at(number, 1, problem);
-        let json: Json = serde_json::from_str(line).map_err(|error| {
-            HistoryError::at(number, error.column().max(1) as u32, Problem::Json(error.to_string()))
-        })?;
+    for_each_event(text, |event| {
+        event.check_spelling(&["process", "type", "value"])?;
+        let (json, wrong) = (&event.fields, |problem| event.error(None, problem));
         let process = json.get("process").ok_or_else(|| wrong(Problem::MissingField("process")))?;
-        let Some(process) = process.as_u64() else { continue };
+        let Some(process) = process.as_u64() else { return Ok(()) };
         let kind =
             json.get("type").and_then(Json::as_str).ok_or_else(|| wrong(Problem::MissingField("type")))?;
         let name = json.get("op").or_else(|| json.get("f"));
@@ -157,8 +152,16 @@ fn json_events(text: &str) -> Result<Vec<Event>, HistoryError> {
             Some(other) => return Err(wrong(bad(other, WANTED))),
         };
         let time_ns = json.get("time_ns").or_else(|| json.get("time")).and_then(Json::as_u64);
-        events.push(Event { process, kind: kind.to_owned(), operations, time_ns, line: number, column: 1 });
-    }
+        events.push(Event {
+            process,
+            kind: kind.to_owned(),
+            operations,
+            time_ns,
+            line: event.line,
+            column: 1,
+        });
+        Ok(())
+    })?;
     Ok(events)
 }
 

@@ -32,7 +32,7 @@ Deliveries are one JSON object a line, the lines of each process in its own orde
   {"process":3,"type":"skip","of":1,"upto":4}      it joined after the first 4 messages of process 1
   {"process":2,"type":"crash"}   {"process":2,"type":"start"}
   {"type":"rest"}                                  nothing is in flight, so agreement is checked
-The format is detected from the content: JSON lines, EDN (Jepsen, Knossos) or a Jepsen log.
+The format is detected from the content: JSON lines or a JSON array, EDN (Jepsen, Knossos) or a Jepsen log.
 A table of expected verdicts has the columns path, check, valid; an undecided row counts as wrong.
 Exit codes: 0 the property holds (all rows are right); 1 it is violated or undecided; 2 a file is unreadable or has no operations."#;
 
