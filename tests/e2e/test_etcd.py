@@ -3,6 +3,7 @@
 import hashlib
 import json
 import shutil
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -52,6 +53,29 @@ def test_the_catalog_outlives_its_leader_and_reaches_a_new_node_after_compaction
         second.cli("node", "drain", 1)
         second.cli("node", "remove", 1)
         wait_for(lambda: new("GET", "chained:k") == b"v")
+
+
+def test_watches_and_leases_work_through_the_grpc_proxy(etcd, make_cluster):
+    port = free_port()
+    flags = [f"--endpoints=127.0.0.1:{etcd.ports[0]}", f"--listen-addr=127.0.0.1:{port}"]
+    command = ["etcd", "grpc-proxy", "start", *flags, f"--advertise-client-url=127.0.0.1:{port}"]
+
+    def leases():
+        found = etcd("get", "/", "--prefix", "-w", "json")
+        return {pair["lease"] for pair in json.loads(found)["kvs"] if "lease" in pair}
+
+    with subprocess.Popen(command, cwd=etcd.directory) as proxy:
+        try:
+            wait_for(lambda: Connection("127.0.0.1", port), "the proxy").close()
+            node = make_cluster(1, init=["--catalog", f"etcd://127.0.0.1:{port}"]).nodes[0]
+            create(node, "chained", "REPLICATION", "chain")
+            writes(node, "chained:k")
+            # The node's lease outlives one that is longer and is never renewed.
+            own, idle = leases(), etcd("lease", "grant", 3).split()[1]
+            wait_for(lambda: idle not in etcd("lease", "list"), "the idle lease to expire")
+            assert leases() == own and len(own) == 1
+        finally:
+            proxy.kill()
 
 
 def test_raft_serves_without_etcd_and_an_emptied_etcd_is_refused(etcd, make_cluster):

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use prost::Message;
+use tokio::sync::oneshot;
 use tonic::client::Grpc;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
@@ -82,9 +84,15 @@ fn key_range(keys: Range<String>, limit: u32) -> KeyRange {
     KeyRange { key: keys.start, range_end: keys.end, limit: limit.into() }
 }
 
+/// Keeps a call's request stream open until it is dropped. etcd's gRPC proxy cancels a streaming call that is half-closed.
+type KeepOpen = oneshot::Sender<()>;
+
 /// Notifications that keys in a range have changed.
 #[derive(Debug)]
-pub struct Watch(Streaming<WatchResponse>);
+pub struct Watch {
+    responses: Streaming<WatchResponse>,
+    _requests: KeepOpen,
+}
 
 impl Watch {
     /// Waits for a change. Returns `false` if compaction has ended the watch: changes were missed then. Safe to cancel.
@@ -92,7 +100,7 @@ impl Watch {
     /// # Errors
     /// The watch ended for another reason.
     pub async fn changed(&mut self) -> Result<bool, Error> {
-        match self.0.message().await? {
+        match self.responses.message().await? {
             Some(response) if response.compact_revision > 0 => Ok(false),
             Some(response) if response.canceled => {
                 Err(Error(format!("the watch was cancelled: {}", response.cancel_reason)))
@@ -119,7 +127,7 @@ impl Client {
         client.metadata.insert("hasleader", MetadataValue::from_static("true"));
         if let Some((name, password)) = config.login.clone() {
             match client
-                .open("Auth/Authenticate", AuthenticateRequest { name, password }, LOGIN_TIMEOUT)
+                .open("Auth/Authenticate", AuthenticateRequest { name, password }, None, LOGIN_TIMEOUT)
                 .await
             {
                 Ok((AuthenticateResponse { token }, _)) => {
@@ -155,16 +163,22 @@ impl Client {
 
     /// Renews a lease. Returns `false` if it has expired.
     pub async fn renew(&self, id: i64) -> Result<bool, Error> {
-        let LeaseResponse { ttl, .. } =
-            self.call("Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id }).await?;
+        let (requests, closed) = oneshot::channel();
+        let (LeaseResponse { ttl, .. }, mut responses) =
+            self.open("Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id }, Some(closed), TIMEOUT).await?;
+        drop::<KeepOpen>(requests);
+        // etcd ends the call with success, its proxy with an error. Waiting for either avoids a reset.
+        tokio::time::timeout(TIMEOUT, responses.trailers()).await.map_err(|_| timed_out())?.ok();
         Ok(ttl > 0)
     }
 
     /// Watches a range from now on.
     pub async fn watch(&self, keys: Range<String>) -> Result<Watch, Error> {
         let request = WatchRequest { create: Some(key_range(keys, 0)) };
-        let (created, stream): (WatchResponse, _) = self.open("Watch/Watch", request, TIMEOUT).await?;
-        if created.canceled { Err(Error(created.cancel_reason)) } else { Ok(Watch(stream)) }
+        let (_requests, closed) = oneshot::channel();
+        let (created, responses): (WatchResponse, _) =
+            self.open("Watch/Watch", request, Some(closed), TIMEOUT).await?;
+        if created.canceled { Err(Error(created.cancel_reason)) } else { Ok(Watch { responses, _requests }) }
     }
 
     async fn call<R: Message + Default + 'static>(
@@ -172,26 +186,29 @@ impl Client {
         method: &str,
         message: impl Message + 'static,
     ) -> Result<R, Status> {
-        let (response, mut stream) = self.open(method, message, TIMEOUT).await?;
+        let (response, mut stream) = self.open(method, message, None, TIMEOUT).await?;
         // Dropping the stream before its trailers would reset it.
         tokio::time::timeout(TIMEOUT, stream.trailers()).await.map_err(|_| timed_out())??;
         Ok(response)
     }
 
-    /// Sends one message, and returns the first response and the stream of the others.
+    /// Sends one message, and returns the first response and the stream of the others. The request stream ends
+    /// after the message, or when the sender of `closed` is dropped.
     async fn open<R: Message + Default + 'static>(
         &self,
         method: &str,
         message: impl Message + 'static,
+        closed: Option<oneshot::Receiver<()>>,
         timeout: Duration,
     ) -> Result<(R, Streaming<R>), Status> {
         let path = format!("/etcdserverpb.{method}").parse().expect("method names are valid paths");
-        let mut request = Request::new(message);
+        let end = stream::iter(closed).filter_map(|closed| async { closed.await.ok().and(None) });
+        let mut request = Request::new(stream::iter([message]).chain(end));
         *request.metadata_mut() = self.metadata.clone();
         let exchange = async {
             let mut grpc = Grpc::new(self.channel.clone());
             grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            let mut stream = grpc.server_streaming(request, path, ProstCodec::default()).await?.into_inner();
+            let mut stream = grpc.streaming(request, path, ProstCodec::default()).await?.into_inner();
             let first = stream.message().await?.ok_or_else(|| Status::internal("the response is empty"))?;
             Ok((first, stream))
         };
