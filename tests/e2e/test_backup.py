@@ -4,7 +4,9 @@ import json
 import os
 import random
 import subprocess
+import threading
 from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 from harness import BINARY, Error, keypact, wait_for
@@ -12,6 +14,7 @@ from ports import free_port
 from sample_data import check_other_state, contents, create_keyspaces, fill, is_balanced, policies, run, transfers
 
 FORMAT = "keypact-backup-1"
+NO_ROOTS = {"SSL_CERT_FILE": "/dev/null", "SSL_CERT_DIR": "/nonexistent"}
 
 
 def info(node, field):
@@ -210,7 +213,36 @@ def test_s3(node, s3):
     assert "backed up" in cli("backup", "s3://backups/a/monday").stdout
     assert "already holds a backup" in cli("backup", "s3://backups/a/monday/").stderr
     assert "manifest.json is missing" in cli("restore", "s3://backups/a").stderr
+    missing = cli("restore", "s3://absent/monday")
+    assert missing.returncode == 2 and "the bucket does not exist" in missing.stderr
     assert node("FLUSHALL") == "OK"
-    assert "restored" in cli("restore", "s3://backups/a/monday").stdout
+    assert "restored" in cli("restore", "s3://backups/a/monday", **NO_ROOTS).stdout
     is_equal = node("GET", "key") == value
     assert is_equal
+
+
+def check_on_s3(endpoint, **env):
+    env |= {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"}
+    return keypact("restore", "s3://bucket/monday", "--check", "--s3-endpoint", endpoint, env=env, check=False)
+
+
+def test_https_without_trusted_certificates_is_explained():
+    done = check_on_s3(f"https://127.0.0.1:{free_port()}", **NO_ROOTS)
+    assert done.returncode == 2 and "no trusted certificates" in done.stderr
+
+
+@pytest.mark.long
+def test_s3_is_retried_beyond_the_ten_times_of_its_client():
+    statuses = [503] * 15
+
+    class Overloaded(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(statuses.pop() if statuses else 403)
+            self.send_header("Content-Length", "0")
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Overloaded) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        done = check_on_s3(f"http://127.0.0.1:{server.server_port}")
+        server.shutdown()
+    assert not statuses and "403" in done.stderr

@@ -3,6 +3,7 @@
 //! A backup is one byte stream, stored in numbered files, and a [`Manifest`] with their checksums. The manifest is written
 //! last, so a backup without one is incomplete. All calls block, and hold at most one file in memory.
 
+mod directory;
 mod location;
 mod manifest;
 mod reader;
@@ -36,7 +37,7 @@ pub enum Error {
         problem: &'static str,
     },
     /// The file system or the S3 server failed.
-    #[error("cannot {operation} {location}: {source}")]
+    #[error("cannot {operation} {location}: {}", with_causes(&**source))]
     Storage {
         /// What was tried.
         operation: &'static str,
@@ -45,4 +46,13 @@ pub enum Error {
         /// The cause.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+}
+
+/// An error's text, followed by those causes that it does not repeat. The HTTP client's own texts only name a layer.
+fn with_causes(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| cause.source()).map(ToString::to_string);
+    causes.fold(
+        error.to_string(),
+        |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") },
+    )
 }

@@ -1,17 +1,20 @@
 //! A directory or an S3 prefix, as a flat set of files.
 
 use std::ffi::OsStr;
-use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use tokio::runtime::Runtime;
 
-use crate::Error;
+use crate::{Error, directory, with_causes};
+
+/// How long a request is retried. Shorter than the time for which the cluster keeps an idle backup.
+const RETRY_FOR: Duration = Duration::from_secs(60);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// Settings for `s3://` locations. The standard `AWS_*` variables supply the rest.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +34,8 @@ pub struct Location {
     pub(crate) name: String,
     store: Box<dyn ObjectStore>,
     prefix: Path,
+    /// Set for a directory, which is written without `store`.
+    directory: Option<PathBuf>,
     runtime: Runtime,
 }
 
@@ -42,24 +47,34 @@ impl Location {
     pub fn open(target: &OsStr, s3: &S3Options, create: bool) -> Result<Location, Error> {
         let name = target.to_string_lossy().into_owned();
         let unusable = |reason: String| Error::Location(format!("cannot use {name}: {reason}"));
-        let (store, prefix) = match name.split_once("://") {
-            None => directory(target.as_ref(), create),
-            Some(("file", path)) => directory(path.as_ref(), create),
-            Some(("s3", path)) => bucket(path, s3),
-            Some(_) => Err(String::from("expected a directory or s3://bucket/prefix")),
-        }
-        .map_err(unusable)?;
+        let local = |path: PathBuf| (directory::open(&path, create), Some(path));
+        let (opened, directory) = match name.split_once("://") {
+            None => local(target.into()),
+            Some(("file", path)) => local(path.into()),
+            Some(("s3", path)) => (bucket(path, s3), None),
+            Some(_) => (Err(String::from("expected a directory or s3://bucket/prefix")), None),
+        };
+        let (store, prefix) = opened.map_err(unusable)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| unusable(error.to_string()))?;
-        Ok(Location { name, store, prefix, runtime })
+        Ok(Location { name, store, prefix, directory, runtime })
     }
 
     fn path(&self, file: &str) -> Path {
         self.prefix.parts().chain([file.into()]).collect()
     }
 
-    fn failed(&self, operation: &'static str, error: object_store::Error) -> Error {
-        Error::Storage { operation, location: self.name.clone(), source: error.into() }
+    fn failed(
+        &self,
+        operation: &'static str,
+        error: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+    ) -> Error {
+        let source = error.into();
+        // The client passes on S3's error code only as part of the response's text.
+        if source.to_string().contains("<Code>NoSuchBucket</Code>") {
+            return Error::Location(format!("cannot use {}: the bucket does not exist", self.name));
+        }
+        Error::Storage { operation, location: self.name.clone(), source }
     }
 
     pub(crate) fn damaged(&self, file: &str, problem: &'static str) -> Error {
@@ -76,25 +91,32 @@ impl Location {
         match self.runtime.block_on(self.store.get(&self.path(file))) {
             Ok(found) if found.meta.size > max_bytes as u64 => Err(self.damaged(file, "is too long")),
             Ok(found) => self.runtime.block_on(found.bytes()).map_err(|error| self.failed("read", error)),
-            Err(object_store::Error::NotFound { .. }) => Err(self.damaged(file, "is missing")),
+            // A missing bucket gives the same status as a missing file.
+            Err(object_store::Error::NotFound { .. }) => match self.list() {
+                Err(no_bucket @ Error::Location(_)) => Err(no_bucket),
+                _ => Err(self.damaged(file, "is missing")),
+            },
             Err(error) => Err(self.failed("read", error)),
         }
     }
 
     /// Atomic and durable.
     pub(crate) fn write(&self, file: &str, bytes: Bytes) -> Result<(), Error> {
-        let written = self.runtime.block_on(self.store.put(&self.path(file), bytes.into()));
+        self.put(file, bytes, PutMode::Overwrite)
+    }
+
+    fn put(&self, file: &str, bytes: Bytes, mode: PutMode) -> Result<(), Error> {
+        if let Some(directory) = &self.directory {
+            let written = directory::write(directory, file, &bytes, mode == PutMode::Overwrite);
+            return written.map_err(|error| self.failed("write to", error));
+        }
+        let written = self.runtime.block_on(self.store.put_opts(&self.path(file), bytes.into(), mode.into()));
         written.map(drop).map_err(|error| self.failed("write to", error))
     }
 
     /// As [`Location::write`], but fails if the file exists with other contents.
     pub(crate) fn write_new(&self, file: &str, bytes: Bytes) -> Result<(), Error> {
-        let path = self.path(file);
-        if self
-            .runtime
-            .block_on(self.store.put_opts(&path, bytes.clone().into(), PutMode::Create.into()))
-            .is_ok()
-        {
+        if self.put(file, bytes.clone(), PutMode::Create).is_ok() {
             return Ok(());
         }
         // Some stores have no conditional write, and a retried request can collide with itself.
@@ -115,20 +137,7 @@ impl Location {
     }
 }
 
-type Opened = Result<(Box<dyn ObjectStore>, Path), String>;
-
-fn directory(path: &std::path::Path, create: bool) -> Opened {
-    if create && !path.exists() {
-        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.and_then(|()| std::fs::File::open(path.join(".."))?.sync_all())
-            .map_err(|error| error.to_string())?;
-    }
-    if !path.metadata().map_err(|error| error.to_string())?.is_dir() {
-        return Err(String::from("it is not a directory"));
-    }
-    let store = LocalFileSystem::new_with_prefix(path).map_err(|error| error.to_string())?;
-    Ok((Box::new(store.with_fsync(true)), Path::default()))
-}
+pub(crate) type Opened = Result<(Box<dyn ObjectStore>, Path), String>;
 
 fn bucket(path: &str, options: &S3Options) -> Opened {
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
@@ -137,7 +146,19 @@ fn bucket(path: &str, options: &S3Options) -> Opened {
     let provider = rustls::crypto::ring::default_provider();
     // It fails only if the process already has a provider.
     provider.install_default().ok();
-    let store = builder.build().map_err(|error| error.to_string())?;
+    let is_http =
+        builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint).is_some_and(|url| url.starts_with("http:"));
+    // The client loads the system's authorities even if it will never use TLS.
+    let without_roots = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
+    let built = builder.clone().build().or_else(|error| {
+        if is_http { builder.with_config(without_roots, "true").build() } else { Err(error) }
+    });
+    let store = built.map_err(|error| match with_causes(&error) {
+        text if text.contains("No CA certificates") => String::from(
+            "this system has no trusted certificates for HTTPS: install ca-certificates, or set SSL_CERT_FILE",
+        ),
+        text => text,
+    })?;
     Ok((Box::new(store), Path::parse(prefix).map_err(|error| error.to_string())?))
 }
 
@@ -171,7 +192,9 @@ pub(crate) fn configure(
         builder = builder.with_allow_http(url.scheme() == "http");
         builder = builder.with_config(Key::S3Endpoint, url.as_str().trim_end_matches('/'));
     }
-    // Shorter than the time for which the cluster keeps an idle backup.
-    let retry = RetryConfig { retry_timeout: Duration::from_secs(60), ..RetryConfig::default() };
+    // Retrying ends at whichever limit comes first, so the count must exceed what fits into the time.
+    let backoff = BackoffConfig { max_backoff: RETRY_PAUSE_MAX, ..BackoffConfig::default() };
+    let max_retries = RETRY_FOR.div_duration_f64(backoff.init_backoff) as usize;
+    let retry = RetryConfig { backoff, max_retries, retry_timeout: RETRY_FOR };
     Ok(builder.with_bucket_name(bucket).with_region(region).with_retry(retry))
 }
