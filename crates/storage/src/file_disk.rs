@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 use crate::disk::Disk;
 use crate::error::StorageError;
 use crate::platform;
+use crate::private::{DIRECTORY_MODE, FILE_MODE, restrict_data_directory};
 use crate::real_file::RealFile;
 
 const LOCK: &str = "lock";
@@ -38,6 +40,7 @@ impl FileDisk {
         let name = folder.display().to_string();
         make_folder(&folder).map_err(|e| StorageError::io("create the directory", name.clone(), e))?;
         let lock = lock(&folder.join(LOCK), &name)?;
+        restrict_data_directory(&folder);
         let directory =
             fs::File::open(&folder).map_err(|e| StorageError::io("open the directory", name.clone(), e))?;
         directory.sync_all().map_err(|e| StorageError::io("sync the directory", name, e))?;
@@ -69,6 +72,13 @@ impl FileDisk {
         &self.inner.folder
     }
 
+    /// The node's files that other users can still reach, because their modes could not be changed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exposed_files(&self) -> Vec<PathBuf> {
+        restrict_data_directory(&self.inner.folder)
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         assert!(!name.contains('/') && !name.starts_with('.'), "{name} is not a plain file name");
         self.inner.folder.join(name)
@@ -79,7 +89,7 @@ impl FileDisk {
 fn make_folder(folder: &Path) -> io::Result<()> {
     let folder = std::path::absolute(folder)?;
     let missing = folder.ancestors().take_while(|path| !path.is_dir()).count();
-    fs::create_dir_all(&folder)?;
+    fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&folder)?;
     folder.ancestors().skip(1).take(missing).try_for_each(|parent| fs::File::open(parent)?.sync_all())
 }
 
@@ -90,6 +100,7 @@ fn lock(path: &Path, folder: &str) -> Result<fs::File, StorageError> {
         .write(true)
         .create(true)
         .truncate(false)
+        .mode(FILE_MODE)
         .open(path)
         .map_err(error)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -112,7 +123,7 @@ impl Disk for FileDisk {
     type File = RealFile;
 
     fn create(&self, name: &str) -> io::Result<RealFile> {
-        let options = fs::OpenOptions::new().read(true).write(true).create_new(true).clone();
+        let options = fs::OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE).clone();
         Ok(RealFile::new(options.open(self.path(name))?))
     }
 

@@ -77,6 +77,7 @@ mod inventory;
 mod layout;
 mod memory_disk;
 mod platform;
+mod private;
 mod rate;
 mod real_file;
 mod recover;

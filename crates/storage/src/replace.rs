@@ -24,7 +24,7 @@ pub struct Replacement {
 }
 
 /// The directory may also hold an operator's files, such as the configuration.
-fn is_node_file(name: &str) -> bool {
+pub(crate) fn is_node_file(name: &str) -> bool {
     let name = name.trim_end_matches(".tmp");
     ["format", "identity", "inventory", "witness", "log.created", "log.new", "log.repair"].contains(&name)
         || ["wal-", "spare-", "checkpoint-"].iter().any(|prefix| name.starts_with(prefix))
