@@ -41,3 +41,9 @@ pub use offline::read_stopped;
 pub use options::{Options, TlsFiles, parse_bytes};
 pub use runtime::{Served, Shutdown, run, run_with};
 pub use settings::{Bind, Limits, Listeners, Settings};
+
+/// For the `keypact` binary. Outside the compatibility promise.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::platform::listen::listen;
+}

@@ -2,6 +2,7 @@
 //!
 //! The dispatcher calls [`Core::admit`] only if one of them applies, so other connections pay two comparisons.
 
+mod exposure;
 mod log;
 mod users;
 
@@ -16,6 +17,7 @@ use tokio::sync::watch;
 
 pub(crate) use users::{Account, Users, hash, hex};
 
+pub(crate) use self::exposure::Exposure;
 use self::log::{Event, Log};
 use crate::admin;
 use crate::client::Connection;
@@ -37,13 +39,21 @@ pub(crate) struct Access {
     /// A joining node does not know the users until it has the catalog.
     pub(crate) is_joining: bool,
     pub(crate) log: Log,
+    pub(crate) exposure: Exposure,
 }
 
 impl Access {
     pub(crate) fn new(initial: &Users, node: &Node) -> Access {
         let users = Arc::new(initial.reloaded(node));
         let (published, seen) = (watch::Sender::new(users.clone()), (0, node.users_revision()));
-        Access { users, published, seen, is_joining: is_joining(node), log: Log::new() }
+        Access {
+            users,
+            published,
+            seen,
+            is_joining: is_joining(node),
+            log: Log::new(),
+            exposure: Exposure::default(),
+        }
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Users>> {
@@ -170,6 +180,7 @@ impl Core {
             return false;
         }
         access.users = Arc::new(access.users.reloaded(&self.node));
+        access.exposure.review(&access.users);
         access.published.send_replace(access.users.clone());
         for id in self.world.clients.ids() {
             self.update_connection(id, was_joining);

@@ -42,6 +42,8 @@ pub(crate) struct Users {
     operator: Option<Arc<Account>>,
     /// The password in the node's settings.
     pub(crate) configured: Option<PasswordHash>,
+    /// That password without the byte order mark, line ending or spaces that files and variables tend to add.
+    trimmed: Option<PasswordHash>,
     /// Whether the catalog holds any user.
     pub(crate) are_stored: bool,
 }
@@ -53,7 +55,11 @@ impl Users {
             Arc::new(Account { name: Identity::OPERATOR.into(), user })
         });
         let configured = password.map(|password| hash(password.as_bytes()));
-        let mut users = Users { accounts: BTreeMap::new(), operator, configured, are_stored: false };
+        let trimmed = password
+            .map(|password| password.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}'))
+            .filter(|trimmed| !trimmed.is_empty())
+            .map(|trimmed| hash(trimmed.as_bytes()));
+        let mut users = Users { accounts: BTreeMap::new(), operator, configured, trimmed, are_stored: false };
         users.insert(DEFAULT_USER, User::initial_default());
         users
     }
@@ -91,6 +97,9 @@ impl Users {
     pub(crate) fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
         // Hashed first, so that an unknown user takes as long as a wrong password.
         let given = hash(password);
-        self.get(name).filter(|account| account.user.accepts(&given)).cloned()
+        let untrimmed = self.configured.filter(|_| name == DEFAULT_USER && self.trimmed == Some(given));
+        let accepts =
+            |account: &&Arc<Account>| [given].iter().chain(&untrimmed).any(|hash| account.user.accepts(hash));
+        self.get(name).filter(accepts).cloned()
     }
 }

@@ -20,6 +20,7 @@ use super::output::{Output, reply_bytes};
 use super::read_window::ReadWindow;
 use super::transaction::Transaction;
 use crate::access::Account;
+use crate::platform::listen::canonical;
 use crate::settings::Limits;
 use crate::tls::Session;
 
@@ -168,8 +169,8 @@ impl Connection {
         Ok(Connection {
             id: SessionId(0),
             number: 0,
-            address,
-            local_address: socket.local_addr()?,
+            address: canonical(address),
+            local_address: canonical(socket.local_addr()?),
             profile: Profile::default(),
             library: (Bytes::new(), Bytes::new()),
             created_ns: now_ns,

@@ -193,7 +193,7 @@ impl Engine {
         let handshakes = Rc::new(Cell::new(0));
         loop {
             let (stream, address) = match listener.accept().await {
-                Ok(accepted) => accepted,
+                Ok((stream, address)) => (stream, crate::platform::listen::canonical(address)),
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a peer");
                     sleep(ACCEPT_PAUSE).await;

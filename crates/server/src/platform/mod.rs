@@ -7,6 +7,7 @@ pub(crate) mod clock;
 pub(crate) mod descriptors;
 #[cfg(target_os = "linux")]
 mod linux;
+pub(crate) mod listen;
 pub(crate) mod random;
 #[cfg(target_os = "linux")]
 mod ring;

@@ -1,7 +1,7 @@
 //! Binds the three listeners, and refuses to expose a node without authentication.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
 
 use crate::{Identity, Listeners, ServeError, Settings, platform};
 
@@ -43,7 +43,7 @@ fn bind_all(settings: &Settings, identity: &Identity) -> Result<Listeners, Serve
     }
     let bind = |at: usize| {
         let (address, use_for) = (addresses[at], PURPOSES[at]);
-        TcpListener::bind(address).map_err(|source| ServeError::Bind {
+        platform::listen::listen(address).map_err(|source| ServeError::Bind {
             address: address.to_string(),
             use_for,
             source,

@@ -24,6 +24,7 @@ pub(crate) use engine::Engine;
 pub use shutdown::Shutdown;
 pub(crate) use world::World;
 
+use crate::access::Exposure;
 use crate::admin::http;
 use crate::disk::space::Usage;
 use crate::disk::{self, CheckpointThread, LogThread, Opened};
@@ -73,6 +74,13 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     let files = FileDisk::open(&settings.folder)?;
     let folder = Folder::open(files.clone())?;
     let identity = disk::read_identity(&folder, &settings.folder)?.ok_or(not_initialised)?;
+    if let exposed @ [example, ..] = &files.exposed_files()[..] {
+        tracing::warn!(
+            files = exposed.len(),
+            ?example,
+            "other local users may be able to read this node's secret and data, and the modes cannot be changed"
+        );
+    }
     // Before recovery, which can take long.
     options.validate()?;
     if let Ok(usage) = Usage::of(&settings.folder) {
@@ -127,6 +135,7 @@ fn serve(
     let world = World::new(links, recovered.appender, checkpoints, &options);
     let mut core = Core::new(node, identity, world, log, witness, settings, options);
     core.tls.clone_from(&tls);
+    core.access.exposure = Exposure::new(&listeners, &core.access.users);
     let http =
         http::spawn(listeners.http, questions, console, core.access.subscribe(), tls, http_shutdown.clone());
     let http = http.map_err(system("start the admin HTTP server"))?;
