@@ -28,6 +28,7 @@ def test_systemd_accepts_the_unit(tmp_path):
     unit = tmp_path / "keypact.service"
     unit.write_text((DEPLOY / unit.name).read_text().replace("/usr/local/bin/keypact", BINARY))
     assert unit.name not in run("systemd-analyze", "verify", unit)
+    assert "\nRestartPreventExitStatus=2 3\n" in unit.read_text()
 
 
 def test_the_manifests_match_the_kubernetes_schemas():
