@@ -1,5 +1,6 @@
 """Addresses, directories, histories and tables as people, editors and spreadsheets write them."""
 
+import json
 import os
 
 import pytest
@@ -29,6 +30,26 @@ def test_a_line_ending_in_the_password_variable_is_part_of_the_password(make_clu
     keypact("status", "--port", node.port, env=os.environ | env)
 
 
+@pytest.mark.parametrize("given", ["sesame\n", "\ufeffsesame\r\n", " sesame\t"])
+def test_a_password_with_stray_bytes_also_works_as_typed(make_cluster, given):
+    node = make_cluster(1, start=False, env={"KEYPACT_PASSWORD": given}).nodes[0]
+    node.password = "sesame"
+    node.start().wait_ready()
+    assert node("AUTH", given) == "OK" and node("AUTH", "sesam").startswith("WRONGPASS")
+    with node.connect() as admin:
+        assert admin("CONFIG", "SET", "requirepass", "other") == "OK"
+        assert admin("AUTH", "sesame").startswith("WRONGPASS")
+
+
+def test_a_database_index_beyond_32_bits_names_the_range(node):
+    script = ("EVAL", "return redis.call('SELECT', ARGV[1])", 0)
+    for command in [("SELECT",), ("MOVE", "k"), ("COPY", "k", "l", "DB"), script]:
+        for index in (2**31, -(2**31) - 1, 2**63 - 1):
+            assert "between -2147483648 and 2147483647" in node(*command, index), command
+        assert "DB index is out of range" in node(*command, 2**31 - 1), command
+        assert "not an integer" in node(*command, 2**63), command
+
+
 def test_a_cluster_is_formed_on_a_new_volume(tmp_path):
     (tmp_path / "my volume/lost+found").mkdir(parents=True)
     port = None
@@ -48,6 +69,14 @@ def test_check_refuses_a_file_without_operations(model, text, tmp_path):
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
 def test_check_finds_the_violation_in_any_encoding(encoding, newline, tmp_path):
     (tmp_path / "history").write_text(STALE_READ, encoding=encoding, newline=newline)
+    done = keypact("check", "--model", "register", tmp_path / "history", check=False)
+    assert done.returncode == 1 and "not linearizable" in done.stdout
+
+
+def test_check_reads_a_json_array_with_comments_and_other_fields(tmp_path):
+    events = [("Invoke", "write", 1), ("OK", "write", 1), ("Invoke", "read", None), ("OK", "read", 2)]
+    events = [{"process": 0, "Type": kind, "op": op, "value": value, "node": "n1"} for kind, op, value in events]
+    (tmp_path / "history").write_text("# the read is stale\n" + json.dumps(events, indent=2))
     done = keypact("check", "--model", "register", tmp_path / "history", check=False)
     assert done.returncode == 1 and "not linearizable" in done.stdout
 

@@ -118,6 +118,75 @@ def test_every_type_survives_import_and_export(node, start_redis, program):
         assert (server("FCALL", "hello", 0), server("PFCOUNT", "visitors")) == (b"hi", 3)
 
 
+# Strings of these lengths take 16,383 and 2,097,151 bytes in a listpack, where servers disagree on the back-length.
+BOUNDARIES = [16_378, pytest.param(2_097_146, marks=pytest.mark.long)]
+PACKED = [word for kind in ("hash", "zset") for word in (f"--{kind}-max-listpack-value", "3000000")]
+
+
+def around(boundary):
+    """Commands that give every type an element of each size at and next to a boundary."""
+    for size in (boundary - 1, boundary, boundary + 1):
+        big = b"x" * size
+        for words in (
+            ["RPUSH", big, "ok", "y"],
+            ["SADD", big, "ok"],
+            ["HSET", "f", big, "g", "ok"],
+            ["ZADD", 1, big, 2, "ok"],
+            ["XADD", "1-1", "f", big, "g", "ok"],
+        ):
+            yield words[0], f"{words[0]}:{size}", *words[1:]
+
+
+@pytest.mark.parametrize("program", ["redis-server", VALKEY], ids=["redis", "valkey"])
+@pytest.mark.parametrize("boundary", BOUNDARIES)
+def test_elements_at_listpack_boundaries_survive_every_way_of_copying(node, start_redis, program, boundary):
+    source, target = start_redis(program, *PACKED, "--list-max-listpack-size", "-5"), start_redis(program, *PACKED)
+    run_all(source, [*around(boundary), "SAVE"])
+    expected = contents(source)
+
+    def holds(server, wanted):
+        same = contents(server) == wanted
+        run_all(server, ["FLUSHALL"])
+        return same
+
+    with node.connect() as ours:
+        for origin in (source.address, source.rdb):
+            copy(node, "import", origin)
+            assert holds(ours, expected), origin
+        payloads = {key: source("DUMP", key) for _, key in expected}
+        script = "return redis.call('RESTORE', KEYS[1], 0, ARGV[1])"
+        run_all(ours, [("EVAL", script, 1, key, payload) for key, payload in payloads.items()])
+        assert holds(ours, expected)
+        run_all(ours, [("ONCE", key, "RESTORE", key, 0, payload) for key, payload in payloads.items()])
+        assert holds(ours, expected)
+        run_all(ours, [("RESTORE", key, 0, payload) for key, payload in payloads.items()])
+        copy(node, "export", target.address)
+        assert holds(target, expected)
+        # No listpack with such an element suits all servers, so they must refuse the stream instead of crashing on it.
+        refused = {key for _, key in expected if target("RESTORE", key, 0, ours("DUMP", key)) != "OK"}
+        assert refused == {f"XADD:{boundary}".encode()}
+        assert holds(target, {name: value for name, value in expected.items() if name[1] not in refused})
+        run_all(ours, [("RESTORE", key, 0, ours("DUMP", key), "REPLACE") for key in refused])
+        assert holds(ours, expected)
+
+
+def test_keys_that_the_target_evicts_are_named(node, start_redis):
+    source = start_redis()
+    run_all(source, [("SET", f"cache:{n}", "v" * 1000) for n in range(3000)])
+    assert node("KEYSPACE", "CREATE", "cache", "MAXMEMORY", "1mb", "EVICTION", "allkeys-lru") == "OK"
+    report = copy(node, "import", source.address, code=1)
+    assert report["keys"] + report["lost"] == 3000 and node("DBSIZE") <= report["keys"] < 1100
+    assert "evicted" in report["problems"][0]["reason"]
+
+
+def test_a_collection_that_is_evicted_while_it_is_written_is_named(node, start_redis):
+    target = start_redis("redis-server", "--maxmemory", "3mb", "--maxmemory-policy", "allkeys-lru")
+    with node.connect() as ours:
+        run_all(ours, [("SADD", "big", random.randbytes(10_000)) for _ in range(600)])
+    report = copy(node, "export", target.address, code=1)
+    assert (report["keys"], report["lost"]) == (0, 1) and target("SCARD", "big") < 600
+
+
 def test_whatever_is_not_copied_is_named_and_absent(node, start_redis):
     source = start_redis(VALKEY, "--databases", "20")
     huge = random.randbytes(17 << 20)
@@ -168,6 +237,35 @@ def test_passwords_are_decoded_and_never_printed(node, start_redis):
     for url in (f"redis://:hunter2@{source.address}", f"redis://:hunter2@{source.address}/3"):
         assert "hunter2" not in copy(node, "import", url, code=2)
     assert copy(node, "import", f"redis://default:s3%40cret@{source.address}")["failed"] == 0
+
+
+@pytest.mark.parametrize("protocol", ["TLSv1.2", "TLSv1.3"])
+def test_a_pinned_certificate_is_accepted_and_others_are_explained(node, start_redis, tmp_path, protocol):
+    def openssl(line):
+        subprocess.run(["openssl", *line.split()], cwd=tmp_path, check=True, capture_output=True)
+
+    def serve(name):
+        port, files = free_port(), [tmp_path / f"{name}.crt", "--tls-key-file", tmp_path / f"{name}.key"]
+        options = ["--tls-ca-cert-file", tmp_path / "self.crt", "--tls-protocols", protocol]
+        server = start_redis("redis-server", "--tls-port", str(port), "--tls-cert-file", *files, *options)
+        assert server("SET", "from", name) == "OK"
+        return f"rediss://127.0.0.1:{port}"
+
+    def import_from(url, trusted, code):
+        identity = ["--redis-cert", tmp_path / "old.crt", "--redis-key", tmp_path / "old.key"]
+        flags = ["--replace", "--redis-cacert", tmp_path / f"{trusted}.crt", *identity]
+        return copy(node, "import", url, *flags, code=code)
+
+    for name in ("self", "other"):
+        openssl(f"req -x509 -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt")
+    # Without extensions, OpenSSL 3.0 writes version 1.
+    openssl("req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=old -keyout old.key -out old.csr")
+    openssl("x509 -req -in old.csr -CA self.crt -CAkey self.key -out old.crt")
+    for name, reason in (("self", "self-signed"), ("old", "version 1")):
+        url = serve(name)
+        assert reason in import_from(url, "other", 2)
+        assert import_from(url, name, 0)["keys"] == 1 and node("GET", "from") == name.encode()
+    assert "version 1" in import_from(url, "self", 2)
 
 
 @pytest.mark.long

@@ -533,11 +533,11 @@ fn settle_into(making: &Path, place: &Place) -> io::Result<()> {
 }
 
 /// Where a node listens that others reach at this address. By a host's own name many systems mean an address that only that host can reach
-/// (Debian: 127.0.1.1), so such a node listens on all.
+/// (Debian: 127.0.1.1), and a name may have IPv4 and IPv6 addresses, so such a node listens on all of both.
 pub(crate) fn listen_at(address: &str) -> String {
     match address.rsplit_once(':') {
         Some((host, port)) if !ports::is_loopback(host) && ports::ip(host).is_none() => {
-            format!("0.0.0.0:{port}")
+            format!("[::]:{port}")
         }
         _ => address.to_owned(),
     }

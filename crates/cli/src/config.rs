@@ -91,6 +91,8 @@ pub(crate) struct Config {
     pub(crate) settings: Settings,
     pub(crate) options: Options,
     pub(crate) first_start: FirstStart,
+    /// The files that hold this node's passwords, token and keys.
+    pub(crate) secret_files: Vec<PathBuf>,
 }
 
 /// How a node with an empty data directory gets into a cluster.
@@ -106,7 +108,13 @@ pub(crate) struct FirstStart {
 impl Config {
     fn new(directory: PathBuf) -> Config {
         let first_start = FirstStart { join_timeout_ms: 60_000, ..FirstStart::default() };
-        Config { id: None, settings: Settings::new(directory), options: Options::default(), first_start }
+        Config {
+            id: None,
+            settings: Settings::new(directory),
+            options: Options::default(),
+            first_start,
+            secret_files: Vec::new(),
+        }
     }
 }
 
@@ -194,10 +202,16 @@ fn merge(path: &Path, text: &str, overrides: &[Override]) -> Result<(File, toml:
 
 fn parse(path: &Path, text: &str, overrides: &[Override]) -> Result<Config, Failure> {
     let (file, _) = merge(path, text, overrides)?;
-    file.into_config(path.parent().unwrap_or(path)).map_err(|reason| match overrides {
+    let mut config = file.into_config(path.parent().unwrap_or(path)).map_err(|reason| match overrides {
         [] if !text.is_empty() => Failure::cannot(format!("{}: {reason}", path.display())),
         _ => Failure::cannot(reason),
-    })
+    })?;
+    // Also a secret that a flag or variable overrides.
+    let (_, written) = merge(path, text, &[])?;
+    if keys::all().any(|key| key.kind == keys::Kind::Secret && written.contains_key(key.name)) {
+        config.secret_files.push(path.to_owned());
+    }
+    Ok(config)
 }
 
 impl File {
@@ -208,7 +222,15 @@ impl File {
             .as_ref()
             .ok_or("no data directory is set: pass --dir, or --config with a file that has `dir`")?;
         let mut config = Config::new(resolve(base, directory));
-        let Config { id, settings, options, first_start } = &mut config;
+        let Config { id, settings, options, first_start, secret_files } = &mut config;
+        let named = [
+            &self.password_file,
+            &self.join_token_file,
+            &self.catalog_password_file,
+            &self.tls_key,
+            &self.catalog_key,
+        ];
+        secret_files.extend(named.into_iter().flatten().map(|path| resolve(base, path)));
         *id = self.id;
         settings.password = read_secret(base, "password", &self.password, &self.password_file)?;
         options.join_token = read_secret(base, "join_token", &self.join_token, &self.join_token_file)?
@@ -306,12 +328,14 @@ fn read_secret(
                 if key != "password" {
                     return Err(doubt);
                 }
-                note(format!("warning: {doubt}; clients must send all of it"));
+                if secret.trim().contains('\n') {
+                    note(format!("warning: {doubt}; clients must send all lines"));
+                }
             }
             (secret.to_owned(), format!("the {key} in {}", path.display()))
         }
     };
-    if secret.is_empty() || secret.len() > PASSWORD_BYTES_MAX {
+    if trim_secret(&secret).is_empty() || secret.len() > PASSWORD_BYTES_MAX {
         return Err(format!("{source} must have 1 to {PASSWORD_BYTES_MAX} bytes"));
     }
     Ok(Some(secret))

@@ -1,26 +1,22 @@
 //! How administrative commands reach a cluster: endpoints, credentials and TLS.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use keypact_client::{ClientError, Connection, Timeouts, Value};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 
 use crate::address;
 use crate::config::{PASSWORD_VARIABLE, trim_secret};
 use crate::failure::Failure;
 use crate::probe::{Answer, Asking};
+use crate::tls::tls_config;
 
 const DEFAULT_HOST: &str = "127.0.0.1";
 const DEFAULT_PORT: u16 = 7001;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Where Debian, Red Hat and macOS keep their trusted certificates.
-const SYSTEM_ROOTS: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 const HEADING: &str = "Connection";
 
 // The connection flags of every administrative command.
@@ -44,7 +40,7 @@ pub(crate) struct Connect {
     /// Connect with TLS; implied by --cacert, --cert and rediss:// endpoints
     #[arg(long, help_heading = HEADING)]
     tls: bool,
-    /// CA certificates to trust, PEM [default: the system's]
+    /// CA certificates to trust, or the node's own certificate, PEM [default: the system's]
     #[arg(long, alias = "tls-ca", env = "KEYPACT_TLS_CA", value_name = "FILE", help_heading = HEADING)]
     cacert: Option<PathBuf>,
     /// Client certificate, PEM, for nodes that require one
@@ -128,6 +124,11 @@ impl Connect {
         Err(Failure::cannot(causes.join("; ")))
     }
 
+    /// The same connection without a user or password.
+    pub(crate) fn anonymous(&self) -> Connect {
+        Connect { user: None, password: None, ..self.clone() }
+    }
+
     pub(crate) fn asking(&self, timeout: Duration) -> Result<Asking, Failure> {
         Ok(Asking::new(self.credentials()?, timeout))
     }
@@ -181,39 +182,5 @@ impl Credentials {
             result => result?,
         }
         Ok(connection)
-    }
-}
-
-/// Trusts the certificates in `ca`, or else the system's. `identity` is a client certificate and its key.
-pub(crate) fn tls_config(
-    ca: Option<&Path>,
-    identity: Option<(&Path, &Path)>,
-) -> Result<Arc<ClientConfig>, Failure> {
-    let ca = ca
-        .map(Path::to_owned)
-        .or_else(|| std::env::var_os("SSL_CERT_FILE").map(PathBuf::from))
-        .or_else(|| SYSTEM_ROOTS.iter().map(PathBuf::from).find(|path| path.exists()))
-        .ok_or_else(|| Failure::cannot("this system has no trusted certificates: pass --cacert"))?;
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates(&ca)?);
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds with a C compiler alone")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(Failure::cannot)?
-        .with_root_certificates(roots);
-    let Some((cert, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
-    // The parser's errors can quote the key.
-    let private = PrivateKeyDer::from_pem_file(key)
-        .map_err(|_| Failure::cannot(format!("cannot read an unencrypted PEM key from {}", key.display())))?;
-    let config = builder.with_client_auth_cert(certificates(cert)?, private);
-    config.map(Arc::new).map_err(|error| Failure::cannot(format!("{}: {error}", cert.display())))
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    match CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(Failure::cannot(format!("{} contains no PEM certificate", path.display()))),
-        Err(error) => Err(Failure::cannot(format!("cannot read {}: {error}", path.display()))),
     }
 }

@@ -5,6 +5,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -19,10 +20,11 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::cluster::Place;
 use crate::config;
-use crate::connect::{Credentials, tls_config};
+use crate::connect::Credentials;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::probe::{Answer, Asking, all_serve, is_stranger};
+use crate::tls::tls_config;
 
 /// A node's log is moved away when it is longer than this at a start; one old log is kept.
 const LOG_BYTES_MAX: u64 = 16 << 20;
@@ -348,7 +350,8 @@ fn open_log(path: &Path) -> io::Result<File> {
     if fs::metadata(path).is_ok_and(|found| found.len() > LOG_BYTES_MAX) {
         fs::rename(path, path.with_extension("log.old"))?;
     }
-    OpenOptions::new().create(true).append(true).open(path)
+    [path, &path.with_extension("log.old")].into_iter().for_each(crate::private::restrict);
+    OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
 /// The last lines of a file, from at most its last 16 KiB.

@@ -17,9 +17,11 @@ mod load;
 mod migrate;
 mod output;
 mod ports;
+mod private;
 mod probe;
 mod random;
 mod signals;
+mod tls;
 
 use std::process::ExitCode;
 

@@ -440,7 +440,7 @@ impl Temporary {
         let number =
             random::number().map_err(|error| Failure::cannot(format!("no random number: {error}")))?;
         let path = std::env::temp_dir().join(format!("keypact-demo-{:x}", number >> 24));
-        let made = std::fs::create_dir(&path);
+        let made = crate::private::create_directory(&path);
         made.map_err(|error| Failure::cannot(format!("cannot create {}: {error}", path.display())))?;
         Ok(Temporary { path, keep: std::cell::Cell::new(false) })
     }

@@ -89,7 +89,7 @@ impl Init {
             "  3. Then: redis-cli -u redis://{resp}{tls}, or keypact status --host {host} --port {port}{tls}"
         ));
         say(format!(
-            "  4. To add a node: keypact serve --dir DIR --join {resp} --join-token TOKEN, with the token from `keypact node token`"
+            "  4. To add a node: keypact serve --dir DIR --join {resp} --join-token TOKEN, with the token from `keypact node token` and any password in KEYPACT_PASSWORD"
         ));
         if password.is_some() {
             let source = if is_generated { "was generated" } else { "comes from the environment" };

@@ -6,10 +6,11 @@ use std::time::Instant;
 use clap::Args;
 
 use crate::address;
-use crate::connect::{Connect, Credentials, tls_config};
+use crate::connect::{Connect, Credentials};
 use crate::failure::Failure;
 use crate::migrate::{self, Server, Source};
 use crate::output::{grouped, say, say_json};
+use crate::tls::tls_config;
 
 const IMPORT_HELP: &str = "\
 Examples:
@@ -59,7 +60,7 @@ struct Shared {
     /// Password of the Redis server, unless its URL has one
     #[arg(long, env = "KEYPACT_REDIS_PASSWORD", hide_env_values = true, value_name = "PASSWORD")]
     redis_password: Option<String>,
-    /// CA certificates for TLS to the Redis server, PEM [default: the system's]
+    /// CA certificates for TLS to the Redis server, or the server's own certificate, PEM [default: the system's]
     #[arg(long, value_name = "FILE")]
     redis_cacert: Option<PathBuf>,
     /// Client certificate for the Redis server, PEM
@@ -153,10 +154,14 @@ impl Shared {
                 report.seconds
             ));
         }
-        if report.failed == 0 {
-            Ok(())
-        } else {
-            Err(Failure::wrong(format!("{failed} not copied; see above")))
+        match (report.failed, report.lost) {
+            (0, _) => Ok(()),
+            (_, 0) => Err(Failure::wrong(format!("{failed} not copied; see above"))),
+            (_, lost) => Err(Failure::wrong(format!(
+                "{failed} not copied; see above. The target evicted or otherwise lost {} keys after it had stored them: \
+                 raise its memory limit, and run this again with --replace",
+                grouped(lost)
+            ))),
         }
     }
 }

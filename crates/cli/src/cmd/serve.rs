@@ -31,6 +31,7 @@ Examples:
 
 Each setting is also a key of the configuration file and a variable: --hold-ms is hold_ms and KEYPACT_HOLD_MS. A flag overrides a variable, \
 which overrides the file. Pass secrets as variables or files: other local users can see flags.
+A node that other machines can reach needs the cluster's password, such as in KEYPACT_PASSWORD.
 --join and --bootstrap are ignored once the data directory holds a node, so the same command restarts it.
 SIGTERM and Ctrl-C stop it cleanly. Exit codes: 0 stopped; 2 invalid settings, a port or directory in use, or it could not join; 3 a disk \
 failure or damaged data; 70 a bug.";
@@ -67,6 +68,7 @@ impl Serve {
         let logger =
             Logger::install().map_err(|error| Failure::cannot(format!("cannot start the log: {error}")))?;
         end_on_panic(logger.clone());
+        config.secret_files.iter().for_each(|path| crate::private::restrict(path));
         let shutdown = Shutdown::new();
         let is_signalled = Arc::default();
         stop_on_signals(&shutdown, Arc::clone(&is_signalled), logger.clone())?;

@@ -2,15 +2,17 @@
 //!
 //! ```text
 //! RDB file ──────────────┐
-//!                        ├─▶ rdb (decode) ─▶ writer (commands, in batches) ─▶ target (send, retry, report)
+//!                        ├─▶ rdb (decode) ─▶ writer (commands, in batches) ─▶ target (send, retry, check, report)
 //! scan (SCAN and DUMP) ──┘
 //! ```
 //!
 //! Values are decoded as they arrive, so memory does not grow with the size of a collection.
 
+mod ledger;
 mod peer;
 mod rdb;
 mod scan;
+mod spool;
 mod target;
 mod writer;
 

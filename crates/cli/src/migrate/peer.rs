@@ -60,7 +60,9 @@ impl Server {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     causes.push(format!("cannot connect to {address}: no answer; does that port use TLS?"))
                 }
-                Err(error) => causes.push(format!("cannot connect to {address}: {error}")),
+                Err(error) => {
+                    causes.push(format!("cannot connect to {address}: {}", crate::tls::explain(&error)))
+                }
             }
         }
         Err(io::Error::other(causes.join("; ")))

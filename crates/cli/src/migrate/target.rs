@@ -8,8 +8,9 @@ use keypact_client::recovery::SECOND_NS;
 use keypact_client::recovery::retry::Policy;
 use serde::Serialize;
 
+use super::ledger::{Entry, Ledger, warn_unchecked};
 use super::peer::{Head, Peer, Server, unexpected};
-use super::writer::{Batch, Expect, Step};
+use super::writer::{Batch, Expect, Step, now_ms};
 use crate::output::{grouped, note};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -21,6 +22,12 @@ const DEFAULT_ARGUMENT_BYTES: usize = 16 << 20;
 const TRANSIENT: [&str; 5] = ["UNCERTAIN", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY"];
 /// Errors that every later key would get too.
 const FATAL: [&str; 5] = ["OOM", "READONLY", "MISCONF", "DISKFULL", "MOVED"];
+const CHECKS_PER_BATCH: usize = 8_192;
+/// A replica that serves stale reads gets this long to catch up, before a key counts as lost.
+const SETTLE_PAUSE: Duration = Duration::from_secs(1);
+/// A key that is gone this close to its expiry time may have expired by the target's clock.
+const CLOCK_SKEW_MS: i64 = 1_000;
+const LOST: &str = "the target no longer holds all of it: it was evicted, or a client changed it";
 
 #[derive(Default, Serialize)]
 pub(crate) struct Report {
@@ -29,6 +36,8 @@ pub(crate) struct Report {
     /// Keys that had expired, or were deleted during the scan.
     pub(crate) expired: u64,
     pub(crate) failed: u64,
+    /// The failed keys that the target acknowledged, and no longer held at the end.
+    pub(crate) lost: u64,
     pub(crate) seconds: f64,
     /// The first failures. Standard error has them all.
     problems: Vec<Problem>,
@@ -46,6 +55,7 @@ pub(super) struct Target {
     connection: Option<(Peer, Option<u64>)>,
     /// The first error of the key in progress, which can span batches.
     error: Option<String>,
+    ledger: Ledger,
     report: Report,
 }
 
@@ -66,7 +76,13 @@ impl Target {
                 "database {database} of the target holds keys; pass --replace to overwrite those with the same names"
             )));
         }
-        Ok(Target { server, connection: Some((peer, None)), error: None, report: Report::default() })
+        Ok(Target {
+            server,
+            connection: Some((peer, None)),
+            error: None,
+            ledger: Ledger::new(),
+            report: Report::default(),
+        })
     }
 
     pub(super) fn max_argument_bytes(&mut self) -> io::Result<usize> {
@@ -92,7 +108,57 @@ impl Target {
                 last_progress = Instant::now();
             }
         }
+        self.check_copied_keys()?;
         Ok(self.report)
+    }
+
+    /// Reports the copied keys that are gone or incomplete. It deletes none, since a client may have made the change.
+    fn check_copied_keys(&mut self) -> io::Result<()> {
+        let (mut entries, mut has_settled) = (self.ledger.drain()?.peekable(), false);
+        while let Some(first) = entries.next() {
+            let mut part = vec![first?];
+            let database = part[0].database;
+            while part.len() < CHECKS_PER_BATCH
+                && let Some(entry) =
+                    entries.next_if(|entry| entry.as_ref().is_ok_and(|e| e.database == database))
+            {
+                part.push(entry?);
+            }
+            let mut checks = Batch { database, ..Batch::default() };
+            for Entry { command, key, reply, .. } in &part {
+                keypact_resp::encode_command(&[command, key], &mut checks.commands);
+                checks.steps.push(Step::Reply(Expect::Intact(*reply)));
+            }
+            let mut errors = self.send(&checks)?;
+            if !has_settled && errors.iter().any(Option::is_some) {
+                std::thread::sleep(SETTLE_PAUSE);
+                (errors, has_settled) = (self.send(&checks)?, true);
+            }
+            for (entry, error) in part.into_iter().zip(errors) {
+                match error {
+                    None => {}
+                    Some(error) if error == LOST => self.lose(&entry),
+                    Some(error) => {
+                        warn_unchecked(error);
+                        return Ok(());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn lose(&mut self, entry: &Entry) {
+        self.report.keys -= 1;
+        if entry.expires_ms <= now_ms() + CLOCK_SKEW_MS {
+            self.report.expired += 1;
+        } else {
+            self.report.lost += 1;
+            self.problem(
+                format!("key {} of database {}", quoted(&entry.key), entry.database),
+                LOST.to_owned(),
+            );
+        }
     }
 
     /// Returns each command's error, if it had one.
@@ -155,16 +221,24 @@ impl Target {
                     Some(error) if has_code(&error, &FATAL) => return Err(io::Error::other(error)),
                     error => self.error = self.error.take().or(error),
                 },
-                Step::Key { key, error, is_multipart } => match error.or(self.error.take()) {
-                    None => self.report.keys += 1,
-                    Some(reason) => {
-                        self.problem(format!("key {} of database {}", quoted(&key), batch.database), reason);
-                        if is_multipart {
-                            keypact_resp::encode_command(&[b"UNLINK", &key], &mut cleanup.commands);
-                            cleanup.steps.push(Step::Reply(Expect::Success));
+                Step::Key { key, error, is_multipart, expires_ms, check } => {
+                    match error.or(self.error.take()) {
+                        None => {
+                            self.report.keys += 1;
+                            self.ledger.push(batch.database, &key, expires_ms, check);
+                        }
+                        Some(reason) => {
+                            self.problem(
+                                format!("key {} of database {}", quoted(&key), batch.database),
+                                reason,
+                            );
+                            if is_multipart {
+                                keypact_resp::encode_command(&[b"UNLINK", &key], &mut cleanup.commands);
+                                cleanup.steps.push(Step::Reply(Expect::Success));
+                            }
                         }
                     }
-                },
+                }
                 Step::Library { code } => match self.error.take() {
                     None => self.report.libraries += 1,
                     // An earlier try may have loaded it.
@@ -212,10 +286,12 @@ fn check_reply(peer: &mut Peer, expect: Expect) -> io::Result<Option<String>> {
 fn check_item(head: Head, peer: &mut Peer, expect: Expect) -> io::Result<Option<String>> {
     Ok(match (head, expect) {
         (Head::Error(error), Expect::Entry) if error.contains("equal or smaller") => None,
+        (Head::Error(error), Expect::Intact(_)) if has_code(&error, &["WRONGTYPE"]) => Some(LOST.to_owned()),
         (Head::Error(error), _) => Some(error),
         (Head::Integer(found), Expect::Length(length)) if found as u64 != length => {
             Some(format!("the target has {found} elements instead of {length}"))
         }
+        (Head::Integer(found), Expect::Intact(least)) if (found as u64) < least => Some(LOST.to_owned()),
         (Head::Bulk(length), _) => peer.end_bulk(length).map(|()| None)?,
         (Head::Array(_), _) => return Err(unexpected()),
         _ => None,

@@ -10,6 +10,8 @@ use std::time::UNIX_EPOCH;
 use bytes::BytesMut;
 use keypact_resp::{encode_bulk, encode_command};
 
+use super::ledger::Check;
+
 const BATCH_STEPS: usize = 16_384;
 const BATCH_BYTES: usize = 2 << 20;
 /// A collection's items are sent in commands of about this size.
@@ -17,6 +19,10 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// Keypact closes a connection whose command is larger than these.
 const MAX_ARGUMENTS: usize = 1 << 20;
 const COMMAND_SLACK_BYTES: usize = 64 << 10;
+
+pub(super) fn now_ms() -> i64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Collection {
@@ -40,6 +46,8 @@ pub(super) enum Expect {
     /// For commands that advance a stream: success, or the error of an `XADD` that is repeated.
     Entry,
     Length(u64),
+    /// For the final [`Check`] of a key.
+    Intact(u64),
 }
 
 pub(super) enum Step {
@@ -49,6 +57,8 @@ pub(super) enum Step {
         key: Vec<u8>,
         error: Option<String>,
         is_multipart: bool,
+        expires_ms: Option<i64>,
+        check: Check,
     },
     Library {
         code: Vec<u8>,
@@ -71,8 +81,10 @@ pub(super) struct Batch {
 #[derive(Default)]
 struct Current {
     key: Vec<u8>,
-    /// Unix milliseconds, until a command has set it.
+    /// Unix milliseconds.
     expiry: Option<i64>,
+    has_sent_expiry: bool,
+    check: Check,
     is_expired: bool,
     error: Option<String>,
     commands: u64,
@@ -148,7 +160,6 @@ impl Writer {
     }
 
     pub(super) fn begin(&mut self, key: Vec<u8>, expiry: Option<i64>) {
-        let now_ms = || UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
         let is_expired = expiry.is_some_and(|at_ms| at_ms <= now_ms());
         self.current = Current { key, expiry, is_expired, ..Current::default() };
         self.chunk.clear();
@@ -196,8 +207,17 @@ impl Writer {
         Ok(())
     }
 
+    /// Sets the reply that `command` must give for the current key once the copy has ended.
+    pub(super) fn expect_length(&mut self, command: &'static str, length: u64) {
+        // A missing key has length 0 too.
+        if length > 0 {
+            self.current.check = Check { command, reply: length };
+        }
+    }
+
     pub(super) fn string(&mut self, value: &[u8]) -> io::Result<()> {
-        match self.current.expiry.take() {
+        self.current.has_sent_expiry = true;
+        match self.current.expiry {
             Some(at_ms) => {
                 self.command("SET", &[value, b"PXAT", at_ms.to_string().as_bytes()], Expect::Success)
             }
@@ -231,12 +251,13 @@ impl Writer {
         }
         let items = std::mem::take(&mut self.current.items_in_chunk);
         self.current.items_sent += items as u64;
-        let (name, expect) = match collection {
-            Collection::List => ("RPUSH", Expect::Length(self.current.items_sent)),
-            Collection::Set => ("SADD", Expect::Success),
-            Collection::Hash => ("HSET", Expect::Success),
-            Collection::SortedSet => ("ZADD", Expect::Success),
+        let (name, expect, length) = match collection {
+            Collection::List => ("RPUSH", Expect::Length(self.current.items_sent), "LLEN"),
+            Collection::Set => ("SADD", Expect::Success, "SCARD"),
+            Collection::Hash => ("HSET", Expect::Success, "HLEN"),
+            Collection::SortedSet => ("ZADD", Expect::Success, "ZCARD"),
         };
+        self.expect_length(length, self.current.items_sent);
         self.start_command(name, items * collection.width(), expect);
         self.batch.commands.extend_from_slice(&self.chunk);
         self.chunk.clear();
@@ -246,13 +267,20 @@ impl Writer {
     pub(super) fn finish(&mut self) -> io::Result<()> {
         self.set_transaction(false);
         self.send_chunk()?;
-        if let Some(at_ms) = self.current.expiry.filter(|_| self.current.commands > 0) {
+        if let Some(at_ms) =
+            self.current.expiry.filter(|_| self.current.commands > 0 && !self.current.has_sent_expiry)
+        {
             self.command("PEXPIREAT", &[at_ms.to_string().as_bytes()], Expect::Success)?;
         }
-        let Current { key, is_expired, error, commands, .. } = std::mem::take(&mut self.current);
+        let Current { key, expiry: expires_ms, check, is_expired, error, commands, .. } =
+            std::mem::take(&mut self.current);
         let is_multipart = commands + u64::from(error.is_some()) > 1;
         let is_gone = is_expired || (commands == 0 && error.is_none());
-        self.batch.steps.push(if is_gone { Step::Expired } else { Step::Key { key, error, is_multipart } });
+        self.batch.steps.push(if is_gone {
+            Step::Expired
+        } else {
+            Step::Key { key, error, is_multipart, expires_ms, check }
+        });
         self.flush_if_full()
     }
 }

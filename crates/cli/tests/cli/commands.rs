@@ -41,8 +41,8 @@ fn init_writes_a_folder_per_node() {
         let node_folder = out.join(format!("node-{node}"));
         let config = fs::read_to_string(node_folder.join("keypact.toml")).unwrap();
         // By its own name a host may mean an address that nobody else reaches.
-        assert!(config.contains("resp = \"0.0.0.0:7001\""), "{config}");
-        assert!(config.contains("http = \"0.0.0.0:7201\""), "{config}");
+        assert!(config.contains("resp = \"[::]:7001\""), "{config}");
+        assert!(config.contains("http = \"[::]:7201\""), "{config}");
         passwords.extend(config.lines().find(|line| line.starts_with("password = ")).map(ToOwned::to_owned));
         let mode = fs::metadata(node_folder.join("keypact.toml")).unwrap().permissions().mode();
         assert_eq!(mode & 0o077, 0, "others can't read the password");

@@ -5,6 +5,7 @@ mod progress;
 mod recover;
 mod restore;
 mod session;
+mod users;
 
 use std::ffi::OsString;
 use std::time::{Duration, Instant};

@@ -9,6 +9,7 @@ use keypact_node::backup::FORMAT;
 use super::keyspaces::{Plan, Words};
 use super::progress::Progress;
 use super::session::{Error, Info, Session};
+use super::users::UserFilter;
 use super::{ATTEMPTS, S3Flags, report};
 use crate::connect::Connect;
 use crate::failure::Failure;
@@ -40,6 +41,12 @@ pub(crate) struct Restore {
     /// Delete the keys of an interrupted restore and resume service
     #[arg(long, conflicts_with = "check")]
     abort: bool,
+    /// Restore users that need no password into a cluster that requires one
+    #[arg(long, conflicts_with_all = ["check", "abort"])]
+    allow_no_password: bool,
+    /// Keep the cluster's users and passwords, and restore none from the backup
+    #[arg(long, conflicts_with_all = ["check", "abort", "allow_no_password"])]
+    skip_users: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -55,14 +62,35 @@ impl Restore {
         let Some(source) = self.source.as_ref().filter(|_| !self.abort) else { return self.abort() };
         let backup = Reader::open(Location::open(source, &self.s3.options(), false)?)?;
         if self.check {
-            verify(&backup)?;
+            verify(&backup, None)?;
             return report("verified", backup.manifest(), &[], began, self.json);
         }
         // Wrong credentials should not cost a pass over the whole backup.
         Session::open(&self.connect)?.info()?;
-        verify(&backup)?;
-        let warnings = restore(&mut Session::open(&self.connect)?, &backup, RERUN)?;
+        let (was_protected, mut users) = (self.requires_password(), UserFilter::default());
+        verify(&backup, (was_protected && !self.skip_users).then_some(&mut users))?;
+        let open = users.open_users().join(", ");
+        if !open.is_empty() && !self.allow_no_password {
+            return Err(Failure::cannot(format!(
+                "this cluster requires a password, and the backup has users that need none: {open}. Nothing was restored. \
+                 Pass --skip-users to keep the cluster's users, or --allow-no-password"
+            )));
+        }
+        let mut warnings = restore(&mut Session::open(&self.connect)?, &backup, self.skip_users, RERUN)?;
+        // A node without a configured password is also opened by a default user that relies on one.
+        let is_opened = || was_protected && !self.requires_password();
+        if let Some(open) = if open.is_empty() { is_opened().then_some("default") } else { Some(&*open) } {
+            let warning =
+                format!("anyone who can reach the cluster can now log in without a password as: {open}");
+            note(format!("warning: {warning}"));
+            warnings.push(warning);
+        }
         report("restored", backup.manifest(), &warnings, began, self.json)
+    }
+
+    /// Whether a client without credentials is kept from restoring, and so from taking over the cluster.
+    fn requires_password(&self) -> bool {
+        !Session::open(&self.connect.anonymous()).is_ok_and(|mut session| session.info().is_ok())
     }
 
     fn abort(&self) -> Result<(), Failure> {
@@ -77,7 +105,8 @@ impl Restore {
 
 const RERUN: &str = "The restore did not finish: run it again, or end it with `keypact restore --abort`.";
 
-fn verify(backup: &Reader) -> Result<(), Failure> {
+/// Checks every checksum, and passes the stream through `users`.
+fn verify(backup: &Reader, mut users: Option<&mut UserFilter>) -> Result<(), Failure> {
     let format = &backup.manifest().format;
     if format != FORMAT {
         return Err(Failure::cannot(format!(
@@ -86,20 +115,27 @@ fn verify(backup: &Reader) -> Result<(), Failure> {
     }
     let (mut progress, mut done) = (Progress::bytes("verifying", backup.manifest().bytes), 0);
     for file in backup.files() {
-        done += file?.len() as u64;
+        let file = file?;
+        users.as_mut().map(|users| users.pass(&file)).transpose().map_err(Error::Refused)?;
+        done += file.len() as u64;
         progress.set(done);
     }
     Ok(())
 }
 
 /// Returns the warnings, which are already printed. `advice` follows an error that leaves the restore unfinished.
-pub(super) fn restore(session: &mut Session, backup: &Reader, advice: &str) -> Result<Vec<String>, Failure> {
+pub(super) fn restore(
+    session: &mut Session,
+    backup: &Reader,
+    skip_users: bool,
+    advice: &str,
+) -> Result<Vec<String>, Failure> {
     let mut attempt = 0;
     loop {
         attempt += 1;
         let info = settled_info(session)?;
         let plan = Plan::new(&backup.manifest().keyspaces, &info)?;
-        match load(session, backup, &plan, LOAD_BYTES.min(info.value_limit)) {
+        match load(session, backup, &plan, skip_users, LOAD_BYTES.min(info.value_limit)) {
             Ok(()) => return Ok(plan.warnings),
             Err(error) if error.is_failover() && attempt < ATTEMPTS => {
                 note(format!("{error}; starting over"))
@@ -131,17 +167,26 @@ fn settled_info(session: &mut Session) -> Result<Info, Failure> {
     Ok(info)
 }
 
-fn load(session: &mut Session, backup: &Reader, plan: &Plan, load_bytes: usize) -> Result<(), Error> {
+fn load(
+    session: &mut Session,
+    backup: &Reader,
+    plan: &Plan,
+    skip_users: bool,
+    load_bytes: usize,
+) -> Result<(), Error> {
     session.call(&[b"BACKUP", b"RESTORE", FORMAT.as_bytes()])?;
     plan.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
     change_keyspaces(session, &plan.before_loading)?;
     let (mut progress, mut done) = (Progress::bytes("restoring", backup.manifest().bytes), 0);
+    let mut filter = UserFilter::default();
     for file in backup.files() {
-        for bytes in file?.chunks(load_bytes) {
+        let file = file?;
+        done += file.len() as u64;
+        let records = if skip_users { filter.pass(&file).map_err(Error::Refused)? } else { file };
+        for bytes in records.chunks(load_bytes) {
             session.call(&[b"BACKUP", b"LOAD", bytes])?;
-            done += bytes.len() as u64;
-            progress.set(done);
         }
+        progress.set(done);
     }
     change_keyspaces(session, &plan.after_loading)?;
     session.call(&[b"BACKUP", b"FINISH"]).map(drop)

@@ -92,7 +92,7 @@ impl Directory {
     fn new() -> testbed::Result<Directory> {
         let path =
             std::env::temp_dir().join(format!("keypact-lab-{:x}", random::number().map_err(Error::new)?));
-        std::fs::create_dir(&path)
+        crate::private::create_directory(&path)
             .map_err(|error| Error::new(format!("cannot create {}: {error}", path.display())))?;
         Ok(Directory(path))
     }

@@ -142,7 +142,7 @@ fn listen(config: &mut Config, member: &Member) -> Result<Vec<TcpListener>, Fail
                 "{address} can be reached from other machines: set KEYPACT_PASSWORD to the cluster's password"
             )));
         }
-        TcpListener::bind(&address)
+        keypact_server::internal::listen(&address)
             .map_err(|error| Failure::cannot(format!("cannot listen on {address}: {error}")))
     };
     default_listeners(&mut config.settings.bind, member).into_iter().map(listen).collect()

@@ -17,8 +17,9 @@ use keypact_server::Identity;
 use keypact_server::join::{Request, Response, Token, WRONG_TOKEN};
 
 use crate::config::{Config, FirstStart};
-use crate::connect::{Credentials, tls_config};
+use crate::connect::Credentials;
 use crate::failure::Failure;
+use crate::tls::tls_config;
 
 const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), answer: Duration::from_secs(3) };
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -3,58 +3,23 @@
 //! No command recreates a pending entry whose message was deleted, or a consumer's idle time. So the groups are sent as a
 //! `RESTORE` of an empty stream, and the entries follow by `XADD`. RDB has the entries first, so they wait in a spool.
 
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Cursor, Read, Seek, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 
 use keypact_data::rdb::tag::{STREAM_1, STREAM_3};
 use keypact_data::rdb::{Listpack, crc64_update};
 
 use super::element;
 use super::input::{Input, damaged};
+use crate::migrate::spool::Spool;
 use crate::migrate::writer::{Expect, Writer};
 
-const SPOOL_MEMORY_BYTES: usize = 8 << 20;
 const DELETED: i64 = 1;
 /// The entry has only values, for the field names at the start of its node.
 const SAME_FIELDS: i64 = 2;
 
-/// RDB strings, which overflow into an unnamed temporary file.
-#[derive(Default)]
-struct Spool {
-    file: Option<File>,
-    tail: Vec<u8>,
-}
-
 fn put_length(out: &mut Vec<u8>, length: u64) {
     out.push(0x81);
     out.extend(length.to_be_bytes());
-}
-
-fn temporary_file() -> io::Result<File> {
-    let nanoseconds = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-    let path = std::env::temp_dir().join(format!("keypact-stream-{}-{nanoseconds}", std::process::id()));
-    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    fs::remove_file(path).map(|()| file)
-}
-
-impl Spool {
-    fn push(&mut self, string: &[u8]) -> io::Result<()> {
-        put_length(&mut self.tail, string.len() as u64);
-        self.tail.extend_from_slice(string);
-        if self.tail.len() > SPOOL_MEMORY_BYTES {
-            let file = self.file.take().map_or_else(temporary_file, Ok)?;
-            self.file.insert(file).write_all(&self.tail)?;
-            self.tail.clear();
-        }
-        Ok(())
-    }
-
-    fn into_reader(self) -> io::Result<Box<dyn BufRead>> {
-        let Some(mut file) = self.file else { return Ok(Box::new(Cursor::new(self.tail))) };
-        file.rewind()?;
-        Ok(Box::new(BufReader::new(file).chain(Cursor::new(self.tail))))
-    }
 }
 
 fn read_id(input: &mut Input<'_>) -> io::Result<(u64, u64)> {
@@ -71,8 +36,8 @@ pub(super) fn read(input: &mut Input<'_>, tag: u8, writer: &mut Writer) -> io::R
         let (Some(base), Some(node)) = (element(input, writer)?, element(input, writer)?) else { continue };
         if writer.is_ignoring() {
             write_node(&base, &node, writer)?;
-        } else if let Err(error) = spool.push(&base).and_then(|()| spool.push(&node)) {
-            writer.fail(format!("cannot buffer it in {}: {error}", std::env::temp_dir().display()));
+        } else if let Err(error) = spool.push([&base, &node]) {
+            writer.fail(error);
         }
     }
     let (length, last) = (input.length()?, read_id(input)?);
@@ -92,10 +57,11 @@ pub(super) fn read(input: &mut Input<'_>, tag: u8, writer: &mut Writer) -> io::R
     payload.extend(if tag == STREAM_3 { 11_u16 } else { 10 }.to_le_bytes());
     payload.extend(crc64_update(0, &payload).to_le_bytes());
     writer.command("RESTORE", &[b"0", &payload, b"REPLACE"], Expect::Success)?;
-    let mut reader = spool.into_reader()?;
-    let mut spooled = Input::new(&mut *reader);
-    while !writer.is_ignoring() && !spooled.is_at_end()? {
-        write_node(&spooled.string()?.unwrap_or_default(), &spooled.string()?.unwrap_or_default(), writer)?;
+    let mut spooled = spool.into_records()?;
+    while !writer.is_ignoring()
+        && let Some([base, node]) = spooled.next().transpose()?
+    {
+        write_node(&base, &node, writer)?;
     }
     let (highest, added, deleted) = (id_text(last.max(max_deleted)), added.to_string(), id_text(max_deleted));
     let header = [&highest, "ENTRIESADDED", &added, "MAXDELETEDID", &deleted].map(str::as_bytes);
@@ -104,6 +70,7 @@ pub(super) fn read(input: &mut Input<'_>, tag: u8, writer: &mut Writer) -> io::R
     if last < max_deleted {
         writer.command("XSETID", &[id_text(last).as_bytes()], Expect::Entry)?;
     }
+    writer.expect_length("XLEN", length);
     writer.command("XLEN", &[], Expect::Length(length))
 }
 

@@ -1,6 +1,5 @@
 //! Builds the new cluster's directories by running its nodes in this process and restoring the salvaged data.
 
-use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -54,7 +53,12 @@ pub(super) fn stage(survivors: &[Survivor], old: &[Identity], salvaged: Salvaged
     let mut nodes = Nodes::default();
     let loaded = nodes.start(survivors, listeners, founding_policy(&backup, survivors.len())?).and_then(
         |mut session| {
-            restore(&mut session, &backup, "The survivors' data is unchanged; run the same command again.")
+            restore(
+                &mut session,
+                &backup,
+                false,
+                "The survivors' data is unchanged; run the same command again.",
+            )
         },
     );
     nodes.stop().and(loaded).map(|_| cluster_id(&model))
@@ -87,7 +91,7 @@ fn founding_policy(backup: &Reader, nodes: usize) -> Result<Option<Policy>, Fail
 
 fn listen(survivor: &Survivor, member: &Member, nodes: usize) -> Result<Listeners, Failure> {
     let bind = |address: &str| {
-        TcpListener::bind(address).map_err(|error| {
+        keypact_server::internal::listen(address).map_err(|error| {
             let hint = "pass the directory of a survivor on another host with --from";
             Failure::cannot(format!("node {} cannot listen on {address}: {error}; {hint}", member.id))
         })
