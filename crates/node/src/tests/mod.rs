@@ -18,6 +18,7 @@ mod routing;
 mod scripts;
 mod time;
 mod topics;
+mod transactions;
 mod upgrades;
 mod versions;
 mod wire;

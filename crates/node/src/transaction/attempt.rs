@@ -9,21 +9,25 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use keypact_data::transaction::{Program, Request, Step};
 use keypact_data::{Command, once};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
 
+use super::barriers::Barrier;
 use super::driver::Ending;
 use super::link::{Link, live_leader};
 use super::message::{AttemptId, Call, Claim, Message, Reply, Response};
 use super::plan::Plan;
-use crate::SessionId;
 use crate::env::MS;
 use crate::services::{Module, Notice, Services};
+use crate::{SessionId, errors};
 
 struct Part {
     node: NodeId,
+    /// One of the keys that are locked there.
+    key: Option<Bytes>,
     /// Until it is sent.
     claim: Option<Box<Claim>>,
     /// The unsent steps of the round.
@@ -92,12 +96,13 @@ impl Attempt {
             plan.claims.iter().find(|(_, claim)| claim.token.is_some()).map(|(group, _)| *group);
         let mut parts = BTreeMap::new();
         for (group, claim) in plan.claims {
+            let key = claim.keys.first().map(|lock| lock.key.clone());
             let claim =
                 Some(Box::new(Claim { may_wait: is_ordered, revision: cx.catalog().revision(), ..claim }));
             let (node, (commands, replies)) = (live_leader(cx, group).ok_or(group)?, Default::default());
             parts.insert(
                 group,
-                Part { node, claim, commands, replies, calls: 0, is_awaited: false, is_reserved: false },
+                Part { node, key, claim, commands, replies, calls: 0, is_awaited: false, is_reserved: false },
             );
         }
         let mut attempt = Attempt {
@@ -152,7 +157,7 @@ impl Attempt {
                     }
                 }
                 Phase::Confirming => return self.committed(cx),
-                // The other participants hold their locks until they have applied it too.
+                // Parts that remain are left to barriers.
                 Phase::Committing { node, .. }
                     if self.is_committed && (node.is_none() || self.parts.is_empty()) =>
                 {
@@ -242,10 +247,12 @@ impl Attempt {
                 _ if group != *coordinator => {}
                 Response::Committed(positions) => {
                     for (group, position) in self.order.drain(..).zip(positions) {
-                        cx.plane.router.note_write(self.session, group, position);
+                        if position.is_some() {
+                            cx.plane.router.note_write(self.session, group, position);
+                            self.parts.remove(&group);
+                        }
                     }
-                    self.parts.clear();
-                    self.is_committed = true;
+                    (*node, self.is_committed) = (None, true);
                 }
                 Response::Failed if !self.is_committed => return Some(Ending::Failed),
                 _ => *node = None,
@@ -301,6 +308,19 @@ impl Attempt {
     /// Whether the coordinator was asked to commit.
     pub(super) fn is_committing(&self) -> bool {
         matches!(self.phase, Phase::Committing { .. })
+    }
+
+    /// One for each partition that has not reported where it applied the transaction, if `ending` acknowledges writes.
+    pub(super) fn barriers(&self, ending: &Ending) -> Vec<Barrier> {
+        let has_written = match ending {
+            Ending::Committed(_) => self.is_committing(),
+            Ending::Repeated(reply) => {
+                !matches!(reply, Value::Error(_)) || errors::has_code(reply, "ONCEAPPLIED")
+            }
+            _ => false,
+        };
+        let parts = self.parts.iter().filter(|_| has_written);
+        parts.map(|(group, part)| Barrier::new(*group, part.key.clone())).collect()
     }
 
     /// Frees whatever is still reserved. Prepared locks are not affected.

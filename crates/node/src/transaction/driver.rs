@@ -5,6 +5,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::attempt::Attempt;
+use super::barriers::Barriers;
 use super::link::live_leader;
 use super::message::{AttemptId, Response};
 use super::plan::{Obstacle, plan};
@@ -33,9 +34,13 @@ pub(super) enum Ending {
 }
 
 enum State {
-    Waiting { until_ns: u64 },
+    Waiting {
+        until_ns: u64,
+    },
     Locked(Box<Attempt>),
     Divided(Box<Shares>),
+    /// Committed, but not known to be applied in every partition.
+    Applying(Box<Barriers>),
     Done,
 }
 
@@ -149,19 +154,30 @@ impl Driver {
     }
 
     pub(super) fn replied(&mut self, cx: &mut Services<'_>, common: &mut Common, tag: u64, reply: Value) {
-        if let State::Divided(shares) = &mut self.state {
-            let ending = shares.replied(cx, self.caller.session, tag, reply);
-            self.end(cx, common, ending);
-        }
+        let ending = match &mut self.state {
+            State::Divided(shares) => shares.replied(cx, self.caller.session, tag, reply),
+            State::Applying(barriers) => barriers.replied(cx, self.caller.session, tag, &reply),
+            _ => None,
+        };
+        self.end(cx, common, ending);
+    }
+
+    fn is_late(&self, cx: &Services<'_>) -> bool {
+        cx.now_ns() > self.arrived_ns + cx.options().command_timeout_ms * MS
     }
 
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, common: &mut Common) {
-        let is_late = cx.now_ns() > self.arrived_ns + cx.options().command_timeout_ms * MS;
+        let is_late = self.is_late(cx);
         let ending = match &mut self.state {
             State::Locked(attempt) if !is_late || attempt.is_committing() => {
                 attempt.tick(cx, &mut common.link, is_late)
             }
+            State::Applying(barriers) if !is_late => {
+                barriers.submit(cx);
+                None
+            }
             _ if !is_late => None,
+            State::Applying(_) => Some(unapplied(cx)),
             State::Divided(_) => Some(Ending::Aborted(errors::write_timed_out(cx.env.shared))),
             _ => Some(self.time_out(cx)),
         };
@@ -179,10 +195,19 @@ impl Driver {
     }
 
     fn end(&mut self, cx: &mut Services<'_>, common: &mut Common, ending: Option<Ending>) {
-        let Some(ending) = ending else { return };
+        let Some(mut ending) = ending else { return };
         assert!(!self.is_done(), "a transaction is answered once");
         if let State::Locked(attempt) = core::mem::replace(&mut self.state, State::Done) {
             attempt.release(cx, &mut common.link);
+            match attempt.barriers(&ending) {
+                barriers if barriers.is_empty() => {}
+                _ if self.is_late(cx) => ending = unapplied(cx),
+                barriers => {
+                    self.state =
+                        State::Applying(Box::new(Barriers::start(cx, self.id.driver, barriers, ending)));
+                    return;
+                }
+            }
         }
         let stats = &mut common.stats;
         let (counter, reply) = match ending {
@@ -213,4 +238,11 @@ impl Driver {
         *counter += 1;
         cx.reply(self.caller.session, self.caller.seq, reply);
     }
+}
+
+/// An acknowledgement would promise that the connection's next read sees the transaction, which a follower could not honour.
+fn unapplied(cx: &mut Services<'_>) -> Ending {
+    cx.counters().uncertain += 1;
+    let text = "the transaction is committed, but a partition has not confirmed it in time; it takes effect in all of its partitions";
+    Ending::Aborted(Value::error("UNCERTAIN", text))
 }

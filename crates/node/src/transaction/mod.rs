@@ -3,11 +3,13 @@
 //! ```text
 //! at the client's node      driver.rs        retries and the deadline      plan.rs     partitions, locks, refusals
 //!                           attempt.rs       lock, evaluate, commit        shares.rs   ATOMICITY partition
+//!                           barriers.rs      the commit's log positions
 //! at a group's leader       reservations.rs  locks and evaluation          site.rs     participant or coordinator
 //! ```
 //! The lock queue is in `replica/locks.rs`, because ordinary commands wait in it too.
 
 mod attempt;
+mod barriers;
 mod driver;
 mod inspect;
 mod link;

@@ -1,0 +1,159 @@
+//! After a transaction across partitions, `READONLY` reads, session tokens and `WAIT` cover every partition that it wrote.
+
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use super::cluster::Cluster;
+use crate::catalog::System;
+use crate::services::Module;
+use crate::wire::Frame;
+
+const POLICIES: [&str; 4] = ["raft", "raft READS stale", "chain", "leader-follower ACKS 1"];
+const SESSION: u64 = 5;
+
+/// Three nodes with one role each. The client's node leads keyspace `a`, and the participant leads `b`.
+struct Roles {
+    cluster: Cluster,
+    coordinator: u64,
+    client: u64,
+    participant: u64,
+}
+
+fn leader(cluster: &Cluster, group: GroupId) -> Option<u64> {
+    let leads =
+        |id: &&u64| cluster.nodes[id].plane().groups.get(group).is_some_and(|replica| replica.leads());
+    cluster.nodes.keys().find(leads).copied()
+}
+
+impl Roles {
+    fn new(policy: &str) -> Roles {
+        let mut cluster = Cluster::current(3, |_| ());
+        for text in
+            ["KEYSPACE CREATE a", &format!("KEYSPACE CREATE b REPLICATION {policy}"), "MSET a:k old b:k old"]
+        {
+            assert_eq!(cluster.call(1, 1, text), Value::ok(), "{text}");
+        }
+        cluster.advance(1_000);
+        let group = cluster.nodes[&1].catalog().system_groups(System::Transactions)[0];
+        let coordinator = leader(&cluster, group).expect("it has just committed");
+        let (client, participant) = (coordinator % 3 + 1, (coordinator + 1) % 3 + 1);
+        for (name, node) in [("a", client), ("b", participant)] {
+            let group =
+                cluster.nodes[&1].catalog().resolve(0, format!("{name}:k").as_bytes()).expect("it exists");
+            if leader(&cluster, group) != Some(node) {
+                assert_eq!(cluster.call(1, 1, &format!("KEYSPACE FAILOVER {name} TO {node}")), Value::ok());
+            }
+            cluster.until(|cluster| leader(cluster, group) == Some(node));
+        }
+        cluster.advance(1_000);
+        assert_eq!(cluster.call(client, SESSION, "MSET a:other 1 b:other 1"), Value::ok());
+        assert_eq!(cluster.call(client, SESSION, "READONLY"), Value::ok());
+        cluster.advance(500);
+        Roles { cluster, coordinator, client, participant }
+    }
+
+    /// The next transaction's prepare reaches the participant, but its commit does not.
+    fn withhold_commit(&mut self) {
+        let (link, mut frames) = ((self.coordinator, self.participant), 0);
+        self.cluster.loses = Box::new(move |from, to, frame| {
+            let is_counted =
+                (from, to) == link && matches!(frame.0, Frame::Module { module: Module::Transactions, .. });
+            frames += u32::from(is_counted);
+            is_counted && frames > 1
+        });
+    }
+
+    /// Checks that only `a` has applied the transaction.
+    fn assert_half_applied(&mut self) {
+        self.cluster.advance(20);
+        assert_eq!(self.cluster.run(self.client, 8, "READONLY"), "+OK");
+        assert_eq!(["GET a:k", "GET b:k"].map(|text| self.cluster.run(self.client, 8, text)), ["new", "old"]);
+    }
+
+    fn assert_session_reads_both(&mut self, session: u64, policy: &str) {
+        let Value::Bulk(token) = self.cluster.call(self.client, session, "SESSION GET") else {
+            panic!("a token")
+        };
+        let adopt = format!("SESSION SET {}", String::from_utf8_lossy(&token));
+        assert_eq!(self.cluster.call(self.client, session, "GET b:k"), Value::bulk("new"), "{policy}");
+        for node in self.cluster.nodes.keys().copied().collect::<Vec<_>>() {
+            for text in ["READONLY", &adopt] {
+                assert_eq!(self.cluster.call(node, 9, text), Value::ok());
+            }
+            for text in ["GET a:k", "GET b:k"] {
+                assert_eq!(
+                    self.cluster.call(node, 9, text),
+                    Value::bulk("new"),
+                    "{policy}: {text} at {node}"
+                );
+            }
+        }
+    }
+
+    fn ask_once(&mut self, session: u64) -> super::cluster::Asked {
+        for text in ["READONLY", "MULTI", "ONCE token", "SET a:k new", "SET b:k new"] {
+            self.cluster.call(self.client, session, text);
+        }
+        self.cluster.ask(self.client, session, "EXEC")
+    }
+}
+
+#[test]
+fn a_session_sees_its_transaction_after_the_coordinator_is_lost() {
+    for (policy, is_noticed) in POLICIES.into_iter().flat_map(|policy| [(policy, true), (policy, false)]) {
+        let mut roles = Roles::new(policy);
+        roles.withhold_commit();
+        let asked = roles.cluster.ask(roles.client, SESSION, "MSET a:k new b:k new");
+        roles.assert_half_applied();
+        roles.cluster.crash(roles.coordinator, is_noticed);
+        assert_eq!(roles.cluster.until_told(&[asked]), ["+OK"], "{policy}");
+        roles.assert_session_reads_both(SESSION, policy);
+    }
+}
+
+#[test]
+fn a_commit_that_a_partition_cannot_apply_is_not_acknowledged() {
+    for policy in POLICIES {
+        let mut roles = Roles::new(policy);
+        roles.withhold_commit();
+        let asked = roles.cluster.ask(roles.client, SESSION, "MSET a:k new b:k new");
+        roles.assert_half_applied();
+        roles.cluster.advance(11_000);
+        assert_eq!(roles.cluster.told(asked), "-UNCERTAIN", "{policy}");
+    }
+}
+
+#[test]
+fn a_repeated_transaction_gives_its_session_the_first_ones_writes() {
+    for policy in POLICIES {
+        let mut roles = Roles::new(policy);
+        roles.withhold_commit();
+        roles.ask_once(SESSION);
+        roles.assert_half_applied();
+        let repeat = roles.ask_once(6);
+        roles.cluster.advance(500);
+        assert_eq!(roles.cluster.told(repeat), "nothing", "{policy}");
+        roles.cluster.loses = Box::new(|_, _, _| false);
+        assert_eq!(roles.cluster.until_told(&[repeat]), ["+OK"], "{policy}");
+        roles.assert_session_reads_both(6, policy);
+    }
+}
+
+#[test]
+fn wait_counts_the_partition_with_the_fewest_copies() {
+    for policy in POLICIES.into_iter().chain(["leader-follower ACKS 0 ATOMICITY partition"]) {
+        let mut cluster = Cluster::current(3, |_| ());
+        for text in ["KEYSPACE CREATE a", &format!("KEYSPACE CREATE b REPLICAS 2 REPLICATION {policy}")] {
+            assert_eq!(cluster.call(1, 1, text), Value::ok(), "{text}");
+        }
+        // The first call executes it, and the others repeat it.
+        for node in 1..=3 {
+            assert_eq!(
+                cluster.call(node, SESSION, "ONCE token MSET a:k new b:k new"),
+                Value::ok(),
+                "{policy}"
+            );
+            assert_eq!(cluster.call(node, SESSION, "WAIT 2 300"), Value::Integer(1), "{policy} at {node}");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Delays the reply to a committed transaction until its position in every partition's log is known.
+//!
+//! `READONLY` reads, session tokens and `WAIT` rest on those positions. Normally the coordinator or the participants report them. A report
+//! is missing after a failover or a lost message, and the repeat of a `ONCE` transaction has none. The driver then logs a *barrier* in the
+//! partition: an entry that changes nothing, but needs one of the transaction's locks. Every participant of a committed transaction holds
+//! its locks until it has applied the commit, so the barrier follows the commit in the log.
+
+use bytes::Bytes;
+use keypact_data::{Command, entry};
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use super::driver::Ending;
+use super::shares::POSITION_BITS;
+use crate::SessionId;
+use crate::services::{Module, Services};
+
+/// A partition in which the transaction's position is unknown.
+pub(super) struct Barrier {
+    group: GroupId,
+    /// One of the transaction's keys there. Without one, the barrier waits for every transaction in the partition.
+    key: Option<Bytes>,
+    progress: Progress,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Unsent,
+    InFlight,
+    Applied,
+}
+
+impl Barrier {
+    pub(super) fn new(group: GroupId, key: Option<Bytes>) -> Barrier {
+        Barrier { group, key, progress: Progress::Unsent }
+    }
+
+    /// A batch is logged and locks its keys exclusively, even if it only reads.
+    fn entry(&self) -> Command {
+        let read = match &self.key {
+            Some(key) => Command::from_parts(&[b"EXISTS", key]),
+            None => Command::from_parts(&[b"DBSIZE"]),
+        };
+        entry::batch(None, &[read.expect("both are valid commands")])
+    }
+}
+
+pub(super) struct Barriers {
+    driver: u64,
+    barriers: Vec<Barrier>,
+    /// How the transaction ends once all are applied.
+    ending: Option<Ending>,
+}
+
+impl Barriers {
+    pub(super) fn start(
+        cx: &mut Services<'_>,
+        driver: u64,
+        barriers: Vec<Barrier>,
+        ending: Ending,
+    ) -> Barriers {
+        let mut barriers = Barriers { driver, barriers, ending: Some(ending) };
+        barriers.submit(cx);
+        barriers
+    }
+
+    /// Submits the barriers that are new or have failed.
+    pub(super) fn submit(&mut self, cx: &mut Services<'_>) {
+        for (position, barrier) in (0..).zip(&mut self.barriers) {
+            if barrier.progress == Progress::Unsent {
+                barrier.progress = Progress::InFlight;
+                cx.submit(barrier.group, self.driver << POSITION_BITS | position, barrier.entry());
+            }
+        }
+    }
+
+    pub(super) fn replied(
+        &mut self,
+        cx: &mut Services<'_>,
+        session: SessionId,
+        tag: u64,
+        reply: &Value,
+    ) -> Option<Ending> {
+        let barrier = &mut self.barriers[(tag % (1 << POSITION_BITS)) as usize];
+        assert!(barrier.progress == Progress::InFlight, "each barrier is answered once");
+        barrier.progress = if matches!(reply, Value::Array(_)) {
+            let position = cx.plane.router.last_write(Module::Transactions.session(), barrier.group);
+            cx.plane.router.note_write(session, barrier.group, position);
+            Progress::Applied
+        } else if cx.catalog().group(barrier.group).is_none() {
+            // The keyspace was dropped, and its share with it.
+            Progress::Applied
+        } else {
+            // A split may have moved the key since.
+            barrier.key.take_if(|_| entry::is_wrong_partition(reply));
+            Progress::Unsent
+        };
+        self.ending.take_if(|_| self.barriers.iter().all(|barrier| barrier.progress == Progress::Applied))
+    }
+}
