@@ -9,8 +9,8 @@ use std::ops::Range;
 use serde::Serialize;
 
 use super::experiment::{claim, replicated};
-use super::{Claim, Effort, Finding};
-use crate::testbed::history::History;
+use super::{Claim, Effort, Figure, Finding};
+use crate::testbed::history::{History, median};
 use crate::testbed::workload;
 use crate::testbed::{Client, Cluster, MS, Result, SECOND, admin, ensure, in_parallel};
 
@@ -217,19 +217,34 @@ pub(super) const TRADE_OFF: Claim = claim!(
     trade_off
 );
 
+impl Partitioned {
+    /// As 0 or 1: consistent, available, in breach of its contract, linearizable with stale reads. Then the worse side's write
+    /// availability in percent, and the writes lost.
+    fn outcome(&self) -> Vec<f64> {
+        let writes = self.rows.iter().filter(|row| row.operation == OPERATIONS[0]);
+        let worst_percent = writes.map(|row| row.available_percent).fold(100.0, f64::min);
+        let (is_consistent, is_available) =
+            (self.is_linearizable[0] && self.end.lost == 0, worst_percent >= 95.0);
+        let is_breached = (self.promises[0] && !is_consistent) || (self.promises[1] && !is_available);
+        let properties = [is_consistent, is_available, is_breached, self.is_linearizable[1]].map(f64::from);
+        properties.into_iter().chain([worst_percent, self.end.lost as f64]).collect()
+    }
+}
+
 fn trade_off(effort: Effort) -> Result<Finding> {
     let runs = effort.seeds as f64;
     let (mut kept, mut figures, mut neither, mut breaches, mut stale_accepted) =
         (Vec::new(), Vec::new(), Vec::new(), 0.0, 0.0);
+    let mut details = Vec::new();
     for policy @ [name, ..] in POLICIES {
-        let [consistent, available, breached, accepted] = effort.total(&|seed| {
-            let Partitioned { rows, end, is_linearizable, promises } = partition(policy, seed)?;
-            let is_consistent = is_linearizable[0] && end.lost == 0;
-            let is_available =
-                rows.iter().all(|row| row.operation != OPERATIONS[0] || row.available_percent >= 95.0);
-            let is_breached = (promises[0] && !is_consistent) || (promises[1] && !is_available);
-            Ok([is_consistent, is_available, is_breached, is_linearizable[1]].map(f64::from))
-        })?;
+        let columns = effort.columns(&|seed| partition(policy, seed).map(|run| run.outcome()))?;
+        let [consistent, available, breached, accepted] =
+            [0, 1, 2, 3].map(|at| columns[at].iter().sum::<f64>());
+        let most_lost = columns[5].iter().copied().fold(0.0, f64::max);
+        details.extend([
+            Figure::new(format!("{name}: write availability of the worse side"), median(&columns[4]), "%"),
+            Figure::new(format!("{name}: most writes lost in a run"), most_lost, ""),
+        ]);
         let property = match (consistent == runs, available == runs) {
             (true, true) => "both",
             (true, false) => "consistency",
@@ -253,12 +268,16 @@ fn trade_off(effort: Effort) -> Result<Finding> {
         breaches == 0.0 && neither == [POLICIES[2][0]],
         "it is not asynchronous leader-follower, whose contract promises neither",
     );
-    Ok(figures
+    let mut finding = figures
         .into_iter()
         .fold(finding, |finding, (name, count)| finding.figure(name, 100.0 * count / runs, "%"))
-        .figure("runs that break their contract", breaches, "")
-        .control("the histories with READONLY reads included", stale_accepted == 0.0)
-        .figure("histories accepted as linearizable", stale_accepted, ""))
+        .figure("runs that break their contract", breaches, "");
+    finding.figures.extend(details);
+    Ok(finding.control("the histories with READONLY reads included", stale_accepted == 0.0).figure(
+        "histories accepted as linearizable",
+        stale_accepted,
+        "",
+    ))
 }
 
 #[cfg(test)]

@@ -97,13 +97,17 @@ fn writes_slow(effort: Effort) -> Result<Finding> {
         })
     };
     let (chain, raft) = (latencies("chain", "head")?, latencies("raft", "leader")?);
+    let added_ms = |latencies: &[f64]| (latencies[3] - latencies[0]) / (LENGTHS[3] - LENGTHS[0]) as f64;
     Ok(Finding::new(
         chain.is_sorted() && growth(&chain) > 1.5,
-        format!("Each further member adds {:.1} ms.", (chain[3] - chain[0]) / 5.0),
+        format!("Each further member adds {:.1} ms.", added_ms(&chain)),
     )
     .series("write p50", "members", &LENGTHS, &chain, "ms")
+    .figure("added per member", added_ms(&chain), "ms")
     .control("Raft, which replicates in parallel", growth(&raft) <= 1.5)
-    .figure("growth from 2 to 7 replicas", growth(&raft), "x"))
+    .figure("growth from 2 to 7 replicas", growth(&raft), "x")
+    .series("Raft write p50", "members", &LENGTHS, &raft, "ms")
+    .figure("added per member", added_ms(&raft), "ms"))
 }
 
 pub(super) const HEAD_FAILURE: Claim = claim!(

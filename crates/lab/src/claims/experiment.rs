@@ -42,7 +42,7 @@ pub(super) fn conclude(effort: Effort, experiment: fn(Effort) -> Result<Finding>
 type PerSeed<'a, T> = &'a (dyn Fn(u64) -> Result<T> + Sync);
 
 impl Effort {
-    fn columns(self, run: PerSeed<'_, Vec<f64>>) -> Result<Vec<Vec<f64>>> {
+    pub(super) fn columns(self, run: PerSeed<'_, Vec<f64>>) -> Result<Vec<Vec<f64>>> {
         let rows = in_parallel(self.seeds as usize, &|index| run(self.first_seed.wrapping_add(index as u64)));
         let rows = rows.into_iter().collect::<Result<Vec<_>>>()?;
         let width = rows.first().ok_or_else(|| Error::new("there are no seeds"))?.len();

@@ -115,7 +115,8 @@ fn immutable(effort: Effort) -> Result<Finding> {
         misused == sent,
         format!("{misused} of {sent} changed commands are refused without effect."),
     )
-    .figure("refused", misused, "");
+    .figure("refused", misused, "")
+    .figure("changed commands sent", sent, "");
     Ok(effort
         .stress("idempotency", 20, finding)?
         .control("an exact repeat, and changed commands under new tokens", proper == 0.0)

@@ -26,7 +26,8 @@ fn reads_scale(effort: Effort) -> Result<Finding> {
     )
     .series("reads", "replicas", &SIZES, &local, "ops/s")
     .control("followers forward reads to the leader", !scales(&SIZES, &forwarded))
-    .figure("growth from 2 to 7 replicas", growth(&forwarded), "x"))
+    .figure("growth from 2 to 7 replicas", growth(&forwarded), "x")
+    .figure("reads, 2 replicas", forwarded[0], "ops/s"))
 }
 
 pub(super) const WRITES_BOTTLENECK: Claim = claim!(

@@ -255,6 +255,8 @@ fn only_adjacent(effort: Effort) -> Result<Finding> {
         .figure("nodes that lose keys, 1 token", one[0], "")
         .figure("nodes that lose keys, 128 tokens", many[0], "")
         .figure("moved between old nodes", one[1].max(many[1]), "%")
+        .figure("moved between old nodes, 1 token", one[1], "%")
+        .figure("moved between old nodes, 128 tokens", many[1], "%")
         .control("all tokens are drawn again at the join", rebuilt[1] > 0.0)
         .figure("moved between old nodes", rebuilt[1], "%"))
 }

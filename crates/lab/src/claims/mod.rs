@@ -19,6 +19,7 @@ mod maps;
 mod ordering;
 mod raft;
 mod rebalancing;
+mod released;
 mod retry;
 mod transactions;
 

@@ -36,7 +36,8 @@ fn lose_leaders(replication: &str, seed: u64) -> Result<[f64; 2]> {
 
 fn safe(effort: Effort) -> Result<Finding> {
     let [acknowledged, lost] = effort.total(&|seed| lose_leaders("raft", seed))?;
-    let [_, asynchronous] = effort.total(&|seed| lose_leaders("leader-follower ACKS 0", seed))?;
+    let [acknowledged_asynchronously, asynchronous] =
+        effort.total(&|seed| lose_leaders("leader-follower ACKS 0", seed))?;
     let finding = Finding::new(
         acknowledged > 0.0 && lost == 0.0,
         format!("{lost} of {acknowledged} acknowledged writes are lost."),
@@ -46,7 +47,8 @@ fn safe(effort: Effort) -> Result<Finding> {
     Ok(effort
         .stress("raft", 20, finding)?
         .control("asynchronous leader-follower", asynchronous > 0.0)
-        .figure("writes lost", asynchronous, ""))
+        .figure("writes lost", asynchronous, "")
+        .figure("writes acknowledged", acknowledged_asynchronously, ""))
 }
 
 pub(super) const LIVE: Claim = claim!(

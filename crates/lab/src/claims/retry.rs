@@ -116,6 +116,7 @@ fn formula(effort: Effort) -> Result<Finding> {
         format!("{outside} of {} waits are out of bounds.", outside + inside),
     )
     .figure("waits out of bounds", outside, "")
+    .figure("waits checked", outside + inside, "")
     .control("the same policies without a maximum", uncapped > 0.0)
     .figure("waits out of bounds", uncapped, ""))
 }

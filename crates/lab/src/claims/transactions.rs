@@ -107,7 +107,8 @@ fn atomic(effort: Effort) -> Result<Finding> {
         applied > 0.0 && partial == 0.0,
         format!("{partial} of {applied} transactions are applied in part."),
     )
-    .figure("applied in part", partial, "");
+    .figure("applied in part", partial, "")
+    .figure("transactions applied", applied, "");
     let finding = effort.stress("transactions", 5, finding)?;
     Ok(effort
         .stress("two-phase-commit", 20, finding)?
@@ -232,8 +233,10 @@ fn slow(effort: Effort) -> Result<Finding> {
     )
     .figure("MSET across partitions, p50", across, "ms")
     .figure("SET, p50", single, "ms")
+    .figure("MSET / SET", across / single, "x")
     .control("both keys in one partition", within <= 1.5 * single)
-    .figure("MSET, p50", within, "ms"))
+    .figure("MSET, p50", within, "ms")
+    .figure("MSET / SET", within / single, "x"))
 }
 
 pub(super) const THROUGHPUT: Claim = claim!(

@@ -7,6 +7,7 @@ use crate::process::{Failure, Task, none_found};
 use crate::repository::{Build, Repository};
 
 const REFUTED: &str = "does not hold";
+const RELEASED_FIGURES: &str = "crates/lab/src/claims/released_figures.txt";
 const SAFETY: [(u32, &str); 14] = [
     (9, "chain-dirty-read"),
     (27, "decision-not-logged"),
@@ -33,6 +34,35 @@ struct Report {
 struct Claim {
     number: u32,
     verdict: String,
+    figures: Vec<Figure>,
+    control: Control,
+}
+
+#[derive(Deserialize)]
+struct Control {
+    figures: Vec<Figure>,
+}
+
+#[derive(Deserialize)]
+struct Figure {
+    name: String,
+}
+
+/// The released figure names that the report lacks, because their current figure was renamed or removed.
+fn missing_names(repository: &Repository, claims: &[Claim]) -> Result<Vec<String>, Failure> {
+    let table = std::fs::read_to_string(repository.root.join(RELEASED_FIGURES))
+        .map_err(|error| Failure::found(format!("{RELEASED_FIGURES}: {error}")))?;
+    let is_reported = |row: &str| {
+        let [number, list, name, ..] = row.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
+            return false;
+        };
+        claims.iter().filter(|claim| claim.number.to_string() == number).any(|claim| {
+            let figures = if list == "control" { &claim.control.figures } else { &claim.figures };
+            figures.iter().any(|figure| figure.name == name)
+        })
+    };
+    let missing = table.lines().filter(|row| !row.starts_with('#') && !is_reported(row));
+    Ok(missing.map(|row| format!("a released figure is missing: {row}")).collect())
 }
 
 /// An inconclusive claim makes the command fail.
@@ -46,7 +76,8 @@ fn run(repository: &Repository, arguments: &[&str]) -> Result<Vec<Claim>, Failur
 }
 
 pub(super) fn check(context: &Context) -> Result<String, Failure> {
-    let (claims, mut wrong) = (run(context.repository, &[])?, Vec::new());
+    let claims = run(context.repository, &[])?;
+    let mut wrong = missing_names(context.repository, &claims)?;
     for (number, bug) in SAFETY {
         if !claims.iter().any(|claim| claim.number == number && claim.verdict != REFUTED) {
             wrong.push(format!("safety claim {number} {REFUTED}"));

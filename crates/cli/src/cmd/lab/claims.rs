@@ -82,7 +82,7 @@ impl Claims {
         let effort = Effort { seeds: self.seeds, first_seed: self.first_seed };
         let results = claims::claims(&self.numbers, effort, show).map_err(Failure::cannot)?;
         if self.json {
-            let mut json = report::annotated(&results);
+            let mut json = report::annotated(&results.with_released_names());
             json["comparison"] = serde_json::json!(comparison);
             say_json(&json)?;
         }
