@@ -17,8 +17,10 @@ pub struct NodeDisk {
     losses: u64,
     /// The directory's version.
     format: u32,
-    /// Starts left with a release that knows only cluster version 1.
+    /// Starts left with the old release.
     starts_before_upgrade: u32,
+    /// The highest cluster version of the old release.
+    old_version: u32,
 }
 
 impl NodeDisk {
@@ -33,17 +35,24 @@ impl NodeDisk {
             losses: 0,
             format: 1,
             starts_before_upgrade: u32::MAX,
+            old_version: 1,
         }
     }
 
     /// An empty directory of the current release.
     pub(crate) fn current() -> NodeDisk {
-        NodeDisk { format: keypact_node::CLUSTER_VERSION, ..NodeDisk::upgraded_after(0) }
+        NodeDisk::released(keypact_node::CLUSTER_VERSION, None)
     }
 
-    /// An empty version 1 directory, whose node is upgraded after this many starts.
-    pub(crate) fn upgraded_after(starts: u32) -> NodeDisk {
-        NodeDisk { starts_before_upgrade: starts, ..NodeDisk::new() }
+    /// An empty directory of version `format`. Until its first restart, the node may run a release that ends at `old_version`.
+    pub(crate) fn released(format: u32, old_version: Option<u32>) -> NodeDisk {
+        let starts_before_upgrade = old_version.is_some().into();
+        NodeDisk {
+            format,
+            starts_before_upgrade,
+            old_version: old_version.unwrap_or(format),
+            ..NodeDisk::new()
+        }
     }
 
     /// Counts a start, and adjusts the options to this directory's version and incarnation.
@@ -51,7 +60,7 @@ impl NodeDisk {
         options.format = self.format;
         if self.starts_before_upgrade > 0 {
             self.starts_before_upgrade -= 1;
-            options.highest_version = 1;
+            options.highest_version = self.old_version;
         }
         let node = &mut options.config;
         node.founder &= self.losses == 0;
@@ -133,8 +142,14 @@ impl Disk for NodeDisk {
                 done
             }
             DiskDamage::Lost => {
-                let NodeDisk { losses, format, starts_before_upgrade, .. } = *self;
-                *self = NodeDisk { losses: losses + 1, format, starts_before_upgrade, ..NodeDisk::new() };
+                let NodeDisk { losses, format, starts_before_upgrade, old_version, .. } = *self;
+                *self = NodeDisk {
+                    losses: losses + 1,
+                    format,
+                    starts_before_upgrade,
+                    old_version,
+                    ..NodeDisk::new()
+                };
                 true
             }
             // A full disk stops the node, as a failed sync does; giving up leadership and reading on comes with a later version.

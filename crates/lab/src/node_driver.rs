@@ -178,6 +178,12 @@ impl NodeDriver {
         self.world.logged.get(kind).copied().unwrap_or(0)
     }
 
+    /// Whether this process started on an older directory, and has seen the cluster reach the newest version.
+    pub(crate) fn has_upgraded_to_newest(&self) -> bool {
+        let newest = keypact_node::CLUSTER_VERSION;
+        self.node.options().format < newest && self.node.cluster_version() == newest
+    }
+
     /// Returns the frame if it comes from a stranger, whom the server would not let in.
     pub(crate) fn receive(&mut self, from: NodeId, frame: PeerFrame, context: Context) -> Option<PeerFrame> {
         if !self.world.links.contains(&from) {

@@ -244,6 +244,7 @@ impl Process for NodeProcess {
         counters.add("votes-in-a-later-life", u64::from(later && self.node().is_settled()));
         let node = self.node();
         counters.add("upgraded", u64::from(node.options().format == 1 && self.driver.logged("version") > 1));
+        counters.add("upgraded-to-newest", self.driver.has_upgraded_to_newest().into());
         counters.add("quiesced", u64::from(node.raft(DEFAULT).is_some_and(|raft| raft.is_quiesced())));
         counters.add("clock-rebased", u64::from(node.partition().clock_offset_ms() > 0));
         self.operator.count(counters);

@@ -42,7 +42,7 @@ type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
 const DAMAGE: FaultSet =
     FaultSet::of(&[FaultKind::BitRot, FaultKind::DiskLost, FaultKind::MisdirectedWrite, FaultKind::DiskFull]);
 
-const SOMETIMES: [&str; 23] = [
+const SOMETIMES: [&str; 24] = [
     Replication::Raft.counter(),
     Replication::Chain.counter(),
     Replication::Synchronous.counter(),
@@ -55,6 +55,7 @@ const SOMETIMES: [&str; 23] = [
     "key-deleted",
     "key-expired",
     "node-joined",
+    "upgraded-to-newest",
     "replicas-altered",
     "manual-failover",
     "rebalanced",
@@ -78,6 +79,15 @@ fn assemble<C>(swarm: Swarm, clients: C) -> Setup<ClusterProcess, C, ClusterWatc
     let configs = (1..=swarm.nodes as u64).map(config).collect();
     let disks = (0..swarm.nodes).map(|_| NodeDisk::current()).collect();
     Setup { swarm, configs, disks, clients, observer: ClusterWatch::default() }
+}
+
+/// In one run of four the cluster is in a rolling upgrade from version 2, which ends when its first node restarts.
+fn draw_upgrade(disks: &mut [NodeDisk], random: &mut Random) {
+    if random.chance(250_000) {
+        for (at, disk) in disks.iter_mut().enumerate() {
+            *disk = NodeDisk::released(2, (at == 0).then_some(2));
+        }
+    }
 }
 
 /// One seed's faults, and the replications whose contracts hold under them.
@@ -175,6 +185,7 @@ impl Scenario for ClusterScenario {
         let has_joiner = swarm.nodes > 3 && !admin.loses_disks && random.chance(500_000);
         let founders = swarm.nodes - usize::from(has_joiner);
         let mut setup = assemble(swarm, ClusterClients::new(workload, admin, vec![Keyspace::initial()]));
+        draw_upgrade(&mut setup.disks, random);
         for (options, _) in &mut setup.configs {
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;
             (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);

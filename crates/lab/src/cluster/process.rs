@@ -132,6 +132,7 @@ impl Process for ClusterProcess {
         let is_replaced = self.node().config().incarnation.0 > 1;
         counters.add("lost-disk-rebuilt", u64::from(is_replaced && self.node().is_settled()));
         let has_joined = !is_replaced && !self.node().config().founder && self.data_replicas().count() > 1;
+        counters.add("upgraded-to-newest", self.driver.has_upgraded_to_newest().into());
         counters.add("node-joined", has_joined.into());
         let rafts = self.data_replicas().filter_map(|report| self.node().raft(GroupId(report.group)));
         counters.add("quiesced", rafts.filter(|raft| raft.is_quiesced()).count() as u64);

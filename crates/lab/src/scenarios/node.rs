@@ -72,13 +72,12 @@ pub(crate) fn draw_setups(nodes: usize, drift_max_ppm: u32, random: &mut Random)
         .collect()
 }
 
-/// Mostly a new cluster. Otherwise one at version 1, where the first node is upgraded by a restart, if it has one.
+/// Mostly a new cluster. Otherwise one that began at an earlier version, whose first nodes may run old releases until they restart.
 pub(crate) fn draw_disks(nodes: usize, random: &mut Random) -> Vec<NodeDisk> {
-    let starts = random.pick(&[None, None, None, Some(0), Some(1)]);
+    const MIXES: [(u32, &[u32]); 6] = [(1, &[]), (1, &[1]), (1, &[1, 2]), (1, &[2]), (2, &[]), (2, &[2])];
+    let mix = random.chance(500_000).then(|| random.pick(&MIXES));
     let disk = |at| {
-        starts.map_or_else(NodeDisk::current, |starts| {
-            NodeDisk::upgraded_after(if at == 0 { starts } else { 0 })
-        })
+        mix.map_or_else(NodeDisk::current, |(format, old)| NodeDisk::released(format, old.get(at).copied()))
     };
     (0..nodes).map(disk).collect()
 }
@@ -276,8 +275,9 @@ impl Scenario for NodeScenario {
 }
 
 /// What whole nodes should reach over many seeds.
-pub(crate) const NODE_SOMETIMES: [&str; 36] = [
+pub(crate) const NODE_SOMETIMES: [&str; 37] = [
     "upgraded",
+    "upgraded-to-newest",
     "quiesced",
     "traffic-class-cut",
     "forwarded",
