@@ -1,4 +1,4 @@
-"""Data directories and running clusters of release 84f8814, whose binary KEYPACT_RELEASED_BIN names."""
+"""Data directories, backups and running clusters of the releases. KEYPACT_RELEASE_<commit> names a release's binary."""
 
 import itertools
 import os
@@ -6,14 +6,56 @@ import tarfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
 import release_fixtures
-from harness import BINARY, Connection, Error, up, wait_for
+import release_fixtures_2
+from etcd import Etcd
+from harness import BINARY, Connection, Error, Node, keypact, up, wait_for
+from joining import FlagNode, address
+from ports import free_port
+from sample_data import run
+
+NEWEST = 3
+
+
+def release(commit):
+    return os.environ[f"KEYPACT_RELEASE_{commit}"]
+
+
+def versions(nodes):
+    return {node.status()["cluster_version"] for node in nodes}
+
+
+def wait_for_newest(nodes):
+    wait_for(lambda: versions(nodes) == {NEWEST}, "the newest cluster version")
+
+
+def restart(node, binary):
+    assert node.stop() == 0
+    node.binary = binary
+    node.start().wait_ready()
+
+
+def assert_refuses_directory(node, binary):
+    node.stop()
+    node.binary = binary
+    assert node.start().process.wait(30) != 0
+    assert f"has format version {NEWEST}" in node.log()
+
+
+@contextmanager
+def running(nodes):
+    try:
+        yield [node.wait_ready() for node in [node.start() for node in nodes]]
+    finally:
+        for node in nodes:
+            node.kill()
 
 
 @pytest.mark.parametrize("name", release_fixtures.NAMES)
-def test_a_released_directory_opens_whole(name, network, tmp_path):
+def test_a_directory_of_84f8814_opens_whole(name, network, tmp_path):
     # The directories name fixed ports, which are free in a private namespace.
     with tarfile.open(release_fixtures.DIRECTORY / f"{name}.tar.xz") as archive:
         archive.extractall(tmp_path)
@@ -23,60 +65,158 @@ def test_a_released_directory_opens_whole(name, network, tmp_path):
             for node_id in ids:
                 client = Connection("127.0.0.1", port + node_id - 1)
                 release_fixtures.check(client)
-            wait_for(lambda c=client: c("LLEN", "list") == 0, "cluster version 2")
+            wait_for(lambda c=client: f"cluster_version:{NEWEST}".encode() in c("INFO", "all"), "the newest version")
             assert client("SELECT", 1) == "OK"
             assert client("RPUSH", "starts", "x") == start
 
 
-def write_until(stop, node, acknowledged):
-    """Increments each of its keys once, so that a value other than 1 shows a lost or repeated write."""
-    keys = (f"{node.id}-{n}" for n in itertools.count())
+def test_a_cluster_of_9c97376_opens_whole(network, tmp_path):
+    written_s = release_fixtures_2.extract("cluster", tmp_path)
+    for start in (1, 2):
+        with running([Node(path) for path in sorted(tmp_path.glob("cluster/node-?"))]) as nodes:
+            wait_for_newest(nodes)
+            wait_for(lambda: nodes[0].cli("verify", check=False).returncode == 0, "equal replicas")
+            release_fixtures_2.check(nodes[start], written_s)
+            assert nodes[0]("RPUSH", "starts", "x") == start
+
+
+def test_one_directory_of_9c97376_is_recovered(network, tmp_path):
+    written_s = release_fixtures_2.extract("cluster", tmp_path)
+    survivor = Node(tmp_path / "cluster/node-2")
+    keypact("recover", "--yes", "--config", survivor.config)
+    with running([survivor]):
+        wait_for_newest([survivor])
+        release_fixtures_2.check(survivor, written_s)
+
+
+def test_a_backup_of_9c97376_is_restored(node, tmp_path):
+    written_s = release_fixtures_2.extract("backup", tmp_path)
+    node.cli("restore", tmp_path / "backup")
+    release_fixtures_2.check(node, written_s)
+
+
+def write_until(stop, node, prefixes, acknowledged):
+    """Increments each of its keys once, so that a value other than 1 shows a lost or repeated write.
+
+    Each item of `prefixes` lists the keyspaces of one write, which is a transaction if there are several.
+    """
+    writes = ([f"{p}:{node.id}-{n}" for p in group] for n, group in enumerate(itertools.cycle(prefixes)))
     while not stop.is_set():
         try:
             with node.connect() as client:
                 while not stop.wait(0.002):
-                    if not isinstance(client("INCR", key := next(keys)), Error):
-                        acknowledged.append(key)
+                    commands = [("INCR", key) for key in next(writes)]
+                    for command in commands if len(commands) == 1 else [("MULTI",), *commands, ("EXEC",)]:
+                        reply = client(*command)
+                    if not isinstance(reply, Error):
+                        acknowledged.append([key for _, key in commands])
         except OSError:
             time.sleep(0.05)
 
 
-def test_a_rolling_upgrade_under_load_loses_nothing(make_cluster):
-    released = os.environ["KEYPACT_RELEASED_BIN"]
-    cluster = make_cluster(binary=released, checkpoint_after_bytes=16384)
-    one, two, three = cluster.nodes
-    stop, acknowledged = threading.Event(), {node: [] for node in cluster.nodes}
+@contextmanager
+def load(nodes, prefixes):
+    """Writes at every node, and checks at the end that none was lost. Yields a wait for more writes of every kind."""
+    stop, acknowledged = threading.Event(), {node: [] for node in nodes}
 
     def progress():
-        goals = {node: len(keys) + 150 for node, keys in acknowledged.items()}
-        wait_for(lambda: all(len(acknowledged[node]) >= goal for node, goal in goals.items()), "writes at every node")
+        marks = {node: len(writes) for node, writes in acknowledged.items()}
 
-    def restart(node, binary):
-        assert node.stop() == 0
-        node.binary = binary
-        node.start().wait_ready()
-        progress()
+        def has_advanced(node):
+            kinds = [tuple(key.split(":")[0] for key in keys) for keys in acknowledged[node][marks[node] :]]
+            return all(kinds.count(group) >= 150 // len(prefixes) for group in prefixes)
+
+        wait_for(lambda: all(map(has_advanced, nodes)), "writes of every kind at every node", timeout=60)
 
     with ThreadPoolExecutor() as pool:
-        writers = [pool.submit(write_until, stop, node, keys) for node, keys in acknowledged.items()]
+        writers = [pool.submit(write_until, stop, node, prefixes, acknowledged[node]) for node in nodes]
         try:
             progress()
-            restart(one, BINARY)
-            one.lead()
-            progress()
-            assert "version" in one("HSET", "h", "f", "v"), "old nodes could not apply it"
-            restart(one, released)
-            for node in (one, two, three):
-                restart(node, BINARY)
-            wait_for(lambda: one("HSET", "h", "f", "v") == 1, "cluster version 2")
+            yield progress
             progress()
         finally:
             stop.set()
     for writer in writers:
         writer.result()
-    for node, keys in acknowledged.items():
-        assert set(node("MGET", *keys)) == {b"1"}
-    one.cli("verify")
-    three.stop()
-    three.binary = released
-    assert three.start().process.wait(30) != 0, "the release refuses a directory of version 2"
+    # This also waits for gossip to converge.
+    wait_for(lambda: nodes[0].cli("verify", check=False).returncode == 0, "equal replicas")
+    for node, writes in acknowledged.items():
+        assert set(node("MGET", *itertools.chain(*writes))) == {b"1"}
+
+
+def test_a_rolling_upgrade_from_84f8814_loses_nothing(make_cluster):
+    released = release("84f8814")
+    one, _, three = nodes = make_cluster(binary=released, checkpoint_after_bytes=16384).nodes
+    with load(nodes, [("plain",)]) as progress:
+        restart(one, BINARY)
+        one.lead()
+        progress()
+        assert "version" in one("HSET", "h", "f", "v"), "old nodes could not apply it"
+        for node, binary in [(one, released), *((node, BINARY) for node in nodes)]:
+            restart(node, binary)
+            progress()
+        wait_for_newest(nodes)
+        assert one("HSET", "h", "f", "v") == 1
+    assert_refuses_directory(three, released)
+
+
+def test_a_rolling_upgrade_from_9c97376_loses_nothing(make_cluster, tmp_path):
+    released = release("9c97376")
+    one, two, three = nodes = make_cluster(binary=released, checkpoint_after_bytes=16384).nodes
+    written_s = time.time()
+    release_fixtures_2.fill(one)
+    keypact("backup", tmp_path, "--port", one.port, binary=released)
+    assert one("KEYSPACE", "CREATE", "sync", "REPLICATION", "leader-follower", "ACKS", 1) == "OK"
+    prefixes = [("plain",), ("chain",), ("sync",), ("range",), ("gossip",), ("plain", "chain", "sync")]
+    with load(nodes, prefixes) as progress:
+        restart(one, BINARY)
+        # The upgraded node leads and logs, and the release must read all of that back.
+        one.lead()
+        assert one("KEYSPACE", "CREATE", "mixed") == "OK"
+        for node, binary in [(one, released), (one, BINARY), (two, BINARY), (three, BINARY)]:
+            progress()
+            assert versions(nodes) == {2}
+            restart(node, binary)
+        wait_for_newest(nodes)
+    release_fixtures_2.check(two, written_s)
+    assert_refuses_directory(three, released)
+    # The fixture's tokens expire after 30 days, but this backup's are always fresh.
+    target = make_cluster(1).nodes[0]
+    target.cli("restore", tmp_path)
+    release_fixtures_2.check(target, written_s)
+
+
+def test_a_node_that_joins_during_an_upgrade_with_etcd_can_be_downgraded(make_cluster, tmp_path):
+    released = release("9c97376")
+    with Etcd(tmp_path / "etcd") as etcd:
+        [first] = make_cluster(1, binary=released, init=["--catalog", etcd.url]).nodes
+        with first.connect() as c:
+            run(c, "KEYSPACE CREATE k REPLICATION chain", "SET k:a 1")
+        flags = ["--join", address(first), "--join-token", first.cli("node", "token").stdout, "--catalog", etcd.url]
+        with FlagNode(tmp_path / "new", free_port(), *flags) as new:
+            for binary in released, BINARY:
+                wait_for(lambda: new.wait_ready()("GET", "k:a") == b"1")
+                assert versions([first, new]) == {2} and new.stop() == 0
+                new.command[0] = binary
+                new.start()
+            new.wait_ready()
+            restart(first, BINARY)
+            wait_for_newest([first, new])
+            wait_for(lambda: new("GET", "k:a") == b"1")
+
+
+def test_9c97376_cannot_enter_a_new_cluster(make_cluster, tmp_path):
+    released, cluster = release("9c97376"), make_cluster(1)
+    [first] = cluster.nodes
+    assert versions([first]) == {NEWEST}
+    flags = ["--join", address(first), "--join-token", first.cli("node", "token").stdout]
+    joiner = FlagNode(tmp_path / "new", free_port(), *flags)
+    joiner.command[0] = released
+    assert f"the cluster is at version {NEWEST}, and this node's release supports only up to 2" in joiner.refusal()
+    first.cli("node", "add", "--dir", cluster.directory, "--timeout", 0)
+    cluster.nodes.append(added := Node(cluster.directory / "node-2", released).start())
+    wait_for(lambda: "no protocol version in common" in added.log() or "upgrade the older" in first.log(), "a refusal")
+    assert added.http("/ready")[0] == 503
+    restart(added, BINARY)
+    wait_for(lambda: "raised the data directory" in added.log())
+    assert_refuses_directory(added, released)

@@ -1,7 +1,7 @@
 //! The Python tests in `tests/`, which drive real processes.
 
 use crate::process::{Failure, Task};
-use crate::release;
+use crate::release::RELEASES;
 use crate::repository::{Build, Repository};
 
 /// A program from a virtual environment with `tests/requirements.txt`, which is created on first use.
@@ -25,9 +25,11 @@ pub(crate) fn suite(repository: &Repository) -> Result<Task, Failure> {
     // Without naming the package, so that what `cargo test` built is reused.
     Task::cargo(repository, ["build", "--quiet", "--example", "transfer", "--example", "client_workload"])
         .run()?;
-    Ok(pytest(repository, "tests/e2e")?
-        .variable("KEYPACT_EXAMPLES", repository.target.join("debug/examples"))
-        .variable("KEYPACT_RELEASED_BIN", release::binary(repository)?))
+    let pytest = pytest(repository, "tests/e2e")?
+        .variable("KEYPACT_EXAMPLES", repository.target.join("debug/examples"));
+    RELEASES.iter().try_fold(pytest, |pytest, release| {
+        Ok(pytest.variable(&format!("KEYPACT_RELEASE_{}", release.commit), release.binary(repository)?))
+    })
 }
 
 /// Runs the suite, and calls `on_built` once its binaries exist. pytest fails if it finds no test.

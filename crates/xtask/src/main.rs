@@ -33,7 +33,7 @@ struct Arguments {
 enum TaskName {
     /// Checks everything that must hold; prints a table, exits 1 if any step failed.
     Verify(verify::Options),
-    /// Compiles the tools that `verify` needs. CI runs this in the background.
+    /// Compiles the tools and releases that `verify` needs. CI runs this in the background.
     Prepare,
     /// Formats, applies clippy's own repairs, and writes improved style figures down.
     #[command(after_help = "Example:\n  cargo xtask fix")]

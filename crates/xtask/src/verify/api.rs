@@ -1,10 +1,10 @@
-//! The public Rust API against the release, by `cargo-semver-checks`.
+//! The public Rust API against each release, by `cargo-semver-checks`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::Context;
 use crate::process::{Failure, Task, none_found};
-use crate::release;
+use crate::release::{RELEASES, Release};
 use crate::repository::Repository;
 
 /// Pinned, because each version reads only a few versions of rustdoc's JSON format.
@@ -17,26 +17,49 @@ pub(super) fn check(context: &Context) -> Result<String, Failure> {
     let repository = context.repository;
     let checker = install(repository)?;
     // One rustdoc run per workspace: left to itself, the checker builds each crate's dependencies again.
-    let (document_release, release_target) = release::cargo(repository, DOCUMENT)?;
-    as_json(repository, document_release).run()?;
     as_json(repository, Task::cargo(repository, DOCUMENT.iter().copied())).run()?;
-    let (mut broken, mut checked) = (Vec::new(), 0);
-    let released = release::sources(repository)?.join("crates");
+    let (mut broken, mut summaries) = (Vec::new(), Vec::new());
+    for release in &RELEASES {
+        let checked = compare(repository, &checker, release, &mut broken)?;
+        summaries.push(format!("{checked} crates against {}", release.commit));
+    }
+    none_found(broken)?;
+    Ok(summaries.join(", "))
+}
+
+/// Writes a release's rustdoc JSON, and returns the directory that holds its `doc`.
+pub(super) fn document(repository: &Repository, release: &Release) -> Result<PathBuf, Failure> {
+    let (task, target) = release.cargo(repository, DOCUMENT)?;
+    as_json(repository, task).run()?;
+    Ok(target)
+}
+
+/// Adds the libraries that break the release's API to `broken`, and returns how many were compared.
+fn compare(
+    repository: &Repository,
+    checker: &Path,
+    release: &Release,
+    broken: &mut Vec<String>,
+) -> Result<usize, Failure> {
+    let (release_target, released) =
+        (document(repository, release)?, release.sources(repository)?.join("crates"));
+    let mut checked = 0;
     let libraries = repository.packages.iter().filter(|package| package.is_library());
     for package in libraries.filter(|package| released.join(package.bare_name()).is_dir()) {
         let json = format!("doc/{}.json", package.name.replace('-', "_"));
-        let task = Task::new(repository, &checker)
+        let task = Task::new(repository, checker)
             // Unoptimized code has large stack frames.
             .variable("RUST_MIN_STACK", "67108864")
             .arguments(["semver-checks", "--release-type", "minor", "--baseline-rustdoc"])
             .argument(release_target.join(&json))
             .argument("--current-rustdoc")
             .argument(repository.target.join(&json));
-        broken.extend(task.run().err().map(|failure| format!("{}: {failure}", package.name)));
+        broken.extend(
+            task.run().err().map(|failure| format!("{} since {}: {failure}", package.name, release.commit)),
+        );
         checked += 1;
     }
-    none_found(broken)?;
-    Ok(format!("{checked} crates against {}", release::COMMIT))
+    Ok(checked)
 }
 
 fn as_json(repository: &Repository, task: Task) -> Task {

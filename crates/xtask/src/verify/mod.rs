@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use crate::process::{Failure, Task};
+use crate::release::RELEASES;
 use crate::repository::Repository;
 use crate::{e2e, ratchet};
 
@@ -101,7 +102,7 @@ const STEPS: &[Step] = &[
         about: "real processes serve real clients through faults, upgrades and a short chaos run",
         run: end_to_end,
     },
-    Step { name: "api", about: "the public Rust API of the release still compiles", run: api::check },
+    Step { name: "api", about: "the public Rust API of each release still compiles", run: api::check },
     Step {
         name: "install",
         about: "the crates can be packaged; with --long, installed binaries serve",
@@ -173,10 +174,12 @@ pub(crate) fn verify(repository: &Repository, options: &Options) -> Result<(), F
     }
 }
 
-/// Compiles what the `peers` and `api` steps need, in target directories of their own.
+/// Compiles what the `peers`, `e2e` and `api` steps need. The releases come last: they reuse the dependencies that `cargo test` builds.
 pub(crate) fn prepare(repository: &Repository) -> Result<(), Failure> {
     peers(&Context { repository, long: false, simulates: false })?;
-    api::install(repository).map(drop)
+    api::install(repository)?;
+    RELEASES.iter().try_for_each(|release| release.binary(repository).map(drop))?;
+    RELEASES.iter().try_for_each(|release| api::document(repository, release).map(drop))
 }
 
 fn is_chosen(name: &str, options: &Options) -> bool {
