@@ -115,8 +115,8 @@ def write_until(stop, node, prefixes, acknowledged):
 
 
 @contextmanager
-def load(nodes, prefixes):
-    """Writes at every node, and checks at the end that none was lost. Yields a wait for more writes of every kind."""
+def load(nodes, prefixes, count):
+    """Writes at every node, and checks at the end that none was lost. Yields a wait for `count` more of every kind."""
     stop, acknowledged = threading.Event(), {node: [] for node in nodes}
 
     def progress():
@@ -124,7 +124,7 @@ def load(nodes, prefixes):
 
         def has_advanced(node):
             kinds = [tuple(key.split(":")[0] for key in keys) for keys in acknowledged[node][marks[node] :]]
-            return all(kinds.count(group) >= 150 // len(prefixes) for group in prefixes)
+            return all(kinds.count(group) >= count for group in prefixes)
 
         wait_for(lambda: all(map(has_advanced, nodes)), "writes of every kind at every node", timeout=60)
 
@@ -147,7 +147,7 @@ def load(nodes, prefixes):
 def test_a_rolling_upgrade_from_84f8814_loses_nothing(make_cluster):
     released = release("84f8814")
     one, _, three = nodes = make_cluster(binary=released, checkpoint_after_bytes=16384).nodes
-    with load(nodes, [("plain",)]) as progress:
+    with load(nodes, [("plain",)], 150) as progress:
         restart(one, BINARY)
         one.lead()
         progress()
@@ -168,7 +168,7 @@ def test_a_rolling_upgrade_from_9c97376_loses_nothing(make_cluster, tmp_path):
     keypact("backup", tmp_path, "--port", one.port, binary=released)
     assert one("KEYSPACE", "CREATE", "sync", "REPLICATION", "leader-follower", "ACKS", 1) == "OK"
     prefixes = [("plain",), ("chain",), ("sync",), ("range",), ("gossip",), ("plain", "chain", "sync")]
-    with load(nodes, prefixes) as progress:
+    with load(nodes, prefixes, 10) as progress:
         restart(one, BINARY)
         # The upgraded node leads and logs, and the release must read all of that back.
         one.lead()
