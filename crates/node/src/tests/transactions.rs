@@ -52,14 +52,16 @@ impl Roles {
         Roles { cluster, coordinator, client, participant }
     }
 
-    /// The next transaction's prepare reaches the participant, but its commit does not.
+    /// The next transaction's prepare reaches the participant. It then hears of the outcome neither from the coordinator, nor by
+    /// asking the other participant.
     fn withhold_commit(&mut self) {
-        let (link, mut frames) = ((self.coordinator, self.participant), 0);
+        let (coordinator, participant, mut is_prepared) = (self.coordinator, self.participant, false);
         self.cluster.loses = Box::new(move |from, to, frame| {
-            let is_counted =
-                (from, to) == link && matches!(frame.0, Frame::Module { module: Module::Transactions, .. });
-            frames += u32::from(is_counted);
-            is_counted && frames > 1
+            let is_watched =
+                to == participant && matches!(frame.0, Frame::Module { module: Module::Transactions, .. });
+            let is_lost = is_watched && is_prepared;
+            is_prepared |= is_watched && from == coordinator;
+            is_lost
         });
     }
 
@@ -106,6 +108,9 @@ fn a_session_sees_its_transaction_after_the_coordinator_is_lost() {
         let asked = roles.cluster.ask(roles.client, SESSION, "MSET a:k new b:k new");
         roles.assert_half_applied();
         roles.cluster.crash(roles.coordinator, is_noticed);
+        let healed_ns = roles.cluster.now_ns + 1_500_000_000;
+        roles.cluster.until(|cluster| cluster.told(asked) != "nothing" || cluster.now_ns > healed_ns);
+        roles.cluster.loses = Box::new(|_, _, _| false);
         assert_eq!(roles.cluster.until_told(&[asked]), ["+OK"], "{policy}");
         roles.assert_session_reads_both(SESSION, policy);
     }
