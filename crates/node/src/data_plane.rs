@@ -1,5 +1,7 @@
 //! The replicas and the router, and the delivery of peer frames and results between them.
 
+mod relay;
+
 use keypact_coordination::raft;
 use keypact_protocol::{GroupId, NodeId};
 
@@ -14,6 +16,7 @@ use crate::router::inbound::Inbound;
 use crate::router::{Input, Router};
 use crate::services::{Module, Notice};
 use crate::timers::{ReplicaTimer, TimerKey};
+use crate::wire::overlay::OverlayFrame;
 use crate::wire::{Frame, Signal, Token};
 use crate::{CATALOG, DEFAULT, ForwardReply, LogLevel, PeerMessage, SessionId, Traffic};
 
@@ -93,7 +96,8 @@ impl DataPlane {
         self.groups.activate(group, env.shared).map(|replica| act(replica, env))
     }
 
-    pub(crate) fn receive(&mut self, from: NodeId, frame: Frame, env: &mut Env<'_>) {
+    /// Takes a frame of `from`, whichever way it came.
+    fn receive(&mut self, from: NodeId, frame: Frame, env: &mut Env<'_>) {
         // Only this node may speak to its replicas as their operator.
         if from == raft::OPERATOR {
             return;
@@ -118,7 +122,8 @@ impl DataPlane {
                 self.inbound.receive(from, group, forward, Some(conditions), &mut self.groups, env)
             }
             Frame::Reply { group, token, reply } => self.receive_reply(from, group, token, reply, env),
-            Frame::Driver(_) => {}
+            Frame::Overlay(OverlayFrame::PathChanged) => self.on_frames_lost(from, env),
+            Frame::Driver(_) | Frame::Overlay(_) => {}
             Frame::Part(part) => {
                 if let Some(frame) = env.shared.peers.assemble(from, &part, env.context.now_ns) {
                     self.receive(from, frame, env);
@@ -180,8 +185,7 @@ impl DataPlane {
                     self.wake_quiesced(from, false, env);
                 }
                 if previous.is_some_and(|previous| previous != boot_id) {
-                    self.router.on_peer_lost(from, &mut self.groups, env);
-                    env.notify_all(Notice::Unreachable(from));
+                    self.on_frames_lost(from, env);
                 }
             }
             Signal::Busy { bytes } => _ = self.allow_for_bytes(bytes, env),
@@ -211,7 +215,7 @@ impl DataPlane {
     }
 
     #[inline]
-    pub(crate) fn on_peer_heard(&mut self, peer: NodeId, env: &mut Env<'_>) {
+    fn on_peer_heard(&mut self, peer: NodeId, env: &mut Env<'_>) {
         let was_reachable = env.shared.peers.is_reachable(peer);
         if !env.shared.peers.heard(peer, env.context.now_ns) {
             return;
@@ -226,13 +230,12 @@ impl DataPlane {
         }
     }
 
-    pub(crate) fn on_peer_disconnected(&mut self, peer: NodeId, env: &mut Env<'_>) {
+    fn on_peer_disconnected(&mut self, peer: NodeId, env: &mut Env<'_>) {
         env.shared.peers.disconnected(peer, env.context.now_ns);
         self.groups.for_each(env, &|replica| replica.involves(peer), &mut |replica, env| {
             replica.step(Step::Unreachable(peer), env)
         });
-        self.router.on_peer_lost(peer, &mut self.groups, env);
-        env.notify_all(Notice::Unreachable(peer));
+        self.on_frames_lost(peer, env);
     }
 
     /// A quiesced group has no timers, so it must be told when a member falls silent, returns or restarts.
@@ -252,7 +255,12 @@ impl DataPlane {
         if bytes >= LARGE_BYTES && self.allow_for_bytes(bytes, env) {
             let peers = &env.shared.peers;
             for peer in peers.others().filter(|peer| peers.boot_id(*peer).is_some()) {
-                env.io.send(peer, Traffic::Control, crate::PeerFrame(Frame::Signal(Signal::Busy { bytes })));
+                peers.send(
+                    peer,
+                    Traffic::Control,
+                    crate::PeerFrame(Frame::Signal(Signal::Busy { bytes })),
+                    env.io,
+                );
             }
         }
     }
@@ -266,6 +274,16 @@ impl DataPlane {
         self.allowance = (bytes, now_ns);
         self.groups.unordered_mut().for_each(|replica| replica.allow_for_bytes(bytes, now_ns));
         true
+    }
+
+    /// By how much a recent large payload extends the peers' silence limit.
+    fn allowance_ns(&self, now_ns: u64) -> u64 {
+        let (bytes, since_ns) = self.allowance;
+        if now_ns < since_ns + ALLOWANCE_LASTS_NS {
+            (bytes / LARGE_BYTES).min(30) as u64 * ALLOWANCE_NS_PER_MIB
+        } else {
+            0
+        }
     }
 
     pub(crate) fn on_replica_timer(&mut self, group: GroupId, timer: ReplicaTimer, env: &mut Env<'_>) {
@@ -291,6 +309,10 @@ impl DataPlane {
         }
         self.next_ping_ns = now_ns + timeout_ns / 3;
         env.shared.timers.set(TimerKey::Ping, self.next_ping_ns);
+        let silence_limit_ns = timeout_ns + timeout_ns / 3 + self.allowance_ns(now_ns);
+        if is_on_time {
+            self.update_routes(silence_limit_ns, env);
+        }
         env.shared.peers.ping_round(version, env.context.wall_ms, env.io);
         for group in env.shared.budgets.next_campaigns() {
             self.with_replica(group, env, |replica, env| replica.on_timer(ReplicaTimer::Protocol, env));
@@ -304,13 +326,7 @@ impl DataPlane {
         if !Feature::PeerFrames.is_in(version) || !is_on_time {
             return;
         }
-        let (bytes, since_ns) = self.allowance;
-        let extra_ns = if now_ns < since_ns + ALLOWANCE_LASTS_NS {
-            (bytes / LARGE_BYTES).min(30) as u64 * ALLOWANCE_NS_PER_MIB
-        } else {
-            0
-        };
-        for peer in env.shared.peers.detect_silence(now_ns, timeout_ns + timeout_ns / 3 + extra_ns) {
+        for peer in env.shared.peers.detect_silence(now_ns, silence_limit_ns) {
             env.log(LogLevel::Warn, "peer", None, format!("node {} has stopped sending heartbeats", peer.0));
             env.shared.routes_changed = true;
             self.wake_quiesced(peer, false, env);

@@ -150,7 +150,7 @@ impl Env<'_> {
     }
 
     pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, frame: Frame) {
-        self.io.send(to, traffic, PeerFrame(frame));
+        self.shared.peers.send(to, traffic, PeerFrame(frame), self.io);
     }
 
     pub(crate) fn notify(&mut self, module: Module, notice: Notice) {

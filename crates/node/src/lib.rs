@@ -28,6 +28,7 @@ mod errors;
 mod groups;
 
 mod node;
+mod overlay;
 mod peers;
 mod pubsub;
 mod recovery;

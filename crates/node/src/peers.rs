@@ -7,6 +7,7 @@ use keypact_protocol::{Context, GroupId, NodeId};
 
 use crate::catalog::Feature;
 use crate::env::MS;
+use crate::overlay::{Change, Overlay};
 use crate::wire::message::HEARTBEATS_LIMIT;
 use crate::wire::parts::{Assembly, Part};
 use crate::wire::{Frame, Signal, Versions};
@@ -46,6 +47,9 @@ pub(crate) struct Peers {
     peers: BTreeMap<NodeId, Peer>,
     /// The peers that share a data group with this node.
     neighbors: BTreeSet<NodeId>,
+    overlay: Overlay,
+    /// Frames that this node has passed on for others.
+    relayed_frames: u64,
     clock_revision: u64,
     ping_round: u64,
     /// Raft heartbeats and votes of the current batch, sent as one message per peer.
@@ -62,6 +66,8 @@ impl Peers {
             roster,
             peers: BTreeMap::new(),
             neighbors: BTreeSet::new(),
+            overlay: Overlay::new(options.config.id, options.config.incarnation.0, boot_id),
+            relayed_frames: 0,
             clock_revision: 0,
             ping_round: 0,
             heartbeats: BTreeMap::new(),
@@ -74,6 +80,46 @@ impl Peers {
 
     pub(crate) fn roster_mut(&mut self) -> &mut Roster {
         &mut self.roster
+    }
+
+    #[inline]
+    pub(crate) fn overlay(&self) -> &Overlay {
+        &self.overlay
+    }
+
+    #[inline]
+    pub(crate) fn overlay_mut(&mut self) -> &mut Overlay {
+        &mut self.overlay
+    }
+
+    /// Sends a frame, through relays if the direct link has failed. Every frame that starts at this node leaves here.
+    #[inline]
+    pub(crate) fn send(&self, to: NodeId, traffic: Traffic, frame: PeerFrame, io: &mut dyn NodeIo) {
+        let (next, frame) = self.overlay.route(to, traffic, frame);
+        io.send(next, traffic, frame);
+    }
+
+    pub(crate) fn count_relayed_frame(&mut self) {
+        self.relayed_frames += 1;
+    }
+
+    pub(crate) fn relayed_frames(&self) -> u64 {
+        self.relayed_frames
+    }
+
+    /// Runs a round of the overlay. `timeout_ns` is the longest silence of a neighbor.
+    pub(crate) fn update_routes(&mut self, now_ns: u64, timeout_ns: u64) -> Vec<(NodeId, Change)> {
+        // Shorter than in `detect_silence`, so that a relay is in use before the peer counts as silent.
+        let rare_ns = timeout_ns + RARE_PING_ROUNDS * timeout_ns / 4;
+        let limit_ns = |id| if self.neighbors.contains(&id) { timeout_ns } else { rare_ns };
+        let peers = self.others().map(|id| (id, limit_ns(id))).collect();
+        self.overlay.round(&peers, now_ns)
+    }
+
+    /// Peers that were last heard through a relay, and have fallen silent.
+    pub(crate) fn lost_behind_relay(&self) -> Vec<NodeId> {
+        let silent = self.peers.iter().filter(|(_, peer)| peer.is_reachable && peer.is_silent);
+        silent.map(|(id, _)| *id).filter(|id| self.overlay.is_closed(*id)).collect()
     }
 
     pub(crate) fn others(&self) -> impl Iterator<Item = NodeId> {
@@ -145,6 +191,7 @@ impl Peers {
         // A new neighbor was pinging rarely until now.
         for id in neighbors.difference(&self.neighbors) {
             self.peers.entry(*id).or_default().heard_ns = now_ns;
+            self.overlay.restart_timeout(*id, now_ns);
         }
         self.neighbors = neighbors;
     }
@@ -152,7 +199,7 @@ impl Peers {
     pub(crate) fn ping(&self, to: NodeId, wall_ms: u64, io: &mut dyn NodeIo) {
         let ping =
             Signal::Ping { boot_id: self.boot_id, wall_ms, wants_frequent: self.neighbors.contains(&to) };
-        io.send(to, Traffic::Control, PeerFrame(Frame::Signal(ping)));
+        self.send(to, Traffic::Control, PeerFrame(Frame::Signal(ping)), io);
     }
 
     /// Sends one round of pings, and repeats version advertisements while an upgrade is pending.
@@ -162,6 +209,7 @@ impl Peers {
         if cluster_version < self.versions.supported {
             self.repeat_advertisement(io);
         }
+        let mut pinged = Vec::new();
         for id in self.others() {
             let peer = self.peers.get(&id);
             let is_urgent = peer.is_some_and(|peer| {
@@ -170,7 +218,11 @@ impl Peers {
             let understands = Feature::PeerFrames.is_in(cluster_version) || self.boot_id(id).is_some();
             if understands && (is_full_round || is_urgent || self.neighbors.contains(&id)) {
                 self.ping(id, wall_ms, io);
+                pinged.push(id);
             }
+        }
+        for (next, table) in self.overlay.tables(&pinged) {
+            io.send(next, Traffic::Control, table);
         }
     }
 
@@ -192,7 +244,7 @@ impl Peers {
     pub(crate) fn send_roster(&self, to: Option<NodeId>, joins: Option<&Member>, io: &mut dyn NodeIo) {
         for peer in to.into_iter().chain(self.others().filter(|_| to.is_none())) {
             let message = PeerMessage::Members { roster: self.roster.clone(), joins: joins.cloned() };
-            io.send(peer, Traffic::Control, PeerFrame(Frame::Advertisement(message, self.versions)));
+            self.send(peer, Traffic::Control, PeerFrame(Frame::Advertisement(message, self.versions)), io);
         }
     }
 
@@ -274,7 +326,7 @@ impl Peers {
             if lines.len() > HEARTBEATS_LIMIT {
                 self.heartbeats.insert(to, lines.split_off(HEARTBEATS_LIMIT));
             }
-            io.send(to, Traffic::Control, PeerMessage::Heartbeats { wall_ms, lines }.into());
+            self.send(to, Traffic::Control, PeerMessage::Heartbeats { wall_ms, lines }.into(), io);
         }
     }
 }

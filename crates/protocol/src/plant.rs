@@ -155,6 +155,8 @@ plants! {
     (TopicTokenIgnored, "topic-token-ignored", "topics", "a causal publish does not wait for its session token"),
     (TopicSentBeforeSync, "topic-sent-before-sync", "topics", "a FIFO or causal message is sent and acknowledged before it is synced"),
     (TopicEchoedEarly, "topic-echoed-early", "topics", "a node delivers its own messages before the log has ordered them"),
+    (RelayNeverUsed, "relay-never-used", "partial-partitions", "a node keeps sending over a failed link although a relay answers"),
+    (OneWayPeerAnswered, "one-way-peer-answered", "partial-partitions", "a node that hears nobody keeps its leases by sending renewals"),
 }
 
 impl Bug {

@@ -54,6 +54,8 @@ features! {
     MaintenanceEntries = 2,
     /// The catalog stores its version. Earlier versions follow from whether it has a topology.
     StoredVersion = 3,
+    /// Routing tables, and frames that are relayed around a failed link.
+    Relaying = 3,
 }
 
 impl Feature {

@@ -1,6 +1,7 @@
 //! [`Node`]: dispatches events to the modules.
 
 mod inspect;
+mod relay;
 
 use keypact_protocol::{Context, NodeId};
 
@@ -307,7 +308,7 @@ impl Node {
 fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
     match event {
         Event::Command { .. } => unreachable!("commands go to the session module"),
-        Event::Peer { from, frame } => plane.receive(from, frame.0, env),
+        Event::Peer { from, frame } => plane.receive_from_link(from, frame.0, env),
         Event::Durable(lsn) => plane.groups.on_durable(lsn, env),
         Event::Wake => fire_timers(plane, env),
         Event::Start => {
@@ -325,8 +326,8 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
             env.notify(Module::Session, Notice::Closed(session));
             env.notify(Module::Backup, Notice::Closed(session));
         }
-        Event::Unreachable(peer) => plane.on_peer_disconnected(peer, env),
-        Event::Reachable(peer) => plane.on_peer_heard(peer, env),
+        Event::Unreachable(peer) => plane.on_link_closed(peer, env),
+        Event::Reachable(peer) => plane.on_link_opened(peer, env),
         Event::CheckpointChunkWanted(MANIFEST) => plane.lifecycle.write_manifest_chunk(env),
         Event::Checkpointed(MANIFEST) => plane.lifecycle.on_manifest_durable(&mut plane.groups, env),
         Event::CheckpointDeleted(group) => plane.lifecycle.on_checkpoint_deleted(group),

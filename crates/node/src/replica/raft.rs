@@ -101,10 +101,11 @@ impl Hosted for Raft {
             | Body::PreVoteReply { .. }
             | Body::Vote { .. }
             | Body::VoteReply { .. } => fx.shared.peers.queue_heartbeat(to, fx.group, message),
-            _ => fx.io.send(
+            _ => fx.shared.peers.send(
                 to,
                 Self::traffic(&message),
                 PeerMessage::Group { group: fx.group, message }.into(),
+                fx.io,
             ),
         }
     }

@@ -12,6 +12,7 @@ mod members;
 mod pipelines;
 mod reads;
 mod recovery;
+mod relay;
 mod replication;
 mod resend;
 mod routing;

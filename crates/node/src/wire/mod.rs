@@ -4,12 +4,13 @@
 //! roster, so that is where a node advertises its versions. All other kinds are sent only from cluster version 2 on.
 
 pub(crate) mod message;
+pub(crate) mod overlay;
 pub(crate) mod parts;
 pub(crate) mod resp_value;
 pub(crate) mod value;
 
 use bytes::{Buf, Bytes};
-use keypact_protocol::{DecodeError, GroupId, Wire};
+use keypact_protocol::{DecodeError, GroupId, NodeId, Wire};
 use serde::{Deserialize, Serialize};
 
 use crate::services::Module;
@@ -22,6 +23,7 @@ const FORWARD: u8 = 8;
 const REPLY: u8 = 9;
 const PART: u8 = 10;
 const DRIVER: u8 = 11;
+const OVERLAY: u8 = 12;
 
 /// A message between nodes. Its first encoded byte is below 64.
 #[derive(Clone, Debug)]
@@ -109,6 +111,7 @@ pub(crate) enum Frame {
     },
     Part(parts::Part),
     Driver(Bytes),
+    Overlay(overlay::OverlayFrame),
 }
 
 impl PeerFrame {
@@ -124,10 +127,30 @@ impl PeerFrame {
         if let Frame::Driver(payload) = &self.0 { Some(payload) } else { None }
     }
 
+    /// The sender and payload of a frame made by [`PeerFrame::for_driver`] that has arrived from `link`, directly or through relays.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn driver_message(&self, link: NodeId) -> Option<(NodeId, &[u8])> {
+        match &self.0 {
+            Frame::Driver(payload) => Some((link, payload)),
+            Frame::Overlay(overlay::OverlayFrame::Relayed(envelope, bytes))
+                if envelope.remaining.is_empty() =>
+            {
+                Some((NodeId(envelope.origin), bytes.strip_prefix(&[DRIVER])?))
+            }
+            _ => None,
+        }
+    }
+
     /// Whether it is a reply to a forwarded command, or a part of one. A driver should queue these rather than drop them.
     #[must_use]
     pub fn is_reply(&self) -> bool {
-        matches!(self.0, Frame::Reply { .. } | Frame::Part(_) | Frame::Message(PeerMessage::ForwardReply(_)))
+        match &self.0 {
+            Frame::Reply { .. } | Frame::Part(_) | Frame::Message(PeerMessage::ForwardReply(_)) => true,
+            Frame::Overlay(overlay::OverlayFrame::Relayed(envelope, _)) => envelope.is_reply,
+            _ => false,
+        }
     }
 
     /// The message as cluster version 1 reads it; `None` for a frame of a later version.
@@ -176,6 +199,10 @@ impl Wire for PeerFrame {
                 out.push(DRIVER);
                 out.extend_from_slice(payload);
             }
+            Frame::Overlay(frame) => {
+                out.push(OVERLAY);
+                frame.encode(out);
+            }
             Frame::Part(part) => {
                 encode_head(&(PART, part.id, part.offset, part.total), out);
                 out.extend_from_slice(&part.bytes);
@@ -209,6 +236,7 @@ impl Wire for PeerFrame {
                 }
             }
             DRIVER => Frame::Driver(bytes),
+            OVERLAY => Frame::Overlay(overlay::OverlayFrame::decode(bytes)?),
             PART => {
                 let (id, offset, total) = take_head(&mut bytes)?;
                 Frame::Part(parts::Part { id, offset, total, bytes })

@@ -46,6 +46,8 @@ pub(crate) struct Report {
     latency_us: Log2,
     links: LinkFigures,
     connected_peers: u64,
+    relayed_peers: u64,
+    relayed_frames: u64,
     log: LogFigures,
     durable_lsn: u64,
     connections: u64,
@@ -82,6 +84,8 @@ impl Core {
             certificate_expiry: self.tls.as_ref().map(|tls| tls.configs().expiry),
             links: self.world.links.figures.clone(),
             connected_peers: self.world.links.connected() as u64,
+            relayed_peers: self.node.relayed_peers().len() as u64,
+            relayed_frames: self.node.relayed_frames(),
             log: self.log.figures(),
             durable_lsn: self.log.durable().0,
             connections: clients.len() as u64,
@@ -283,11 +287,13 @@ impl Report {
     fn encode_links(&self, out: &mut Out<'_, '_>) -> fmt::Result {
         let l = &self.links;
         out.gauge("peers_connected", "Peers to which both connections are up", self.connected_peers)?;
+        out.gauge("peers_relayed", "Peers that are reached only through other nodes", self.relayed_peers)?;
         for (name, help, value) in [
             ("peer_messages_sent", "Messages sent to peers", l.messages_out),
             ("peer_sent_bytes", "Bytes sent to peers", l.bytes_out),
             ("peer_messages_received", "Messages from peers", l.messages_in),
             ("peer_received_bytes", "Bytes from peers", l.bytes_in),
+            ("peer_messages_relayed", "Messages passed on between other nodes", self.relayed_frames),
             ("peer_connects", "Connections made to peers", l.connects),
             ("peer_disconnects", "Connections to peers that broke", l.disconnects),
         ] {

@@ -159,8 +159,8 @@ impl Core {
         let count = events.len() as u64;
         for event in events.drain(..) {
             match &event {
-                Event::Peer { from, frame } if let Some(payload) = frame.driver_payload() => {
-                    crate::admin::console::receive(self, *from, payload)
+                Event::Peer { from, frame } if let Some((origin, payload)) = frame.driver_message(*from) => {
+                    crate::admin::console::receive(self, origin, payload)
                 }
                 _ => self.step(event),
             }

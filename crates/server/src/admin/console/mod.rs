@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keypact_data::Command;
-use keypact_node::{Event, LogEvent, NodeIo, PeerFrame, SessionId, Traffic};
+use keypact_node::{Event, LogEvent, PeerFrame, SessionId, Traffic};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
@@ -179,7 +179,7 @@ fn overview(core: &mut Core, cursors: &BTreeMap<u64, u64>) -> Overview {
 
 fn send(core: &mut Core, to: NodeId, message: &Message) {
     let bytes = postcard::to_allocvec(message).expect("a vector takes any length");
-    core.world.send(to, Traffic::Bulk, PeerFrame::for_driver(Bytes::from(bytes)));
+    core.node.send_to_peer(to, Traffic::Bulk, PeerFrame::for_driver(Bytes::from(bytes)), &mut core.world);
 }
 
 /// Takes a message from a peer's console.

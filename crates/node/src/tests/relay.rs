@@ -1,0 +1,171 @@
+//! Links that stay cut, and the relaying of frames around them. Scenario `partial-partitions` covers the keyspaces' progress.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use keypact_protocol::{NodeId, Wire};
+
+use super::cluster::{Cluster, encoded};
+use crate::wire::Frame;
+use crate::wire::overlay::{Envelope, OverlayFrame, RELAYS_MAX};
+use crate::{Event, PeerFrame};
+
+type Captured = Rc<RefCell<Vec<(u64, u64, PeerFrame)>>>;
+
+/// Loses the frames for which `rule` holds, and keeps them for the test.
+fn capture(cluster: &mut Cluster, rule: impl Fn(u64, u64, &Frame) -> bool + 'static) -> Captured {
+    let captured = Captured::default();
+    let kept = captured.clone();
+    cluster.loses = Box::new(move |from, to, frame| {
+        let is_lost = rule(from, to, &frame.0);
+        kept.borrow_mut().extend(is_lost.then(|| (from, to, frame.clone())));
+        is_lost
+    });
+    captured
+}
+
+fn cut(cluster: &mut Cluster, a: u64, b: u64) -> Captured {
+    capture(cluster, move |from, to, _| [from, to] == [a, b] || [from, to] == [b, a])
+}
+
+fn is_relayed(cluster: &Cluster, a: u64, b: u64) -> bool {
+    let relays = |from, to| cluster.nodes[&from].relayed_peers().iter().any(|(peer, _)| peer.0 == to);
+    relays(a, b) && relays(b, a)
+}
+
+fn is_alive(cluster: &Cluster, at: u64, peer: u64) -> bool {
+    cluster.nodes[&at].status().nodes.iter().any(|node| node.id == peer && node.alive)
+}
+
+#[test]
+fn a_write_that_was_lost_on_a_cut_link_is_resent_through_the_third_node() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let (leader, follower) = cluster.pair();
+    let (term, began_ns) = (cluster.raft(leader).term(), cluster.now_ns);
+    cut(&mut cluster, leader, follower);
+    let asked = cluster.ask(follower, 1, "INCR n");
+    assert_eq!(cluster.until_told(&[asked]), [":1"]);
+    assert!(cluster.now_ns - began_ns < 1_000_000_000, "it does not wait for the forwarding timeout");
+    assert_eq!(cluster.raft(leader).term(), term);
+    assert_eq!(cluster.nodes[&follower].relayed_peers(), [(NodeId(leader), NodeId(6 - leader - follower))]);
+}
+
+#[test]
+fn closing_the_failed_connection_does_not_disturb_relayed_commands() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let (leader, follower) = cluster.pair();
+    cut(&mut cluster, leader, follower);
+    cluster.advance(1_000);
+    let asked = [cluster.ask(follower, 1, "INCR n"), cluster.ask(follower, 1, "INCR n")];
+    cluster.input(follower, Event::Unreachable(NodeId(leader)));
+    assert_eq!(cluster.until_told(&asked), [":1", ":2"]);
+}
+
+#[test]
+fn traffic_returns_to_a_recovered_link_and_the_overlay_falls_silent() {
+    let mut cluster = Cluster::current(3, |_| ());
+    cut(&mut cluster, 1, 2);
+    cluster.until(|cluster| is_relayed(cluster, 1, 2));
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(500);
+    assert!(is_relayed(&cluster, 1, 2), "a flapping link is not used at once");
+    cluster.advance(1_500);
+    assert!(cluster.nodes.values().all(|node| node.relayed_peers().is_empty()));
+    let overlay_frames = capture(&mut cluster, |_, _, frame| matches!(frame, Frame::Overlay(_)));
+    cluster.advance(5_000);
+    assert_eq!(overlay_frames.borrow().len(), 0);
+}
+
+#[test]
+fn a_dead_paused_or_restarted_node_causes_no_detour() {
+    let mut cluster = Cluster::current(5, |_| ());
+    cluster.paused.insert(5);
+    cluster.advance(2_000);
+    cluster.paused.clear();
+    cluster.advance(1_000);
+    for is_noticed in [true, false] {
+        cluster.crash(4, is_noticed);
+        cluster.advance(2_000);
+        cluster.start(4);
+        cluster.advance(2_000);
+    }
+    let logged = cluster.worlds.values().flat_map(|world| &world.logged);
+    assert_eq!(logged.filter(|event| event.message.contains("relaying")).count(), 0);
+    assert!((1..=5).all(|node| is_alive(&cluster, 1, node)));
+}
+
+#[test]
+fn a_publish_stops_waiting_for_a_peer_that_died_behind_a_relay() {
+    let mut cluster = Cluster::current(3, |_| ());
+    cut(&mut cluster, 1, 2);
+    cluster.until(|cluster| is_relayed(cluster, 1, 2));
+    cluster.input(1, Event::Unreachable(NodeId(2)));
+    cluster.crash(2, false);
+    cluster.advance(1_000);
+    assert_eq!(cluster.run(1, 1, "PUBLISH news hello"), ":0");
+}
+
+#[test]
+fn frames_that_were_held_up_in_the_failed_link_are_not_delivered_after_later_ones() {
+    let mut cluster = Cluster::current(3, |_| ());
+    cluster.call(2, 1, "SUBSCRIBE news");
+    let held_up = cut(&mut cluster, 1, 2);
+    cluster.call(1, 1, "PUBLISH news first");
+    cluster.until(|cluster| is_relayed(cluster, 1, 2));
+    cluster.call(1, 1, "PUBLISH news second");
+    for (from, to, frame) in held_up.take() {
+        cluster.input(to, Event::Peer { from: NodeId(from), frame });
+    }
+    let received = format!("{:?}", cluster.worlds[&2].pushes);
+    assert!(received.contains("second") && !received.contains("first"), "{received}");
+}
+
+#[test]
+fn a_peer_that_hears_nobody_counts_as_down() {
+    let mut cluster = Cluster::current(3, |_| ());
+    capture(&mut cluster, |_, to, _| to == 3);
+    cluster.advance(2_000);
+    assert!(!is_alive(&cluster, 1, 3) && is_alive(&cluster, 1, 2));
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(500);
+    assert!(is_alive(&cluster, 1, 3) && is_alive(&cluster, 3, 1));
+}
+
+#[test]
+fn nothing_is_relayed_while_a_member_runs_an_earlier_release() {
+    let mut cluster = Cluster::current(3, |options| {
+        (options.format, options.highest_version) = (2, if options.config.id.0 == 3 { 2 } else { 3 })
+    });
+    let lost = capture(&mut cluster, |from, to, frame| from + to == 3 || matches!(frame, Frame::Overlay(_)));
+    cluster.advance(3_000);
+    assert!(!lost.borrow().is_empty());
+    assert!(lost.borrow().iter().all(|(_, _, frame)| !matches!(frame.0, Frame::Overlay(_))));
+}
+
+fn relayed(incarnation: u64, remaining: Vec<u64>, bytes: Bytes) -> PeerFrame {
+    let envelope = Envelope { origin: 3, incarnation, remaining, is_bulk: false, is_reply: false };
+    PeerFrame(Frame::Overlay(OverlayFrame::Relayed(envelope, bytes)))
+}
+
+#[test]
+fn a_relayed_frame_counts_only_from_the_current_incarnation() {
+    let mut cluster = Cluster::current(3, |_| ());
+    cluster.crash(3, true);
+    let payload = encoded(&PeerFrame(Frame::Overlay(OverlayFrame::PathChanged)));
+    for (incarnation, bytes, counts) in
+        [(0, payload.clone(), false), (1, Bytes::new(), false), (1, payload, true)]
+    {
+        cluster.input(1, Event::Peer { from: NodeId(2), frame: relayed(incarnation, Vec::new(), bytes) });
+        assert_eq!(is_alive(&cluster, 1, 3), counts);
+    }
+}
+
+#[test]
+fn relayed_frames_survive_encoding_and_are_bounded() {
+    let payload = encoded(&PeerFrame::for_driver(Bytes::from_static(b"poll")));
+    let decode = |hops| PeerFrame::decode(encoded(&relayed(1, vec![9; hops], payload.clone())));
+    assert_eq!(decode(0).unwrap().driver_message(NodeId(2)), Some((NodeId(3), &b"poll"[..])));
+    assert_eq!(decode(RELAYS_MAX).unwrap().driver_message(NodeId(2)), None);
+    assert!(decode(RELAYS_MAX + 1).is_err());
+}
