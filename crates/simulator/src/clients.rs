@@ -105,11 +105,12 @@ impl Tally {
 pub struct ClientEffects<P: Process> {
     pub(crate) requests: Vec<(ClientId, NodeId, P::Request)>,
     pub(crate) wakes: Vec<(u64, ClientId, u64)>,
+    pub(crate) cut_links: Option<Vec<(NodeId, NodeId)>>,
 }
 
 impl<P: Process> Default for ClientEffects<P> {
     fn default() -> Self {
-        ClientEffects { requests: Vec::new(), wakes: Vec::new() }
+        ClientEffects { requests: Vec::new(), wakes: Vec::new(), cut_links: None }
     }
 }
 
@@ -122,5 +123,12 @@ impl<P: Process> ClientEffects<P> {
     /// Wakes the client at a true time.
     pub fn wake_at(&mut self, at_ns: u64, client: ClientId, token: u64) {
         self.wakes.push((at_ns, client, token));
+    }
+
+    /// Drops all messages from the first node of each pair to the second, and restores every other link. Only for the liveness phase,
+    /// in which the simulator cuts no links itself.
+    #[doc(hidden)]
+    pub fn set_cut_links(&mut self, links: Vec<(NodeId, NodeId)>) {
+        self.cut_links = Some(links);
     }
 }

@@ -354,6 +354,13 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         for (at_ns, client, token) in wanted.wakes.drain(..) {
             self.queue.push(at_ns.max(self.now_ns), Event::ClientWake { client, token });
         }
+        if let Some(links) = wanted.cut_links.take() {
+            assert!(!self.faulty, "clients cut links only after the injected faults have ended");
+            self.print(format_args!("the cut links are now {links:?}"));
+            self.network.mend_all();
+            self.network
+                .cut(&links.iter().map(|(from, to)| (from.0 as usize - 1, to.0 as usize - 1)).collect());
+        }
         // Hand the buffers back.
         self.client_effects = wanted;
     }

@@ -14,6 +14,7 @@ mod clients;
 mod history;
 mod judge;
 mod keyspace;
+pub(crate) mod partial_partitions;
 mod process;
 mod removals;
 #[cfg(test)]

@@ -127,6 +127,7 @@ impl Process for ClusterProcess {
     fn count(&self, counters: &mut Counters) {
         let node = self.node().counters();
         counters.add("forwarded", node.forwarded);
+        counters.add("relayed", self.node().relayed_frames());
         counters.add("checkpoint", node.checkpoints);
         counters.add("snapshot-installed", node.snapshots_installed);
         let is_replaced = self.node().config().incarnation.0 > 1;

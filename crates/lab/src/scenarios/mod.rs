@@ -30,6 +30,7 @@ mod two_phase_commit;
 use std::ops::Range;
 
 use crate::cluster::ClusterScenario;
+use crate::cluster::partial_partitions::PartialPartitionsScenario;
 use crate::cluster::topics::TopicsScenario;
 use crate::cluster::transactions::TransactionsScenario;
 use crate::sim::{Options, SimReport, run_scenario};
@@ -108,6 +109,11 @@ pub(crate) static ENTRIES: &[Entry] = &[
     entry("topics", "whole nodes with publishers and subscribers of each order", |seeds, options| {
         run_scenario(&TopicsScenario, seeds, options)
     }),
+    entry(
+        "partial-partitions",
+        "whole nodes that must keep serving while links stay cut in one or both directions",
+        |seeds, options| run_scenario(&PartialPartitionsScenario, seeds, options),
+    ),
     entry(
         "leader-follower",
         "leader-follower alone, with a small catalog that changes leaders",

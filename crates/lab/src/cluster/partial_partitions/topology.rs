@@ -1,0 +1,82 @@
+//! Which links are cut, and which nodes must be served nevertheless.
+
+use keypact_protocol::NodeId;
+use keypact_simulator::{Counters, Random};
+
+#[derive(Clone, Debug)]
+pub(super) struct Topology {
+    nodes: u64,
+    /// Each pair drops the frames from its first node to its second.
+    cuts: Vec<(u64, u64)>,
+}
+
+impl Topology {
+    pub(super) fn whole(nodes: u64) -> Topology {
+        Topology { nodes, cuts: Vec::new() }
+    }
+
+    /// Some links are cut, and at most one node is disconnected, so that every group of three replicas keeps a majority.
+    pub(super) fn draw(nodes: u64, random: &mut Random) -> Topology {
+        loop {
+            let mut order: Vec<u64> = (1..=nodes).collect();
+            random.shuffle(&mut order);
+            let (shape, directions) = (random.below(6), random.below(5));
+            let mut cuts = Vec::new();
+            for (i, j) in (0..order.len()).flat_map(|j| (0..j).map(move |i| (i, j))) {
+                let is_cut = match shape {
+                    0 => j == 1,          // One link.
+                    1 => i > 0,           // A star.
+                    2 => j > i + 1,       // A line.
+                    3 => i == 0 && j > 1, // One node keeps one link.
+                    4 => i == 0,          // One node keeps none.
+                    _ => random.chance(400_000),
+                };
+                let both = [(order[i], order[j]), (order[j], order[i])];
+                match directions {
+                    _ if !is_cut => {}
+                    0 => cuts.push(both[0]),
+                    1 => cuts.push(both[1]),
+                    2 => cuts.push(random.pick(&both)),
+                    _ => cuts.extend(both),
+                }
+            }
+            let topology = Topology { nodes, cuts };
+            if !topology.cuts.is_empty() && (1..=nodes).any(|node| topology.serves(node)) {
+                return topology;
+            }
+        }
+    }
+
+    pub(super) fn cuts(&self) -> Vec<(NodeId, NodeId)> {
+        self.cuts.iter().map(|&(from, to)| (NodeId(from), NodeId(to))).collect()
+    }
+
+    /// The nodes that `node` reaches over links that work in both directions, and the number of links to the farthest.
+    fn component(&self, node: u64) -> (Vec<u64>, usize) {
+        let works = |a, b| !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a));
+        let (mut reached, mut hops) = (vec![node], 0);
+        loop {
+            let is_next =
+                |other: &u64| !reached.contains(other) && reached.iter().any(|from| works(*from, *other));
+            let next: Vec<u64> = (1..=self.nodes).filter(is_next).collect();
+            if next.is_empty() {
+                return (reached, hops);
+            }
+            reached.extend(next);
+            hops += 1;
+        }
+    }
+
+    /// Whether this node is connected to all others but one.
+    pub(super) fn serves(&self, node: u64) -> bool {
+        self.component(node).0.len() as u64 + 1 >= self.nodes
+    }
+
+    pub(super) fn count(&self, counters: &mut Counters) {
+        let hops = (1..=self.nodes).map(|node| self.component(node).1).max();
+        counters.add("one-relay", u64::from(hops == Some(2)));
+        counters.add("several-relays", u64::from(hops > Some(2)));
+        counters.add("one-way-link", self.cuts.iter().any(|&(a, b)| !self.cuts.contains(&(b, a))).into());
+        counters.add("node-left-out", (1..=self.nodes).any(|node| !self.serves(node)).into());
+    }
+}
