@@ -15,6 +15,8 @@ from harness import Error, keypact, wait_for
 ROUNDS = int(os.environ.get("KEYPACT_CHAOS_ROUNDS", 1))
 SEED = int(os.environ.get("KEYPACT_CHAOS_SEED", 1))
 NODE_FAULTS = ["kill", "pause", "isolate", "kill all"]
+# These leave every node connected through others, so they last until every node has served every keyspace.
+LINK_FAULTS = ["cut links", "one-way links"]
 
 
 def fields(reply):
@@ -156,6 +158,22 @@ def inject(fault, target, cluster, network, etcd=None):
         cluster.start()
 
 
+def cut_links(fault, target, cluster, network, rng):
+    """Leaves `target` one working link."""
+    others = [node for node in cluster.nodes if node is not target]
+    for other in rng.sample(others, len(others) - 1):
+        directions = [(target, other), (other, target)]
+        for source, destination in directions if fault == "cut links" else [rng.choice(directions)]:
+            network.drop(f"from {source.host} to {destination.host}")
+
+
+def wait_for_every_node(cluster, workloads):
+    writes = [("SADD", f"{workload.name}:probe", 1) for workload in workloads]
+    transaction = ("MSET", *[part for name in ("hashed", "chained", "followed") for part in (f"{name}:across", 1)])
+    for node, command in itertools.product(cluster.nodes, [*writes, transaction]):
+        wait_for(lambda n=node, c=command: not isinstance(n(*c), Error), f"{command} at {node}")
+
+
 def wait_for_progress(workloads, tasks):
     for workload, goal in [(workload, len(workload.outcomes["ok"]) + 200) for workload in workloads]:
         for task in tasks:
@@ -164,14 +182,14 @@ def wait_for_progress(workloads, tasks):
 
 
 def test_every_keyspace_keeps_its_contract(network, make_cluster):
-    run(make_cluster(5, network=network, checkpoint_after_bytes=65536), network, NODE_FAULTS)
+    run(make_cluster(5, network=network, checkpoint_after_bytes=65536), network, NODE_FAULTS + LINK_FAULTS)
 
 
 @pytest.mark.parametrize(
     "faults",
     [
         pytest.param(["kill", "kill etcd"], id="kills"),
-        pytest.param([*NODE_FAULTS, "kill etcd", "isolate from etcd"], id="all faults", marks=pytest.mark.long),
+        pytest.param([*NODE_FAULTS, *LINK_FAULTS, "kill etcd", "isolate from etcd"], id="all faults", marks=pytest.mark.long),
     ],
 )
 def test_contracts_hold_with_the_catalog_in_etcd(network, make_cluster, tmp_path, faults):
@@ -203,7 +221,13 @@ def run(cluster, network, faults, etcd=None):
                 for fault in rng.sample(faults, len(faults)):
                     target = cluster.leader("catalog") if etcd else rng.choice(cluster.nodes)
                     print(fault, "" if fault.startswith("kill ") else target, flush=True)
-                    inject(fault, target, cluster, network, etcd)
+                    if fault in LINK_FAULTS:
+                        cut_links(fault, target, cluster, network, rng)
+                        wait_for_every_node(cluster, workloads)
+                        wait_for_progress(workloads, tasks)
+                        network.heal()
+                    else:
+                        inject(fault, target, cluster, network, etcd)
                     wait_for_progress(workloads, tasks)
                     assert all(node.running for node in cluster.nodes)
         finally:
