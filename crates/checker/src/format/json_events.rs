@@ -185,6 +185,7 @@ mod tests {
         let get = r#"{"process":1,"type":"invoke","op":"get"}"#;
         let rows = [
             (format!("[{get},\n"), "2:1: not JSON: the array is not closed"),
+            (get.replace("invoke", "call"), "1:14: unknown event type"),
             (format!("[{get},\n 7]"), "2:2: not JSON: expected an event"),
             (format!("[{get}, {get}]"), "1:45: process 1 invokes"),
             (format!("{get}\n{{\"process\":1,\n  \"type\":ok}}"), "3:10: not JSON: expected value"),

@@ -62,6 +62,9 @@ fn record(recorder: &mut Recorder, event: &Map<String, Json>, line: u32) -> Resu
     };
     let kind = event.get("type").ok_or((None, Problem::MissingField("type")))?;
     let kind = kind.as_str().ok_or_else(|| bad("type", kind, "a string"))?;
+    if !["invoke", "ok", "fail", "unknown", "info"].contains(&kind) {
+        return Err((Some("type"), Problem::UnknownType(kind.to_owned())));
+    }
     let name = operation_name(event)?;
     let told = |problem| (Some("process"), problem);
     if kind == "invoke" {
@@ -83,8 +86,7 @@ fn record(recorder: &mut Recorder, event: &Map<String, Json>, line: u32) -> Resu
     let outcome = match kind {
         "ok" => Outcome::Ok(answer(&pending.call, event)?),
         "fail" => Outcome::Failed,
-        "unknown" | "info" => Outcome::Unknown,
-        other => return Err((Some("type"), Problem::UnknownType(other.to_owned()))),
+        _ => Outcome::Unknown,
     };
     recorder.finish(process, outcome, time_ns, line).map_err(told)
 }
