@@ -49,3 +49,9 @@ pub use snapshot::{MAX_CHUNK_BYTES, SnapshotMeta};
 pub use store::eviction::EvictionPolicy;
 pub use store::listing::ListingId;
 pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};
+
+/// Plumbing for Keypact's own crates, outside the compatibility promise.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::store::eviction::Cohort;
+}

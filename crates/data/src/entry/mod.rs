@@ -226,6 +226,12 @@ pub(crate) fn evict(target_bytes: u64, only_volatile: bool, victims: &[&[u8]]) -
     envelope(EVICT, &join(&[&target_bytes.to_be_bytes(), &[only_volatile.into()]]), victims, &[])
 }
 
+/// The number of keys that an entry from [`crate::Partition::plan_eviction`] names.
+#[doc(hidden)]
+pub fn victim_count(eviction: &Command) -> usize {
+    eviction.arguments().len().saturating_sub(3)
+}
+
 pub(crate) fn apply_evict(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (header, store) = (argument(arguments, 1), &mut *write.store);
     let mut evicted = 0;

@@ -150,6 +150,13 @@ impl Partition {
             .then(|| entry::evict(target_bytes, self.store.local.policy.is_volatile(), &victims))
     }
 
+    /// What the policy could evict at `wall_ms`, estimated from a sample of constant size.
+    #[doc(hidden)]
+    pub fn eviction_cohorts(&self, wall_ms: u64) -> Vec<crate::internal::Cohort> {
+        self.store.local.observe_time(wall_ms);
+        self.store.cohorts()
+    }
+
     /// Whether an [`entry::state_hash`] is waiting for [`Partition::continue_hashing`].
     pub fn is_hashing(&self) -> bool {
         self.store.hashing.is_some()

@@ -14,6 +14,22 @@ const ACCESS_MASK: u32 = (1 << ACCESS_BITS) - 1;
 const INITIAL_FREQUENCY: u32 = 5;
 const FREQUENCY_FACTOR: u32 = 10;
 
+/// The keys sampled for [`Store::cohorts`].
+const COHORT_SAMPLES: usize = 64;
+/// The age that stands for a new key's access counter. It halves with each step of the counter.
+const INITIAL_FREQUENCY_AGE_MS: u64 = 30_000;
+
+/// Evictable keys of similar age, by which partitions are compared.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Cohort {
+    /// Their estimated size.
+    pub bytes: u64,
+    /// The time since the last access to the youngest of them. Under LFU, it is derived from the access counter.
+    pub age_ms: u64,
+    /// The time until the last of them expires; `u64::MAX` if one never does.
+    pub ttl_ms: u64,
+}
+
 /// Which keys a full keyspace evicts, as Redis's `maxmemory-policy`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
@@ -82,8 +98,23 @@ pub(crate) fn idle_seconds(slot: &Slot, now_ms: u64) -> u32 {
 
 /// Under LFU the access information is a minute and an 8-bit counter, which loses one for every idle minute.
 pub(crate) fn frequency(slot: &Slot, now_ms: u64) -> u32 {
-    let idle_minutes = ((now_ms / 60_000) as u32).wrapping_sub(slot.access() >> 8) & (ACCESS_MASK >> 8);
-    (slot.access() & 0xff).saturating_sub(idle_minutes)
+    (slot.access() & 0xff).saturating_sub(idle_minutes(slot, now_ms))
+}
+
+fn idle_minutes(slot: &Slot, now_ms: u64) -> u32 {
+    ((now_ms / 60_000) as u32).wrapping_sub(slot.access() >> 8) & (ACCESS_MASK >> 8)
+}
+
+/// How long ago a key was used, on one scale for all policies. Under LFU the order is that of the counters.
+fn age_ms(slot: &Slot, policy: EvictionPolicy, now_ms: u64) -> u64 {
+    if !policy.is_lfu() {
+        return u64::from(idle_seconds(slot, now_ms)) * 1000 + now_ms % 1000;
+    }
+    let at_zero_ms = INITIAL_FREQUENCY_AGE_MS << INITIAL_FREQUENCY;
+    match frequency(slot, now_ms) {
+        0 => at_zero_ms.max(u64::from(idle_minutes(slot, now_ms)) * 60_000),
+        count => at_zero_ms.checked_shr(count).unwrap_or(0),
+    }
 }
 
 impl Local {
@@ -149,6 +180,40 @@ impl Store {
             .take(wanted)
             .take_while(fits)
             .collect()
+    }
+
+    /// Estimates what the policy could evict, best candidates first. Cohorts double in size, since the first ones decide.
+    pub(crate) fn cohorts(&self) -> Vec<Cohort> {
+        let (policy, now_ms) = (self.local.policy, self.local.access_ms.get());
+        let sample = self.sample(COHORT_SAMPLES);
+        let sampled_bytes: u64 = sample.iter().map(|slot| entry_bytes(slot)).sum();
+        let all_bytes = match policy.is_volatile() {
+            true => sampled_bytes / sample.len().max(1) as u64 * self.contents.deadlines.len() as u64,
+            false => u64::MAX,
+        }
+        .min(self.contents.memory_bytes());
+        let cohort = |slot: &Slot| Cohort {
+            bytes: (u128::from(all_bytes) * u128::from(entry_bytes(slot))).div_ceil(sampled_bytes.into())
+                as u64,
+            age_ms: age_ms(slot, policy, now_ms),
+            ttl_ms: slot.deadline().map_or(u64::MAX, |deadline_ms| deadline_ms.saturating_sub(now_ms)),
+        };
+        let mut keys: Vec<Cohort> =
+            sample.into_iter().filter(|slot| self.scope.owns(slot.key())).map(cohort).collect();
+        if policy != VolatileTtl {
+            keys.sort_by_key(|key| !key.age_ms);
+        }
+        let (mut cohorts, mut start) = (Vec::new(), 0);
+        while start < keys.len() {
+            let end = (2 * start).clamp(1, keys.len());
+            cohorts.extend(keys[start..end].iter().copied().reduce(|sum, key| Cohort {
+                bytes: sum.bytes + key.bytes,
+                age_ms: sum.age_ms.min(key.age_ms),
+                ttl_ms: sum.ttl_ms.max(key.ttl_ms),
+            }));
+            start = end;
+        }
+        cohorts
     }
 
     fn sample(&self, count: usize) -> Vec<&Slot> {
