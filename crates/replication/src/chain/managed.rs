@@ -176,6 +176,12 @@ impl Managed {
             && member.serving().any(|node| node != member.config.id)
     }
 
+    /// Undoes [`Managed::prepare_stop`]. The controller takes the member back after one lease.
+    #[doc(hidden)]
+    pub fn cancel_stop(&mut self) {
+        self.stopping_ns = None;
+    }
+
     fn step(&mut self, input: Input<Chain>, context: Context, out: &mut impl Sink<Self>) {
         self.member.handle(input, context, &mut Framing::<Self, _>::new(out, true));
     }

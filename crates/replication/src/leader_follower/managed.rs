@@ -255,6 +255,12 @@ impl Managed {
             && self.member.contains(epoch, index) == Some(false)
     }
 
+    /// Undoes [`Managed::prepare_stop`].
+    #[doc(hidden)]
+    pub fn cancel_stop(&mut self) {
+        self.stopping_ns = None;
+    }
+
     fn is_intact(&self) -> bool {
         self.started_empty || self.caught_up
     }
