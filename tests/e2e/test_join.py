@@ -101,6 +101,7 @@ def test_a_flag_overrides_a_variable_which_overrides_the_file(tmp_path):
     [
         (["--hold-ms", "soon"], {}, "--hold-ms: invalid type"),
         ([], {"KEYPACT_MAXMEMORY": "much"}, 'KEYPACT_MAXMEMORY: "much" is not a size'),
+        (["--maxmemory-policy", "oldest"], {}, '"oldest" is not an eviction policy'),
         ([], {"KEYPACT_PASSWORD": ""}, "must have 1 to 512 bytes"),
         (["--tls-cert", "x"], {}, "TLS needs all of"),
         (["--catalog", "etcd://me:hunter2@127.0.0.1:1"], {}, "cannot hold credentials"),

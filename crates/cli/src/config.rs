@@ -9,7 +9,7 @@ use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
 use keypact_checker::text;
-use keypact_node::{Location, Policy, Reads};
+use keypact_node::{Eviction, Location, Policy, Reads};
 use keypact_server::{Bind, Options, Settings, TlsFiles};
 use serde::{Deserialize, Deserializer, de};
 
@@ -66,6 +66,8 @@ struct File {
     #[serde(deserialize_with = "label")]
     host: String,
     maxmemory: Option<Size>,
+    #[serde(deserialize_with = "eviction")]
+    maxmemory_policy: Option<Eviction>,
     disk_reserve: Option<Size>,
     local_scans: bool,
     #[serde(deserialize_with = "parsed")]
@@ -242,6 +244,7 @@ impl File {
         settings.node.reads = self.reads.unwrap_or(settings.node.reads);
         options.location = Location::new(&self.zone, &self.host);
         options.maxmemory_bytes = self.maxmemory.map_or(0, u64::from);
+        options.maxmemory_policy = self.maxmemory_policy.unwrap_or(options.maxmemory_policy);
         options.disk_reserve_bytes = self.disk_reserve.map(u64::from);
         options.local_scans = self.local_scans;
         options.default_policy = self.default_keyspace;
@@ -391,6 +394,12 @@ fn parsed<'de, D: Deserializer<'de>, T: std::str::FromStr<Err: std::fmt::Display
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     String::deserialize(deserializer)?.parse().map(Some).map_err(de::Error::custom)
+}
+
+fn eviction<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Eviction>, D::Error> {
+    let name = String::deserialize(deserializer)?;
+    let unknown = || format!("{name:?} is not an eviction policy; use one of {}", Eviction::NAMES.join(", "));
+    Eviction::from_name(name.trim()).map(Some).ok_or_else(|| de::Error::custom(unknown()))
 }
 
 fn label<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {

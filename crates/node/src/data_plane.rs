@@ -5,6 +5,7 @@ mod relay;
 use keypact_coordination::raft;
 use keypact_protocol::{GroupId, NodeId};
 
+use crate::capacity;
 use crate::catalog::Feature;
 use crate::env::{Env, MS, Resume};
 use crate::groups::Groups;
@@ -124,6 +125,7 @@ impl DataPlane {
             Frame::Reply { group, token, reply } => self.receive_reply(from, group, token, reply, env),
             Frame::Overlay(OverlayFrame::PathChanged) => self.on_frames_lost(from, env),
             Frame::Driver(_) | Frame::Overlay(_) => {}
+            Frame::Capacity(message) => capacity::receive(from, message, &mut self.groups, env),
             Frame::Part(part) => {
                 if let Some(frame) = env.shared.peers.assemble(from, &part, env.context.now_ns) {
                     self.receive(from, frame, env);
@@ -222,6 +224,7 @@ impl DataPlane {
         }
         env.shared.routes_changed = true;
         self.wake_quiesced(peer, true, env);
+        capacity::disks::greet(peer, env);
         if !was_reachable {
             env.shared.peers.send_roster(Some(peer), None, env.io);
             if env.shared.catalog.supports(Feature::PeerFrames) {
@@ -317,12 +320,7 @@ impl DataPlane {
         for group in env.shared.budgets.next_campaigns() {
             self.with_replica(group, env, |replica, env| replica.on_timer(ReplicaTimer::Protocol, env));
         }
-        if env.shared.options.maxmemory_bytes > 0 {
-            // An idle cache must make room for the other keyspaces.
-            self.groups.schedule_flush(env.shared, &|replica| {
-                replica.leads() && replica.bytes_to_evict(env.shared) > 0
-            });
-        }
+        capacity::tick(&mut self.groups, env);
         if !Feature::PeerFrames.is_in(version) || !is_on_time {
             return;
         }

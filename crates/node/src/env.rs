@@ -8,6 +8,9 @@ use std::collections::VecDeque;
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId};
 
 use crate::backup::Holds;
+use crate::capacity::disks::Disks;
+use crate::capacity::limits::Limits;
+use crate::capacity::usage::Usage;
 use crate::catalog::Feature;
 use crate::groups::budgets::Budgets;
 use crate::peers::Peers;
@@ -64,6 +67,9 @@ pub(crate) struct Shared {
     pub(crate) arena: DraftArena,
     /// The memory used by all replicas' data, as of their last flush.
     pub(crate) used_memory: u64,
+    pub(crate) limits: Limits,
+    pub(crate) usage: Usage,
+    pub(crate) disks: Disks,
     pub(crate) completions: VecDeque<Completion>,
     pub(crate) resumes: VecDeque<Resume>,
     pub(crate) calls: VecDeque<Call>,
@@ -89,6 +95,9 @@ impl Shared {
             holds: Holds::default(),
             arena: DraftArena::default(),
             used_memory: 0,
+            limits: Limits::default(),
+            usage: Usage::default(),
+            disks: Disks::default(),
             completions: VecDeque::new(),
             resumes: VecDeque::new(),
             calls: VecDeque::new(),

@@ -11,6 +11,7 @@
 //! | `replica` | one group's protocol and data |
 //! | `groups` | which replicas exist here, and their share of the log |
 //! | `catalog`, `controller` | which keyspaces exist and where; failover, moves, splits |
+//! | `capacity` | memory limits and eviction; nodes with a full disk |
 //! | `wire`, `peers` | frames between nodes; liveness and versions |
 //!
 //! Invariant: a write is acknowledged only after its group committed it, and reported as not applied only if it had no effect. Every other
@@ -19,6 +20,7 @@
 mod acl;
 mod api;
 pub mod backup;
+mod capacity;
 mod catalog;
 mod compat;
 mod controller;
@@ -63,6 +65,12 @@ pub use session::{ClientState, SessionStats};
 pub use transaction::TransactionStats;
 pub use wire::PeerFrame;
 pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
+
+/// Plumbing for Keypact's own crates, outside the compatibility promise.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::capacity::disks::DiskSpace;
+}
 
 use keypact_protocol::GroupId;
 

@@ -413,6 +413,17 @@ impl Services<'_> {
         self.replica(group).is_some_and(|replica| replica.is_out_of_memory(self.env.shared))
     }
 
+    /// The keyspace's own `EVICTION`, or else this node's `maxmemory_policy`.
+    pub(crate) fn eviction_of(&self, keyspace: &crate::catalog::KeyspaceDescriptor) -> crate::Eviction {
+        self.env.shared.configured_eviction(keyspace)
+    }
+
+    /// Whether the node is this one or a live peer, and has a full disk. Its replicas then fall behind.
+    pub(crate) fn has_full_disk(&self, node: NodeId) -> bool {
+        crate::capacity::is_supported(self.catalog())
+            && self.env.shared.disk_space(node) != crate::capacity::disks::DiskSpace::Ample
+    }
+
     /// Turns [`Notice::Applied`] on or off.
     pub(crate) fn observe(&mut self, group: GroupId, is_observed: bool) {
         if let Some(replica) = self.plane.groups.get_mut(group) {

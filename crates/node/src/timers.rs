@@ -24,6 +24,8 @@ pub(crate) enum TimerKey {
     Free,
     /// The next snapshot chunk of a move is due.
     MoveThrottle,
+    /// Eviction may be planned again.
+    Eviction,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

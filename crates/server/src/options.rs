@@ -26,6 +26,8 @@ pub struct Options {
     pub once_max_bytes: u64,
     /// Memory for this node's data; 0 for no limit.
     pub maxmemory_bytes: u64,
+    /// The eviction policy of keyspaces that chose no `EVICTION`.
+    pub maxmemory_policy: keypact_node::Eviction,
     /// Whether `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` cover only the partitions that this node leads.
     pub local_scans: bool,
     /// A command that does not block is answered within this time.
@@ -81,6 +83,7 @@ impl Default for Options {
             script_time_limit_ms: 0,
             once_max_bytes: 256 << 20,
             maxmemory_bytes: 0,
+            maxmemory_policy: keypact_node::Eviction::NoEviction,
             local_scans: false,
             command_timeout_ms: 10_000,
             drain_ms: 4_000,

@@ -191,6 +191,7 @@ impl Settings {
         node.script_limits = node.script_limits.with_clock(crate::platform::clock::coarse_ns);
         node.command_timeout_ms = options.command_timeout_ms;
         node.maxmemory_bytes = options.maxmemory_bytes;
+        node.maxmemory_policy = options.maxmemory_policy;
         node.local_scans = options.local_scans;
         node.log_limit_bytes = self.limits.log_bytes;
         node.log_segment_bytes = self.limits.segment_bytes;

@@ -162,7 +162,7 @@ struct Alterable {
     /// Memory limit of the keyspace, such as 512mb; 0 for none
     #[arg(long, value_name = "SIZE")]
     maxmemory: Option<String>,
-    /// At the memory limit: noeviction, allkeys-lru, allkeys-lfu, volatile-ttl, or another of Redis's policies
+    /// At the memory limit: noeviction, allkeys-lru, allkeys-lfu, volatile-ttl, another of Redis's policies, or auto for the nodes' maxmemory_policy
     #[arg(long, value_name = "POLICY")]
     eviction: Option<String>,
     /// Range: split a partition above this size; 0 for never

@@ -1,6 +1,6 @@
 //! A node's settings.
 
-use crate::catalog::{CLUSTER_NODES_MAX, Feature, Location, Policy};
+use crate::catalog::{CLUSTER_NODES_MAX, Eviction, Feature, Location, Policy};
 use crate::{ConfigError, NodeConfig};
 
 /// The newest cluster version that this release supports.
@@ -20,6 +20,8 @@ pub struct NodeOptions {
     pub command_timeout_ms: u64,
     /// The memory limit for the data of all local replicas; 0 means none.
     pub maxmemory_bytes: u64,
+    /// The eviction policy of keyspaces that chose no `EVICTION`. Gossip keyspaces never evict.
+    pub maxmemory_policy: Eviction,
     /// The size from which a partition's `ONCE` table refuses new tokens from this node's clients.
     pub once_max_bytes: u64,
     /// Whether `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` cover only the partitions that this node leads, as cluster clients expect.
@@ -56,6 +58,7 @@ impl NodeOptions {
             format: CLUSTER_VERSION,
             highest_version: CLUSTER_VERSION,
             maxmemory_bytes: 0,
+            maxmemory_policy: Eviction::NoEviction,
             once_max_bytes: 256 << 20,
             local_scans: false,
             log_limit_bytes: 1 << 30,

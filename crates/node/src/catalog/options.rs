@@ -6,8 +6,8 @@ use core::str::FromStr;
 use super::DATABASES;
 use super::descriptor::Span;
 use super::policy::{
-    Atomicity, DEFAULT_ACKS, Durability, Eviction, KeyOrdering, PARTITION_ATOMICITY, PARTITIONS_MAX,
-    Partitioning, Policy, PolicyError, REPLICAS_MAX, ReadPolicy, Replication,
+    Atomicity, DEFAULT_ACKS, Durability, Eviction, KeyOrdering, NEVER_EVICTS, PARTITION_ATOMICITY,
+    PARTITIONS_MAX, Partitioning, Policy, PolicyError, REPLICAS_MAX, ReadPolicy, Replication,
 };
 
 const FIXED: [&str; 7] =
@@ -150,7 +150,14 @@ fn set(policy: &mut Policy, option: &str, value: &[u8]) -> Result<(), PolicyErro
         }
         "SPLITLOAD" => policy.split_load = number(option, value, 0, u32::MAX.into())?,
         "MAXMEMORY" => policy.max_memory = size(option, value)?,
-        "EVICTION" => policy.eviction = named(option, value, Eviction::from_name, Eviction::NAMES)?,
+        "EVICTION" if value.eq_ignore_ascii_case(b"auto") => {
+            policy.eviction = Eviction::NoEviction;
+            policy.set(NEVER_EVICTS, false);
+        }
+        "EVICTION" => {
+            policy.eviction = named(option, value, Eviction::from_name, Eviction::NAMES)?;
+            policy.set(NEVER_EVICTS, policy.eviction == Eviction::NoEviction);
+        }
         _ => unreachable!("every keyword has an arm"),
     }
     Ok(())
@@ -260,7 +267,10 @@ impl fmt::Display for Policy {
             f.write_str(" ATOMICITY partition")?;
         }
         if self.max_memory > 0 || self.eviction != Eviction::NoEviction {
-            write!(f, " MAXMEMORY {} EVICTION {}", self.max_memory, self.eviction.name())?;
+            write!(f, " MAXMEMORY {}", self.max_memory)?;
+        }
+        if let Some(eviction) = self.chosen_eviction() {
+            write!(f, " EVICTION {}", eviction.name())?;
         }
         if self.partitioning == Partitioning::Range {
             write!(

@@ -18,6 +18,9 @@ pub(crate) const SPLIT_POINT_BYTES_MAX: usize = 512;
 pub(super) const DEFAULT_ACKS: u8 = 1;
 /// Flag: [`Atomicity::Partition`].
 pub(super) const PARTITION_ATOMICITY: u8 = 2;
+/// Flag: `EVICTION noeviction` was given, which overrides `maxmemory_policy`. Nodes without that setting keep the flag and ignore it,
+/// so it is stored at any cluster version.
+pub(super) const NEVER_EVICTS: u8 = 4;
 
 /// Declares an enum with a canonical name and optional aliases per variant. Variants are stored by position: only append.
 macro_rules! named_enum {
@@ -234,7 +237,7 @@ pub struct Policy {
     pub split_load: u64,
     /// The memory limit of one copy of the whole keyspace, in bytes. 0 means none.
     pub max_memory: u64,
-    /// What happens at the memory limit.
+    /// What happens at the memory limit. If none was [chosen](Policy::chosen_eviction), the nodes' `maxmemory_policy` applies.
     pub eviction: Eviction,
     pub(super) flags: u8,
 }
@@ -274,6 +277,12 @@ impl Policy {
     #[must_use]
     pub fn atomicity(&self) -> Atomicity {
         if self.has(PARTITION_ATOMICITY) { Atomicity::Partition } else { Atomicity::Global }
+    }
+
+    /// The option `EVICTION`, if it was given.
+    #[must_use]
+    pub fn chosen_eviction(&self) -> Option<Eviction> {
+        Some(self.eviction).filter(|eviction| *eviction != Eviction::NoEviction || self.has(NEVER_EVICTS))
     }
 
     /// Whether its partitions can take part in two-phase commit.

@@ -81,6 +81,8 @@ fn illegal_policies_are_refused_with_the_reason() {
 fn a_policy_survives_its_text_form() {
     let cases = [
         "",
+        "MAXMEMORY 1mb",
+        "EVICTION noeviction",
         "replication Master-Slave reads any durability none maxmemory 2gb eviction lru",
         "REPLICATION peer-to-peer PARTITIONING consistent-hashing PARTITIONS 8 ACKS 1",
         r"PARTITIONING range SPLIT acks b\x20c \xff\x5cx41 SPLITSIZE 0 REPLICAS 2",

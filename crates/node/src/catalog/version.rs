@@ -56,6 +56,8 @@ features! {
     StoredVersion = 3,
     /// Routing tables, and frames that are relayed around a failed link.
     Relaying = 3,
+    /// Reports of memory usage and full disks between nodes, requests to evict, and groups that continue without a full node.
+    CapacityReports = 3,
 }
 
 impl Feature {

@@ -179,7 +179,7 @@ fn atomicity(policy: &Policy) -> String {
 fn memory(policy: &Policy) -> String {
     let limit = match policy.max_memory {
         0 => "At the node's maxmemory".to_owned(),
-        bytes => format!("At {bytes} bytes, shared equally by the partitions"),
+        bytes => format!("At {bytes} bytes in all partitions together"),
     };
     match policy.eviction {
         Eviction::NoEviction => {

@@ -18,6 +18,7 @@ pub(super) fn find_keyspace<'a>(catalog: &'a Catalog, name: &[u8]) -> Result<&'a
 /// The policy as this node applies it, with the number of replicas that the least replicated partition has.
 pub(super) fn effective_policy(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> (Policy, usize) {
     let mut policy = keyspace.policy.clone();
+    policy.eviction = cx.eviction_of(keyspace);
     if keyspace.id == DEFAULT_KEYSPACE {
         policy.reads = cx.catalog().default_reads().unwrap_or(cx.options().config.reads.into());
     }

@@ -1,5 +1,6 @@
 //! [`Node`]: dispatches events to the modules.
 
+mod capacity;
 mod inspect;
 mod relay;
 
@@ -90,6 +91,10 @@ impl Node {
             }
             self.with_sessions(context, io, |sessions, cx| sessions.flush(cx));
             self.with_controller(context, io, |controller, cx| controller.flush(cx));
+            crate::capacity::flush(
+                &mut self.plane.groups,
+                &mut Env { shared: &mut self.shared, io, context },
+            );
             let is_announced = self.announced_catalog.0 == self.shared.catalog.applied_index();
             if !self.plane.groups.has_active()
                 && !self.shared.routes_changed
@@ -285,7 +290,7 @@ impl Node {
     /// Changes [`NodeOptions::maxmemory_bytes`](crate::NodeOptions::maxmemory_bytes). Evictions start with the next batch.
     pub fn set_maxmemory(&mut self, bytes: u64) {
         self.shared.options.maxmemory_bytes = bytes;
-        self.plane.groups.schedule_flush(&self.shared, &Replica::leads);
+        self.shared.limits.set_maxmemory(bytes, self.shared.counted_memory());
     }
 
     /// Changes [`NodeOptions::local_scans`](crate::NodeOptions::local_scans).
@@ -373,6 +378,7 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
             TimerKey::Ping => plane.ping_round(env),
             TimerKey::LazySync => plane.groups.on_lazy_sync_due(),
             TimerKey::MoveThrottle => crate::groups::move_throttle::release(env),
+            TimerKey::Eviction => env.shared.limits.request_plan(),
             TimerKey::Free => plane.lifecycle.free_garbage(env),
         }
         plane.settle(env);

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::notifications::Notifications;
 use self::subscriptions::{Kind, Subscriptions};
 use self::topics::{Delay, Topics};
-pub(crate) use self::topics::{JOURNAL, Journal};
+pub(crate) use self::topics::{JOURNAL, Journal, is_totally_ordered};
 use crate::services::{Notice, Services};
 use crate::session::message::Message;
 use crate::session::{Caller, Completion, Started, require_upgrade, tag};

@@ -146,6 +146,17 @@ pub(crate) trait Adapter: Any + Send {
         false
     }
 
+    /// The node's disk is full: leaves this replica's role to `substitutes`. Called repeatedly. With `wants_data`, it should still
+    /// catch up.
+    fn bypass(&mut self, substitutes: &[NodeId], _wants_data: bool, fx: &mut Effects<'_>) {
+        self.transfer_leadership(&|node| substitutes.contains(&node), fx);
+    }
+
+    /// Undoes [`Adapter::bypass`]. Called repeatedly until it returns `true`.
+    fn rejoin(&mut self, _fx: &mut Effects<'_>) -> bool {
+        true
+    }
+
     /// The log since the last checkpoint, committed or not.
     fn tail(&self) -> Option<&keypact_log::Tail> {
         None

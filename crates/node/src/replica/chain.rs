@@ -51,6 +51,12 @@ impl Recovering for Recovery {
 }
 
 impl Hosted for Managed {
+    const TOLERATES_LAG: bool = false;
+
+    fn is_snapshot(frame: &Frame<Message>) -> bool {
+        frame.message().is_some_and(|message| matches!(message.body, Body::Snapshot(_)))
+    }
+
     fn traffic(frame: &Frame<Message>) -> Traffic {
         match frame.message().map(|message| &message.body) {
             // Heartbeats too: one that overtook entries would look like a gap.
@@ -143,9 +149,10 @@ impl Adapter for ChainAdapter {
         })
     }
 
-    fn reconfigure(&mut self, descriptor: &GroupDescriptor, _fx: &mut Effects<'_>) {
+    fn reconfigure(&mut self, descriptor: &GroupDescriptor, fx: &mut Effects<'_>) {
         self.reads = descriptor.policy.reads;
-        self.evicts_by_use = descriptor.policy.eviction.ranks_by_use();
+        let keyspace = fx.shared.catalog.keyspace(descriptor.keyspace);
+        self.evicts_by_use = keyspace.is_some_and(|each| fx.shared.configured_eviction(each).ranks_by_use());
     }
 
     /// Every serving member has all that is committed. The head does not know how far the others are.
@@ -182,5 +189,19 @@ impl Adapter for ChainAdapter {
 
     fn transfer_leadership(&mut self, _reachable: &dyn Fn(NodeId) -> bool, fx: &mut Effects<'_>) -> bool {
         self.host.with(fx, |managed, context, sink| managed.prepare_stop(context.now_ns, sink))
+    }
+
+    /// Every member stores every write, so the replica leaves the chain.
+    fn bypass(&mut self, _: &[NodeId], wants_data: bool, fx: &mut Effects<'_>) {
+        if wants_data && !fx.shared.is_leaving {
+            self.rejoin(fx);
+        } else {
+            self.transfer_leadership(&|_| true, fx);
+        }
+    }
+
+    fn rejoin(&mut self, _: &mut Effects<'_>) -> bool {
+        self.host.protocol_mut().cancel_stop();
+        true
     }
 }

@@ -49,7 +49,9 @@ impl Replica {
             let serves = self.view.reader == Some(self.node) || self.is_relaxed(freshness);
             return if serves && !needs_entry() { Admission::Now } else { Admission::Elsewhere };
         }
-        match (self.view.paused, self.is_backpressured(env.config().tail_limit_bytes)) {
+        // Clients' writes are admitted because the other members have space, so they must wait for one of those to lead.
+        let is_paused = self.view.paused || (self.is_bypassed && env.shared.disks.is_own_exhausted());
+        match (is_paused, self.is_backpressured_now(env.shared)) {
             (true, _) if needs_entry() => Admission::Paused,
             (_, true) if needs_entry() => Admission::Backpressured,
             _ => Admission::Now,
@@ -62,8 +64,9 @@ impl Replica {
     }
 
     /// Whether the log must wait for a checkpoint or for evictions.
-    pub(crate) fn is_backpressured_now(&self, config: &crate::NodeConfig) -> bool {
-        self.is_backpressured(config.tail_limit_bytes)
+    #[inline]
+    pub(crate) fn is_backpressured_now(&self, shared: &crate::env::Shared) -> bool {
+        self.is_backpressured(shared.options.config.tail_limit_bytes) || self.is_behind_on_evictions(shared)
     }
 
     /// Whether a write of this stream may start. If not, the stream is resumed later.
@@ -76,6 +79,7 @@ impl Replica {
         self.view.serves_stale
             && (freshness != Freshness::Policy || self.reads == ReadPolicy::Stale)
             && !self.awaits_import()
+            && (!self.is_bypassed || self.leads())
     }
 
     /// Whether this replica still lacks keys that a split copies to its group. No client has seen such a state.

@@ -16,7 +16,16 @@ pub(crate) trait Hosted: Protocol {
     /// The id under which the protocol addresses its controller.
     const CONTROLLER: NodeId = NodeId(0);
 
+    /// Whether the group commits without a member that gets no entries.
+    const TOLERATES_LAG: bool = true;
+
+    /// Entries and snapshots are [`Traffic::Bulk`].
     fn traffic(message: &Self::Message) -> Traffic;
+
+    /// Whether the message's data goes into a file of its own rather than the log.
+    fn is_snapshot(_message: &Self::Message) -> bool {
+        false
+    }
 
     fn append(record: &Self::Record, fx: &mut Effects<'_>) -> Lsn {
         fx.io.append(fx.group, &|buffer| record.encode(buffer))
@@ -100,6 +109,14 @@ impl<P: Hosted> Host<P> {
 
     #[inline]
     pub(crate) fn input(&mut self, input: Input<P>, fx: &mut Effects<'_>) {
+        if fx.shared.disks.is_own_exhausted()
+            && let Input::Message { message, .. } = &input
+            && P::traffic(message) == Traffic::Bulk
+            && fx.group != crate::CATALOG
+            && !fx.shared.exhausted_disk_takes(encoded(message).len() as u64, P::is_snapshot(message))
+        {
+            return;
+        }
         self.with(fx, |protocol, context, sink| protocol.handle(input, context, sink));
     }
 
@@ -153,7 +170,10 @@ impl<P: Hosted> Outlet<P> for HostOutlet<'_, '_, P> {
     fn send(&mut self, to: NodeId, message: P::Message) {
         if to == P::CONTROLLER {
             self.retained.for_controller.push(message);
-        } else {
+        } else if !(P::TOLERATES_LAG
+            && self.fx.shared.withholds(self.fx.group, to)
+            && P::traffic(&message) == Traffic::Bulk)
+        {
             P::send(to, message, self.fx);
         }
     }

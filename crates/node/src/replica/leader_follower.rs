@@ -66,6 +66,10 @@ impl Recovering for Recovery {
 }
 
 impl Hosted for Managed {
+    fn is_snapshot(frame: &Frame<Message>) -> bool {
+        frame.message().is_some_and(|message| matches!(message.body, Body::Snapshot { .. }))
+    }
+
     fn traffic(frame: &Frame<Message>) -> Traffic {
         match frame.message().map(|message| &message.body) {
             // Heartbeats too: one that overtook entries would look like a gap.
@@ -179,5 +183,16 @@ impl Adapter for LeaderFollowerAdapter {
 
     fn transfer_leadership(&mut self, _reachable: &dyn Fn(NodeId) -> bool, fx: &mut Effects<'_>) -> bool {
         self.host.with(fx, |managed, context, sink| managed.prepare_stop(context.now_ns, sink))
+    }
+
+    fn bypass(&mut self, _: &[NodeId], _: bool, fx: &mut Effects<'_>) {
+        if self.member().leads() {
+            self.transfer_leadership(&|_| true, fx);
+        }
+    }
+
+    fn rejoin(&mut self, _: &mut Effects<'_>) -> bool {
+        self.host.protocol_mut().cancel_stop();
+        true
     }
 }

@@ -3,7 +3,7 @@
 //! Expiry, eviction and clock rebases change replicated state, so the leader proposes them as entries. Listing, hashing and freeing are
 //! local, and run in slices between other work.
 
-use keypact_data::{Command, EvictionPolicy, Partition, entry, once, transaction};
+use keypact_data::{Command, Partition, entry, once};
 use keypact_protocol::{Draft, Request, RequestId};
 
 use super::adapter::Step;
@@ -11,8 +11,8 @@ use super::reply_expiry::ReplyExpiry;
 use super::requests::{Ending, Pending};
 use super::{Replica, draft};
 use crate::LogLevel;
-use crate::catalog::{Eviction, Feature, Policy};
-use crate::env::{Env, MS, Shared};
+use crate::catalog::Feature;
+use crate::env::{Env, MS};
 use crate::timers::{ReplicaTimer, TimerKey};
 
 /// A tick follows an expiry time by this much, so that it also removes the keys that expire meanwhile.
@@ -30,8 +30,6 @@ const FREE_GAP_NS: u64 = MS;
 /// Entries freed in one slice: about half a millisecond.
 const FREE_ENTRIES: usize = 4_096;
 const HASH_BYTES: usize = 256 << 10;
-/// Writes may exceed a memory limit by this much, or by an eighth of the limit, before they wait for evictions.
-const EVICTION_SLACK_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Maintenance {
@@ -42,36 +40,8 @@ pub(super) struct Maintenance {
     reply_expiry: ReplyExpiry,
     /// The last resend that was queued behind a script. No reply expires until it has ended.
     pub(super) held_resend: Option<RequestId>,
-    /// This partition's share of the keyspace's memory limit; 0 means none.
-    memory_limit: u64,
-    evicts: bool,
-    has_nothing_to_evict: bool,
-    pub(super) is_behind_on_evictions: bool,
-    /// This replica's part of [`Shared::used_memory`].
-    accounted_bytes: u64,
     /// The index and hash of the catalog or of a protocol's own state, when last requested.
     pub(super) own_hash: Option<(u64, u64)>,
-}
-
-impl Maintenance {
-    pub(super) fn set_memory_policy(
-        &mut self,
-        policy: &Policy,
-        partitions: usize,
-        partition: Option<&mut Partition>,
-    ) {
-        self.memory_limit = policy.max_memory.div_ceil(partitions.max(1) as u64);
-        self.evicts = policy.eviction != Eviction::NoEviction;
-        if let Some(partition) = partition {
-            let eviction = EvictionPolicy::parse(policy.eviction.name().as_bytes());
-            partition.set_eviction_policy(eviction.expect("both enums use Redis's names"));
-        }
-    }
-}
-
-/// A limit of 0 means none.
-fn excess(used: u64, limit: u64) -> u64 {
-    if limit == 0 { 0 } else { used.saturating_sub(limit) }
 }
 
 impl Replica {
@@ -82,38 +52,10 @@ impl Replica {
         }
     }
 
-    /// By how much the keyspace's or the node's memory limit is exceeded.
-    #[inline]
-    fn excess_bytes(&self, shared: &Shared) -> u64 {
-        let of_keyspace = excess(self.maintenance.accounted_bytes, self.maintenance.memory_limit);
-        of_keyspace.max(excess(shared.counted_memory(), shared.options.maxmemory_bytes))
-    }
-
-    /// Caches keep the node a twentieth below its limit, so that keyspaces without eviction can still grow. Each evicts its share.
-    pub(crate) fn bytes_to_evict(&self, shared: &Shared) -> u64 {
-        let Maintenance { evicts: true, accounted_bytes, memory_limit, .. } = self.maintenance else {
-            return 0;
-        };
-        let of_node = excess(
-            shared.counted_memory(),
-            shared.options.maxmemory_bytes - shared.options.maxmemory_bytes / 20,
-        );
-        let share = (u128::from(of_node) * u128::from(accounted_bytes))
-            .div_ceil(u128::from(shared.used_memory.max(1)));
-        excess(accounted_bytes, memory_limit).max(share as u64).max(of_node.min(1))
-    }
-
-    /// Whether a limit is exceeded and eviction cannot help.
-    #[inline]
-    pub(crate) fn is_out_of_memory(&self, shared: &Shared) -> bool {
-        self.excess_bytes(shared) > 0 && (!self.maintenance.evicts || self.maintenance.has_nothing_to_evict)
-    }
-
     /// Sets the timers that the state calls for. Returns whether it proposed an entry.
     pub(super) fn maintain(&mut self, env: &mut Env<'_>) -> bool {
-        let bytes = self.memory_bytes();
-        env.shared.used_memory = env.shared.used_memory - self.maintenance.accounted_bytes + bytes;
-        self.maintenance.accounted_bytes = bytes;
+        self.account(self.memory_bytes(), env.shared);
+        self.settle_evictions(env.shared);
         let Some(partition) = &self.partition else { return false };
         assert!(self.listings.is_empty() != partition.is_listing(), "each listing has a client");
         let is_urgent = partition.is_listing() || partition.is_hashing();
@@ -130,13 +72,10 @@ impl Replica {
             env.shared.timers.set_no_later(TimerKey::Replica(self.group, ReplicaTimer::Background), at_ns);
         }
         self.set_expiry_timer(env);
-        let is_far_over = self.excess_bytes(env.shared) > EVICTION_SLACK_BYTES.max(bytes / 8);
-        let has_proposed = self.may_propose()
+        self.may_propose()
             && env.shared.catalog.supports(Feature::MaintenanceEntries)
             && !self.is_recovering()
-            && ((!self.has_locks() && self.rebase_clock(env)) || self.expire_replies(env) || self.evict(env));
-        self.maintenance.is_behind_on_evictions = is_far_over && !self.is_out_of_memory(env.shared);
-        has_proposed
+            && ((!self.has_locks() && self.rebase_clock(env)) || self.expire_replies(env) || self.evict(env))
     }
 
     fn may_propose(&mut self) -> bool {
@@ -145,14 +84,18 @@ impl Replica {
             && self.maintenance.proposal.is_none_or(|id| self.requests.at(id).is_none())
     }
 
-    /// Proposes a command, or a tick. Returns whether the protocol accepted it.
-    fn propose_maintenance(&mut self, command: Option<&Command>, env: &mut Env<'_>) -> bool {
+    /// Proposes a command, or a tick. Returns its id if the protocol accepted it.
+    pub(super) fn propose_maintenance(
+        &mut self,
+        command: Option<&Command>,
+        env: &mut Env<'_>,
+    ) -> Option<RequestId> {
         let command = command.map_or_else(|| Draft::copy_of(&[]), |command| draft(command, env));
         let (id, last) = (self.requests.insert(Pending::Maintenance), self.view.last);
         self.maintenance.proposal = Some(id);
         self.step(Step::Request(Request::Propose { id, command }), env);
         self.locks.last_command = self.view.last;
-        self.view.last > last
+        (self.view.last > last).then_some(id)
     }
 
     fn expire_replies(&mut self, env: &mut Env<'_>) -> bool {
@@ -160,22 +103,7 @@ impl Replica {
             return false;
         }
         let Some(through) = self.maintenance.reply_expiry.take_due() else { return false };
-        self.propose_maintenance(Some(&once::expire_replies(through)), env)
-    }
-
-    fn evict(&mut self, env: &mut Env<'_>) -> bool {
-        let excess = self.bytes_to_evict(env.shared);
-        self.maintenance.has_nothing_to_evict = false;
-        let Some(partition) = self.partition.as_ref().filter(|_| excess > 0) else {
-            return false;
-        };
-        let eviction = partition.plan_eviction(partition.memory_bytes().saturating_sub(excess));
-        self.maintenance.has_nothing_to_evict = eviction.is_none();
-        let eviction = eviction.and_then(|eviction| match self.has_locks() {
-            true => transaction::spare(&eviction, &|lock| self.is_locked(&[lock])),
-            false => Some(eviction),
-        });
-        eviction.is_some() && self.propose_maintenance(eviction.as_ref(), env)
+        self.propose_maintenance(Some(&once::expire_replies(through)), env).is_some()
     }
 
     /// Stamps never decrease, so after clocks that were ahead are corrected, nothing would expire until they caught up.
@@ -192,7 +120,8 @@ impl Replica {
             env.shared.timers.set_no_later(key, env.context.now_ns + REBASE_CHECK_NS);
             return false;
         }
-        let is_accepted = self.propose_maintenance(Some(&entry::rebase_clock(env.context.wall_ms)), env);
+        let is_accepted =
+            self.propose_maintenance(Some(&entry::rebase_clock(env.context.wall_ms)), env).is_some();
         if is_accepted {
             let message = format!(
                 "the log's time is {ahead_ms} ms ahead of a majority's clocks; rebasing expiry times"
@@ -266,7 +195,7 @@ impl Replica {
     /// Stops the replica for good. Returns its data, which the caller frees incrementally.
     pub(crate) fn stop(mut self, env: &mut Env<'_>) -> Option<Box<Partition>> {
         self.fail_all(env);
-        env.shared.used_memory -= self.maintenance.accounted_bytes;
+        self.account(0, env.shared);
         for timer in
             [ReplicaTimer::Protocol, ReplicaTimer::Adapter, ReplicaTimer::Expiry, ReplicaTimer::Background]
         {

@@ -3,8 +3,10 @@
 //! This is the only module that distinguishes between protocols.
 
 pub(crate) mod adapter;
+mod bypass;
 mod chain;
 mod clocks;
+mod eviction;
 mod execute;
 pub(crate) mod external;
 pub(crate) mod gossip;
@@ -117,6 +119,8 @@ pub(crate) struct Replica {
     direct_reads_until_ns: u64,
     snapshots: Snapshots,
     maintenance: Maintenance,
+    evictions: eviction::Evictions,
+    is_bypassed: bool,
     /// The first term led in this boot.
     first_led_term: Option<u64>,
     /// Since when committed entries have been waiting with none applied.
@@ -157,6 +161,8 @@ impl Replica {
             direct_reads_until_ns: 0,
             snapshots: Snapshots::new(start_lsn),
             maintenance: Maintenance::default(),
+            evictions: eviction::Evictions::default(),
+            is_bypassed: false,
             first_led_term: None,
             behind_since_ns: None,
             operations: 0,
@@ -272,6 +278,7 @@ impl Replica {
 
     /// Follows the catalog's descriptor and policy.
     pub(crate) fn reconfigure(&mut self, env: &mut Env<'_>) {
+        self.follow_memory_policy(env.shared);
         let catalog = &env.shared.catalog;
         let Some(descriptor) = catalog.group(self.group) else { return };
         self.fences = Fences::of(catalog, descriptor);
@@ -279,8 +286,6 @@ impl Replica {
             DEFAULT => catalog.default_reads().unwrap_or(env.config().reads.into()),
             _ => descriptor.policy.reads,
         };
-        let partitions = catalog.keyspace(descriptor.keyspace).map_or(1, |keyspace| keyspace.groups.len());
-        self.maintenance.set_memory_policy(&descriptor.policy, partitions, self.partition.as_deref_mut());
         if matches!(descriptor.span, Span::Range { .. })
             && self.descriptor.as_ref().is_none_or(|known| known.span != descriptor.span)
         {

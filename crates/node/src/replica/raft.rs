@@ -88,6 +88,10 @@ impl Hosted for Raft {
         }
     }
 
+    fn is_snapshot(message: &Message) -> bool {
+        matches!(message.body, Body::Snapshot { .. })
+    }
+
     fn append(record: &raft::Record, fx: &mut Effects<'_>) -> Lsn {
         fx.io.append_raft(fx.group, record)
     }

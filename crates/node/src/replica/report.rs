@@ -39,7 +39,7 @@ impl Replica {
         let is_stalled =
             self.stalled_ms(shared, now_ns) >= STALL_TIMEOUTS * shared.options.config.election_timeout_ms;
         let is_member = self.raft().is_none_or(|raft| raft.seat().is_some()) && self.tracks_leader();
-        (is_stalled && is_member).then(|| {
+        (is_stalled && is_member && !self.is_bypassed).then(|| {
             let (name, group) = (shared.keyspace_name(self.group), self.group.0);
             let state = if self.is_installing() { "its snapshot has stalled" } else { "is not catching up" };
             format!("the replica of {name} (group {group}) is behind and {state}")

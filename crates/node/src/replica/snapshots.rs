@@ -154,8 +154,7 @@ impl Replica {
             let allowed = || (room as u128 * u128::from(done.min(total)) / u128::from(total.max(1))) as usize;
             free > 0 && self.view.log_bytes > free && self.view.log_bytes > checkpoint.log_bytes + allowed()
         };
-        self.maintenance.is_behind_on_evictions
-            || self.snapshots.checkpoint.as_ref().is_some_and(is_log_ahead)
+        self.snapshots.checkpoint.as_ref().is_some_and(is_log_ahead)
     }
 
     pub(super) fn on_storage_request(&mut self, request: StorageRequest, env: &mut Env<'_>) {
@@ -165,7 +164,9 @@ impl Replica {
                 env.shared.budgets.note_log_released();
             }
             StorageRequest::SnapshotOut(SnapshotRead { to, chunk }) => {
-                if env.shared.budgets.may_send_snapshot(self.group, to, env.context.now_ns) {
+                if !env.shared.withholds(self.group, to)
+                    && env.shared.budgets.may_send_snapshot(self.group, to, env.context.now_ns)
+                {
                     crate::groups::move_throttle::read(self.group, SnapshotRead { to, chunk }, env);
                 } else {
                     self.step(Step::Snapshot(SnapshotInput::ReadFailed { to }), env);

@@ -4,6 +4,8 @@ mod catalog;
 mod checkpoints;
 mod cluster;
 mod config;
+mod disk_space;
+mod eviction;
 mod forwarding;
 mod groups;
 mod limits;

@@ -95,7 +95,7 @@ impl Reservation {
         let Value::Array(each) = &replies else { return Err(Response::Refused(Reply(replies))) };
         let (writes, config) = (trial.bytes() > 0, &cx.options().config);
         let is_backpressured =
-            cx.plane.groups.get(group).is_some_and(|replica| replica.is_backpressured_now(config));
+            cx.plane.groups.get(group).is_some_and(|replica| replica.is_backpressured_now(cx.env.shared));
         if each.iter().any(entry::is_wrong_partition) || (writes && is_backpressured) {
             return Err(Response::Failed);
         }

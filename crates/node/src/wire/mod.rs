@@ -24,6 +24,7 @@ const REPLY: u8 = 9;
 const PART: u8 = 10;
 const DRIVER: u8 = 11;
 const OVERLAY: u8 = 12;
+const CAPACITY: u8 = 16;
 
 /// A message between nodes. Its first encoded byte is below 64.
 #[derive(Clone, Debug)]
@@ -112,6 +113,7 @@ pub(crate) enum Frame {
     Part(parts::Part),
     Driver(Bytes),
     Overlay(overlay::OverlayFrame),
+    Capacity(crate::capacity::Message),
 }
 
 impl PeerFrame {
@@ -178,6 +180,7 @@ impl Wire for PeerFrame {
                 encode_head(versions, out);
             }
             Frame::Signal(signal) => encode_head(&(SIGNAL, signal), out),
+            Frame::Capacity(message) => encode_head(&(CAPACITY, message), out),
             Frame::Replica { group, bytes } => {
                 out.push(REPLICA);
                 out.extend_from_slice(&group.0.to_le_bytes());
@@ -221,6 +224,7 @@ impl Wire for PeerFrame {
                 (message, rest) => Frame::Advertisement(message, take_head(&mut bytes.slice_ref(rest))?),
             },
             SIGNAL => Frame::Signal(take_head(&mut bytes)?),
+            CAPACITY => Frame::Capacity(take_head(&mut bytes)?),
             REPLICA => Frame::Replica { group: GroupId(take_u64(&mut bytes)?), bytes },
             MODULE => Frame::Module { module: take_head(&mut bytes)?, bytes },
             FORWARD => {

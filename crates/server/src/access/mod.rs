@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_data::acl::{Caller, DISK_FULL, Denial};
-use keypact_data::{Command, Family, Flags, once};
+use keypact_data::{Command, Family, Flags, Place, once};
 use keypact_node::{Node, SessionId};
 use keypact_resp::ErrorReply;
 use tokio::sync::watch;
@@ -83,8 +83,23 @@ fn is_served_while_joining(command: &Command) -> bool {
 }
 
 impl Core {
-    fn lacks_space(&self, command: &Command) -> bool {
-        match (self.world.links.refusal(), command.spec().name) {
+    /// Whether [`Core::admit`] may refuse commands for lack of disk space.
+    #[inline]
+    pub(crate) fn knows_of_full_disk(&self) -> bool {
+        self.world.links.refusal() != Refusal::Nothing || self.node.knows_of_full_disk()
+    }
+
+    /// What the disks that the command would be logged on make the cluster refuse.
+    fn refusal_for(&self, database: u8, command: &Command) -> Refusal {
+        match (self.node.bypasses_full_disks(), self.node.knows_of_full_disk()) {
+            (true, true) => self.node.disk_space_for(database, command).into(),
+            (true, false) => Refusal::Nothing,
+            (false, _) => self.world.links.refusal(),
+        }
+    }
+
+    fn lacks_space(&self, refusal: Refusal, command: &Command) -> bool {
+        match (refusal, command.spec().name) {
             (Refusal::Nothing, _) | (_, "flushdb" | "flushall") => false,
             // A transaction on one partition is logged even if it only reads.
             (refusal, "del" | "unlink" | "watch" | "once" | "exec") => refusal == Refusal::Appends,
@@ -120,6 +135,7 @@ impl Core {
     pub(crate) fn admit(&mut self, id: SessionId, command: &mut Command) -> Result<(), ErrorReply> {
         let connection = self.world.clients.current(id);
         let Some(account) = connection.profile.account.clone() else { return Ok(()) };
+        let database = connection.profile.database;
         let context = if connection.queued().is_some() { "multi" } else { "toplevel" };
         if self.access.is_joining && !is_served_while_joining(command) {
             return Err(NOT_JOINED);
@@ -129,9 +145,19 @@ impl Core {
             self.log_denial(id, denial, context);
             return Err(error);
         }
-        let (is_disk_full, inner) = (self.world.links.refusal() != Refusal::Nothing, once::inner(command));
+        let inner = once::inner(command);
         let effective = inner.as_ref().unwrap_or(command);
-        if self.lacks_space(command) || self.lacks_space(effective) {
+        let mut refusal = self.refusal_for(database, effective);
+        let connection = self.world.clients.current(id);
+        if command.spec().name == "exec" {
+            refusal = connection.queued_refusal().unwrap_or(refusal);
+        } else if effective.spec().place() == Place::Partition
+            || effective.spec().family() == Family::Scripting
+        {
+            connection.note_refusal(refusal);
+        }
+        let is_disk_full = refusal != Refusal::Nothing;
+        if self.lacks_space(refusal, command) || self.lacks_space(refusal, effective) {
             return Err(DISK_FULL);
         }
         if effective.spec().family() == Family::Scripting {

@@ -81,7 +81,9 @@ fn keyspace(core: &Core, id: SessionId) -> Option<(&str, &Policy)> {
 }
 
 pub(super) fn eviction(core: &Core, id: SessionId) -> &'static str {
-    keyspace(core, id).map_or(Eviction::NoEviction, |(_, policy)| policy.eviction).name()
+    core.node
+        .eviction_policy(core.world.clients.get(id).map_or(0, |connection| connection.profile.database))
+        .name()
 }
 
 fn parameters(core: &Core, id: SessionId) -> BTreeMap<String, String> {

@@ -20,6 +20,7 @@ use super::output::{Output, reply_bytes};
 use super::read_window::ReadWindow;
 use super::transaction::Transaction;
 use crate::access::Account;
+use crate::disk::space::Refusal;
 use crate::platform::listen::canonical;
 use crate::settings::Limits;
 use crate::tls::Session;
@@ -230,6 +231,17 @@ impl Connection {
     /// Number and bytes of the commands queued since `MULTI`.
     pub(crate) fn queued(&self) -> Option<(usize, usize)> {
         self.transaction.as_ref().map(|transaction| transaction.size())
+    }
+
+    /// Inside `MULTI`, records what a queued command's disks refuse. `EXEC` has no keys by which to tell.
+    pub(crate) fn note_refusal(&mut self, refusal: Refusal) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.refusal = transaction.refusal.max(refusal);
+        }
+    }
+
+    pub(crate) fn queued_refusal(&self) -> Option<Refusal> {
+        self.transaction.as_ref().map(|transaction| transaction.refusal)
     }
 
     /// Runs no further command, and closes once the replies are sent.

@@ -13,7 +13,6 @@ use super::connection::{Connection, Profile, Request};
 use super::input::reparse;
 use crate::access::{Account, is_keypact};
 use crate::admin::{self, Outcome};
-use crate::disk::space::Refusal;
 use crate::platform::clock;
 use crate::runtime::Core;
 
@@ -246,7 +245,7 @@ impl Core {
             command.set_resp3(true);
         }
         let is_in_transaction = connection.transaction.is_some();
-        if (connection.profile.is_restricted || self.world.links.refusal() != Refusal::Nothing)
+        if (connection.profile.is_restricted || self.knows_of_full_disk())
             && let Err(error) = self.admit(id, &mut command)
         {
             self.world.clients.statistics.count_rejection(spec.id);

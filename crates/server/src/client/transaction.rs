@@ -4,6 +4,8 @@
 use keypact_data::Command;
 use keypact_resp::ErrorReply;
 
+use crate::disk::space::Refusal;
+
 /// Bytes of server commands in one transaction.
 const DEFERRED_BYTES_MAX: usize = 16 << 20;
 
@@ -17,6 +19,8 @@ pub(super) struct Transaction {
     commands: usize,
     bytes: usize,
     pub(super) has_writes: bool,
+    /// The strictest that the disks of the queued commands' partitions called for.
+    pub(super) refusal: Refusal,
     /// A command was rejected, so `EXEC` fails.
     pub(super) is_aborted: bool,
     /// `MULTI` itself failed. Clients send a whole transaction at once, so its commands must not run one by one.

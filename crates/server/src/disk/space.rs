@@ -1,7 +1,8 @@
 //! Watches the free space of the data directory's file system.
 //!
-//! A node that is short of space tells its peers, and every node then refuses its clients' writes. Replication goes on,
-//! so that elections and reads still work; the reserve is what they and the next checkpoint use.
+//! The node is told of each measurement, and decides which groups continue without it. Where that is impossible, and in a cluster
+//! that still has nodes of an earlier release, clients' writes are refused. Replication then goes on, so that elections and reads
+//! still work; the reserve is what they and the next checkpoint use.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use keypact_node::Event;
+use keypact_node::internal::DiskSpace;
 use keypact_protocol::GroupId;
 
 use crate::Limits;
@@ -59,14 +61,25 @@ pub(crate) enum Level {
     Full,
 }
 
-/// Which commands a node's disk makes the cluster refuse. The numbers are sent to peers.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+/// Which commands are refused in a partition that needs a node's disk. The numbers are sent to peers.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Refusal {
+    #[default]
     Nothing = 0,
     /// Except deletions, which are how a client frees space.
     Writes = 1,
     /// Also the other commands that applications keep appending to the log: there is no space for another segment.
     Appends = 2,
+}
+
+impl From<DiskSpace> for Refusal {
+    fn from(space: DiskSpace) -> Refusal {
+        match space {
+            DiskSpace::Ample => Refusal::Nothing,
+            DiskSpace::Full => Refusal::Writes,
+            _ => Refusal::Appends,
+        }
+    }
 }
 
 impl Level {
@@ -128,24 +141,30 @@ impl Core {
             tracing::warn!(
                 available_bytes,
                 reserve_bytes,
-                "disk space is low; writes are refused below the reserve"
+                "disk space is low; this node stores no new data below the reserve"
             );
         }
         if space.level < Level::Full && level == Level::Full {
             tracing::error!(
                 available_bytes,
                 reserve_bytes,
-                "the disk is nearly full; refusing writes until space is freed"
+                "the disk is nearly full; partitions continue without this node or refuse writes until space is freed"
             );
         } else if space.level == Level::Full && level < Level::Full {
-            tracing::info!(available_bytes, reserve_bytes, "disk space is available again; accepting writes");
+            tracing::info!(available_bytes, reserve_bytes, "disk space is available again");
+        }
+        if level != space.level {
+            // Runs a batch, in which the node acts on it.
+            self.inbox.push(Event::Wake);
         }
         (space.usage, space.reserve_bytes, space.level) = (Some(usage), reserve_bytes, level);
-        self.world.links.set_own_refusal(match level {
-            Level::Full if available_bytes < segment_bytes + 2 * MIB => Refusal::Appends,
-            Level::Full => Refusal::Writes,
-            Level::Ample | Level::Low => Refusal::Nothing,
-        });
+        let state = match level {
+            Level::Full if available_bytes < segment_bytes + 2 * MIB => DiskSpace::Exhausted,
+            Level::Full => DiskSpace::Full,
+            Level::Ample | Level::Low => DiskSpace::Ample,
+        };
+        self.node.set_disk_space(state, available_bytes);
+        self.world.links.set_own_refusal(state.into());
 
         space.peak_data_bytes = space.peak_data_bytes.max(data_bytes);
         let has_shrunk = data_bytes + data_bytes / 8 + MIB < space.peak_data_bytes;

@@ -254,7 +254,7 @@ impl Links {
             link.peer_refusal = refusal;
         }
         match refusal > Refusal::Nothing {
-            true => tracing::warn!(peer = %id.peer, "a peer's disk is nearly full; refusing writes"),
+            true => tracing::warn!(peer = %id.peer, "a peer's disk is nearly full"),
             false => tracing::info!(peer = %id.peer, "a peer has disk space again"),
         }
         self.share_disk_state();

@@ -61,9 +61,10 @@ impl Plan {
         for keyspace in saved {
             let policy = fit(keyspace, cluster.nodes, &mut plan.warnings)?;
             if policy.max_memory > 0 || policy.eviction != Eviction::NoEviction {
-                let (name, bytes, eviction) = (&keyspace.name, policy.max_memory, policy.eviction.name());
+                let (name, bytes) = (&keyspace.name, policy.max_memory);
+                let eviction = policy.chosen_eviction().map(|chosen| format!(" EVICTION {}", chosen.name()));
                 plan.after_loading
-                    .push(words(&format!("ALTER {name} MAXMEMORY {bytes} EVICTION {eviction}")));
+                    .push(words(&format!("ALTER {name} MAXMEMORY {bytes}{}", eviction.unwrap_or_default())));
             }
             match cluster
                 .keyspaces
@@ -105,7 +106,11 @@ impl Plan {
         let are_ranges = [saved, existing].iter().all(|policy| policy.partitioning == Partitioning::Range);
         let replicas = saved.replicas.map_or(String::from("auto"), |replicas| replicas.to_string());
         let options = [
-            (true, format!("MAXMEMORY 0 EVICTION noeviction ATOMICITY {}", saved.atomicity().name())),
+            (true, format!("MAXMEMORY 0 ATOMICITY {}", saved.atomicity().name())),
+            (
+                existing.eviction != Eviction::NoEviction || saved.chosen_eviction().is_some(),
+                String::from("EVICTION noeviction"),
+            ),
             (same_protocol && saved.replicas != existing.replicas, format!("REPLICAS {replicas}")),
             (same_protocol && saved.acks != existing.acks, format!("ACKS {}", saved.acks)),
             (same_protocol && saved.reads != existing.reads, format!("READS {}", saved.reads.name())),

@@ -88,11 +88,12 @@ impl Nodes {
         self.peers.values().all(|peer| peer.last.as_ref().is_some_and(has_reached))
     }
 
-    /// Whether every live node has its share of the split into `target`.
-    pub(super) fn have_copied(&self, target: GroupId) -> bool {
+    /// Whether every live node with disk space has its share of the split into `target`.
+    pub(super) fn have_copied(&self, cx: &Services<'_>, target: GroupId) -> bool {
         self.peers
-            .values()
-            .all(|peer| peer.last.as_ref().is_some_and(|last| last.copied_split == Some(target)))
+            .iter()
+            .filter(|(node, _)| !cx.has_full_disk(**node))
+            .all(|(_, peer)| peer.last.as_ref().is_some_and(|last| last.copied_split == Some(target)))
     }
 
     pub(super) fn sample(&self, group: GroupId) -> Option<&Sample> {

@@ -173,7 +173,8 @@ impl Splits {
         if let Step::Commit(Change::SwitchSplit(target)) = next
             && is_asynchronous(cx.catalog(), target)
         {
-            self.copied_ns = shared.nodes.have_copied(target).then(|| self.copied_ns.unwrap_or(cx.now_ns()));
+            self.copied_ns =
+                shared.nodes.have_copied(cx, target).then(|| self.copied_ns.unwrap_or(cx.now_ns()));
             if self.copied_ns.is_none_or(|since_ns| cx.now_ns() < since_ns + SYNC_NS) {
                 // Another round finds out whether either leader has lost a step meanwhile.
                 self.not_before_ns = cx.now_ns() + 2 * RETRY_NS;

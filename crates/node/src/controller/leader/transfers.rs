@@ -81,6 +81,11 @@ impl Transfers {
 
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, nodes: &Nodes, roles: &mut Roles) {
         let now_ns = cx.now_ns();
+        // A node with a full disk would hand its leaderships straight back.
+        let members = cx.roster().nodes().iter().map(|member| member.node_id());
+        for node in members.filter(|node| cx.has_full_disk(*node)) {
+            self.returned.insert(node, now_ns + STABLE_NS);
+        }
         let stable: Vec<(NodeId, u64)> =
             self.returned.extract_if(.., |node, due_ns| now_ns >= *due_ns && nodes.is_alive(*node)).collect();
         for (node, _) in stable {
@@ -94,6 +99,7 @@ impl Transfers {
             let is_pending = |group| current_leader(nodes, group) != Some(transfer.to);
             now_ns < transfer.deadline_ns
                 && nodes.is_alive(transfer.to)
+                && !cx.has_full_disk(transfer.to)
                 && cx.catalog().group(*group).is_some_and(is_pending)
         });
         for (&group, transfer) in

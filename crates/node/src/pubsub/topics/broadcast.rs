@@ -16,7 +16,7 @@ use keypact_protocol::{
 use super::definitions::Order;
 use super::journal::Recovered;
 use super::wire::Frame;
-use super::{Output, batch_bytes, is_alive, retention_bytes};
+use super::{Output, batch_bytes, retention_bytes, takes_broadcasts};
 use crate::services::Services;
 use crate::{Member, Traffic};
 
@@ -103,7 +103,7 @@ impl Broadcaster {
         let others = cx.roster().nodes().iter().map(Member::node_id).filter(|node| *node != cx.id());
         let mut members: Vec<NodeId> = others.take(MEMBERS_MAX - 1).chain([cx.id()]).collect();
         members.sort_unstable();
-        let absent = members.iter().copied().filter(|node| !is_alive(cx, *node)).collect();
+        let absent = members.iter().copied().filter(|node| !takes_broadcasts(cx, *node)).collect();
         self.drive(cx, |core, out| with_core!(core, member => member.set_members(members, absent, out)));
     }
 
@@ -204,7 +204,7 @@ impl Broadcaster {
 
 fn send(cx: &mut Services<'_>, order: Order, to: NodeId, message: &Body) {
     // An absent node asks for what it lacks when it returns.
-    if is_alive(cx, to) || !matches!(message, Body::Data { .. }) {
+    if takes_broadcasts(cx, to) || !matches!(message, Body::Data { .. }) {
         let mut bytes = Frame::Broadcast(order).encode(cx);
         message.encode(&mut bytes);
         cx.send(to, Traffic::Bulk, bytes.into());

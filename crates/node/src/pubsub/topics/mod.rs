@@ -470,6 +470,15 @@ fn is_alive(cx: &Services<'_>, node: NodeId) -> bool {
     node == cx.id() || cx.env.shared.peers.is_alive(node)
 }
 
+/// Whether the node takes FIFO and causal messages now. It logs them, so with a full disk it fetches them later, as if it were down.
+fn takes_broadcasts(cx: &Services<'_>, node: NodeId) -> bool {
+    node == cx.id() || (is_alive(cx, node) && !cx.has_full_disk(node))
+}
+
+pub(crate) fn is_totally_ordered(catalog: &crate::Catalog, publish: &Command) -> bool {
+    order_of(catalog, publish) == Some(Order::Total)
+}
+
 fn live_peers(cx: &Services<'_>) -> Vec<NodeId> {
     cx.roster()
         .nodes()

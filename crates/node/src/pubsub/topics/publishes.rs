@@ -11,7 +11,7 @@ use keypact_resp::Value;
 
 use super::definitions::Order;
 use super::wire::{Batch, put_part};
-use super::{batch_bytes, deadline_ns, is_alive, live_peers};
+use super::{batch_bytes, deadline_ns, is_alive, live_peers, takes_broadcasts};
 use crate::pubsub::ANSWER_NS;
 use crate::services::Services;
 use crate::session::{Caller, Completion};
@@ -65,6 +65,7 @@ impl Publishes {
             let mut awaited = live_peers(cx);
             awaited.push(cx.id());
             awaited.retain(|node| !self.silent[order as usize].contains(node));
+            awaited.retain(|node| order == Order::Total || takes_broadcasts(cx, *node));
             let deadline_ns = deadline_ns(cx);
             let batch =
                 Pending { order, callers: Vec::new(), bytes: 0, awaited, is_durable: false, deadline_ns };

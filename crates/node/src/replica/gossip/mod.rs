@@ -67,6 +67,8 @@ struct GossipAdapter {
     listings: VecDeque<(RequestId, KeyListing)>,
     /// Takes commands while this replica does not.
     substitute: Option<NodeId>,
+    /// Takes them because this node's disk is full, or was until this wall-clock time.
+    bypass: Option<(NodeId, u64)>,
     repairs_logged: u64,
     /// When the replica last had something to do.
     active_ns: u64,
@@ -84,6 +86,7 @@ impl GossipAdapter {
             checkpoint_min_bytes: protocol.config().checkpoint_after_bytes,
             listings: VecDeque::new(),
             substitute: None,
+            bypass: None,
             repairs_logged: 0,
             active_ns: 0,
             quiesced_until_ns: None,
@@ -248,7 +251,9 @@ impl Adapter for GossipAdapter {
     fn view(&self) -> View {
         let protocol = self.host.protocol();
         let (role, leader) = match (self.accepts_commands(), protocol.drains()) {
-            (true, _) => ("peer", Some(protocol.config().id)),
+            (true, _) => {
+                ("peer", Some(self.bypass.map_or(protocol.config().id, |(substitute, _)| substitute)))
+            }
             (false, true) => ("draining", self.substitute),
             (false, false) => ("joining", self.substitute),
         };
@@ -278,6 +283,23 @@ impl Adapter for GossipAdapter {
         others
             .map(|row| PeerProgress { node: row.node, voter: !row.draining, matched: matched(row.node) })
             .collect()
+    }
+
+    fn bypass(&mut self, substitutes: &[NodeId], wants_data: bool, fx: &mut Effects<'_>) {
+        self.bypass = substitutes.first().map(|substitute| (*substitute, fx.context().wall_ms));
+        if wants_data {
+            self.resume(fx);
+        }
+    }
+
+    /// Clients have seen the substitute's data, so commands stay there until this replica has it too.
+    fn rejoin(&mut self, fx: &mut Effects<'_>) -> bool {
+        self.resume(fx);
+        let is_member = |node| self.host.protocol().view().row(node).is_some();
+        self.bypass.take_if(|(node, since_ms)| {
+            !is_member(*node) || !fx.shared.can_store(*node) || self.peers.synced_ms(*node) > *since_ms
+        });
+        self.bypass.is_none()
     }
 
     fn convergent_store(&self) -> Option<&Store> {

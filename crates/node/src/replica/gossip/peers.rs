@@ -82,6 +82,11 @@ impl Peers {
         synced_ms.max(grace_ms)
     }
 
+    /// This replica holds everything that the peer held at this time.
+    pub(super) fn synced_ms(&self, node: NodeId) -> u64 {
+        self.known.get(&node).map_or(0, |peer| peer.synced_ms)
+    }
+
     /// A peer to take commands while this replica joins or leaves.
     pub(super) fn substitute(&self, view: &View, now_ns: u64) -> Option<NodeId> {
         let is_live = |peer: &Peer| peer.serving && now_ns.saturating_sub(peer.heard_ns) < SILENCE_NS;

@@ -1,0 +1,253 @@
+//! Which nodes have a full disk, and which groups continue without them.
+//!
+//! A group *bypasses* a full node if its other members can commit by themselves. The node then gives up its role, gets no entries and
+//! forwards its clients' commands. To the protocols that is a planned handover and message loss, so safety does not depend on it.
+//!
+//! A group that cannot bypass its full nodes replicates to them out of their reserve, and takes only writes that free space.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_protocol::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::Message;
+use crate::catalog::{GroupDescriptor, PlacementState, Replication};
+use crate::env::{Env, MS, Shared};
+use crate::groups::Groups;
+use crate::replica::Replica;
+use crate::replica::adapter::Step;
+
+/// A peer counts as having space once it has not reported a full disk for this many election timeouts.
+const REPORT_LASTS_TIMEOUTS: u64 = 5;
+/// A full node catches up with a group that has become a ninth and this much smaller than its own replica.
+const SHRUNK_BYTES: u64 = 16 << 10;
+const SHRUNK_GROUPS_MAX: usize = 1_024;
+/// A message of this size is taken even by an exhausted disk: elections and `FLUSHALL` need no more.
+const SMALL_MESSAGE_BYTES: u64 = 4 << 10;
+/// An incoming snapshot leaves this much of the disk free.
+const SNAPSHOT_MARGIN_BYTES: u64 = 1 << 20;
+
+/// How much room a node's disk has.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum DiskSpace {
+    /// More than its reserve.
+    #[default]
+    Ample,
+    /// Less than its reserve.
+    Full,
+    /// Too little for another log segment.
+    Exhausted,
+}
+
+#[derive(Debug)]
+struct FullPeer {
+    space: DiskSpace,
+    shrunk_groups: BTreeSet<GroupId>,
+    heard_ns: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Disks {
+    own: DiskSpace,
+    /// As last measured, less the snapshot chunks taken since.
+    available_bytes: u64,
+    /// The size of the entries taken since the disk became exhausted.
+    overdraft_bytes: u64,
+    /// Bypassing groups from which this node takes data nevertheless, because catching up frees space.
+    shrunk_groups: BTreeSet<GroupId>,
+    /// `own` has changed since the last tick.
+    has_changed: bool,
+    /// What the peers were last told.
+    announced: DiskSpace,
+    /// Some local replica has yet to rejoin its group.
+    has_bypassed_replicas: bool,
+    peers: BTreeMap<NodeId, FullPeer>,
+}
+
+impl Disks {
+    pub(crate) fn set_own(&mut self, space: DiskSpace, available_bytes: u64) {
+        self.available_bytes = available_bytes;
+        if core::mem::replace(&mut self.own, space) != space {
+            (self.has_changed, self.overdraft_bytes) = (true, 0);
+        }
+    }
+
+    #[inline]
+    pub(super) fn take_change(&mut self) -> bool {
+        core::mem::take(&mut self.has_changed)
+    }
+
+    pub(super) fn is_own_full(&self) -> bool {
+        self.own != DiskSpace::Ample
+    }
+
+    #[inline]
+    pub(crate) fn is_own_exhausted(&self) -> bool {
+        self.own == DiskSpace::Exhausted
+    }
+
+    #[inline]
+    pub(crate) fn is_any_full(&self) -> bool {
+        self.is_own_full() || !self.peers.is_empty()
+    }
+}
+
+impl Shared {
+    /// A peer that is down counts as having space: its groups fare as they do without a full disk.
+    pub(crate) fn disk_space(&self, node: NodeId) -> DiskSpace {
+        if node == self.options.config.id {
+            return self.disks.own;
+        }
+        let peer = self.disks.peers.get(&node).filter(|_| self.peers.is_alive(node));
+        peer.map_or(DiskSpace::Ample, |peer| peer.space)
+    }
+
+    /// Whether the node is alive and has space.
+    pub(crate) fn can_store(&self, node: NodeId) -> bool {
+        self.disk_space(node) == DiskSpace::Ample
+            && (node == self.options.config.id || self.peers.is_alive(node))
+    }
+
+    /// Whether the members with space can commit by themselves, both before and after a move that is in progress.
+    fn has_quorum_with_space(&self, descriptor: &GroupDescriptor) -> bool {
+        [PlacementState::Joining, PlacementState::Leaving].into_iter().all(|absent| {
+            let members = || descriptor.replicas.iter().filter(|placement| placement.state != absent);
+            let count = members().count();
+            let needed = match descriptor.policy.replication {
+                Replication::Raft => count / 2 + 1,
+                // A chain could shrink to one member, but should not give up most of its copies unasked.
+                Replication::Chain => count.div_ceil(2),
+                Replication::LeaderFollower | Replication::Gossip => {
+                    count.min(usize::from(descriptor.policy.acks) + 1)
+                }
+            };
+            members().filter(|placement| self.can_store(placement.node)).count() >= needed
+        })
+    }
+
+    /// The state of the fullest disk that a write to the group would reach.
+    pub(crate) fn group_disk_space(&self, group: GroupId) -> DiskSpace {
+        let descriptor =
+            self.catalog.group(group).filter(|descriptor| !self.has_quorum_with_space(descriptor));
+        let members = descriptor.into_iter().flat_map(|descriptor| &descriptor.replicas);
+        members.map(|placement| self.disk_space(placement.node)).max().unwrap_or_default()
+    }
+
+    fn bypasses(&self, group: GroupId, node: NodeId) -> bool {
+        self.disk_space(node) != DiskSpace::Ample
+            && self.catalog.group(group).is_some_and(|descriptor| self.has_quorum_with_space(descriptor))
+    }
+
+    /// Whether the group's entries and snapshots are kept from this peer.
+    #[inline]
+    pub(crate) fn withholds(&self, group: GroupId, to: NodeId) -> bool {
+        self.disks.peers.get(&to).is_some_and(|peer| !peer.shrunk_groups.contains(&group))
+            && self.bypasses(group, to)
+    }
+
+    /// Whether a node with an exhausted disk takes entries or a snapshot chunk of this size. One that has fallen behind may be sent
+    /// far more than fits, and a failed write would stop it. Entries go into log segments that are already allocated.
+    pub(crate) fn exhausted_disk_takes(&mut self, bytes: u64, is_snapshot: bool) -> bool {
+        let disks = &mut self.disks;
+        if !super::is_supported(&self.catalog) {
+            true
+        } else if is_snapshot {
+            let fits = bytes + SNAPSHOT_MARGIN_BYTES <= disks.available_bytes;
+            disks.available_bytes -= if fits { bytes } else { 0 };
+            fits
+        } else {
+            let fits = bytes <= SMALL_MESSAGE_BYTES
+                || disks.overdraft_bytes + bytes <= self.options.log_segment_bytes / 2;
+            disks.overdraft_bytes += if fits { bytes } else { 0 };
+            fits
+        }
+    }
+}
+
+pub(super) fn on_report(
+    from: NodeId,
+    space: DiskSpace,
+    shrunk: Vec<u64>,
+    groups: &mut Groups,
+    env: &mut Env<'_>,
+) {
+    let known = env.shared.disks.peers.remove(&from).map(|peer| peer.shrunk_groups).unwrap_or_default();
+    if space == DiskSpace::Ample {
+        return;
+    }
+    let shrunk_groups: BTreeSet<GroupId> = shrunk.into_iter().take(SHRUNK_GROUPS_MAX).map(GroupId).collect();
+    for &group in shrunk_groups.difference(&known) {
+        // A snapshot holds what is left. The log also holds what was deleted, which may not fit at the peer.
+        if let Some(replica) = groups.activate(group, env.shared) {
+            replica.step(Step::Compact, env);
+        }
+    }
+    env.shared.disks.peers.insert(from, FullPeer { space, shrunk_groups, heard_ns: env.context.now_ns });
+}
+
+/// Tells a peer that has just connected, before it starts to send what this node has missed.
+pub(crate) fn greet(peer: NodeId, env: &mut Env<'_>) {
+    if env.shared.disks.is_own_full() && super::is_supported(&env.shared.catalog) {
+        report(env.shared).send(peer, env);
+    }
+}
+
+fn report(shared: &Shared) -> Message {
+    let shrunk_groups = shared.disks.shrunk_groups.iter().map(|group| group.0).collect();
+    Message::Disk { space: shared.disks.own, shrunk_groups }
+}
+
+/// Expires the peers' reports, repeats this node's, and has its replicas leave or rejoin their groups. O(1) while all have space.
+pub(super) fn tick(groups: &mut Groups, env: &mut Env<'_>) {
+    let (now_ns, lasts_ns) = (env.now_ns(), REPORT_LASTS_TIMEOUTS * env.config().election_timeout_ms * MS);
+    let disks = &mut env.shared.disks;
+    disks.peers.retain(|_, peer| now_ns < peer.heard_ns + lasts_ns);
+    if !super::is_supported(&env.shared.catalog) {
+        return;
+    }
+    let was_full = core::mem::replace(&mut disks.announced, disks.own) != DiskSpace::Ample;
+    let (is_full, has_bypassed_replicas) = (disks.is_own_full(), disks.has_bypassed_replicas);
+    if is_full || was_full {
+        env.shared.disks.shrunk_groups = shrunk_groups(groups, env.shared);
+        let alive: Vec<NodeId> =
+            env.shared.peers.others().filter(|peer| env.shared.peers.is_alive(*peer)).collect();
+        alive.into_iter().for_each(|peer| report(env.shared).send(peer, env));
+    }
+    if is_full || has_bypassed_replicas {
+        groups.for_each(env, &|_| true, &mut follow_disk);
+        env.shared.disks.has_bypassed_replicas = groups.iter().any(Replica::is_bypassed);
+    }
+}
+
+fn shrunk_groups(groups: &Groups, shared: &Shared) -> BTreeSet<GroupId> {
+    let has_shrunk = |replica: &&Replica| {
+        let Some(bytes) = shared.usage.bytes(replica.group()) else { return false };
+        // A snapshot that has begun to arrive already takes some of the space.
+        let fits =
+            bytes < shared.disks.available_bytes || shared.disks.shrunk_groups.contains(&replica.group());
+        fits && bytes.saturating_add(bytes / 8 + SHRUNK_BYTES) < replica.memory_bytes()
+    };
+    let bypassed = groups.iter().filter(|replica| replica.is_bypassed());
+    bypassed.filter(has_shrunk).map(Replica::group).take(SHRUNK_GROUPS_MAX).collect()
+}
+
+fn follow_disk(replica: &mut Replica, env: &mut Env<'_>) {
+    let (group, shared) = (replica.group(), &*env.shared);
+    if group == crate::CATALOG {
+        // The node keeps following the catalog, which is small and which it needs for routing.
+        if shared.disks.is_own_full() && replica.leads() {
+            let successors: Vec<NodeId> =
+                shared.peers.others().filter(|peer| shared.can_store(*peer)).collect();
+            replica.transfer_leadership(&successors, env);
+        }
+    } else if let Some(descriptor) = shared.catalog.group(group).filter(|_| shared.bypasses(group, env.id()))
+    {
+        let established = descriptor.replicas.iter().filter(|each| each.state != PlacementState::Joining);
+        let substitutes: Vec<NodeId> =
+            established.map(|placement| placement.node).filter(|node| shared.can_store(*node)).collect();
+        replica.bypass(&substitutes, shared.disks.shrunk_groups.contains(&group), env);
+    } else if replica.is_bypassed() && !shared.is_leaving {
+        replica.rejoin(env);
+    }
+}

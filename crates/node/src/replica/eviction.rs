@@ -1,0 +1,191 @@
+//! A replica's part in keeping the memory limits: it accounts for its size and, as the leader, evicts what it is asked to.
+
+use keypact_data::{EvictionPolicy, transaction};
+use keypact_protocol::RequestId;
+
+use super::Replica;
+use crate::capacity::usage::Sample;
+use crate::catalog::{Eviction, KeyspaceDescriptor, KeyspaceId, Replication};
+use crate::env::{Env, MS, Shared};
+
+/// A sample is taken anew after this long, and after each eviction.
+const SAMPLE_LASTS_NS: u64 = 100 * MS;
+/// The pause after an eviction that could not be proposed. Other partitions evict meanwhile.
+const RETRY_NS: u64 = 100 * MS;
+/// They also do once an eviction has been in progress for this long.
+const STALLED_NS: u64 = 1_000 * MS;
+
+#[derive(Debug, Default)]
+pub(super) struct Evictions {
+    /// This replica's part of [`Shared::used_memory`].
+    accounted_bytes: u64,
+    /// The keyspace whose usage includes `accounted_bytes`.
+    counted_in: Option<KeyspaceId>,
+    /// The keyspace, if it has a limit.
+    limited: Option<KeyspaceId>,
+    sample: Option<Sample>,
+    /// What it was asked to evict and has not proposed yet.
+    owed_bytes: u64,
+    /// The entry in flight, and about how much it frees.
+    proposal: Option<(RequestId, u64)>,
+    /// When it was last asked to evict, or proposed an entry.
+    progressed_ns: Option<u64>,
+    retry_ns: u64,
+}
+
+impl Shared {
+    /// The keyspace's own `EVICTION`, or else this node's `maxmemory_policy`. A restore is never undone by the latter.
+    pub(crate) fn eviction_of(&self, keyspace: &KeyspaceDescriptor) -> Eviction {
+        match keyspace.policy.chosen_eviction() {
+            None if !self.holds.is_restoring => self.configured_eviction(keyspace),
+            chosen => chosen.unwrap_or(Eviction::NoEviction),
+        }
+    }
+
+    /// The same, whether or not a restore is in progress.
+    pub(crate) fn configured_eviction(&self, keyspace: &KeyspaceDescriptor) -> Eviction {
+        match keyspace.is_system() || keyspace.policy.replication == Replication::Gossip {
+            true => Eviction::NoEviction,
+            false => keyspace.policy.chosen_eviction().unwrap_or(self.options.maxmemory_policy),
+        }
+    }
+
+    pub(crate) fn eviction_of_group(&self, group: keypact_protocol::GroupId) -> Eviction {
+        self.keyspace_of_group(group).map_or(Eviction::NoEviction, |keyspace| self.eviction_of(keyspace))
+    }
+
+    pub(crate) fn keyspace_of_group(&self, group: keypact_protocol::GroupId) -> Option<&KeyspaceDescriptor> {
+        self.catalog.keyspace(self.catalog.group(group)?.keyspace)
+    }
+}
+
+impl Replica {
+    /// Follows the keyspace's limit and eviction policy.
+    pub(super) fn follow_memory_policy(&mut self, shared: &mut Shared) {
+        shared.limits.request_recount();
+        let Some(keyspace) = shared.keyspace_of_group(self.group) else { return };
+        self.evictions.limited = (keyspace.policy.max_memory > 0).then_some(keyspace.id);
+        self.evictions.sample = None;
+        if let Some(partition) = &mut self.partition {
+            let policy = EvictionPolicy::parse(shared.configured_eviction(keyspace).name().as_bytes());
+            partition.set_eviction_policy(policy.expect("both enums use Redis's names"));
+        }
+    }
+
+    /// Records that the replica now uses this much memory.
+    pub(super) fn account(&mut self, bytes: u64, shared: &mut Shared) {
+        let before = core::mem::replace(&mut self.evictions.accounted_bytes, bytes);
+        if before != bytes {
+            shared.used_memory = shared.used_memory - before + bytes;
+            shared.limits.account(self.evictions.counted_in, (before, bytes), shared.counted_memory());
+        }
+    }
+
+    /// Makes changes of its size count towards this keyspace. Returns the size accounted so far.
+    pub(crate) fn count_towards(&mut self, keyspace: Option<KeyspaceId>) -> u64 {
+        self.evictions.counted_in = keyspace;
+        self.evictions.accounted_bytes
+    }
+
+    /// Whether its size is that of the partition, give or take the latest writes.
+    pub(crate) fn is_current(&self) -> bool {
+        self.leads() || (self.view.serves_stale && !self.is_bypassed())
+    }
+
+    pub(crate) fn evicts(&self, shared: &Shared) -> bool {
+        shared.eviction_of_group(self.group) != Eviction::NoEviction
+    }
+
+    /// Whether a limit is exceeded and eviction cannot help.
+    #[inline]
+    pub(crate) fn is_out_of_memory(&self, shared: &Shared) -> bool {
+        shared.limits.refuse(self.evictions.limited, || self.evicts(shared))
+    }
+
+    /// Whether writes have outrun eviction and must wait for it.
+    #[inline]
+    pub(super) fn is_behind_on_evictions(&self, shared: &Shared) -> bool {
+        shared.limits.delay(self.evictions.limited, || self.evicts(shared))
+    }
+
+    /// At the leader, what it could evict.
+    pub(crate) fn sample(&mut self, env: &Env<'_>) -> &Sample {
+        let (now_ns, wall_ms) = (env.now_ns(), self.context(env.context).wall_ms);
+        self.evictions
+            .sample
+            .take_if(|sample| now_ns >= sample.at_ns + SAMPLE_LASTS_NS || sample.cohorts.is_empty());
+        self.evictions.sample.get_or_insert_with(|| Sample {
+            cohorts: self
+                .partition
+                .as_ref()
+                .map_or_else(Vec::new, |partition| partition.eviction_cohorts(wall_ms)),
+            at_ns: now_ns,
+        })
+    }
+
+    /// Whether this replica can be expected to evict soon if it is asked to.
+    pub(crate) fn can_evict(&self, env: &Env<'_>) -> bool {
+        let Evictions { progressed_ns, retry_ns, .. } = self.evictions;
+        let is_stalled =
+            self.evicting_bytes() > 0 && progressed_ns.is_some_and(|at_ns| env.now_ns() > at_ns + STALLED_NS);
+        self.leads()
+            && !self.view.paused
+            && !is_stalled
+            && env.now_ns() >= retry_ns
+            && self.evicts(env.shared)
+    }
+
+    /// What it has yet to evict of what it was asked to.
+    pub(crate) fn evicting_bytes(&self) -> u64 {
+        self.evictions.owed_bytes + self.evictions.proposal.map_or(0, |(_, bytes)| bytes)
+    }
+
+    /// Asks the leader to evict until the partition has at most this size.
+    pub(crate) fn evict_down_to(&mut self, target_bytes: u64, env: &Env<'_>) {
+        if self.leads() && self.evicts(env.shared) {
+            if self.evicting_bytes() == 0 {
+                self.evictions.progressed_ns = Some(env.now_ns());
+            }
+            let surplus_bytes = self.memory_bytes().saturating_sub(target_bytes);
+            self.evictions.owed_bytes += surplus_bytes.saturating_sub(self.evicting_bytes());
+        }
+    }
+
+    /// Notices the end of an eviction, and of the leadership.
+    pub(super) fn settle_evictions(&mut self, shared: &mut Shared) {
+        if self.evictions.proposal.take_if(|(id, _)| self.requests.at(*id).is_none()).is_some() {
+            self.evictions.sample = None;
+            shared.limits.request_plan();
+        }
+        if !self.leads() {
+            self.evictions.owed_bytes = 0;
+        }
+    }
+
+    /// Proposes the next part of what is owed. Returns whether the protocol accepted an entry.
+    pub(super) fn evict(&mut self, env: &mut Env<'_>) -> bool {
+        let owed_bytes = self.evictions.owed_bytes;
+        let Some(partition) = self.partition.as_ref().filter(|_| owed_bytes > 0) else { return false };
+        let average_bytes = partition.memory_bytes().div_ceil(partition.len().max(1) as u64);
+        let entry = partition.plan_eviction(partition.memory_bytes().saturating_sub(owed_bytes));
+        let entry = entry.and_then(|entry| match self.has_locks() {
+            true => transaction::spare(&entry, &|lock| self.is_locked(&[lock])),
+            false => Some(entry),
+        });
+        match entry.and_then(|entry| Some((self.propose_maintenance(Some(&entry), env)?, entry))) {
+            Some((id, entry)) => {
+                let bytes = owed_bytes.min(keypact_data::entry::victim_count(&entry) as u64 * average_bytes);
+                (self.evictions.owed_bytes, self.evictions.proposal) =
+                    (owed_bytes - bytes, Some((id, bytes)));
+                self.evictions.progressed_ns = Some(env.now_ns());
+                true
+            }
+            None => {
+                (self.evictions.owed_bytes, self.evictions.sample) = (0, None);
+                self.evictions.retry_ns = env.now_ns() + RETRY_NS;
+                env.shared.limits.request_plan();
+                false
+            }
+        }
+    }
+}
