@@ -21,6 +21,8 @@ pub struct NodeDisk {
     starts_before_upgrade: u32,
     /// The highest cluster version of the old release.
     old_version: u32,
+    /// The period, in running time from now, in which the node is told that this disk is below its reserve. Writes still succeed.
+    pub(crate) full_during_ns: core::ops::Range<u64>,
 }
 
 impl NodeDisk {
@@ -36,6 +38,7 @@ impl NodeDisk {
             format: 1,
             starts_before_upgrade: u32::MAX,
             old_version: 1,
+            full_during_ns: 0..0,
         }
     }
 

@@ -43,7 +43,7 @@ type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
 const DAMAGE: FaultSet =
     FaultSet::of(&[FaultKind::BitRot, FaultKind::DiskLost, FaultKind::MisdirectedWrite, FaultKind::DiskFull]);
 
-const SOMETIMES: [&str; 24] = [
+const SOMETIMES: [&str; 25] = [
     Replication::Raft.counter(),
     Replication::Chain.counter(),
     Replication::Synchronous.counter(),
@@ -65,6 +65,7 @@ const SOMETIMES: [&str; 24] = [
     "snapshot-installed",
     "quiesced",
     "lost-disk-rebuilt",
+    "full-disk-bypassed",
     "traffic-class-cut",
     "asynchronous-write-lost",
     "asynchronous-not-linearizable",
@@ -185,8 +186,16 @@ impl Scenario for ClusterScenario {
         let quiesce_all_above_groups = random.pick(&[0, 0, usize::MAX]);
         let has_joiner = swarm.nodes > 3 && !admin.loses_disks && random.chance(500_000);
         let founders = swarm.nodes - usize::from(has_joiner);
+        // A bypassed node leaves fewer copies than a lost disk needs.
+        let may_fill_disks = !admin.loses_disks;
         let mut setup = assemble(swarm, ClusterClients::new(workload, admin, vec![Keyspace::initial()]));
         draw_upgrade(&mut setup.disks, random);
+        let full_disks = if may_fill_disks { random.pick(&[0, 0, 0, 1, 1, 2]) } else { 0 };
+        for _ in 0..full_disks {
+            let (node, start_ns) = (random.index(setup.disks.len()), random.between(1, 4) * SECOND_NS);
+            setup.disks[node].full_during_ns =
+                start_ns..start_ns + random.between(500, 4_000) * MILLISECOND_NS;
+        }
         for (options, _) in &mut setup.configs {
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;
             (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);

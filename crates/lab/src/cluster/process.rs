@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use keypact_node::internal::DiskSpace;
 use keypact_node::{CATALOG, Event, Node, NodeOptions, Order, PeerFrame, ReplicaReport};
 use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_simulator::{
@@ -34,6 +35,15 @@ impl ClusterProcess {
             let member = members(node.0 as usize).pop().expect("node ids start at 1");
             _ = self.driver.node.execute_order(&Order::Add(member), self.context, &mut self.driver.world);
         }
+    }
+
+    /// Counts down the disk's period of being full while the process runs, so that a restart continues it.
+    fn measure_disk(&mut self, disk: &mut NodeDisk, context: Context) {
+        let (period, elapsed_ns) =
+            (&mut disk.full_during_ns, context.now_ns.saturating_sub(self.context.now_ns));
+        *period = period.start.saturating_sub(elapsed_ns)..period.end.saturating_sub(elapsed_ns);
+        let space = if period.contains(&0) { DiskSpace::Full } else { DiskSpace::Ample };
+        self.driver.node.set_disk_space(space, 1 << 30);
     }
 
     pub(super) fn node(&self) -> &Node {
@@ -73,6 +83,7 @@ impl Process for ClusterProcess {
         context: Context,
         out: &mut Effects<Self>,
     ) {
+        self.measure_disk(disk, context);
         self.context = context;
         for input in batch.drain(..) {
             match input {
@@ -130,6 +141,7 @@ impl Process for ClusterProcess {
         counters.add("relayed", self.node().relayed_frames());
         counters.add("checkpoint", node.checkpoints);
         counters.add("snapshot-installed", node.snapshots_installed);
+        counters.add("full-disk-bypassed", self.driver.logged("disk"));
         let is_replaced = self.node().config().incarnation.0 > 1;
         counters.add("lost-disk-rebuilt", u64::from(is_replaced && self.node().is_settled()));
         let has_joined = !is_replaced && !self.node().config().founder && self.data_replicas().count() > 1;
