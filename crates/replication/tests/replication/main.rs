@@ -2,6 +2,8 @@
 
 #[cfg(feature = "chain")]
 mod chain_scripts;
+#[cfg(all(feature = "chain", feature = "leader-follower"))]
+mod formats;
 #[cfg(feature = "gossip")]
 mod gossip_laws;
 #[cfg(feature = "gossip")]
