@@ -34,6 +34,8 @@ pub mod control;
 pub mod gossip;
 #[cfg(feature = "leader-follower")]
 pub mod leader_follower;
+#[cfg(any(feature = "chain", feature = "leader-follower"))]
+mod shared;
 
 /// The types that [`gossip`] replicates.
 #[cfg(feature = "gossip")]

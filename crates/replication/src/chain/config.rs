@@ -5,8 +5,7 @@ use core::fmt;
 
 use keypact_protocol::{GroupId, NodeId};
 
-/// The most members a group may have.
-pub const MEMBERS_MAX: usize = 16;
+use crate::shared::config::{self, ns};
 
 /// Says which keys a command writes: calls `mark` with a digest of each. A command that marks none is taken to write every key.
 pub type KeysOf = fn(command: &[u8], mark: &mut dyn FnMut(u64));
@@ -55,7 +54,7 @@ pub struct Config {
 /// A configuration that can't work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigError {
-    /// No member, more than [`MEMBERS_MAX`], or one that has the catalog's number.
+    /// No member, more than [`MEMBERS_MAX`](super::MEMBERS_MAX), or one that has the catalog's number.
     Members,
     /// A member is named twice.
     DuplicateMember,
@@ -108,20 +107,20 @@ impl Config {
             group,
             members,
             keys_of: every_key,
-            heartbeat_ms: 50,
-            renew_ms: 100,
-            drift_bound_ppm: 20_000,
-            max_append_bytes: 256 * 1024,
-            max_inflight_entries: 4_096,
+            heartbeat_ms: config::DEFAULT_HEARTBEAT_MS,
+            renew_ms: config::DEFAULT_RENEW_MS,
+            drift_bound_ppm: config::DEFAULT_DRIFT_BOUND_PPM,
+            max_append_bytes: config::DEFAULT_MAX_APPEND_BYTES,
+            max_inflight_entries: config::DEFAULT_MAX_INFLIGHT_ENTRIES,
             max_early_frames: 64,
             sync_lag_entries: 1_024,
-            resend_ms: 300,
+            resend_ms: config::DEFAULT_RESEND_MS,
             read_timeout_ms: 1_000,
             max_pending_reads: 4_096,
             disk_hang_ms: 2_000,
-            tail_limit_bytes: 64 * 1024 * 1024,
-            checkpoint_after_bytes: 16 * 1024 * 1024,
-            max_command_bytes: 17 * 1024 * 1024,
+            tail_limit_bytes: config::DEFAULT_TAIL_LIMIT_BYTES,
+            checkpoint_after_bytes: config::DEFAULT_CHECKPOINT_AFTER_BYTES,
+            max_command_bytes: config::DEFAULT_MAX_COMMAND_BYTES,
         }
     }
 
@@ -130,11 +129,10 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] names the first that can't.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        let count = self.members.len();
-        if count == 0 || count > MEMBERS_MAX || self.members.contains(&super::CATALOG) {
+        if !config::members_allowed(&self.members, super::CATALOG) {
             return Err(ConfigError::Members);
         }
-        if (1..count).any(|at| self.members[..at].contains(&self.members[at])) {
+        if config::has_duplicate(&self.members) {
             return Err(ConfigError::DuplicateMember);
         }
         if !self.is_member(self.id) {
@@ -147,11 +145,11 @@ impl Config {
         if times.contains(&0) || counts.contains(&0) || limits.contains(&0) {
             return Err(ConfigError::Zero);
         }
-        if self.drift_bound_ppm >= 500_000 {
+        if self.drift_bound_ppm >= config::DRIFT_LIMIT_PPM {
             return Err(ConfigError::DriftBoundTooLarge);
         }
-        let need = self.max_command_bytes.max(self.checkpoint_after_bytes).saturating_mul(2);
-        if self.tail_limit_bytes < need {
+        if self.tail_limit_bytes < config::min_tail_bytes(self.max_command_bytes, self.checkpoint_after_bytes)
+        {
             return Err(ConfigError::TailTooSmall);
         }
         assert!(self.max_command_bytes <= self.tail_limit_bytes / 2, "any command fits beside another");
@@ -181,9 +179,4 @@ impl Config {
     pub(super) fn disk_hang_ns(&self) -> u64 {
         ns(self.disk_hang_ms)
     }
-}
-
-const fn ns(ms: u64) -> u64 {
-    assert!(ms > 0, "times were looked at before the member was made");
-    ms.saturating_mul(1_000_000)
 }

@@ -4,6 +4,7 @@ use keypact_log::{Entry, EntryHeader, Kind};
 use keypact_protocol::{Context, Draft, HEADROOM_BYTES, Refusal, RequestId, Sink};
 
 use super::{Chain, Record};
+use crate::shared::log::next_seed;
 
 impl Chain {
     pub(super) fn propose(
@@ -35,7 +36,7 @@ impl Chain {
             term: self.epoch,
             index: self.tail.last().index + 1,
             stamp_ms: self.tail.next_stamp_ms(context.wall_ms),
-            seed: self.next_seed(),
+            seed: next_seed(&mut self.seed),
             kind: Kind::Command,
         };
         assert!(header.index > self.commit, "a new entry is not yet committed");
@@ -45,13 +46,5 @@ impl Chain {
         self.tail.append(entry, lsn, Some(id));
         self.agreed = header.index;
         assert!(self.agreed == self.tail.last().index, "the head's log is the group's");
-    }
-
-    /// SplitMix64 (Steele, Lea & Flood, 2014).
-    fn next_seed(&mut self) -> u64 {
-        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.seed ^ (self.seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
     }
 }

@@ -9,15 +9,8 @@ use keypact_log::{Entry, Position};
 use keypact_protocol::{DecodeError, GroupId, NodeId, SnapshotChunk, Wire};
 use serde::{Deserialize, Serialize};
 
-use super::config::MEMBERS_MAX;
-use super::{Life, Member, MemberState};
-
-/// The longest content of a snapshot chunk, bytes.
-pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
-/// The longest meta of a snapshot, bytes.
-pub const META_BYTES_MAX: usize = 1024;
-/// No group lives to see an epoch or index this large; bounding them where bytes come in keeps all later sums from overflowing.
-pub(super) const COUNT_MAX: u64 = 1 << 62;
+use super::{Life, MEMBERS_MAX, Member, MemberState};
+use crate::shared::codec::{self, take_chunk, take_entries};
 
 /// A message: which group and epoch it is about, and what it says.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -208,11 +201,9 @@ impl Message {
             Body::Ack { received, durable, commit, gap } => {
                 HeadBody::Ack { received: *received, durable: *durable, commit: *commit, gap: *gap }
             }
-            Body::Snapshot(chunk) => HeadBody::Snapshot {
-                meta_len: u32::try_from(chunk.meta.len()).expect("metas are bounded far below 4 GiB"),
-                chunk: chunk.chunk,
-                last: chunk.last,
-            },
+            Body::Snapshot(chunk) => {
+                HeadBody::Snapshot { meta_len: codec::meta_len(chunk), chunk: chunk.chunk, last: chunk.last }
+            }
             Body::SnapshotReply { index, outcome } => {
                 HeadBody::SnapshotReply { index: *index, outcome: *outcome }
             }
@@ -231,31 +222,17 @@ impl Message {
 
 impl Wire for Message {
     fn encode(&self, out: &mut Vec<u8>) {
-        let buffer = core::mem::take(out);
-        *out = postcard::to_extend(&self.head(), buffer).expect("a vector takes any header");
+        codec::put_header(&self.head(), out);
         match &self.body {
-            Body::Forward { entries, .. } => {
-                for entry in entries {
-                    out.extend_from_slice(entry.bytes());
-                }
-            }
-            Body::Snapshot(chunk) => {
-                assert!(chunk.meta.len() <= META_BYTES_MAX, "our own metas are short");
-                assert!(chunk.bytes.len() <= CHUNK_BYTES_MAX, "the parent cuts chunks to size");
-                out.extend_from_slice(&chunk.meta);
-                out.extend_from_slice(&chunk.bytes);
-            }
+            Body::Forward { entries, .. } => codec::put_entries(entries, out),
+            Body::Snapshot(chunk) => codec::put_chunk(chunk, out),
             _ => {}
         }
     }
 
     fn decode(bytes: Bytes) -> Result<Message, DecodeError> {
-        let (head, rest) = postcard::take_from_bytes::<Head>(&bytes)
-            .map_err(|_| DecodeError::new("a chain message header"))?;
-        let mut rest = bytes.slice(bytes.len() - rest.len()..);
-        if head.epoch > COUNT_MAX || head.body.largest_count() > COUNT_MAX {
-            return Err(DecodeError::new("an epoch, index or time below 2^62"));
-        }
+        let (head, mut rest) = codec::take_header::<Head>(&bytes, "a chain message header")?;
+        codec::check_count(head.epoch.max(head.body.largest_count()))?;
         let body = match head.body {
             HeadBody::Forward { prev: (index, term), watermark, commit } => {
                 let prev = Position { index, term };
@@ -263,7 +240,9 @@ impl Wire for Message {
                 Body::Forward { prev, entries, watermark, commit }
             }
             HeadBody::Ack { received, durable, commit, gap } => Body::Ack { received, durable, commit, gap },
-            HeadBody::Snapshot { meta_len, chunk, last } => take_chunk(meta_len, chunk, last, &mut rest)?,
+            HeadBody::Snapshot { meta_len, chunk, last } => {
+                Body::Snapshot(take_chunk(meta_len, chunk, last, &mut rest)?)
+            }
             HeadBody::SnapshotReply { index, outcome } => Body::SnapshotReply { index, outcome },
             HeadBody::Query { round } => Body::Query { round },
             HeadBody::Answer { round, commit } => Body::Answer { round, commit },
@@ -279,41 +258,4 @@ impl Wire for Message {
         }
         Ok(Message { group: GroupId(head.group), epoch: head.epoch, body })
     }
-}
-
-fn take_chunk(meta_len: u32, chunk: u32, last: bool, rest: &mut Bytes) -> Result<Body, DecodeError> {
-    let meta_len = meta_len as usize;
-    if meta_len > META_BYTES_MAX || meta_len > rest.len() {
-        return Err(DecodeError::new("a snapshot's meta"));
-    }
-    let meta = rest.split_to(meta_len);
-    if rest.len() > CHUNK_BYTES_MAX {
-        return Err(DecodeError::new("a snapshot chunk of at most 256 KiB"));
-    }
-    let bytes = core::mem::take(rest);
-    assert!(rest.is_empty() && meta.len() <= META_BYTES_MAX, "a chunk is all that is left");
-    Ok(Body::Snapshot(SnapshotChunk { meta, chunk, bytes, last }))
-}
-
-/// Reads entries to the end. What follows relies on their order, so it is checked here: no gaps after `prev`, no falling epochs, none above
-/// the message's own.
-fn take_entries(prev: Position, epoch: u64, rest: &mut Bytes) -> Result<Vec<Entry>, DecodeError> {
-    let mut entries = Vec::new();
-    let mut before = prev;
-    while !rest.is_empty() {
-        let entry = Entry::take(rest)?;
-        if entry.index() != before.index + 1 {
-            return Err(DecodeError::new("entries without gaps"));
-        }
-        if entry.term() < before.term || entry.term() > epoch {
-            return Err(DecodeError::new("entries whose epochs do not fall"));
-        }
-        before = Position { index: entry.index(), term: entry.term() };
-        entries.push(entry);
-    }
-    assert!(
-        before.index == prev.index + entries.len() as u64,
-        "entries without gaps are as many as they span"
-    );
-    Ok(entries)
 }

@@ -57,17 +57,19 @@ use keypact_protocol::{
     RequestId, Sink, planted,
 };
 
+use crate::shared::snapshot::Transfer;
 use predecessor::Successor;
 use read::Reads;
-use snapshot::Incoming;
 use unapplied::Unapplied;
 
-pub use config::{Config, ConfigError, KeysOf, MEMBERS_MAX};
+pub use crate::shared::codec::{CHUNK_BYTES_MAX, META_BYTES_MAX};
+pub use crate::shared::config::MEMBERS_MAX;
+pub use config::{Config, ConfigError, KeysOf};
 pub use controller::Controller;
 pub use invariants::{ChainInvariants, Violation};
 pub use layout::{Event, Layout, Life, Member, MemberState, transition};
 pub use managed::{Managed, ManagedConfig};
-pub use message::{Body, CHUNK_BYTES_MAX, META_BYTES_MAX, Message, SnapshotOutcome};
+pub use message::{Body, Message, SnapshotOutcome};
 pub use record::Record;
 pub use recovery::Recovering;
 pub use status::Counters;
@@ -122,7 +124,7 @@ pub struct Chain {
     /// When the lease ends, by its own clock; 0: it has none.
     lease_until_ns: u64,
     reads: Reads,
-    incoming: Option<Incoming>,
+    incoming: Option<Transfer>,
     /// A checkpoint is being written.
     checkpoint_pending: bool,
     /// A shorter log, or a checkpoint to send, is wanted.
@@ -433,6 +435,6 @@ impl Chain {
     }
 
     fn is_installing(&self) -> bool {
-        self.incoming.as_ref().is_some_and(Incoming::is_installing)
+        self.incoming.as_ref().is_some_and(Transfer::is_installing)
     }
 }

@@ -2,10 +2,11 @@
 
 use alloc::vec::Vec;
 
-use keypact_log::{Entry, Outgoing, Position, Tail};
+use keypact_log::{Outgoing, Position, Tail};
 use keypact_protocol::{NodeId, Sink, SnapshotRead};
 
 use super::{Body, Chain, Counters, Life, Member, MemberState, Timer};
+use crate::shared::log::batch;
 
 /// How many messages with entries one flush sends; the rest follows when the successor is heard.
 const FRAMES_PER_FLUSH: usize = 4;
@@ -178,7 +179,7 @@ impl Chain {
         {
             self.counters.resent += 1;
             let again = (after + 1).max(successor.floor);
-            let entries = frame(&self.tail, again, self.config.max_append_bytes);
+            let entries = batch(&self.tail, again, self.config.max_append_bytes);
             let prev = place_before(&self.tail, again);
             let body = Body::Forward { prev, entries, watermark, commit };
             // Early: as below.
@@ -189,7 +190,7 @@ impl Chain {
             if next > last.index || unanswered >= self.config.max_inflight_entries {
                 break;
             }
-            let entries = frame(&self.tail, next, self.config.max_append_bytes);
+            let entries = batch(&self.tail, next, self.config.max_append_bytes);
             let prev = place_before(&self.tail, next);
             next += entries.len() as u64;
             let body = Body::Forward { prev, entries, watermark, commit };
@@ -248,19 +249,4 @@ fn place_before(tail: &Tail, next: u64) -> Position {
     assert!(next > tail.base().index, "what is in the checkpoint is not sent entry by entry");
     let index = next - 1;
     Position { index, term: tail.term_at(index).expect("what was sent is in the tail") }
-}
-
-/// The entries from `next` on, up to `max_bytes`, at least one.
-fn frame(tail: &Tail, next: u64, max_bytes: usize) -> Vec<Entry> {
-    let mut entries = Vec::new();
-    let mut bytes = 0;
-    for slot in tail.slots_from(next).expect("the next entry is in the tail") {
-        bytes += slot.entry.len_bytes();
-        if !entries.is_empty() && bytes > max_bytes {
-            break;
-        }
-        entries.push(slot.entry.clone());
-    }
-    assert!(entries.first().is_some_and(|first| first.index() == next), "the next one is there to be sent");
-    entries
 }

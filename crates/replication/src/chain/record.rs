@@ -13,8 +13,8 @@ use keypact_log::Entry;
 use keypact_protocol::{DecodeError, Wire};
 
 use super::Life;
+use crate::shared::codec::{self, ENTRY, u64_at};
 
-const ENTRY: u8 = 0;
 const LIFE: u8 = 1;
 
 /// One record.
@@ -29,10 +29,7 @@ pub enum Record {
 impl Wire for Record {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Record::Entry(entry) => {
-                out.push(ENTRY);
-                out.extend_from_slice(entry.bytes());
-            }
+            Record::Entry(entry) => codec::put_entry_record(entry, out),
             Record::Life(life) => {
                 assert!(life.copy > 0 && life.start > 0, "only a life that was begun is written");
                 out.push(LIFE);
@@ -47,13 +44,7 @@ impl Wire for Record {
             return Err(DecodeError::new("a chain record"));
         }
         match bytes.split_to(1)[0] {
-            ENTRY => {
-                let entry = Entry::take(&mut bytes)?;
-                if !bytes.is_empty() {
-                    return Err(DecodeError::new("the end of an entry record"));
-                }
-                Ok(Record::Entry(entry))
-            }
+            ENTRY => codec::take_entry_record(bytes).map(Record::Entry),
             LIFE => {
                 let body: &[u8; 16] =
                     bytes.as_ref().try_into().map_err(|_| DecodeError::new("a life record"))?;
@@ -66,9 +57,4 @@ impl Wire for Record {
             _ => Err(DecodeError::new("a chain record's kind")),
         }
     }
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    assert!(at + 8 <= bytes.len(), "records have the length that their kind has");
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }

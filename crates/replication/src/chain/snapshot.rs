@@ -10,29 +10,11 @@
 //! A snapshot never takes the state back: both are beginnings of one history, and only one that is longer than the log is installed.
 
 use bytes::Bytes;
-use keypact_log::{CheckpointMeta, ChunkRead, Outgoing, Position};
+use keypact_log::{CheckpointMeta, Outgoing, Position};
 use keypact_protocol::{NodeId, Sink, SnapshotChunk, SnapshotInput, SnapshotRead};
 
 use super::{Body, Chain, MemberState, SnapshotOutcome};
-
-/// A snapshot that is being received.
-#[derive(Debug)]
-pub(super) struct Incoming {
-    meta: Bytes,
-    position: Position,
-    /// The chunk wanted next.
-    next: u32,
-    /// The parent has not yet taken the chunk given to it.
-    taking: bool,
-    /// The last chunk was given to the parent, so its state may be replaced at any moment.
-    installing: bool,
-}
-
-impl Incoming {
-    pub(super) fn is_installing(&self) -> bool {
-        self.installing
-    }
-}
+use crate::shared::snapshot::{Arrival, Transfer, should_send};
 
 impl Chain {
     /// Sets the size of the parent's state. A checkpoint is then due when the log is as large as the state, but not before
@@ -112,14 +94,8 @@ impl Chain {
         // It is of use only if it reaches further than what the other has.
         let needed = self.successor.as_ref().map_or(0, |successor| successor.received() + 1);
         let Some(outgoing) = self.outgoing_mut(to) else { return };
-        match outgoing.read(&chunk, needed, now_ns) {
-            ChunkRead::Send => {}
-            ChunkRead::Restart => return out.snapshot_out(SnapshotRead { to, chunk: 0 }),
-            ChunkRead::TooOld => {
-                self.compact_wanted = true;
-                return;
-            }
-            ChunkRead::Ignored => return,
+        if !should_send(outgoing.read(&chunk, needed, now_ns), to, &mut self.compact_wanted, out) {
+            return;
         }
         self.counters.snapshot_chunks_sent += 1;
         // Early: a checkpoint that can be read is durable, and holds only what is committed.
@@ -174,28 +150,18 @@ impl Chain {
         if self.skips_snapshot(position.index, out) {
             return;
         }
-        if self.incoming.as_ref().is_none_or(|incoming| incoming.meta != chunk.meta) {
+        if self.incoming.as_ref().is_none_or(|incoming| !incoming.includes(&chunk)) {
             if chunk.chunk != 0 {
                 return self.answer_chunk(position.index, 0, out);
             }
-            let meta = chunk.meta.clone();
-            self.incoming = Some(Incoming { meta, position, next: 0, taking: false, installing: false });
+            self.incoming = Some(Transfer::new(chunk.meta.clone(), position));
         }
         let incoming = self.incoming.as_mut().expect("just looked at or set");
-        if incoming.taking {
-            return;
+        match incoming.classify(&chunk) {
+            Arrival::Expected => incoming.store(chunk, out),
+            Arrival::Request(next) => self.answer_chunk(position.index, next, out),
+            Arrival::Ignored => {}
         }
-        if chunk.chunk != incoming.next {
-            let next = incoming.next;
-            // Before the first chunk is taken, asking for it would only make the tail begin again.
-            if next > 0 {
-                self.answer_chunk(position.index, next, out);
-            }
-            return;
-        }
-        incoming.taking = !chunk.last;
-        incoming.installing = chunk.last;
-        out.snapshot_in(chunk);
     }
 
     /// Whether the log has all of a snapshot up to `index`; then that is said, and the snapshot passed over. Entries that were under way for long can still bring it, and more: the tail
@@ -229,12 +195,7 @@ impl Chain {
 
     fn on_chunk_taken(&mut self, chunk: u32, out: &mut impl Sink<Self>) {
         let Some(incoming) = &mut self.incoming else { return };
-        if !incoming.taking || chunk != incoming.next {
-            return;
-        }
-        incoming.taking = false;
-        incoming.next += 1;
-        let (index, next) = (incoming.position.index, incoming.next);
+        let Some((index, next)) = incoming.stored(chunk) else { return };
         if !self.skips_snapshot(index, out) {
             self.answer_chunk(index, next, out);
         }
@@ -243,15 +204,12 @@ impl Chain {
     /// The log has all of a snapshot whose next chunk is awaited, and may never come. What is here of it would keep this member from writing a
     /// checkpoint of its own.
     pub(super) fn drop_incoming_if_passed(&mut self) {
-        let agreed = self.agreed;
-        self.incoming.take_if(|incoming| {
-            !incoming.taking && !incoming.installing && incoming.position.index <= agreed
-        });
+        self.incoming.take_if(|incoming| incoming.is_obsolete(self.agreed));
     }
 
     fn on_installed(&mut self, meta: &Bytes, out: &mut impl Sink<Self>) {
         let incoming = self.incoming.take().expect("only what was given can be installed");
-        assert!(incoming.installing && incoming.meta == *meta, "and only whole");
+        incoming.finish(meta);
         let meta = CheckpointMeta::decode(meta).expect("it was understood when its first chunk came");
         let Position { index, .. } = meta.position;
         assert!(index > self.commit, "a snapshot never takes the state back");

@@ -5,8 +5,7 @@ use core::fmt;
 
 use keypact_protocol::NodeId;
 
-/// The most members a group may have.
-pub const MEMBERS_MAX: usize = 16;
+use crate::shared::config::{self, ns};
 
 /// Members, times and limits. Equal on all members, except `id` and `founder`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -61,7 +60,7 @@ pub enum Durability {
 /// A configuration that can't work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigError {
-    /// No member, more than [`MEMBERS_MAX`], or one that has the catalog's number.
+    /// No member, more than [`MEMBERS_MAX`](super::MEMBERS_MAX), or one that has the catalog's number.
     Members,
     /// A member is named twice.
     DuplicateMember,
@@ -116,16 +115,16 @@ impl Config {
             acks,
             epoch: 1,
             leader,
-            heartbeat_ms: 50,
-            renew_ms: 100,
-            drift_bound_ppm: 20_000,
-            max_append_bytes: 256 * 1024,
-            max_inflight_entries: 4_096,
+            heartbeat_ms: config::DEFAULT_HEARTBEAT_MS,
+            renew_ms: config::DEFAULT_RENEW_MS,
+            drift_bound_ppm: config::DEFAULT_DRIFT_BOUND_PPM,
+            max_append_bytes: config::DEFAULT_MAX_APPEND_BYTES,
+            max_inflight_entries: config::DEFAULT_MAX_INFLIGHT_ENTRIES,
             loss_list_bytes: 64 * 1024,
-            resend_ms: 300,
-            tail_limit_bytes: 64 * 1024 * 1024,
-            checkpoint_after_bytes: 16 * 1024 * 1024,
-            max_command_bytes: 17 * 1024 * 1024,
+            resend_ms: config::DEFAULT_RESEND_MS,
+            tail_limit_bytes: config::DEFAULT_TAIL_LIMIT_BYTES,
+            checkpoint_after_bytes: config::DEFAULT_CHECKPOINT_AFTER_BYTES,
+            max_command_bytes: config::DEFAULT_MAX_COMMAND_BYTES,
         }
     }
 
@@ -135,10 +134,10 @@ impl Config {
     /// [`ConfigError`] names the first that can't.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let count = self.members.len();
-        if count == 0 || count > MEMBERS_MAX || self.members.contains(&super::CATALOG) {
+        if !config::members_allowed(&self.members, super::CATALOG) {
             return Err(ConfigError::Members);
         }
-        if (1..count).any(|at| self.members[..at].contains(&self.members[at])) {
+        if config::has_duplicate(&self.members) {
             return Err(ConfigError::DuplicateMember);
         }
         if !self.is_member(self.id) || !self.is_member(self.leader) {
@@ -152,15 +151,18 @@ impl Config {
         if times.contains(&0) || limits.contains(&0) {
             return Err(ConfigError::Zero);
         }
-        if self.drift_bound_ppm >= 500_000 {
+        if self.drift_bound_ppm >= config::DRIFT_LIMIT_PPM {
             return Err(ConfigError::DriftBoundTooLarge);
         }
-        let need = self.max_command_bytes.max(self.checkpoint_after_bytes).saturating_mul(2);
-        if self.tail_limit_bytes < need {
+        if self.tail_limit_bytes < config::min_tail_bytes(self.max_command_bytes, self.checkpoint_after_bytes)
+        {
             return Err(ConfigError::TailTooSmall);
         }
         assert!(self.max_command_bytes <= self.tail_limit_bytes / 2, "any command fits beside another");
-        assert!(self.acks < count && count <= MEMBERS_MAX, "the leader is not among those who acknowledge");
+        assert!(
+            self.acks < count && count <= super::MEMBERS_MAX,
+            "the leader is not among those who acknowledge"
+        );
         Ok(())
     }
 
@@ -179,9 +181,4 @@ impl Config {
     pub(super) fn resend_ns(&self) -> u64 {
         ns(self.resend_ms)
     }
-}
-
-const fn ns(ms: u64) -> u64 {
-    assert!(ms > 0, "times were looked at before the member was made");
-    ms.saturating_mul(1_000_000)
 }

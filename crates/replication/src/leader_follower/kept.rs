@@ -7,10 +7,11 @@ use keypact_log::{Entry, Position};
 use keypact_protocol::{DecodeError, NodeId, Wire};
 use serde::{Deserialize, Serialize};
 
+use super::MEMBERS_MAX;
 use super::succession::{
     Extent, Leadership, Loss, REPLACED_MAX, Replaced, Sealing, Succession, SuccessionConfig,
 };
-use super::{MEMBERS_MAX, message::COUNT_MAX};
+use crate::shared::codec::COUNT_MAX;
 
 #[derive(Serialize, Deserialize)]
 struct Kept {

@@ -3,12 +3,13 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use keypact_log::{Entry, EntryHeader, Kind, Outgoing, Position, Tail};
+use keypact_log::{Entry, EntryHeader, Kind, Outgoing, Position};
 use keypact_protocol::{
     Context, Draft, HEADROOM_BYTES, NodeId, Plant, Refusal, Reply, RequestId, Sink, SnapshotRead, planted,
 };
 
 use super::{AppendOutcome, Body, Counters, Durability, HardState, LeaderFollower, Message, Timer};
+use crate::shared::log::{batch, next_seed};
 
 /// How many appends one flush sends to one follower; the rest follows when it is heard of.
 const FRAMES_PER_FLUSH: usize = 4;
@@ -293,19 +294,11 @@ impl LeaderFollower {
             term: self.hard.epoch,
             index: self.tail.last().index + 1,
             stamp_ms: self.tail.next_stamp_ms(context.wall_ms),
-            seed: self.next_seed(),
+            seed: next_seed(&mut self.seed),
             kind,
         };
         assert!(header.index > self.commit, "a new entry is not yet visible");
         self.append_entry(Entry::seal(command, header), request, out);
-    }
-
-    /// SplitMix64 (Steele, Lea & Flood, 2014).
-    fn next_seed(&mut self) -> u64 {
-        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.seed ^ (self.seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
     }
 
     /// Makes visible what is durable here and on enough followers.
@@ -527,7 +520,7 @@ impl LeaderFollower {
                 }
                 let prev_term = self.tail.term_at(peer.next - 1).expect("the next entry is in the tail");
                 let prev = Position { index: peer.next - 1, term: prev_term };
-                let entries = frame(&self.tail, peer.next, self.config.max_append_bytes);
+                let entries = batch(&self.tail, peer.next, self.config.max_append_bytes);
                 let count = entries.len() as u64;
                 let echo_ns = if knows_all { peer.heard_ns } else { 0 };
                 let body = Body::Append { prev, entries, commit: self.commit, echo_ns };
@@ -551,19 +544,4 @@ fn begin_snapshot(peer: &mut Peer, counters: &mut Counters, out: &mut impl Sink<
     peer.outgoing = Some(Outgoing::new());
     counters.snapshots_begun += 1;
     out.snapshot_out(SnapshotRead { to: peer.id, chunk: 0 });
-}
-
-/// The entries from `next` on, up to `max_bytes`, at least one.
-fn frame(tail: &Tail, next: u64, max_bytes: usize) -> Vec<Entry> {
-    let mut entries = Vec::new();
-    let mut bytes = 0;
-    for slot in tail.slots_from(next).expect("the next entry is in the tail") {
-        bytes += slot.entry.len_bytes();
-        if !entries.is_empty() && bytes > max_bytes {
-            break;
-        }
-        entries.push(slot.entry.clone());
-    }
-    assert!(entries.first().is_some_and(|first| first.index() == next), "the next one is there to be sent");
-    entries
 }

@@ -57,11 +57,13 @@ use follower::Append;
 use leader::Leader;
 use snapshot::Incoming;
 
-pub use config::{Config, ConfigError, Durability, MEMBERS_MAX};
+pub use crate::shared::codec::{CHUNK_BYTES_MAX, META_BYTES_MAX};
+pub use crate::shared::config::MEMBERS_MAX;
+pub use config::{Config, ConfigError, Durability};
 pub use controller::{Controller, ControllerCounters};
 pub use invariants::{LeaderFollowerInvariants, Violation};
 pub use managed::{Managed, ManagedConfig};
-pub use message::{AppendOutcome, Body, CHUNK_BYTES_MAX, META_BYTES_MAX, Message, SnapshotOutcome};
+pub use message::{AppendOutcome, Body, Message, SnapshotOutcome};
 pub use record::{HardState, Record};
 pub use recovery::Recovering;
 pub use status::Counters;

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use keypact_log::{Entry, Position};
 use keypact_protocol::{DecodeError, Wire};
 
-const ENTRY: u8 = 0;
+use crate::shared::codec::{self, ENTRY, u64_at};
+
 const HARD_STATE: u8 = 1;
 const RESET: u8 = 2;
 
@@ -47,10 +48,7 @@ pub enum Record {
 impl Wire for Record {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Record::Entry(entry) => {
-                out.push(ENTRY);
-                out.extend_from_slice(entry.bytes());
-            }
+            Record::Entry(entry) => codec::put_entry_record(entry, out),
             Record::HardState(hard) => {
                 assert!(hard.epoch > 0 || !hard.led, "epochs are counted from 1");
                 out.push(HARD_STATE);
@@ -70,13 +68,7 @@ impl Wire for Record {
             return Err(DecodeError::new("a leader-follower record"));
         }
         match bytes.split_to(1)[0] {
-            ENTRY => {
-                let entry = Entry::take(&mut bytes)?;
-                if !bytes.is_empty() {
-                    return Err(DecodeError::new("the end of an entry record"));
-                }
-                Ok(Record::Entry(entry))
-            }
+            ENTRY => codec::take_entry_record(bytes).map(Record::Entry),
             HARD_STATE => {
                 let body: &[u8; 9] =
                     bytes.as_ref().try_into().map_err(|_| DecodeError::new("a hard state record"))?;
@@ -93,9 +85,4 @@ impl Wire for Record {
             _ => Err(DecodeError::new("a leader-follower record's kind")),
         }
     }
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    assert!(at + 8 <= bytes.len(), "records have the length that their kind has");
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }

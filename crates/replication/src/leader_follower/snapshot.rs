@@ -10,42 +10,36 @@
 //! A snapshot may take the state back: its index can be below what the follower has applied.
 
 use bytes::Bytes;
-use keypact_log::{CheckpointMeta, ChunkRead, Outgoing, Position};
+use keypact_log::{CheckpointMeta, Outgoing, Position};
 use keypact_protocol::{Lsn, NodeId, Sink, SnapshotChunk, SnapshotInput, SnapshotRead};
 
 use super::epochs::Epochs;
 use super::{Body, LeaderFollower, Record, SnapshotOutcome};
+use crate::shared::snapshot::{Arrival, Transfer, should_send};
 
 /// A snapshot that is being received.
 #[derive(Debug)]
 pub(super) struct Incoming {
     /// The epoch whose leader sends it.
     epoch: u64,
-    meta: Bytes,
-    position: Position,
-    /// The chunk wanted next.
-    next: u32,
-    /// The parent has not yet taken the chunk given to it.
-    taking: bool,
+    transfer: Transfer,
     /// The last chunk waits for the log up to here, and for the record that makes it safe.
     last: Option<(Lsn, SnapshotChunk)>,
-    /// The last chunk was given to the parent, so its state may be replaced at any moment.
-    installing: bool,
 }
 
 impl Incoming {
     fn begun(epoch: u64, meta: Bytes, position: Position) -> Incoming {
-        assert!(epoch > 0 && !meta.is_empty(), "a leader of some epoch sends a snapshot with a name");
-        Incoming { epoch, meta, position, next: 0, taking: false, last: None, installing: false }
+        assert!(epoch > 0, "a snapshot comes from the leader of an epoch");
+        Incoming { epoch, transfer: Transfer::new(meta, position), last: None }
     }
 
     pub(super) fn is_installing(&self) -> bool {
-        self.installing
+        self.transfer.is_installing()
     }
 
     /// Nothing is missing any more: the log will be replaced as soon as the disk allows it.
     pub(super) fn is_whole(&self) -> bool {
-        self.installing || self.last.is_some()
+        self.is_installing() || self.last.is_some()
     }
 }
 
@@ -154,14 +148,8 @@ impl LeaderFollower {
         // be in it.
         let needed_index = peer.matched();
         let Some(outgoing) = &mut peer.outgoing else { return };
-        match outgoing.read(&chunk, needed_index, now_ns) {
-            ChunkRead::Send => {}
-            ChunkRead::Restart => return out.snapshot_out(SnapshotRead { to, chunk: 0 }),
-            ChunkRead::TooOld => {
-                self.compact_wanted = true;
-                return;
-            }
-            ChunkRead::Ignored => return,
+        if !should_send(outgoing.read(&chunk, needed_index, now_ns), to, &mut self.compact_wanted, out) {
+            return;
         }
         self.counters.snapshot_chunks_sent += 1;
         // Early: a checkpoint that can be read is durable, and holds only what is visible.
@@ -254,31 +242,28 @@ impl LeaderFollower {
             // Not answered either: the chunk comes again.
             return;
         }
-        if self.incoming.as_ref().is_none_or(|incoming| incoming.meta != chunk.meta) {
+        if self.incoming.as_ref().is_none_or(|incoming| !incoming.transfer.includes(&chunk)) {
             if chunk.chunk != 0 {
                 return self.answer_chunk(from, position.index, 0, out);
             }
             self.incoming = Some(Incoming::begun(self.hard.epoch, chunk.meta.clone(), position));
         }
         let incoming = self.incoming.as_mut().expect("just looked at or set");
-        if incoming.taking || incoming.last.is_some() {
+        if incoming.last.is_some() {
             return;
         }
-        if chunk.chunk != incoming.next {
-            let next = incoming.next;
-            // Before the first chunk is taken, asking for it would only make the leader begin again.
-            if next > 0 {
-                self.answer_chunk(from, position.index, next, out);
+        match incoming.transfer.classify(&chunk) {
+            Arrival::Expected if chunk.last => {
+                // What this log has behind the snapshot's last entry truly follows it, as with a checkpoint of its own. To void it is not needed, and
+                // would be wrong if the snapshot is given up, and this member goes on with its log (see `Record::Reset`).
+                let lsn =
+                    if held { self.disk.last_append } else { self.append(Record::Reset { position }, out) };
+                self.incoming.as_mut().expect("still there").last = Some((lsn, chunk));
+                self.install_if_durable(out);
             }
-        } else if chunk.last {
-            // What this log has behind the snapshot's last entry truly follows it, as with a checkpoint of its own. To void it is not needed, and
-            // would be wrong if the snapshot is given up, and this member goes on with its log (see `Record::Reset`).
-            let lsn = if held { self.disk.last_append } else { self.append(Record::Reset { position }, out) };
-            self.incoming.as_mut().expect("still there").last = Some((lsn, chunk));
-            self.install_if_durable(out);
-        } else {
-            incoming.taking = true;
-            out.snapshot_in(chunk);
+            Arrival::Expected => incoming.transfer.store(chunk, out),
+            Arrival::Request(next) => self.answer_chunk(from, position.index, next, out),
+            Arrival::Ignored => {}
         }
     }
 
@@ -288,8 +273,7 @@ impl LeaderFollower {
         let Some(incoming) = &mut self.incoming else { return };
         if let Some((_, chunk)) = incoming.last.take_if(|(lsn, _)| *lsn <= durable) {
             assert!(!self.checkpoint_pending, "one checkpoint is written at a time");
-            incoming.installing = true;
-            out.snapshot_in(chunk);
+            incoming.transfer.store(chunk, out);
         }
     }
 
@@ -300,12 +284,7 @@ impl LeaderFollower {
 
     fn on_chunk_taken(&mut self, chunk: u32, out: &mut impl Sink<Self>) {
         let Some(incoming) = &mut self.incoming else { return };
-        if !incoming.taking || chunk != incoming.next {
-            return;
-        }
-        incoming.taking = false;
-        incoming.next += 1;
-        let (index, next) = (incoming.position.index, incoming.next);
+        let Some((index, next)) = incoming.transfer.stored(chunk) else { return };
         if let Some(leader) = self.leader {
             self.answer_chunk(leader, index, next, out);
         }
@@ -315,14 +294,12 @@ impl LeaderFollower {
     /// writing a checkpoint of its own, until its log is full (seed 1839536166 of scenario `leader-follower`).
     pub(super) fn drop_incoming_if_passed(&mut self) {
         let agreed = if self.diverged { 0 } else { self.agreed };
-        self.incoming.take_if(|incoming| {
-            !incoming.taking && !incoming.is_whole() && incoming.position.index <= agreed
-        });
+        self.incoming.take_if(|incoming| !incoming.is_whole() && incoming.transfer.is_obsolete(agreed));
     }
 
     fn on_installed(&mut self, meta: &Bytes, out: &mut impl Sink<Self>) {
         let incoming = self.incoming.take().expect("only what was given can be installed");
-        assert!(incoming.installing && incoming.meta == *meta, "and only whole");
+        incoming.transfer.finish(meta);
         let (meta, epochs) =
             CheckpointMeta::decode_with(meta).expect("it was understood when its first chunk came");
         let Position { index, .. } = meta.position;

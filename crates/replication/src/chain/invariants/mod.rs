@@ -4,7 +4,6 @@
 //! looked at. The checks remember what members showed, so they hold across crashes.
 
 mod durable_everywhere;
-mod log_matching;
 mod one_history;
 mod prefix_order;
 mod whole_when_serving;
@@ -13,11 +12,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use keypact_log::{Entry, Position};
+use keypact_log::Position;
 use keypact_protocol::NodeId;
 
 use super::{Chain, Life, MemberState};
-use log_matching::LogMatching;
+use crate::shared::invariants::{LogMatching, checksum, first_unchecked};
 use one_history::OneHistory;
 
 /// A property that does not hold.
@@ -84,8 +83,6 @@ struct Step<'a> {
     member: &'a Chain,
     before: Seen,
     now: Seen,
-    /// The first index that may hold an entry that was not there before.
-    fresh_from: u64,
 }
 
 /// All checks of one group.
@@ -144,28 +141,15 @@ impl ChainInvariants {
         if now == before {
             return Ok(());
         }
-        let step = Step { id: node, member, before, now, fresh_from: fresh_from(member, &before) };
-        self.log_matching.check(&step)?;
+        let step = Step { id: node, member, before, now };
+        let from = first_unchecked(member.tail(), before.same_life.then_some(before.last));
+        self.log_matching
+            .check(node, member.tail(), from)
+            .map_err(|detail| Violation { property: LogMatching::PROPERTY, detail })?;
         whole_when_serving::check(&step, &self.one_history)?;
         self.one_history.check(&step)?;
         self.members[at].1 = now;
         prefix_order::check(&step, self)?;
         durable_everywhere::check(&step, self)
     }
-}
-
-/// If the entry that was last is still there, all before it is (log matching, which is checked on the way).
-fn fresh_from(member: &Chain, before: &Seen) -> u64 {
-    let tail = member.tail();
-    let base = tail.base().index;
-    assert!(base <= tail.last().index, "the log goes on behind the checkpoint");
-    let kept = before.last.index >= base && tail.term_at(before.last.index) == Some(before.last.term);
-    if before.same_life && kept { before.last.index + 1 } else { base + 1 }
-}
-
-/// The checksum that an entry carries: two entries with the same one are taken for the same.
-fn checksum(entry: &Entry) -> u64 {
-    assert!(entry.len_bytes() > 12, "every entry has a header");
-    let bytes = entry.bytes()[4..12].try_into().expect("every entry has a header");
-    u64::from_le_bytes(bytes)
 }

@@ -3,7 +3,6 @@
 //! A simulator keeps one [`LeaderFollowerInvariants`] a group, and gives it each member right after a batch that the member handled. Only what
 //! is new is looked at. The checks remember what members showed, so they hold across crashes.
 
-mod log_matching;
 mod one_leader;
 mod visible_agrees;
 
@@ -11,11 +10,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use keypact_log::{Entry, Position};
+use keypact_log::Position;
 use keypact_protocol::NodeId;
 
 use super::LeaderFollower;
-use log_matching::LogMatching;
+use crate::shared::invariants::{LogMatching, checksum, first_unchecked};
 use one_leader::OneLeader;
 use visible_agrees::VisibleAgrees;
 
@@ -53,8 +52,6 @@ struct Step<'a> {
     id: NodeId,
     member: &'a LeaderFollower,
     before: Seen,
-    /// The first index that may hold an entry that was not there before.
-    fresh_from: u64,
 }
 
 /// All checks of one group.
@@ -123,9 +120,12 @@ impl LeaderFollowerInvariants {
             let detail = alloc::format!("{node} knew epoch {durable_epoch} durably, now {}", member.epoch());
             return Err(Violation { property: "epoch-never-falls", detail });
         }
-        let step = Step { id: node, member, before, fresh_from: fresh_from(member, &before) };
+        let step = Step { id: node, member, before };
         self.one_leader.check(&step)?;
-        self.log_matching.check(&step)?;
+        let from = first_unchecked(member.tail(), before.same_life.then_some(before.last));
+        self.log_matching
+            .check(node, member.tail(), from)
+            .map_err(|detail| Violation { property: LogMatching::PROPERTY, detail })?;
         if let Some(visible) = &mut self.visible_agrees {
             visible.check(&step)?;
         }
@@ -133,20 +133,4 @@ impl LeaderFollowerInvariants {
         self.members[at] = (node, now, durable);
         Ok(())
     }
-}
-
-/// If the entry that was last is still there, all before it is (log matching, which is checked on the way).
-fn fresh_from(member: &LeaderFollower, before: &Seen) -> u64 {
-    let tail = member.tail();
-    let base = tail.base().index;
-    assert!(base <= tail.last().index, "the log goes on behind the checkpoint");
-    let kept = before.last.index >= base && tail.term_at(before.last.index) == Some(before.last.term);
-    if before.same_life && kept { before.last.index + 1 } else { base + 1 }
-}
-
-/// The checksum that an entry carries: two entries with the same one are taken for the same.
-fn checksum(entry: &Entry) -> u64 {
-    assert!(entry.len_bytes() > 12, "every entry has a header");
-    let bytes = entry.bytes()[4..12].try_into().expect("every entry has a header");
-    u64::from_le_bytes(bytes)
 }
