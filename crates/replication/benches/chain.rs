@@ -1,5 +1,5 @@
-//! What the protocol itself costs: a command through a whole chain of 1, 3 and 5 members in memory, where every disk answers at once; a
-//! clean read and a dirty one; a change of the layout. `cargo bench -p keypact-replication`
+//! The cost of the protocol alone, in memory and with instant disks: writes through chains of 1, 3 and 5
+//! members, clean and dirty reads, and layout changes. Run with `cargo bench -p keypact-replication`.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -20,19 +20,19 @@ fn key_of(command: &[u8], mark: &mut dyn FnMut(u64)) {
     mark(u64::from(command[0]));
 }
 
-/// A whole chain, delivering until it is quiet; disks and parents answer at once.
-struct Row {
+/// A chain whose messages, disks and hosts complete immediately.
+struct Cluster {
     members: Vec<(Chain, Out)>,
     in_flight: VecDeque<(NodeId, NodeId, Message)>,
     layout: Layout,
-    /// By the head.
+    /// The number of entries that the head has delivered.
     delivered: u64,
 }
 
 const NOW: Context = Context { now_ns: 1_000, wall_ms: 1_000 };
 
-impl Row {
-    fn new(count: u64) -> Row {
+impl Cluster {
+    fn new(count: u64) -> Cluster {
         let nodes: Vec<NodeId> = (1..=count).map(NodeId).collect();
         let member = |id: &NodeId| {
             let mut config = Config::new(*id, GROUP, nodes.clone());
@@ -42,23 +42,23 @@ impl Row {
         };
         let members = nodes.iter().map(member).collect();
         let layout = Layout::new(&nodes);
-        let mut row = Row { members, in_flight: VecDeque::new(), layout, delivered: 0 };
-        for at in 0..row.members.len() {
-            row.give(at, Input::Start);
+        let mut cluster = Cluster { members, in_flight: VecDeque::new(), layout, delivered: 0 };
+        for at in 0..cluster.members.len() {
+            cluster.step(at, Input::Start);
         }
-        row.settle();
-        assert_eq!(row.layout.serving().count() as u64, count, "all serve");
-        for at in 0..row.members.len() {
-            let life = row.members[at].0.life();
+        cluster.settle();
+        assert_eq!(cluster.layout.serving().count() as u64, count, "all serve");
+        for at in 0..cluster.members.len() {
+            let life = cluster.members[at].0.life();
             let body = Body::Grant { life, sent_ns: 0, lease_ns: 1 << 60 };
-            let message = Message { group: GROUP, epoch: row.layout.epoch, body };
-            row.give(at, Input::Message { from: CATALOG, message });
+            let message = Message { group: GROUP, epoch: cluster.layout.epoch, body };
+            cluster.step(at, Input::Message { from: CATALOG, message });
         }
-        row
+        cluster
     }
 
-    /// One batch; then the disk has everything.
-    fn give(&mut self, at: usize, input: Input<Chain>) {
+    /// Handles one input as a batch, then makes its records durable.
+    fn step(&mut self, at: usize, input: Input<Chain>) {
         let (chain, out) = &mut self.members[at];
         chain.handle(input, NOW, out);
         chain.flush(NOW, out);
@@ -82,7 +82,7 @@ impl Row {
     fn settle(&mut self) {
         while let Some((from, to, message)) = self.in_flight.pop_front() {
             if to != CATALOG {
-                self.give(to.0 as usize - 1, Input::Message { from, message });
+                self.step(to.0 as usize - 1, Input::Message { from, message });
                 continue;
             }
             let changed = match message.body {
@@ -115,34 +115,36 @@ fn writes(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("chain-write");
     group.throughput(Throughput::Elements(BATCH));
     for count in [1, 3, 5] {
-        let mut row = Row::new(count);
-        group.bench_function(BenchmarkId::from_parameter(count), |bencher| bencher.iter(|| row.write()));
-        assert!(row.delivered > 0, "commands went through");
+        let mut cluster = Cluster::new(count);
+        group.bench_function(BenchmarkId::from_parameter(count), |bencher| bencher.iter(|| cluster.write()));
+        assert!(cluster.delivered > 0, "commands went through");
     }
     group.finish();
 }
 
 fn reads(criterion: &mut Criterion) {
-    let mut row = Row::new(3);
-    row.write();
+    let mut cluster = Cluster::new(3);
+    cluster.write();
     let read =
         |key| Input::Request(Request::ReadKey { id: RequestId(1), level: ReadLevel::Linearizable, key });
-    criterion.bench_function("chain-read/clean", |bencher| bencher.iter(|| row.give(1, read(7))));
-    // An entry of key 7 reaches the middle, and no further.
+    criterion.bench_function("chain-read/clean", |bencher| bencher.iter(|| cluster.step(1, read(7))));
+    // An entry for key 7 reaches the middle member but not the tail.
     let command = Draft::copy_of(&[7; 64]);
-    row.give(0, Input::Request(Request::Propose { id: RequestId(1), command }));
-    let (from, to, message) = row.in_flight.pop_front().expect("it is passed on");
-    row.in_flight.clear();
-    row.give(to.0 as usize - 1, Input::Message { from, message });
-    row.in_flight.clear();
+    cluster.step(0, Input::Request(Request::Propose { id: RequestId(1), command }));
+    let (from, to, message) = cluster.in_flight.pop_front().expect("the head forwards the entry");
+    cluster.in_flight.clear();
+    cluster.step(to.0 as usize - 1, Input::Message { from, message });
+    cluster.in_flight.clear();
     criterion.bench_function("chain-read/dirty", |bencher| {
         bencher.iter(|| {
-            row.give(1, read(7));
-            // The question and its answer; nothing else is under way.
-            row.settle();
+            cluster.step(1, read(7));
+            // Only the query and its answer are in flight.
+            cluster.settle();
         });
     });
-    assert!(row.members[1].0.counters().asked_reads > 0 && row.members[1].0.counters().clean_reads > 0);
+    assert!(
+        cluster.members[1].0.counters().asked_reads > 0 && cluster.members[1].0.counters().clean_reads > 0
+    );
 }
 
 fn layouts(criterion: &mut Criterion) {

@@ -1,5 +1,6 @@
-//! What the protocol itself costs, in memory, where every disk answers at once: a write; a round in which nothing is missing; a write that a
-//! peer hears of and joins; a transfer of a whole state. `cargo bench -p keypact-replication --bench gossip`
+//! The cost of the protocol alone, in memory and with instant disks: a write, a round with nothing missing, a
+//! write pushed to a peer, and a transfer of a whole state. Run with
+//! `cargo bench -p keypact-replication --bench gossip`.
 
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
@@ -24,27 +25,27 @@ impl Pair {
         let nodes = [NodeId(1), NodeId(2)];
         let replica = |id: &NodeId| {
             let config = Config::new(*id, GroupId(1), View::of_founders(&nodes));
-            // No checkpoints: they are not what is measured.
+            // Disable checkpoints, which are not being measured.
             let config = Config { push_to, recent_bytes_max, checkpoint_after_bytes: usize::MAX, ..config };
-            (Gossip::begin(config, None, id.0).expect("sound").finish(), Out::default())
+            (Gossip::begin(config, None, id.0).expect("the configuration is valid").finish(), Out::default())
         };
         Pair { replicas: nodes.iter().map(replica).collect(), written: 0 }
     }
 
-    fn give(&mut self, at: usize, input: Input<Gossip<Set>>) {
+    fn step(&mut self, at: usize, input: Input<Gossip<Set>>) {
         let (replica, out) = &mut self.replicas[at];
         replica.handle(input, NOW, out);
         replica.flush(NOW, out);
-        // Nobody is its parent.
+        // There is no host to consume these.
         out.delivered.clear();
         out.replies.clear();
     }
 
-    /// An element of a thousand is added anew.
+    /// Adds one of a thousand elements again.
     fn write(&mut self) {
         self.written += 1;
         let command = Draft::copy_of(format!("+element-{}", self.written % 1_000).as_bytes());
-        self.give(0, Input::Request(Request::Propose { id: RequestId(self.written), command }));
+        self.step(0, Input::Request(Request::Propose { id: RequestId(self.written), command }));
     }
 
     fn settle(&mut self) {
@@ -54,7 +55,7 @@ impl Pair {
                 for (to, message) in std::mem::take(&mut self.replicas[at].1.sent) {
                     quiet = false;
                     let from = NodeId(at as u64 + 1);
-                    self.give(to.0 as usize - 1, Input::Message { from, message });
+                    self.step(to.0 as usize - 1, Input::Message { from, message });
                 }
             }
             if quiet {
@@ -89,7 +90,7 @@ fn rounds(criterion: &mut Criterion) {
     }
     criterion.bench_function("gossip/round-nothing-missing", |bencher| {
         bencher.iter(|| {
-            pair.give(0, Input::Timer(Timer::Round));
+            pair.step(0, Input::Timer(Timer::Round));
             pair.settle();
         });
     });
@@ -106,10 +107,10 @@ fn transfers(criterion: &mut Criterion) {
             let mut source = Some(source);
             bencher.iter(|| {
                 let mut pair = Pair::new(0, 0);
-                pair.replicas[0] = source.take().expect("it comes back");
-                pair.give(1, Input::Timer(Timer::Round));
+                pair.replicas[0] = source.take().expect("the source is put back");
+                pair.step(1, Input::Timer(Timer::Round));
                 pair.settle();
-                assert!(pair.is_equal(), "the whole state came over");
+                assert!(pair.is_equal(), "the whole state was transferred");
                 source = Some(pair.replicas.swap_remove(0));
             });
         });

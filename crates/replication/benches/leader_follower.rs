@@ -1,6 +1,6 @@
-//! What the protocol itself costs, in memory, where every disk answers at once: commands through a group of 1, 3 and 5 with no, one and all
-//! acknowledgements; reads at the leader, at a follower, and by token; a change of leaders; how a loss is told from a last place.
-//! `cargo bench -p keypact-replication --bench leader_follower`
+//! The cost of the protocol alone, in memory and with instant disks: writes in groups of 1, 3 and 5 with
+//! various `acks`; leader, stale and session reads; a failover; and computing a loss from a last position.
+//! Run with `cargo bench -p keypact-replication --bench leader_follower`.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -20,11 +20,11 @@ const NOW: Context = Context { now_ns: 1_000, wall_ms: 1_000 };
 
 type Out = CollectingSink<LeaderFollower>;
 
-/// A whole group, delivering until it is quiet; disks and parents answer at once.
+/// A group whose messages, disks and hosts complete immediately.
 struct Group {
     members: Vec<(LeaderFollower, Out)>,
     in_flight: VecDeque<(NodeId, NodeId, Message)>,
-    /// By member.
+    /// The number of entries that each member has delivered.
     delivered: Vec<u64>,
     replies: Vec<u64>,
 }
@@ -41,16 +41,16 @@ impl Group {
         let [delivered, replies] = [vec![0; nodes.len()], vec![0; nodes.len()]];
         let mut group = Group { members, in_flight: VecDeque::new(), delivered, replies };
         for at in 0..group.members.len() {
-            group.give(at, Input::Start);
+            group.step(at, Input::Start);
         }
         let body = Body::Grant { sent_ns: 0, lease_ns: 1 << 60, allowed: 1 << 60 };
-        group.give(0, Input::Message { from: CATALOG, message: Message { epoch: 1, body } });
+        group.step(0, Input::Message { from: CATALOG, message: Message { epoch: 1, body } });
         group.settle();
         group
     }
 
-    /// One batch; then the disk has everything.
-    fn give(&mut self, at: usize, input: Input<LeaderFollower>) {
+    /// Handles one input as a batch, then makes its records durable.
+    fn step(&mut self, at: usize, input: Input<LeaderFollower>) {
         let (member, out) = &mut self.members[at];
         member.handle(input, NOW, out);
         member.flush(NOW, out);
@@ -73,7 +73,7 @@ impl Group {
     fn settle(&mut self) {
         while let Some((from, to, message)) = self.in_flight.pop_front() {
             if to != CATALOG {
-                self.give(to.0 as usize - 1, Input::Message { from, message });
+                self.step(to.0 as usize - 1, Input::Message { from, message });
             }
         }
     }
@@ -94,29 +94,29 @@ fn writes(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("leader-follower-write");
     group.throughput(Throughput::Elements(BATCH));
     for (count, acks) in [(1, 0), (3, 0), (3, 1), (3, 2), (5, 1), (5, 4)] {
-        let mut row = Group::new(count, acks);
+        let mut cluster = Group::new(count, acks);
         let id = BenchmarkId::from_parameter(format!("{count}-members-{acks}-acks"));
-        group.bench_function(id, |bencher| bencher.iter(|| row.write()));
-        assert!(row.delivered[0] > BATCH, "commands went through");
+        group.bench_function(id, |bencher| bencher.iter(|| cluster.write()));
+        assert!(cluster.delivered[0] > BATCH, "commands went through");
     }
     group.finish();
 }
 
 fn reads(criterion: &mut Criterion) {
-    let mut row = Group::new(3, 1);
-    row.write();
-    row.write();
+    let mut cluster = Group::new(3, 1);
+    cluster.write();
+    cluster.write();
     let levels = [
         ("leader", 0, ReadLevel::Linearizable),
         ("follower-stale", 1, ReadLevel::Stale),
         ("follower-token", 1, ReadLevel::Session { epoch: 1, index: 60 }),
     ];
     for (name, at, level) in levels {
-        let before = row.replies[at];
+        let before = cluster.replies[at];
         criterion.bench_function(&format!("leader-follower-read/{name}"), |bencher| {
-            bencher.iter(|| row.give(at, Input::Request(Request::Read { id: RequestId(1), level })));
+            bencher.iter(|| cluster.step(at, Input::Request(Request::Read { id: RequestId(1), level })));
         });
-        assert!(row.replies[at] > before, "it was answered");
+        assert!(cluster.replies[at] > before, "the read was answered");
     }
 }
 

@@ -1,8 +1,9 @@
-//! Rounds to convergence and bytes per write, of the protocol itself, in one process:
+//! Measures the rounds to convergence and the bytes per write of the protocol alone, in one process. Run with
 //! `cargo run --release -p keypact-replication --example gossip_rounds [SEEDS]`.
 //!
-//! In a round every replica's round timer fires once, and all messages that this gives rise to arrive, but for those that are lost. Disks answer
-//! at once. At the beginning at most ten replicas write one element each; a run ends when all replicas have all of it.
+//! In a round, every replica's round timer fires once, and all resulting messages are either delivered or
+//! lost. Disks are instant. At the start, up to ten replicas write one element each, and a run ends when
+//! every replica has them all.
 
 use std::collections::VecDeque;
 
@@ -37,7 +38,7 @@ impl Group {
         let replica = |id: &NodeId| {
             let config = Config { report_ms: 0, ..Config::new(*id, GROUP, view.clone()) };
             let seed = (seed << 32 | id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            (Gossip::begin(config, None, seed).expect("a sound configuration").finish(), Out::default())
+            (Gossip::begin(config, None, seed).expect("the configuration is valid").finish(), Out::default())
         };
         let replicas = nodes.iter().map(replica).collect();
         let (in_flight, encoded) = (VecDeque::new(), Vec::new());
@@ -51,14 +52,14 @@ impl Group {
         (self.random >> 33) % 100 < self.loss_percent
     }
 
-    fn give(&mut self, at: usize, input: Input<Gossip<Set>>) {
+    fn step(&mut self, at: usize, input: Input<Gossip<Set>>) {
         let now_ns = self.round * 100_000_000;
         let context = Context { now_ns, wall_ms: 1_000_000 + now_ns / 1_000_000 };
         let (replica, out) = &mut self.replicas[at];
         replica.handle(input, context, out);
         replica.flush(context, out);
         replica.assert_invariants();
-        // Nobody is its parent.
+        // There is no host to consume these.
         out.delivered.clear();
         out.replies.clear();
         let from = NodeId(at as u64 + 1);
@@ -76,7 +77,7 @@ impl Group {
 
     fn settle(&mut self) {
         while let Some((from, to, message)) = self.in_flight.pop_front() {
-            self.give(to.0 as usize - 1, Input::Message { from, message });
+            self.step(to.0 as usize - 1, Input::Message { from, message });
         }
     }
 
@@ -84,14 +85,14 @@ impl Group {
         let step = self.replicas.len() / writers;
         for writer in 0..writers {
             let command = Draft::copy_of(format!("+{text}{writer}").as_bytes());
-            self.give(writer * step, Input::Request(Request::Propose { id: RequestId(0), command }));
+            self.step(writer * step, Input::Request(Request::Propose { id: RequestId(0), command }));
         }
     }
 
     fn one_round(&mut self) {
         self.round += 1;
         for at in 0..self.replicas.len() {
-            self.give(at, Input::Timer(Timer::Round));
+            self.step(at, Input::Timer(Timer::Round));
         }
         self.settle();
     }
@@ -102,7 +103,7 @@ impl Group {
         self.replicas.iter().all(|(replica, _)| *replica.version() == all)
     }
 
-    /// Rounds until all have all.
+    /// Runs rounds until all replicas are equal, and returns how many it took.
     fn converge(&mut self) -> u32 {
         self.settle();
         for round in 0..ROUNDS_MAX {
@@ -152,7 +153,9 @@ fn main() {
             );
         }
     }
-    println!("\nA stream: in each of 50 rounds every writer writes one element; until all have all\n");
+    println!(
+        "\nContinuous writes: every writer adds one element in each of 50 rounds, measured until convergence\n"
+    );
     println!(
         "| replicas | writers | loss | messages per write | bytes per write | bytes per write and replica |"
     );

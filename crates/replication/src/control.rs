@@ -1,7 +1,8 @@
 //! What the leader-follower and chain controllers share: desired membership, decisions, and the frames exchanged with managed replicas.
 //!
-//! A controller is a deterministic state machine that runs wherever the catalog's leader is. Its driver must make the controller's state
-//! durable before sending orders that follow from it, and must never run two controllers of one group at the same time.
+//! A controller is a deterministic state machine that runs on the catalog's leader. Its driver must make the
+//! controller's state durable before sending the orders that follow from it, and must never run two
+//! controllers of one group at the same time.
 
 use alloc::vec::Vec;
 
@@ -38,7 +39,7 @@ impl Lease {
 pub enum Phase {
     /// It must catch up before any replica is removed.
     Joining,
-    /// It stays.
+    /// It is a current member and remains one.
     Active,
     /// It is removed once all joining replicas have caught up.
     Leaving,
@@ -116,25 +117,29 @@ impl core::fmt::Display for FailoverError {
 
 impl core::error::Error for FailoverError {}
 
-/// Management traffic between a controller and a replica. Variant order is the wire format.
+/// Management messages between a controller and a replica. The order of the variants is part of the wire
+/// format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Signal {
-    /// Replica: send me the current assignment.
+    /// Replica to controller: requests the current assignment.
     Hello,
-    /// Controller: a leader-follower assignment, with the epoch's configuration. `after` is (index, epoch).
+    /// Controller to replica: a leader-follower assignment, with the epoch's configuration. `after` is the
+    /// (index, epoch) at which the epoch's initial log ends.
     Configure { leader: u64, after: (u64, u64), members: Vec<u64>, acks: usize },
-    /// Leader: these members have caught up.
+    /// Leader to controller: these members have caught up.
     Progress { synced: Vec<u64> },
-    /// Controller: stop accepting writes, finish those in flight, and let `successor` catch up.
+    /// Controller to replica: stop accepting writes, finish those in flight, and let `successor` catch up.
     Drain { successor: Option<u64> },
-    /// Replica: no write is in flight. A chain member has also given up its lease for this epoch.
+    /// Replica to controller: no write is in flight. A chain member has also given up its lease for this
+    /// epoch.
     Drained,
-    /// Replica: my node is shutting down.
+    /// Replica to controller: the replica's node is shutting down.
     Stopping,
-    /// Chain member: my successor does not answer.
+    /// Chain member to controller: its successor, `node`, does not answer.
     Suspect { node: u64 },
 }
 
+/// The two kinds of [`Frame`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Content<M> {
     /// `intact` is false from the sender's restart until it has caught up.

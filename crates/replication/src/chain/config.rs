@@ -1,4 +1,4 @@
-//! Members, times and limits of one group.
+//! The membership, timeouts and limits of a chain.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -7,79 +7,84 @@ use keypact_protocol::{GroupId, NodeId};
 
 use crate::shared::config::{self, ns};
 
-/// Says which keys a command writes: calls `mark` with a digest of each. A command that marks none is taken to write every key.
+/// A function that lists the keys that `command` writes, by calling `mark` with a hash of each. A command
+/// that marks no key is assumed to write every key.
 pub type KeysOf = fn(command: &[u8], mark: &mut dyn FnMut(u64));
 
-/// Members, times and limits. Equal on all members, except `id`.
+/// The configuration of one member. All fields except `id` must be equal on all members.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This member.
+    /// This member's node ID.
     pub id: NodeId,
-    /// The group. Messages of another are refused.
+    /// The group's ID. Messages for other groups are ignored.
     pub group: GroupId,
-    /// All members, this one too, in whatever order: their places come from the catalog.
+    /// All members, including this one. The order is irrelevant: the catalog decides the chain order.
     pub members: Vec<NodeId>,
-    /// Which keys a command writes, so that a read of another key need not ask the tail.
+    /// Lists the keys that a command writes, so that reads of other keys need not query the tail.
     pub keys_of: KeysOf,
-    /// How often a member speaks to its successor when nothing else is to be said, milliseconds.
+    /// The interval between heartbeats to the successor, in milliseconds.
     pub heartbeat_ms: u64,
-    /// How often a member asks the catalog to renew its lease, milliseconds. A third of the lease or less.
+    /// The interval between lease renewal requests, in milliseconds. Use at most a third of the lease
+    /// duration.
     pub renew_ms: u64,
-    /// How much faster one node's clock may run than another's, parts per million. Leases are shorter by that much.
+    /// How much faster one node's clock may run than another's, in parts per million. A member shortens its
+    /// leases by this fraction.
     pub drift_bound_ppm: u64,
-    /// The most entry bytes in one message. A larger entry travels alone.
+    /// The maximum total size of the entries in one message, in bytes. A larger entry is sent alone.
     pub max_append_bytes: usize,
-    /// The most entries on their way to the successor that it has not said to have.
+    /// The number of unacknowledged entries at which a member stops forwarding to its successor.
     pub max_inflight_entries: u64,
-    /// The most messages kept that came before one that they follow.
+    /// The maximum number of out-of-order messages that a member buffers.
     pub max_early_frames: usize,
-    /// A syncing member is waited for once it lacks at most this many committed entries.
+    /// Once a syncing member lags by at most this many committed entries, commits also wait for it.
     pub sync_lag_entries: u64,
-    /// After how long an unanswered snapshot chunk is sent again, milliseconds.
+    /// The time after which an unanswered snapshot chunk is resent, in milliseconds.
     pub resend_ms: u64,
-    /// After how long a read that the tail did not confirm is refused, milliseconds.
+    /// The time after which a read is refused if the tail has not answered its query, in milliseconds.
     pub read_timeout_ms: u64,
-    /// The most reads that wait for the tail.
+    /// The maximum number of reads waiting for the tail's answer. Further reads are refused.
     pub max_pending_reads: usize,
-    /// A member whose disk has not answered for so long asks for no renewal, so that the others go on without it, milliseconds.
+    /// A member whose disk makes no progress for this many milliseconds stops renewing its lease, so that the
+    /// other serving members can continue without it.
     pub disk_hang_ms: u64,
-    /// The most bytes of log held in memory. Proposals beyond are refused.
+    /// The maximum size of the in-memory log, in bytes. Proposals that do not fit are refused.
     pub tail_limit_bytes: usize,
-    /// A checkpoint is asked for when the log since the last one is longer than this, bytes.
+    /// The minimum size of the in-memory log, in bytes, that triggers a checkpoint. See
+    /// [`Chain::weigh_state`](super::Chain::weigh_state).
     pub checkpoint_after_bytes: usize,
-    /// The longest command, bytes.
+    /// The maximum size of a command, in bytes.
     pub max_command_bytes: usize,
 }
 
-/// A configuration that can't work.
+/// Why a [`Config`] is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigError {
     /// No member, more than [`MEMBERS_MAX`](super::MEMBERS_MAX), or one that has the catalog's number.
     Members,
-    /// A member is named twice.
+    /// A member is listed twice.
     DuplicateMember,
-    /// This node is no member.
+    /// `id` is not in `members`.
     NotAMember,
-    /// A time or a limit is zero.
+    /// A timeout or limit that must be positive is zero.
     Zero,
-    /// The drift bound leaves no lease.
+    /// `drift_bound_ppm` is 500,000 (50%) or more.
     DriftBoundTooLarge,
-    /// The tail can't hold twice the largest command and twice what starts a checkpoint.
+    /// `tail_limit_bytes` is less than twice `max_command_bytes` or twice `checkpoint_after_bytes`.
     TailTooSmall,
 }
 
 impl ConfigError {
-    /// What is wrong.
+    /// A one-line description of the error.
     #[must_use]
     pub fn what(self) -> &'static str {
         match self {
-            ConfigError::Members => "a chain has 1 to 16 members, none of them n0",
-            ConfigError::DuplicateMember => "a member is named twice",
+            ConfigError::Members => "a chain needs 1 to 16 members, and node ID 0 is reserved",
+            ConfigError::DuplicateMember => "a member is listed twice",
             ConfigError::NotAMember => "this node is not a member",
-            ConfigError::Zero => "a time or a limit is zero",
-            ConfigError::DriftBoundTooLarge => "the drift bound is half or more",
+            ConfigError::Zero => "a timeout or limit is zero",
+            ConfigError::DriftBoundTooLarge => "the drift bound must be below 50%",
             ConfigError::TailTooSmall => {
-                "the tail must hold twice the largest command and twice what starts a checkpoint"
+                "tail_limit_bytes must be at least twice max_command_bytes and checkpoint_after_bytes"
             }
         }
     }
@@ -93,13 +98,16 @@ impl fmt::Display for ConfigError {
 
 impl core::error::Error for ConfigError {}
 
-/// For parents that do not know keys: every command may write every key.
+/// The default [`KeysOf`]. It marks no key, so every command is assumed to write every key.
 fn every_key(_command: &[u8], _mark: &mut dyn FnMut(u64)) {}
 
 impl Config {
-    /// Defaults for member `id` of `members`: heartbeat 50 ms, renewal every 100 ms, drift bound 2 %, frames of 256 KiB, 4,096 entries in
-    /// flight, 64 early messages kept, a syncing member waited for from 1,024 entries on, reads given up after 1 s, 64 MiB of log of which 16 MiB start a checkpoint,
-    /// commands up to 17 MiB.
+    /// The default configuration for member `id` of `members`.
+    ///
+    /// Heartbeats are sent every 50 ms and renewals every 100 ms, with a drift bound of 2%. Messages carry up
+    /// to 256 KiB, with 4,096 entries in flight and 64 messages buffered out of order. Commits wait for a
+    /// syncing member that is within 1,024 entries, and reads time out after 1 s. The in-memory log holds 64
+    /// MiB, checkpoints start at 16 MiB, and a command may have 17 MiB.
     #[must_use]
     pub fn new(id: NodeId, group: GroupId, members: Vec<NodeId>) -> Config {
         Config {
@@ -124,10 +132,10 @@ impl Config {
         }
     }
 
-    /// Checks that the values can work together.
+    /// Checks that the configuration is valid.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first that can't.
+    /// Returns the first [`ConfigError`] that applies.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if !config::members_allowed(&self.members, super::CATALOG) {
             return Err(ConfigError::Members);
@@ -152,7 +160,7 @@ impl Config {
         {
             return Err(ConfigError::TailTooSmall);
         }
-        assert!(self.max_command_bytes <= self.tail_limit_bytes / 2, "any command fits beside another");
+        assert!(self.max_command_bytes <= self.tail_limit_bytes / 2, "any two commands fit in the log");
         Ok(())
     }
 

@@ -21,19 +21,23 @@ const FAILOVER_LEASES: u64 = 10;
 struct Contact {
     /// The latest time at which the member may have been granted a lease.
     granted_ns: u64,
-    /// When it last asked for a lease, in the life that the layout names.
+    /// When it last requested a lease, in the process lifetime that the layout names.
     renewed_ns: Option<u64>,
-    /// A life that is not yet in the layout, and when it was first heard.
+    /// A process lifetime that is not yet in the layout, and when its first message arrived.
     new_life: Option<(Life, u64)>,
     /// The epoch in which it gave up its lease.
     drained_in: u64,
     /// The epoch in which its predecessor could not reach it.
     suspected_in: u64,
-    /// Until then it is taken to be shutting down.
+    /// The member is considered to be shutting down until this time.
     stopping_until_ns: u64,
 }
 
-/// See the module's documentation. [`Controller::layout`] is the state to save.
+/// The catalog's side of one chain: grants leases, repairs the chain after failures and changes its
+/// membership.
+///
+/// Pass it the members' frames with [`Controller::report`], and call [`Controller::tick`] regularly. When the
+/// returned decisions ask for it, save [`Controller::layout`] before sending their orders.
 #[derive(Clone, Debug)]
 pub struct Controller {
     group: GroupId,
@@ -165,6 +169,8 @@ impl Controller {
         }
     }
 
+    /// Answers a renewal with a grant, or with the current layout if the member is in another epoch. Outdated
+    /// processes and suspected members get no answer.
     fn grant(
         &mut self,
         to: NodeId,
@@ -222,8 +228,11 @@ impl Controller {
         }
     }
 
-    /// After a power failure, members are noticed one by one. Removing them in that order would leave the chain to the one that is slowest to
-    /// return. So removal waits for a sign of life from a remaining member, or until all are gone and become last servers together.
+    /// Whether to remove `gone` now.
+    ///
+    /// After a power failure, members time out one by one. Removing them in that order would make the chain
+    /// depend on the last one, which may be the slowest to return. So removal waits until a remaining member
+    /// has renewed recently, or until all are gone and become last servers together.
     fn has_live_survivor_or_none(&self, gone: &[NodeId], now_ns: u64) -> bool {
         let restarts =
             self.contacts.values().filter_map(|contact| contact.new_life).map(|(_, heard_ns)| heard_ns);
@@ -263,7 +272,8 @@ impl Controller {
         }
     }
 
-    /// Asks one member to give up its place: one that is stopping or leaving, or the head during a manual failover.
+    /// Asks one member to leave the chain: one that is stopping or leaving, or the head during a manual
+    /// failover.
     fn drain_next(&mut self, now_ns: u64, out: &mut Decisions) {
         let head = self.head();
         self.next_head.take_if(|(node, until_ns)| {

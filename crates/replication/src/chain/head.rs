@@ -1,4 +1,4 @@
-//! The head: gives commands their order.
+//! The head: assigns each command its position in the log.
 
 use keypact_log::{Entry, EntryHeader, Kind};
 use keypact_protocol::{Context, Draft, HEADROOM_BYTES, Refusal, RequestId, Sink};
@@ -18,9 +18,10 @@ impl Chain {
             return self.refuse(id, Refusal::NotLeader { leader: self.head_node() }, out);
         }
         if !self.has_lease(context.now_ns) {
-            // For the clients, not for safety: an entry is committed only if every member that serves in its epoch has it, and one of them at
-            // least serves in the next. But others may go on without this member already, and then whoever's command it took would be left
-            // uncertain, where a refusal can be tried elsewhere.
+            // This check is not needed for safety: an entry commits only if every serving member of its epoch
+            // has it, and at least one of them serves in the next. But the chain may already have dropped
+            // this member. An accepted command would then end as uncertain, whereas a refused one can be
+            // retried elsewhere.
             self.counters.refused_past_lease += 1;
             return self.refuse(id, Refusal::NotLeader { leader: None }, out);
         }
@@ -45,6 +46,6 @@ impl Chain {
         self.unapplied.add(header.index, &entry.command());
         self.tail.append(entry, lsn, Some(id));
         self.agreed = header.index;
-        assert!(self.agreed == self.tail.last().index, "the head's log is the group's");
+        assert!(self.agreed == self.tail.last().index, "the head's whole log is matched");
     }
 }

@@ -1,8 +1,8 @@
-//! Who stands where in a chain: the catalog's part, as a pure value.
+//! The order and states of a chain's members: the catalog's state, as a value without clocks or I/O.
 //!
-//! The catalog keeps one [`Layout`] a group. What it hears, and what it misses, are [`Event`]s of single members; [`transition`] is the complete
-//! table of what they make of a member's state. Every change is a new epoch. When leases are over is the catalog's to know: it tells
-//! [`Layout::missed`] of a member only then.
+//! The catalog keeps one [`Layout`] per group. It turns messages and timeouts into [`Event`]s for single
+//! members, and [`transition`] gives the resulting state. Every change starts a new epoch. The catalog tracks
+//! the leases itself, and calls [`Layout::missed`] only for members that cannot hold one.
 //!
 //! ```text
 //!                 Synced                  Missed, others serve
@@ -16,8 +16,8 @@
 //!   └─────────┘ ◀───────────────────────────────────────────────────────┘
 //!                                  Returned, Restarted, Replaced
 //! ```
-//! 3FS's chain table has the same five states. Here several members may be last servers at once: whoever served in the last epoch has
-//! everything that was acknowledged, so any of them may start first.
+//! 3FS's chain table has the same five states. Here, several members can be last servers at once: every
+//! member that served in the last epoch has all acknowledged writes, so any of them may restart the chain.
 
 use alloc::vec::Vec;
 
@@ -26,23 +26,24 @@ use keypact_protocol::{DecodeError, GroupId, NodeId, Plant, Wire, planted};
 
 use super::{Body, MEMBERS_MAX, Message};
 
-/// A member's place, as the catalog has it.
+/// A member's state in the catalog's [`Layout`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum MemberState {
-    /// It has everything that was acknowledged, and its disk is asked for every acknowledgement.
+    /// In the chain: it has every acknowledged write, and every commit waits for its disk.
     Serving,
-    /// It gets what it lacks from the tail, and every new entry; it serves nothing.
+    /// Catching up: it receives missing and new entries from the tail, but does not serve yet.
     Syncing,
-    /// It is there, and waits for its turn to sync.
+    /// Reachable, and waiting for its turn to sync.
     Waiting,
-    /// It is gone, and was among the last to serve: the group begins again with it, or with another such.
+    /// Unreachable, and one of the last members that served. The chain restarts when a member in this state
+    /// returns.
     LastServer,
-    /// It is gone.
+    /// Unreachable or newly added. It must sync before it serves.
     Offline,
 }
 
 impl MemberState {
-    /// All of them, in the order in which they stand in a layout.
+    /// All states, in the order in which a layout sorts its members.
     pub const ALL: [MemberState; 5] = [
         MemberState::Serving,
         MemberState::Syncing,
@@ -52,49 +53,51 @@ impl MemberState {
     ];
 }
 
-/// Which life of a member: a restart is another one, and a disk that was lost and begun anew is another copy.
+/// Identifies one process lifetime of a member. A restart increases `start`; a new data directory changes
+/// `copy`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Life {
-    /// Names the copy: drawn when its log was begun. 0: none yet.
+    /// Identifies the data directory, and is chosen when its log is created. 0 means unknown.
     pub copy: u64,
-    /// How many times the copy was started.
+    /// How many times the member has started from that data directory, counting from 1.
     pub start: u64,
 }
 
 /// One member in a layout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Which node.
+    /// The member's node ID.
     pub node: NodeId,
-    /// The life that has this state. Another life of the node has no part in the epoch.
+    /// The process lifetime that `state` applies to. Any other process on that node takes no part in the
+    /// epoch.
     pub life: Life,
-    /// Its place.
+    /// The member's state in this epoch.
     pub state: MemberState,
 }
 
-/// What the catalog learns of one member.
+/// An event that can change one member's [`MemberState`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Event {
-    /// Its lease was not renewed, and is over by the catalog's clock.
+    /// Its lease expired on the catalog's clock, or it otherwise cannot hold one.
     Missed,
-    /// It was heard, in the life that the layout has.
+    /// A message arrived from the process lifetime that the layout names.
     Returned,
-    /// It was heard in a new life, with the copy that it had.
+    /// A message arrived from a later process lifetime with the same data directory.
     Restarted,
-    /// It was heard with another copy: its disk was lost.
+    /// A message arrived from a process with a different data directory: the member lost its disk.
     Replaced,
-    /// The tail says that it has everything, and that nothing is acknowledged without it any more.
+    /// The tail reported that the member has every committed entry, and that commits now wait for it.
     Synced,
-    /// Somebody serves, nobody syncs, and it is the first who waits.
+    /// Its turn to sync has come: some member serves, none syncs, and it is the first waiting member.
     Turn,
-    /// Nobody serves any more.
+    /// No member serves any longer.
     Orphaned,
-    /// Somebody serves again.
+    /// Some member serves, so last servers may no longer have every acknowledged write.
     Overtaken,
 }
 
 impl Event {
-    /// All of them.
+    /// All events.
     pub const ALL: [Event; 8] = [
         Event::Missed,
         Event::Returned,
@@ -107,19 +110,22 @@ impl Event {
     ];
 }
 
-/// The state after an event; `alone`: no other member serves. Complete: every state, every event.
+/// The state of a member after `event`, defined for every state and event. `alone` is whether no other member
+/// continues to serve.
 #[must_use]
 pub fn transition(state: MemberState, event: Event, alone: bool) -> MemberState {
     use MemberState::{LastServer, Offline, Serving, Syncing, Waiting};
     match (state, event) {
         (Serving, Event::Missed) if alone && !planted(Plant::LastServerDropped) => LastServer,
         (Serving | Syncing | Waiting, Event::Missed) => Offline,
-        // What it had not yet made durable is lost, but nobody was told of that; its log is still the longest there is.
+        // It lost its unsynced entries, but none of them was acknowledged, and its log is still the most
+        // complete.
         (Serving, Event::Restarted) if alone => Serving,
         (Serving | Syncing, Event::Restarted) => Waiting,
-        // A restart ends the life before it, and its lease. Another copy ends nothing: which of two copies came first can't be told, and the
-        // message may be the late word of one that was given up, while the copy that has the place serves under its lease. If that one is
-        // gone indeed, its lease runs out, and the new copy comes in then.
+        // A restart ends the previous process and its lease. A different data directory proves nothing:
+        // directories are unordered, so this may be a delayed message from an abandoned one while the current
+        // one serves under its lease. If the current one is really gone, its lease expires and the new one
+        // joins then.
         (Serving | Syncing, Event::Replaced) => state,
         (LastServer, Event::Returned | Event::Restarted) => Serving,
         (LastServer, Event::Overtaken) => Offline,
@@ -145,15 +151,15 @@ pub fn transition(state: MemberState, event: Event, alone: bool) -> MemberState 
     }
 }
 
-/// A group's members in their order, and the epoch in which they stand so.
+/// A chain's configuration in one epoch: its members, their order and their states.
 ///
-/// Invariants: serving members first, in chain order, then the one that syncs, those that wait, last servers, the rest; nobody is a last
-/// server while somebody serves; nobody syncs while nobody serves.
+/// Invariants: members are sorted by [`MemberState`], with the serving members first and in chain order;
+/// there is no last server while a member serves; at most one member syncs, and only while another serves.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Layout {
-    /// Rises with every change.
+    /// The epoch, which increases with every change.
     pub epoch: u64,
-    /// Everybody, once.
+    /// Every member exactly once, starting with the head if there is one.
     pub members: Vec<Member>,
 }
 
@@ -173,31 +179,32 @@ impl Wire for Layout {
 }
 
 impl Layout {
-    /// A group that has never lived: all have the same empty log, so any may start first.
+    /// The layout of a new group, in epoch 1. All logs are empty, so every member is a last server and any of
+    /// them may start the chain.
     ///
     /// # Panics
-    /// If `nodes` is empty.
+    /// If `nodes` is empty or longer than [`MEMBERS_MAX`].
     #[must_use]
     pub fn new(nodes: &[NodeId]) -> Layout {
-        assert!(!nodes.is_empty(), "a group has members");
-        assert!(nodes.len() <= MEMBERS_MAX, "and not too many");
+        assert!(!nodes.is_empty(), "a group has at least one member");
+        assert!(nodes.len() <= MEMBERS_MAX, "a group has at most 16 members");
         let member =
             |node: &NodeId| Member { node: *node, life: Life::default(), state: MemberState::LastServer };
         Layout { epoch: 1, members: nodes.iter().map(member).collect() }
     }
 
-    /// The member on this node.
+    /// The member on `node`, if there is one.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.members.iter().find(|member| member.node == node)
     }
 
-    /// Those that serve, head first.
+    /// The serving members, from head to tail.
     pub fn serving(&self) -> impl DoubleEndedIterator<Item = &Member> {
         self.members.iter().filter(|member| member.state == MemberState::Serving)
     }
 
-    /// The leases of these members are over. Returns whether there is a new epoch.
+    /// Applies [`Event::Missed`] to `nodes`, whose leases have ended. Returns whether a new epoch began.
     pub fn missed(&mut self, nodes: &[NodeId]) -> bool {
         let alone = self.serving().all(|member| nodes.contains(&member.node));
         let mut changed = false;
@@ -211,7 +218,8 @@ impl Layout {
         self.settle(changed)
     }
 
-    /// A member was heard in this life. Returns whether there is a new epoch.
+    /// Records a message from `node` in process lifetime `life`, as a return, a restart or a replaced disk.
+    /// Returns whether a new epoch began.
     pub fn heard(&mut self, node: NodeId, life: Life) -> bool {
         let Some(at) = self.members.iter().position(|member| member.node == node) else { return false };
         let Member { life: known, state, .. } = self.members[at];
@@ -219,7 +227,7 @@ impl Layout {
             Event::Returned
         } else if known.copy == 0 || known.copy == life.copy {
             if life.start < known.start {
-                // Said long ago.
+                // A delayed message from an earlier process.
                 return false;
             }
             Event::Restarted
@@ -232,7 +240,7 @@ impl Layout {
         if planted(Plant::LastServerDropped) && nobody_serves {
             next = MemberState::Serving;
         }
-        // Who has a place that counts, or may be the only copy, is not forgotten for another.
+        // Keep the recorded life if it is still in the chain or may hold the only copy of the data.
         let keeps = event == Event::Replaced && next != MemberState::Waiting;
         let new_life = life != known && !keeps;
         if new_life {
@@ -242,8 +250,9 @@ impl Layout {
         self.settle(new_life || next != state)
     }
 
-    /// `by` says, in `epoch`, that this member has everything. Believed only of the tail, and in the present epoch. Returns whether there is
-    /// a new epoch.
+    /// Records the report of `by` that the syncing member `node`, in lifetime `life`, has caught up, which
+    /// makes it the tail. The report is ignored unless `by` is the tail and `epoch` is current. Returns
+    /// whether a new epoch began.
     pub fn synced(&mut self, by: NodeId, epoch: u64, node: NodeId, life: Life) -> bool {
         let is_tail = self.serving().next_back().is_some_and(|member| member.node == by);
         if epoch != self.epoch || !is_tail {
@@ -257,7 +266,8 @@ impl Layout {
         self.settle(changed)
     }
 
-    /// Adds a member, which syncs once it is heard. Returns false if it is a member already or the chain is full.
+    /// Adds an offline member, which syncs after it makes contact. Returns false if `node` is already a
+    /// member or the chain is full.
     pub fn add(&mut self, node: NodeId) -> bool {
         let added = self.member(node).is_none() && self.members.len() < MEMBERS_MAX;
         if added {
@@ -266,7 +276,8 @@ impl Layout {
         self.settle(added)
     }
 
-    /// Removes a member. Returns false if it serves or is a last server: it may then hold a lease or the only copy.
+    /// Removes a member and returns whether it did. A serving member or last server is not removed, because
+    /// it may hold a lease or the only copy of the data.
     pub fn remove(&mut self, node: NodeId) -> bool {
         let before = self.members.len();
         self.members.retain(|member| {
@@ -275,7 +286,7 @@ impl Layout {
         self.settle(self.members.len() < before)
     }
 
-    /// Whether no member has ever been heard, so that all logs are empty.
+    /// Whether no member has made contact yet, which implies that all logs are empty.
     pub(super) fn is_new(&self) -> bool {
         self.members.iter().all(|member| member.life.copy == 0)
     }
@@ -291,7 +302,8 @@ impl Layout {
         self.settle(true);
     }
 
-    /// What a change gives rise to; the members take their places, and the epoch rises.
+    /// If `changed`, applies the events that follow from the change, sorts the members and starts a new
+    /// epoch. Returns `changed`.
     fn settle(&mut self, changed: bool) -> bool {
         if !changed {
             return false;
@@ -304,7 +316,7 @@ impl Layout {
         self.members.sort_by_key(|member| member.state);
         let syncs = self.members.iter().any(|member| member.state == MemberState::Syncing);
         if served && !syncs {
-            // Of those that wait the first; it stands right behind those that serve.
+            // The first waiting member directly follows the serving members, so the order stays sorted.
             if let Some(first) = self.members.iter_mut().find(|member| member.state == MemberState::Waiting) {
                 first.state = transition(first.state, Event::Turn, false);
             }
@@ -314,21 +326,21 @@ impl Layout {
         true
     }
 
-    /// Panics if the layout contradicts itself. O(members).
+    /// Panics if an invariant of the layout is violated. O(members²).
     pub fn assert_invariants(&self) {
         let count = |state| self.members.iter().filter(|member| member.state == state).count();
-        assert!(self.members.is_sorted_by_key(|member| member.state), "members stand in the order of states");
+        assert!(self.members.is_sorted_by_key(|member| member.state), "members are sorted by state");
         assert!(count(MemberState::Syncing) <= 1, "one member syncs at a time");
         let once = |at: usize| self.members[..at].iter().all(|other| other.node != self.members[at].node);
-        assert!((1..self.members.len()).all(once), "everybody stands there once");
-        let was_heard = |member: &Member| member.state > MemberState::Syncing || member.life.copy > 0;
-        assert!(self.members.iter().all(was_heard), "who serves or syncs was heard, in some life");
+        assert!((1..self.members.len()).all(once), "each member is listed once");
+        let has_responded = |member: &Member| member.state > MemberState::Syncing || member.life.copy > 0;
+        assert!(self.members.iter().all(has_responded), "a serving or syncing member has a known life");
         let (serving, last) = (count(MemberState::Serving), count(MemberState::LastServer));
-        assert!(serving == 0 || last == 0, "nobody is a last server while somebody serves");
-        assert!(serving > 0 || count(MemberState::Syncing) == 0, "nobody syncs while nobody serves");
+        assert!(serving == 0 || last == 0, "there is no last server while a member serves");
+        assert!(serving > 0 || count(MemberState::Syncing) == 0, "syncing needs a serving member");
         assert!(
             serving + last > 0 || planted(Plant::LastServerDropped),
-            "somebody has what was acknowledged"
+            "some member has all acknowledged writes"
         );
     }
 }

@@ -46,7 +46,10 @@ enum Exit {
     Drained,
 }
 
-/// See the module's documentation.
+/// A [`Chain`] member that follows a [`Controller`](super::Controller) through membership changes.
+///
+/// Its peers change with the epoch. It leaves the chain on request without waiting for its lease to expire,
+/// reports an unresponsive successor, and sends no heartbeats while idle.
 #[derive(Debug)]
 pub struct Managed {
     member: Chain,
@@ -136,18 +139,18 @@ impl Managed {
         Managed { member, exit: Exit::Staying, stopping_ns: None, idle: false, unanswered_beats: 0 }
     }
 
-    /// The protocol state.
+    /// The wrapped chain member.
     #[must_use]
     pub fn member(&self) -> &Chain {
         &self.member
     }
 
-    /// See [`Chain::weigh_state`].
+    /// Reports the size of the host's state; see [`Chain::weigh_state`].
     pub fn weigh_state(&mut self, bytes: u64) {
         self.member.weigh_state(bytes);
     }
 
-    /// Whether a proposal would enter the log now, given room in the tail.
+    /// Whether a proposal would be accepted now, provided that it fits in the in-memory log.
     #[must_use]
     #[inline]
     pub fn accepts_writes(&self, now_ns: u64) -> bool {
@@ -197,7 +200,7 @@ impl Managed {
         member.reads.len() == 0
             && member.successor.as_ref().is_none_or(|successor| {
                 successor.state == MemberState::Serving
-                    && successor.was_heard()
+                    && successor.has_responded()
                     && member.commit == member.last().index
             })
     }

@@ -1,6 +1,6 @@
-//! What members and the catalog say to each other.
+//! The messages between members, and between a member and the catalog.
 //!
-//! On the wire: a header in postcard, then the entries as their own bytes, or the snapshot's meta and chunk raw.
+//! The encoding is a postcard header followed by the raw entries, or by a snapshot's metadata and chunk.
 
 use alloc::vec::Vec;
 
@@ -12,115 +12,119 @@ use serde::{Deserialize, Serialize};
 use super::{Life, MEMBERS_MAX, Member, MemberState};
 use crate::shared::codec::{self, take_chunk, take_entries};
 
-/// A message: which group and epoch it is about, and what it says.
+/// A chain replication message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
-    /// The group.
+    /// The group that the message belongs to.
     pub group: GroupId,
-    /// The epoch in which it is said; of [`Body::Assign`], the new one; 0: none is known yet.
+    /// The sender's epoch, or 0 if it has none yet. For [`Body::Assign`], the epoch being announced.
     pub epoch: u64,
-    /// What it says.
+    /// The type and content of the message.
     pub body: Body,
 }
 
-/// What a message says.
+/// The type and content of a [`Message`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
-    /// Predecessor to successor: entries, or none.
+    /// Predecessor to successor: new entries. Without entries, a heartbeat or a watermark update.
     Forward {
-        /// The place before the first entry.
+        /// The position that precedes the first entry.
         prev: Position,
-        /// The entries, contiguous.
+        /// Consecutive log entries.
         entries: Vec<Entry>,
-        /// Up to here every member before the successor is durable.
+        /// The index up to which the sender and all members upstream of it are durable.
         watermark: u64,
-        /// What is committed, as far as the sender knows.
+        /// The sender's commit index.
         commit: u64,
     },
-    /// Successor to predecessor, after each [`Body::Forward`] and whenever it has news.
+    /// Successor to predecessor: reports progress. Sent after a [`Body::Forward`], and when the successor's
+    /// state advances.
     Ack {
-        /// Its log is as the predecessor's up to here.
+        /// The index up to which the sender's log matches the predecessor's.
         received: u64,
-        /// And durable up to here.
+        /// The index up to which that matching prefix is durable.
         durable: u64,
-        /// What is committed, as far as it knows.
+        /// The sender's commit index.
         commit: u64,
-        /// Something is missing after `received`: send from there again.
+        /// Whether entries after `received` are missing and should be resent.
         gap: bool,
     },
     /// Tail to syncing member: one chunk of a snapshot.
     Snapshot(SnapshotChunk),
-    /// The answer.
+    /// Syncing member to tail: the reply to [`Body::Snapshot`].
     SnapshotReply {
         /// The index of the snapshot's last entry.
         index: u64,
-        /// What became of it.
+        /// The chunk to send next, or that the snapshot is installed.
         outcome: SnapshotOutcome,
     },
-    /// Any serving member to the tail: how far is the log committed?
+    /// Serving member to tail: requests the commit index for linearizable reads (CRAQ's version query).
     Query {
-        /// Comes back with the answer.
+        /// A sequence number that the answer echoes.
         round: u64,
     },
-    /// The answer.
+    /// Tail to serving member: the reply to [`Body::Query`].
     Answer {
-        /// As in the query.
+        /// The query's sequence number.
         round: u64,
-        /// Everything that was acknowledged before the query came is at or before this index.
+        /// An index that covers every write acknowledged before the query arrived.
         commit: u64,
     },
-    /// Catalog to member: this epoch begins, and these are everybody's places. Comes again and again.
+    /// Catalog to member: announces an epoch and its layout. It may be sent repeatedly.
     Assign {
-        /// In the order of [`super::Layout`].
+        /// All members, ordered as in a [`Layout`](super::Layout).
         members: Vec<Member>,
     },
-    /// Member to catalog: I am here; renew my lease.
+    /// Member to catalog: reports that the member is alive, and requests a lease.
     Renew {
-        /// Which life it is.
+        /// The sender's process lifetime.
         life: Life,
-        /// Its own clock when it asked. Comes back.
+        /// The sender's clock when it sent the request. The grant echoes it.
         sent_ns: u64,
     },
-    /// Catalog to member: you keep your place for so long after you asked.
+    /// Catalog to member: grants a lease. The member is not removed for `lease_ns` after it sent its request.
     Grant {
-        /// The member's life.
+        /// The process lifetime that the lease is for.
         life: Life,
-        /// As in [`Body::Renew`].
+        /// The `sent_ns` of the [`Body::Renew`] being answered.
         sent_ns: u64,
-        /// How long, nanoseconds of the catalog's clock.
+        /// The duration of the lease, in nanoseconds on the catalog's clock.
         lease_ns: u64,
     },
-    /// Tail to catalog: this member has everything, and in this epoch nothing is committed without it any more.
+    /// Tail to catalog: the syncing member has every committed entry, and all further commits in this epoch
+    /// wait for it.
     Synced {
-        /// Which.
+        /// The syncing member.
         node: NodeId,
-        /// In which life.
+        /// Its process lifetime.
         life: Life,
     },
 }
 
-/// What became of a snapshot's chunk.
+/// A receiver's response to a snapshot chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SnapshotOutcome {
-    /// This chunk is the next one wanted; 0 asks to start again.
+    /// Requests a chunk. A request for chunk 0 restarts the transfer.
     Next {
-        /// Which.
+        /// The number of the requested chunk.
         chunk: u32,
     },
-    /// The member's log and state reach the snapshot's index, durably.
+    /// The receiver durably holds everything up to the snapshot's index.
     Installed,
 }
 
+/// The postcard-encoded part of a message.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct Header {
     group: u64,
     epoch: u64,
-    body: HeadBody,
+    body: HeaderBody,
 }
 
-/// A body without its payload. Places are (index, epoch); lives (copy, start); members (node, copy, start, state).
+/// A [`Body`] without its payload. A position is (index, epoch), a life is (copy, start), and a member is
+/// (node, copy, start, state).
 #[derive(Serialize, Deserialize)]
-enum HeadBody {
+enum HeaderBody {
     Forward { prev: (u64, u64), watermark: u64, commit: u64 },
     Ack { received: u64, durable: u64, commit: u64, gap: bool },
     Snapshot { meta_len: u32, chunk: u32, last: bool },
@@ -133,20 +137,20 @@ enum HeadBody {
     Synced { node: u64, life: (u64, u64) },
 }
 
-impl HeadBody {
-    /// The largest number that later sums are made of.
+impl HeaderBody {
+    /// The largest epoch, index or time in the body that is later used in arithmetic.
     fn largest_count(&self) -> u64 {
         match *self {
-            HeadBody::Forward { prev, watermark, commit } => prev.0.max(prev.1).max(watermark).max(commit),
-            HeadBody::Ack { received, durable, commit, .. } => received.max(durable).max(commit),
-            HeadBody::SnapshotReply { index, .. } => index,
-            HeadBody::Answer { commit, .. } => commit,
-            HeadBody::Renew { sent_ns, .. } => sent_ns,
-            HeadBody::Grant { sent_ns, lease_ns, .. } => sent_ns.max(lease_ns),
-            HeadBody::Snapshot { .. }
-            | HeadBody::Query { .. }
-            | HeadBody::Assign { .. }
-            | HeadBody::Synced { .. } => 0,
+            HeaderBody::Forward { prev, watermark, commit } => prev.0.max(prev.1).max(watermark).max(commit),
+            HeaderBody::Ack { received, durable, commit, .. } => received.max(durable).max(commit),
+            HeaderBody::SnapshotReply { index, .. } => index,
+            HeaderBody::Answer { commit, .. } => commit,
+            HeaderBody::Renew { sent_ns, .. } => sent_ns,
+            HeaderBody::Grant { sent_ns, lease_ns, .. } => sent_ns.max(lease_ns),
+            HeaderBody::Snapshot { .. }
+            | HeaderBody::Query { .. }
+            | HeaderBody::Assign { .. }
+            | HeaderBody::Synced { .. } => 0,
         }
     }
 }
@@ -160,15 +164,15 @@ const fn life((copy, start): (u64, u64)) -> Life {
 }
 
 fn state_of(byte: u8) -> Result<MemberState, DecodeError> {
-    MemberState::ALL.get(usize::from(byte)).copied().ok_or(DecodeError::new("a member's state"))
+    MemberState::ALL.get(usize::from(byte)).copied().ok_or(DecodeError::new("a member state"))
 }
 
-fn head_members(members: &[Member]) -> Vec<(u64, u64, u64, u8)> {
-    assert!(members.len() <= MEMBERS_MAX, "a group has few members");
+fn encode_members(members: &[Member]) -> Vec<(u64, u64, u64, u8)> {
+    assert!(members.len() <= MEMBERS_MAX, "a group has at most 16 members");
     members.iter().map(|m| (m.node.0, m.life.copy, m.life.start, m.state as u8)).collect()
 }
 
-/// What follows relies on the order of a layout, so it is checked here.
+/// Decodes the members of a layout, and checks the ordering that the protocol relies on.
 fn take_members(members: &[(u64, u64, u64, u8)]) -> Result<Vec<Member>, DecodeError> {
     if members.len() > MEMBERS_MAX {
         return Err(DecodeError::new("at most 16 members"));
@@ -178,51 +182,54 @@ fn take_members(members: &[(u64, u64, u64, u8)]) -> Result<Vec<Member>, DecodeEr
         let member = Member { node: NodeId(node), life: life((copy, start)), state: state_of(state)? };
         let follows = taken.last().is_none_or(|before| before.state <= member.state);
         if !follows || taken.iter().any(|other| other.node == member.node) {
-            return Err(DecodeError::new("members in the order of their states"));
+            return Err(DecodeError::new("distinct members, sorted by state"));
         }
         taken.push(member);
     }
-    // A second one would be the first one's successor, and take from it what nobody has acknowledged.
+    // A second syncing member would be the first one's successor, and would receive entries from it that were
+    // never acknowledged.
     let count = |state| taken.iter().filter(|member| member.state == state).count();
     let syncing = count(MemberState::Syncing);
     if syncing > 1 || (syncing == 1 && count(MemberState::Serving) == 0) {
-        return Err(DecodeError::new("one member at most that syncs, with one that serves"));
+        return Err(DecodeError::new("at most one syncing member, after a serving one"));
     }
-    assert!(taken.is_sorted_by_key(|member| member.state), "neighbours are found by this order");
+    assert!(taken.is_sorted_by_key(|member| member.state), "members are sorted by state");
     Ok(taken)
 }
 
 impl Message {
-    fn head(&self) -> Head {
+    fn header(&self) -> Header {
         let body = match &self.body {
             Body::Forward { prev, watermark, commit, .. } => {
-                HeadBody::Forward { prev: (prev.index, prev.term), watermark: *watermark, commit: *commit }
+                HeaderBody::Forward { prev: (prev.index, prev.term), watermark: *watermark, commit: *commit }
             }
             Body::Ack { received, durable, commit, gap } => {
-                HeadBody::Ack { received: *received, durable: *durable, commit: *commit, gap: *gap }
+                HeaderBody::Ack { received: *received, durable: *durable, commit: *commit, gap: *gap }
             }
-            Body::Snapshot(chunk) => {
-                HeadBody::Snapshot { meta_len: codec::meta_len(chunk), chunk: chunk.chunk, last: chunk.last }
-            }
+            Body::Snapshot(chunk) => HeaderBody::Snapshot {
+                meta_len: codec::meta_len(chunk),
+                chunk: chunk.chunk,
+                last: chunk.last,
+            },
             Body::SnapshotReply { index, outcome } => {
-                HeadBody::SnapshotReply { index: *index, outcome: *outcome }
+                HeaderBody::SnapshotReply { index: *index, outcome: *outcome }
             }
-            Body::Query { round } => HeadBody::Query { round: *round },
-            Body::Answer { round, commit } => HeadBody::Answer { round: *round, commit: *commit },
-            Body::Assign { members } => HeadBody::Assign { members: head_members(members) },
-            Body::Renew { life, sent_ns } => HeadBody::Renew { life: pair(*life), sent_ns: *sent_ns },
+            Body::Query { round } => HeaderBody::Query { round: *round },
+            Body::Answer { round, commit } => HeaderBody::Answer { round: *round, commit: *commit },
+            Body::Assign { members } => HeaderBody::Assign { members: encode_members(members) },
+            Body::Renew { life, sent_ns } => HeaderBody::Renew { life: pair(*life), sent_ns: *sent_ns },
             Body::Grant { life, sent_ns, lease_ns } => {
-                HeadBody::Grant { life: pair(*life), sent_ns: *sent_ns, lease_ns: *lease_ns }
+                HeaderBody::Grant { life: pair(*life), sent_ns: *sent_ns, lease_ns: *lease_ns }
             }
-            Body::Synced { node, life } => HeadBody::Synced { node: node.0, life: pair(*life) },
+            Body::Synced { node, life } => HeaderBody::Synced { node: node.0, life: pair(*life) },
         };
-        Head { group: self.group.0, epoch: self.epoch, body }
+        Header { group: self.group.0, epoch: self.epoch, body }
     }
 }
 
 impl Wire for Message {
     fn encode(&self, out: &mut Vec<u8>) {
-        codec::put_header(&self.head(), out);
+        codec::put_header(&self.header(), out);
         match &self.body {
             Body::Forward { entries, .. } => codec::put_entries(entries, out),
             Body::Snapshot(chunk) => codec::put_chunk(chunk, out),
@@ -231,31 +238,35 @@ impl Wire for Message {
     }
 
     fn decode(bytes: Bytes) -> Result<Message, DecodeError> {
-        let (head, mut rest) = codec::take_header::<Head>(&bytes, "a chain message header")?;
-        codec::check_count(head.epoch.max(head.body.largest_count()))?;
-        let body = match head.body {
-            HeadBody::Forward { prev: (index, term), watermark, commit } => {
+        let (header, mut rest) = codec::take_header::<Header>(&bytes, "a chain message header")?;
+        codec::check_count(header.epoch.max(header.body.largest_count()))?;
+        let body = match header.body {
+            HeaderBody::Forward { prev: (index, term), watermark, commit } => {
                 let prev = Position { index, term };
-                let entries = take_entries(prev, head.epoch, &mut rest)?;
+                let entries = take_entries(prev, header.epoch, &mut rest)?;
                 Body::Forward { prev, entries, watermark, commit }
             }
-            HeadBody::Ack { received, durable, commit, gap } => Body::Ack { received, durable, commit, gap },
-            HeadBody::Snapshot { meta_len, chunk, last } => {
+            HeaderBody::Ack { received, durable, commit, gap } => {
+                Body::Ack { received, durable, commit, gap }
+            }
+            HeaderBody::Snapshot { meta_len, chunk, last } => {
                 Body::Snapshot(take_chunk(meta_len, chunk, last, &mut rest)?)
             }
-            HeadBody::SnapshotReply { index, outcome } => Body::SnapshotReply { index, outcome },
-            HeadBody::Query { round } => Body::Query { round },
-            HeadBody::Answer { round, commit } => Body::Answer { round, commit },
-            HeadBody::Assign { members } => Body::Assign { members: take_members(&members)? },
-            HeadBody::Renew { life: said, sent_ns } => Body::Renew { life: life(said), sent_ns },
-            HeadBody::Grant { life: said, sent_ns, lease_ns } => {
-                Body::Grant { life: life(said), sent_ns, lease_ns }
+            HeaderBody::SnapshotReply { index, outcome } => Body::SnapshotReply { index, outcome },
+            HeaderBody::Query { round } => Body::Query { round },
+            HeaderBody::Answer { round, commit } => Body::Answer { round, commit },
+            HeaderBody::Assign { members } => Body::Assign { members: take_members(&members)? },
+            HeaderBody::Renew { life: sender, sent_ns } => Body::Renew { life: life(sender), sent_ns },
+            HeaderBody::Grant { life: sender, sent_ns, lease_ns } => {
+                Body::Grant { life: life(sender), sent_ns, lease_ns }
             }
-            HeadBody::Synced { node, life: said } => Body::Synced { node: NodeId(node), life: life(said) },
+            HeaderBody::Synced { node, life: sender } => {
+                Body::Synced { node: NodeId(node), life: life(sender) }
+            }
         };
         if !rest.is_empty() {
             return Err(DecodeError::new("the end of a chain message"));
         }
-        Ok(Message { group: GroupId(head.group), epoch: head.epoch, body })
+        Ok(Message { group: GroupId(header.group), epoch: header.epoch, body })
     }
 }

@@ -1,12 +1,21 @@
-//! Chain replication: a group's members in a row. The head orders commands, each member passes them on, the tail commits. Who stands where
-//! comes from outside.
+//! Chain replication: the head orders writes, each member forwards them to its successor, and the tail
+//! commits them. An external configuration service, the *catalog*, decides the order of the members.
 //!
-//! *What it guarantees.* What was acknowledged is on the disk of every serving member, and is never lost while one of them lives; the catalog
-//! may take them away one by one until one is left. Reads at any serving member are linearizable, within the drift bound of the leases.
+//! # Guarantees
 //!
-//! *From.* Van Renesse & Schneider, "Chain Replication for Supporting High Throughput and Availability" (OSDI 2004); Terrace & Freedman, "Object
-//! Storage on CRAQ" (USENIX ATC 2009) for reads at every member; the five member states from the design notes of 3FS (DeepSeek, 2025).
-//! `docs/protocols/chain.md` says where we differ.
+//! An acknowledged write is on the disk of every serving member, and survives as long as one of them does.
+//! The catalog may remove members until one is left. Reads at any serving member are linearizable, provided
+//! that clock drift stays within the configured bound.
+//!
+//! # Items
+//!
+//! - To run a member: [`Chain`] and [`Config`] for a fixed group, or [`Managed`] and [`ManagedConfig`] for
+//!   one whose membership changes.
+//! - To run the catalog's side: [`Controller`], which grants leases and maintains the [`Layout`].
+//! - Plumbing that a driver only passes along: [`Message`], [`Record`], [`Timer`] and [`Recovering`].
+//! - For simulators: [`invariants`].
+//!
+//! # Protocol
 //!
 //! ```text
 //!            Forward(entries, watermark)          Forward            Forward
@@ -15,16 +24,32 @@
 //!      ▼  │          Ack(commit)         ▼       Ack(commit)  ▼  │      Ack(durable)
 //!     disk, durable                     disk                 disk: commit = min(own durable, watermark)
 //! ```
-//! Nobody waits for a disk before passing entries on: each `Forward` says with its watermark how far all before are durable, so the disks work
-//! side by side. Commits flow back as acknowledgements; every member applies only what is committed.
 //!
-//! *Why no log ever contradicts another's.* One head an epoch, in one life, makes entries. A serving member's log is a beginning of its
-//! predecessor's: it grows only by what that sends, and who leaves the row is never put back but at its end, synced. A restart ends a
-//! member's part in every epoch (its [`Life`] is named in the layout), since it may have lost what its successors have.
+//! A member forwards entries without waiting for its disk, so all disks write in parallel. Each `Forward`
+//! carries a *watermark*: the index up to which all upstream members are durable. The commit index travels
+//! back in acknowledgements, and members apply only committed entries.
 //!
-//! *Reading order.* `layout` (the catalog's part), `config`, `message`, `record`; here the dispatch; `adopt` (a new epoch), `head`, `predecessor` (what goes
-//! down), `successor` (what came down), `tail` (commit), `read`, `snapshot`, `recovery`; `status` is what others may see.
-//! `controller` and `managed` add failure detection and membership changes.
+//! Logs never conflict, for three reasons. Only one head process creates the entries of an epoch. A serving
+//! member's log is a prefix of its predecessor's, because it grows only by what the predecessor sends and a
+//! removed member rejoins only at the end of the chain, after syncing. And a restarted member, which may have
+//! lost entries that its successors hold, takes no part in any epoch until a layout names its new [`Life`].
+//!
+//! "Tail" has two meanings here: the last serving member, and the in-memory log since the last checkpoint
+//! ([`Tail`]). The documentation uses it only for the member.
+//!
+//! # References
+//!
+//! Van Renesse & Schneider, "Chain Replication for Supporting High Throughput and Availability" (OSDI 2004).
+//! Reads at every member follow Terrace & Freedman, "Object Storage on CRAQ" (USENIX ATC 2009), and the five
+//! member states follow the design notes of 3FS (DeepSeek, 2025). `docs/protocols/chain.md` lists the
+//! differences.
+//!
+//! # Source layout
+//!
+//! `layout` is the catalog's state, and `config`, `message` and `record` define the data. This file
+//! dispatches inputs to `adopt` (new epochs and leases), `head`, `predecessor` (sending), `successor`
+//! (receiving), `tail` (committing), `read` and `snapshot`. `recovery` rebuilds a member and `status` exposes
+//! its state. `controller` and `managed` add failure detection and membership changes.
 
 mod adopt;
 mod config;
@@ -74,78 +99,84 @@ pub use record::Record;
 pub use recovery::Recovering;
 pub use status::Counters;
 
-/// Under this number the catalog speaks; no node has it.
+/// The node ID that stands for the catalog as a sender or recipient. No member may use it.
 pub const CATALOG: NodeId = NodeId(0);
 
 /// The timers of a member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Timer {
-    /// Time to speak to the successor, and to ask again what was not answered.
+    /// Sends a heartbeat to the successor, and retries unanswered entries, snapshot chunks and read queries.
     Heartbeat,
-    /// Time to ask for the lease to be renewed.
+    /// Asks the catalog to renew the lease.
     Renew,
 }
 
-/// One member of a group.
+/// One member of a chain.
 ///
-/// Invariants: `tail.base <= delivered <= commit <= tail.last`; what a serving member holds agrees with its predecessor's log; no entry is of a later
-/// epoch than the member's; requests stand in the tail only while this member is the head.
+/// Invariants: `tail.base <= delivered <= commit <= tail.last`; a serving member's log is a prefix of its
+/// predecessor's and has no entry from a later epoch than the member's; only the head has client requests
+/// attached to its entries.
 #[derive(Debug)]
 pub struct Chain {
     config: Config,
     life: Life,
+    /// The in-memory log since the last checkpoint.
     tail: Tail,
     disk: Disk,
     /// The highest index known to be committed.
     commit: u64,
-    /// The highest index given to the parent.
+    /// The highest index delivered to the host.
     delivered: u64,
     unapplied: Unapplied,
-    /// The newest epoch in which this life has a part; 0: none yet.
+    /// The latest epoch whose layout names this process; 0 if there is none yet.
     epoch: u64,
-    /// Everybody's places in it.
+    /// The layout of `epoch`.
     members: Vec<Member>,
-    /// This member's place.
+    /// This member's state in that layout.
     state: MemberState,
     predecessor: Option<NodeId>,
-    /// Who gets what this member has: the next that serves, or, of the tail, who syncs.
+    /// The member that entries are forwarded to: the next serving member or, at the tail, the syncing member.
     successor: Option<Successor>,
-    /// The end of the log when the epoch was adopted. What earlier tails acknowledged is at or before it.
+    /// The last log index when the epoch was adopted. Tails of earlier epochs committed nothing beyond it.
     epoch_start: u64,
-    /// Up to here the log is known to be as the predecessor's. Of a serving member, all of it.
+    /// The index up to which the log is known to match the predecessor's. For a serving member, the last
+    /// index.
     agreed: u64,
-    /// Up to here every member before this one is durable.
+    /// The index up to which all upstream members are durable.
     upstream_durable: u64,
-    /// Entries that came before those that they follow, by the index before them. Of this epoch's predecessor.
-    early: BTreeMap<u64, Vec<Entry>>,
-    /// Something is to be said to the predecessor; `gap`: that entries are missing.
+    /// Batches from this epoch's predecessor that arrived out of order, keyed by the index that precedes
+    /// them.
+    reordered: BTreeMap<u64, Vec<Entry>>,
+    /// Whether the next flush sends an acknowledgement to the predecessor.
     ack_due: bool,
+    /// Whether that acknowledgement reports missing entries.
     gap: bool,
-    /// When the lease ends, by its own clock; 0: it has none.
+    /// When the lease expires, on this member's clock; 0 if it has none.
     lease_until_ns: u64,
     reads: Reads,
+    /// The snapshot being received, if any.
     incoming: Option<Transfer>,
-    /// A checkpoint is being written.
+    /// Whether the host is writing a checkpoint.
     checkpoint_pending: bool,
-    /// A shorter log, or a checkpoint to send, is wanted.
+    /// Whether a checkpoint was requested, to shorten the log or to send as a snapshot.
     compact_wanted: bool,
-    /// The size of the parent's state, as last reported.
+    /// The size of the host's state, as last reported.
     state_bytes: usize,
-    /// From this the entries' seeds are made.
+    /// The state of the generator that gives each new entry its random seed.
     seed: u64,
     counters: Counters,
 }
 
-/// What this member wrote, and how much of it is durable.
+/// This member's positions in the write-ahead log.
 #[derive(Clone, Copy, Debug)]
 struct Disk {
     durable: Lsn,
     last_append: Lsn,
-    /// The newest record of the life.
+    /// The LSN of the latest [`Record::Life`].
     life: Lsn,
-    /// Once this record is durable, everything before it and before the tail can go.
+    /// Once this record is durable, records older than both it and the in-memory log can be dropped.
     drop_after: Option<Lsn>,
-    /// Since when something waits for the disk without any of it having become durable.
+    /// Since when unsynced records have waited without any progress of the disk.
     waiting_since_ns: Option<u64>,
 }
 
@@ -174,7 +205,7 @@ impl Protocol for Chain {
             Input::Timer(Timer::Heartbeat) => self.on_heartbeat_timer(now_ns, out),
             Input::Timer(Timer::Renew) => self.on_renew_timer(now_ns, out),
             Input::Durable(lsn) => self.on_durable(lsn, now_ns, out),
-            // What was lost with the connection is found by the next heartbeat.
+            // The next heartbeat detects anything that was lost with the connection.
             Input::Unreachable(_) => {}
             Input::Snapshot(input) => self.on_snapshot_input(input, now_ns, out),
             Input::Compact => self.compact_wanted = true,
@@ -195,21 +226,21 @@ impl Protocol for Chain {
     fn assert_invariants(&self) {
         self.tail.assert_invariants();
         let last = self.tail.last();
-        assert!(self.tail.base().index <= self.delivered, "a checkpoint holds only what was delivered");
-        assert!(self.delivered <= self.commit, "only what is committed is delivered");
-        assert!(self.commit <= last.index, "what is committed is in the log");
-        assert!(self.agreed <= last.index, "only what is held can agree");
-        assert!(self.delivered < last.index || self.unapplied.is_empty(), "all is applied");
+        assert!(self.tail.base().index <= self.delivered, "a checkpoint covers only delivered entries");
+        assert!(self.delivered <= self.commit, "only committed entries are delivered");
+        assert!(self.commit <= last.index, "committed entries are in the log");
+        assert!(self.agreed <= last.index, "the matched prefix is within the log");
+        assert!(self.delivered < last.index || self.unapplied.is_empty(), "no applied entry is dirty");
         let serves = self.state == MemberState::Serving;
-        assert!(!serves || self.agreed == last.index, "a serving member holds what its predecessor sent");
+        assert!(!serves || self.agreed == last.index, "a serving member's whole log is matched");
         assert!(
             !serves || last.term <= self.epoch || planted(Plant::ChainStaleEpoch),
-            "no entry is of an epoch to come"
+            "no entry is from a future epoch"
         );
-        assert!(serves || self.lease_until_ns == 0, "who does not serve has no lease");
-        assert!(serves || self.successor.is_none(), "who does not serve passes nothing on");
-        assert!(self.epoch > 0 || self.members.is_empty(), "places belong to an epoch");
-        assert!(self.early.len() <= self.config.max_early_frames, "early messages are bounded");
+        assert!(serves || self.lease_until_ns == 0, "only a serving member has a lease");
+        assert!(serves || self.successor.is_none(), "only a serving member forwards entries");
+        assert!(self.epoch > 0 || self.members.is_empty(), "a layout comes with an epoch");
+        assert!(self.reordered.len() <= self.config.max_early_frames, "the reorder buffer is bounded");
         self.reads.assert_invariants(self.config.max_pending_reads);
         if let Some(successor) = &self.successor {
             successor.assert_invariants(last.index);
@@ -226,7 +257,7 @@ impl Chain {
         last: Lsn,
         seed: u64,
     ) -> Chain {
-        assert!(life.copy > 0 && life.start > 0, "a life has a name");
+        assert!(life.copy > 0 && life.start > 0, "recovery assigns a valid life");
         let base = tail.base().index;
         Chain {
             disk: Disk {
@@ -246,7 +277,7 @@ impl Chain {
             epoch_start: 0,
             agreed: base,
             upstream_durable: 0,
-            early: BTreeMap::new(),
+            reordered: BTreeMap::new(),
             ack_due: false,
             gap: false,
             lease_until_ns: 0,
@@ -265,7 +296,7 @@ impl Chain {
     }
 
     fn start(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
-        assert!(self.epoch == 0, "every life begins outside of the chain");
+        assert!(self.epoch == 0, "a member starts outside the chain");
         self.write_life(out);
         self.on_heartbeat_timer(now_ns, out);
         self.on_renew_timer(now_ns, out);
@@ -286,8 +317,8 @@ impl Chain {
     }
 
     fn on_peer(&mut self, from: NodeId, message: Message, now_ns: u64, out: &mut impl Sink<Self>) {
-        let stranger = !self.config.is_member(from) || from == self.config.id;
-        if stranger || message.group != self.config.group {
+        let unknown = !self.config.is_member(from) || from == self.config.id;
+        if unknown || message.group != self.config.group {
             self.counters.refused_strangers += 1;
             return;
         }
@@ -295,7 +326,7 @@ impl Chain {
             if message.epoch < self.epoch {
                 self.counters.refused_stale += 1;
             } else {
-                // It can't be followed before the catalog has told the places.
+                // The epoch cannot be adopted until the catalog sends its layout.
                 self.counters.refused_ahead += 1;
             }
             if message.epoch > self.epoch || !planted(Plant::ChainStaleEpoch) {
@@ -324,18 +355,18 @@ impl Chain {
     }
 
     fn on_durable(&mut self, lsn: Lsn, now_ns: u64, out: &mut impl Sink<Self>) {
-        assert!(lsn >= self.disk.durable, "what is durable stays so");
+        assert!(lsn >= self.disk.durable, "the durable LSN never decreases");
         let own_before = self.own_durable();
         self.disk.durable = lsn;
         self.disk.waiting_since_ns = (self.disk.last_append > lsn).then_some(now_ns);
         self.tail.durable(lsn);
         self.drop_log_if_safe(out);
-        // A syncing member is waited for by what its disk has.
+        // The tail commits according to a syncing member's durable index, so report every advance.
         self.ack_due |= self.own_durable() > own_before && self.state == MemberState::Syncing;
         self.advance_commit(out);
     }
 
-    /// How far the part of the log that agrees with the predecessor's is durable.
+    /// The highest index that is both durable here and known to match the predecessor's log.
     fn own_durable(&self) -> u64 {
         self.tail.durable_index().min(self.agreed)
     }
@@ -353,35 +384,38 @@ impl Chain {
         self.members.iter().filter(serves).map(|member| member.node)
     }
 
-    /// The head of the newest epoch that this member knows.
+    /// The head in this member's current epoch, or `None` if it knows of no serving member.
     #[must_use]
     pub fn head_node(&self) -> Option<NodeId> {
         self.serving().next()
     }
 
-    /// The tail of the newest epoch that this member knows.
+    /// The tail in this member's current epoch, or `None` if it knows of no serving member.
     #[must_use]
     pub fn tail_node(&self) -> Option<NodeId> {
         self.serving().next_back()
     }
 
-    /// Whether nobody else serves, since when this member says so.
+    /// Whether this member holds a lease, and so cannot have been removed from the chain.
     fn has_lease(&self, now_ns: u64) -> bool {
-        assert!(self.lease_until_ns == 0 || self.state == MemberState::Serving, "a lease is for serving");
+        assert!(
+            self.lease_until_ns == 0 || self.state == MemberState::Serving,
+            "only a serving member has a lease"
+        );
         now_ns < self.lease_until_ns || planted(Plant::ChainServesPastLease)
     }
 
-    /// The log is committed up to `index`, as far as it is known here.
+    /// Raises the commit index to `index`, if that is higher, and delivers the newly committed entries.
     fn commit_to(&mut self, index: u64, out: &mut impl Sink<Self>) {
         if index > self.commit {
-            assert!(index <= self.agreed, "only what agrees is committed here");
+            assert!(index <= self.agreed, "only matched entries are committed");
             self.commit = index;
             self.ack_due |= self.state == MemberState::Serving && self.predecessor.is_some();
             self.deliver(out);
         }
     }
 
-    /// Gives the parent what is committed and not yet delivered; not while a snapshot takes the place of the parent's state.
+    /// Delivers committed entries to the host, unless a snapshot is replacing the host's state.
     fn deliver(&mut self, out: &mut impl Sink<Self>) {
         if self.is_installing() {
             return;
@@ -389,13 +423,13 @@ impl Chain {
         while self.delivered < self.commit {
             self.delivered += 1;
             let request = self.tail.take_request(self.delivered);
-            let slot = self.tail.slot(self.delivered).expect("what is committed is in the tail");
+            let slot = self.tail.slot(self.delivered).expect("committed entries are in the log");
             let header = slot.entry.header();
             let command = slot.entry.command();
-            assert!(header.index == self.delivered, "the tail has no gaps");
+            assert!(header.index == self.delivered, "the log has no gaps");
             self.unapplied.applied(header.index, &command);
-            // Early: the entry is on the disk of every serving member. Should this member lose power now, it loses the parent's state
-            // with it, and comes back by resync.
+            // Early: the entry is durable on every serving member. If this member crashes now, the host's
+            // state is lost too, and the member rejoins by syncing.
             let (index, stamp_ms, seed) = (header.index, header.stamp_ms, header.seed);
             out.deliver_early(Delivery { index, stamp_ms, seed, command, request });
         }
@@ -403,7 +437,7 @@ impl Chain {
 
     fn append(&mut self, record: Record, out: &mut impl Sink<Self>) -> Lsn {
         let lsn = out.append(record);
-        assert!(lsn > self.disk.last_append, "log sequence numbers rise");
+        assert!(lsn > self.disk.last_append, "log sequence numbers increase");
         self.disk.last_append = lsn;
         lsn
     }
@@ -412,7 +446,7 @@ impl Chain {
         self.disk.life = self.append(Record::Life(self.life), out);
     }
 
-    /// Writes the life anew, so that the log before the tail is needed no more; says so once that is durable.
+    /// Rewrites the life record so that older records become obsolete. They are dropped once it is durable.
     fn shorten_log(&mut self, out: &mut impl Sink<Self>) {
         self.write_life(out);
         self.disk.drop_after = Some(self.disk.life);
@@ -430,7 +464,7 @@ impl Chain {
     }
 
     fn refuse(&self, id: RequestId, why: Refusal, out: &mut impl Sink<Self>) {
-        // Early: a refusal says that nothing was written, which no crash can make untrue.
+        // Early: a refusal states that nothing was written, which remains true after a crash.
         out.reply_early(Reply::Refused { id, why });
     }
 

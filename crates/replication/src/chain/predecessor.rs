@@ -1,4 +1,4 @@
-//! What a member does for its successor: passes on what it has, and sends again what was lost.
+//! The sending side of a link: forwards entries to the successor and retransmits lost ones.
 
 use alloc::vec::Vec;
 
@@ -8,44 +8,47 @@ use keypact_protocol::{NodeId, Sink, SnapshotRead};
 use super::{Body, Chain, Counters, Life, Member, MemberState, Timer};
 use crate::shared::log::batch;
 
-/// How many messages with entries one flush sends; the rest follows when the successor is heard.
+/// The maximum number of new batches that one flush sends. The rest follow in later flushes.
 const FRAMES_PER_FLUSH: usize = 4;
 
-/// The successor, as its predecessor sees it in this epoch.
+/// The successor's replication progress in this epoch, as tracked by its predecessor.
 ///
-/// Invariant: `received < next`, once it was heard.
+/// Invariant: `received < next`, once `next` is known.
 #[derive(Debug)]
 pub(super) struct Successor {
     pub(super) id: NodeId,
     pub(super) life: Life,
     pub(super) state: MemberState,
-    /// The first entry to send next; `None` until it has said where it stands.
+    /// The index of the next entry to send; `None` until the successor's first acknowledgement.
     next: Option<u64>,
-    /// Its log agrees with ours up to here.
+    /// The index up to which its log matches this member's.
     received: u64,
-    /// And is durable up to here.
+    /// The index up to which that matching prefix is durable.
     pub(super) durable: u64,
-    /// The frame behind this index is to be sent again.
+    /// The batch after this index is due for retransmission.
     resend_after: Option<u64>,
-    /// Behind which index a frame was sent again last: once is enough until it has got on, or the next heartbeat.
+    /// The index after which a batch was last retransmitted. It is not retransmitted again before the next
+    /// heartbeat.
     resent_after: Option<u64>,
-    /// What it had, and what was to be sent next, at the last heartbeat; and whether it has missed something since.
-    received_then: u64,
-    next_then: u64,
+    /// The value of `received` at the last heartbeat.
+    received_at_heartbeat: u64,
+    /// The value of `next` at the last heartbeat.
+    next_at_heartbeat: u64,
+    /// Whether the successor has reported a gap since the last heartbeat.
     gap_since: bool,
-    /// The watermark and commit index that it was told last.
-    told: (u64, u64),
-    /// It is waited for: nothing is committed in this epoch without it any more.
+    /// The watermark and commit index last sent to it.
+    last_sent: (u64, u64),
+    /// Whether commits wait for this syncing member for the rest of the epoch.
     pub(super) counted: bool,
-    /// A snapshot instead of entries.
+    /// The snapshot being sent instead of entries, if any.
     pub(super) outgoing: Option<Outgoing>,
-    /// No entry before this is sent. 0; it is a bug to have another.
+    /// No entry below this index is sent. Always 0, except under an injected bug.
     floor: u64,
 }
 
 impl Successor {
     pub(super) fn new(member: Member, floor: u64) -> Successor {
-        assert!(member.state <= MemberState::Syncing, "only who takes part is sent to");
+        assert!(member.state <= MemberState::Syncing, "a successor serves or syncs");
         Successor {
             id: member.node,
             life: member.life,
@@ -55,38 +58,39 @@ impl Successor {
             durable: 0,
             resend_after: None,
             resent_after: None,
-            received_then: 0,
-            next_then: 0,
+            received_at_heartbeat: 0,
+            next_at_heartbeat: 0,
             gap_since: false,
-            told: (0, 0),
+            last_sent: (0, 0),
             counted: false,
             outgoing: None,
             floor: if member.state == MemberState::Serving { floor } else { 0 },
         }
     }
 
-    /// Sends from behind `received` on.
-    fn go_on_after(&mut self, received: u64) {
+    /// Resumes sending with the entry after `received`.
+    fn resume_after(&mut self, received: u64) {
         let next = (received + 1).max(self.floor);
-        assert!(next > received, "what it has is not sent again");
+        assert!(next > received, "acknowledged entries are not resent");
         self.next = Some(next);
     }
 
-    /// At a heartbeat: all that was sent goes out again if some of it was lost, that is, was under way at the last heartbeat already, and since
-    /// then nothing came back, or word of a gap.
-    fn send_again_if_lost(&mut self, counters: &mut Counters) {
-        let old = self.next_then > self.received + 1;
-        if old && (self.gap_since || self.received == self.received_then) {
+    /// Called at each heartbeat. Rewinds to the first unacknowledged entry if entries appear lost: they were
+    /// already in flight at the previous heartbeat, and since then the successor has made no progress or has
+    /// reported a gap.
+    fn rewind_if_lost(&mut self, counters: &mut Counters) {
+        let old = self.next_at_heartbeat > self.received + 1;
+        if old && (self.gap_since || self.received == self.received_at_heartbeat) {
             counters.resent += 1;
-            self.go_on_after(self.received);
+            self.resume_after(self.received);
         }
-        self.received_then = self.received;
-        self.next_then = self.next.unwrap_or(0);
+        self.received_at_heartbeat = self.received;
+        self.next_at_heartbeat = self.next.unwrap_or(0);
         self.gap_since = false;
     }
 
-    /// Whether it has said in this epoch where it stands.
-    pub(super) fn was_heard(&self) -> bool {
+    /// Whether the successor has acknowledged anything in this epoch.
+    pub(super) fn has_responded(&self) -> bool {
         self.next.is_some()
     }
 
@@ -94,21 +98,21 @@ impl Successor {
         self.received
     }
 
-    /// It has the state and log up to `index`.
+    /// Records that the successor durably holds everything up to `index`, and resumes sending entries.
     pub(super) fn installed(&mut self, index: u64) {
         self.outgoing = None;
         self.received = self.received.max(index);
         self.durable = self.durable.max(index);
-        assert!(self.durable <= self.received, "only what it has is durable there");
-        self.go_on_after(self.received);
+        assert!(self.durable <= self.received, "durable entries were received");
+        self.resume_after(self.received);
     }
 
     pub(super) fn assert_invariants(&self, last_index: u64) {
-        assert!(self.received <= last_index, "it has nothing that was not sent");
-        assert!(self.durable <= self.received, "only what it has is durable there");
-        assert!(self.next.is_none_or(|next| next <= last_index + 1), "only what is held is sent");
-        assert!(self.next.is_none_or(|next| next > self.received), "what it has is not sent again");
-        assert!(!self.counted || self.state == MemberState::Syncing, "who serves is waited for anyway");
+        assert!(self.received <= last_index, "the successor is not ahead of this log");
+        assert!(self.durable <= self.received, "durable entries were received");
+        assert!(self.next.is_none_or(|next| next <= last_index + 1), "only existing entries are sent");
+        assert!(self.next.is_none_or(|next| next > self.received), "acknowledged entries are not resent");
+        assert!(!self.counted || self.state == MemberState::Syncing, "only a syncing member is counted");
     }
 }
 
@@ -129,27 +133,28 @@ impl Chain {
         }
         let first = successor.next.is_none();
         if first {
-            successor.go_on_after(received);
+            successor.resume_after(received);
         } else if gap && received >= successor.received && successor.resent_after != Some(received) {
-            // The next frame was lost, or overtaken by later ones: those it keeps. Sending twice does no harm.
+            // The next batch was lost or overtaken. The successor buffers the later ones, and a duplicate is
+            // harmless.
             successor.resend_after = Some(received);
             successor.resent_after = Some(received);
         }
         successor.gap_since |= gap;
         successor.received = successor.received.max(received);
         successor.durable = successor.durable.max(durable);
-        assert!(successor.durable <= successor.received, "only what it has is durable there");
+        assert!(successor.durable <= successor.received, "durable entries were received");
         if successor.next.is_some_and(|next| next <= successor.received) {
-            successor.go_on_after(successor.received);
+            successor.resume_after(successor.received);
         }
         match successor.state {
-            // What its tail has committed is on every disk, this one included.
+            // Entries that the tail committed are durable on every member, including this one.
             MemberState::Serving => self.commit_to(commit, out),
             _ => self.advance_commit(out),
         }
     }
 
-    /// Passes on what is new: entries, or how far they are durable and committed.
+    /// Sends the successor new entries, a changed watermark or commit index, or the start of a snapshot.
     pub(super) fn flush_forward(&mut self, out: &mut impl Sink<Self>) {
         let (base, last) = (self.tail.base(), self.tail.last());
         let (watermark, commit, epoch) = (self.watermark(), self.commit, self.epoch);
@@ -158,16 +163,17 @@ impl Chain {
             if successor.received < base.index {
                 return;
             }
-            // It says that it has as much as the checkpoint; that this was installed was said in an answer that is late, or lost. Asked
-            // again, this member would want a newer checkpoint to send, and with nothing committed meanwhile there is none (seed 40156).
+            // The successor already has everything in the checkpoint, so its `Installed` reply was delayed or
+            // lost. Continuing the transfer would need a newer checkpoint, and without new commits there is
+            // none.
             successor.outgoing = None;
-            successor.go_on_after(successor.received);
+            successor.resume_after(successor.received);
         }
         let Some(mut next) = successor.next else { return };
         if next <= base.index {
             assert!(
                 successor.state == MemberState::Syncing || successor.floor > 0,
-                "who serves has what is committed"
+                "a serving member has all committed entries"
             );
             successor.outgoing = Some(Outgoing::new());
             self.counters.snapshots_begun += 1;
@@ -180,9 +186,9 @@ impl Chain {
             self.counters.resent += 1;
             let again = (after + 1).max(successor.floor);
             let entries = batch(&self.tail, again, self.config.max_append_bytes);
-            let prev = place_before(&self.tail, again);
+            let prev = position_before(&self.tail, again);
             let body = Body::Forward { prev, entries, watermark, commit };
-            // Early: as below.
+            // Early: for the same reason as new entries, below.
             out.send_early(successor.id, super::Message { group: self.config.group, epoch, body });
         }
         for _ in 0..FRAMES_PER_FLUSH {
@@ -191,28 +197,28 @@ impl Chain {
                 break;
             }
             let entries = batch(&self.tail, next, self.config.max_append_bytes);
-            let prev = place_before(&self.tail, next);
+            let prev = position_before(&self.tail, next);
             next += entries.len() as u64;
             let body = Body::Forward { prev, entries, watermark, commit };
-            // Early: the message itself says how far this disk has what it carries. A member that loses entries in a crash never counts
-            // again in this epoch, and comes back by resync.
+            // Early: the watermark states which entries are durable here. A member that loses entries in a
+            // crash never counts in this epoch again, and rejoins by syncing.
             out.send_early(successor.id, super::Message { group: self.config.group, epoch, body });
-            successor.told = (watermark, commit);
+            successor.last_sent = (watermark, commit);
         }
-        assert!(next <= last.index + 1, "only what is held is sent");
+        assert!(next <= last.index + 1, "only existing entries are sent");
         successor.next = Some(next);
-        // Who serves has told what is committed.
-        let commit_is_news = successor.told.1 != commit && successor.state == MemberState::Syncing;
-        if successor.told.0 != watermark || commit_is_news {
-            successor.told = (watermark, commit);
-            let prev = place_before(&self.tail, next);
+        // A serving successor is the source of the commit index, so only a syncing one needs updates.
+        let commit_changed = successor.last_sent.1 != commit && successor.state == MemberState::Syncing;
+        if successor.last_sent.0 != watermark || commit_changed {
+            successor.last_sent = (watermark, commit);
+            let prev = position_before(&self.tail, next);
             let body = Body::Forward { prev, entries: Vec::new(), watermark, commit };
-            // Early: what it calls durable is.
+            // Early: the watermark covers only durable entries.
             out.send_early(successor.id, super::Message { group: self.config.group, epoch, body });
         }
     }
 
-    /// Up to here this member and all before it are durable.
+    /// The index up to which this member and all upstream members are durable.
     pub(super) fn watermark(&self) -> u64 {
         match self.predecessor {
             None => self.own_durable(),
@@ -220,7 +226,7 @@ impl Chain {
         }
     }
 
-    /// Speaks to the successor even if there is nothing to say: what was lost is found so.
+    /// Retries overdue work and sends an empty `Forward`, whose acknowledgement reveals lost entries.
     pub(super) fn on_heartbeat_timer(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         out.set_timer(Timer::Heartbeat, now_ns + self.config.heartbeat_ns());
         self.resend_snapshot(now_ns, out);
@@ -232,21 +238,21 @@ impl Chain {
         if successor.outgoing.is_some() {
             return;
         }
-        successor.send_again_if_lost(&mut self.counters);
+        successor.rewind_if_lost(&mut self.counters);
         let next = successor.next.unwrap_or(last_index + 1);
         if next <= self.tail.base().index {
             return;
         }
         let id = successor.id;
-        let prev = place_before(&self.tail, next);
-        // Early: what it calls durable is.
+        let prev = position_before(&self.tail, next);
+        // Early: the watermark covers only durable entries.
         out.send_early(id, self.message(Body::Forward { prev, entries: Vec::new(), watermark, commit }));
     }
 }
 
-/// The place before the entry `next`, which is held or the next to come.
-fn place_before(tail: &Tail, next: u64) -> Position {
-    assert!(next > tail.base().index, "what is in the checkpoint is not sent entry by entry");
+/// The position that precedes index `next`, which is in the in-memory log or directly after it.
+fn position_before(tail: &Tail, next: u64) -> Position {
+    assert!(next > tail.base().index, "compacted entries are not sent");
     let index = next - 1;
-    Position { index, term: tail.term_at(index).expect("what was sent is in the tail") }
+    Position { index, term: tail.term_at(index).expect("sent entries are in the log") }
 }

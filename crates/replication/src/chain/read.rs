@@ -1,7 +1,9 @@
-//! Reads at every serving member (CRAQ, section 2.3): of what is clean from here, of what is not by asking the tail how far it has committed.
+//! Linearizable reads at every serving member (CRAQ, section 2.3). A clean key is read locally; for a dirty
+//! key, the member asks the tail for its commit index.
 //!
-//! Why a clean read is right: whatever was acknowledged is in the log of every serving member, so a member that holds no unapplied entry of
-//! a key has applied all that was acknowledged of it. That it still serves is what its lease says; every later epoch has it in the row until then.
+//! A clean read is correct because every acknowledged write is in the log of every serving member. A member
+//! with no unapplied entry for a key has therefore applied all acknowledged writes to it. The lease
+//! guarantees that the member still serves: no epoch drops it before the lease expires.
 
 use alloc::vec::Vec;
 
@@ -9,17 +11,19 @@ use keypact_protocol::{NodeId, Plant, ReadLevel, Refusal, Reply, RequestId, Sink
 
 use super::{Body, Chain, MemberState};
 
-/// Reads that wait for the tail's word. One question is out at a time; who comes later waits for the next.
+/// Reads that wait for the tail's commit index. One query is in flight at a time, and later reads wait for
+/// the next.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// Numbers the questions of this life.
+    /// The sequence number of this process's latest query.
     round: u64,
-    /// These wait for the present question.
+    /// The reads covered by the query in flight.
     asked: Vec<RequestId>,
+    /// When the oldest read in `asked` arrived.
     asked_since_ns: u64,
-    /// These came after it.
+    /// The reads that arrived after that query was sent.
     next: Vec<RequestId>,
-    /// When the first of them came.
+    /// When the oldest read in `next` arrived.
     next_since_ns: u64,
 }
 
@@ -28,8 +32,8 @@ impl Reads {
         self.asked.len() + self.next.len()
     }
 
-    /// The tail may be another now: all are asked for anew.
-    pub(super) fn begin_again(&mut self) {
+    /// Moves all reads to the next query, because the tail may have changed.
+    pub(super) fn requeue(&mut self) {
         if !self.asked.is_empty() {
             self.next_since_ns = self.asked_since_ns;
             self.asked.append(&mut self.next);
@@ -43,8 +47,8 @@ impl Reads {
     }
 
     pub(super) fn assert_invariants(&self, limit: usize) {
-        assert!(self.len() <= limit, "reads that wait are bounded");
-        assert!(self.asked.is_empty() || self.round > 0, "who waits for an answer has asked");
+        assert!(self.len() <= limit, "pending reads are bounded");
+        assert!(self.asked.is_empty() || self.round > 0, "waiting reads have a query");
     }
 }
 
@@ -58,14 +62,14 @@ impl Chain {
         out: &mut impl Sink<Self>,
     ) {
         if level == ReadLevel::Stale {
-            // Early: any state will do.
+            // Early: a stale read accepts any state.
             return out.reply_early(Reply::ReadFrom { id, index: 0 });
         }
         if let ReadLevel::Session { index, .. } = level {
             if index > self.commit {
                 return self.refuse(id, Refusal::NotYet, out);
             }
-            // Early: what is committed stays so, whoever has it.
+            // Early: committed entries stay committed, even if this member crashes.
             return out.reply_early(Reply::ReadFrom { id, index });
         }
         if self.state != MemberState::Serving {
@@ -77,13 +81,13 @@ impl Chain {
                 return self.refuse(id, Refusal::NotLeader { leader: None }, out);
             }
             self.counters.tail_reads += 1;
-            // Early: all of that is on disks already.
-            return out.reply_early(Reply::ReadFrom { id, index: self.settled_commit() });
+            // Early: the read waits for committed entries, which are durable.
+            return out.reply_early(Reply::ReadFrom { id, index: self.read_index() });
         }
         let clean = !self.unapplied.may_write(key) || planted(Plant::ChainDirtyRead);
         if clean && self.has_lease(now_ns) {
             self.counters.clean_reads += 1;
-            // Early: what is applied is committed.
+            // Early: applied entries are committed.
             return out.reply_early(Reply::ReadFrom { id, index: self.delivered });
         }
         if self.reads.len() >= self.config.max_pending_reads {
@@ -97,33 +101,33 @@ impl Chain {
         self.reads.next.push(id);
     }
 
-    /// Everything that any tail has acknowledged is at or before this. An earlier epoch's tail may have been ahead of this member's commit
-    /// index, but not of its log.
-    pub(super) fn settled_commit(&self) -> u64 {
-        assert!(self.is_tail(), "only the tail knows");
+    /// An index that covers every write acknowledged by any tail. The tail of an earlier epoch may have been
+    /// ahead of this member's commit index, but not of its log.
+    pub(super) fn read_index(&self) -> u64 {
+        assert!(self.is_tail(), "only the tail calls this");
         self.commit.max(self.epoch_start)
     }
 
-    /// Asks the tail, once for all reads that gathered.
+    /// Sends the tail one query for all queued reads, unless a query is already in flight.
     pub(super) fn flush_query(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         if self.reads.next.is_empty() || !self.reads.asked.is_empty() || self.state != MemberState::Serving {
             return;
         }
         if self.is_tail() {
-            // It has become the tail itself.
+            // This member became the tail while the reads were queued.
             return self.answer_own_reads(now_ns, out);
         }
         self.reads.round += 1;
         self.reads.asked = core::mem::take(&mut self.reads.next);
-        assert!(self.reads.asked.len() <= self.config.max_pending_reads, "reads that wait are bounded");
+        assert!(self.reads.asked.len() <= self.config.max_pending_reads, "pending reads are bounded");
         self.reads.asked_since_ns = self.reads.next_since_ns;
         self.send_query(out);
     }
 
     fn send_query(&mut self, out: &mut impl Sink<Self>) {
-        let tail = self.tail_node().expect("somebody serves: this member");
-        assert!(tail != self.config.id, "nobody asks itself");
-        // Early: a question.
+        let tail = self.tail_node().expect("this member serves, so a tail exists");
+        assert!(tail != self.config.id, "the tail does not query itself");
+        // Early: a query makes no claim about the disk.
         out.send_early(tail, self.message(Body::Query { round: self.reads.round }));
     }
 
@@ -131,34 +135,35 @@ impl Chain {
         if !self.has_lease(now_ns) {
             return;
         }
-        let index = self.settled_commit();
-        assert!(index >= self.commit, "what is committed is settled");
+        let index = self.read_index();
+        assert!(index >= self.commit, "the read index covers the commit index");
         for id in self.reads.take_all() {
-            // Early: all of that is on disks already.
+            // Early: the read waits for committed entries, which are durable.
             out.reply_early(Reply::ReadFrom { id, index });
         }
     }
 
     pub(super) fn on_query(&mut self, from: NodeId, round: u64, now_ns: u64, out: &mut impl Sink<Self>) {
         if self.is_tail() && self.has_lease(now_ns) {
-            let body = Body::Answer { round, commit: self.settled_commit() };
-            // Early: all of that is on disks already.
+            let body = Body::Answer { round, commit: self.read_index() };
+            // Early: the read waits for committed entries, which are durable.
             out.send_early(from, self.message(body));
         }
     }
 
     pub(super) fn on_answer(&mut self, from: NodeId, round: u64, commit: u64, out: &mut impl Sink<Self>) {
-        // The question's number ties the answer to reads that came before it was sent.
+        // The sequence number ensures that the answer is used only for reads that arrived before its query
+        // was sent.
         if round != self.reads.round || self.tail_node() != Some(from) || self.reads.asked.is_empty() {
             return;
         }
         for id in core::mem::take(&mut self.reads.asked) {
-            // Early: all of that is on disks already.
+            // Early: the read waits for committed entries, which are durable.
             out.reply_early(Reply::ReadFrom { id, index: commit });
         }
     }
 
-    /// Asks again; gives up what has waited for long.
+    /// Resends the query in flight, or refuses all pending reads if the oldest has timed out.
     pub(super) fn retry_reads(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         if self.reads.len() == 0 || self.state != MemberState::Serving {
             return;
@@ -176,9 +181,9 @@ impl Chain {
         }
     }
 
-    /// This member serves no more.
+    /// Refuses all pending reads, because this member no longer serves.
     pub(super) fn refuse_reads(&mut self, out: &mut impl Sink<Self>) {
-        assert!(self.state != MemberState::Serving, "who serves answers");
+        assert!(self.state != MemberState::Serving, "a serving member keeps its reads");
         let leader = self.head_node();
         for id in self.reads.take_all() {
             // Early: a refused read has changed nothing.

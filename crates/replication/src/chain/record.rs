@@ -1,10 +1,11 @@
-//! What a member writes to its node's log.
+//! The records that a member writes to the write-ahead log.
 //!
 //! ```text
 //! kind 0  entry   the entry's own bytes
 //!      1  life    copy u64, start u64
 //! ```
-//! All numbers are little-endian. No epoch is written: a restarted member has no part in any epoch until the catalog names its new life.
+//! All numbers are little-endian. The epoch is not stored, because a restarted member takes no part in any
+//! epoch until the catalog names its new life.
 
 use alloc::vec::Vec;
 
@@ -17,12 +18,13 @@ use crate::shared::codec::{self, ENTRY, u64_at};
 
 const LIFE: u8 = 1;
 
-/// One record.
+/// A record in a chain member's write-ahead log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
-    /// An entry at its index; whatever stood there and behind is void.
+    /// A log entry. It replaces any earlier entries at or after its index.
     Entry(Entry),
-    /// The life that begins; written anew when the log before is dropped.
+    /// The member's current process lifetime. Written at every start, and again before older records are
+    /// dropped.
     Life(Life),
 }
 
@@ -31,7 +33,7 @@ impl Wire for Record {
         match self {
             Record::Entry(entry) => codec::put_entry_record(entry, out),
             Record::Life(life) => {
-                assert!(life.copy > 0 && life.start > 0, "only a life that was begun is written");
+                assert!(life.copy > 0 && life.start > 0, "a stored life is nonzero");
                 out.push(LIFE);
                 out.extend_from_slice(&life.copy.to_le_bytes());
                 out.extend_from_slice(&life.start.to_le_bytes());
@@ -50,7 +52,7 @@ impl Wire for Record {
                     bytes.as_ref().try_into().map_err(|_| DecodeError::new("a life record"))?;
                 let life = Life { copy: u64_at(body, 0), start: u64_at(body, 8) };
                 if life.copy == 0 || life.start == 0 {
-                    return Err(DecodeError::new("a life that was begun"));
+                    return Err(DecodeError::new("a nonzero life"));
                 }
                 Ok(Record::Life(life))
             }

@@ -1,12 +1,19 @@
-//! Recovery: the checkpoint first, then what the disk kept of the log.
+//! Recovery from the checkpoint and the write-ahead log.
 //!
-//! The log may hold entries from before the checkpoint, and behind it entries that never were committed and contradict it, because a snapshot
-//! jumped over them. Nearly always those are of an older epoch than the checkpoint's last, and by that are seen to be void.
+//! The log may hold entries from before the checkpoint. It may also hold uncommitted entries beyond the
+//! checkpoint that conflict with it, because a snapshot superseded them. These nearly always have an older
+//! epoch than the checkpoint's last entry, and are discarded for that reason.
 //!
-//! Not always: 6 of epoch 2 is cut off in memory when n1 is synced; n1 stays behind alone, restarts, and 6 of epoch 2 is back and committed;
-//! n2, which has 6 and 7 of epoch 4 on its disk, takes over the snapshot that ends with 6 of epoch 2. Restarted, n2 finds 7 of epoch 4, and
-//! keeps it. That does no harm, and nothing needs to be written when a snapshot is taken over: what every member acknowledged stands later
-//! on n2's disk and voids it, or else nobody was told more of it than "uncertain"; n2 compares it when it syncs, or, left alone, commits it.
+//! The exception, writing entries as index@epoch:
+//!
+//! 1. n1 syncs and truncates 6@2, in memory only.
+//! 2. n1 becomes the only member and restarts, so 6@2 reappears and is committed.
+//! 3. n2, which has 6@4 and 7@4 on disk, installs the snapshot that ends at 6@2.
+//! 4. n2 restarts, finds 7@4 and keeps it.
+//!
+//! This is harmless, so installing a snapshot needs no record. Either a write acknowledged since then comes
+//! later in n2's log and replaces 7@4, or the outcome of 7@4 was at most reported as uncertain. n2 then
+//! compares the entry when it syncs or, as the only member, commits it.
 
 use bytes::Bytes;
 use keypact_log::{CheckpointMeta, Entry, Position, Tail};
@@ -15,7 +22,8 @@ use keypact_protocol::{Lsn, Recover, RecoveryError};
 use super::unapplied::Unapplied;
 use super::{Chain, Config, Life, Record};
 
-/// A member on its way back.
+/// A [`Chain`] member during recovery. Replay its records with [`Recover::replay`], then call
+/// [`Recover::finish`].
 #[derive(Debug)]
 pub struct Recovering {
     config: Config,
@@ -35,10 +43,10 @@ impl Recovering {
         let meta = match checkpoint {
             None => CheckpointMeta { position: Position::default(), stamp_ms: 0 },
             Some(meta) => CheckpointMeta::decode(&meta)
-                .ok_or(RecoveryError { what: "a checkpoint's meta that is not chain's", lsn: Lsn::ZERO })?,
+                .ok_or(RecoveryError { what: "invalid chain checkpoint metadata", lsn: Lsn::ZERO })?,
         };
         let tail = Tail::new(meta.position, meta.stamp_ms, config.tail_limit_bytes);
-        assert!(tail.is_empty() && tail.last() == meta.position, "the log goes on behind the checkpoint");
+        assert!(tail.is_empty() && tail.last() == meta.position, "the log continues from the checkpoint");
         Ok(Recovering { config, seed, life: None, tail, last: Lsn::ZERO })
     }
 
@@ -46,27 +54,28 @@ impl Recovering {
         let (base, last) = (self.tail.base(), self.tail.last());
         let index = entry.index();
         if index <= base.index {
-            // It voided everything behind it.
+            // This entry replaced all entries after its index.
             self.tail.reset(base, self.tail.base_stamp_ms());
             return Ok(());
         }
         if index > last.index + 1 {
-            // Behind entries that were older than the checkpoint, and are void; else nothing of ours leaves a gap.
+            // A gap is expected only after discarded entries that predate the checkpoint. Otherwise the log
+            // is corrupt.
             if self.tail.is_empty() {
                 return Ok(());
             }
-            return Err(RecoveryError { what: "an entry that leaves a gap", lsn });
+            return Err(RecoveryError { what: "a gap between log entries", lsn });
         }
-        let before = self.tail.term_at(index - 1).expect("at most one past the end, and past the base");
+        let before = self.tail.term_at(index - 1).expect("the previous index is in the log");
         if entry.term() < before {
             if index == base.index + 1 {
                 self.tail.reset(base, self.tail.base_stamp_ms());
                 return Ok(());
             }
-            return Err(RecoveryError { what: "an entry of an older epoch than the one before", lsn });
+            return Err(RecoveryError { what: "an entry with a lower epoch than its predecessor", lsn });
         }
         self.tail.append(entry, lsn, None);
-        assert!(self.tail.last().index == index, "whatever stood behind it is void");
+        assert!(self.tail.last().index == index, "an entry replaces all later ones");
         Ok(())
     }
 }
@@ -74,14 +83,14 @@ impl Recovering {
 impl Recover<Chain> for Recovering {
     fn replay(&mut self, lsn: Lsn, record: Record) -> Result<(), RecoveryError> {
         if lsn <= self.last {
-            return Err(RecoveryError { what: "a log sequence number that does not rise", lsn });
+            return Err(RecoveryError { what: "a log sequence number that does not increase", lsn });
         }
         self.last = lsn;
         match record {
             Record::Entry(entry) => self.replay_entry(lsn, entry),
             Record::Life(life) => {
                 if self.life.is_some_and(|before| before.copy != life.copy || before.start > life.start) {
-                    return Err(RecoveryError { what: "a life of another copy, or an earlier one", lsn });
+                    return Err(RecoveryError { what: "a life record that is out of order or foreign", lsn });
                 }
                 self.life = Some(life);
                 Ok(())
@@ -92,15 +101,15 @@ impl Recover<Chain> for Recovering {
     fn finish(mut self) -> Chain {
         self.tail.durable(self.last);
         let (base, last) = (self.tail.base(), self.tail.last());
-        assert!(self.tail.durable_index() == last.index, "all that was read is durable");
-        assert!(base.index <= last.index && base.term <= last.term, "the log goes on behind the checkpoint");
-        // A copy without a name has never been heard of; 0 means "none".
+        assert!(self.tail.durable_index() == last.index, "replayed entries are durable");
+        assert!(base.index <= last.index && base.term <= last.term, "the log continues from the checkpoint");
+        // Without a life record, this is a new data directory. Its ID must not be 0, which means unknown.
         let life = match self.life {
             Some(Life { copy, start }) => Life { copy, start: start + 1 },
             None => Life { copy: self.seed.max(1), start: 1 },
         };
         let mut unapplied = Unapplied::new(self.config.keys_of);
-        for slot in self.tail.slots_from(base.index + 1).expect("past the base") {
+        for slot in self.tail.slots_from(base.index + 1).expect("the index is after the base") {
             unapplied.add(slot.entry.index(), &slot.entry.command());
         }
         Chain::recovered(self.config, life, self.tail, unapplied, self.last, self.seed)

@@ -1,13 +1,15 @@
-//! Checkpoints of this member, and snapshots from the tail to a syncing member whose next entry is gone.
+//! Checkpoints, and snapshot transfer from the tail to a syncing member that needs compacted entries.
 //!
 //! ```text
 //!  tail                                          syncing member
-//!  snapshot_out ─▶ parent                        parent ◀─ snapshot_in
-//!  Read ◀───────── parent                        parent ─▶ Taken
+//!  snapshot_out ─▶ host                            host ◀─ snapshot_in
+//!  Read ◀───────── host                            host ─▶ Taken
 //!     └── Snapshot{chunk k} ──────────────────────▶│   ──▶ SnapshotReply{Next k+1}
-//!                                          last: parent ─▶ Installed ──▶ SnapshotReply{Installed}
+//!                                            last: host ─▶ Installed ──▶ SnapshotReply{Installed}
 //! ```
-//! A snapshot never takes the state back: both are beginnings of one history, and only one that is longer than the log is installed.
+//!
+//! A snapshot never rolls the state back. The snapshot and the matched part of the log are prefixes of one
+//! history, and the snapshot is installed only if it is the longer one.
 
 use bytes::Bytes;
 use keypact_log::{CheckpointMeta, Outgoing, Position};
@@ -17,19 +19,21 @@ use super::{Body, Chain, MemberState, SnapshotOutcome};
 use crate::shared::snapshot::{Arrival, Transfer, should_send};
 
 impl Chain {
-    /// Sets the size of the parent's state. A checkpoint is then due when the log is as large as the state, but not before
-    /// `checkpoint_after_bytes`, and at a quarter of `tail_limit_bytes` at the latest.
+    /// Reports the size of the host's state, so that large states are checkpointed less often. A checkpoint
+    /// is due when the in-memory log exceeds the smaller of `bytes` and a quarter of `tail_limit_bytes`, but
+    /// never below `checkpoint_after_bytes`.
+    #[doc(alias = "set_state_bytes")]
     pub fn weigh_state(&mut self, bytes: u64) {
         self.state_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     }
 
-    /// The log size at which the next checkpoint is due.
+    /// The size of the in-memory log, in bytes, above which a checkpoint is due.
     #[must_use]
     pub fn checkpoint_due_bytes(&self) -> usize {
         self.config.checkpoint_after_bytes.max(self.state_bytes.min(self.config.tail_limit_bytes / 4))
     }
 
-    /// Asks for a checkpoint if the tail has grown or one is wanted.
+    /// Asks the host for a checkpoint if one is due or was requested.
     pub(super) fn flush_checkpoint(&mut self, out: &mut impl Sink<Self>) {
         let grown = self.tail.len_bytes() > self.checkpoint_due_bytes();
         if !(grown || self.compact_wanted) || self.checkpoint_pending || self.incoming.is_some() {
@@ -41,16 +45,17 @@ impl Chain {
             }
             return;
         }
-        // A new checkpoint makes a member that receives the old one begin again; so it waits while there is room.
-        let room = self.tail.len_bytes() < self.config.tail_limit_bytes / 4 * 3;
+        // A new checkpoint restarts a snapshot transfer in progress, so postpone it while the log has
+        // capacity.
+        let has_capacity = self.tail.len_bytes() < self.config.tail_limit_bytes / 4 * 3;
         let sends = |outgoing: &Option<Outgoing>| outgoing.as_ref().is_some_and(Outgoing::has_begun);
-        if room && self.successor.as_ref().is_some_and(|successor| sends(&successor.outgoing)) {
+        if has_capacity && self.successor.as_ref().is_some_and(|successor| sends(&successor.outgoing)) {
             return;
         }
-        let slot = self.tail.slot(self.delivered).expect("what was delivered since the base is in the tail");
+        let slot = self.tail.slot(self.delivered).expect("delivered entries after the base are in the log");
         let header = slot.entry.header();
         let position = Position { index: header.index, term: header.term };
-        assert!(position.index == self.delivered, "a checkpoint holds what was delivered");
+        assert!(position.index == self.delivered, "a checkpoint ends at the delivered index");
         self.compact_wanted = false;
         self.checkpoint_pending = true;
         self.counters.checkpoints += 1;
@@ -69,19 +74,19 @@ impl Chain {
             }
             SnapshotInput::Taken { chunk } => self.on_chunk_taken(chunk, out),
             SnapshotInput::Installed { meta } => self.on_installed(&meta, out),
-            // No answer to the tail: it tries again after a while, not at once.
+            // No reply, so that the tail retries after its timeout and not immediately.
             SnapshotInput::InstallFailed => self.incoming = None,
         }
     }
 
     fn on_checkpointed(&mut self, meta: &Bytes, out: &mut impl Sink<Self>) {
-        let meta = CheckpointMeta::decode(meta).expect("the parent gives back our own meta");
-        assert!(self.checkpoint_pending, "a checkpoint was asked for");
-        assert!(meta.position.index <= self.delivered, "a checkpoint holds only what was delivered");
+        let meta = CheckpointMeta::decode(meta).expect("the host returns the metadata unchanged");
+        assert!(self.checkpoint_pending, "a checkpoint was requested");
+        assert!(meta.position.index <= self.delivered, "a checkpoint covers only delivered entries");
         self.checkpoint_pending = false;
         if meta.position.index > self.tail.base().index {
             self.tail.compact(meta.position.index);
-            assert!(self.tail.base() == meta.position, "what was delivered is never replaced");
+            assert!(self.tail.base() == meta.position, "delivered entries are never replaced");
         }
         self.shorten_log(out);
     }
@@ -91,18 +96,18 @@ impl Chain {
     }
 
     fn on_chunk_read(&mut self, to: NodeId, chunk: SnapshotChunk, now_ns: u64, out: &mut impl Sink<Self>) {
-        // It is of use only if it reaches further than what the other has.
+        // The snapshot is useful only if it extends beyond the successor's log.
         let needed = self.successor.as_ref().map_or(0, |successor| successor.received() + 1);
         let Some(outgoing) = self.outgoing_mut(to) else { return };
         if !should_send(outgoing.read(&chunk, needed, now_ns), to, &mut self.compact_wanted, out) {
             return;
         }
         self.counters.snapshot_chunks_sent += 1;
-        // Early: a checkpoint that can be read is durable, and holds only what is committed.
+        // Early: a readable checkpoint is durable, and covers only committed entries.
         out.send_early(to, self.message(Body::Snapshot(chunk)));
     }
 
-    /// Reads again what has been unanswered for long.
+    /// Rereads the current snapshot chunk, to resend it, if its reply is overdue.
     pub(super) fn resend_snapshot(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let resend_ns = self.config.resend_ns();
         let Some(successor) = &mut self.successor else { return };
@@ -130,7 +135,7 @@ impl Chain {
             }
             SnapshotOutcome::Installed if outgoing.index() != Some(index) => {}
             SnapshotOutcome::Installed => {
-                assert!(index <= last_index, "our own checkpoint is not past our log");
+                assert!(index <= last_index, "a checkpoint does not exceed the log");
                 successor.installed(index);
                 self.counters.snapshots_sent += 1;
                 self.advance_commit(out);
@@ -144,7 +149,8 @@ impl Chain {
             return;
         };
         if self.is_installing() || self.checkpoint_pending || self.state != MemberState::Syncing {
-            // Not answered: it comes again. Two writers of checkpoints at once would leave open which is the newest.
+            // No reply: the tail resends the chunk. With two checkpoints being written at once, it would be
+            // unclear which is the latest.
             return;
         }
         if self.skips_snapshot(position.index, out) {
@@ -156,7 +162,7 @@ impl Chain {
             }
             self.incoming = Some(Transfer::new(chunk.meta.clone(), position));
         }
-        let incoming = self.incoming.as_mut().expect("just looked at or set");
+        let incoming = self.incoming.as_mut().expect("a transfer is in progress");
         match incoming.classify(&chunk) {
             Arrival::Expected => incoming.store(chunk, out),
             Arrival::Request(next) => self.answer_chunk(position.index, next, out),
@@ -164,15 +170,18 @@ impl Chain {
         }
     }
 
-    /// Whether the log has all of a snapshot up to `index`; then that is said, and the snapshot passed over. Entries that were under way for long can still bring it, and more: the tail
-    /// counts those behind the snapshot as soon as it hears of them, so installing it would take back what may be acknowledged.
+    /// If the matched log already covers a snapshot that ends at `index`, reports it as installed, abandons
+    /// the transfer and returns true.
+    ///
+    /// Delayed entries can extend the log to and beyond the snapshot. The tail counts them as soon as they
+    /// are acknowledged, so installing the snapshot could discard committed entries.
     fn skips_snapshot(&mut self, index: u64, out: &mut impl Sink<Self>) -> bool {
-        assert!(self.commit <= self.agreed, "what is committed agrees");
+        assert!(self.commit <= self.agreed, "committed entries are matched");
         if index > self.agreed {
             return false;
         }
         self.incoming = None;
-        // A checkpoint holds only what is committed.
+        // A checkpoint covers only committed entries.
         self.commit_to(index, out);
         self.answer_installed(index, out);
         true
@@ -183,7 +192,7 @@ impl Chain {
     }
 
     fn answer_installed(&self, index: u64, out: &mut impl Sink<Self>) {
-        assert!(index <= self.commit, "what was installed is committed");
+        assert!(index <= self.commit, "an installed snapshot is committed");
         self.answer_snapshot(index, SnapshotOutcome::Installed, out);
     }
 
@@ -201,26 +210,26 @@ impl Chain {
         }
     }
 
-    /// The log has all of a snapshot whose next chunk is awaited, and may never come. What is here of it would keep this member from writing a
-    /// checkpoint of its own.
-    pub(super) fn drop_incoming_if_passed(&mut self) {
+    /// Abandons a partly received snapshot that the log now covers. Its next chunk may never arrive, and an
+    /// open transfer prevents this member from writing its own checkpoints.
+    pub(super) fn drop_obsolete_transfer(&mut self) {
         self.incoming.take_if(|incoming| incoming.is_obsolete(self.agreed));
     }
 
     fn on_installed(&mut self, meta: &Bytes, out: &mut impl Sink<Self>) {
-        let incoming = self.incoming.take().expect("only what was given can be installed");
+        let incoming = self.incoming.take().expect("only a received snapshot is installed");
         incoming.finish(meta);
-        let meta = CheckpointMeta::decode(meta).expect("it was understood when its first chunk came");
+        let meta = CheckpointMeta::decode(meta).expect("the metadata was validated on arrival");
         let Position { index, .. } = meta.position;
-        assert!(index > self.commit, "a snapshot never takes the state back");
-        assert!(index > self.agreed, "nor what was said to be held");
+        assert!(index > self.commit, "a snapshot never rolls the state back");
+        assert!(index > self.agreed, "a snapshot extends the matched log");
         self.counters.truncated_entries += self.tail.last().index.saturating_sub(index);
         self.counters.snapshots_installed += 1;
         self.tail.reset(meta.position, meta.stamp_ms);
         self.unapplied.clear();
         self.delivered = index;
         self.commit = index;
-        // A newer epoch may have come meanwhile; a beginning of the one history it is in any case.
+        // Even if the epoch changed meanwhile, the snapshot is a prefix of the committed history.
         self.agreed = index;
         self.ack_due = true;
         self.shorten_log(out);

@@ -1,4 +1,4 @@
-//! What a member does with what its predecessor sends.
+//! The receiving side of a link: appends the predecessor's entries and acknowledges them.
 
 use alloc::vec::Vec;
 
@@ -17,7 +17,7 @@ impl Chain {
         out: &mut impl Sink<Self>,
     ) {
         if self.is_installing() || self.state > MemberState::Syncing {
-            // The log is about to be replaced; what arrives now would be thrown away.
+            // A snapshot is about to replace the log, or this member is not in the chain.
             return;
         }
         self.ack_due = true;
@@ -27,48 +27,50 @@ impl Chain {
             self.gap = true;
             self.counters.gaps += 1;
             if !entries.is_empty() {
-                self.early.insert(prev.index, entries);
+                self.reordered.insert(prev.index, entries);
             }
-            if self.early.len() > self.config.max_early_frames {
+            if self.reordered.len() > self.config.max_early_frames {
                 // Keep the frames that are needed next. With a buffer full of distant ones, every reordered frame costs a round trip.
-                self.early.pop_last();
+                self.reordered.pop_last();
             }
             return;
         }
         self.take_entries(prev.index, entries, out);
-        while self.early.first_key_value().is_some_and(|(prev_index, _)| *prev_index <= self.agreed) {
-            let (prev_index, entries) = self.early.pop_first().expect("the first was there");
+        while self.reordered.first_key_value().is_some_and(|(prev_index, _)| *prev_index <= self.agreed) {
+            let (prev_index, entries) = self.reordered.pop_first().expect("the buffer is not empty");
             self.take_entries(prev_index, entries, out);
         }
-        self.drop_incoming_if_passed();
-        // It speaks of the predecessor's log, which this one may not yet have.
+        self.drop_obsolete_transfer();
+        // The watermark refers to the predecessor's log, and may be ahead of this one.
         self.upstream_durable = self.upstream_durable.max(watermark);
         self.commit_to(commit.min(self.agreed), out);
         self.advance_commit(out);
     }
 
-    /// Takes entries that follow `prev_index`, up to which the logs agree.
+    /// Appends the entries that follow `prev_index`, up to which the logs match. Conflicting entries are
+    /// truncated.
     fn take_entries(&mut self, prev_index: u64, entries: Vec<Entry>, out: &mut impl Sink<Self>) {
         let mut before = prev_index;
         for entry in entries {
             let index = entry.index();
-            assert!(index == before + 1, "decoding and our own code keep entries contiguous");
+            assert!(index == before + 1, "the entries of a message are consecutive");
             before = index;
             if index <= self.agreed {
                 continue;
             }
-            assert!(index > self.commit, "what is committed agrees");
+            assert!(index > self.commit, "committed entries are matched");
             if self.tail.term_at(index) == Some(entry.term()) {
-                // Equal epochs at equal places: equal entries (see the module's documentation).
+                // Log matching: the same index and epoch imply the same entry.
                 self.agreed = index;
                 continue;
             }
             assert!(
                 self.state == MemberState::Syncing || index > self.tail.last().index,
-                "only who syncs holds what its predecessor does not"
+                "only a syncing member has conflicting entries"
             );
-            self.cut_after(index - 1);
-            // The rest waits for the next checkpoint; but what may lead to commits must not wait for them.
+            self.truncate_after(index - 1);
+            // If the log is full, the rest waits for a checkpoint. But if no checkpoint can free space yet,
+            // exceed the limit: these entries may be needed for the next commit.
             let can_shrink = self.delivered > self.tail.base().index;
             if can_shrink && self.tail.has_room(entry.len_bytes()).is_err() {
                 self.compact_wanted = true;
@@ -79,10 +81,10 @@ impl Chain {
             self.tail.append(entry, lsn, None);
             self.agreed = index;
         }
-        assert!(self.agreed <= self.tail.last().index, "only what is held can agree");
+        assert!(self.agreed <= self.tail.last().index, "the matched prefix is within the log");
     }
 
-    /// Tells the predecessor what is new.
+    /// Sends the predecessor an acknowledgement, if one is due.
     pub(super) fn flush_ack(&mut self, out: &mut impl Sink<Self>) {
         let due = core::mem::take(&mut self.ack_due);
         let Some(predecessor) = self.predecessor.filter(|_| due && !self.is_installing()) else { return };
@@ -93,7 +95,7 @@ impl Chain {
             commit: self.commit.min(self.agreed),
             gap,
         };
-        // Early: it says what is received and, apart from that, what is durable.
+        // Early: the message reports received and durable entries separately.
         out.send_early(predecessor, self.message(body));
     }
 }

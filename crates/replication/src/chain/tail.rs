@@ -1,11 +1,12 @@
-//! The tail: commits, and says so when a syncing member can take its place.
+//! The tail: commits entries, and reports when a syncing member can become the new tail.
 
 use keypact_protocol::{Plant, Sink, planted};
 
 use super::{Body, CATALOG, Chain, MemberState};
 
 impl Chain {
-    /// Commits what is durable on every serving member, and on the syncing one if that is waited for.
+    /// At the tail, commits the entries that are durable on every serving member and, once it is counted, on
+    /// the syncing member.
     pub(super) fn advance_commit(&mut self, out: &mut impl Sink<Self>) {
         if !self.is_tail() {
             return;
@@ -15,14 +16,15 @@ impl Chain {
             let upstream = if self.predecessor.is_some() { self.upstream_durable } else { u64::MAX };
             index = upstream.min(self.agreed);
         }
-        let settled = self.settled_commit();
+        let read_index = self.read_index();
         if let Some(syncing) = &mut self.successor {
-            assert!(syncing.state == MemberState::Syncing, "behind the tail nobody serves");
-            // From here to the end of the epoch: the catalog may make it the tail at any moment, and then it must have all.
-            let near = syncing.durable + self.config.sync_lag_entries >= settled;
-            // A few entries may stand for a large snapshot, and commits must not wait for that.
+            assert!(syncing.state == MemberState::Syncing, "the tail's successor is syncing");
+            // Once counted, the member stays counted for the epoch: the catalog may make it the tail at any
+            // moment, and it must then have every committed entry.
+            let near = syncing.durable + self.config.sync_lag_entries >= read_index;
+            // A small lag may still need a large snapshot, and commits must not wait for that.
             let needs_snapshot = syncing.received() < self.tail.base().index;
-            if !syncing.counted && syncing.was_heard() && near && !needs_snapshot {
+            if !syncing.counted && syncing.has_responded() && near && !needs_snapshot {
                 syncing.counted = true;
                 self.counters.counted += 1;
                 self.counters.counted_under_way += u64::from(self.commit < self.tail.last().index);
@@ -35,21 +37,22 @@ impl Chain {
         self.report_synced(out);
     }
 
-    /// The syncing member, if it has everything that was committed, and nothing is committed without it.
+    /// The `Synced` report, if the syncing member has every committed entry and commits wait for it.
     fn synced(&self) -> Option<Body> {
         let syncing = self.successor.as_ref().filter(|syncing| self.is_tail() && syncing.counted)?;
-        // Not this member's commit index alone: the tail of the epoch before may have been ahead of it (seed 142 of scenario `chain`: the new
-        // tail, which knew of no commit yet, reported a member with an empty log).
-        assert!(syncing.state == MemberState::Syncing, "only who syncs is counted");
-        let whole = syncing.durable >= self.settled_commit() && syncing.outgoing.is_none();
-        whole.then_some(Body::Synced { node: syncing.id, life: syncing.life })
+        // This member's commit index is not enough, because the previous epoch's tail may have been ahead. A
+        // new tail that knew of no commit yet would report a member with an empty log as synced.
+        assert!(syncing.state == MemberState::Syncing, "only a syncing member is counted");
+        let caught_up = syncing.durable >= self.read_index() && syncing.outgoing.is_none();
+        caught_up.then_some(Body::Synced { node: syncing.id, life: syncing.life })
     }
 
     pub(super) fn report_synced(&mut self, out: &mut impl Sink<Self>) {
         if let Some(body) = self.synced() {
-            assert!(self.epoch > 0, "who is in a row is in an epoch");
+            assert!(self.epoch > 0, "a tail has an epoch");
             self.counters.synced_reports += 1;
-            // Early: it speaks of the other's disk; and should this member crash, what it committed is on that disk all the same.
+            // Early: the report is about the other member's disk, which holds the committed entries even if
+            // this member crashes.
             out.send_early(CATALOG, self.message(body));
         }
     }

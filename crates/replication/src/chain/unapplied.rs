@@ -1,17 +1,18 @@
-//! Which keys have entries that are not applied yet: reads of all others need not ask anybody (CRAQ's "clean" objects).
+//! Tracks the keys that unapplied entries write: CRAQ's dirty objects. All other keys can be read locally.
 
 use alloc::collections::BTreeMap;
 
 use super::config::KeysOf;
 
-/// Keys with unapplied entries, each with the last of them.
+/// The keys written by unapplied entries.
 ///
-/// Bounded by the tail: at most as many keys as its entries write.
+/// Its size is bounded by the number of keys that the in-memory log writes.
 #[derive(Debug)]
 pub(super) struct Unapplied {
     keys_of: KeysOf,
+    /// Maps a key's hash to the index of the last unapplied entry that writes it.
     by_key: BTreeMap<u64, u64>,
-    /// The last entry that may write any key.
+    /// The index of the last unapplied entry that may write any key; 0 if there is none.
     all: u64,
 }
 
@@ -20,9 +21,9 @@ impl Unapplied {
         Unapplied { keys_of, by_key: BTreeMap::new(), all: 0 }
     }
 
-    /// An entry was appended. O(its keys).
+    /// Marks the keys of an appended entry as dirty, with one map operation per key.
     pub(super) fn add(&mut self, index: u64, command: &[u8]) {
-        assert!(index > 0, "0 says that there is none");
+        assert!(index > 0, "indexes start at 1");
         let mut marked = false;
         let by_key = &mut self.by_key;
         (self.keys_of)(command, &mut |key| {
@@ -35,7 +36,7 @@ impl Unapplied {
         }
     }
 
-    /// The entry was applied.
+    /// Marks the keys of an applied entry as clean, unless a later entry also writes them.
     pub(super) fn applied(&mut self, index: u64, command: &[u8]) {
         let by_key = &mut self.by_key;
         (self.keys_of)(command, &mut |key| {
@@ -49,12 +50,12 @@ impl Unapplied {
         assert!(self.all == 0 || self.all > index, "entries are applied in order");
     }
 
-    /// Forgets everything: what is unapplied will be added again.
+    /// Marks all keys as clean. The caller adds any unapplied entries again.
     pub(super) fn clear(&mut self) {
         *self = Unapplied::new(self.keys_of);
     }
 
-    /// Whether an unapplied entry may write this key; `None`: any key.
+    /// Whether an unapplied entry may write `key`, or any key at all if it is `None`.
     pub(super) fn may_write(&self, key: Option<u64>) -> bool {
         self.all > 0 || key.map_or(!self.by_key.is_empty(), |key| self.by_key.contains_key(&key))
     }

@@ -1,4 +1,5 @@
-//! What a parent gives to a replica, and what it is given back.
+//! The interface to the replicated data type: how it executes commands, and the changes delivered to the
+//! host.
 
 use core::fmt::Debug;
 
@@ -11,40 +12,45 @@ use keypact_protocol::{DecodeError, Refusal, Wire};
 
 use super::view::{end, take_byte};
 
-/// Under which name and when a command is carried out.
+/// The identity, time and randomness with which a command is executed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Writer {
-    /// Who counts the event.
+    /// The replica ID to use in the dots that the command creates.
     pub replica: ReplicaId,
-    /// Above all stamps that were seen here, as far as they were believed.
+    /// A hybrid timestamp greater than every timestamp that this replica has accepted.
     pub stamp: HybridStamp,
-    /// For commands that choose at random.
+    /// A random seed, for commands that need randomness.
     pub seed: u64,
 }
 
-/// A lattice that carries out commands. They are carried out where they are given, once; what travels is what they did.
+/// A lattice that can execute commands. A command runs once, on the replica that receives it, and only the
+/// resulting delta is replicated.
 ///
-/// Whatever changes something must be an event ([`Delta::events`](keypact_crdt::Delta::events)): by their events peers know what they lack. A
-/// [`keypact_crdt::LwwRegister`] by itself has none; under a key of an [`keypact_crdt::OrMap`] it has ([`keypact_crdt::Latest`]).
+/// Every change must create an event ([`Delta::events`](keypact_crdt::Delta::events)), because peers compare
+/// events to find what they lack. A bare [`keypact_crdt::LwwRegister`] creates none, but one stored under a
+/// key of an [`keypact_crdt::OrMap`] does ([`keypact_crdt::Latest`]).
 pub trait Replicated: Lattice {
     /// Whether the state is large, cheap to clone (copy-on-write), and held only by the replica. If so:
     ///
-    /// - Repairs are built by [`Replicated::repair_part`] and merged by [`Replicated::apply_step`], one part at a time.
-    /// - A delivery only acknowledges a request. It carries no [`Change`], and indices have gaps. The parent reads
-    ///   [`super::Gossip::state`], which includes writes that are not durable yet.
-    /// - A checkpoint's metadata omits the state. The parent clones the state after the flush that requested the checkpoint, stores it, and
-    ///   returns it through [`super::Recovering::restore`].
+    /// - Repairs are built by [`Replicated::repair_part`] and merged by [`Replicated::apply_step`], one part
+    ///   at a time.
+    /// - A delivery only acknowledges a request. It carries no [`Change`], and indexes have gaps. The host
+    ///   reads [`super::Gossip::state`], which includes writes that are not durable yet.
+    /// - A checkpoint's metadata omits the state. The host clones the state after the flush that requested
+    ///   the checkpoint, stores it, and returns it through [`super::Recovering::restore`].
     const STREAMED: bool = false;
 
-    /// Carries out a command as one mutation under the writer's name; returns its delta, empty if nothing changed.
+    /// Executes `command` as one mutation by `writer`, and returns its delta, which is empty if nothing
+    /// changed. A non-empty delta must contain an event, or [`super::Gossip`] panics.
     ///
     /// # Errors
-    /// Why it can't be carried out. The state has not changed.
-    ///
-    /// [`super::Gossip`] panics if a delta that is not empty has no event.
+    /// Returns the refusal for the client if the command cannot be executed. The state must then be
+    /// unchanged.
+    #[doc(alias = "execute")]
     fn carry_out(&mut self, command: Bytes, writer: Writer) -> Result<Self::Delta, Refusal>;
 
-    /// Begins anew with nothing: the replica re-enters under another identity. For types that keep something beside the state.
+    /// Clears the state, because the replica rejoins under a new replica ID. Override it if the type holds
+    /// data besides the replicated state.
     fn reset(&mut self) {
         *self = Self::default();
     }
@@ -73,7 +79,8 @@ pub trait Replicated: Lattice {
     }
 }
 
-/// A set of byte strings: `+milk` adds, `-milk` removes. All else is refused as too large.
+/// A set of byte strings: the command `+milk` adds `milk`, and `-milk` removes it. Any other command is
+/// refused with [`Refusal::TooLarge`].
 impl Replicated for OrSet<Bytes> {
     fn carry_out(&mut self, mut command: Bytes, writer: Writer) -> Result<Self::Delta, Refusal> {
         if command.is_empty() {
@@ -87,7 +94,8 @@ impl Replicated for OrSet<Bytes> {
     }
 }
 
-/// A counter: eight bytes, lowest first, are added. All else is refused as too large.
+/// A counter: a command is a little-endian `i64` to add. Any other command, or an overflow, is refused with
+/// [`Refusal::TooLarge`].
 impl Replicated for PnCounter {
     fn carry_out(&mut self, command: Bytes, writer: Writer) -> Result<Self::Delta, Refusal> {
         let by = command.as_ref().try_into().map(i64::from_le_bytes).map_err(|_| Refusal::TooLarge)?;
@@ -95,23 +103,24 @@ impl Replicated for PnCounter {
     }
 }
 
-/// What a [`keypact_protocol::Delivery`] says. A parent that keeps a copy of the state does the same to it ([`Change::apply_to`]); one that
-/// reads [`super::Gossip::state`] need not.
+/// A change to the state, encoded in the `command` of a [`keypact_protocol::Delivery`]. A host that keeps its
+/// own copy of the state applies it with [`Change::apply_to`]; one that reads [`super::Gossip::state`] can
+/// ignore it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// Join this delta.
+    /// Merge this encoded delta into the state.
     Join(Bytes),
-    /// Begin anew with nothing: this replica re-enters the group under another identity.
+    /// Clear the state, because the replica rejoins the group under a new replica ID.
     Reset,
-    /// Drop the names of this identity's events.
+    /// Drop the dots of this retired replica ID from the state's causal context.
     Forget(ReplicaId),
 }
 
 impl Change {
-    /// Does to a copy what was done to the state.
+    /// Applies this change to a copy of the state.
     ///
     /// # Errors
-    /// The delta is none of this type; the copy has not changed.
+    /// Returns an error if the delta is not a valid encoding for `L`. The copy is then unchanged.
     pub fn apply_to<L: Lattice>(&self, copy: &mut L) -> Result<(), DecodeError> {
         match self {
             Change::Join(delta) => {
@@ -119,7 +128,7 @@ impl Change {
             }
             Change::Reset => {
                 *copy = L::default();
-                assert!(copy.version().is_empty(), "a default state has seen nothing");
+                assert!(copy.version().is_empty(), "a default state has no events");
             }
             Change::Forget(replica) => copy.forget(*replica),
         }

@@ -1,4 +1,4 @@
-//! Times and limits of one replica.
+//! The timeouts and limits of a replica.
 
 use core::fmt;
 
@@ -6,87 +6,97 @@ use keypact_protocol::{GroupId, Incarnation, NodeId};
 
 use super::View;
 
-/// The most members that a view may have.
+/// The maximum number of members in a view.
 pub const MEMBERS_MAX: usize = 16_384;
-/// The most spans of events that a view may name as forgotten, and the most identities that a report may name as spent.
+/// The maximum number of forgotten spans in a view, and of spent replica IDs in a report.
 pub const FORGETS_MAX: usize = 4_096;
-/// So many spans, the newest, a view goes on naming once all members have dropped them: sessions that have seen these events are answered.
+/// The number of most recent forgotten spans that a view still lists after all members have dropped them, so
+/// that sessions that saw those events can still be served.
 pub const FORGETS_KEPT: usize = 1_024;
-/// The most parts that a transfer may be cut into.
+/// The maximum number of parts in a transfer.
 pub const PARTS_MAX: u32 = 1 << 20;
-/// The most deltas in one message.
+/// The maximum number of deltas in one message.
 pub const DELTAS_MAX: usize = 4_096;
 
-/// Times and limits. Equal on all replicas, except `id` and `folder`.
+/// The configuration of one replica. All fields except `id` and `folder` must be equal on all replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// This replica's node.
+    /// This replica's node ID.
     pub id: NodeId,
-    /// The group.
+    /// The group's ID. Messages for other groups are ignored.
     pub group: GroupId,
-    /// Which life of the node's folder this is: more than before once the disk was lost.
+    /// The incarnation of the node's data directory. Increase it whenever the directory is lost and replaced.
     pub folder: Incarnation,
-    /// The view with which the group begins. Who stands in it with the right folder is a founder, and serves at once.
+    /// The group's initial view. A replica that it lists with a matching `folder` is a founder, and serves
+    /// immediately.
     pub first_view: View,
-    /// How many peers a replica speaks to in a round.
+    /// The number of random peers that receive a digest in each round.
     pub fan_out: usize,
-    /// From one round to the next, milliseconds.
+    /// The interval between rounds while there are changes, in milliseconds.
     pub interval_ms: u64,
-    /// Rounds in which nothing is new double the interval, up to this.
+    /// The longest interval between rounds, in milliseconds. Each round without changes doubles the interval
+    /// up to this limit.
     pub idle_interval_ms: u64,
-    /// How often a replica reports to the catalog, milliseconds; 0: never, the members are fixed.
+    /// The interval between reports to the catalog, in milliseconds. 0 disables reports, for a fixed
+    /// membership.
     pub report_ms: u64,
-    /// To how many peers a fresh write is sent at once, without being asked for. At least `acks` are in any case.
+    /// The number of random peers to which a new write is pushed immediately. If `acks` is positive, writes
+    /// go to at least that many peers plus a few spares.
     pub push_to: usize,
-    /// The most bytes of deltas on their way to one peer. A larger delta travels alone.
+    /// The maximum size of the deltas in one message, in bytes. A larger delta is sent alone.
     pub budget_bytes: usize,
-    /// The most bytes of deltas that are kept for those who miss little.
+    /// The size of the cache of recent deltas, in bytes. A peer that lacks only cached deltas needs no
+    /// transfer.
     pub recent_bytes_max: usize,
-    /// The most transfers on their way out at once.
+    /// The maximum number of concurrent outgoing transfers.
     pub transfers_max: usize,
-    /// The most bytes of one transfer, in and out: the largest state of a group.
+    /// The maximum size of a transfer in either direction, in bytes. This limits the size of a state that is
+    /// not [streamed](super::Replicated::STREAMED).
     pub transfer_bytes_max: usize,
-    /// A transfer that hears nothing for so long is given up, milliseconds.
+    /// The time after which an inactive transfer is abandoned, in milliseconds.
     pub transfer_timeout_ms: u64,
-    /// How many peers, of those that do not drain, must have a write on disk before it is acknowledged.
+    /// How many non-draining peers must have a write on disk before it is acknowledged.
     pub acks: usize,
-    /// A write that waits for acknowledgements for so long is answered as uncertain, milliseconds.
+    /// The time after which a write without enough acknowledgements is answered as uncertain, in
+    /// milliseconds.
     pub ack_timeout_ms: u64,
-    /// The most changes that wait behind an unacknowledged one. Own writes are refused once half of it is taken.
+    /// The maximum number of changes held back while writes await acknowledgements. Local writes are refused
+    /// once the queue is half full.
     pub held_max: usize,
-    /// The longest command, bytes.
+    /// The maximum size of a command, in bytes.
     pub max_command_bytes: usize,
-    /// A checkpoint is asked for when the log since the last one is longer than this, bytes.
+    /// The number of bytes logged since the last checkpoint that triggers the next one.
     pub checkpoint_after_bytes: usize,
-    /// How far ahead of the own wall another's stamps are believed, milliseconds.
+    /// How far a peer's timestamp may be ahead of the local wall clock and still advance the hybrid clock, in
+    /// milliseconds.
     pub drift_max_ms: u64,
 }
 
-/// A configuration that can't work.
+/// Why a [`Config`] is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigError {
-    /// The first view has no member, more than [`MEMBERS_MAX`], or one that has the catalog's number.
+    /// The first view has no member, more than [`MEMBERS_MAX`], or one with the catalog's ID.
     Members,
-    /// A time or a limit is zero.
+    /// A timeout or limit that must be positive is zero.
     Zero,
-    /// Nobody to speak to in a round.
+    /// `fan_out` is zero.
     NoFanOut,
-    /// More acknowledgements are wanted than there are others.
+    /// `acks` exceeds the number of other members in the first view.
     TooManyAcks,
-    /// The idle interval is below the interval.
+    /// `idle_interval_ms` is less than `interval_ms`.
     IdleBelowInterval,
 }
 
 impl ConfigError {
-    /// What is wrong.
+    /// A one-line description of the error.
     #[must_use]
     pub fn what(self) -> &'static str {
         match self {
-            ConfigError::Members => "the first view has 1 to 16,384 members, none of them n0",
-            ConfigError::Zero => "a time or a limit is zero",
+            ConfigError::Members => "the first view needs 1 to 16,384 members, and node ID 0 is reserved",
+            ConfigError::Zero => "a timeout or limit is zero",
             ConfigError::NoFanOut => "fan_out must be at least 1",
             ConfigError::TooManyAcks => "acks exceeds the number of other replicas",
-            ConfigError::IdleBelowInterval => "the idle interval is below the interval",
+            ConfigError::IdleBelowInterval => "idle_interval_ms is less than interval_ms",
         }
     }
 }
@@ -100,9 +110,12 @@ impl fmt::Display for ConfigError {
 impl core::error::Error for ConfigError {}
 
 impl Config {
-    /// Defaults: fan-out 1 every 100 ms, 1 s when idle, reports every 100 ms, a write is pushed to one peer, 64 KiB on their way to a peer,
-    /// 1 MiB of recent deltas, 4 transfers of at most 256 MiB, no acknowledgements, commands up to 16 MiB, a checkpoint after 16 MiB, stamps
-    /// up to 5 s ahead.
+    /// The default configuration for replica `id` of a group that starts with `first_view`.
+    ///
+    /// A round contacts one peer every 100 ms, slowing to 1 s when idle, and reports are sent every 100 ms. A
+    /// write is pushed to one peer and needs no acknowledgement. Messages carry up to 64 KiB, the cache holds
+    /// 1 MiB, and 4 transfers of up to 256 MiB may run at once. A command may have 16 MiB, a checkpoint
+    /// follows 16 MiB of log, and timestamps may be 5 s ahead.
     #[must_use]
     pub fn new(id: NodeId, group: GroupId, first_view: View) -> Config {
         Config {
@@ -129,10 +142,10 @@ impl Config {
         }
     }
 
-    /// Checks that the values can work together.
+    /// Checks that the configuration is valid.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first that can't.
+    /// Returns the first [`ConfigError`] that applies.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let count = self.first_view.members.len();
         if count == 0 || count > MEMBERS_MAX || self.first_view.row(super::CATALOG).is_some() {
@@ -163,7 +176,7 @@ impl Config {
     }
 }
 
-/// Milliseconds as nanoseconds.
+/// Converts milliseconds to nanoseconds.
 pub(super) const fn ns(ms: u64) -> u64 {
     ms.saturating_mul(1_000_000)
 }

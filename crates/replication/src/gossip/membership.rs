@@ -1,4 +1,4 @@
-//! Views: who is in, under which identity, and what may be forgotten.
+//! A replica's side of membership: entering views, catching up, and reporting to the catalog.
 
 use alloc::vec::Vec;
 
@@ -9,20 +9,21 @@ use super::change::{Change, Replicated};
 use super::config::{FORGETS_MAX, ns};
 use super::{Ask, Body, CATALOG, Gossip, Member, Progress, Record, Timer, View};
 
-/// Identities of which nothing lives here, and for which version and view that was found out.
+/// A cached list of the retired replica IDs that have no live dots here.
 #[derive(Debug, Default)]
 pub(super) struct Spent {
+    /// The view number and version for which the list was computed.
     of: Option<(u64, DotContext)>,
     replicas: Vec<ReplicaId>,
 }
 
 impl<L: Replicated> Gossip<L> {
-    /// The own row, if the view means this folder of the node.
+    /// This replica's entry in the view, if the view lists this node with its current data directory.
     pub(super) fn row(&self) -> Option<&Member> {
         self.view.row(self.config.id).filter(|row| row.folder == self.folder)
     }
 
-    /// Takes over a newer view, from whomever it comes: its number says that the catalog made it.
+    /// Enters a newer view. Any sender is accepted, because only the catalog creates views.
     pub(super) fn on_view(&mut self, view: View, out: &mut impl Sink<Self>) {
         if view.number <= self.view.number {
             let contradicts = view.number == self.view.number && view != self.view;
@@ -31,32 +32,33 @@ impl<L: Replicated> Gossip<L> {
         }
         let due = view.forgets.iter().filter(|forget| forget.view > self.view.number).count();
         if !self.held.is_empty() && self.held.len() + due > self.config.held_max {
-            // What it changes has its place behind what waits. It comes again.
+            // The view's changes would not fit behind the held ones. It will be sent again.
             self.counters.refused_full += 1;
             return;
         }
         let bytes = 16 * (view.members.len() + view.forgets.len());
         self.append(Record::View { index: self.index, view: view.clone() }, bytes, out);
-        let was_out = self.replica;
+        let previous_id = self.replica;
         let changes = self.enter(view);
         self.counters.views += 1;
-        if self.replica != was_out {
-            self.give_up_held(out);
+        if self.replica != previous_id {
+            self.fail_held(out);
         }
         self.keep_confirmations_of_members();
         for change in changes {
             self.index += 1;
-            self.give(self.index, change, None, None, out);
+            self.deliver_or_hold(self.index, change, None, None, out);
         }
-        self.pace.news();
-        assert!(!self.serving || self.row().is_some(), "who serves is in its view");
+        self.pace.reset_backoff();
+        assert!(!self.serving || self.row().is_some(), "a serving replica is in its view");
     }
 
-    /// What entering a view does to the state. Does the same when it is replayed.
+    /// Applies a view to the state, and returns the changes for the host. Recovery replays views through this
+    /// too.
     pub(super) fn enter(&mut self, view: View) -> Vec<Change> {
         assert!(view.number > self.view.number, "views are entered in order");
         let before = core::mem::replace(&mut self.view, view).number;
-        // Deltas under way are made for the versions of another view.
+        // Pending deltas and transfers were made for versions in the previous view.
         self.fresh.clear();
         self.incoming = None;
         self.outgoing.clear();
@@ -66,11 +68,12 @@ impl<L: Replicated> Gossip<L> {
         let mut changes = Vec::new();
         let own = self.row().map(|row| row.replica);
         match own {
-            // Out. What is here is kept, to be counted when another identity is granted; nobody is given it.
+            // Not a member. The state is no longer served, but is kept to count the lost events if a new ID
+            // is assigned.
             None => self.serving = false,
             Some(replica) if self.replica != Some(replica) => {
                 changes.push(Change::Reset);
-                self.begin_under(replica);
+                self.rejoin_as(replica);
             }
             Some(_) => {
                 let due = self.view.forgets.iter().filter(|forget| forget.view > before);
@@ -88,16 +91,14 @@ impl<L: Replicated> Gossip<L> {
             self.version = self.state.version();
         }
         self.progress = Progress::new(&self.version);
-        assert!(
-            own.is_none() || self.replica == own,
-            "a member counts under the identity that it was granted"
-        );
-        assert!(own.is_some() || !self.serving, "who is out serves nobody");
+        assert!(own.is_none() || self.replica == own, "a member uses its assigned ID");
+        assert!(own.is_some() || !self.serving, "only a member serves");
         changes
     }
 
-    /// Begins anew with nothing: what this replica had may have been deleted meanwhile, by those who have forgotten that it was.
-    fn begin_under(&mut self, replica: ReplicaId) {
+    /// Restarts with an empty state under a new replica ID. The old state could resurrect data whose deletion
+    /// the group has already forgotten.
+    fn rejoin_as(&mut self, replica: ReplicaId) {
         if let Some(former) = self.replica {
             self.counters.reentered += 1;
             self.counters.unspread += self.version.max(former).saturating_sub(self.spread);
@@ -106,10 +107,10 @@ impl<L: Replicated> Gossip<L> {
         self.replica = Some(replica);
         self.serving = false;
         self.spread = 0;
-        assert!(self.state.version().is_empty(), "a fresh identity begins with nothing");
+        assert!(self.state.version().is_empty(), "a new ID starts with an empty state");
     }
 
-    /// Two that are in different views: the older one's is told the newer.
+    /// Handles a message from another view, so that the replica with the older view learns the newer one.
     pub(super) fn compare_views(
         &mut self,
         from: NodeId,
@@ -117,31 +118,31 @@ impl<L: Replicated> Gossip<L> {
         body: &Body,
         out: &mut impl Sink<Self>,
     ) {
-        assert!(theirs != self.view.number, "equal views need no comparing");
+        assert!(theirs != self.view.number, "the views differ");
         self.counters.refused_stale += 1;
         if from == CATALOG || from == self.config.id {
             return;
         }
         if theirs < self.view.number {
-            // Others than digests may come by the hundred.
+            // Reply only to digests, because other messages can arrive in large numbers.
             if matches!(body, Body::Digest { .. }) {
                 out.send(from, self.message(Body::View(self.view.clone())));
             }
         } else if self.view.place(from).is_some() || self.view.number == 0 {
-            // Early: it says nothing but a number that was true.
+            // Early: this empty digest only reveals a view number, to which the peer replies with its view.
             let body = Body::Digest { version: DotContext::new(), serving: false, ask: Ask::No };
             out.send_early(from, self.message(body));
         }
     }
 
-    /// Serves once it has all that a member had.
+    /// Starts serving once this replica has all events of its target version.
     pub(super) fn serve_if_caught_up(&mut self, out: &mut impl Sink<Self>) {
         let caught_up = self.target.as_ref().is_some_and(|target| self.version.contains_all(target));
         let Some(replica) = self.row().map(|row| row.replica) else { return };
         if self.serving || !caught_up {
             return;
         }
-        assert!(self.replica == Some(replica), "it caught up under the identity that it was granted");
+        assert!(self.replica == Some(replica), "a member uses its assigned ID");
         self.serving = true;
         self.target = None;
         self.counters.caught_up += 1;
@@ -160,7 +161,7 @@ impl<L: Replicated> Gossip<L> {
         out.set_timer(Timer::Report, now_ns.saturating_add(ns(self.config.report_ms)));
         let replica = self.row().map(|row| row.replica);
         self.find_spent();
-        assert!(replica.is_some() || !self.serving, "who serves has an identity");
+        assert!(replica.is_some() || !self.serving, "a serving replica has an ID");
         let body = Body::Report {
             folder: self.folder,
             replica,
@@ -168,11 +169,12 @@ impl<L: Replicated> Gossip<L> {
             version: if replica.is_some() { self.version.clone() } else { DotContext::new() },
             spent: if replica.is_some() { self.spent.replicas.clone() } else { Vec::new() },
         };
-        // Held until all that it speaks of is durable.
+        // The gate holds this until everything that it reports is durable.
         out.send(CATALOG, self.message(body));
     }
 
-    /// Finds the identities that are in no view any more and of whose events nothing lives. O(state), if anything changed since.
+    /// Finds the retired replica IDs that have no live dots here. O(state) if the view or version changed
+    /// since the last call.
     fn find_spent(&mut self) {
         let retired = |replica: &ReplicaId| !self.view.has_replica(*replica);
         let mut replicas: Vec<ReplicaId> = self.version.spans().map(|span| span.replica).collect();
@@ -189,7 +191,7 @@ impl<L: Replicated> Gossip<L> {
         let living = self.state.living();
         replicas.retain(|replica| !living.contains(replica));
         replicas.truncate(FORGETS_MAX);
-        assert!(replicas.iter().all(retired), "no member's identity is spent");
+        assert!(replicas.iter().all(retired), "only retired IDs are spent");
         self.spent = Spent { of: Some((self.view.number, self.version.clone())), replicas };
     }
 }

@@ -1,6 +1,6 @@
-//! What replicas and the catalog say to each other.
+//! The messages between replicas, and between a replica and the catalog.
 //!
-//! On the wire: integers in seven-bit groups, contexts as spans, deltas as their own bytes.
+//! Integers are encoded as varints and versions as spans. Deltas keep their own encoding.
 
 use alloc::vec::Vec;
 
@@ -12,82 +12,84 @@ use super::View;
 use super::config::{DELTAS_MAX, FORGETS_MAX, PARTS_MAX};
 use super::view::{end, put_bytes, take_bool, take_byte, take_bytes};
 
-/// A message: of which group, in which view, and what it says.
+/// A gossip message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
-    /// The group.
+    /// The group that the message belongs to.
     pub group: GroupId,
-    /// The sender's view. Deltas are taken from who is in the same view only.
+    /// The number of the sender's view. Deltas are accepted only from the same view.
     pub view: u64,
-    /// What it says.
+    /// The type and content of the message.
     pub body: Body,
 }
 
-/// Whether a digest wants an answer.
+/// Whether the receiver of a digest should reply with its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ask {
-    /// None; it is an answer itself.
+    /// Do not reply: this digest is itself a reply.
     No,
-    /// If the receiver lacks something, it asks back.
+    /// Reply if the digest has events that the receiver lacks.
     Back,
-    /// A digest in any case: the sender waits for an acknowledgement, or for a place to begin.
+    /// Always reply: the sender is waiting for acknowledgements, or for a version to catch up with.
     Always,
 }
 
-/// What a message says.
+/// The type and content of a [`Message`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
-    /// What the sender has applied, durably.
+    /// The sender's version. It also acknowledges the writes that it includes.
     Digest {
-        /// The events.
+        /// The events that the sender has durably applied.
         version: DotContext,
-        /// Whether it has all that a member must have.
+        /// Whether the sender is serving, so that a joining replica may use `version` as its target.
         serving: bool,
-        /// What it wants to hear.
+        /// Whether the receiver should reply with its own digest.
         ask: Ask,
     },
-    /// Deltas, each of which may be applied by itself, in any order.
+    /// Independent deltas, which may be applied one by one in any order.
     Deltas {
-        /// The sender's clock.
+        /// The sender's hybrid clock.
         stamp: HybridStamp,
-        /// The deltas, encoded.
+        /// The encoded deltas.
         deltas: Vec<Bytes>,
-        /// Whether to answer with a digest: more is to come, or an acknowledgement is waited for.
+        /// Whether to reply with a digest, because more deltas are pending or the sender awaits an
+        /// acknowledgement.
         answer: bool,
     },
-    /// A part of all that the receiver lacked when it sent its digest. The parts of a transfer are applied together or not at all.
+    /// One part of a transfer: a large delta with everything that the receiver's digest lacked. The parts of
+    /// a transfer are applied atomically.
     Part {
-        /// The sender's clock.
+        /// The sender's hybrid clock.
         stamp: HybridStamp,
-        /// Which transfer of the sender.
+        /// The sender's ID for the transfer.
         transfer: u64,
-        /// Which part, from 0.
+        /// The number of this part, from 0.
         index: u32,
-        /// Of how many.
+        /// The total number of parts. A streamed transfer sends `index + 2` until its last part.
         count: u32,
-        /// The part, encoded.
+        /// The encoded part.
         delta: Bytes,
     },
-    /// The part that is wanted next.
+    /// Requests a part of a transfer. A request for part 0 restarts the transfer.
     Next {
-        /// Which transfer.
+        /// The ID of the transfer.
         transfer: u64,
-        /// Which part.
+        /// The number of the requested part.
         index: u32,
     },
-    /// A view, told to who is in an older one.
+    /// A newer view, sent by the catalog or a peer to a replica that has an older one.
     View(View),
-    /// Replica to catalog: how it stands with me.
+    /// Replica to catalog: a periodic status report, which also serves as a heartbeat.
     Report {
-        /// The life of the node's folder.
+        /// The incarnation of the sender's data directory.
         folder: Incarnation,
-        /// Under which identity it counts; `None`: it has none.
+        /// The sender's replica ID, or `None` if it is not in its view.
         replica: Option<ReplicaId>,
-        /// Whether it has all that a member must have.
+        /// Whether the sender has caught up and serves.
         serving: bool,
-        /// What it has applied, durably.
+        /// The events that the sender has durably applied.
         version: DotContext,
-        /// Identities that are in no view any more, of whose events nothing lives here.
+        /// Retired replica IDs that are in the sender's version, but have no live dot in its state.
         spent: Vec<ReplicaId>,
     },
 }
@@ -123,7 +125,7 @@ impl Wire for Message {
                 deltas.iter().for_each(|delta| put_bytes(delta, out));
             }
             Body::Part { stamp, transfer, index, count, delta } => {
-                assert!(index < count && *count <= PARTS_MAX, "a part is one of those that there are");
+                assert!(index < count && *count <= PARTS_MAX, "the part number is in range");
                 out.push(PART);
                 stamp.put(out);
                 varint::put(*transfer, out);
@@ -132,7 +134,7 @@ impl Wire for Message {
                 put_bytes(delta, out);
             }
             Body::Next { transfer, index } => {
-                assert!(*index < PARTS_MAX, "only a part can be next");
+                assert!(*index < PARTS_MAX, "the part number is in range");
                 out.push(NEXT);
                 varint::put(*transfer, out);
                 varint::put(u64::from(*index), out);
@@ -142,7 +144,7 @@ impl Wire for Message {
                 view.put(out);
             }
             Body::Report { folder, replica, serving, version, spent } => {
-                assert!(spent.len() <= FORGETS_MAX, "a report names a bounded number of identities");
+                assert!(spent.len() <= FORGETS_MAX, "spent replica IDs are bounded");
                 out.push(REPORT);
                 varint::put(folder.0, out);
                 out.push(u8::from(*serving) << 1 | u8::from(replica.is_some()));
@@ -181,7 +183,7 @@ fn take_digest(bytes: &mut Bytes) -> Result<Body, DecodeError> {
         0 => Ask::No,
         1 => Ask::Back,
         2 => Ask::Always,
-        _ => return Err(DecodeError::new("what a digest wants to hear")),
+        _ => return Err(DecodeError::new("a digest's reply flag")),
     };
     Ok(Body::Digest { version: DotContext::take(bytes)?, serving: flags & 1 != 0, ask })
 }
@@ -197,7 +199,7 @@ fn take_deltas(bytes: &mut Bytes) -> Result<Body, DecodeError> {
     for _ in 0..count {
         deltas.push(take_bytes(bytes)?);
     }
-    assert!(deltas.len() == count, "all were read");
+    assert!(deltas.len() == count, "every element was decoded");
     Ok(Body::Deltas { stamp, deltas, answer })
 }
 
@@ -206,7 +208,7 @@ fn take_part(bytes: &mut Bytes) -> Result<Body, DecodeError> {
     let transfer = varint::take(bytes)?;
     let (index, count) = (take_u32(bytes)?, take_u32(bytes)?);
     if index >= count || count > PARTS_MAX {
-        return Err(DecodeError::new("a part of a transfer"));
+        return Err(DecodeError::new("a part number in range"));
     }
     assert!(count > 0, "a transfer has a part");
     Ok(Body::Part { stamp, transfer, index, count, delta: take_bytes(bytes)? })
@@ -227,6 +229,6 @@ fn take_report(bytes: &mut Bytes) -> Result<Body, DecodeError> {
     for _ in 0..count {
         spent.push(ReplicaId(varint::take(bytes)?));
     }
-    assert!(spent.len() == count, "all were read");
+    assert!(spent.len() == count, "every element was decoded");
     Ok(Body::Report { folder, replica, serving: flags & 2 != 0, version: DotContext::take(bytes)?, spent })
 }

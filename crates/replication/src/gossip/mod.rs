@@ -1,36 +1,61 @@
-//! Gossip: peer-to-peer replication. Every replica takes reads and writes; what changed spreads from peer to peer, and conflicts are resolved by
-//! the type of the data.
+//! Gossip (multi-master) replication: every replica accepts reads and writes, changes spread from peer to
+//! peer, and the data type resolves conflicts.
 //!
-//! *What it guarantees.* The state is a [`Lattice`](keypact_crdt::Lattice): replicas that have applied the same events are equal, and replicas that
-//! can reach each other, over others too, apply the same events in the end. A write is acknowledged once it is on the own disk and on
-//! those of `acks` peers. It can be lost only if all replicas that have it lose their disks, or are away for longer than the catalog keeps
-//! their place. Nothing that was deleted comes back, whoever comes back.
+//! # Guarantees
 //!
-//! *From.* Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987): push-pull anti-entropy. Almeida, Shoker & Baquero,
-//! "Delta State Replicated Data Types" (2018): deltas, and the condition under which one may be applied. Van Renesse et al., "Efficient
-//! Reconciliation and Flow Control for Anti-Entropy Protocols" (2008): digests, then only what is missing, within a budget.
-//! `docs/protocols/gossip.md` says where we differ.
+//! The state is a [`Lattice`](keypact_crdt::Lattice). Replicas that have applied the same events are equal,
+//! and replicas that can reach each other, even indirectly, eventually apply the same events. A write is
+//! acknowledged once it is on the local disk and on the disks of `acks` peers. It is lost only if every
+//! replica that has it loses its disk, or stays away beyond the catalog's retention limit. Deleted data never
+//! reappears, whichever replica returns.
+//!
+//! # Items
+//!
+//! - To run a replica: [`Gossip`], [`Config`] and the first [`View`].
+//! - To replicate your own type: [`Replicated`] and [`Writer`]. Deliveries carry a [`Change`].
+//! - To change the membership: [`Roster`], which runs in an external configuration service, the *catalog*.
+//! - Plumbing that a driver only passes along: [`Message`], [`Record`], [`Timer`] and [`Recovering`].
+//! - For simulators: [`invariants`].
+//!
+//! # Protocol
+//!
+//! Each write is an *event*, identified by a *dot*: the writer's replica ID and a counter. A replica's
+//! *version* is the set of dots that it has applied, and a *digest* is a message that carries it. A *view* is
+//! a numbered list of the members and their replica IDs.
 //!
 //! ```text
-//!                    a view with me, under a new identity                   has all that a member had
+//!                    a view includes it under a new ID                  has a serving member's version
 //!            ┌─────┐ ────────────────────────────────────▶ ┌─────────┐ ─────────────────────────────▶ ┌─────────┐◀── founder
-//!   blank ──▶│ out │   forgets its state                    │ joining │                                │ serving │
+//!   empty ──▶│ out │   (clears its state)                   │ joining │                                │ serving │
 //!            └─────┘ ◀──────────────────────────────────── └─────────┘                                └─────────┘
-//!               ▲                a view without me                                                        │ a view in which I drain
+//!               ▲                a view excludes it                                                       │ a view drains it
 //!               │                                                                   ┌──────────┐          ▼
-//!               └────────────────────────── a view without me ───────────────────── │ draining │ ◀────────┘  takes no writes
+//!               └────────────────────────── a view excludes it ──────────────────── │ draining │ ◀────────┘  refuses writes
 //!                                                                                   └──────────┘
 //! ```
-//! A round, with all that it may need:
+//!
+//! A complete round of push-pull anti-entropy:
+//!
 //! ```text
-//!   a ── Digest{what I have, ask back} ──▶ b
-//!   a ◀── Deltas{what you lack} ────────── b      few and recent: as they came; else Part, Next, Part, .. of one large delta
-//!   a ◀── Digest{what I have} ──────────── b      only if b lacks something, too
-//!   a ── Deltas{what you lack} ──────────▶ b
+//!   a ── Digest{a's version, Ask::Back} ──▶ b
+//!   a ◀── Deltas{what a lacks} ──────────── b    recent deltas, or else a transfer: Part, Next, Part, ...
+//!   a ◀── Digest{b's version} ───────────── b    only if b also lacks something
+//!   a ── Deltas{what b lacks} ────────────▶ b
 //! ```
 //!
-//! *Reading order.* `config`, `view`, `message`, `record`, `change`; here the dispatch; then `write`, `round`, `transfer`, `stream`, `membership`,
-//! `recovery`; `roster` is the catalog's side; `status` is what others may see.
+//! # References
+//!
+//! Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987), for push-pull
+//! anti-entropy. Almeida, Shoker & Baquero, "Delta State Replicated Data Types" (2018), for deltas and the
+//! condition for applying one. Van Renesse et al., "Efficient Reconciliation and Flow Control for
+//! Anti-Entropy Protocols" (2008), for exchanging digests and then only what is missing, within a budget.
+//! `docs/protocols/gossip.md` lists the differences.
+//!
+//! # Source layout
+//!
+//! `config`, `view`, `message`, `record` and `change` define the data. This file dispatches inputs to
+//! `write`, `round`, `transfer`, `stream` and `membership`. `recovery` rebuilds a replica and `status`
+//! exposes its state. `roster` is the catalog's side.
 
 mod change;
 mod config;
@@ -80,65 +105,69 @@ pub use roster::{NodeRecord, Roster, RosterConfig, RosterRecord};
 pub use status::Counters;
 pub use view::{Forget, Member, View};
 
-/// Under this number the catalog speaks; no node has it.
+/// The node ID that stands for the catalog as a sender or recipient. No member may use it.
 pub const CATALOG: NodeId = NodeId(0);
 
-/// What a replica waits for.
+/// The timers of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Timer {
-    /// Time for a round.
+    /// Starts the next anti-entropy round.
     Round,
-    /// Time to report to the catalog.
+    /// Sends the next report to the catalog.
     Report,
-    /// The oldest write has waited long enough for its acknowledgements.
+    /// The oldest pending write has timed out waiting for acknowledgements.
     Acknowledge,
 }
 
-/// One replica of a group.
+/// One replica of a gossip group that replicates the state `L`.
 ///
-/// Invariants: `version` is the state's; who serves is in its view, under its own identity; what is held has the last indices.
+/// Invariants: `version` is the version of `state`; a serving replica is in its view under its own replica
+/// ID; held changes have the highest indexes.
 #[derive(Debug)]
 pub struct Gossip<L: Replicated> {
     config: Config,
+    /// The incarnation of this node's data directory.
     folder: Incarnation,
     view: View,
-    /// The identity under which `state` was made; kept while it is out, to know what is lost when another one is granted.
+    /// The replica ID under which `state` was built. It is kept while the replica is outside the view, to
+    /// count the events lost when a new ID is assigned.
     replica: Option<ReplicaId>,
-    /// Has all that a member must have.
+    /// Whether the replica is a founder or has caught up with a serving member.
     serving: bool,
     state: L,
     version: DotContext,
     clock: HybridClock,
-    /// The last change that was written.
+    /// The index of the last logged change.
     index: u64,
-    /// Changes that wait for an acknowledgement, or behind one that does.
+    /// Changes not yet delivered, because they or an earlier change await acknowledgements.
     held: VecDeque<Held>,
     recent: Recent,
-    /// Own deltas since the last flush.
+    /// Local deltas since the last flush, still to be pushed to peers.
     fresh: Vec<Bytes>,
     incoming: Option<Incoming>,
     outgoing: BTreeMap<NodeId, Outgoing>,
     streams: Streams<L>,
     progress: Progress,
+    /// The ID of the latest outgoing transfer.
     transfers_begun: u64,
-    /// What a member had when it was first asked: with all of that a newcomer serves.
+    /// The first version that a serving member reported. A joining replica serves once it has all of it.
     target: Option<DotContext>,
-    /// Own events up to here are known to be on another's disk.
+    /// The counter up to which this replica's own events are known to be on another replica's disk.
     spread: u64,
     spent: membership::Spent,
     pace: Pace,
     log: Log,
-    /// What the parent may lack, from recovery to the start.
-    again: Vec<Delivery>,
+    /// Recovered changes that the host may lack, delivered again at the start.
+    redeliveries: Vec<Delivery>,
     counters: Counters,
 }
 
-/// What was written, and what of it is needed.
+/// The state of the write-ahead log and its checkpoints.
 #[derive(Clone, Copy, Debug, Default)]
 struct Log {
     last_append: Lsn,
     bytes_since_checkpoint: usize,
-    /// A checkpoint is being written; it covers everything up to here.
+    /// The last LSN that the checkpoint being written covers, if there is one.
     pending: Option<Lsn>,
     checkpointed: Lsn,
     compact_wanted: bool,
@@ -166,37 +195,40 @@ impl<L: Replicated> Protocol for Gossip<L> {
             Input::Timer(Timer::Round) => self.on_round_timer(context, out),
             Input::Timer(Timer::Report) => self.on_report_timer(context.now_ns, out),
             Input::Timer(Timer::Acknowledge) => self.on_acknowledge_timer(context.now_ns, out),
-            // The gate knows what is durable; nothing here counts it.
+            // The gate tracks durability; the protocol itself does not need to.
             Input::Durable(_) => {}
-            // It may come back at any moment; what it lacks then, its digest says.
+            // The peer may return at any time, and its digest then shows what it lacks.
             Input::Unreachable(peer) => {
                 self.outgoing.remove(&peer);
                 self.streams.abort(&mut self.state, |other, _| other == peer);
             }
             Input::Snapshot(SnapshotInput::Checkpointed { .. }) => self.on_checkpointed(out),
-            Input::Snapshot(_) => unreachable!("no snapshot was asked for"),
+            Input::Snapshot(_) => unreachable!("gossip requests no snapshots"),
             Input::Compact => self.log.compact_wanted = true,
         }
     }
 
     fn flush(&mut self, _context: Context, out: &mut impl Sink<Self>) {
         self.push_fresh(out);
-        self.keep_log_short(out);
+        self.flush_checkpoint(out);
     }
 
     fn assert_invariants(&self) {
-        assert!(!self.serving || self.row().is_some(), "who serves is in its view");
-        assert!(!self.serving || self.row().map(|row| row.replica) == self.replica, "under its own identity");
-        assert!(!self.serving || self.target.is_none(), "who serves waits for nothing");
-        assert!(self.view.number > 0 || self.replica.is_none(), "a view grants identities");
-        assert!(self.row().is_some() || self.incoming.is_none(), "who is out is sent nothing");
-        assert!(self.fresh.is_empty(), "a flush leaves nothing unsaid");
-        assert!(self.held.len() <= self.config.held_max, "what waits is bounded");
-        assert!(self.held.len() as u64 <= self.index, "what waits has an index");
-        assert!(self.held.front().is_none_or(|held| held.wait.is_some()), "nothing waits for nothing");
+        assert!(!self.serving || self.row().is_some(), "a serving replica is in its view");
+        assert!(
+            !self.serving || self.row().map(|row| row.replica) == self.replica,
+            "the view has this replica's ID"
+        );
+        assert!(!self.serving || self.target.is_none(), "a serving replica has caught up");
+        assert!(self.view.number > 0 || self.replica.is_none(), "a replica ID comes from a view");
+        assert!(self.row().is_some() || self.incoming.is_none(), "only a member receives transfers");
+        assert!(self.fresh.is_empty(), "a flush pushes all new deltas");
+        assert!(self.held.len() <= self.config.held_max, "held changes are bounded");
+        assert!(self.held.len() as u64 <= self.index, "every held change has an index");
+        assert!(self.held.front().is_none_or(|held| held.wait.is_some()), "the queue starts with a wait");
         assert!(self.outgoing.len() <= self.config.transfers_max, "transfers are bounded");
-        assert!(self.recent.len_bytes() <= self.config.recent_bytes_max, "what is kept is bounded");
-        assert!(self.log.checkpointed <= self.log.last_append, "a checkpoint covers what was written");
+        assert!(self.recent.len_bytes() <= self.config.recent_bytes_max, "the cache is bounded");
+        assert!(self.log.checkpointed <= self.log.last_append, "a checkpoint is within the log");
         if let Some(incoming) = &self.incoming {
             incoming.assert_invariants(self.config.transfer_bytes_max);
         }
@@ -204,12 +236,13 @@ impl<L: Replicated> Protocol for Gossip<L> {
 }
 
 impl<L: Replicated> Gossip<L> {
-    /// Changes [`Config::acks`]. Waiting writes are judged by the new value from the next digest on.
+    /// Changes [`Config::acks`]. The new value applies to pending writes from the next digest on.
     pub fn set_acks(&mut self, acks: usize) {
         self.config.acks = acks;
     }
 
-    /// Changes [`Config::checkpoint_after_bytes`], so that a parent can keep it proportional to the size of the state.
+    /// Changes [`Config::checkpoint_after_bytes`], so that the host can keep it proportional to the size of
+    /// the state.
     pub fn set_checkpoint_after_bytes(&mut self, bytes: usize) {
         self.config.checkpoint_after_bytes = bytes.max(1);
     }
@@ -225,11 +258,11 @@ impl<L: Replicated> Gossip<L> {
     }
 
     fn start(&mut self, context: Context, out: &mut impl Sink<Self>) {
-        for delivery in core::mem::take(&mut self.again) {
-            // Early: its record was read from the disk.
+        for delivery in core::mem::take(&mut self.redeliveries) {
+            // Early: the record was read from disk, so it is durable.
             out.deliver_early(delivery);
         }
-        assert!(self.again.is_empty(), "each life starts once");
+        assert!(self.redeliveries.is_empty(), "a replica starts once");
         self.begin_rounds(context.now_ns, out);
         if self.config.report_ms > 0 {
             self.on_report_timer(context.now_ns, out);
@@ -252,7 +285,7 @@ impl<L: Replicated> Gossip<L> {
             self.counters.refused_strangers += 1;
             return;
         }
-        assert!(self.replica.is_some() && view == self.view.number, "both are members of one view");
+        assert!(self.replica.is_some() && view == self.view.number, "both are members of the same view");
         match body {
             Body::Digest { version, serving, ask } => {
                 self.on_digest(from, &version, serving, ask, context, out)
@@ -272,20 +305,20 @@ impl<L: Replicated> Gossip<L> {
                 self.on_stream_next(from, (transfer, index), context.now_ns, out);
             }
             Body::Next { transfer, index } => self.on_next(from, transfer, index, context.now_ns, out),
-            Body::View(_) => unreachable!("looked at above"),
-            // To the catalog, not to a replica.
+            Body::View(_) => unreachable!("views were handled above"),
+            // Reports are addressed to the catalog, not to a replica.
             Body::Report { .. } => self.counters.refused_strangers += 1,
         }
     }
 
-    /// There is no one order in which a read could have a place: what is here will do, or nothing. A write's name is its event: as epoch the
-    /// identity, as index the counter.
+    /// Answers stale and session reads. Linearizable reads are refused, because there is no total order. A
+    /// session token is a write's dot, with the replica ID as the epoch and the counter as the index.
     fn on_read(&mut self, id: RequestId, level: ReadLevel, out: &mut impl Sink<Self>) {
         let refused = |why| Reply::Refused { id, why };
-        // Early: a read promises nothing but what the parent has applied when it answers.
+        // Early: a read promises only the state that the host has applied when it answers.
         out.reply_early(match level {
             ReadLevel::Linearizable | ReadLevel::Lease => refused(Refusal::NoQuorum),
-            _ if !self.serving => refused(self.elsewhere()),
+            _ if !self.serving => refused(self.redirect()),
             ReadLevel::Stale => Reply::ReadFrom { id, index: 0 },
             ReadLevel::Session { epoch, index } => self.session_read(id, ReplicaId(epoch), index),
         });
@@ -296,15 +329,15 @@ impl<L: Replicated> Gossip<L> {
         if counter == 0 || seen(Dot::new(writer, counter)) {
             return Reply::ReadFrom { id, index: self.index };
         }
-        // Whoever wrote it has it.
+        // Redirect to the writer, which has the event.
         self.counters.refused_not_seen += 1;
-        assert!(self.serving, "who does not serve sends all reads elsewhere");
+        assert!(self.serving, "only a serving replica reads");
         let leader = self.view.has_replica(writer).then_some(writer.life().0);
         Reply::Refused { id, why: Refusal::NotLeader { leader } }
     }
 
-    /// Not here: perhaps there.
-    fn elsewhere(&mut self) -> Refusal {
+    /// The refusal of a replica that cannot serve a request. It redirects the client to a random peer.
+    fn redirect(&mut self) -> Refusal {
         self.counters.refused_not_serving += 1;
         Refusal::NotLeader { leader: self.pick_peers(1).first().copied() }
     }
@@ -313,8 +346,8 @@ impl<L: Replicated> Gossip<L> {
         Message { group: self.config.group, view: self.view.number, body }
     }
 
-    /// Takes note of another's clock. One that is too far ahead is passed over; what it stamped is taken all the same, since what a
-    /// register shows is decided by causes first.
+    /// Advances the hybrid clock past a peer's timestamp, unless that is too far ahead. The timestamped data
+    /// is accepted either way, because registers order writes by causality before timestamps.
     fn observe(&mut self, stamp: HybridStamp, wall_ms: u64) {
         if self.clock.observe(stamp, wall_ms).is_err() {
             self.counters.stamps_refused += 1;
@@ -323,19 +356,20 @@ impl<L: Replicated> Gossip<L> {
 
     fn append(&mut self, record: Record, bytes: usize, out: &mut impl Sink<Self>) {
         let lsn = out.append(record);
-        assert!(lsn > self.log.last_append, "log sequence numbers rise");
+        assert!(lsn > self.log.last_append, "log sequence numbers increase");
         self.log.last_append = lsn;
         self.log.bytes_since_checkpoint += bytes;
     }
 
-    fn keep_log_short(&mut self, out: &mut impl Sink<Self>) {
+    /// Asks the host for a checkpoint if the log has grown long or one was requested.
+    fn flush_checkpoint(&mut self, out: &mut impl Sink<Self>) {
         let long = self.log.bytes_since_checkpoint >= self.config.checkpoint_after_bytes;
         let worth_it = self.log.compact_wanted && self.log.last_append > self.log.checkpointed;
         // A checkpoint would release the logged parts of a repair that has not committed yet.
         if self.log.pending.is_some() || self.streams.source().is_some() || !(long || worth_it) {
             return;
         }
-        assert!(self.log.last_append >= self.log.checkpointed, "a checkpoint covers what was written");
+        assert!(self.log.last_append >= self.log.checkpointed, "a checkpoint is within the log");
         self.log.bytes_since_checkpoint = 0;
         self.log.compact_wanted = false;
         self.log.pending = Some(self.log.last_append);
@@ -346,7 +380,10 @@ impl<L: Replicated> Gossip<L> {
     fn meta(&self) -> Bytes {
         let (mut state, mut held) = (Vec::new(), Vec::new());
         if !L::STREAMED {
-            assert!(self.held.back().is_none_or(|held| held.index == self.index), "what is held comes last");
+            assert!(
+                self.held.back().is_none_or(|held| held.index == self.index),
+                "held changes are the latest"
+            );
             self.state.encode(&mut state);
             held.extend(self.held.iter().map(|held| held.change.clone()));
         }
@@ -366,8 +403,8 @@ impl<L: Replicated> Gossip<L> {
     }
 
     fn on_checkpointed(&mut self, out: &mut impl Sink<Self>) {
-        let covers = self.log.pending.take().expect("a checkpoint was asked for");
-        assert!(covers >= self.log.checkpointed, "checkpoints are written in order");
+        let covers = self.log.pending.take().expect("a checkpoint was requested");
+        assert!(covers >= self.log.checkpointed, "checkpoints complete in order");
         self.log.checkpointed = covers;
         out.drop_log_before(covers.next());
     }

@@ -1,4 +1,4 @@
-//! What a replica writes to its log, and into its checkpoints.
+//! The records that a replica writes to the write-ahead log, and the metadata of its checkpoints.
 
 use alloc::vec::Vec;
 
@@ -10,40 +10,42 @@ use super::View;
 use super::config::PARTS_MAX;
 use super::view::{end, put_bytes, take_bool, take_byte, take_bytes};
 
-/// One record.
+/// A record in a gossip replica's write-ahead log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
-    /// A part of a transfer that came before the record that makes it count. It takes an index, too.
+    /// A part of a transfer other than the last. It takes effect, and gets its index, only with the
+    /// [`Record::Applied`] that completes the transfer.
     Part {
-        /// The delta, encoded.
+        /// The encoded part.
         delta: Bytes,
     },
-    /// A delta was joined, with the parts before it.
+    /// A delta was applied. If it completes a transfer, the preceding [`Record::Part`]s were applied with it.
     Applied {
-        /// The delivery's index; the other parts have those before it.
+        /// The index of this change. The other parts of a transfer have the indexes directly before it.
         index: u64,
-        /// The clock after it.
+        /// The hybrid clock after the change.
         stamp: HybridStamp,
-        /// Of how many parts of a transfer this is the last. 0: no transfer's, so it may be joined by itself, here and anywhere else.
+        /// The number of parts in the transfer that this delta completes; 0 for an independent delta, which
+        /// any replica may apply on its own.
         parts: u32,
-        /// The delta, encoded.
+        /// The encoded delta.
         delta: Bytes,
     },
-    /// This view was entered; what it changes takes the indices after `index`.
+    /// The replica entered a view. The changes that this causes get the indexes after `index`.
     View {
-        /// The index before.
+        /// The index of the last change before the view.
         index: u64,
-        /// The view.
+        /// The view that was entered.
         view: View,
     },
-    /// Under this identity the replica has all that a member must have.
+    /// The replica caught up and began to serve.
     Serving {
-        /// Which.
+        /// The replica ID under which it caught up.
         replica: ReplicaId,
     },
-    /// First in a folder whose disk was lost: which life of the folder it is.
+    /// The first record in a data directory that replaces a lost one.
     Folder {
-        /// Which.
+        /// The incarnation of the new data directory.
         folder: Incarnation,
     },
 }
@@ -98,7 +100,7 @@ impl Wire for Record {
     }
 }
 
-/// What a checkpoint says beside the parent's state: all that the log before it said.
+/// A checkpoint's metadata: the protocol state that replaces the log before the checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Meta {
     pub(super) folder: Incarnation,
@@ -106,17 +108,18 @@ pub(super) struct Meta {
     pub(super) replica: Option<ReplicaId>,
     pub(super) serving: bool,
     pub(super) stamp: HybridStamp,
-    /// The last change that is in `state`.
+    /// The index of the last change included in `state`.
     pub(super) index: u64,
-    /// The last of them, that were not yet given to the parent.
+    /// The most recent changes, which had not been delivered to the host yet.
     pub(super) held: Vec<Bytes>,
+    /// The encoded state; empty if it is streamed.
     pub(super) state: Bytes,
 }
 
 impl Wire for Meta {
     fn encode(&self, out: &mut Vec<u8>) {
-        assert!(self.held.len() as u64 <= self.index, "what is held has an index");
-        assert!(!self.serving || self.replica.is_some(), "who serves has an identity");
+        assert!(self.held.len() as u64 <= self.index, "every held change has an index");
+        assert!(!self.serving || self.replica.is_some(), "a serving replica has an ID");
         varint::put(self.folder.0, out);
         self.view.put(out);
         out.push(u8::from(self.replica.is_some()));
@@ -144,7 +147,7 @@ impl Wire for Meta {
         if held.len() as u64 > index {
             return Err(DecodeError::new("an index for each change"));
         }
-        assert!(held.len() == count, "all were read");
+        assert!(held.len() == count, "every element was decoded");
         let state = take_bytes(bytes)?;
         end(bytes)?;
         Ok(Meta { folder, view, replica, serving, stamp, index, held, state })

@@ -1,4 +1,4 @@
-//! From the log back to a replica.
+//! Recovery from the checkpoint and the write-ahead log.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -15,11 +15,12 @@ use super::record::{Meta, Record};
 use super::round::Pace;
 use super::{Config, Counters, Gossip, Log, Progress, Streams, View};
 
-/// A replica on its way back.
+/// A [`Gossip`] replica during recovery. Replay its records with [`Recover::replay`], then call
+/// [`Recover::finish`].
 #[derive(Debug)]
 pub struct Recovering<L: Replicated> {
     replica: Gossip<L>,
-    /// Parts whose last has not come yet.
+    /// The parts of a transfer whose final record has not been replayed yet.
     parts: Vec<Bytes>,
 }
 
@@ -37,9 +38,9 @@ impl<L: Replicated> Recovering<L> {
             return Err(error(wrong.what(), Lsn::ZERO));
         }
         let mut replica = blank(config, seed);
-        replica.found_group();
+        replica.bootstrap();
         if let Some(meta) = checkpoint {
-            let bad = |_| error("a checkpoint that is no gossip replica's", Lsn::ZERO);
+            let bad = |_| error("invalid gossip checkpoint metadata", Lsn::ZERO);
             let meta = Meta::decode(meta).map_err(bad)?;
             if !L::STREAMED {
                 replica.state = L::decode(meta.state).map_err(bad)?;
@@ -51,16 +52,16 @@ impl<L: Replicated> Recovering<L> {
             replica.serving = meta.serving;
             replica.clock = HybridClock::resume(meta.stamp, replica.config.drift_max_ms);
             replica.index = meta.index;
-            assert!(meta.held.len() as u64 <= meta.index, "what was held has an index");
+            assert!(meta.held.len() as u64 <= meta.index, "every held change has an index");
             let first = meta.index + 1 - meta.held.len() as u64;
             for (index, change) in (first..).zip(meta.held) {
-                replica.again.push(replica.delivery(index, change, None));
+                replica.redeliveries.push(replica.delivery(index, change, None));
             }
         }
         Ok(Recovering { replica, parts: Vec::new() })
     }
 
-    /// Installs the state that the parent stored with the checkpoint ([`Replicated::STREAMED`]).
+    /// Installs the state that the host stored with the checkpoint ([`Replicated::STREAMED`]).
     ///
     /// # Panics
     /// If a record was already replayed.
@@ -70,16 +71,18 @@ impl<L: Replicated> Recovering<L> {
         self.replica.state = state;
     }
 
-    fn give_again(&mut self, index: u64, change: &Change) {
+    /// Queues a recovered change for delivery at the start.
+    fn redeliver(&mut self, index: u64, change: &Change) {
         if L::STREAMED {
             return;
         }
         let mut bytes = Vec::new();
         change.encode(&mut bytes);
         let delivery = self.replica.delivery(index, Bytes::from(bytes), None);
-        self.replica.again.push(delivery);
+        self.replica.redeliveries.push(delivery);
     }
 
+    /// Replays a [`Record::Applied`], together with the parts that it commits.
     fn applied(
         &mut self,
         (index, stamp, parts): (u64, HybridStamp, u32),
@@ -89,34 +92,35 @@ impl<L: Replicated> Recovering<L> {
         // Other deltas are logged between the parts of a streamed repair.
         let mut before = if parts > 0 { core::mem::take(&mut self.parts) } else { Vec::new() };
         if index <= self.replica.index {
-            // The checkpoint has it.
+            // The checkpoint already includes it.
             return Ok(());
         }
         let others = parts.saturating_sub(1);
-        // Those of a transfer that a crash cut off stand before them, and count no more.
+        // Earlier parts belong to a transfer that a crash interrupted, and are discarded.
         before.drain(..before.len().saturating_sub(others as usize));
         if before.len() != others as usize || index != self.replica.index + u64::from(others) + 1 {
-            return Err(error("a change that leaves a gap", lsn));
+            return Err(error("a gap before a change", lsn));
         }
-        // A transfer was made for this replica's digest: even if it had one part only, nobody else may be given it.
-        let may_be_given_on = parts == 0;
-        assert!(index > self.replica.index, "indices rise");
+        // A transfer is relative to this replica's digest, so it must not be cached for peers, even if it had
+        // only one part.
+        let is_independent = parts == 0;
+        assert!(index > self.replica.index, "indexes increase");
         for bytes in before.into_iter().chain([delta]) {
-            let bad = |_| error("a delta of another type", lsn);
+            let bad = |_| error("a delta that cannot be decoded", lsn);
             let delta = L::Delta::decode(bytes.clone()).map_err(bad)?;
             let events = delta.events();
             self.replica.state.apply(delta);
             if L::STREAMED {
                 self.replica.log.bytes_since_checkpoint += bytes.len();
             }
-            if may_be_given_on {
+            if is_independent {
                 self.replica.recent.insert(&events, bytes.clone());
             }
             self.replica.index += 1;
             self.replica.clock = HybridClock::resume(stamp, self.replica.config.drift_max_ms);
-            self.give_again(self.replica.index, &Change::Join(bytes));
+            self.redeliver(self.replica.index, &Change::Join(bytes));
         }
-        assert!(self.replica.index == index, "the parts have the indices before it");
+        assert!(self.replica.index == index, "the parts precede the record's index");
         self.replica.version = self.replica.state.version();
         Ok(())
     }
@@ -126,19 +130,19 @@ impl<L: Replicated> Recovering<L> {
             return Ok(());
         }
         if index != self.replica.index {
-            return Err(error("a view that leaves a gap", lsn));
+            return Err(error("a gap before a view", lsn));
         }
         let number = view.number;
         for change in self.replica.enter(view) {
             self.replica.index += 1;
-            self.give_again(self.replica.index, &change);
+            self.redeliver(self.replica.index, &change);
         }
         assert!(self.replica.view.number == number, "the view was entered");
         Ok(())
     }
 }
 
-/// Nothing known yet.
+/// A replica with no state and no view.
 fn blank<L: Replicated>(config: Config, seed: u64) -> Gossip<L> {
     Gossip {
         folder: config.folder,
@@ -156,28 +160,29 @@ fn blank<L: Replicated>(config: Config, seed: u64) -> Gossip<L> {
         outgoing: BTreeMap::new(),
         streams: Streams::default(),
         progress: Progress::default(),
-        // Two lives of a replica must not number their transfers alike.
+        // A restarted replica must not reuse its transfer IDs.
         transfers_begun: seed >> 16,
         target: None,
         spread: 0,
         spent: Spent::default(),
         pace: Pace::new(seed),
         log: Log::default(),
-        again: Vec::new(),
+        redeliveries: Vec::new(),
         counters: Counters::default(),
         config,
     }
 }
 
 impl<L: Replicated> Gossip<L> {
-    /// Who stands in the first view with this folder is a founder: the group begins with it. All others know no view yet.
-    fn found_group(&mut self) {
+    /// Makes this replica a serving founder if the first view lists it with its data directory. Otherwise it
+    /// starts without a view.
+    fn bootstrap(&mut self) {
         let first_view = &self.config.first_view;
         let row = first_view.row(self.config.id).filter(|row| row.folder == self.folder);
         self.replica = row.map(|row| row.replica);
         self.serving = row.is_some();
         self.view = if self.serving { first_view.clone() } else { View::none() };
-        assert!(self.index == 0, "what makes a founder comes first in its folder");
+        assert!(self.index == 0, "bootstrap precedes all changes");
     }
 }
 
@@ -199,7 +204,7 @@ impl<L: Replicated> Recover<Gossip<L>> for Recovering<L> {
             Record::Folder { folder } => {
                 if folder > self.replica.folder {
                     self.replica.folder = folder;
-                    self.replica.found_group();
+                    self.replica.bootstrap();
                 }
             }
         }
@@ -210,8 +215,8 @@ impl<L: Replicated> Recover<Gossip<L>> for Recovering<L> {
         let Recovering { mut replica, .. } = self;
         replica.version = replica.state.version();
         replica.progress = Progress::new(&replica.version);
-        assert!(!replica.serving || replica.row().is_some(), "who serves is in its view");
-        assert!(replica.again.len() as u64 <= replica.index, "what is given again has an index");
+        assert!(!replica.serving || replica.row().is_some(), "a serving replica is in its view");
+        assert!(replica.redeliveries.len() as u64 <= replica.index, "every redelivery has an index");
         replica
     }
 }

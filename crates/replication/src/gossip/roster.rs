@@ -1,14 +1,16 @@
-//! The catalog's side: who is in the group, as a pure value that the catalog keeps.
+//! The catalog's side of gossip: the group's membership, as a value without clocks or I/O.
 //!
-//! It makes one view after the other: admits newcomers and those who come back without a disk, each under an identity that was never granted
-//! before; takes out who drains once others have what it has, and who was silent for longer than the retention limit; and orders the
-//! names of a retired identity's events to be dropped, once nobody can bring one of them any more.
+//! The roster issues a sequence of views. It admits new nodes, and nodes that lost their disks, under replica
+//! IDs that were never used before. It removes a draining member once others have its events, and a member
+//! that stays silent beyond the retention limit. It also tells members to forget the dots of a retired
+//! replica ID once none of them can reappear.
 //!
-//! *When a name may be dropped.* Let R be an identity of no member. If every member has reported *in the present view* that it has applied the
-//! same events of R, and that none of them lives there, then no member can ever hold a live dot of R again: who had an event of R
-//! beyond these, had it when it entered the view, and would have reported it; and what was sent in older views is refused. So nobody
-//! will have to be told that these dots were removed. Whoever is away holds this up, until the retention limit; who then comes back
-//! does so with nothing, under another identity.
+//! Forgetting is safe for the following reason. Let R be a replica ID that no member has. Suppose that every
+//! member has reported, *in the current view*, the same events of R and no live dot of R. A member with any
+//! further event of R would have had it when it entered the view, and would have reported it, and messages
+//! from older views are rejected. So no member can hold a live dot of R again, and none needs to learn that
+//! these dots were removed. An absent member delays this until the retention limit; if it returns later, it
+//! starts empty under a new ID.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -21,86 +23,95 @@ use super::config::{FORGETS_KEPT, FORGETS_MAX, MEMBERS_MAX};
 use super::view::{end, take_bool};
 use super::{Body, Forget, Member, Message, View};
 
-/// What the catalog has decided of a group.
+/// The membership policy of a [`Roster`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RosterConfig {
-    /// The group.
+    /// The group's ID. Reports for other groups are ignored.
     pub group: GroupId,
-    /// A member that is silent for longer loses its place, nanoseconds.
+    /// How long a member may go without reporting before it is removed, in nanoseconds.
     pub retention_ns: u64,
-    /// Nobody loses its place for being silent if fewer than so many others would be left that serve.
+    /// A silent member is removed only if at least this many other members, and at least one, are serving. A
+    /// draining member also waits for this many, unless fewer are wanted.
     pub serving_min: usize,
-    /// How many peers have an acknowledged write: one more must have all that a member has that leaves.
+    /// The replicas' [`Config::acks`](super::Config::acks). A draining member leaves only when `acks + 1`
+    /// serving members, or all of them, have its events.
     pub acks: usize,
-    /// Identities whose events are known in the group, at most. Beyond it nobody is admitted.
+    /// The maximum number of replica IDs known in the group, including retired ones that are not yet
+    /// forgotten. At this limit no node is admitted.
     pub replicas_max: usize,
 }
 
-/// What must not be forgotten: write it down before a view is told.
+/// The durable state of a [`Roster`]. Save it before announcing a new view.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RosterRecord {
-    /// The present view.
+    /// The current view.
     pub view: View,
-    /// Every node that was ever admitted: the last identity's number, the folder, and whether it shall be a member.
+    /// Every node that was ever admitted or asked to join.
     pub nodes: Vec<(NodeId, NodeRecord)>,
 }
 
-/// What is known of a node.
+/// What the roster remembers about a node, even after it leaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NodeRecord {
-    /// The last identity that it was granted.
+    /// The last replica ID assigned to the node. The next one is derived from it.
     pub replica: ReplicaId,
-    /// The folder that it had then.
+    /// The incarnation of the node's data directory when that ID was assigned.
     pub folder: Incarnation,
-    /// Whether it shall be a member.
+    /// Whether the node should be a member, and so is admitted when it reports.
     pub wanted: bool,
 }
 
-/// What a member reported last.
+/// A member's latest report.
 #[derive(Clone, Debug)]
-struct Heard {
+struct Report {
     view: u64,
     serving: bool,
     version: DotContext,
     spent: Vec<ReplicaId>,
 }
 
-/// The roster of one group.
+/// The catalog's record of one gossip group. It issues the views that admit, drain and remove members.
 ///
-/// Invariant: no identity stands in two views with another between them that lacks it.
+/// Pass it the replicas' reports with [`Roster::hear`], and call [`Roster::tick`] regularly. Whenever the
+/// view changes, save [`Roster::record`] and then send [`Roster::message`] to the members.
+///
+/// Invariant: a replica ID that leaves the view never returns.
 #[derive(Clone, Debug)]
 pub struct Roster {
     config: RosterConfig,
     view: View,
     nodes: BTreeMap<NodeId, NodeRecord>,
-    heard: BTreeMap<NodeId, Heard>,
-    /// When a node last spoke, in its present place.
-    spoke_ns: BTreeMap<NodeId, u64>,
-    /// How many identities were ordered to be forgotten.
+    heard: BTreeMap<NodeId, Report>,
+    /// When each member last reported from its current data directory.
+    reported_ns: BTreeMap<NodeId, u64>,
+    /// The number of retired replica IDs that members were told to forget.
     pub forgotten: u64,
-    /// How many members were taken out for being silent.
+    /// The number of members removed for exceeding the retention limit.
     pub expelled: u64,
-    /// How many members have left after draining.
+    /// The number of members that left after draining.
     pub left: u64,
-    /// How many were admitted beside the founders.
+    /// The number of admissions, not counting the founders.
     pub admitted: u64,
 }
 
 impl Roster {
-    /// The roster of a group that begins with this view.
+    /// The roster of a new group that starts with `first_view`.
+    ///
+    /// # Panics
+    /// If the view lists a node twice, or has more than `replicas_max` members.
     #[must_use]
     pub fn new(config: RosterConfig, first_view: View) -> Roster {
         let known =
             |row: &Member| (row.node, NodeRecord { replica: row.replica, folder: row.folder, wanted: true });
         let nodes: BTreeMap<NodeId, NodeRecord> = first_view.members.iter().map(known).collect();
-        assert!(nodes.len() == first_view.members.len(), "each founder stands once");
-        assert!(config.replicas_max >= nodes.len(), "founders need identities");
+        assert!(nodes.len() == first_view.members.len(), "each founder is listed once");
+        assert!(config.replicas_max >= nodes.len(), "replicas_max covers the founders");
         Roster {
             config,
             view: first_view,
             nodes,
             heard: BTreeMap::new(),
-            spoke_ns: BTreeMap::new(),
+            reported_ns: BTreeMap::new(),
             forgotten: 0,
             expelled: 0,
             left: 0,
@@ -108,47 +119,51 @@ impl Roster {
         }
     }
 
-    /// Goes on after what was written down last.
+    /// Restores the saved state after a restart, and discards all reports. Call [`Roster::start`] afterwards.
+    ///
+    /// # Panics
+    /// If the record's view is older than the current one, or has a member that `nodes` lacks.
     pub fn resume(&mut self, record: RosterRecord) {
-        assert!(record.view.number >= self.view.number, "views are made in order");
+        assert!(record.view.number >= self.view.number, "view numbers never decrease");
         self.view = record.view;
         self.nodes = record.nodes.into_iter().collect();
         self.heard.clear();
-        self.spoke_ns.clear();
+        self.reported_ns.clear();
         assert!(self.view.members.iter().all(|row| self.nodes.contains_key(&row.node)), "members are known");
     }
 
-    /// What to write down.
+    /// The state to save durably.
     #[must_use]
     pub fn record(&self) -> RosterRecord {
         RosterRecord { view: self.view.clone(), nodes: self.nodes.iter().map(|(n, r)| (*n, *r)).collect() }
     }
 
-    /// The present view.
+    /// The current view.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// The present view, as it is told.
+    /// The message that announces the current view to a replica.
     #[must_use]
     pub fn message(&self) -> Message {
         Message { group: self.config.group, view: self.view.number, body: Body::View(self.view.clone()) }
     }
 
-    /// Begins to count silence: nobody is silent yet.
+    /// Starts the retention timeout of every member at `now_ns`.
     pub fn start(&mut self, now_ns: u64) {
-        self.spoke_ns = self.view.members.iter().map(|row| (row.node, now_ns)).collect();
+        self.reported_ns = self.view.members.iter().map(|row| (row.node, now_ns)).collect();
     }
 
-    /// Wants a node to be a member, now or once it reports.
+    /// Marks `node` as wanted, so that it is admitted when it next reports. The view does not change yet.
     pub fn join(&mut self, node: NodeId) {
         let unknown =
             || NodeRecord { replica: ReplicaId(node.0 << 16), folder: Incarnation(0), wanted: true };
         self.nodes.entry(node).or_insert_with(unknown).wanted = true;
     }
 
-    /// Begins to take a member out: it takes no more writes, and leaves once others have what it has. Whether there is a new view.
+    /// Starts removing a member: it refuses writes, and leaves once other members have its events. Returns
+    /// whether the view changed.
     pub fn drain(&mut self, node: NodeId) -> bool {
         let Some(known) = self.nodes.get_mut(&node) else { return false };
         known.wanted = false;
@@ -161,7 +176,7 @@ impl Roster {
         });
         let members = members.collect();
         self.next_view(members);
-        assert!(self.view.row(node).is_some_and(|row| row.draining), "it drains from this view on");
+        assert!(self.view.row(node).is_some_and(|row| row.draining), "the member is now draining");
         true
     }
 
@@ -199,7 +214,9 @@ impl Roster {
         self.config.acks = acks;
     }
 
-    /// Takes a report. Whether there is a new view.
+    /// Handles a [`Body::Report`] from a replica, which may lead to admissions, removals or forgotten dots.
+    /// Other messages are ignored. Returns whether the view changed.
+    #[doc(alias = "handle_report")]
     pub fn hear(&mut self, from: NodeId, message: &Message, now_ns: u64) -> bool {
         let Body::Report { folder, replica, serving, version, spent } = &message.body else { return false };
         if message.group != self.config.group || message.view > self.view.number {
@@ -207,35 +224,37 @@ impl Roster {
         }
         let known = self.nodes.get(&from).copied();
         if known.is_some_and(|known| *folder < known.folder) && !planted(Plant::GossipOldFolderHeard) {
-            // Of an earlier folder, come late.
+            // A delayed report from an earlier data directory.
             return false;
         }
         let before = self.view.number;
         match self.view.row(from) {
             Some(row) if row.folder == *folder => {
-                self.spoke_ns.insert(from, now_ns);
+                self.reported_ns.insert(from, now_ns);
                 if *replica == Some(row.replica) {
                     let (serving, version, spent) = (*serving, version.clone(), spent.clone());
-                    self.heard.insert(from, Heard { view: message.view, serving, version, spent });
+                    self.heard.insert(from, Report { view: message.view, serving, version, spent });
                 }
             }
-            // Its disk was lost, or it lost its place.
+            // The node is new, has lost its disk, or was removed from the view.
             _ if known.is_some_and(|known| known.wanted) => self.admit(from, *folder, now_ns),
             Some(_) => self.remove(from),
             None => {}
         }
         self.settle(now_ns);
-        assert!(self.view.number >= before, "views are made in order");
+        assert!(self.view.number >= before, "view numbers never decrease");
         self.view.number > before
     }
 
-    /// Looks for those who were silent for too long. Whether there is a new view.
+    /// Removes members that have finished draining or exceeded the retention limit, and forgets spent replica
+    /// IDs. Returns whether the view changed.
     pub fn tick(&mut self, now_ns: u64) -> bool {
         let before = self.view.number;
         self.settle(now_ns);
         self.view.number > before
     }
 
+    /// Adds `node` to the view under a new replica ID, unless a limit prevents it.
     fn admit(&mut self, node: NodeId, folder: Incarnation, now_ns: u64) {
         let known = self.nodes[&node];
         let last = known.replica.life().1;
@@ -248,14 +267,14 @@ impl Roster {
         members.sort_by_key(|row| row.node);
         self.nodes.insert(node, NodeRecord { replica, folder, wanted: true });
         self.heard.remove(&node);
-        self.spoke_ns.insert(node, now_ns);
+        self.reported_ns.insert(node, now_ns);
         self.admitted += 1;
         self.next_view(members);
-        assert!(self.view.has_replica(replica), "who was admitted is in");
+        assert!(self.view.has_replica(replica), "the admitted replica is in the view");
         assert!(self.view.members.len() <= MEMBERS_MAX, "members are bounded");
     }
 
-    /// Identities of which some member knows events, the members' own included.
+    /// The number of replica IDs that belong to a member or appear in a member's version.
     fn replicas_known(&self) -> usize {
         let mut replicas: Vec<ReplicaId> =
             self.heard.values().flat_map(|heard| heard.version.spans()).map(|span| span.replica).collect();
@@ -268,27 +287,28 @@ impl Roster {
     fn remove(&mut self, node: NodeId) {
         let others = self.view.members.iter().filter(|row| row.node != node);
         let members: Vec<Member> = others.copied().collect();
-        assert!(members.len() < self.view.members.len(), "only members are taken out");
+        assert!(members.len() < self.view.members.len(), "only a member is removed");
         self.heard.remove(&node);
-        self.spoke_ns.remove(&node);
+        self.reported_ns.remove(&node);
         self.next_view(members);
-        assert!(self.view.row(node).is_none(), "who was taken out is out");
+        assert!(self.view.row(node).is_none(), "the removed node left the view");
     }
 
     fn next_view(&mut self, members: Vec<Member>) {
-        assert!(members.is_sorted_by(|a, b| a.node < b.node), "members are in order, each once");
+        assert!(members.is_sorted_by(|a, b| a.node < b.node), "members are sorted and distinct");
         let mut forgets = core::mem::take(&mut self.view.forgets);
-        // Who has entered a view has done what it ordered. The newest stay for the sessions that have seen these events.
+        // A member that has entered a view has forgotten what the view lists. The most recent spans are kept
+        // for sessions that saw those events.
         let entered = |row: &Member| self.heard.get(&row.node).map_or(0, |heard| heard.view);
         let all_entered = self.view.members.iter().map(entered).min().unwrap_or(0);
-        assert!(all_entered <= self.view.number, "nobody is ahead of the catalog");
+        assert!(all_entered <= self.view.number, "no member is ahead of the catalog");
         let spare = forgets.len().saturating_sub(FORGETS_KEPT);
         let done = forgets[..spare].partition_point(|forget| forget.view <= all_entered);
         forgets.drain(..done);
         self.view = View { number: self.view.number + 1, members: members.into(), forgets };
     }
 
-    /// Does what has become possible.
+    /// Makes every view change that the latest reports allow.
     fn settle(&mut self, now_ns: u64) {
         while let Some(node) = self.drained() {
             self.left += 1;
@@ -301,20 +321,21 @@ impl Roster {
         self.forget_spent();
     }
 
-    /// Somebody who drains, and whose version others have: as many as have an acknowledged write, or all there are.
+    /// A draining member that may leave, because `acks + 1` serving members, or all of them, have its events.
     fn drained(&self) -> Option<NodeId> {
         let drained = self.view.members.iter().filter(|row| row.draining).find(|row| {
-            let present = |own: &&Heard| own.view == self.view.number || planted(Plant::GossipOldViewCounts);
+            let present = |own: &&Report| own.view == self.view.number || planted(Plant::GossipOldViewCounts);
             let Some(own) = self.heard.get(&row.node).filter(present) else { return false };
             let others = self.view.members.iter().filter(|other| !other.draining);
-            let others: Vec<&Heard> = others.filter_map(|other| self.heard.get(&other.node)).collect();
+            let others: Vec<&Report> = others.filter_map(|other| self.heard.get(&other.node)).collect();
             let serving = others.iter().filter(|other| other.serving).count();
-            let covers = |other: &&&Heard| {
+            let covers = |other: &&&Report| {
                 other.serving && other.view == own.view && other.version.contains_all(&own.version)
             };
             let uncovered = planted(Plant::GossipDrainedUncovered);
             let covering = others.iter().filter(|other| uncovered || covers(other)).count();
-            // Who is wanted and does not serve may be on its way in; if all others were lost meanwhile, nobody would be left to bring it here.
+            // A wanted node that does not serve yet may still be joining. If the others were lost meanwhile,
+            // no member would be left to catch it up.
             let drains = |node: NodeId| self.view.row(node).is_some_and(|row| row.draining);
             let wanted = self.nodes.iter().filter(|(node, known)| known.wanted && !drains(**node)).count();
             let enough = serving >= self.config.serving_min.min(wanted);
@@ -323,37 +344,39 @@ impl Roster {
         drained.map(|row| row.node)
     }
 
-    /// Somebody who was silent for longer than the retention limit, if enough others serve.
+    /// A member that has been silent beyond the retention limit, provided that enough others serve.
     fn silent(&self, now_ns: u64) -> Option<NodeId> {
         let is_silent = |node: &NodeId| {
-            let spoke_ns = self.spoke_ns.get(node).copied().unwrap_or(now_ns);
-            now_ns.saturating_sub(spoke_ns) > self.config.retention_ns
+            let reported_ns = self.reported_ns.get(node).copied().unwrap_or(now_ns);
+            now_ns.saturating_sub(reported_ns) > self.config.retention_ns
         };
         let serves =
             |node: NodeId| !is_silent(&node) && self.heard.get(&node).is_some_and(|heard| heard.serving);
         let members = || self.view.members.iter().map(|row| row.node);
         let silent = members().find(is_silent)?;
-        assert!(self.spoke_ns.contains_key(&silent), "silence is counted from a moment");
+        assert!(self.reported_ns.contains_key(&silent), "a silent member has a last report time");
         let left = members().filter(|node| *node != silent && serves(*node)).count();
-        assert!(left < self.view.members.len(), "the silent one is not among them");
+        assert!(left < self.view.members.len(), "the silent member is not counted");
         (left >= self.config.serving_min.max(1)).then_some(silent)
     }
 
-    /// Orders the names of retired identities' events to be dropped, where nobody can bring one any more; see the module's documentation.
+    /// Issues a view that forgets the retired replica IDs whose dots cannot reappear. The module
+    /// documentation gives the argument.
     fn forget_spent(&mut self) {
-        let present = |heard: &&Heard| heard.view == self.view.number || planted(Plant::GossipOldViewForgets);
+        let present =
+            |heard: &&Report| heard.view == self.view.number || planted(Plant::GossipOldViewForgets);
         let reports = self.view.members.iter().filter_map(|row| self.heard.get(&row.node));
-        let reports: Vec<&Heard> = reports.filter(present).collect();
+        let reports: Vec<&Report> = reports.filter(present).collect();
         let missing = reports.len() < self.view.members.len();
         if reports.is_empty() || (missing && !planted(Plant::GossipContextDroppedEarly)) {
             return;
         }
-        let events_of = |heard: &Heard, replica: ReplicaId| -> DotContext {
+        let events_of = |heard: &Report, replica: ReplicaId| -> DotContext {
             heard.version.spans().filter(|span| span.replica == replica).collect()
         };
         let everywhere = |replica: &ReplicaId| {
             let first = events_of(reports[0], *replica);
-            let agrees = |heard: &&Heard| {
+            let agrees = |heard: &&Report| {
                 let known = events_of(heard, *replica);
                 known == first && (known.is_empty() || heard.spent.contains(replica))
             };
@@ -364,24 +387,24 @@ impl Roster {
         spent.sort_unstable();
         spent.dedup();
         spent.retain(|replica| !self.view.has_replica(*replica) && everywhere(replica));
-        // All members know the same ones.
+        // All members report the same events for these IDs.
         let known = reports.iter().fold(DotContext::new(), |known, heard| known.union(&heard.version));
-        let names = known.spans().filter(|span| spent.binary_search(&span.replica).is_ok());
-        let room = FORGETS_MAX.saturating_sub(self.view.forgets.len());
-        let names: Vec<Span> = names.take(room).collect();
-        if names.is_empty() {
+        let spans = known.spans().filter(|span| spent.binary_search(&span.replica).is_ok());
+        let capacity = FORGETS_MAX.saturating_sub(self.view.forgets.len());
+        let spans: Vec<Span> = spans.take(capacity).collect();
+        if spans.is_empty() {
             return;
         }
         assert!(
-            names.iter().all(|span| !self.view.has_replica(span.replica)),
-            "members' events are not forgotten"
+            spans.iter().all(|span| !self.view.has_replica(span.replica)),
+            "a member's events are never forgotten"
         );
-        self.forgotten += names.chunk_by(|a, b| a.replica == b.replica).count() as u64;
+        self.forgotten += spans.chunk_by(|a, b| a.replica == b.replica).count() as u64;
         let members = self.view.members.to_vec();
         self.next_view(members);
         let view = self.view.number;
-        self.view.forgets.extend(names.into_iter().map(|events| Forget { view, events }));
-        assert!(self.view.forgets.len() <= FORGETS_MAX, "a view orders a bounded number to be forgotten");
+        self.view.forgets.extend(spans.into_iter().map(|events| Forget { view, events }));
+        assert!(self.view.forgets.len() <= FORGETS_MAX, "forgotten spans are bounded");
     }
 }
 

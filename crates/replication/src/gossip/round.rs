@@ -1,4 +1,4 @@
-//! Rounds: digests, and what they show to be missing.
+//! Anti-entropy rounds: exchanging digests, and sending the deltas that they show to be missing.
 
 use alloc::vec::Vec;
 
@@ -11,12 +11,12 @@ use super::change::{Change, Replicated};
 use super::config::ns;
 use super::{Ask, Body, Gossip, Timer};
 
-/// How often a replica speaks, and to whom.
+/// The random number generator and idle backoff that schedule rounds.
 #[derive(Debug)]
 pub(super) struct Pace {
-    /// Of a generator that is seeded with every life.
+    /// The generator's state, seeded anew at each start.
     random: u64,
-    /// Rounds in which nothing was new.
+    /// The number of consecutive rounds without changes.
     quiet: u32,
 }
 
@@ -25,7 +25,7 @@ impl Pace {
         Pace { random: seed, quiet: 0 }
     }
 
-    /// 64 random bits: SplitMix64.
+    /// Returns 64 random bits (SplitMix64).
     pub(super) fn draw(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -34,19 +34,19 @@ impl Pace {
     }
 
     fn below(&mut self, bound: usize) -> usize {
-        assert!(bound > 0, "nothing is below zero");
+        assert!(bound > 0, "the range is not empty");
         ((u128::from(self.draw()) * bound as u128) >> 64) as usize
     }
 
-    /// Something is new: rounds come at their full pace again.
-    pub(super) fn news(&mut self) {
+    /// Resets the backoff after a change, so that rounds return to the base interval.
+    pub(super) fn reset_backoff(&mut self) {
         self.quiet = 0;
     }
 }
 
 impl<L: Replicated> Gossip<L> {
     pub(super) fn begin_rounds(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
-        // At a random moment: replicas that were started together need not speak together.
+        // A random phase keeps replicas that start together from gossiping in lockstep.
         let phase_ns = self.pace.draw() % ns(self.config.interval_ms).max(1);
         out.set_timer(Timer::Round, now_ns.saturating_add(phase_ns));
     }
@@ -55,11 +55,11 @@ impl<L: Replicated> Gossip<L> {
         let interval_ms = self.config.interval_ms.saturating_mul(1 << self.pace.quiet.min(16));
         let idle = interval_ms >= self.config.idle_interval_ms;
         let interval_ms = interval_ms.min(self.config.idle_interval_ms);
-        assert!(interval_ms >= self.config.interval_ms, "rounds come no faster than at full pace");
+        assert!(interval_ms >= self.config.interval_ms, "backoff never shortens the interval");
         out.set_timer(Timer::Round, context.now_ns.saturating_add(ns(interval_ms)));
         self.pace.quiet += u32::from(!idle);
         self.counters.idle_rounds += u64::from(idle);
-        self.give_up_transfers(context.now_ns);
+        self.expire_transfers(context.now_ns);
         if self.row().is_none() {
             return;
         }
@@ -69,7 +69,7 @@ impl<L: Replicated> Gossip<L> {
         }
         let ask = if self.serving && !self.wants_acknowledgement() { Ask::Back } else { Ask::Always };
         let peers = match self.incoming.as_ref().map(|incoming| incoming.from).or(self.streams.source()) {
-            // Whoever is sending goes on; another would begin the same again.
+            // Continue with the current sender. Another peer would start the same transfer again.
             Some(source) => Vec::from([source]),
             None => self.pick_peers(self.config.fan_out),
         };
@@ -83,9 +83,10 @@ impl<L: Replicated> Gossip<L> {
         peers.all(|row| self.progress.peer(row.node).is_some_and(|known| known.contains_all(&self.version)))
     }
 
-    /// Says what was applied here, once that is durable: who lost it in a crash must not have claimed it.
+    /// Sends this replica's version once it is durable, so that it never claims events that a crash could
+    /// lose.
     pub(super) fn send_digest(&mut self, peer: NodeId, ask: Ask, out: &mut impl Sink<Self>) {
-        assert!(self.row().is_some() && peer != self.config.id, "members speak to others");
+        assert!(self.row().is_some() && peer != self.config.id, "a member sends digests to others");
         self.counters.digests += 1;
         let body = Body::Digest { version: self.version.clone(), serving: self.serving, ask };
         if planted(Plant::GossipDigestEarly) {
@@ -94,7 +95,7 @@ impl<L: Replicated> Gossip<L> {
         out.send(peer, self.message(body));
     }
 
-    /// So many other members at random, or all there are. O(k^2).
+    /// `count` distinct random peers, or all peers if there are fewer. O(count²).
     pub(super) fn pick_peers(&mut self, count: usize) -> Vec<NodeId> {
         let own = self.view.place(self.config.id);
         let others = self.view.members.len() - usize::from(own.is_some());
@@ -110,8 +111,8 @@ impl<L: Replicated> Gossip<L> {
             }
         }
         let peers: Vec<NodeId> = places.into_iter().map(|place| self.view.members[place].node).collect();
-        assert!(!peers.contains(&self.config.id), "nobody speaks to itself");
-        assert!(peers.len() == count.min(others), "as many as were asked for, or all");
+        assert!(!peers.contains(&self.config.id), "a replica is not its own peer");
+        assert!(peers.len() == count.min(others), "enough peers were picked");
         peers
     }
 
@@ -139,13 +140,13 @@ impl<L: Replicated> Gossip<L> {
         };
         let we_lack = !self.version.contains_all(version);
         if !they_lack.is_empty() || we_lack {
-            self.pace.news();
+            self.pace.reset_backoff();
         }
         self.close_transfer(from, version);
         if !they_lack.is_empty() {
             self.send_missing(from, version, &they_lack, context.now_ns, out);
         }
-        assert!(!they_lack.meets(version), "what they lack they have not");
+        assert!(!they_lack.meets(version), "missing events are not in the digest");
         let asks_back = match ask {
             Ask::No => false,
             Ask::Back => we_lack,
@@ -156,7 +157,8 @@ impl<L: Replicated> Gossip<L> {
         }
     }
 
-    /// Sends what a peer lacks: as it came, if all of that is still here; else in one large delta, made for it.
+    /// Sends a peer the events that it lacks: as the original deltas if all are cached, and otherwise as a
+    /// transfer.
     fn send_missing(
         &mut self,
         to: NodeId,
@@ -165,11 +167,11 @@ impl<L: Replicated> Gossip<L> {
         now_ns: u64,
         out: &mut impl Sink<Self>,
     ) {
-        let turn = self.pace.draw() as usize % missing.span_count().max(1);
-        let Some((deltas, all)) = self.recent.cover(missing, self.config.budget_bytes, turn) else {
+        let rotation = self.pace.draw() as usize % missing.span_count().max(1);
+        let Some((deltas, all)) = self.recent.cover(missing, self.config.budget_bytes, rotation) else {
             return self.send_transfer(to, version, now_ns, out);
         };
-        assert!(all || !deltas.is_empty(), "something goes, however small the budget");
+        assert!(all || !deltas.is_empty(), "a truncated answer is not empty");
         self.counters.deltas_sent += deltas.len() as u64;
         self.counters.cut_to_budget += u64::from(!all);
         let body = Body::Deltas { stamp: self.clock.last(), deltas, answer: !all };
@@ -188,7 +190,7 @@ impl<L: Replicated> Gossip<L> {
         self.observe(stamp, context.wall_ms);
         for bytes in deltas {
             if self.held.len() >= self.config.held_max {
-                // What is not taken comes again.
+                // A later round repairs the dropped deltas.
                 self.counters.refused_full += 1;
                 return;
             }
@@ -206,10 +208,10 @@ impl<L: Replicated> Gossip<L> {
             self.version = self.state.version();
             self.recent.insert(&events, bytes.clone());
             self.write_applied(bytes.clone(), 0, out);
-            self.give(self.index, Change::Join(bytes), None, None, out);
-            assert!(self.held.len() <= self.config.held_max, "room was looked for");
+            self.deliver_or_hold(self.index, Change::Join(bytes), None, None, out);
+            assert!(self.held.len() <= self.config.held_max, "capacity was checked");
             self.counters.deltas_applied += 1;
-            self.pace.news();
+            self.pace.reset_backoff();
         }
         self.serve_if_caught_up(out);
         if answer {

@@ -191,7 +191,7 @@ impl<L: Replicated> Gossip<L> {
         }
         if self.streams.receiving.as_ref().is_none_or(|receiving| receiving.transfer != transfer) {
             if index > 0 {
-                // Early: asking for a restart promises nothing.
+                // Early: a request to restart makes no claim about the disk.
                 return out.send_early(from, self.message(Body::Next { transfer, index: 0 }));
             }
             self.stop_receiving();
@@ -209,7 +209,8 @@ impl<L: Replicated> Gossip<L> {
         }
     }
 
-    /// Whether a received part is only partly merged. The parent should call [`Gossip::continue_repair`] in its next batch.
+    /// Whether a received part is only partly merged. The host should call [`Gossip::continue_repair`] in its
+    /// next batch.
     #[must_use]
     pub fn has_repair_work(&self) -> bool {
         self.streams.receiving.as_ref().is_some_and(|receiving| receiving.merging.is_some())
@@ -243,7 +244,7 @@ impl<L: Replicated> Gossip<L> {
         assert!(version.contains_all(&self.version), "the staged copy received every delta");
         self.version = version;
         self.counters.transfers_joined += 1;
-        self.pace.news();
+        self.pace.reset_backoff();
         self.serve_if_caught_up(out);
         self.send_digest(from, Ask::No, out);
     }

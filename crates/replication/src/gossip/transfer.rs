@@ -1,20 +1,23 @@
-//! Transfers: one large delta of all that a peer lacks, in parts.
+//! Transfers: one large delta with everything that a peer lacks, sent in parts.
 //!
 //! ```text
 //!  sender                                   receiver
 //!     │◀─────────── Digest ───────────────────│
-//!     │── Part{0 of 3} ─────────────────────▶ │ kept in memory
+//!     │── Part{0 of 3} ─────────────────────▶ │ buffered in memory
 //!     │◀── Next{1} ────────────────────────── │
-//!     │── Part{1 of 3} ──── lost                 the next round's digest makes the sender say it again
-//!     │── Part{2 of 3} ─────────────────────▶ │ all written, then joined
+//!     │── Part{1 of 3} ──── lost                 the next round's digest triggers a retransmission
+//!     │── Part{2 of 3} ─────────────────────▶ │ all parts are logged and applied
 //!     │◀─────────── Digest ───────────────────│
 //! ```
-//! Parts are joined together or not at all. A part that is joined alone may make a dot live whose event is claimed by the last part only; if the
-//! sender is lost before that, nobody has the event, and two replicas differ of which both claim the same events.
 //!
-//! The delta says what changed since the receiver's digest: that something was removed, and not by which event if the digest had that. So it is
-//! for a state that has applied the digest (the causal delta-merging condition: Almeida, Shoker & Baquero 2018, definition 5). Within a
-//! view and an identity a replica's version only grows, and messages of other views are refused.
+//! Parts are applied atomically. A part applied alone could add a live dot whose event only the last part
+//! adds to the version. If the sender then failed, no replica would have that event, and two replicas with
+//! equal versions would have different states.
+//!
+//! The delta is relative to the receiver's digest: it can remove a dot without carrying the removing event,
+//! if the digest already had that event. So it may be applied only to a state that includes the digest (the
+//! causal delta-merging condition; Almeida, Shoker & Baquero 2018, definition 5). This holds because a
+//! version only grows within one view and replica ID, and messages from other views are rejected.
 
 use alloc::vec::Vec;
 
@@ -32,9 +35,9 @@ use super::{Ask, Body, Gossip, Record};
 pub(super) struct Outgoing {
     transfer: u64,
     parts: Vec<Bytes>,
-    /// The part that was sent last.
+    /// The number of the part sent last.
     next: usize,
-    /// What the peer has once it has taken it.
+    /// The events that the peer has once it applies the transfer.
     claims: DotContext,
     touched_ns: u64,
 }
@@ -52,13 +55,13 @@ pub(super) struct Incoming {
 
 impl Incoming {
     pub(super) fn assert_invariants(&self, bytes_max: usize) {
-        assert!((self.parts.len() as u64) < u64::from(self.count), "what is whole is joined");
+        assert!((self.parts.len() as u64) < u64::from(self.count), "a complete transfer is applied");
         assert!(self.bytes <= bytes_max, "a transfer is bounded");
     }
 }
 
 impl<L: Replicated> Gossip<L> {
-    /// Begins a transfer, or says its last part again.
+    /// Starts a transfer to a peer at `version`, or resends the current part of the one in progress.
     pub(super) fn send_transfer(
         &mut self,
         to: NodeId,
@@ -101,7 +104,7 @@ impl<L: Replicated> Gossip<L> {
         self.counters.transfers_begun += 1;
         self.counters.transfers_in_parts += u64::from(parts.len() > 1);
         self.transfers_begun = self.transfers_begun.wrapping_add(1);
-        assert!(!version.contains_all(&self.version), "a transfer brings something");
+        assert!(!version.contains_all(&self.version), "the peer lacks some event");
         let (transfer, claims) = (self.transfers_begun, self.version.clone());
         Some(Outgoing { transfer, parts, next: 0, claims, touched_ns: now_ns })
     }
@@ -109,7 +112,7 @@ impl<L: Replicated> Gossip<L> {
     fn send_part(&mut self, to: NodeId, now_ns: u64, out: &mut impl Sink<Self>) {
         let Some(outgoing) = self.outgoing.get_mut(&to) else { return };
         outgoing.touched_ns = now_ns;
-        assert!(outgoing.next < outgoing.parts.len(), "only a part can be sent");
+        assert!(outgoing.next < outgoing.parts.len(), "the part number is in range");
         let (index, count) = (outgoing.next as u32, outgoing.parts.len() as u32);
         let (transfer, delta) = (outgoing.transfer, outgoing.parts[outgoing.next].clone());
         self.counters.parts_sent += 1;
@@ -129,18 +132,19 @@ impl<L: Replicated> Gossip<L> {
         if outgoing.transfer != transfer || index as usize >= outgoing.parts.len() {
             return;
         }
-        // A question asked twice is answered once. Were each doubled one answered, and each answer asked behind, none would die out and
-        // every doubling stay: they would fill the link (TFTP's sorcerer's apprentice: RFC 1123, 4.2.3.1). What is lost, a digest says again.
-        let (index, said) = (index as usize, outgoing.next);
-        let begins_anew = index == 0 && said > 0;
-        if index <= said && !begins_anew {
+        // Answer a duplicated request only once. Otherwise each duplicate part would trigger another
+        // duplicate request, and the duplicates would accumulate until they fill the link (TFTP's Sorcerer's
+        // Apprentice syndrome; RFC 1123, 4.2.3.1). The next digest recovers a lost part.
+        let (index, last_sent) = (index as usize, outgoing.next);
+        let restarts = index == 0 && last_sent > 0;
+        if index <= last_sent && !restarts {
             return;
         }
         outgoing.next = index;
         self.send_part(from, now_ns, out);
     }
 
-    /// A peer that has what it was sent needs no more of it.
+    /// Ends the transfer to `peer` if its version shows that it has everything in it.
     pub(super) fn close_transfer(&mut self, peer: NodeId, version: &DotContext) {
         self.close_stream(peer, version);
         if self.outgoing.get(&peer).is_some_and(|outgoing| version.contains_all(&outgoing.claims)) {
@@ -149,14 +153,15 @@ impl<L: Replicated> Gossip<L> {
         }
     }
 
-    pub(super) fn give_up_transfers(&mut self, now_ns: u64) {
+    /// Abandons the transfers that have been inactive for `transfer_timeout_ms`.
+    pub(super) fn expire_transfers(&mut self, now_ns: u64) {
         let timeout_ns = ns(self.config.transfer_timeout_ms);
         let stale = |touched_ns: u64| now_ns.saturating_sub(touched_ns) >= timeout_ns;
         let before = self.outgoing.len() + usize::from(self.incoming.is_some());
         self.outgoing.retain(|_, outgoing| !stale(outgoing.touched_ns));
         self.incoming.take_if(|incoming| stale(incoming.touched_ns));
         let after = self.outgoing.len() + usize::from(self.incoming.is_some());
-        assert!(after <= before, "giving up begins nothing");
+        assert!(after <= before, "expiry starts no transfer");
         let streams = self.streams.abort(&mut self.state, |_, active_ns| stale(active_ns));
         self.counters.transfers_given_up += (before - after + streams) as u64;
     }
@@ -170,7 +175,7 @@ impl<L: Replicated> Gossip<L> {
         out: &mut impl Sink<Self>,
     ) {
         if self.incoming.as_ref().is_some_and(|incoming| incoming.from != from) {
-            // One at a time: two would mostly bring the same.
+            // Receive one transfer at a time, because two would mostly overlap.
             self.counters.refused_full += 1;
             return;
         }
@@ -178,14 +183,15 @@ impl<L: Replicated> Gossip<L> {
         if !self.incoming.as_ref().is_some_and(continues) {
             self.incoming = None;
             if index > 0 {
-                // Begun before a crash, or given up: from its beginning, please. Early: a question.
+                // The transfer began before a crash or was abandoned, so ask for a restart. Early: the
+                // request makes no claim about the disk.
                 return out.send_early(from, self.message(Body::Next { transfer, index: 0 }));
             }
             self.incoming =
                 Some(Incoming { from, transfer, count, parts: Vec::new(), bytes: 0, touched_ns: now_ns });
         }
-        let incoming = self.incoming.as_mut().expect("it was there, or was made");
-        assert!(incoming.from == from && incoming.transfer == transfer, "a part of the one under way");
+        let incoming = self.incoming.as_mut().expect("found or created above");
+        assert!(incoming.from == from && incoming.transfer == transfer, "the part belongs to this transfer");
         if index as usize == incoming.parts.len() {
             if incoming.bytes + delta.len() > self.config.transfer_bytes_max {
                 self.counters.refused_too_large += 1;
@@ -198,17 +204,17 @@ impl<L: Replicated> Gossip<L> {
         }
         if incoming.parts.len() < incoming.count as usize {
             let next = incoming.parts.len() as u32;
-            // Early: what was taken so far is in memory only, and a crash makes it ask from the beginning.
+            // Early: the parts are only in memory, and after a crash the transfer restarts.
             return out.send_early(from, self.message(Body::Next { transfer, index: next }));
         }
-        let parts = self.incoming.take().expect("it is whole").parts;
+        let parts = self.incoming.take().expect("the transfer is complete").parts;
         self.join_transfer(from, parts, out);
     }
 
-    /// Joins all parts, the last one last.
+    /// Applies and logs all parts of a complete transfer, in order.
     fn join_transfer(&mut self, from: NodeId, parts: Vec<Bytes>, out: &mut impl Sink<Self>) {
         let count = parts.len();
-        assert!(count > 0 && self.incoming.is_none(), "a transfer is joined whole, and once");
+        assert!(count > 0 && self.incoming.is_none(), "a complete transfer is applied once");
         if self.held.len() + count > self.config.held_max.max(count) {
             self.counters.refused_full += 1;
             return;
@@ -231,14 +237,15 @@ impl<L: Replicated> Gossip<L> {
                 self.append(Record::Part { delta: bytes.clone() }, bytes.len(), out);
             }
         }
-        assert!(self.index + 1 == first_index + count as u64, "every part has its index");
-        // Given only behind the record that makes them count: a parent must not keep a part that a crash takes back.
+        assert!(self.index + 1 == first_index + count as u64, "every part has an index");
+        // Deliver only after logging the record that commits the transfer, so that the host never keeps a
+        // part that a crash undoes.
         for (index, bytes) in (first_index..).zip(parts) {
-            self.give(index, Change::Join(bytes), None, None, out);
+            self.deliver_or_hold(index, Change::Join(bytes), None, None, out);
         }
         self.version = self.state.version();
         self.counters.transfers_joined += 1;
-        self.pace.news();
+        self.pace.reset_backoff();
         self.serve_if_caught_up(out);
         self.send_digest(from, Ask::No, out);
     }

@@ -1,4 +1,4 @@
-//! Writes: carried out here, written down, pushed to a few, acknowledged.
+//! Local writes: executed, logged, pushed to a few peers, and acknowledged.
 
 use alloc::vec::Vec;
 
@@ -17,7 +17,7 @@ use super::{Body, Gossip, Member, Record, Timer};
 /// all writes behind it would wait for a round that happens to pick a live one.
 const SPARE_PEERS: usize = 4;
 
-/// A change that the parent was not yet given.
+/// A change that has not been delivered to the host yet.
 #[derive(Debug)]
 pub(super) struct Held {
     pub(super) index: u64,
@@ -30,13 +30,13 @@ pub(super) struct Held {
 pub(super) struct Wait {
     id: RequestId,
     events: DotContext,
-    /// Identities that have it on disk, all of the present view.
+    /// The replica IDs, all in the current view, that have the write on disk.
     confirmed: Vec<ReplicaId>,
     until_ns: u64,
 }
 
 fn refuse<L: Replicated>(id: RequestId, why: Refusal, out: &mut impl Sink<Gossip<L>>) {
-    // Early: nothing was written, which no crash can make untrue.
+    // Early: a refusal states that nothing was written, which remains true after a crash.
     out.reply_early(Reply::Refused { id, why });
 }
 
@@ -79,9 +79,10 @@ impl<L: Replicated> Gossip<L> {
         Ok((reply, !delta.is_empty()))
     }
 
+    /// Checks that this replica can accept a write, and returns the writer to execute it with.
     fn admit(&mut self, command_bytes: usize, context: Context) -> Result<Writer, Refusal> {
         let row = self.row().copied().filter(|row| self.serving && !row.draining);
-        let Some(row) = row else { return Err(self.elsewhere()) };
+        let Some(row) = row else { return Err(self.redirect()) };
         if command_bytes > self.config.max_command_bytes {
             return Err(Refusal::TooLarge);
         }
@@ -89,7 +90,7 @@ impl<L: Replicated> Gossip<L> {
         if self.held.len() >= self.config.held_max.div_ceil(2) {
             return Err(Refusal::Overloaded);
         }
-        assert!(self.replica == Some(row.replica), "a replica counts under its own identity");
+        assert!(self.replica == Some(row.replica), "a replica writes under its own ID");
         Ok(Writer { replica: row.replica, stamp: self.clock.now(context.wall_ms), seed: self.pace.draw() })
     }
 
@@ -103,21 +104,21 @@ impl<L: Replicated> Gossip<L> {
     ) {
         self.streams.mirror(delta);
         self.counters.writes += 1;
-        self.pace.news();
+        self.pace.reset_backoff();
         let mut bytes = Vec::with_capacity(delta.encoded_len());
         delta.encode(&mut bytes);
         let (events, bytes) = (delta.events(), Bytes::from(bytes));
         assert!(
             events.spans().all(|span| Some(span.replica) == self.replica),
-            "a command is one replica's event"
+            "a command creates only local events"
         );
         assert!(
             events.is_empty() == delta.is_empty(),
-            "what changes something is an event: else nobody would lack it"
+            "every change has an event, so that peers can detect it"
         );
-        assert!(events.is_empty() || !self.version.contains_all(&events), "an own event is new");
+        assert!(events.is_empty() || !self.version.contains_all(&events), "a local event is new");
         self.version.merge(&events);
-        assert!(self.version.contains_all(&events), "what was carried out was applied");
+        assert!(self.version.contains_all(&events), "the version includes the write");
         if !delta.is_empty() {
             self.recent.insert(&events, bytes.clone());
             self.fresh.push(bytes.clone());
@@ -129,20 +130,21 @@ impl<L: Replicated> Gossip<L> {
             Wait { id, events, confirmed: Vec::new(), until_ns }
         });
         let request = if wait.is_some() { None } else { id };
-        self.give(self.index, Change::Join(bytes), request, wait, out);
+        self.deliver_or_hold(self.index, Change::Join(bytes), request, wait, out);
     }
 
-    /// Writes down that a delta was joined, as the last of so many parts of a transfer, or as none; takes its index.
+    /// Logs an applied delta under the next index. `parts` is the length of the transfer that it completes,
+    /// or 0.
     pub(super) fn write_applied(&mut self, delta: Bytes, parts: u32, out: &mut impl Sink<Self>) {
         self.index += 1;
-        assert!(u64::from(parts) <= self.index, "the other parts have indices, too");
+        assert!(u64::from(parts) <= self.index, "every part has an index");
         let len = delta.len();
         let record = Record::Applied { index: self.index, stamp: self.clock.last(), parts, delta };
         self.append(record, len, out);
     }
 
-    /// Gives the parent a change, or lets it wait.
-    pub(super) fn give(
+    /// Delivers a change to the host, or holds it back if it or an earlier change awaits acknowledgements.
+    pub(super) fn deliver_or_hold(
         &mut self,
         index: u64,
         change: Change,
@@ -160,7 +162,8 @@ impl<L: Replicated> Gossip<L> {
         if self.held.is_empty() && wait.is_none() {
             return self.deliver(index, change, request, out);
         }
-        // Without a wait of its own it is a peer's change, or a write that changed nothing: its request is answered in its turn.
+        // A request that needs no acknowledgements is still answered in order, so it gets a wait that is
+        // already satisfied.
         let wait = wait.or_else(|| {
             let id = request?;
             Some(Wait { id, events: DotContext::new(), confirmed: Vec::new(), until_ns: u64::MAX })
@@ -168,9 +171,9 @@ impl<L: Replicated> Gossip<L> {
         let first = self.held.is_empty();
         assert!(
             L::STREAMED || self.held.back().is_none_or(|last| last.index + 1 == index),
-            "indices have no gaps"
+            "held indexes are consecutive"
         );
-        assert!(!first || wait.is_some(), "nothing waits for nothing");
+        assert!(!first || wait.is_some(), "the queue starts with a wait");
         self.held.push_back(Held { index, change, wait });
         if first {
             self.set_acknowledge_timer(out);
@@ -182,13 +185,16 @@ impl<L: Replicated> Gossip<L> {
     }
 
     pub(super) fn delivery(&self, index: u64, command: Bytes, request: Option<RequestId>) -> Delivery {
-        assert!(index > 0 && index <= self.index, "only what was written is given");
+        assert!(index > 0 && index <= self.index, "only logged changes are delivered");
         let seed = index.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Delivery { index, stamp_ms: self.clock.last().wall_ms, seed, command, request }
     }
 
-    /// A peer has these events on its disk. That does not count if it drains: it leaves once others have what it had reported, and what it took
-    /// after that leaves with it.
+    /// Records that `peer` has `version` on disk, and releases the writes that now have enough
+    /// acknowledgements.
+    ///
+    /// A draining peer does not count. It leaves once others have the version that it reported, and takes any
+    /// later events with it.
     pub(super) fn confirm(&mut self, peer: NodeId, version: &DotContext, out: &mut impl Sink<Self>) {
         let stays = |row: &Member| !row.draining || planted(Plant::GossipLeavingAcknowledges);
         let Some(row) = self.view.row(peer).copied().filter(stays) else { return };
@@ -196,7 +202,7 @@ impl<L: Replicated> Gossip<L> {
             let known = version.spans().find(|span| span.replica == replica && span.first == 1);
             let before = self.spread;
             self.spread = self.spread.max(known.map_or(0, |span| span.last));
-            assert!(self.spread >= before, "what another has it keeps, as far as is known");
+            assert!(self.spread >= before, "the replicated prefix never shrinks");
         }
         for held in &mut self.held {
             if let Some(wait) = &mut held.wait
@@ -204,13 +210,13 @@ impl<L: Replicated> Gossip<L> {
                 && !wait.confirmed.contains(&row.replica)
             {
                 wait.confirmed.push(row.replica);
-                assert!(peer != self.config.id, "nobody acknowledges to itself");
+                assert!(peer != self.config.id, "a replica does not acknowledge itself");
             }
         }
         self.release(0, out);
     }
 
-    /// After a change of the view: who has lost its disk, or its place, has none of what it had confirmed.
+    /// After a view change, drops the acknowledgements of replicas that lost their disks or left the view.
     pub(super) fn keep_confirmations_of_members(&mut self) {
         for wait in self.held.iter_mut().filter_map(|held| held.wait.as_mut()) {
             wait.confirmed.retain(|replica| self.view.has_replica(*replica));
@@ -218,12 +224,12 @@ impl<L: Replicated> Gossip<L> {
         }
     }
 
-    /// Whether somebody's acknowledgement is waited for.
+    /// Whether any write awaits acknowledgements.
     pub(super) fn wants_acknowledgement(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// Gives the parent what need not wait any longer, in order.
+    /// Delivers held changes in order, up to the first that is neither acknowledged nor timed out.
     fn release(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let before = self.held.len();
         while let Some(front) = self.held.front() {
@@ -235,7 +241,7 @@ impl<L: Replicated> Gossip<L> {
             if !done && !late {
                 break;
             }
-            let Held { index, change, wait } = self.held.pop_front().expect("front was there");
+            let Held { index, change, wait } = self.held.pop_front().expect("the queue is not empty");
             let request = wait.map(|wait| wait.id);
             if let Some(id) = request.filter(|_| !done) {
                 self.counters.uncertain += 1;
@@ -245,7 +251,7 @@ impl<L: Replicated> Gossip<L> {
             }
             self.deliver(index, change, request.filter(|_| done), out);
         }
-        assert!(self.held.front().is_none_or(|held| held.wait.is_some()), "nothing waits for nothing");
+        assert!(self.held.front().is_none_or(|held| held.wait.is_some()), "the queue starts with a wait");
         if self.held.len() < before {
             self.set_acknowledge_timer(out);
         }
@@ -263,8 +269,9 @@ impl<L: Replicated> Gossip<L> {
         self.set_acknowledge_timer(out);
     }
 
-    /// Nobody who waits will be told that it was applied: what it wrote here is dropped, and may live elsewhere.
-    pub(super) fn give_up_held(&mut self, out: &mut impl Sink<Self>) {
+    /// Releases all held changes and answers their requests with "uncertain". The local state is being
+    /// discarded, but peers may have the writes.
+    pub(super) fn fail_held(&mut self, out: &mut impl Sink<Self>) {
         for held in core::mem::take(&mut self.held) {
             if let Some(wait) = held.wait {
                 self.counters.uncertain += 1;
@@ -273,15 +280,15 @@ impl<L: Replicated> Gossip<L> {
             self.deliver(held.index, held.change, None, out);
         }
         out.cancel_timer(Timer::Acknowledge);
-        assert!(self.held.is_empty(), "all were given up");
+        assert!(self.held.is_empty(), "no change is still held");
     }
 
-    /// Tells a few peers at once of what was written since the last flush.
+    /// Pushes the local writes since the last flush to a few random peers.
     pub(super) fn push_fresh(&mut self, out: &mut impl Sink<Self>) {
         if self.fresh.is_empty() {
             return;
         }
-        assert!(self.row().is_some(), "members write");
+        assert!(self.row().is_some(), "only a member writes");
         let mut count = self.config.push_to;
         if self.config.acks > 0 {
             // Draining members do not acknowledge.

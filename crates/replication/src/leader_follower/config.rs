@@ -1,4 +1,4 @@
-//! Members, times and limits of one group.
+//! The membership, timeouts and limits of a leader-follower group.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -7,88 +7,93 @@ use keypact_protocol::NodeId;
 
 use crate::shared::config::{self, ns};
 
-/// Members, times and limits. Equal on all members, except `id` and `founder`.
+/// The configuration of one member. All fields except `id` and `founder` must be equal on all members.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// This member.
+    /// This member's node ID.
     pub id: NodeId,
-    /// Whether its folder is the one with which this member began. One that took the place of a lost folder has no part in any epoch until the catalog
-    /// lets it in.
+    /// Whether this member still has its original data directory. Set it to false after replacing a lost one:
+    /// the member then takes no part in any epoch until the catalog admits it.
     pub founder: bool,
     /// All members, including this one.
     pub members: Vec<NodeId>,
-    /// How many followers must have an entry on disk before it is visible; 0: the leader's disk is enough.
+    /// How many followers must have an entry on disk before it commits. With 0, the leader's disk suffices.
     pub acks: usize,
-    /// The epoch with which the group begins.
+    /// The group's first epoch, at least 1.
     pub epoch: u64,
-    /// The leader of that epoch.
+    /// The leader of the first epoch.
     pub leader: NodeId,
-    /// How often a leader speaks to each follower when nothing else is to be said, milliseconds.
+    /// The interval between the leader's heartbeats, in milliseconds.
     pub heartbeat_ms: u64,
-    /// How often a leader asks the catalog to renew its lease, milliseconds. A third of the lease or less.
+    /// The interval between lease renewal requests, in milliseconds. Use at most a third of the lease
+    /// duration.
     pub renew_ms: u64,
-    /// How much faster one node's clock may run than another's, parts per million. Leases are shorter by that much.
+    /// How much faster one node's clock may run than another's, in parts per million. A leader shortens its
+    /// leases by this fraction.
     pub drift_bound_ppm: u64,
-    /// The most entry bytes in one message. A larger entry travels alone.
+    /// The maximum total size of the entries in one message, in bytes. A larger entry is sent alone.
     pub max_append_bytes: usize,
-    /// The most unanswered entries on their way to one follower.
+    /// The number of unacknowledged entries at which the leader stops sending to a follower.
     pub max_inflight_entries: u64,
-    /// The most bytes of entries that a member lists when its tail may be lost. Those beyond are only counted.
+    /// The maximum total size, in bytes, of the entries that a member includes in a loss report. Further
+    /// entries are only counted.
     pub loss_list_bytes: usize,
-    /// After how long an unanswered snapshot chunk is sent again, milliseconds.
+    /// The time after which an unanswered snapshot chunk is resent, in milliseconds.
     pub resend_ms: u64,
-    /// The most bytes of log held in memory. Proposals beyond are refused.
+    /// The maximum size of the in-memory log, in bytes. Proposals that do not fit are refused.
     pub tail_limit_bytes: usize,
-    /// A checkpoint is asked for when the log since the last one is longer than this, bytes.
+    /// The minimum size of the in-memory log, in bytes, that triggers a checkpoint. See
+    /// [`LeaderFollower::weigh_state`](super::LeaderFollower::weigh_state).
     pub checkpoint_after_bytes: usize,
-    /// The longest command, bytes.
+    /// The maximum size of a command, in bytes.
     pub max_command_bytes: usize,
 }
 
-/// When a member's copy of an entry counts towards a commit. Epochs are always synced first.
+/// When a member's copy of an entry counts towards a commit. Epoch changes are always synced before they take
+/// effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Durability {
-    /// Once it is synced.
+    /// Once the entry is synced to disk.
     Synced,
-    /// At once. It is appended to the log, and the driver syncs it later.
+    /// Immediately. The entry is appended to the write-ahead log, and the driver syncs it later.
     Deferred,
-    /// At once. It is not logged, so a restart returns to the last checkpoint.
+    /// Immediately. The entry is not logged, so a restart returns to the last checkpoint.
     Unlogged,
 }
 
-/// A configuration that can't work.
+/// Why a [`Config`] is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigError {
     /// No member, more than [`MEMBERS_MAX`](super::MEMBERS_MAX), or one that has the catalog's number.
     Members,
-    /// A member is named twice.
+    /// A member is listed twice.
     DuplicateMember,
-    /// This node, or the first leader, is no member.
+    /// `id` or `leader` is not in `members`.
     NotAMember,
-    /// More acknowledgements are wanted than there are followers.
+    /// `acks` exceeds the number of followers.
     TooManyAcks,
-    /// A time, a limit or the first epoch is zero.
+    /// `epoch`, or a timeout or limit that must be positive, is zero.
     Zero,
-    /// The drift bound leaves no lease.
+    /// `drift_bound_ppm` is 500,000 (50%) or more.
     DriftBoundTooLarge,
-    /// The tail can't hold twice the largest command and twice what starts a checkpoint.
+    /// `tail_limit_bytes` is less than twice `max_command_bytes` or twice `checkpoint_after_bytes`.
     TailTooSmall,
 }
 
 impl ConfigError {
-    /// What is wrong.
+    /// A one-line description of the error.
     #[must_use]
     pub fn what(self) -> &'static str {
         match self {
-            ConfigError::Members => "a group has 1 to 16 members, none of them n0",
-            ConfigError::DuplicateMember => "a member is named twice",
-            ConfigError::NotAMember => "this node, or the first leader, is not a member",
+            ConfigError::Members => "a group needs 1 to 16 members, and node ID 0 is reserved",
+            ConfigError::DuplicateMember => "a member is listed twice",
+            ConfigError::NotAMember => "this node or the first leader is not a member",
             ConfigError::TooManyAcks => "acks exceeds the number of followers",
-            ConfigError::Zero => "a time, a limit or the first epoch is zero",
-            ConfigError::DriftBoundTooLarge => "the drift bound is half or more",
+            ConfigError::Zero => "a timeout, a limit or the first epoch is zero",
+            ConfigError::DriftBoundTooLarge => "the drift bound must be below 50%",
             ConfigError::TailTooSmall => {
-                "the tail must hold twice the largest command and twice what starts a checkpoint"
+                "tail_limit_bytes must be at least twice max_command_bytes and checkpoint_after_bytes"
             }
         }
     }
@@ -103,8 +108,11 @@ impl fmt::Display for ConfigError {
 impl core::error::Error for ConfigError {}
 
 impl Config {
-    /// Defaults for member `id` of `members`, of which the first leads epoch 1: heartbeat 50 ms, renewal every 100 ms, drift bound 2 %,
-    /// frames of 256 KiB, 4,096 entries in flight, 64 KiB of lost entries listed, 64 MiB of log of which 16 MiB start a checkpoint, commands up to 17 MiB.
+    /// The default configuration for member `id` of `members`, the first of which leads epoch 1.
+    ///
+    /// Heartbeats are sent every 50 ms and renewals every 100 ms, with a drift bound of 2%. Messages carry up
+    /// to 256 KiB, with 4,096 entries in flight, and a loss report lists up to 64 KiB. The in-memory log
+    /// holds 64 MiB, checkpoints start at 16 MiB, and a command may have 17 MiB.
     #[must_use]
     pub fn new(id: NodeId, members: Vec<NodeId>, acks: usize) -> Config {
         let leader = members.first().copied().unwrap_or_default();
@@ -128,10 +136,10 @@ impl Config {
         }
     }
 
-    /// Checks that the values can work together.
+    /// Checks that the configuration is valid.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first that can't.
+    /// Returns the first [`ConfigError`] that applies.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let count = self.members.len();
         if !config::members_allowed(&self.members, super::CATALOG) {
@@ -158,11 +166,8 @@ impl Config {
         {
             return Err(ConfigError::TailTooSmall);
         }
-        assert!(self.max_command_bytes <= self.tail_limit_bytes / 2, "any command fits beside another");
-        assert!(
-            self.acks < count && count <= super::MEMBERS_MAX,
-            "the leader is not among those who acknowledge"
-        );
+        assert!(self.max_command_bytes <= self.tail_limit_bytes / 2, "any two commands fit in the log");
+        assert!(self.acks < count && count <= super::MEMBERS_MAX, "acks counts only followers");
         Ok(())
     }
 

@@ -38,13 +38,17 @@ pub struct ControllerCounters {
     pub allowed_more: u64,
 }
 
+/// The desired membership and `acks`.
 #[derive(Clone, Debug)]
 struct Target {
     replicas: Vec<Placement>,
     acks: usize,
 }
 
-/// See the module's documentation. [`Controller::succession`] is the state to save.
+/// The catalog's side of one group: grants the leader's lease, fails over and changes the membership.
+///
+/// Pass it the members' frames with [`Controller::report`], and call [`Controller::tick`] regularly. When the
+/// returned decisions ask for it, save [`Controller::succession`] before sending their orders.
 #[derive(Clone, Debug)]
 pub struct Controller {
     group: Succession,
@@ -62,7 +66,7 @@ pub struct Controller {
     next_resend_ns: u64,
     /// No membership change starts before this, so that one that keeps failing cannot starve writes.
     next_change_ns: u64,
-    /// Members heard from in the current epoch.
+    /// The members that have responded in the current epoch.
     known: Vec<NodeId>,
     /// Members that the current leader reports as caught up.
     synced: Vec<NodeId>,
@@ -309,7 +313,8 @@ impl Controller {
             .all(|replica| replica.phase != Phase::Joining || self.synced.contains(&replica.node))
     }
 
-    /// A member's first generation has forgotten nothing. Any later one replaces lost storage.
+    /// Registers each member's generation as its token. A member's first generation has lost nothing; any
+    /// later one replaces lost storage.
     fn register_generations(&mut self, now_ns: u64, out: &mut Decisions) {
         for at in 0..self.replicas().len() {
             let Placement { node, generation, .. } = self.replicas()[at];
@@ -320,7 +325,8 @@ impl Controller {
         }
     }
 
-    /// Returns the epoch in which the member with this token is admitted.
+    /// Records a member's token, starting a failover if it is new. Returns the epoch in which the member is
+    /// admitted.
     fn replace(&mut self, node: NodeId, token: u64, now_ns: u64, out: &mut Decisions) -> u64 {
         let (epoch, is_new) = self.group.replaced(node, token).expect("the caller checked the membership");
         if is_new {
@@ -350,6 +356,7 @@ impl Controller {
         true
     }
 
+    /// Sends `member` what it needs next: a seal during a failover, and otherwise the current assignment.
     fn instruct(&self, member: NodeId, out: &mut Decisions) {
         match self.group.sealing() {
             Some(sealing) if sealing.has(member) => {}

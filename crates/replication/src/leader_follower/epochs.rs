@@ -1,18 +1,19 @@
-//! Which epochs the entries of a checkpoint are of: what is left of them once the entries themselves are gone.
+//! A table that records the epochs of compacted entries.
 //!
-//! A token names a write by its epoch and index. A member answers for it only if its own log has that entry; in the tail it looks, below the
-//! tail it knows by this. Kafka keeps such a table beside its log for the same reason (KIP-101).
+//! A session token identifies a write by its epoch and index, and a member honours it only if its own log has
+//! that entry. For entries that the checkpoint has replaced, it consults this table. Kafka's leader epoch
+//! cache is the same idea (KIP-101).
 
 use alloc::vec::Vec;
 
 use keypact_log::Tail;
 
-/// The most epochs that a checkpoint names. Of tokens older than these nothing is known.
+/// The maximum number of epochs in a checkpoint's table. Tokens from older epochs cannot be verified.
 pub(super) const EPOCHS_MAX: usize = 32;
 
-/// Epochs and where they begin.
+/// The first index of each recent epoch.
 ///
-/// Invariants: both rise; there are at most [`EPOCHS_MAX`].
+/// Invariants: epochs and indexes strictly increase; there are at most [`EPOCHS_MAX`] epochs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Epochs {
     /// (epoch, index of its first entry).
@@ -20,18 +21,19 @@ pub(super) struct Epochs {
 }
 
 impl Epochs {
-    /// The epoch of the entry at `index`, if the table reaches so far back. O(log epochs).
+    /// The epoch of the entry at `index`, or `None` if it precedes the table. O(log epochs).
     pub(super) fn at(&self, index: u64) -> Option<u64> {
         let after = self.starts.partition_point(|(_, first)| *first <= index);
         let (epoch, first) = self.starts[..after].last()?;
-        assert!(*first <= index, "the last that begins at or before it");
+        assert!(*first <= index, "the epoch starts at or before the index");
         Some(*epoch)
     }
 
-    /// The table that belongs to a checkpoint which ends at `index`: this one, and what the tail has up to there. O(entries).
+    /// A copy of this table extended with the entries of `tail` up to `index`, for a checkpoint that ends
+    /// there. O(entries).
     pub(super) fn extended(&self, tail: &Tail, index: u64) -> Epochs {
         let mut extended = self.clone();
-        for slot in tail.slots_from(tail.base().index + 1).expect("past the base") {
+        for slot in tail.slots_from(tail.base().index + 1).expect("the index is after the base") {
             if slot.entry.index() > index {
                 break;
             }
@@ -47,7 +49,7 @@ impl Epochs {
         }
         assert!(
             self.starts.last().is_none_or(|(last, first)| *last < epoch && *first < index),
-            "epochs rise"
+            "epochs increase"
         );
         if self.starts.len() == EPOCHS_MAX {
             self.starts.remove(0);
@@ -57,10 +59,10 @@ impl Epochs {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         self.assert_invariants();
-        postcard::to_allocvec(&self.starts).expect("a vector takes any table")
+        postcard::to_allocvec(&self.starts).expect("a vector can grow")
     }
 
-    /// Reads back what [`Epochs::encode`] wrote; nothing at all is an empty table, `None` is for other bytes.
+    /// Decodes the output of [`Epochs::encode`]. Empty input gives an empty table, and invalid input `None`.
     pub(super) fn decode(bytes: &[u8]) -> Option<Epochs> {
         if bytes.is_empty() {
             return Some(Epochs::default());

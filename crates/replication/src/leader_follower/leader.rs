@@ -1,4 +1,4 @@
-//! Leading: the lease, proposals, the stream to the followers, and what is visible.
+//! The leader: its lease, proposals, replication to followers, and the commit index.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -11,55 +11,58 @@ use keypact_protocol::{
 use super::{AppendOutcome, Body, Counters, Durability, HardState, LeaderFollower, Message, Timer};
 use crate::shared::log::{batch, next_seed};
 
-/// How many appends one flush sends to one follower; the rest follows when it is heard of.
+/// The maximum number of appends that one flush sends to a follower. The rest follow in later flushes.
 const FRAMES_PER_FLUSH: usize = 4;
 
-/// What only a leader knows.
+/// The state that exists only on a leader.
 #[derive(Debug)]
 pub(super) struct Leader {
-    /// The index of the entry with which the epoch began; `None` until it is durable that this member leads.
+    /// The index of the epoch's first entry; `None` until the appointment is durable.
     epoch_start: Option<u64>,
-    /// When the lease ends, by its own clock; 0: it never had one.
+    /// When the lease expires, on this member's clock; 0 before the first grant.
     lease_until_ns: u64,
-    /// Up to this index the catalog lets it make entries.
+    /// The highest index that the catalog allows this leader to assign.
     allowed: u64,
-    /// One for each other member.
+    /// The progress of each follower.
     peers: Vec<Peer>,
 }
 
-/// A follower, as its leader sees it.
+/// A follower's replication progress, as tracked by the leader.
 ///
 /// Invariant: `matched < next`.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: NodeId,
-    /// Its log is durable, and equal to ours, up to here.
+    /// The highest index that the follower has acknowledged as matching the leader's log.
     matched: u64,
-    /// The first entry to send next.
+    /// The index of the next entry to send.
     next: u64,
-    /// Whether it is not yet known where the logs agree; then one append is out at a time.
+    /// Whether the leader is still searching for the index at which the logs match. It then has one append in
+    /// flight at a time.
     probing: bool,
+    /// Whether that probe is in flight.
     probe_sent: bool,
     /// The commit index last sent with entries or announced.
-    told_commit: u64,
-    /// When it was last heard, by its own clock; 0: not yet.
-    heard_ns: u64,
-    /// And by this member's clock.
-    pub(super) spoke_ns: u64,
-    /// A snapshot instead of appends.
+    sent_commit: u64,
+    /// The `sent_ns` of its latest reply, on the follower's clock; 0 before the first.
+    follower_clock_ns: u64,
+    /// When its latest message arrived, on the leader's clock.
+    pub(super) last_contact_ns: u64,
+    /// The snapshot being sent instead of appends, if any.
     pub(super) outgoing: Option<Outgoing>,
 }
 
 impl Peer {
+    /// Cancels any snapshot and starts probing at `next`, or after the matched index if that is higher.
     pub(super) fn probe_from(&mut self, next: u64) {
         self.next = next.max(self.matched + 1);
-        assert!(self.next > self.matched, "what was acknowledged is not sent again");
+        assert!(self.next > self.matched, "acknowledged entries are not resent");
         self.probing = true;
         self.probe_sent = false;
         self.outgoing = None;
     }
 
-    /// Its log is durable, and equal to the leader's, up to here.
+    /// The highest index that the follower has acknowledged as matching the leader's log.
     pub(super) fn matched(&self) -> u64 {
         self.matched
     }
@@ -69,14 +72,15 @@ impl Peer {
         self.probe_from(self.matched + 1);
     }
 
-    /// Whether that is news.
+    /// Records that the follower matches up to `index`, and ends probing. Returns whether the matched index
+    /// advanced.
     fn matches(&mut self, index: u64) -> bool {
-        let news = index > self.matched;
+        let changed = index > self.matched;
         self.matched = self.matched.max(index);
         self.next = self.next.max(index + 1);
         self.probing = false;
-        assert!(self.matched < self.next, "what was acknowledged is not sent again");
-        news
+        assert!(self.matched < self.next, "acknowledged entries are not resent");
+        changed
     }
 }
 
@@ -102,25 +106,26 @@ impl Leader {
         self.peers.iter_mut().find(|peer| peer.id == node)
     }
 
-    /// Whether a follower that is there receives a snapshot. One that has died in the middle may be gone for good.
+    /// Whether a snapshot is being sent to a follower that responded within `patience_ns`. A follower that
+    /// failed during the transfer may never return.
     pub(super) fn sends_snapshot(&self, now_ns: u64, patience_ns: u64) -> bool {
         let receives = |peer: &Peer| peer.outgoing.as_ref().is_some_and(Outgoing::has_begun);
-        self.peers.iter().any(|peer| receives(peer) && peer.spoke_ns + patience_ns > now_ns)
+        self.peers.iter().any(|peer| receives(peer) && peer.last_contact_ns + patience_ns > now_ns)
     }
 
     /// Whether a follower waits for a snapshot.
-    pub(super) fn owes_snapshot(&self) -> bool {
+    pub(super) fn has_pending_snapshot(&self) -> bool {
         self.peers.iter().any(|peer| peer.outgoing.is_some())
     }
 
-    /// Whether all that was acknowledged so far, by anyone, is at or before `commit`: nobody else serves while the lease holds, and what earlier
-    /// leaders made visible stands before the epoch's first entry.
-    fn knows_all(&self, commit: u64, now_ns: u64) -> bool {
+    /// Whether `commit` covers every write acknowledged so far by any leader. No other leader serves while
+    /// the lease holds, and all that earlier leaders committed precedes the epoch's first entry.
+    fn commit_is_current(&self, commit: u64, now_ns: u64) -> bool {
         (now_ns < self.lease_until_ns || planted(Plant::FreshPastLease))
             && self.epoch_start.is_some_and(|start| commit >= start)
     }
 
-    /// The highest index that at least `acks` followers have on disk.
+    /// The highest index that at least `acks` followers have acknowledged; `u64::MAX` if `acks` is 0.
     fn acknowledged(&self, acks: usize) -> u64 {
         if acks == 0 {
             return u64::MAX;
@@ -130,30 +135,34 @@ impl Leader {
             *slot = peer.matched;
         }
         let matched = &mut matched[..self.peers.len()];
-        assert!(acks <= matched.len(), "no more acknowledgements are wanted than there are followers");
+        assert!(acks <= matched.len(), "acks does not exceed the number of followers");
         matched.sort_unstable_by(|a, b| b.cmp(a));
         matched[acks - 1]
     }
 
     pub(super) fn assert_invariants(&self, last_index: u64) {
-        assert!(self.epoch_start.is_none_or(|start| start <= last_index), "a leader never cuts its log");
-        assert!(self.peers.len() < super::MEMBERS_MAX, "one for each other member");
+        assert!(self.epoch_start.is_none_or(|start| start <= last_index), "a leader never truncates its log");
+        assert!(self.peers.len() < super::MEMBERS_MAX, "there is one peer per follower");
         assert!(
             self.epoch_start.is_some() || self.peers.is_empty(),
-            "nobody is sent to before that is durable"
+            "replication starts after the appointment is durable"
         );
-        assert!(self.lease_until_ns > 0 || self.allowed == 0, "the lease comes with what it allows");
+        assert!(self.lease_until_ns > 0 || self.allowed == 0, "an allowance comes with a lease");
         for peer in &self.peers {
-            assert!(peer.matched < peer.next && peer.next <= last_index + 1, "only what is held is sent");
+            assert!(
+                peer.matched < peer.next && peer.next <= last_index + 1,
+                "only existing entries are sent"
+            );
         }
     }
 }
 
 impl LeaderFollower {
-    /// The catalog has made this member the leader. It speaks once that is durable: forgetting it, it might lead the epoch twice.
+    /// Records this member's appointment as leader. It sends nothing until the record is durable, because a
+    /// member that forgot the appointment could lead the epoch twice.
     pub(super) fn become_appointed(&mut self, out: &mut impl Sink<Self>) {
-        assert!(!self.hard.led, "nobody leads an epoch twice");
-        assert!(!self.is_installing(), "who leads has a log");
+        assert!(!self.hard.led, "no member leads an epoch twice");
+        assert!(!self.is_installing(), "a leader is not installing a snapshot");
         self.counters.leaderships += 1;
         self.incoming = None;
         self.diverged = false;
@@ -164,6 +173,7 @@ impl LeaderFollower {
         self.write_hard(HardState { epoch: self.hard.epoch, led: true }, out);
     }
 
+    /// Once the appointment is durable, appends the epoch's first entry and starts heartbeats and renewals.
     pub(super) fn begin_to_lead_if_durable(&mut self, context: Context, out: &mut impl Sink<Self>) {
         let Some(leader) = &mut self.leading else { return };
         let is_durable = self.disk.hard <= self.disk.durable || planted(Plant::LeadsBeforeDurable);
@@ -180,21 +190,23 @@ impl LeaderFollower {
                 next: start,
                 probing: true,
                 probe_sent: false,
-                told_commit: 0,
-                heard_ns: 0,
-                spoke_ns: 0,
+                sent_commit: 0,
+                follower_clock_ns: 0,
+                last_contact_ns: 0,
                 outgoing: None,
             })
             .collect();
-        assert!(leader.peers.len() + 1 == self.config.members.len(), "a leader speaks to all others");
-        // An entry of its own epoch makes visible what came before: entries of older epochs are not made visible by counting copies,
-        // since a member with a later epoch's entry may yet be promoted over them (Raft's figure 8 is ours too).
+        assert!(leader.peers.len() + 1 == self.config.members.len(), "a leader tracks every follower");
+        // Committing an entry of the new epoch commits all earlier ones. Entries of older epochs must not be
+        // committed by counting copies, because a member with an entry of a later epoch could still be
+        // promoted over them (figure 8 of the Raft paper).
         self.append_own(Draft::copy_of(&[]), Kind::Noop, None, context, out);
         self.on_heartbeat_timer(context.now_ns, out);
         self.on_renew_timer(context.now_ns, out);
     }
 
-    /// Stops leading. What waits may yet become visible through the next leader.
+    /// Stops leading, and answers undelivered proposals with "uncertain": the next leader may still commit
+    /// them.
     pub(super) fn step_down(&mut self, out: &mut impl Sink<Self>) {
         assert!(self.leading.is_some(), "only a leader steps down");
         self.leading = None;
@@ -204,13 +216,14 @@ impl LeaderFollower {
         out.cancel_timer(Timer::Renew);
         for index in self.delivered + 1..=self.tail.last().index {
             if let Some(id) = self.tail.take_request(index) {
-                // Early: "uncertain" is true whatever the disk does.
+                // Early: "uncertain" is true whether or not the entry becomes durable.
                 out.reply_early(Reply::Uncertain { id });
             }
         }
     }
 
-    /// The index with which the epoch began, if this member leads and its lease holds.
+    /// Returns the index of the epoch's first entry if this member leads and holds its lease, and otherwise
+    /// the refusal for the client.
     pub(super) fn serves(&mut self, now_ns: u64) -> Result<u64, Refusal> {
         let Some(leader) = &self.leading else {
             return Err(Refusal::NotLeader { leader: self.leader });
@@ -218,11 +231,11 @@ impl LeaderFollower {
         let Some(epoch_start) = leader.epoch_start else {
             return Err(Refusal::NotLeader { leader: None });
         };
-        assert!(self.hard.led && epoch_start > 0, "who leads has written so, and has an entry of its own");
+        assert!(self.hard.led && epoch_start > 0, "a leader has recorded and started its epoch");
         if now_ns < leader.lease_until_ns || planted(Plant::ServesPastLease) {
             return Ok(epoch_start);
         }
-        // Whoever leads now, it can't know: the catalog may have given the place to another.
+        // The catalog may have appointed another leader, and this member cannot know which.
         self.counters.refused_past_lease += 1;
         Err(Refusal::NotLeader { leader: None })
     }
@@ -230,16 +243,19 @@ impl LeaderFollower {
     pub(super) fn on_grant(&mut self, sent_ns: u64, lease_ns: u64, allowed: u64, now_ns: u64) {
         let margin_ns = lease_ns / 1_000_000 * self.config.drift_bound_ppm;
         let Some(leader) = &mut self.leading else { return };
-        // Who has not begun to lead has asked for nothing.
+        // A grant cannot precede its request, and a leader requests none before its epoch starts.
         if sent_ns > now_ns || leader.epoch_start.is_none() {
             self.counters.refused_contradictions += 1;
             return;
         }
-        assert!(margin_ns <= lease_ns, "the drift bound leaves a lease");
-        // Counted from when it asked: the catalog can't have answered before. Times of an earlier life belong to an earlier epoch.
-        // Less the drift bound, which the catalog adds to what it waits, too. Either is enough: with one clock faster than the other by the bound,
-        // lease · (1 - bound) here ends within a lease there, and a lease here within lease · (1 + bound) there. Both are kept, so that neither
-        // side relies on what the other was configured with.
+        assert!(margin_ns <= lease_ns, "the drift margin is within the lease");
+        // The lease starts when it was requested, because the catalog cannot have granted it earlier.
+        // Requests from before a restart belong to an earlier epoch.
+        //
+        // The lease is shortened by the drift bound, which the catalog also adds to its own wait. Either
+        // margin is sufficient: lease · (1 - bound) here ends within one lease there, and one lease here ends
+        // within lease · (1 + bound) there. Both are applied so that neither side relies on the other's
+        // configuration.
         let from_ns = if planted(Plant::LeaseFromArrival) { now_ns } else { sent_ns };
         leader.lease_until_ns = leader.lease_until_ns.max(from_ns + (lease_ns - margin_ns));
         leader.allowed = leader.allowed.max(allowed);
@@ -249,7 +265,7 @@ impl LeaderFollower {
         if self.leading.is_some() {
             out.set_timer(Timer::Renew, now_ns + self.config.renew_ns());
             let last = self.tail.last().index;
-            // Early: that it leads this epoch is durable since before it began to.
+            // Early: the appointment was durable before this member started to lead.
             out.send_early(super::CATALOG, self.message(Body::Renew { sent_ns: now_ns, last }));
         }
     }
@@ -270,7 +286,8 @@ impl LeaderFollower {
         }
         let last_index = self.tail.last().index;
         if self.leading.as_ref().is_some_and(|leader| last_index >= leader.allowed) {
-            // The catalog could not say how much is lost, should this member be gone. It allows more with the next renewal.
+            // Beyond the allowance, the catalog could not bound the loss if this leader failed. The next
+            // renewal raises it.
             self.counters.refused_past_allowance += 1;
             return self.refuse(id, Refusal::Overloaded, out);
         }
@@ -289,7 +306,7 @@ impl LeaderFollower {
         context: Context,
         out: &mut impl Sink<Self>,
     ) {
-        assert!(self.leading.is_some(), "only a leader makes entries");
+        assert!(self.leading.is_some(), "only a leader creates entries");
         let header = EntryHeader {
             term: self.hard.epoch,
             index: self.tail.last().index + 1,
@@ -297,11 +314,12 @@ impl LeaderFollower {
             seed: next_seed(&mut self.seed),
             kind,
         };
-        assert!(header.index > self.commit, "a new entry is not yet visible");
+        assert!(header.index > self.commit, "a new entry is not yet committed");
         self.append_entry(Entry::seal(command, header), request, out);
     }
 
-    /// Makes visible what is durable here and on enough followers.
+    /// Commits the entries that this leader and `acks` followers have stored, once they include an entry of
+    /// this epoch.
     pub(super) fn advance_commit(&mut self, out: &mut impl Sink<Self>) {
         let Some(leader) = &self.leading else { return };
         let Some(epoch_start) = leader.epoch_start else { return };
@@ -312,7 +330,7 @@ impl LeaderFollower {
             self.tail.last().index
         };
         let index = own.min(leader.acknowledged(acks));
-        assert!(index <= self.tail.last().index, "only what is held is counted");
+        assert!(index <= self.tail.last().index, "only existing entries are committed");
         if index <= self.commit || index < epoch_start {
             return;
         }
@@ -321,30 +339,31 @@ impl LeaderFollower {
         self.deliver(out);
     }
 
-    /// What was lost is found by the next heartbeat, whose place a follower then does not have.
+    /// Sends heartbeats. They also detect lost appends, because the follower then lacks the heartbeat's
+    /// `prev`.
     pub(super) fn on_heartbeat_timer(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let Some(leader) = &mut self.leading else { return };
         out.set_timer(Timer::Heartbeat, now_ns + self.config.heartbeat_ns());
         let (base, last_index) = (self.tail.base().index, self.tail.last().index);
         let (epoch, commit) = (self.hard.epoch, self.commit);
-        let knows_all = leader.knows_all(commit, now_ns);
+        let commit_is_current = leader.commit_is_current(commit, now_ns);
         for peer in &mut leader.peers {
             peer.probe_sent = false;
-            // A probe that carries entries says all that a heartbeat would; the next flush sends it again.
+            // The next flush resends the probe with its entries, which also serves as a heartbeat.
             if peer.outgoing.is_some() || (peer.probing && peer.next <= last_index) {
                 continue;
             }
             if peer.next <= base {
-                // What it has not acknowledged is in the checkpoint by now, so no heartbeat can find what was lost.
+                // The follower's next entry has been compacted, so a heartbeat cannot detect a loss.
                 peer.probe_from(peer.next);
                 continue;
             }
             let index = peer.next - 1;
-            let term = self.tail.term_at(index).expect("what was sent is in the tail");
+            let term = self.tail.term_at(index).expect("sent entries are in the log");
             let prev = Position { index, term };
-            let echo_ns = if knows_all { peer.heard_ns } else { 0 };
+            let echo_ns = if commit_is_current { peer.follower_clock_ns } else { 0 };
             let body = Body::Append { prev, entries: Vec::new(), commit, echo_ns };
-            // Early: what is visible is durable where it must be, and that this member leads is, too.
+            // Early: committed entries have their required copies, and the appointment is durable.
             out.send_early(peer.id, Message { epoch, body });
         }
         self.resend_snapshots(now_ns, out);
@@ -352,7 +371,8 @@ impl LeaderFollower {
 
     pub(super) fn on_unreachable(&mut self, node: NodeId) {
         let Some(leader) = &mut self.leading else { return };
-        // A probe goes on: begun anew it would look from the very beginning, and each hint would send one more.
+        // Do not restart a probe in progress: it would search from the beginning, and every notification
+        // would send another one.
         if let Some(peer) = leader.peer_mut(node).filter(|peer| peer.outgoing.is_none() && !peer.probing) {
             peer.probe_from(peer.matched + 1);
         }
@@ -367,15 +387,16 @@ impl LeaderFollower {
     ) {
         let (base, last_index) = (self.tail.base().index, self.tail.last().index);
         let Some(peer) = self.leading.as_mut().and_then(|leader| leader.peer_mut(from)) else { return };
-        // The latest, not the greatest: a clock that began anew with its node counts from its new beginning.
-        peer.heard_ns = sent_ns;
+        // Use the latest value, not the greatest: the follower's clock may have restarted with its node.
+        peer.follower_clock_ns = sent_ns;
         match outcome {
             AppendOutcome::Match { index } if index > last_index => self.counters.refused_contradictions += 1,
             AppendOutcome::Match { index } => {
                 if peer.matches(index) {
                     if peer.outgoing.is_some() && index >= base {
-                        // The answer was late: it needs no snapshot. And it might be given none, if only what it is not sent could bring
-                        // a checkpoint that has all it has.
+                        // A delayed acknowledgement shows that no snapshot is needed. Waiting for one could
+                        // deadlock, if a recent enough checkpoint depends on entries that this follower is
+                        // not being sent.
                         peer.probe_from(index + 1);
                     }
                     self.advance_commit(out);
@@ -386,7 +407,8 @@ impl LeaderFollower {
                     // The follower restarted and lost entries that it had acknowledged.
                     peer.matched = 0;
                 }
-                // What it has matched it does not contradict; but its checkpoint may reach further than is known here.
+                // A follower never contradicts what it has matched, but its checkpoint may be further ahead
+                // than the leader knows.
                 let stale = peer.outgoing.is_some()
                     || (prev_index <= peer.matched && next <= peer.matched + 1)
                     || (peer.probing && prev_index + 1 != peer.next);
@@ -395,7 +417,8 @@ impl LeaderFollower {
                 }
                 self.counters.conflicts += 1;
                 if next > last_index + 1 {
-                    // Its checkpoint reaches beyond this log: nothing is left to compare.
+                    // The follower's checkpoint is beyond the end of this log, so the logs cannot be
+                    // compared.
                     begin_snapshot(peer, &mut self.counters, out);
                 } else {
                     peer.probe_from(next);
@@ -405,25 +428,27 @@ impl LeaderFollower {
                 self.counters.refused_contradictions += 1
             }
             AppendOutcome::Diverged { agreed } => {
-                // Its last acknowledgement may have been lost, or come later.
-                let news = agreed > peer.matched;
+                // Its last acknowledgement may have been lost or delayed.
+                let changed = agreed > peer.matched;
                 peer.matched = peer.matched.max(agreed);
                 peer.next = peer.next.max(agreed + 1);
                 if peer.outgoing.is_none() {
                     begin_snapshot(peer, &mut self.counters, out);
                 }
-                if news {
+                if changed {
                     self.advance_commit(out);
                 }
-                self.show_again(agreed, out);
+                self.recommit(agreed, out);
             }
         }
     }
 
-    /// A follower that has diverged has applied all up to `agreed`, so that was visible in an earlier epoch: showing it again takes no more copies
-    /// than there are. Without this no checkpoint would ever reach so far if all followers have diverged, as none could acknowledge the epoch's
-    /// first entry (seed 1442124415 of scenario `leader-follower`).
-    fn show_again(&mut self, agreed: u64, out: &mut impl Sink<Self>) {
+    /// Commits entries of earlier epochs up to `agreed`, which a diverged follower has applied. They were
+    /// committed before, so they need no further copies.
+    ///
+    /// Without this, a group whose followers have all diverged would stall: none could acknowledge the
+    /// epoch's first entry, so no checkpoint would reach `agreed`.
+    fn recommit(&mut self, agreed: u64, out: &mut impl Sink<Self>) {
         let start = self.leading.as_ref().and_then(|leader| leader.epoch_start());
         let index = agreed.min(start.map_or(0, |start| start - 1)).min(self.tail.durable_index());
         if index > self.commit {
@@ -437,11 +462,11 @@ impl LeaderFollower {
     pub(super) fn announce_commit(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let (prev, commit, epoch) = (self.tail.last(), self.commit, self.hard.epoch);
         let Some(leader) = self.leading.as_mut().filter(|_| commit == prev.index) else { return };
-        let knows_all = leader.knows_all(commit, now_ns);
+        let commit_is_current = leader.commit_is_current(commit, now_ns);
         for peer in &mut leader.peers {
-            if peer.told_commit < commit && !peer.probing && peer.next > commit {
-                peer.told_commit = commit;
-                let echo_ns = if knows_all { peer.heard_ns } else { 0 };
+            if peer.sent_commit < commit && !peer.probing && peer.next > commit {
+                peer.sent_commit = commit;
+                let echo_ns = if commit_is_current { peer.follower_clock_ns } else { 0 };
                 // Early: as for a heartbeat.
                 out.send_early(
                     peer.id,
@@ -466,7 +491,7 @@ impl LeaderFollower {
         let needed =
             start.max(self.commit.saturating_sub(self.config.max_inflight_entries.saturating_mul(4)));
         let keeps_up = move |peer: &&Peer| {
-            peer.matched >= needed && !peer.probing && now_ns < peer.spoke_ns + silence_ns
+            peer.matched >= needed && !peer.probing && now_ns < peer.last_contact_ns + silence_ns
         };
         let members =
             core::iter::once(self.config.id).chain(self.peers().filter(keeps_up).map(|peer| peer.id));
@@ -476,7 +501,7 @@ impl LeaderFollower {
     /// Whether this member leads, and everything is committed and on every follower that answered within `silence_ns`.
     pub(super) fn is_idle(&self, now_ns: u64, silence_ns: u64) -> bool {
         let rests = |peer: &Peer| {
-            (peer.matched == self.commit && !peer.probing) || now_ns >= peer.spoke_ns + silence_ns
+            (peer.matched == self.commit && !peer.probing) || now_ns >= peer.last_contact_ns + silence_ns
         };
         now_ns < self.lease_until_ns() && self.commit == self.tail.last().index && self.peers().all(rests)
     }
@@ -491,17 +516,19 @@ impl LeaderFollower {
     /// Whether this member leads, and fewer followers answered within `silence_ns` than a commit needs.
     pub(super) fn lacks_followers(&self, now_ns: u64, silence_ns: u64) -> bool {
         self.leads()
-            && self.peers().filter(|peer| now_ns < peer.spoke_ns + silence_ns).count() < self.config.acks
+            && self.peers().filter(|peer| now_ns < peer.last_contact_ns + silence_ns).count()
+                < self.config.acks
     }
 
-    /// Sends each follower what is new to it, in few frames.
+    /// Sends each follower its pending entries within the flow-control limits, or starts a snapshot if they
+    /// are compacted.
     pub(super) fn flush_appends(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let Some(leader) = &mut self.leading else { return };
         if leader.epoch_start.is_none() {
             return;
         }
         let (base, last, epoch) = (self.tail.base(), self.tail.last(), self.hard.epoch);
-        let knows_all = leader.knows_all(self.commit, now_ns);
+        let commit_is_current = leader.commit_is_current(self.commit, now_ns);
         for peer in &mut leader.peers {
             for _ in 0..FRAMES_PER_FLUSH {
                 let waits = if peer.probing {
@@ -513,21 +540,22 @@ impl LeaderFollower {
                     break;
                 }
                 if peer.next <= base.index {
-                    // No log is kept for who is gone for long: a checkpoint brings it back.
+                    // The follower's next entry is compacted, so it needs a snapshot.
                     self.counters.left_behind += 1;
                     begin_snapshot(peer, &mut self.counters, out);
                     break;
                 }
-                let prev_term = self.tail.term_at(peer.next - 1).expect("the next entry is in the tail");
+                let prev_term = self.tail.term_at(peer.next - 1).expect("the next entry is in the log");
                 let prev = Position { index: peer.next - 1, term: prev_term };
                 let entries = batch(&self.tail, peer.next, self.config.max_append_bytes);
                 let count = entries.len() as u64;
-                let echo_ns = if knows_all { peer.heard_ns } else { 0 };
+                let echo_ns = if commit_is_current { peer.follower_clock_ns } else { 0 };
                 let body = Body::Append { prev, entries, commit: self.commit, echo_ns };
-                // Early: the followers' disks may be faster than ours. A leader that loses these entries in a crash never leads this
-                // epoch again; its own copy was not counted, and theirs are as good as anybody's.
+                // Early: followers may sync before the leader does. If the leader loses these entries in a
+                // crash, it never leads this epoch again. Its own copy was not counted, and the followers'
+                // copies remain valid.
                 out.send_early(peer.id, Message { epoch, body });
-                peer.told_commit = self.commit;
+                peer.sent_commit = self.commit;
                 if peer.probing {
                     peer.probe_sent = true;
                 } else {
@@ -539,7 +567,7 @@ impl LeaderFollower {
 }
 
 fn begin_snapshot(peer: &mut Peer, counters: &mut Counters, out: &mut impl Sink<LeaderFollower>) {
-    assert!(peer.outgoing.is_none(), "one snapshot at a time is on its way to a follower");
+    assert!(peer.outgoing.is_none(), "a follower gets one snapshot at a time");
     peer.probe_from(peer.next);
     peer.outgoing = Some(Outgoing::new());
     counters.snapshots_begun += 1;

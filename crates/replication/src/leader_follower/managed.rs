@@ -47,6 +47,7 @@ impl ManagedConfig {
     }
 }
 
+/// A leader's progress in finishing its writes before a planned change of epoch.
 #[derive(Clone, Copy, Debug)]
 struct Drain {
     successor: Option<NodeId>,
@@ -54,14 +55,17 @@ struct Drain {
     reported: bool,
 }
 
-/// See the module's documentation.
+/// A [`LeaderFollower`] member that follows a [`Controller`](super::Controller) through membership changes.
+///
+/// Its members and `acks` change with the epoch. It finishes its writes before a planned leader change, can
+/// acknowledge before syncing (see [`Durability`]), and sends fewer heartbeats while idle.
 #[derive(Debug)]
 pub struct Managed {
     member: LeaderFollower,
     /// The epoch whose members and `acks` are in the member's configuration.
     configured_epoch: u64,
     next_hello_ns: u64,
-    /// The replica started empty in this process, so no restart has cost it an entry.
+    /// Whether the replica started empty in this process, so that it cannot have lost entries in a restart.
     started_empty: bool,
     caught_up: bool,
     drain: Option<Drain>,
@@ -96,7 +100,7 @@ impl Protocol for Managed {
                 // Early: nothing was written.
                 return out.reply_early(Reply::Refused { id, why: Refusal::NotLeader { leader: None } });
             }
-            // No other replica can answer better than the leader, so it never says "not yet".
+            // No other replica is ahead of the leader, so it never refuses with `NotYet`.
             Input::Request(Request::Read { id, level: ReadLevel::Session { epoch, index } })
                 if self.member.leads() =>
             {
@@ -166,7 +170,7 @@ impl Managed {
         member.token = generation;
         member.durability = durability;
         Managed {
-            started_empty: member.is_outside(),
+            started_empty: member.is_unadmitted(),
             member,
             configured_epoch: 0,
             next_hello_ns: 0,
@@ -180,18 +184,18 @@ impl Managed {
         }
     }
 
-    /// The protocol state.
+    /// The wrapped leader-follower member.
     #[must_use]
     pub fn member(&self) -> &LeaderFollower {
         &self.member
     }
 
-    /// See [`LeaderFollower::weigh_state`].
+    /// Reports the size of the host's state; see [`LeaderFollower::weigh_state`].
     pub fn weigh_state(&mut self, bytes: u64) {
         self.member.weigh_state(bytes);
     }
 
-    /// Whether a proposal would enter the log now, given room in the tail.
+    /// Whether a proposal would be accepted now, provided that it fits in the in-memory log.
     #[must_use]
     #[inline]
     pub fn accepts_writes(&self, now_ns: u64) -> bool {
@@ -201,7 +205,8 @@ impl Managed {
             && self.member.leading.as_ref().is_some_and(|leader| leader.may_append(last_index, now_ns))
     }
 
-    /// Whether this replica leads, but has not heard enough followers for so long that it refuses writes.
+    /// Whether this replica leads, but refuses writes because too few followers have responded for several
+    /// renewal intervals.
     #[must_use]
     #[inline]
     pub fn is_isolated(&self) -> bool {
@@ -217,13 +222,13 @@ impl Managed {
             && self.member.is_fully_replicated()
     }
 
-    /// Counts every follower as heard at `now_ns`. For a driver that has suspended the timers.
+    /// Treats every follower as having responded at `now_ns`. For a driver that has suspended the timers.
     pub fn restart_timeouts(&mut self, now_ns: u64) {
         self.member
             .leading
             .iter_mut()
             .flat_map(|leader| leader.peers_mut())
-            .for_each(|peer| peer.spoke_ns = now_ns);
+            .for_each(|peer| peer.last_contact_ns = now_ns);
     }
 
     /// Whether the replica has caught up since it started, and has applied nothing known to be lost.

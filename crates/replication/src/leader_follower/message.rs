@@ -1,6 +1,6 @@
-//! What members and the catalog say to each other.
+//! The messages between members, and between a member and the catalog.
 //!
-//! On the wire: a header in postcard, then the entries as their own bytes, or the snapshot's meta and chunk raw.
+//! The encoding is a postcard header followed by the raw entries, or by a snapshot's metadata and chunk.
 
 use alloc::vec::Vec;
 
@@ -11,162 +11,173 @@ use serde::{Deserialize, Serialize};
 
 use crate::shared::codec::{self, take_chunk, take_entries};
 
-/// A message: which epoch it is about, and what it says.
+/// A leader-follower message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
-    /// The epoch in which it is said; of [`Body::Seal`] and [`Body::Assign`], the new one.
+    /// The sender's epoch. For [`Body::Seal`] and [`Body::Assign`], the epoch being announced.
     pub epoch: u64,
-    /// What it says.
+    /// The type and content of the message.
     pub body: Body,
 }
 
-/// What a message says.
+/// The type and content of a [`Message`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
-    /// Leader to follower: entries, or none, and then it is a heartbeat.
+    /// Leader to follower: new entries, or a heartbeat if there are none.
     Append {
-        /// The place before the first entry.
+        /// The position that precedes the first entry.
         prev: Position,
-        /// The entries, contiguous.
+        /// Consecutive log entries.
         entries: Vec<Entry>,
-        /// What is visible, as far as the leader knows.
+        /// The leader's commit index.
         commit: u64,
-        /// The newest of the follower's own times that the leader has seen, if its lease held when it sent this: all that was acknowledged
-        /// before that time is at or before `commit`. 0: nothing is said.
+        /// The follower's latest `sent_ns`, echoed to bound its staleness: `commit` covers every write
+        /// acknowledged before that time. 0 if the leader cannot guarantee this, for example without a lease.
         echo_ns: u64,
     },
-    /// The answer.
+    /// Follower to leader: the reply to [`Body::Append`].
     AppendReply {
-        /// What became of it.
+        /// Whether the logs match, and up to which index.
         outcome: AppendOutcome,
-        /// The follower's own clock. Comes back as [`Body::Append::echo_ns`].
+        /// The follower's clock when it replied. The leader returns it as [`Body::Append::echo_ns`].
         sent_ns: u64,
     },
     /// Leader to follower: one chunk of a snapshot.
     Snapshot {
-        /// Index of the last entry of the leader's log.
+        /// The index of the leader's last log entry.
         log_end: u64,
-        /// The chunk.
+        /// The snapshot's metadata and one part of its content.
         chunk: SnapshotChunk,
     },
-    /// The answer.
+    /// Follower to leader: the reply to [`Body::Snapshot`].
     SnapshotReply {
         /// The index of the snapshot's last entry.
         index: u64,
-        /// What became of it.
+        /// The chunk to send next, or why no more are needed.
         outcome: SnapshotOutcome,
     },
-    /// Catalog to member: refuse all earlier epochs from now on, durably, and say how far your log reaches.
+    /// Catalog to member: durably reject all earlier epochs, then report the end of the log.
     Seal,
-    /// The answer.
+    /// Member to catalog: the reply to [`Body::Seal`].
     Sealed {
-        /// The last entry.
+        /// The position of the member's last log entry.
         last: Position,
-        /// What this member knows to be visible, and has applied: it can't cut off entries up to here.
+        /// The member's commit index. It may have applied the entries up to there, so it cannot truncate
+        /// them.
         visible: u64,
     },
-    /// Catalog to member: this epoch begins. Comes again and again.
+    /// Catalog to member: activates an epoch and names its leader. It may be sent repeatedly.
     Assign {
-        /// Who leads it.
+        /// The leader of the epoch.
         leader: NodeId,
-        /// The end of the log with which it begins: what others have beyond is lost.
+        /// The last position of the log that the epoch starts from. Entries that other members hold beyond it
+        /// are lost.
         after: Position,
     },
-    /// Member to catalog: the leader's log contradicts mine, or a snapshot is to replace it. I wait until you have written this down.
+    /// Member to catalog: reports a log suffix that conflicts with the leader's log, or that a snapshot will
+    /// replace. The member keeps the suffix until it receives [`Body::Noted`].
     Tail {
-        /// The last entry.
+        /// The position of the member's last log entry.
         last: Position,
-        /// The place before the first entry listed.
+        /// The position that precedes `entries`.
         before: Position,
-        /// Entries that may be lost, the first of them, as many as the member's limit allows.
+        /// The first entries that may be lost, up to the member's `loss_list_bytes`.
         entries: Vec<Entry>,
     },
-    /// Catalog to member: what a log that ends so has lost is written down; it may be cut.
+    /// Catalog to member: the loss reported in [`Body::Tail`] is durably recorded, so the suffix may be
+    /// discarded.
     Noted {
-        /// As in [`Body::Tail`].
+        /// The `last` of the report being answered.
         last: Position,
-        /// Up to here it is as the log that goes on.
+        /// The index up to which the member's log matches the current leader's.
         kept: u64,
     },
-    /// Leader to catalog: I lead this epoch; renew my lease.
+    /// Leader to catalog: requests a lease renewal.
     Renew {
-        /// The leader's own clock when it asked. Comes back.
+        /// The leader's clock when it sent the request. The grant echoes it.
         sent_ns: u64,
-        /// Index of the last entry of its log.
+        /// The index of the leader's last log entry.
         last: u64,
     },
-    /// Member to catalog: I led this epoch in an earlier life, and shall not again.
+    /// Member to catalog: the member led this epoch before it restarted, and will not lead it again.
     Resigned,
-    /// Member to catalog: my disk was lost. I have forgotten what I acknowledged, and which epochs are sealed, so I have no part in any. Said in epoch 0.
+    /// Member to catalog: the member lost its data directory, and with it what it acknowledged and sealed, so
+    /// it asks to be admitted. Sent with epoch 0.
     Replaced {
-        /// Names this life.
+        /// Identifies the process with the new data directory.
         token: u64,
     },
-    /// Catalog to member: from this epoch on you have a part. It began after your disk was lost, and nothing that you acknowledged before counts in it.
+    /// Catalog to member: admits a replaced member from this epoch on. The epoch began after the loss, so
+    /// none of the member's earlier acknowledgements counts in it.
     Admit {
-        /// As in [`Body::Replaced`].
+        /// The token of the [`Body::Replaced`] being answered.
         token: u64,
     },
-    /// Catalog to leader: nobody takes your place for so long after you asked.
+    /// Catalog to leader: grants a lease. Unless the leader is sealed first, no other member is promoted for
+    /// `lease_ns` after it sent its request.
     Grant {
-        /// As in [`Body::Renew`].
+        /// The `sent_ns` of the [`Body::Renew`] being answered.
         sent_ns: u64,
-        /// How long, nanoseconds of the catalog's clock.
+        /// The duration of the lease, in nanoseconds on the catalog's clock.
         lease_ns: u64,
-        /// Up to this index the leader may make entries. Should it never be heard of again, no more than these are lost.
+        /// The highest index that the leader may assign. This bounds the loss if the leader never returns.
         allowed: u64,
     },
 }
 
-/// What became of an append.
+/// A follower's response to an append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AppendOutcome {
-    /// The follower's log is durable, and equal to the leader's, up to here.
+    /// The follower accepted the append. Its log matches the leader's up to `index`, and is as durable as its
+    /// [`Durability`](super::Durability) requires.
     Match {
-        /// Up to and including this index.
+        /// The last matching index.
         index: u64,
     },
-    /// The follower's log does not have, or no longer has, what the leader has at `prev_index`.
+    /// The follower could not match `prev_index`: its entry there is missing, different or compacted.
     Conflict {
-        /// As in the append.
+        /// The index of `prev` in the rejected append.
         prev_index: u64,
-        /// From where to try instead.
+        /// The index from which the leader should retry.
         next: u64,
     },
-    /// The follower has applied what the leader does not have. It serves nothing until a snapshot replaces its state.
+    /// The follower has applied entries that the leader lacks. It serves no reads until a snapshot replaces
+    /// its state.
     Diverged {
-        /// Up to here it knows its log to be the leader's; it has applied all of that, and more. Only a snapshot that reaches it may replace
-        /// the follower's log.
+        /// The index up to which the follower knows that its log matches the leader's. It has applied more
+        /// than that. Only a snapshot that reaches this index may replace its log.
         agreed: u64,
     },
 }
 
-/// What became of a snapshot's chunk.
+/// A follower's response to a snapshot chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SnapshotOutcome {
-    /// This chunk is the next one wanted; 0 asks to start again.
+    /// Requests a chunk. A request for chunk 0 restarts the transfer.
     Next {
-        /// Which.
+        /// The number of the requested chunk.
         chunk: u32,
     },
-    /// The follower's log and state reach the snapshot's index, durably.
+    /// The follower durably holds everything up to the snapshot's index.
     Installed,
-    /// The follower's own checkpoint ends at `base`, behind the snapshot's and within the leader's log: that is where to compare.
+    /// The follower's own checkpoint is newer than the snapshot and within the leader's log. The leader
+    /// should compare the logs there instead.
     Ahead {
-        /// Its index.
+        /// The index at which the follower's checkpoint ends.
         base: u64,
     },
 }
 
+/// The postcard-encoded part of a message.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct Header {
     epoch: u64,
-    body: HeadBody,
+    body: HeaderBody,
 }
 
-/// A body without its payload. Places are (index, epoch).
+/// A [`Body`] without its payload. A position is (index, epoch).
 #[derive(Serialize, Deserialize)]
-enum HeadBody {
+enum HeaderBody {
     Append { prev: (u64, u64), commit: u64, echo_ns: u64 },
     AppendReply { outcome: AppendOutcome, sent_ns: u64 },
     Snapshot { log_end: u64, meta_len: u32, chunk: u32, last: bool },
@@ -183,21 +194,25 @@ enum HeadBody {
     Admit { token: u64 },
 }
 
-impl HeadBody {
+impl HeaderBody {
+    /// The largest epoch, index or time in the body that is later used in arithmetic.
     fn largest_count(&self) -> u64 {
         match *self {
-            HeadBody::Append { prev, commit, echo_ns } => prev.0.max(prev.1).max(commit).max(echo_ns),
-            HeadBody::AppendReply { outcome, sent_ns } => outcome.largest_count().max(sent_ns),
-            HeadBody::SnapshotReply { index, outcome: SnapshotOutcome::Ahead { base } } => index.max(base),
-            HeadBody::SnapshotReply { index, .. } | HeadBody::Snapshot { log_end: index, .. } => index,
-            HeadBody::Sealed { last, visible } => last.0.max(last.1).max(visible),
-            HeadBody::Tail { last, before } => last.0.max(last.1).max(before.0).max(before.1),
-            HeadBody::Noted { last, kept } => last.0.max(last.1).max(kept),
-            HeadBody::Assign { after, .. } => after.0.max(after.1),
-            HeadBody::Renew { sent_ns, last } => sent_ns.max(last),
-            HeadBody::Grant { sent_ns, lease_ns, allowed } => sent_ns.max(lease_ns).max(allowed),
-            // A token is only ever compared.
-            HeadBody::Seal | HeadBody::Resigned | HeadBody::Replaced { .. } | HeadBody::Admit { .. } => 0,
+            HeaderBody::Append { prev, commit, echo_ns } => prev.0.max(prev.1).max(commit).max(echo_ns),
+            HeaderBody::AppendReply { outcome, sent_ns } => outcome.largest_count().max(sent_ns),
+            HeaderBody::SnapshotReply { index, outcome: SnapshotOutcome::Ahead { base } } => index.max(base),
+            HeaderBody::SnapshotReply { index, .. } | HeaderBody::Snapshot { log_end: index, .. } => index,
+            HeaderBody::Sealed { last, visible } => last.0.max(last.1).max(visible),
+            HeaderBody::Tail { last, before } => last.0.max(last.1).max(before.0).max(before.1),
+            HeaderBody::Noted { last, kept } => last.0.max(last.1).max(kept),
+            HeaderBody::Assign { after, .. } => after.0.max(after.1),
+            HeaderBody::Renew { sent_ns, last } => sent_ns.max(last),
+            HeaderBody::Grant { sent_ns, lease_ns, allowed } => sent_ns.max(lease_ns).max(allowed),
+            // Tokens are only compared, so any value is safe.
+            HeaderBody::Seal
+            | HeaderBody::Resigned
+            | HeaderBody::Replaced { .. }
+            | HeaderBody::Admit { .. } => 0,
         }
     }
 }
@@ -211,57 +226,57 @@ impl AppendOutcome {
     }
 }
 
-const fn pair(place: Position) -> (u64, u64) {
-    (place.index, place.term)
+const fn pair(position: Position) -> (u64, u64) {
+    (position.index, position.term)
 }
 
 impl Message {
-    fn head(&self) -> Head {
+    fn header(&self) -> Header {
         let body = match &self.body {
             Body::Append { prev, commit, echo_ns, .. } => {
-                HeadBody::Append { prev: pair(*prev), commit: *commit, echo_ns: *echo_ns }
+                HeaderBody::Append { prev: pair(*prev), commit: *commit, echo_ns: *echo_ns }
             }
             Body::AppendReply { outcome, sent_ns } => {
-                HeadBody::AppendReply { outcome: *outcome, sent_ns: *sent_ns }
+                HeaderBody::AppendReply { outcome: *outcome, sent_ns: *sent_ns }
             }
-            Body::Snapshot { log_end, chunk } => HeadBody::Snapshot {
+            Body::Snapshot { log_end, chunk } => HeaderBody::Snapshot {
                 log_end: *log_end,
                 meta_len: codec::meta_len(chunk),
                 chunk: chunk.chunk,
                 last: chunk.last,
             },
             Body::SnapshotReply { index, outcome } => {
-                HeadBody::SnapshotReply { index: *index, outcome: *outcome }
+                HeaderBody::SnapshotReply { index: *index, outcome: *outcome }
             }
-            Body::Seal => HeadBody::Seal,
+            Body::Seal => HeaderBody::Seal,
             Body::Sealed { last, visible } => {
-                assert!(*visible <= last.index, "what is visible is in the log");
-                HeadBody::Sealed { last: pair(*last), visible: *visible }
+                assert!(*visible <= last.index, "committed entries are in the log");
+                HeaderBody::Sealed { last: pair(*last), visible: *visible }
             }
-            Body::Assign { leader, after } => HeadBody::Assign { leader: leader.0, after: pair(*after) },
+            Body::Assign { leader, after } => HeaderBody::Assign { leader: leader.0, after: pair(*after) },
             Body::Tail { last, before, .. } => {
                 assert!(
                     before.index <= last.index && before.term <= last.term,
-                    "what is listed is of the tail"
+                    "listed entries precede the log's end"
                 );
-                HeadBody::Tail { last: pair(*last), before: pair(*before) }
+                HeaderBody::Tail { last: pair(*last), before: pair(*before) }
             }
-            Body::Noted { last, kept } => HeadBody::Noted { last: pair(*last), kept: *kept },
-            Body::Renew { sent_ns, last } => HeadBody::Renew { sent_ns: *sent_ns, last: *last },
-            Body::Resigned => HeadBody::Resigned,
-            Body::Replaced { token } => HeadBody::Replaced { token: *token },
-            Body::Admit { token } => HeadBody::Admit { token: *token },
+            Body::Noted { last, kept } => HeaderBody::Noted { last: pair(*last), kept: *kept },
+            Body::Renew { sent_ns, last } => HeaderBody::Renew { sent_ns: *sent_ns, last: *last },
+            Body::Resigned => HeaderBody::Resigned,
+            Body::Replaced { token } => HeaderBody::Replaced { token: *token },
+            Body::Admit { token } => HeaderBody::Admit { token: *token },
             Body::Grant { sent_ns, lease_ns, allowed } => {
-                HeadBody::Grant { sent_ns: *sent_ns, lease_ns: *lease_ns, allowed: *allowed }
+                HeaderBody::Grant { sent_ns: *sent_ns, lease_ns: *lease_ns, allowed: *allowed }
             }
         };
-        Head { epoch: self.epoch, body }
+        Header { epoch: self.epoch, body }
     }
 }
 
 impl Wire for Message {
     fn encode(&self, out: &mut Vec<u8>) {
-        codec::put_header(&self.head(), out);
+        codec::put_header(&self.header(), out);
         match &self.body {
             Body::Append { entries, .. } | Body::Tail { entries, .. } => codec::put_entries(entries, out),
             Body::Snapshot { chunk, .. } => codec::put_chunk(chunk, out),
@@ -270,45 +285,45 @@ impl Wire for Message {
     }
 
     fn decode(bytes: Bytes) -> Result<Message, DecodeError> {
-        let (head, mut rest) = codec::take_header::<Head>(&bytes, "a leader-follower message header")?;
-        codec::check_count(head.epoch.max(head.body.largest_count()))?;
-        let place = |(index, term): (u64, u64)| Position { index, term };
-        let body = match head.body {
-            HeadBody::Append { prev, commit, echo_ns } => {
-                let prev = place(prev);
-                Body::Append { prev, entries: take_entries(prev, head.epoch, &mut rest)?, commit, echo_ns }
+        let (header, mut rest) = codec::take_header::<Header>(&bytes, "a leader-follower message header")?;
+        codec::check_count(header.epoch.max(header.body.largest_count()))?;
+        let position = |(index, term): (u64, u64)| Position { index, term };
+        let body = match header.body {
+            HeaderBody::Append { prev, commit, echo_ns } => {
+                let prev = position(prev);
+                Body::Append { prev, entries: take_entries(prev, header.epoch, &mut rest)?, commit, echo_ns }
             }
-            HeadBody::AppendReply { outcome, sent_ns } => Body::AppendReply { outcome, sent_ns },
-            HeadBody::Snapshot { log_end, meta_len, chunk, last } => {
+            HeaderBody::AppendReply { outcome, sent_ns } => Body::AppendReply { outcome, sent_ns },
+            HeaderBody::Snapshot { log_end, meta_len, chunk, last } => {
                 Body::Snapshot { log_end, chunk: take_chunk(meta_len, chunk, last, &mut rest)? }
             }
-            HeadBody::SnapshotReply { index, outcome } => Body::SnapshotReply { index, outcome },
-            HeadBody::Seal => Body::Seal,
-            HeadBody::Sealed { last, visible } if visible > last.0 => {
-                return Err(DecodeError::new("a log that ends before what is visible"));
+            HeaderBody::SnapshotReply { index, outcome } => Body::SnapshotReply { index, outcome },
+            HeaderBody::Seal => Body::Seal,
+            HeaderBody::Sealed { last, visible } if visible > last.0 => {
+                return Err(DecodeError::new("a commit index within the log"));
             }
-            HeadBody::Sealed { last, visible } => Body::Sealed { last: place(last), visible },
-            HeadBody::Assign { leader, after } => {
-                Body::Assign { leader: NodeId(leader), after: place(after) }
+            HeaderBody::Sealed { last, visible } => Body::Sealed { last: position(last), visible },
+            HeaderBody::Assign { leader, after } => {
+                Body::Assign { leader: NodeId(leader), after: position(after) }
             }
-            HeadBody::Tail { last, before } => {
-                let (last, before) = (place(last), place(before));
+            HeaderBody::Tail { last, before } => {
+                let (last, before) = (position(last), position(before));
                 let entries = take_entries(before, last.term, &mut rest)?;
                 if before.index > last.index || entries.len() as u64 > last.index - before.index {
-                    return Err(DecodeError::new("entries of a tail, up to its end"));
+                    return Err(DecodeError::new("listed entries within the reported log"));
                 }
                 Body::Tail { last, before, entries }
             }
-            HeadBody::Noted { last, kept } => Body::Noted { last: place(last), kept },
-            HeadBody::Renew { sent_ns, last } => Body::Renew { sent_ns, last },
-            HeadBody::Resigned => Body::Resigned,
-            HeadBody::Replaced { token } => Body::Replaced { token },
-            HeadBody::Admit { token } => Body::Admit { token },
-            HeadBody::Grant { sent_ns, lease_ns, allowed } => Body::Grant { sent_ns, lease_ns, allowed },
+            HeaderBody::Noted { last, kept } => Body::Noted { last: position(last), kept },
+            HeaderBody::Renew { sent_ns, last } => Body::Renew { sent_ns, last },
+            HeaderBody::Resigned => Body::Resigned,
+            HeaderBody::Replaced { token } => Body::Replaced { token },
+            HeaderBody::Admit { token } => Body::Admit { token },
+            HeaderBody::Grant { sent_ns, lease_ns, allowed } => Body::Grant { sent_ns, lease_ns, allowed },
         };
         if !rest.is_empty() {
             return Err(DecodeError::new("the end of a leader-follower message"));
         }
-        Ok(Message { epoch: head.epoch, body })
+        Ok(Message { epoch: header.epoch, body })
     }
 }

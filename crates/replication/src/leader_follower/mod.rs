@@ -1,35 +1,61 @@
-//! Leader-follower: one leader orders a group's commands and streams them to its followers. Who leads, and for how long, comes from outside.
+//! Leader-follower (primary-backup) replication: one leader orders a group's commands and streams them to its
+//! followers. An external configuration service, the *catalog*, appoints the leader and grants its lease.
 //!
-//! *What it guarantees.* With `acks` = k > 0 what was delivered anywhere is on the leader's disk and on k followers', and is never lost
-//! while the catalog promotes the most advanced of at least members − k sealed members. With `acks` = 0 the leader's disk is enough, and a
-//! promotion may lose what had not reached the new leader; every member then still is, or becomes again, a prefix of the leader, and what was
-//! lost is reported before it is cut off ([`Loss`]). Linearizable reads are answered by the leader, within its lease; stale ones by any member, with
-//! an upper bound of their age; a session's own writes by any member that has applied them.
+//! # Guarantees
 //!
-//! *From.* Primary-backup replication with an external configuration service: Alsberg & Day, "A Principle for Resilient Sharing of
-//! Distributed Resources" (1976); Liskov & Cowling, "Viewstamped Replication Revisited" (2012), for what a view change must collect; Gray &
-//! Cheriton, "Leases" (1989). `docs/protocols/leader-follower.md` says where we differ.
+//! With `acks` = k > 0, a delivered entry is on the disks of the leader and k followers. It is never lost as
+//! long as the catalog promotes the most advanced of at least members − k sealed members. With `acks` = 0 the
+//! leader's disk suffices, and a failover may lose entries that had not reached the new leader. Every
+//! member's log then becomes a prefix of the new leader's again, and lost entries are reported ([`Loss`])
+//! before they are truncated.
+//!
+//! The leader answers linearizable reads while it holds its lease. Any member answers stale reads, with an
+//! upper bound on their staleness, and session reads once it has applied the session's write.
+//!
+//! # Items
+//!
+//! - To run a member: [`LeaderFollower`] and [`Config`] for a fixed group, or [`Managed`], [`ManagedConfig`]
+//!   and [`Durability`] for one whose membership changes.
+//! - To run the catalog's side: [`Controller`], which grants leases and maintains the [`Succession`].
+//!   [`Loss`] reports what a failover discarded.
+//! - Plumbing that a driver only passes along: [`Message`], [`Record`], [`Timer`] and [`Recovering`].
+//! - For simulators: [`invariants`].
+//!
+//! # Protocol
 //!
 //! ```text
-//!                          assign: I lead, never led this epoch        that is durable
+//!                          assigned an epoch that it never led         appointment is durable
 //!            ┌──────────┐ ─────────────────────────────▶ ┌───────────┐ ──────────────▶ ┌─────────┐
 //!   start ──▶│ follower │                                │ appointed │                 │ leading │◀─┐ grant: serves until
 //!            └──────────┘ ◀───────────────────────────── └───────────┘ ◀────────────── └─────────┘──┘ the lease ends
 //!                          any newer epoch: seal, assign, another leader's append
 //! ```
-//! Any restart ends a leadership: the leader may have lost entries that its followers have, and another leadership in the same epoch
-//! would make other entries in their places. A folder that took the place of a lost one has no part in any epoch until the catalog begins another.
 //!
-//! *Reading order.* `config`, `message`, `record`; here the dispatch; then `leader`, `follower`, `snapshot`, `recovery`; `session` and `epochs` are
-//! reads by token; `succession` is the catalog's part, `kept` how that is written down; `status` is what others may see.
-//! `controller` and `managed` add failure detection, membership changes and relaxed [`Durability`].
+//! To *seal* a member is to make it durably reject all earlier epochs. Some names call a committed entry
+//! *visible*.
+//!
+//! A restart always ends a leadership. The leader may have lost entries that its followers hold, and leading
+//! the same epoch again would create different entries at the same positions. A member with a replaced data
+//! directory takes no part in any epoch until the catalog starts a new one.
+//!
+//! # References
+//!
+//! Alsberg & Day, "A Principle for Resilient Sharing of Distributed Resources" (1976); Liskov & Cowling,
+//! "Viewstamped Replication Revisited" (2012), for what a view change must collect; Gray & Cheriton, "Leases"
+//! (1989). `docs/protocols/leader-follower.md` lists the differences.
+//!
+//! # Source layout
+//!
+//! `config`, `message` and `record` define the data. This file dispatches inputs to `leader`, `follower` and
+//! `snapshot`; `session` and `epochs` implement session reads. `recovery` rebuilds a member and `status`
+//! exposes its state. `succession` is the catalog's state and `stored` its encoding. `controller` and
+//! `managed` add failure detection, membership changes and relaxed [`Durability`].
 
 mod config;
 mod controller;
 mod epochs;
 mod follower;
 pub mod invariants;
-mod kept;
 mod leader;
 mod managed;
 mod message;
@@ -38,6 +64,7 @@ mod recovery;
 mod session;
 mod snapshot;
 mod status;
+mod stored;
 mod succession;
 
 #[cfg(test)]
@@ -69,72 +96,77 @@ pub use recovery::Recovering;
 pub use status::Counters;
 pub use succession::{Blocked, Choice, Extent, Leadership, Loss, Sealing, Succession, SuccessionConfig};
 
-/// Under this number the catalog speaks; no node has it.
+/// The node ID that stands for the catalog as a sender or recipient. No member may use it.
 pub const CATALOG: NodeId = NodeId(0);
 
 /// The timers of a leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Timer {
-    /// Time to speak to the followers.
+    /// Sends heartbeats to the followers, and retries unanswered probes and snapshot chunks.
     Heartbeat,
-    /// Time to ask for the lease to be renewed.
+    /// Asks the catalog to renew the lease.
     Renew,
 }
 
-/// One member of a group.
+/// One member of a leader-follower group.
 ///
-/// Invariants: `tail.base <= delivered <= commit <= tail.last`; no entry is of a later epoch than the member's; who leads has written that
-/// it does; requests stand in the tail only while this member leads.
+/// Invariants: `tail.base <= delivered <= commit <= tail.last`; no entry is from a later epoch than the
+/// member's; a leader has recorded its appointment; only a leader has client requests attached to its
+/// entries.
 #[derive(Debug)]
 pub struct LeaderFollower {
     config: Config,
     durability: Durability,
     hard: HardState,
+    /// The in-memory log since the last checkpoint.
     tail: Tail,
     disk: Disk,
-    /// The highest index known to be visible.
+    /// The highest index known to be committed.
     commit: u64,
-    /// The highest index given to the parent.
+    /// The highest index delivered to the host.
     delivered: u64,
-    /// `None`: it follows, or waits to be told whom.
+    /// The leader's state, if this member was appointed in the current epoch.
     leading: Option<Box<Leader>>,
+    /// The leader of the current epoch, if known.
     leader: Option<NodeId>,
-    /// Up to here this log is known to be as the leader's of this epoch.
+    /// The index up to which this log is known to match the current leader's.
     agreed: u64,
-    /// It has applied what the leader does not have; see [`AppendOutcome::Diverged`].
+    /// Whether this member has applied entries that the leader lacks; see [`AppendOutcome::Diverged`].
     diverged: bool,
-    /// A log that ends so may be cut: the catalog has written down what is lost with it. Of this epoch.
+    /// The log end for which the catalog recorded the loss in this epoch. A log that ends there may be
+    /// truncated.
     noted: Option<Position>,
-    /// Which epochs the checkpoint's entries are of.
+    /// The epochs of the entries that the checkpoint covers.
     epochs: Epochs,
-    /// When this life began, by its own clock.
-    born_ns: u64,
-    /// What was acknowledged before is applied here; by its own clock, 0: nothing is known.
+    /// When this process started, on its own clock.
+    started_ns: u64,
+    /// Every write acknowledged before this local time is applied here; 0 if no such time is known.
     fresh_ns: u64,
+    /// The snapshot being received, if any.
     incoming: Option<Incoming>,
-    /// A checkpoint is being written.
+    /// Whether the host is writing a checkpoint.
     checkpoint_pending: bool,
-    /// A shorter log, or a checkpoint to send, is wanted.
+    /// Whether a checkpoint was requested, to shorten the log or to send as a snapshot.
     compact_wanted: bool,
-    /// There is a checkpoint, this member's or one that it was sent.
+    /// Whether a checkpoint exists, either written here or installed from a snapshot.
     has_checkpoint: bool,
-    /// The size of the parent's state, as last reported.
+    /// The size of the host's state, as last reported.
     state_bytes: usize,
-    /// From this the entries' seeds are made.
+    /// The state of the generator that gives each new entry its random seed.
     seed: u64,
-    /// Names this life to the catalog while it has no part in any epoch.
+    /// Identifies this process to the catalog while it waits to be admitted.
     token: u64,
     counters: Counters,
 }
 
-/// What this member wrote, and how much of it is durable.
+/// This member's positions in the write-ahead log.
 #[derive(Clone, Copy, Debug)]
 struct Disk {
     durable: Lsn,
     last_append: Lsn,
-    /// The newest hard state.
+    /// The LSN of the latest [`Record::HardState`].
     hard: Lsn,
-    /// Once this hard state is durable, everything before it and before the tail can go.
+    /// Once this record is durable, records older than both it and the in-memory log can be dropped.
     drop_after: Option<Lsn>,
 }
 
@@ -172,7 +204,7 @@ impl Protocol for LeaderFollower {
             self.begin_to_lead_if_durable(context, out);
         }
         if self.durability != Durability::Synced {
-            // No `Input::Durable` will follow soon to do this.
+            // Commits do not wait for `Input::Durable`, so advance them here.
             self.tail.durable(self.disk.durable);
             self.advance_commit(out);
             self.deliver(out);
@@ -184,35 +216,35 @@ impl Protocol for LeaderFollower {
     fn assert_invariants(&self) {
         self.tail.assert_invariants();
         let last = self.tail.last();
-        assert!(self.tail.base().index <= self.delivered, "a checkpoint holds only what was delivered");
-        assert!(self.delivered <= self.commit, "only what is visible is delivered");
-        assert!(self.commit <= last.index, "what is visible is in the log");
-        assert!(self.agreed <= last.index, "only what is held can agree");
-        assert!(last.term <= self.hard.epoch, "no entry is of an epoch not yet known");
-        assert!(!self.diverged || self.fresh_ns == 0, "who has applied what is lost is not fresh");
-        assert!(!self.diverged || self.agreed < self.commit, "who has diverged has applied more than agrees");
-        assert!(self.fresh_ns == 0 || self.fresh_ns >= self.born_ns, "times are of this life");
-        assert!(self.leader != Some(CATALOG), "the catalog is no member");
+        assert!(self.tail.base().index <= self.delivered, "a checkpoint covers only delivered entries");
+        assert!(self.delivered <= self.commit, "only committed entries are delivered");
+        assert!(self.commit <= last.index, "committed entries are in the log");
+        assert!(self.agreed <= last.index, "the matched prefix is within the log");
+        assert!(last.term <= self.hard.epoch, "no entry is from a future epoch");
+        assert!(!self.diverged || self.fresh_ns == 0, "a diverged member is not fresh");
+        assert!(!self.diverged || self.agreed < self.commit, "divergence is in applied entries");
+        assert!(self.fresh_ns == 0 || self.fresh_ns >= self.started_ns, "freshness dates from this process");
+        assert!(self.leader != Some(CATALOG), "the catalog is not a member");
         assert!(
             self.disk.durable <= self.disk.last_append || self.disk.drop_after.is_none(),
-            "nothing waits"
+            "a pending drop has a record"
         );
         match &self.leading {
             Some(leader) => {
-                assert!(self.hard.led, "a leader has written that it leads");
-                assert!(self.leader == Some(self.config.id), "a leader knows that it leads");
-                assert!(self.incoming.is_none() && !self.diverged, "a leader's log is the right one");
+                assert!(self.hard.led, "a leader recorded its appointment");
+                assert!(self.leader == Some(self.config.id), "a leader names itself as leader");
+                assert!(self.incoming.is_none() && !self.diverged, "a leader's log is authoritative");
                 leader.assert_invariants(last.index);
             }
-            None => assert!(self.leader != Some(self.config.id), "a follower follows somebody else"),
+            None => assert!(self.leader != Some(self.config.id), "a follower does not follow itself"),
         }
     }
 }
 
 impl LeaderFollower {
     fn start(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
-        assert!(self.leading.is_none(), "every life begins as a follower");
-        self.born_ns = now_ns;
+        assert!(self.leading.is_none(), "a member starts as a follower");
+        self.started_ns = now_ns;
         let first_epoch = self.hard.epoch == self.config.epoch;
         if first_epoch && !self.hard.led && self.config.leader == self.config.id {
             self.become_appointed(out);
@@ -223,8 +255,8 @@ impl LeaderFollower {
 
     fn on_catalog(&mut self, message: Message, context: Context, out: &mut impl Sink<Self>) {
         let Message { epoch, body } = message;
-        if self.is_outside() {
-            return self.ask_to_be_let_in(epoch, &body, out);
+        if self.is_unadmitted() {
+            return self.request_admission(epoch, &body, out);
         }
         let appoints = matches!(body, Body::Seal | Body::Assign { .. });
         if !appoints && !matches!(body, Body::Grant { .. } | Body::Noted { .. }) {
@@ -241,7 +273,7 @@ impl LeaderFollower {
                 self.on_grant(sent_ns, lease_ns, allowed, context.now_ns);
             }
             Body::Noted { last, kept } => self.on_noted(last, kept, out),
-            _ => unreachable!("looked at above"),
+            _ => unreachable!("other bodies were rejected above"),
         }
     }
 
@@ -250,7 +282,7 @@ impl LeaderFollower {
             self.counters.refused_strangers += 1;
             return;
         }
-        if self.is_outside() {
+        if self.is_unadmitted() {
             self.counters.refused_outside += 1;
             return;
         }
@@ -263,7 +295,7 @@ impl LeaderFollower {
             return;
         }
         if let Some(peer) = self.leading.as_mut().and_then(|leader| leader.peer_mut(from)) {
-            peer.spoke_ns = now_ns;
+            peer.last_contact_ns = now_ns;
         }
         match body {
             Body::Append { prev, entries, commit, echo_ns } => {
@@ -287,15 +319,17 @@ impl LeaderFollower {
         }
     }
 
-    /// Its disk was lost, and it has no part in any epoch yet. It has forgotten which epochs it sealed: it might acknowledge to a leader that was given up.
-    /// And it might lead an epoch again that it has led.
-    fn is_outside(&self) -> bool {
+    /// Whether this member started with a replaced data directory and has not been admitted yet. It has
+    /// forgotten which epochs it sealed and led, so it might otherwise acknowledge a deposed leader or lead
+    /// an epoch twice.
+    fn is_unadmitted(&self) -> bool {
         self.hard.epoch == 0
     }
 
-    /// Whatever the catalog says, the answer is that this is another life than it thinks; but for the word that lets this life in.
-    fn ask_to_be_let_in(&mut self, epoch: u64, body: &Body, out: &mut impl Sink<Self>) {
-        assert!(self.tail.last() == Position::default(), "who has no part in any epoch has no entries");
+    /// Handles a catalog message before admission. An `Admit` with this process's token admits the member;
+    /// anything else is answered with `Replaced`.
+    fn request_admission(&mut self, epoch: u64, body: &Body, out: &mut impl Sink<Self>) {
+        assert!(self.tail.last() == Position::default(), "an unadmitted member has no entries");
         if epoch > 0 && *body == (Body::Admit { token: self.token }) {
             self.counters.let_in += 1;
             self.adopt_epoch(epoch, out);
@@ -304,7 +338,8 @@ impl LeaderFollower {
         self.send_catalog(Body::Replaced { token: self.token }, out);
     }
 
-    /// Whether a message of this epoch is to be passed over. A newer epoch is adopted, if the message is one that can bring it.
+    /// Whether to ignore a message from `epoch`. A newer epoch is adopted if `brings_epoch` is set, and
+    /// otherwise ignored too.
     fn refuses(&mut self, epoch: u64, brings_epoch: bool, out: &mut impl Sink<Self>) -> bool {
         if epoch < self.hard.epoch {
             self.counters.refused_stale += 1;
@@ -317,13 +352,13 @@ impl LeaderFollower {
             }
             self.adopt_epoch(epoch, out);
         }
-        assert!(epoch == self.hard.epoch, "from here on both are in one epoch");
+        assert!(epoch == self.hard.epoch, "the epochs now match");
         false
     }
 
-    /// Older epochs are sealed from now on; who leads this one is not yet known.
+    /// Moves to a newer epoch, whose leader is not yet known. This seals all earlier epochs.
     fn adopt_epoch(&mut self, epoch: u64, out: &mut impl Sink<Self>) {
-        assert!(epoch > self.hard.epoch, "epochs never fall");
+        assert!(epoch > self.hard.epoch, "epochs never decrease");
         if self.leading.is_some() {
             self.step_down(out);
         }
@@ -337,7 +372,8 @@ impl LeaderFollower {
         self.write_hard(HardState { epoch, led: false }, out);
     }
 
-    /// Takes `from` for the leader of the present epoch. `false` if that would make two.
+    /// Accepts `from` as the leader of the current epoch. Returns false if the epoch already has another
+    /// leader.
     fn follow(&mut self, from: NodeId) -> bool {
         if self.leading.is_some() || self.hard.led || self.leader.is_some_and(|leader| leader != from) {
             self.counters.refused_contradictions += 1;
@@ -349,16 +385,16 @@ impl LeaderFollower {
 
     fn on_seal(&mut self, out: &mut impl Sink<Self>) {
         if self.hard.led {
-            // The catalog seals before it assigns: this is an old message, come late.
+            // The catalog seals before it assigns, so this message was delayed.
             self.counters.refused_contradictions += 1;
             return;
         }
         if self.is_installing() {
-            // The log may be replaced at any moment; the catalog asks again.
+            // A snapshot may replace the log at any moment. The catalog retries.
             return;
         }
         let last = self.tail.last();
-        // Held until the epoch and all of the log that it speaks of are durable.
+        // The gate holds this until the epoch and the reported log are durable.
         self.send_catalog(Body::Sealed { last, visible: self.commit }, out);
     }
 
@@ -367,16 +403,18 @@ impl LeaderFollower {
             if !self.config.is_member(leader) || !self.follow(leader) {
                 self.counters.refused_contradictions += 1;
             } else if self.tail.last().term < self.hard.epoch && self.commit > after.index {
-                // All that it holds is of older epochs, and some of what it has applied is not in the log that goes on.
-                self.has_diverged();
+                // All of its entries are from older epochs, and it has applied some that the new leader's log
+                // lacks.
+                self.mark_diverged();
             }
-            self.tell_divergence(out);
+            self.report_divergence(out);
         } else if self.leading.is_none() && self.hard.led {
-            // It led this epoch in an earlier life. The catalog need not wait for its lease: no life but that one could use it.
+            // It led this epoch before a restart. The catalog need not wait for the lease, which only the
+            // previous process could use.
             self.counters.refused_to_lead_again += 1;
             self.send_catalog(Body::Resigned, out);
         } else if self.leading.is_none() && !self.is_installing() {
-            if !self.cut_to(after) {
+            if !self.truncate_to(after) {
                 self.counters.refused_to_lead_diverged += 1;
                 return;
             }
@@ -384,9 +422,10 @@ impl LeaderFollower {
         }
     }
 
-    /// Gives up what stands behind `after`; the epoch's first entry voids it on disk. `false`, and nothing is changed, if that can't be: the log
-    /// does not have that place, or more was applied.
-    fn cut_to(&mut self, after: Position) -> bool {
+    /// Truncates the in-memory log to end at `after`; the epoch's first entry later replaces the suffix on
+    /// disk. Returns false, and changes nothing, if the log lacks that position or later entries are
+    /// committed here.
+    fn truncate_to(&mut self, after: Position) -> bool {
         let last = self.tail.last();
         if last == after || planted(Plant::PromotesUnsealed) {
             return true;
@@ -394,14 +433,14 @@ impl LeaderFollower {
         if self.tail.term_at(after.index) != Some(after.term) || self.commit > after.index {
             return false;
         }
-        assert!(after.index < last.index, "another place in the log is before its end");
+        assert!(after.index < last.index, "the position precedes the log's end");
         self.counters.truncated_entries += last.index - after.index;
         self.tail.truncate_from(after.index + 1);
         true
     }
 
     fn on_durable(&mut self, lsn: Lsn, context: Context, out: &mut impl Sink<Self>) {
-        assert!(lsn >= self.disk.durable, "what is durable stays so");
+        assert!(lsn >= self.disk.durable, "the durable LSN never decreases");
         self.disk.durable = lsn;
         self.tail.durable(lsn);
         self.drop_log_if_safe(out);
@@ -417,14 +456,15 @@ impl LeaderFollower {
                 self.counters.refused_diverged += 1;
                 return self.refuse(id, Refusal::NotLeader { leader: self.leader }, out);
             }
-            // Early: any state will do.
+            // Early: a stale read accepts any state.
             return out.reply_early(Reply::ReadFrom { id, index: 0 });
         }
         if let ReadLevel::Session { epoch, index } = level {
             return self.on_session_read(id, epoch, index, out);
         }
         match self.serves(now_ns) {
-            // What earlier leaders made visible stands before the epoch's first entry. Early: all of that is on disks already.
+            // Everything that earlier leaders committed precedes the epoch's first entry. Early: the read
+            // waits for committed entries, which a crash here cannot undo.
             Ok(epoch_start) => {
                 self.counters.lease_reads += 1;
                 out.reply_early(Reply::ReadFrom { id, index: self.commit.max(epoch_start) });
@@ -433,9 +473,10 @@ impl LeaderFollower {
         }
     }
 
-    /// Gives the parent what is visible and not yet delivered; not while a snapshot takes the place of the parent's state. While a checkpoint is
-    /// wanted, only what is on this disk, too: others may have faster ones, and what was delivered would for ever be ahead of what a checkpoint
-    /// may cover.
+    /// Delivers committed entries to the host, unless a snapshot is replacing the host's state.
+    ///
+    /// While a checkpoint is due, delivery stops at the locally durable index. If other members' disks are
+    /// faster, the delivered index would otherwise stay ahead of what a checkpoint may cover.
     fn deliver(&mut self, out: &mut impl Sink<Self>) {
         if self.is_installing() {
             return;
@@ -445,10 +486,10 @@ impl LeaderFollower {
         while self.delivered < end {
             self.delivered += 1;
             let request = self.tail.take_request(self.delivered);
-            let slot = self.tail.slot(self.delivered).expect("what is visible is in the tail");
+            let slot = self.tail.slot(self.delivered).expect("committed entries are in the log");
             let header = slot.entry.header();
-            // Early: the entry is on as many disks as the policy asks for. Should this member lose power now, it loses the parent's
-            // state with it, and delivers the entry again once it hears again that it is visible.
+            // Early: the entry has as many copies as the policy requires. If this member crashes now, the
+            // host's state is lost too, and the entry is delivered again once its commit is known.
             out.deliver_early(Delivery {
                 index: header.index,
                 stamp_ms: header.stamp_ms,
@@ -461,7 +502,7 @@ impl LeaderFollower {
 
     fn append(&mut self, record: Record, out: &mut impl Sink<Self>) -> Lsn {
         let lsn = out.append(record);
-        assert!(lsn > self.disk.last_append, "log sequence numbers rise");
+        assert!(lsn > self.disk.last_append, "log sequence numbers increase");
         self.disk.last_append = lsn;
         lsn
     }
@@ -475,12 +516,15 @@ impl LeaderFollower {
     }
 
     fn write_hard(&mut self, hard: HardState, out: &mut impl Sink<Self>) {
-        assert!(hard.epoch > self.hard.epoch || hard.led >= self.hard.led, "who led an epoch has led it");
+        assert!(
+            hard.epoch > self.hard.epoch || hard.led >= self.hard.led,
+            "`led` is never reset in an epoch"
+        );
         self.hard = hard;
         self.disk.hard = self.append(Record::HardState(hard), out);
     }
 
-    /// Writes the hard state anew, so that the log before the tail is needed no more; says so once that is durable.
+    /// Rewrites the hard state so that older records become obsolete. They are dropped once it is durable.
     fn shorten_log(&mut self, out: &mut impl Sink<Self>) {
         self.write_hard(self.hard, out);
         self.disk.drop_after = Some(self.disk.hard);
@@ -502,7 +546,7 @@ impl LeaderFollower {
     }
 
     fn refuse(&self, id: RequestId, why: Refusal, out: &mut impl Sink<Self>) {
-        // Early: a refusal says that nothing was written, which no crash can make untrue.
+        // Early: a refusal states that nothing was written, which remains true after a crash.
         out.reply_early(Reply::Refused { id, why });
     }
 

@@ -1,4 +1,4 @@
-//! What a member writes to its node's log.
+//! The records that a member writes to the write-ahead log.
 //!
 //! ```text
 //! kind 0  entry        the entry's own bytes
@@ -18,29 +18,32 @@ use crate::shared::codec::{self, ENTRY, u64_at};
 const HARD_STATE: u8 = 1;
 const RESET: u8 = 2;
 
-/// What a member must not forget besides its log.
+/// The state that a member persists besides its log entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
-    /// The newest epoch that it knows; all older ones are sealed here. 0: its disk was lost, and it has no part in any epoch yet.
+    /// The latest epoch that the member knows; it rejects all earlier ones. 0 if it has a replaced data
+    /// directory and has not been admitted yet.
     pub epoch: u64,
-    /// Whether it leads that epoch, or led it in an earlier life.
+    /// Whether the member was appointed leader of `epoch`, in this process or before a restart.
     pub led: bool,
 }
 
-/// One record.
+/// A record in a leader-follower member's write-ahead log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
-    /// An entry at its index; whatever stood there and behind is void.
+    /// A log entry. It replaces any earlier entries at or after its index.
     Entry(Entry),
-    /// The new epoch.
+    /// The member's hard state. Written when it changes, and again before older records are dropped.
     HardState(HardState),
-    /// If the checkpoint ends here, all entries written before this record are void: a snapshot takes their place. Written before the
-    /// snapshot's last chunk is, because the entries may contradict it without showing it.
+    /// Marks that a snapshot replaces the log: if the checkpoint ends at `position`, recovery discards all
+    /// entries written before this record. It is written before the snapshot's last chunk, because those
+    /// entries may conflict with the snapshot in a way that their epochs do not reveal.
     ///
-    /// Only written if the log does not have that place. So it does no harm if the snapshot is never installed: should a checkpoint of the member's own
-    /// end there later, the entries behind it were written after this record.
+    /// It is written only if the log lacks `position`, which makes it harmless if the snapshot is never
+    /// installed. Should the member's own checkpoint end there later, the entries that follow were written
+    /// after this record.
     Reset {
-        /// The snapshot's last entry; index 0 for the empty state.
+        /// The position of the snapshot's last entry; index 0 for the empty state.
         position: Position,
     },
 }
@@ -50,7 +53,7 @@ impl Wire for Record {
         match self {
             Record::Entry(entry) => codec::put_entry_record(entry, out),
             Record::HardState(hard) => {
-                assert!(hard.epoch > 0 || !hard.led, "epochs are counted from 1");
+                assert!(hard.epoch > 0 || !hard.led, "epochs start at 1");
                 out.push(HARD_STATE);
                 out.extend_from_slice(&hard.epoch.to_le_bytes());
                 out.push(u8::from(hard.led));
@@ -73,7 +76,7 @@ impl Wire for Record {
                 let body: &[u8; 9] =
                     bytes.as_ref().try_into().map_err(|_| DecodeError::new("a hard state record"))?;
                 if body[8] > 1 {
-                    return Err(DecodeError::new("whether an epoch was led"));
+                    return Err(DecodeError::new("a `led` flag of 0 or 1"));
                 }
                 Ok(Record::HardState(HardState { epoch: u64_at(body, 0), led: body[8] == 1 }))
             }

@@ -1,7 +1,8 @@
-//! Recovery: the checkpoint first, then what the disk kept of the log.
+//! Recovery from the checkpoint and the write-ahead log.
 //!
-//! The log may hold entries from before the checkpoint, entries that were cut off later, and entries that contradict the checkpoint because
-//! a snapshot took the state back. So an entry counts only if it follows, entry by entry, on the checkpoint's last.
+//! The log may hold entries from before the checkpoint, entries that were later truncated, and entries that
+//! conflict with the checkpoint because a snapshot rolled the state back. So an entry is kept only if an
+//! unbroken sequence connects it to the checkpoint's last entry.
 
 use bytes::Bytes;
 use keypact_log::{CheckpointMeta, Entry, Position, Tail};
@@ -10,7 +11,8 @@ use keypact_protocol::{Lsn, Plant, Recover, RecoveryError, planted};
 use super::epochs::Epochs;
 use super::{Config, Counters, Disk, Durability, HardState, LeaderFollower, Record};
 
-/// A member on its way back.
+/// A [`LeaderFollower`] member during recovery. Replay its records with [`Recover::replay`], then call
+/// [`Recover::finish`].
 #[derive(Debug)]
 pub struct Recovering {
     config: Config,
@@ -19,7 +21,8 @@ pub struct Recovering {
     tail: Tail,
     epochs: Epochs,
     has_checkpoint: bool,
-    /// Whether the log as far as it was read agrees with the checkpoint; while it does not, entries behind the checkpoint do not count.
+    /// Whether the log replayed so far is consistent with the checkpoint. While it is not, entries after the
+    /// checkpoint are skipped.
     agrees: bool,
     last: Lsn,
 }
@@ -37,12 +40,12 @@ impl Recovering {
             Some(meta) => CheckpointMeta::decode_with(&meta)
                 .and_then(|(meta, epochs)| Some((meta, Epochs::decode(&epochs)?)))
                 .ok_or(RecoveryError {
-                    what: "a checkpoint's meta that is not leader-follower's",
+                    what: "invalid leader-follower checkpoint metadata",
                     lsn: Lsn::ZERO,
                 })?,
         };
         let tail = Tail::new(meta.position, meta.stamp_ms, config.tail_limit_bytes);
-        assert!(tail.is_empty() && tail.last() == meta.position, "the log goes on behind the checkpoint");
+        assert!(tail.is_empty() && tail.last() == meta.position, "the log continues from the checkpoint");
         Ok(Recovering {
             config,
             seed,
@@ -61,39 +64,40 @@ impl Recovering {
 
     fn replay_entry(&mut self, lsn: Lsn, entry: Entry) -> Result<(), RecoveryError> {
         let (base, last) = (self.tail.base(), self.tail.last());
-        let place = Position { index: entry.index(), term: entry.term() };
-        if place.index <= base.index {
-            // It voided everything behind it.
+        let position = Position { index: entry.index(), term: entry.term() };
+        if position.index <= base.index {
+            // This entry replaced all entries after its index.
             self.clear_tail();
-            self.agrees = place == base || base.index == 0;
+            self.agrees = position == base || base.index == 0;
             return Ok(());
         }
-        if !self.agrees || (place.index > last.index + 1 && self.tail.is_empty()) {
+        if !self.agrees || (position.index > last.index + 1 && self.tail.is_empty()) {
             return Ok(());
         }
-        if place.index > last.index + 1 {
-            return Err(RecoveryError { what: "an entry that leaves a gap", lsn });
+        if position.index > last.index + 1 {
+            return Err(RecoveryError { what: "a gap between log entries", lsn });
         }
-        let before = self.tail.term_at(place.index - 1).expect("at most one past the end, and past the base");
-        if place.term < before {
-            if place.index == base.index + 1 {
-                // Older than the checkpoint: it was cut off before that was made, and what cut it off is still to come.
+        let before = self.tail.term_at(position.index - 1).expect("the previous index is in the log");
+        if position.term < before {
+            if position.index == base.index + 1 {
+                // The entry's epoch is older than the checkpoint's, so it was truncated before the checkpoint
+                // was made. Its replacement comes later in the log.
                 self.clear_tail();
                 return Ok(());
             }
-            return Err(RecoveryError { what: "an entry of an older epoch than the one before", lsn });
+            return Err(RecoveryError { what: "an entry with a lower epoch than its predecessor", lsn });
         }
         self.tail.append(entry, lsn, None);
-        assert!(self.tail.last() == place, "whatever stood behind it is void");
+        assert!(self.tail.last() == position, "an entry replaces all later ones");
         Ok(())
     }
 }
 
 impl Recover<LeaderFollower> for Recovering {
     fn replay(&mut self, lsn: Lsn, record: Record) -> Result<(), RecoveryError> {
-        // What a folder is given before its log begins has no number.
+        // Records that initialize a data directory, before its log starts, have LSN 0.
         if lsn <= self.last && self.last > Lsn::ZERO {
-            return Err(RecoveryError { what: "a log sequence number that does not rise", lsn });
+            return Err(RecoveryError { what: "a log sequence number that does not increase", lsn });
         }
         self.last = lsn;
         match record {
@@ -101,13 +105,13 @@ impl Recover<LeaderFollower> for Recovering {
             Record::HardState(hard) => {
                 let before = self.hard.unwrap_or_default();
                 if (hard.epoch, hard.led) < (before.epoch, before.led) {
-                    return Err(RecoveryError { what: "an epoch that falls", lsn });
+                    return Err(RecoveryError { what: "an epoch that decreases", lsn });
                 }
                 self.hard = Some(hard);
                 Ok(())
             }
             Record::Reset { position } => {
-                // Otherwise the snapshot never took its place, or a later checkpoint did.
+                // Otherwise the snapshot was never installed, or a later checkpoint replaced it.
                 if position == self.tail.base() {
                     self.clear_tail();
                     self.agrees = true;
@@ -120,18 +124,18 @@ impl Recover<LeaderFollower> for Recovering {
     fn finish(mut self) -> LeaderFollower {
         self.tail.durable(self.last);
         let (base, last) = (self.tail.base(), self.tail.last());
-        assert!(self.tail.durable_index() == last.index, "all that was read is durable");
-        assert!(base.index <= last.index && base.term <= last.term, "the log goes on behind the checkpoint");
+        assert!(self.tail.durable_index() == last.index, "replayed entries are durable");
+        assert!(base.index <= last.index && base.term <= last.term, "the log continues from the checkpoint");
         let first = if self.config.founder { self.config.epoch } else { 0 };
         let mut hard = self.hard.unwrap_or(HardState { epoch: first, led: false });
         if hard.epoch < last.term {
-            // No order of our own writes leaves this; that it led that epoch can't be excluded.
+            // The member's own write order cannot produce this. Assume conservatively that it led that epoch.
             hard = HardState { epoch: last.term, led: true };
         }
         if planted(Plant::LeaderRestartsInEpoch) {
             hard.led = false;
         }
-        assert!(hard.epoch >= last.term, "no entry is of an epoch not yet known");
+        assert!(hard.epoch >= last.term, "no entry is from a future epoch");
         LeaderFollower {
             hard,
             tail: self.tail,
@@ -144,7 +148,7 @@ impl Recover<LeaderFollower> for Recovering {
             diverged: false,
             noted: None,
             epochs: self.epochs,
-            born_ns: 0,
+            started_ns: 0,
             fresh_ns: 0,
             incoming: None,
             checkpoint_pending: false,

@@ -1,17 +1,17 @@
-//! Reading one's own writes at any member: a token names a write, by the epoch in which it was made and its index.
+//! Session reads (read-your-writes) at any member. A token identifies the write by its epoch and index.
 
 use keypact_protocol::{Refusal, Reply, RequestId, Sink};
 
 use super::LeaderFollower;
 
-/// What a member can say of a token.
+/// The status of a session's write on this member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Known {
+enum WriteStatus {
     /// The write is applied here.
     Applied,
-    /// It is not, or it can't be told yet whether it ever will be.
+    /// The write is not applied here, or this member cannot tell whether it is.
     NotYet,
-    /// Another entry stands in its place, in a log that agrees with the leader's.
+    /// A different entry has the write's index, in a log that matches the leader's.
     Lost,
 }
 
@@ -27,43 +27,45 @@ impl LeaderFollower {
             self.counters.refused_diverged += 1;
             return self.refuse(id, Refusal::NotLeader { leader: self.leader }, out);
         }
-        match self.known(epoch, index) {
-            Known::Applied => {
-                assert!(index <= self.delivered, "the parent has it");
+        match self.write_status(epoch, index) {
+            WriteStatus::Applied => {
+                assert!(index <= self.delivered, "the write was delivered");
                 self.counters.session_reads += 1;
-                // Early: what is visible here is visible to this reader in any case.
+                // Early: the write is committed, so the reader may see it whether or not this member crashes.
                 out.reply_early(Reply::ReadFrom { id, index });
             }
-            Known::NotYet => {
+            WriteStatus::NotYet => {
                 self.counters.session_reads_behind += 1;
                 self.refuse(id, Refusal::NotYet, out);
             }
-            Known::Lost => {
+            WriteStatus::Lost => {
                 self.counters.session_reads_lost += 1;
                 self.refuse(id, Refusal::Lost, out);
             }
         }
     }
 
-    /// The epoch of the entry at `index`, as far as it is remembered.
+    /// The epoch of the entry at `index`, if the in-memory log or the table of epochs covers it.
     pub(super) fn epoch_at(&self, index: u64) -> Option<u64> {
         if index > self.tail.base().index { self.tail.term_at(index) } else { self.epochs.at(index) }
     }
 
-    fn known(&self, epoch: u64, index: u64) -> Known {
+    fn write_status(&self, epoch: u64, index: u64) -> WriteStatus {
         if index > self.delivered || self.is_installing() {
-            return Known::NotYet;
+            return WriteStatus::NotYet;
         }
-        // Older than the table reaches: it may be there, or not.
-        let Some(here) = self.epoch_at(index) else { return Known::NotYet };
-        assert!(here <= self.hard.epoch, "no entry is of an epoch not yet known");
+        // The index precedes the table of epochs, so the write cannot be verified.
+        let Some(here) = self.epoch_at(index) else { return WriteStatus::NotYet };
+        assert!(here <= self.hard.epoch, "no entry is from a future epoch");
         if here == epoch {
-            // Only one leader makes entries of an epoch, so equal epochs at equal places are equal entries.
-            return Known::Applied;
+            // Only one leader creates the entries of an epoch, so the same index and epoch imply the same
+            // entry.
+            return WriteStatus::Applied;
         }
-        // Another epoch's entry stands there: a later one's, or that of an earlier one, whose log was chosen over the token's. Before this log is known to
-        // be the leader's, it may itself be given up; and of epochs to come nothing is known.
+        // The entry is from a later epoch, or from an earlier one whose log was chosen over the token's. The
+        // write is certainly lost only if this entry matches the leader's log and the token is not from a
+        // future epoch.
         let agrees = self.leading.is_some() || index <= self.agreed;
-        if agrees && epoch <= self.hard.epoch { Known::Lost } else { Known::NotYet }
+        if agrees && epoch <= self.hard.epoch { WriteStatus::Lost } else { WriteStatus::NotYet }
     }
 }

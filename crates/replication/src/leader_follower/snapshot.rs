@@ -1,13 +1,14 @@
-//! Checkpoints of this member, and snapshots from a leader to a follower whose next entry is gone, or which has applied what it must not.
+//! Checkpoints, and snapshot transfer to a follower that needs compacted entries or has diverged.
 //!
 //! ```text
 //!  leader                                        follower
-//!  snapshot_out ─▶ parent                        parent ◀─ snapshot_in
-//!  Read ◀───────── parent                        parent ─▶ Taken
+//!  snapshot_out ─▶ host                            host ◀─ snapshot_in
+//!  Read ◀───────── host                            host ─▶ Taken
 //!     └── Snapshot{chunk k} ──────────────────────▶│   ──▶ SnapshotReply{Next k+1}
-//!                                          last: Reset record, durable; parent ─▶ Installed ──▶ SnapshotReply{Installed}
+//!                     last: Reset record, durable; host ─▶ Installed ──▶ SnapshotReply{Installed}
 //! ```
-//! A snapshot may take the state back: its index can be below what the follower has applied.
+//!
+//! A snapshot can roll the state back: its index may be below the follower's applied index.
 
 use bytes::Bytes;
 use keypact_log::{CheckpointMeta, Outgoing, Position};
@@ -23,7 +24,8 @@ pub(super) struct Incoming {
     /// The epoch whose leader sends it.
     epoch: u64,
     transfer: Transfer,
-    /// The last chunk waits for the log up to here, and for the record that makes it safe.
+    /// The last chunk, held back until the write-ahead log is durable up to this LSN, including any
+    /// [`Record::Reset`].
     last: Option<(Lsn, SnapshotChunk)>,
 }
 
@@ -37,71 +39,78 @@ impl Incoming {
         self.transfer.is_installing()
     }
 
-    /// Nothing is missing any more: the log will be replaced as soon as the disk allows it.
-    pub(super) fn is_whole(&self) -> bool {
+    /// Whether all chunks have arrived, so that the snapshot replaces the log as soon as the disk allows.
+    pub(super) fn is_complete(&self) -> bool {
         self.is_installing() || self.last.is_some()
     }
 }
 
-/// Where a snapshot ends, if its meta is one of ours.
+/// The position of a snapshot's last entry, or `None` if its metadata is invalid.
 fn end_of(meta: &[u8]) -> Option<Position> {
     let (meta, epochs) = CheckpointMeta::decode_with(meta)?;
     Epochs::decode(&epochs).map(|_| meta.position)
 }
 
 impl LeaderFollower {
-    /// Sets the size of the parent's state. A checkpoint is then due when the log is as large as the state, but not before
-    /// `checkpoint_after_bytes`, and at a quarter of `tail_limit_bytes` at the latest.
+    /// Reports the size of the host's state, so that large states are checkpointed less often. A checkpoint
+    /// is due when the in-memory log exceeds the smaller of `bytes` and a quarter of `tail_limit_bytes`, but
+    /// never below `checkpoint_after_bytes`.
+    #[doc(alias = "set_state_bytes")]
     pub fn weigh_state(&mut self, bytes: u64) {
         self.state_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     }
 
-    /// The log size at which the next checkpoint is due.
+    /// The size of the in-memory log, in bytes, above which a checkpoint is due.
     #[must_use]
     pub fn checkpoint_due_bytes(&self) -> usize {
         self.config.checkpoint_after_bytes.max(self.state_bytes.min(self.config.tail_limit_bytes / 4))
     }
 
-    /// Whether the tail has grown, or one is wanted, and none is on its way.
+    /// Whether a checkpoint is due or requested, and the member is not diverged, writing one or receiving
+    /// one.
     pub(super) fn wants_checkpoint(&self) -> bool {
         let grown = self.tail.len_bytes() > self.checkpoint_due_bytes();
         let busy = self.checkpoint_pending || self.incoming.is_some() || self.diverged;
         (grown || self.compact_wanted) && !busy
     }
 
-    /// Asks for a checkpoint if one is wanted, once the log is on the disk as far as it was delivered. Under load that is not by itself so: see
-    /// [`LeaderFollower::deliver`].
+    /// Asks the host for a wanted checkpoint once all delivered entries are durable.
+    /// [`LeaderFollower::deliver`] ensures that this happens under load too.
     pub(super) fn flush_checkpoint(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         if !self.wants_checkpoint() || self.delivered > self.tail.durable_index() {
             return;
         }
         let awaited =
-            !self.has_checkpoint && self.leading.as_ref().is_some_and(|leader| leader.owes_snapshot());
+            !self.has_checkpoint && self.leading.as_ref().is_some_and(|leader| leader.has_pending_snapshot());
         if self.delivered == self.tail.base().index && !awaited {
             if core::mem::take(&mut self.compact_wanted) {
                 self.shorten_log(out);
             }
             return;
         }
-        // A new checkpoint makes a follower that receives the old one begin again; so it waits while there is room.
-        let room = self.tail.len_bytes() < self.config.tail_limit_bytes / 4 * 3;
+        // A new checkpoint restarts a snapshot transfer in progress, so postpone it while the log has
+        // capacity.
+        let has_capacity = self.tail.len_bytes() < self.config.tail_limit_bytes / 4 * 3;
         let patience_ns = self.config.resend_ns() * 4;
-        if room && self.leading.as_ref().is_some_and(|leader| leader.sends_snapshot(now_ns, patience_ns)) {
+        if has_capacity
+            && self.leading.as_ref().is_some_and(|leader| leader.sends_snapshot(now_ns, patience_ns))
+        {
             return;
         }
-        // With nothing delivered yet it is the empty state: what followers must go back to that have nothing in common with this log.
+        // If nothing was delivered, this checkpoints the empty state. Followers that share no entry with this
+        // log are reset to it.
         let (position, stamp_ms) = self.tail.slot(self.delivered).map_or((Position::default(), 0), |slot| {
             let header = slot.entry.header();
             (Position { index: header.index, term: header.term }, header.stamp_ms)
         });
-        assert!(position.index == self.delivered, "a checkpoint holds exactly what was delivered");
+        assert!(position.index == self.delivered, "a checkpoint ends at the delivered index");
         self.compact_wanted = false;
         self.checkpoint_pending = true;
         self.counters.checkpoints += 1;
         let epochs = self.epochs.extended(&self.tail, position.index);
         assert!(
             position.index == 0 || epochs.at(position.index) == Some(position.term),
-            "the table ends with the checkpoint's last entry"
+            "the epoch table covers the checkpoint"
         );
         out.checkpoint(CheckpointMeta { position, stamp_ms }.encode_with(&epochs.encode()));
     }
@@ -110,27 +119,27 @@ impl LeaderFollower {
         match input {
             SnapshotInput::Checkpointed { meta } => self.on_checkpointed(&meta, out),
             SnapshotInput::Read { to, chunk } => self.on_chunk_read(to, chunk, now_ns, out),
-            // There is none yet: the first is made for this follower.
+            // There is no checkpoint yet, so request one for this follower.
             SnapshotInput::ReadFailed { to } => self.await_checkpoint(to, now_ns),
             SnapshotInput::Taken { chunk } => self.on_chunk_taken(chunk, out),
             SnapshotInput::Installed { meta } => self.on_installed(&meta, out),
-            // No answer to the leader: it tries again after a while, not at once.
+            // No reply, so that the leader retries after its timeout and not immediately.
             SnapshotInput::InstallFailed => self.incoming = None,
         }
     }
 
     fn on_checkpointed(&mut self, meta: &Bytes, out: &mut impl Sink<Self>) {
-        let meta = CheckpointMeta::decode(meta).expect("the parent gives back our own meta");
-        assert!(self.checkpoint_pending, "a checkpoint was asked for");
-        assert!(meta.position.index <= self.delivered, "a checkpoint holds only what was delivered");
+        let meta = CheckpointMeta::decode(meta).expect("the host returns the metadata unchanged");
+        assert!(self.checkpoint_pending, "a checkpoint was requested");
+        assert!(meta.position.index <= self.delivered, "a checkpoint covers only delivered entries");
         (self.checkpoint_pending, self.has_checkpoint) = (false, true);
         self.epochs = self.epochs.extended(&self.tail, meta.position.index);
         self.tail.compact(meta.position.index);
-        assert!(self.tail.base() == meta.position, "what was delivered is not replaced meanwhile");
+        assert!(self.tail.base() == meta.position, "delivered entries are not replaced meanwhile");
         self.shorten_log(out);
     }
 
-    /// The checkpoint that this follower needs is still to be made; its first chunk is asked for after a while.
+    /// Requests a checkpoint for follower `to`. Its first chunk is read again after the resend timeout.
     fn await_checkpoint(&mut self, to: NodeId, now_ns: u64) {
         if let Some(outgoing) = self.outgoing_mut(to) {
             outgoing.failed(now_ns);
@@ -144,20 +153,20 @@ impl LeaderFollower {
 
     fn on_chunk_read(&mut self, to: NodeId, chunk: SnapshotChunk, now_ns: u64, out: &mut impl Sink<Self>) {
         let Some(peer) = self.leading.as_mut().and_then(|leader| leader.peer_mut(to)) else { return };
-        // A follower that diverged gives up its log for the checkpoint. Entries that it acknowledged, and that may be visible by that, must
-        // be in it.
+        // A diverged follower replaces its log with the snapshot. The snapshot must therefore cover the
+        // entries that it acknowledged, which may have been committed on that basis.
         let needed_index = peer.matched();
         let Some(outgoing) = &mut peer.outgoing else { return };
         if !should_send(outgoing.read(&chunk, needed_index, now_ns), to, &mut self.compact_wanted, out) {
             return;
         }
         self.counters.snapshot_chunks_sent += 1;
-        // Early: a checkpoint that can be read is durable, and holds only what is visible.
+        // Early: a readable checkpoint is durable, and covers only committed entries.
         let log_end = self.tail.last().index;
         out.send_early(to, self.message(Body::Snapshot { log_end, chunk }));
     }
 
-    /// Reads again what has been unanswered for long.
+    /// Rereads, in order to resend them, the snapshot chunks whose replies are overdue.
     pub(super) fn resend_snapshots(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let resend_ns = self.config.resend_ns();
         let Some(leader) = &mut self.leading else { return };
@@ -193,7 +202,7 @@ impl LeaderFollower {
                 peer.probe_from(base.max(peer.matched()) + 1);
             }
             SnapshotOutcome::Installed => {
-                assert!(index <= last_index, "our own checkpoint is not past our log");
+                assert!(index <= last_index, "a checkpoint does not exceed the log");
                 peer.installed(index);
                 self.counters.snapshots_sent += 1;
                 self.advance_commit(out);
@@ -213,13 +222,14 @@ impl LeaderFollower {
             return;
         };
         if self.is_installing() || self.checkpoint_pending {
-            // Not answered: the leader sends it again. Two writers of checkpoints at once would leave open which is the newest.
+            // No reply: the leader resends the chunk. With two checkpoints being written at once, it would be
+            // unclear which is the latest.
             return;
         }
         let held = self.tail.term_at(position.index) == Some(position.term);
         if !self.diverged && (position.index <= self.agreed || held) {
-            // All of it is in the log; equal epochs at equal places mean equal logs up to there. Unless more was applied than the leader
-            // has: then the log does not help, the state must be replaced.
+            // The log already covers the snapshot, by log matching. That does not help a diverged member,
+            // whose applied state must be replaced.
             self.incoming = None;
             self.agreed = self.agreed.max(position.index);
             self.commit_to(position.index, out);
@@ -228,18 +238,19 @@ impl LeaderFollower {
         }
         let base = self.tail.base().index;
         if !self.diverged && position.index < base && base <= log_end {
-            // The leader forgot how far this member is. Going back would lose what may be acknowledged nowhere else (seed 1783995165 of
-            // scenario `leader-follower`); the logs can be compared where the own checkpoint ends.
+            // The leader underestimates this member's progress. Rolling back could lose acknowledged entries
+            // that have no other copy, so compare the logs at the end of this member's checkpoint.
             let outcome = SnapshotOutcome::Ahead { base };
             return out.send(from, self.message(Body::SnapshotReply { index: position.index, outcome }));
         }
         if position.index < self.agreed {
-            // It would take back what this member acknowledged. Not answered: the leader makes a newer one once it knows.
+            // The snapshot would discard entries that this member acknowledged. No reply: the leader makes a
+            // newer one once it receives the acknowledgement.
             self.incoming = None;
             return;
         }
-        if !self.may_give_up_tail(self.agreed, out) {
-            // Not answered either: the chunk comes again.
+        if !self.may_discard_suffix(self.agreed, out) {
+            // No reply until the catalog has recorded the loss. The leader resends the chunk.
             return;
         }
         if self.incoming.as_ref().is_none_or(|incoming| !incoming.transfer.includes(&chunk)) {
@@ -248,17 +259,18 @@ impl LeaderFollower {
             }
             self.incoming = Some(Incoming::begun(self.hard.epoch, chunk.meta.clone(), position));
         }
-        let incoming = self.incoming.as_mut().expect("just looked at or set");
+        let incoming = self.incoming.as_mut().expect("a transfer is in progress");
         if incoming.last.is_some() {
             return;
         }
         match incoming.transfer.classify(&chunk) {
             Arrival::Expected if chunk.last => {
-                // What this log has behind the snapshot's last entry truly follows it, as with a checkpoint of its own. To void it is not needed, and
-                // would be wrong if the snapshot is given up, and this member goes on with its log (see `Record::Reset`).
+                // If the log holds the snapshot's last entry, the later entries really follow it, as after a
+                // local checkpoint. Discarding them is unnecessary, and would be wrong if the transfer is
+                // abandoned and this member continues with its log (see `Record::Reset`).
                 let lsn =
                     if held { self.disk.last_append } else { self.append(Record::Reset { position }, out) };
-                self.incoming.as_mut().expect("still there").last = Some((lsn, chunk));
+                self.incoming.as_mut().expect("a transfer is in progress").last = Some((lsn, chunk));
                 self.install_if_durable(out);
             }
             Arrival::Expected => incoming.transfer.store(chunk, out),
@@ -267,7 +279,7 @@ impl LeaderFollower {
         }
     }
 
-    /// Gives the last chunk to the parent once the log before it is durable.
+    /// Passes the last chunk to the host once the records that precede it are durable.
     pub(super) fn install_if_durable(&mut self, out: &mut impl Sink<Self>) {
         let durable = self.disk.durable;
         let Some(incoming) = &mut self.incoming else { return };
@@ -290,24 +302,24 @@ impl LeaderFollower {
         }
     }
 
-    /// The log has all of a snapshot whose next chunk is awaited: the leader sends no more of it. What is here of it would keep this member from
-    /// writing a checkpoint of its own, until its log is full (seed 1839536166 of scenario `leader-follower`).
-    pub(super) fn drop_incoming_if_passed(&mut self) {
+    /// Abandons a partly received snapshot that the log now covers. The leader sends no more of it, and an
+    /// open transfer would block this member's own checkpoints until its log is full.
+    pub(super) fn drop_obsolete_transfer(&mut self) {
         let agreed = if self.diverged { 0 } else { self.agreed };
-        self.incoming.take_if(|incoming| !incoming.is_whole() && incoming.transfer.is_obsolete(agreed));
+        self.incoming.take_if(|incoming| !incoming.is_complete() && incoming.transfer.is_obsolete(agreed));
     }
 
     fn on_installed(&mut self, meta: &Bytes, out: &mut impl Sink<Self>) {
-        let incoming = self.incoming.take().expect("only what was given can be installed");
+        let incoming = self.incoming.take().expect("only a received snapshot is installed");
         incoming.transfer.finish(meta);
         let (meta, epochs) =
-            CheckpointMeta::decode_with(meta).expect("it was understood when its first chunk came");
+            CheckpointMeta::decode_with(meta).expect("the metadata was validated on arrival");
         let Position { index, .. } = meta.position;
         if index < self.delivered {
             self.counters.taken_back += self.delivered - index;
             self.fresh_ns = 0;
         }
-        self.epochs = Epochs::decode(&epochs).expect("and so was its table");
+        self.epochs = Epochs::decode(&epochs).expect("the table was validated on arrival");
         self.counters.truncated_entries += self.tail.last().index.saturating_sub(index);
         self.tail.reset(meta.position, meta.stamp_ms);
         self.delivered = index;
@@ -315,7 +327,7 @@ impl LeaderFollower {
         (self.diverged, self.has_checkpoint) = (false, true);
         self.counters.snapshots_installed += 1;
         self.shorten_log(out);
-        // If a newer epoch came meanwhile, nothing is known of its leader's log.
+        // If the epoch changed meanwhile, nothing is known about the new leader's log.
         let same_epoch = incoming.epoch == self.hard.epoch;
         self.agreed = if same_epoch { index } else { 0 };
         if let Some(leader) = self.leader.filter(|_| same_epoch) {

@@ -1,107 +1,115 @@
-//! What others may see of a member: the node for its status, the simulator for its checks.
+//! Read-only access to a member's state, for status reports and invariant checks.
 
 use keypact_log::{Position, Tail};
 use keypact_protocol::NodeId;
 
 use super::{Config, Durability, HardState, LeaderFollower};
 
-/// What happened since the start.
+/// Counts of events since the member started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
-    /// Epochs that this member began to lead.
+    /// Epochs in which this member was appointed leader.
     pub leaderships: u64,
     /// Leaderships that ended because of a newer epoch.
     pub stepped_down: u64,
-    /// Messages of an older epoch that were passed over.
+    /// Messages ignored because they belong to an earlier epoch.
     pub refused_stale: u64,
-    /// Messages from nodes that are no members.
+    /// Messages ignored because they came from a non-member.
     pub refused_strangers: u64,
-    /// Messages of peers that were passed over because this member has no part in any epoch yet.
+    /// Peer messages ignored because this member had not been admitted yet.
     pub refused_outside: u64,
-    /// Times that the catalog let this member in, after its disk was lost.
+    /// Times that the catalog admitted this member after it started with an empty data directory.
     pub let_in: u64,
-    /// Messages that can't be true.
+    /// Messages ignored because they contradict the protocol, such as a second leader in one epoch.
     pub refused_contradictions: u64,
-    /// Assignments of an epoch that this member led in an earlier life.
+    /// Appointments refused because this member led the same epoch before a restart.
     pub refused_to_lead_again: u64,
-    /// Requests refused because the lease had ended.
+    /// Requests refused because the leader had no valid lease.
     pub refused_past_lease: u64,
-    /// Proposals refused because the catalog has not yet allowed so many entries.
+    /// Proposals refused because the log had reached the highest index that the catalog allows.
     pub refused_past_allowance: u64,
-    /// Proposals refused because the tail is full.
+    /// Proposals refused because the in-memory log was full.
     pub refused_overload: u64,
     /// Linearizable reads answered.
     pub lease_reads: u64,
-    /// Reads answered that named a write which they must see.
+    /// Session reads answered.
     pub session_reads: u64,
-    /// Such reads refused because that write is not yet applied here.
+    /// Session reads refused because the session's write was not yet known to be applied here.
     pub session_reads_behind: u64,
-    /// Such reads refused because that write was lost.
+    /// Session reads refused because a failover discarded the session's write.
     pub session_reads_lost: u64,
-    /// Stale reads refused because this member has applied what is lost.
+    /// Stale and session reads refused because this member had diverged.
     pub refused_diverged: u64,
-    /// Times that a tail was reported to the catalog before it was given up.
+    /// Reports of a possibly lost log suffix sent to the catalog.
     pub tails_reported: u64,
-    /// Assignments that could not be taken on, because what is lost was applied here.
+    /// Appointments refused because this member could not truncate its log to the epoch's starting position.
     pub refused_to_lead_diverged: u64,
-    /// Followers that had fallen behind the leader's checkpoint.
+    /// Times that a follower needed a snapshot because its next entry was compacted.
     pub left_behind: u64,
-    /// Places at which a follower's log did not continue the leader's.
+    /// Conflict replies that made this leader probe another index or send a snapshot.
     pub conflicts: u64,
-    /// Entries cut off here because the leader does not have them.
+    /// Entries removed from this log because they were not in the leader's log or snapshot.
     pub truncated_entries: u64,
-    /// Times that a leader showed what only members that have diverged had shown before.
+    /// Times that this leader advanced its commit index because a diverged follower had already applied those
+    /// entries.
     pub shown_again: u64,
-    /// Times that this member had applied what the leader does not have.
+    /// Times that this member found that it had applied entries that the leader lacks.
     pub diverged: u64,
-    /// Entries that had been applied here and were taken back by a snapshot.
+    /// Applied entries that a snapshot rolled back.
     pub taken_back: u64,
-    /// Checkpoints asked for.
+    /// Checkpoints requested from the host.
     pub checkpoints: u64,
-    /// Snapshots begun for a follower.
+    /// Snapshot transfers started to a follower.
     pub snapshots_begun: u64,
     /// Snapshot chunks sent.
     pub snapshot_chunks_sent: u64,
-    /// Snapshots that a follower installed.
+    /// Snapshot transfers that the follower confirmed as installed.
     pub snapshots_sent: u64,
-    /// Snapshots installed here.
+    /// Snapshots installed by this member.
     pub snapshots_installed: u64,
 }
 
 impl LeaderFollower {
-    /// Its configuration.
+    /// This member's configuration.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The newest epoch that it knows; 0: its disk was lost, and it has no part in any yet.
+    /// The latest epoch that this member knows; 0 if it has a replaced data directory and has not been
+    /// admitted yet.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.hard.epoch
     }
 
-    /// The leader of that epoch, as far as it knows.
+    /// The leader of the current epoch, if this member knows it.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.leader
     }
 
-    /// Whether it leads: it was appointed, and that is durable.
+    /// Whether this member leads: it was appointed, and the appointment is durable. It serves requests only
+    /// while it also holds a lease.
     #[must_use]
     pub fn leads(&self) -> bool {
-        assert!(self.leading.is_none() || self.hard.led, "a leader has written that it leads");
+        assert!(self.leading.is_none() || self.hard.led, "a leader recorded its appointment");
         self.leading.as_ref().is_some_and(|leader| leader.epoch_start().is_some())
     }
 
-    /// Until when it serves, by its own clock; 0 if it does not lead or never had a lease.
+    /// When the leader's lease expires, in nanoseconds on its own clock; 0 if this member is not the leader
+    /// or has had no lease in this epoch.
     #[must_use]
     pub fn lease_until_ns(&self) -> u64 {
         self.leading.as_ref().map_or(0, |leader| leader.lease_until_ns())
     }
 
-    /// How old its state may be: it has applied all that was acknowledged so long ago. 0 for a leader within its lease; `None` while nothing
-    /// is known, before a leader of the epoch was heard. Nanoseconds of its own clock; another's may run faster by the drift bound.
+    /// An upper bound on this member's staleness: it has applied every write acknowledged more than this many
+    /// nanoseconds ago.
+    ///
+    /// It is 0 for a leader that holds its lease and has delivered its epoch's first entry. It is `None` if
+    /// no bound is known, for example before a leader has confirmed one or while the member is diverged. The
+    /// bound uses the local clock; other clocks may run faster by the drift bound.
     #[must_use]
     pub fn staleness_ns(&self, now_ns: u64) -> Option<u64> {
         if self.diverged || self.is_installing() {
@@ -109,7 +117,7 @@ impl LeaderFollower {
         }
         match &self.leading {
             Some(leader) if now_ns < leader.lease_until_ns() => {
-                let start = leader.epoch_start().expect("a lease is granted to who began to lead");
+                let start = leader.epoch_start().expect("only an active leader has a lease");
                 (self.delivered >= start).then_some(0)
             }
             Some(_) => None,
@@ -117,19 +125,25 @@ impl LeaderFollower {
         }
     }
 
-    /// A follower has applied all that was acknowledged before this time, by its own clock.
+    /// A time on this follower's clock such that it has applied every write acknowledged earlier, or `None`
+    /// if it knows of no such time.
     #[must_use]
     pub fn fresh_as_of_ns(&self) -> Option<u64> {
         (self.fresh_ns > 0).then_some(self.fresh_ns)
     }
 
-    /// What names a delivered write: (epoch, index), for [`ReadLevel::Session`]. The entry's epoch, which may be an earlier one than the member's:
-    /// one batch can bring a delivery and a new epoch. `None` if it is in the checkpoint, and older than that remembers.
+    /// The session token (epoch, index) of the delivered entry at `index`, for use in [`ReadLevel::Session`].
+    ///
+    /// The epoch is the entry's, and may be older than the member's, because one batch can bring both a
+    /// delivery and a new epoch. Returns `None` if the entry is older than the checkpoint's table of epochs.
+    ///
+    /// # Panics
+    /// If `index` has not been delivered.
     ///
     /// [`ReadLevel::Session`]: keypact_protocol::ReadLevel::Session
     #[must_use]
     pub fn token(&self, index: u64) -> Option<(u64, u64)> {
-        assert!(index <= self.delivered, "only what was delivered is named");
+        assert!(index <= self.delivered, "only delivered entries have tokens");
         self.epoch_at(index).map(|epoch| (epoch, index))
     }
 
@@ -152,52 +166,53 @@ impl LeaderFollower {
         urgent && self.disk.last_append > self.disk.durable
     }
 
-    /// The index with which its leadership began, if it leads.
+    /// The index of the first entry of this leader's epoch, or `None` if this member does not lead.
     #[must_use]
     pub fn epoch_start(&self) -> Option<u64> {
         self.leading.as_ref().and_then(|leader| leader.epoch_start())
     }
 
-    /// Whether it has applied what the leader does not have, and serves nothing.
+    /// Whether this member has applied entries that the leader lacks. It then serves no reads until a
+    /// snapshot replaces its state.
     #[must_use]
     pub fn is_diverged(&self) -> bool {
         self.diverged
     }
 
-    /// The highest index known to be visible.
+    /// The highest index known to be committed.
     #[must_use]
     pub fn commit_index(&self) -> u64 {
-        assert!(self.commit <= self.tail.last().index, "what is visible is in the log");
+        assert!(self.commit <= self.tail.last().index, "committed entries are in the log");
         self.commit
     }
 
-    /// The highest index given to the parent.
+    /// The highest index delivered to the host.
     #[must_use]
     pub fn delivered_index(&self) -> u64 {
-        assert!(self.delivered <= self.commit, "only what is visible is delivered");
+        assert!(self.delivered <= self.commit, "only committed entries are delivered");
         self.delivered
     }
 
-    /// The place of the last entry, durable or not.
+    /// The position of the last log entry, which may not be durable yet.
     #[must_use]
     pub fn last(&self) -> Position {
         self.tail.last()
     }
 
-    /// The log since the last checkpoint.
+    /// The in-memory log since the last checkpoint.
     #[must_use]
     pub fn tail(&self) -> &Tail {
         &self.tail
     }
 
-    /// The epoch that would survive a crash now; `None` while it is on its way to the disk.
+    /// The current hard state if it is durable, or `None` while it is being written.
     #[must_use]
     pub fn durable_hard_state(&self) -> Option<HardState> {
-        assert!(self.disk.hard <= self.disk.last_append, "it was written with all the rest");
+        assert!(self.disk.hard <= self.disk.last_append, "the hard state was appended");
         (self.disk.hard <= self.disk.durable).then_some(self.hard)
     }
 
-    /// What happened since the start.
+    /// Counts of events since the member started.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.counters

@@ -1,16 +1,23 @@
-//! Who leads, and what a change of leaders has lost: the catalog's part, as a pure value.
+//! The history of a group's leaders, and the entries lost in failovers: the catalog's state, as a value
+//! without clocks or I/O.
 //!
-//! The catalog keeps one [`Succession`] a group. Failover is *seal, collect, choose, activate*: [`Succession::begin_sealing`] names a new epoch,
-//! members refuse all older ones and report where their logs end ([`Succession::sealed`]), [`Succession::choose`] takes the most advanced.
-//! When a lease is over is the catalog's to know: it chooses only then, or once the old leader is sealed.
+//! The catalog keeps one [`Succession`] per group. A failover has four steps: seal, collect, choose and
+//! activate. [`Succession::begin_sealing`] allocates a new epoch. Members reject all older epochs and report
+//! the ends of their logs ([`Succession::sealed`]). [`Succession::choose`] then promotes the most advanced
+//! one. The catalog tracks the lease itself, and chooses only after it has expired or the old leader is
+//! sealed.
 //!
-//! *A lost disk* is as good as a member that was never heard: another folder under the same number says so ([`Succession::replaced`]), a new epoch begins, and
-//! the member does not count among those sealed until it has entries of that epoch or a later one. All that was visible earlier stands before those.
+//! A member that lost its disk is treated like one that has not answered. When it returns with a new data
+//! directory, it reports the replacement ([`Succession::replaced`]) and a new epoch begins. It does not count
+//! as sealed until it holds an entry of that epoch or a later one, because everything committed earlier
+//! precedes those entries.
 //!
-//! *What is lost.* Only the leader of an epoch makes entries of it, so a log is known by its last place: the epochs form a tree, in which each
-//! begins at the place after which its leader was chosen, and what two logs have in common ends where their paths part. So the catalog tells from a
-//! log's last place alone how much of it the group has lost. Such a loss is written down before the member cuts it off ([`Succession::tail`]),
-//! and a tail that was reported never becomes the group's log again, but by force, and then the report says that it is withdrawn.
+//! Only an epoch's leader creates its entries, so a log is identified by its last position. The epochs form a
+//! tree in which each branches off at the position where its leader was chosen, and two logs are equal up to
+//! the point where their paths part. The catalog can therefore compute a log's lost suffix from its last
+//! position alone. The loss is recorded before the member truncates it ([`Succession::tail`]). A reported
+//! suffix never becomes part of the group's log again, except by a forced promotion, which marks the report
+//! as withdrawn.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -20,34 +27,37 @@ use keypact_protocol::{NodeId, Plant, planted};
 
 use super::MEMBERS_MAX;
 
-/// What a succession is told.
+/// The membership and limits of a [`Succession`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SuccessionConfig {
-    /// The group.
+    /// All members of the group.
     pub members: Vec<NodeId>,
-    /// How many followers acknowledge.
+    /// How many followers must acknowledge an entry before it commits.
     pub acks: usize,
-    /// The first epoch.
+    /// The group's first epoch, at least 1.
     pub epoch: u64,
-    /// And its leader.
+    /// The leader of the first epoch.
     pub leader: NodeId,
-    /// For how many entries a leader is allowed to run ahead of what the catalog has heard of it.
+    /// How many entries a leader may append beyond the last index that it reported to the catalog. This
+    /// bounds the loss if the leader never returns.
     pub allowance: u64,
-    /// How many changes of leaders are remembered. Of logs that end before these nothing can be told but an upper bound.
+    /// The number of epochs to remember, at least 2. For a log that ends in an older epoch, only an upper
+    /// bound on its loss is known.
     pub history_max: usize,
-    /// How many losses are kept; then the oldest are forgotten, and counted.
+    /// The number of loss reports to keep, at least 1. Older ones are dropped and counted.
     pub losses_max: usize,
 }
 
 impl SuccessionConfig {
-    /// Defaults for these members, of which the first leads epoch 1: 1,048,576 entries ahead, 1,024 changes, 1,024 losses.
+    /// The default configuration for `members`, the first of which leads epoch 1: an allowance of 1,048,576
+    /// entries, 1,024 remembered epochs and 1,024 loss reports.
     ///
     /// # Panics
-    /// If there is no member, more than [`MEMBERS_MAX`], or not fewer acknowledgements.
+    /// If `members` is empty or longer than [`MEMBERS_MAX`], or if `acks` exceeds the number of followers.
     #[must_use]
     pub fn new(members: Vec<NodeId>, acks: usize) -> SuccessionConfig {
         assert!(!members.is_empty() && members.len() <= MEMBERS_MAX, "a group has 1 to 16 members");
-        assert!(acks < members.len(), "no more acknowledgements are wanted than there are followers");
+        assert!(acks < members.len(), "acks does not exceed the number of followers");
         let leader = members[0];
         SuccessionConfig {
             members,
@@ -61,22 +71,22 @@ impl SuccessionConfig {
     }
 }
 
-/// One epoch that was activated.
+/// An activated epoch and its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leadership {
-    /// Its number.
+    /// The epoch's number.
     pub epoch: u64,
-    /// Who leads it.
+    /// The epoch's leader.
     pub leader: NodeId,
-    /// The end of the log with which it began.
+    /// The last position of the log that the epoch started from.
     pub after: Position,
-    /// Up to this index its leader may have made entries.
+    /// The highest index that the leader was allowed to assign.
     pub allowed: u64,
-    /// It was activated though what was acknowledged may be lost by it.
+    /// Whether the promotion was forced, and so may have lost acknowledged writes.
     pub forced: bool,
 }
 
-/// Where a member's log ended when it was sealed.
+/// A member's reply to a seal: the end of its log and its commit index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Report {
     pub(super) node: NodeId,
@@ -95,10 +105,10 @@ pub(super) struct Plan {
     pub(super) acks: usize,
 }
 
-/// A change of leaders under way.
+/// A failover in progress, during which the catalog collects the members' log positions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sealing {
-    /// The epoch to come.
+    /// The epoch that the failover will activate.
     pub epoch: u64,
     pub(super) reports: Vec<Report>,
 }
@@ -108,75 +118,78 @@ impl Sealing {
         Sealing { epoch, reports: Vec::new() }
     }
 
-    /// Whether this member was heard.
+    /// Whether `node` has reported that it is sealed.
     #[must_use]
     pub fn has(&self, node: NodeId) -> bool {
         self.reports.iter().any(|report| report.node == node)
     }
 
-    /// How many were.
+    /// The number of members that have reported that they are sealed.
     #[must_use]
     pub fn heard(&self) -> usize {
         self.reports.len()
     }
 }
 
-/// So many lives that began with an empty disk are remembered, each member's newest among them.
+/// The maximum number of remembered data directory replacements. Each member's latest is always kept.
 pub(super) const REPLACED_MAX: usize = 4 * MEMBERS_MAX;
 
-/// A member whose disk was lost.
+/// The replacement of a member's data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Replaced {
     pub(super) node: NodeId,
-    /// The life that said so.
+    /// Identifies the process that reported the replacement.
     pub(super) token: u64,
-    /// The epoch that began then.
+    /// The epoch that the replacement started.
     pub(super) epoch: u64,
 }
 
-/// How much is lost.
+/// The size of a [`Loss`]: exact, or an upper bound.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Extent {
-    /// A log that ends with `last` has entries behind [`Loss::after`].
+    /// The member reported its log, so the lost entries are exactly those after [`Loss::after`] up to `last`.
     Known {
-        /// The last of them.
+        /// The position of the last lost entry.
         last: Position,
-        /// The first of them, as many as their member could list.
+        /// The first lost entries, as many as the member's report could hold. May be empty.
         listed: Vec<Entry>,
     },
-    /// The member led this epoch, and was not heard since.
+    /// Only an upper bound is known: the member is a former leader that has not reported its log, or its log
+    /// is older than the remembered history.
     Unknown {
-        /// The epoch; 0 if it was an older one than is remembered.
+        /// The epoch that the member led; 0 if its log is older than the remembered history.
         led: u64,
-        /// No more entries than these.
+        /// The maximum number of lost entries.
         at_most: u64,
     },
 }
 
-/// What a change of leaders has lost, as far as one member's log tells.
+/// The entries of one member's log that a failover discarded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Loss {
-    /// Whose log has, or had, what is lost.
+    /// The member whose log holds, or held, the lost entries.
     pub member: NodeId,
-    /// The epoch in which that was found.
+    /// The epoch in which the loss was recorded.
     pub epoch: u64,
-    /// Entries of that log up to this index are kept.
+    /// The last index of that log that survived.
     pub after: u64,
-    /// How many behind it are not.
+    /// How many entries after `after` were lost, and which.
     pub extent: Extent,
-    /// Whether clients may have been told that these were applied. With acknowledgements and no force they were not.
+    /// Whether the lost entries may have been acknowledged to clients. This is possible only with `acks` = 0
+    /// or after a forced promotion.
     pub answered: bool,
-    /// A member that had kept them was promoted by force: nothing of this is lost.
+    /// Whether a forced promotion later chose a log that contains these entries, so that they were not lost
+    /// after all.
     pub withdrawn: bool,
 }
 
 impl Loss {
-    /// The most entries that can be lost by this.
+    /// An upper bound on the number of lost entries. It is exact for [`Extent::Known`].
     #[must_use]
     pub fn at_most(&self) -> u64 {
         match &self.extent {
             Extent::Known { last, .. } => {
-                assert!(last.index >= self.after, "what is lost is behind what is kept");
+                assert!(last.index >= self.after, "a loss ends after it starts");
                 last.index - self.after
             }
             Extent::Unknown { at_most, .. } => *at_most,
@@ -208,28 +221,30 @@ impl fmt::Display for Loss {
     }
 }
 
-/// Which promotions are wanted.
+/// Whether a promotion may lose acknowledged writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Choice {
-    /// None that loses what was acknowledged.
+    /// Promote a member only if no acknowledged write can be lost.
     Safe,
-    /// The best that can be had.
+    /// Promote the most advanced sealed member, even if acknowledged writes may be lost.
     Forced,
 }
 
-/// Nobody can be promoted; nothing changed.
+/// Why no member can be promoted. Nothing changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Blocked {
-    /// No change is under way.
+    /// No failover is in progress.
     NotSealing,
-    /// Too few members are sealed to know what was acknowledged.
+    /// Too few members are sealed to be sure that one of them has every acknowledged write.
     TooFewSealed {
-        /// How many are.
+        /// The number of sealed members, not counting those that may have lost entries with a disk or a
+        /// restart.
         sealed: usize,
-        /// How many it takes.
+        /// The number needed: members − `acks`.
         needed: usize,
     },
-    /// Those that are have given up, or must give up, what another sealed member has.
+    /// Enough members are sealed, but none can safely lead: the candidates lack required entries, or have
+    /// applied entries that were reported lost.
     NobodyWhole,
 }
 
@@ -238,29 +253,32 @@ impl fmt::Display for Blocked {
         match self {
             Blocked::NotSealing => f.write_str("no failover is in progress"),
             Blocked::TooFewSealed { sealed, needed } => {
-                write!(
-                    f,
-                    "{sealed} members are sealed, {needed} are needed for a promotion that loses nothing"
-                )
+                write!(f, "{sealed} members are sealed, but a safe promotion needs {needed}")
             }
-            Blocked::NobodyWhole => f.write_str("no sealed member has all that the sealed members have"),
+            Blocked::NobodyWhole => f.write_str("no sealed member has all the required entries"),
         }
     }
 }
 
 impl core::error::Error for Blocked {}
 
-/// See the module's documentation. All of it but the reports of a sealing under way must be durable before anything is said that follows from it.
+/// The catalog's record of one group: its epochs and leaders, any failover in progress, and the entries lost
+/// in failovers.
 ///
-/// Invariants: epochs rise; each begins in the log of an earlier one; an epoch to come is newer than all.
+/// A failover calls [`Succession::begin_sealing`], then [`Succession::sealed`] for each member's reply, then
+/// [`Succession::choose`]. Every change except those replies must be durable before any message that follows
+/// from it is sent. [`Controller`](super::Controller) does all this with leases and timeouts.
+///
+/// Invariants: epochs increase; each starts from the log of an earlier one; an epoch being sealed is newer
+/// than all activated ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Succession {
     pub(super) config: SuccessionConfig,
-    /// Oldest first, never empty.
+    /// The activated epochs, oldest first. Never empty.
     pub(super) history: Vec<Leadership>,
     pub(super) sealing: Option<Sealing>,
-    /// Oldest first, at most [`REPLACED_MAX`]. Earlier lives of a member stay, for their word may come late: taken for news, it would call a disk lost that
-    /// is not.
+    /// Data directory replacements, oldest first, at most [`REPLACED_MAX`]. A member's earlier ones are kept
+    /// so that a delayed report is not mistaken for another lost disk.
     pub(super) replaced: Vec<Replaced>,
     pub(super) losses: Vec<Loss>,
     pub(super) losses_forgotten: u64,
@@ -272,10 +290,13 @@ pub struct Succession {
 }
 
 impl Succession {
-    /// A group that has never lived.
+    /// The record of a new group, with its first epoch activated.
+    ///
+    /// # Panics
+    /// If the first epoch is 0, its leader is not a member, `history_max` is below 2 or `losses_max` is 0.
     #[must_use]
     pub fn new(config: SuccessionConfig) -> Succession {
-        assert!(config.history_max > 1 && config.losses_max > 0, "something is remembered");
+        assert!(config.history_max > 1 && config.losses_max > 0, "the limits are large enough");
         let SuccessionConfig { epoch, leader, .. } = config;
         assert!(config.members.contains(&leader) && epoch > 0, "a member leads the first epoch");
         let first = Leadership { epoch, leader, after: Position::default(), allowed: 0, forced: false };
@@ -309,42 +330,43 @@ impl Succession {
         }
     }
 
-    /// The newest epoch that was activated.
+    /// The latest activated epoch.
     #[must_use]
     pub fn current(&self) -> &Leadership {
-        self.history.last().expect("an epoch was activated")
+        self.history.last().expect("the history is never empty")
     }
 
-    /// All epochs that are remembered, oldest first.
+    /// The remembered epochs, oldest first.
     #[must_use]
     pub fn history(&self) -> &[Leadership] {
         &self.history
     }
 
-    /// The change under way.
+    /// The failover in progress, if any.
     #[must_use]
     pub fn sealing(&self) -> Option<&Sealing> {
         self.sealing.as_ref()
     }
 
-    /// What was lost, oldest first.
+    /// The recorded losses, oldest first.
     #[must_use]
     pub fn losses(&self) -> &[Loss] {
         &self.losses
     }
 
-    /// How many losses were forgotten, because there were too many.
+    /// The number of loss reports dropped because `losses_max` was reached.
     #[must_use]
     pub fn losses_forgotten(&self) -> u64 {
         self.losses_forgotten
     }
 
-    /// The newest epoch that was named.
+    /// The epoch being sealed or, if there is none, the current epoch.
     fn newest(&self) -> u64 {
         self.sealing.as_ref().map_or(self.current().epoch, |sealing| sealing.epoch)
     }
 
-    /// The leader has gone, or is to be another. Returns the epoch to come; that is to be said to all.
+    /// Starts a failover, replacing any in progress. Returns the new epoch, which the caller sends to all
+    /// members in a [`Body::Seal`](super::Body::Seal).
     pub fn begin_sealing(&mut self) -> u64 {
         let epoch = self.newest() + 1;
         self.sealing = Some(Sealing::begun(epoch));
@@ -352,8 +374,10 @@ impl Succession {
         epoch
     }
 
-    /// A member's disk was lost; `token` names the life that begins with an empty one. Returns the epoch in which it is let in, and whether that is news: then a
-    /// change of leaders has begun, as by [`Succession::begin_sealing`]. `None`: it is no member.
+    /// Records that `node` lost its data directory; `token` identifies the process with the new one.
+    ///
+    /// Returns the epoch in which to admit it and whether the token is new, or `None` if `node` is not a
+    /// member. A new token starts a failover, as [`Succession::begin_sealing`] does.
     pub fn replaced(&mut self, node: NodeId, token: u64) -> Option<(u64, bool)> {
         if !self.config.members.contains(&node) {
             return None;
@@ -361,7 +385,7 @@ impl Succession {
         if self.replaced.iter().any(|replaced| (replaced.node, replaced.token) == (node, token)) {
             return Some((self.newest(), false));
         }
-        // Leaders of earlier epochs may still count what the lost disk had.
+        // Leaders of earlier epochs may still count the lost disk's acknowledgements.
         let epoch = self.begin_sealing();
         self.remember(Replaced { node, token, epoch });
         Some((epoch, true))
@@ -387,18 +411,19 @@ impl Succession {
         if self.replaced.len() > REPLACED_MAX {
             let has_newer =
                 |at: &usize| self.replaced[at + 1..].iter().any(|l| l.node == self.replaced[*at].node);
-            let oldest = (0..REPLACED_MAX).find(has_newer).expect("there are fewer members than places");
+            let oldest = (0..REPLACED_MAX).find(has_newer).expect("some member has two replacements");
             self.replaced.remove(oldest);
         }
     }
 
-    /// The epoch that began when the member's disk was lost; 0 if it never was.
+    /// The epoch that began when the member last lost its disk; 0 if it never did.
     fn replaced_in(&self, node: NodeId) -> u64 {
         self.replaced.iter().rfind(|replaced| replaced.node == node).map_or(0, |replaced| replaced.epoch)
     }
 
-    /// Whether it has all that was visible when its disk was lost, and since then forgot nothing.
-    fn is_whole(&self, report: &Report) -> bool {
+    /// Whether the report counts towards a safe promotion: the member has not lost acknowledged entries with
+    /// a disk or, if logs are volatile, in a restart.
+    fn is_complete(&self, report: &Report) -> bool {
         self.has_its_storage(report) && (report.intact || !self.volatile_logs)
     }
 
@@ -407,25 +432,31 @@ impl Succession {
         report.last.term >= self.replaced_in(report.node)
     }
 
-    /// The present leader's log reaches to `last`. Returns up to which index it may go on, and whether that is news, to be durable before it is said.
-    /// `None`: it is not the leader.
+    /// Handles a lease renewal from `node`, whose log ends at index `last`.
+    ///
+    /// Returns the highest index that it may assign and whether that limit was raised, in which case the
+    /// record must be durable before the grant is sent. Returns `None` if `node` does not lead `epoch`, the
+    /// epoch is not current, or a failover is in progress.
     pub fn renewed(&mut self, node: NodeId, epoch: u64, last: u64) -> Option<(u64, bool)> {
         let ahead = self.config.allowance;
-        let current = self.history.last_mut().expect("an epoch was activated");
+        let current = self.history.last_mut().expect("the history is never empty");
         if self.sealing.is_some() || (current.epoch, current.leader) != (epoch, node) {
             return None;
         }
-        // In steps of half the allowance, so that the catalog writes seldom.
-        let news = last + ahead.div_ceil(2) > current.allowed;
-        if news {
+        // Raise the limit only when half of the allowance is used, so that the catalog rarely writes.
+        let changed = last + ahead.div_ceil(2) > current.allowed;
+        if changed {
             current.allowed = last + ahead;
         }
-        assert!(current.allowed > last || ahead == 0, "a leader is allowed to go on");
-        Some((current.allowed, news))
+        assert!(current.allowed > last || ahead == 0, "the allowance exceeds the log");
+        Some((current.allowed, changed))
     }
 
-    /// A member is sealed in `epoch`, and its log ends with `last`. Said in the present epoch, it tells what of that log is lost. Returns whether
-    /// anything durable has changed.
+    /// Records that `node` is sealed in `epoch`, with a log that ends at `last` and commit index `visible`.
+    ///
+    /// During that epoch's failover, the report counts towards the choice of a leader. After the epoch's
+    /// activation, it reveals what the member's log has lost. Returns whether state that must be saved has
+    /// changed.
     pub fn sealed(&mut self, node: NodeId, epoch: u64, last: Position, visible: u64) -> bool {
         self.record_seal(epoch, Report { node, last, visible, intact: true })
     }
@@ -440,39 +471,45 @@ impl Succession {
             Some(sealing) if sealing.epoch == epoch => {
                 sealing.reports.retain(|report| report.node != node);
                 sealing.reports.push(report);
-                assert!(sealing.reports.len() <= self.config.members.len(), "one report a member");
+                assert!(sealing.reports.len() <= self.config.members.len(), "one report per member");
                 false
             }
-            None if current == epoch => self.heard_of(node, last, &[]),
+            None if current == epoch => self.record_log_end(node, last, &[]),
             _ => false,
         }
     }
 
-    /// A member's log, which ends with `last`, is to be cut or replaced; `entries` are the first of those that may be lost. If that was said in the
-    /// present epoch, it may, once what is now known is durable; then returns whether that is news.
+    /// Records the loss in a log that ends at `last`, before `node` truncates or replaces it. `entries` are
+    /// the first entries that may be lost.
+    ///
+    /// Returns whether the record changed; the member may proceed once the record is durable. Returns `None`,
+    /// and records nothing, if `epoch` is not current, a failover is in progress, or `node` is not a member.
     pub fn tail(&mut self, node: NodeId, epoch: u64, last: Position, entries: &[Entry]) -> Option<bool> {
         let present = self.sealing.is_none() && self.current().epoch == epoch;
         if !present || !self.config.members.contains(&node) {
             return None;
         }
-        Some(self.heard_of(node, last, entries))
+        Some(self.record_log_end(node, last, entries))
     }
 
-    /// How much of a log that ends with `last` the present leader's log has; 0 if that is no longer remembered. O(epochs · log epochs).
+    /// The index up to which a log that ends at `last` matches the current leader's log; 0 if the history no
+    /// longer covers it. O(epochs · log epochs).
     #[must_use]
     pub fn kept(&self, last: Position) -> u64 {
         common(&self.history, last, self.present()).unwrap_or(0)
     }
 
-    /// The end of the present leader's log, wherever that is.
+    /// A position that stands for the end of the current leader's log, however long it is.
     fn present(&self) -> Position {
         Position { index: u64::MAX, term: self.current().epoch }
     }
 
-    /// Chooses and activates. The old leader must be sealed, or its lease over. Returns the new epoch, to be durable before it is said.
+    /// Promotes the most advanced sealed member and activates the new epoch. Call it only when the old leader
+    /// is sealed or its lease has expired. Returns the new leadership, which must be durable before it is
+    /// announced.
     ///
     /// # Errors
-    /// [`Blocked`] says why nobody can be promoted so. Nothing changed.
+    /// Returns [`Blocked`] if no member can be promoted under `choice`. Nothing changed.
     pub fn choose(&mut self, choice: Choice) -> Result<Leadership, Blocked> {
         self.choose_planned(choice, None)
     }
@@ -488,26 +525,31 @@ impl Succession {
             return Ok(self.promote_unsealed());
         }
         let needed = self.config.members.len() - self.config.acks;
-        let whole: Vec<NodeId> =
-            sealing.reports.iter().filter(|report| self.is_whole(report)).map(|report| report.node).collect();
-        let sealed = whole.len();
-        // Nothing is visible that the leader's own disk does not have.
-        let enough = sealed >= needed || whole.contains(&self.current().leader);
+        let complete: Vec<NodeId> = sealing
+            .reports
+            .iter()
+            .filter(|report| self.is_complete(report))
+            .map(|report| report.node)
+            .collect();
+        let sealed = complete.len();
+        // The old leader alone is enough, because it holds every committed entry.
+        let enough = sealed >= needed || complete.contains(&self.current().leader);
         let claims: Vec<(Report, Position)> =
             sealing.reports.iter().map(|report| (*report, self.claim(report.last))).collect();
         let floor = claims.iter().map(|(_, claim)| order(claim)).fold(order(&self.floor), Ord::max);
         let planned = |node| plan.is_some_and(|plan| plan.leader == node);
-        let whole = claims.iter().filter(|(report, claim)| report.visible <= claim.index);
-        let best = whole.max_by_key(|(report, claim)| {
+        let complete = claims.iter().filter(|(report, claim)| report.visible <= claim.index);
+        let best = complete.max_by_key(|(report, claim)| {
             (order(claim), planned(report.node), core::cmp::Reverse(report.node))
         });
         let safe = enough && best.is_some_and(|(_, claim)| order(claim) == floor);
         let chosen = match (choice, best) {
             (_, Some((report, claim))) if safe || choice == Choice::Forced => (report.node, *claim),
             (Choice::Forced, None) if !sealing.reports.is_empty() => {
-                // All that can be had is what was reported lost.
+                // Every sealed member has applied entries that were reported lost, so one of those logs must
+                // be used.
                 let reports = sealing.reports.iter();
-                let best = reports.max_by_key(|report| order(&report.last)).expect("one at least is sealed");
+                let best = reports.max_by_key(|report| order(&report.last)).expect("a member is sealed");
                 (best.node, best.last)
             }
             _ if !enough => return Err(Blocked::TooFewSealed { sealed, needed }),
@@ -537,9 +579,9 @@ impl Succession {
         (self.config.members, self.config.acks) = (plan.members.clone(), plan.acks);
     }
 
-    /// Planted: the next in the row, whatever its log has.
+    /// Injected bug: promotes the next member in the list, whatever its log holds.
     fn promote_unsealed(&mut self) -> Leadership {
-        let epoch = self.sealing.as_ref().expect("just looked at").epoch;
+        let epoch = self.sealing.as_ref().expect("a failover is in progress").epoch;
         let members = &self.config.members;
         let at = members.iter().position(|member| *member == self.current().leader).unwrap_or(0);
         let leader = members[(at + 1) % members.len()];
@@ -556,15 +598,15 @@ impl Succession {
         reports: &[Report],
     ) -> Leadership {
         let old = *self.current();
-        // An empty disk does not tell what the lost one had.
-        let heard = reports.iter().any(|report| report.node == old.leader && self.is_whole(report));
+        // A replaced data directory does not reveal what the lost one held.
+        let heard = reports.iter().any(|report| report.node == old.leader && self.is_complete(report));
         for loss in &mut self.losses {
             if let Extent::Known { last, .. } = &loss.extent {
                 loss.withdrawn |= common(&self.history, after, *last).is_some_and(|kept| kept > loss.after);
             }
         }
-        assert!(epoch > old.epoch && after.term < epoch, "each epoch begins in the log of an earlier one");
-        assert!(self.config.members.contains(&leader), "a member leads");
+        assert!(epoch > old.epoch && after.term < epoch, "an epoch starts from an earlier epoch's log");
+        assert!(self.config.members.contains(&leader), "the leader is a member");
         let new = Leadership { epoch, leader, after, allowed: after.index + 1, forced };
         self.sealing = None;
         self.history.push(new);
@@ -572,7 +614,7 @@ impl Succession {
             self.history.remove(0);
         }
         for report in reports {
-            self.heard_of(report.node, report.last, &[]);
+            self.record_log_end(report.node, report.last, &[]);
         }
         let at_most = old.allowed.max(old.after.index + 1).saturating_sub(after.index);
         if !heard && at_most > 0 {
@@ -583,23 +625,25 @@ impl Succession {
         new
     }
 
-    /// Where a member's log would end if it led: less what was reported lost of it.
+    /// Where a log that ends at `last` would end if its member led: without the suffix that was reported
+    /// lost.
     fn claim(&self, last: Position) -> Position {
         let mut kept = last;
         for loss in self.losses.iter().filter(|loss| !loss.withdrawn) {
             let Extent::Known { last: lost, .. } = &loss.extent else { continue };
-            // Paths that are no longer remembered have nothing in common that matters.
+            // Logs whose common epoch is no longer remembered share nothing relevant.
             if common(&self.history, kept, *lost).is_some_and(|index| index > loss.after) {
-                kept = place_at(&self.history, kept, loss.after).unwrap_or_default();
+                kept = position_at(&self.history, kept, loss.after).unwrap_or_default();
             }
         }
-        assert!(kept.index <= last.index, "a claim is no more than there is");
+        assert!(kept.index <= last.index, "a claim is within the log");
         kept
     }
 
-    /// A member's log ends with `last`: nothing about it is unknown any more, but for what a lost disk had; and what the present leader's log lacks of it
-    /// is lost. Returns whether that is news.
-    fn heard_of(&mut self, node: NodeId, last: Position, entries: &[Entry]) -> bool {
+    /// Updates the losses after learning that the log of `node` ends at `last`. Entries that the current
+    /// leader's log lacks are recorded as lost. Earlier upper bounds for the member are dropped, unless it
+    /// may have lost entries with a disk or a restart. Returns whether anything changed.
+    fn record_log_end(&mut self, node: NodeId, last: Position, entries: &[Entry]) -> bool {
         let after = common(&self.history, last, self.present());
         let beyond_memory = Extent::Unknown { led: 0, at_most: last.index };
         if after.is_none()
@@ -613,23 +657,23 @@ impl Succession {
             Extent::Unknown { led, .. } => loss.member != node || led < replaced_in || self.volatile_logs,
             Extent::Known { .. } => true,
         });
-        let mut news = before != self.losses.len();
+        let mut changed = before != self.losses.len();
         let Some(after) = after else {
             self.add(node, 0, beyond_memory, 0);
             return true;
         };
         if after >= last.index {
-            return news;
+            return changed;
         }
         let same = |loss: &&mut Loss| {
             let tail = matches!(&loss.extent, Extent::Known { last: lost, .. } if *lost == last);
             tail && loss.member == node && !loss.withdrawn
         };
         let lost: Vec<Entry> = entries.iter().filter(|entry| entry.index() > after).cloned().collect();
-        let first = place_at(&self.history, last, after + 1).map_or(0, |place| place.term);
+        let first = position_at(&self.history, last, after + 1).map_or(0, |position| position.term);
         let answered = self.may_be_answered(first);
         if let Some(loss) = self.losses.iter_mut().find(same) {
-            // A later change may have lost more of the same log.
+            // A later failover may have lost more of the same log.
             let more = after < loss.after;
             (loss.after, loss.answered) = (loss.after.min(after), loss.answered | answered);
             if let Extent::Known { listed, .. } = &mut loss.extent
@@ -637,21 +681,22 @@ impl Succession {
                 && *listed != lost
             {
                 *listed = lost;
-                news = true;
+                changed = true;
             }
-            return news | more;
+            return changed | more;
         }
         self.add(node, after, Extent::Known { last, listed: lost }, first);
         true
     }
 
-    /// Whether what was made in this epoch may have been acknowledged, and then lost.
+    /// Whether lost entries that were created in epoch `made_in` may have been acknowledged to clients.
     fn may_be_answered(&self, made_in: u64) -> bool {
         let forced = |leadership: &Leadership| leadership.forced && leadership.epoch > made_in;
         self.config.acks == 0 || self.history.iter().any(forced)
     }
 
-    /// `made_in`: the epoch in which the first of what is lost was made.
+    /// Records a loss, dropping the oldest if the list is full. `made_in` is the epoch of the first lost
+    /// entry.
     fn add(&mut self, member: NodeId, after: u64, extent: Extent, made_in: u64) {
         let epoch = self.current().epoch;
         let answered = self.may_be_answered(made_in);
@@ -663,27 +708,27 @@ impl Succession {
         self.losses.push(Loss { member, epoch, after, extent, answered, withdrawn: false });
     }
 
-    /// Panics if the value contradicts itself. O(history).
+    /// Panics if an invariant is violated. O(history).
     pub fn assert_invariants(&self) {
-        assert!(!self.history.is_empty(), "an epoch was activated");
+        assert!(!self.history.is_empty(), "the history is never empty");
         assert!(self.history.len() <= self.config.history_max, "the history is bounded");
-        assert!(self.losses.len() <= self.config.losses_max, "and so are the losses");
+        assert!(self.losses.len() <= self.config.losses_max, "losses are bounded");
         let rises = |pair: &[Leadership]| pair[0].epoch < pair[1].epoch && pair[1].after.term < pair[1].epoch;
-        assert!(self.history.windows(2).all(rises), "each epoch begins in the log of an earlier one");
+        assert!(self.history.windows(2).all(rises), "an epoch starts from an earlier epoch's log");
         let newest = self.current().epoch;
         assert!(
             self.sealing.as_ref().is_none_or(|sealing| sealing.epoch > newest),
-            "an epoch to come is newer"
+            "the epoch being sealed is the newest"
         );
     }
 }
 
-/// Orders logs by how advanced they are.
+/// A sort key that orders logs by how advanced they are: by last epoch, then by last index.
 fn order(last: &Position) -> (u64, u64) {
     (last.term, last.index)
 }
 
-/// What an epoch's log begins with.
+/// The last position of the log that `epoch` started from, or `None` if the epoch is no longer remembered.
 fn beginning(history: &[Leadership], epoch: u64) -> Option<Position> {
     if epoch == 0 {
         return Some(Position::default());
@@ -692,26 +737,27 @@ fn beginning(history: &[Leadership], epoch: u64) -> Option<Position> {
     Some(history[at].after)
 }
 
-/// Up to which index two logs with these last places are equal. `None` if an epoch is no longer remembered. O(epochs · log epochs).
+/// The index up to which two logs with these last positions are equal, or `None` if an epoch is no longer
+/// remembered. O(epochs · log epochs).
 fn common(history: &[Leadership], mut one: Position, mut other: Position) -> Option<u64> {
     while one.term != other.term {
         let later = if one.term > other.term { &mut one } else { &mut other };
         let before = beginning(history, later.term)?;
-        assert!(before.term < later.term, "each epoch begins in the log of an earlier one");
+        assert!(before.term < later.term, "an epoch starts from an earlier epoch's log");
         *later = before;
     }
     Some(one.index.min(other.index))
 }
 
-/// The place at `index` of the log that ends with `last`. `None` if an epoch is no longer remembered.
-fn place_at(history: &[Leadership], last: Position, index: u64) -> Option<Position> {
-    assert!(index <= last.index, "a place in the log");
-    let mut place = last;
+/// The position at `index` in the log that ends at `last`, or `None` if an epoch is no longer remembered.
+fn position_at(history: &[Leadership], last: Position, index: u64) -> Option<Position> {
+    assert!(index <= last.index, "the index is in the log");
+    let mut position = last;
     loop {
-        let before = beginning(history, place.term)?;
-        if index > before.index || place.term == 0 {
-            return Some(Position { index, term: place.term });
+        let before = beginning(history, position.term)?;
+        if index > before.index || position.term == 0 {
+            return Some(Position { index, term: position.term });
         }
-        place = before;
+        position = before;
     }
 }

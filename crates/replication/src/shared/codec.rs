@@ -61,7 +61,7 @@ pub(crate) fn take_entries(prev: Position, epoch: u64, rest: &mut Bytes) -> Resu
             return Err(DecodeError::new("entries without gaps"));
         }
         if entry.term() < before.term || entry.term() > epoch {
-            return Err(DecodeError::new("entries whose epochs do not fall"));
+            return Err(DecodeError::new("entries with ordered epochs, none in the future"));
         }
         before = Position { index: entry.index(), term: entry.term() };
         entries.push(entry);
@@ -92,7 +92,7 @@ pub(crate) fn take_chunk(
 ) -> Result<SnapshotChunk, DecodeError> {
     let meta_len = meta_len as usize;
     if meta_len > META_BYTES_MAX || meta_len > rest.len() {
-        return Err(DecodeError::new("a snapshot's meta"));
+        return Err(DecodeError::new("snapshot metadata within its limit"));
     }
     let meta = rest.split_to(meta_len);
     if rest.len() > CHUNK_BYTES_MAX {

@@ -11,16 +11,17 @@ const GROUP: GroupId = GroupId(7);
 
 struct ChainStory;
 
-fn place(position: Position) -> String {
+fn position_text(position: Position) -> String {
     format!("{}@{}", position.index, position.term)
 }
 
 fn node(text: &str) -> Result<NodeId, String> {
     let number = text.strip_prefix('n').and_then(|number| number.parse().ok());
-    number.map(NodeId).ok_or_else(|| format!("`{text}` is no node"))
+    number.map(NodeId).ok_or_else(|| format!("`{text}` is not a node"))
 }
 
-/// `n2`, or `n2#3` for its third start. On the stage a node's copy is named by its first life's seed: 1000 times its number.
+/// Parses `n2`, or `n2#3` for its third start. In scripts, a data directory's ID is the seed of the node's
+/// first start: 1000 × its number + 1.
 fn member(text: &str, state: MemberState) -> Result<Member, String> {
     let (name, start) = text.split_once('#').unwrap_or((text, "1"));
     let node = node(name)?;
@@ -37,7 +38,7 @@ fn value<'a>(words: &[&'a str], key: &str) -> Result<&'a str, String> {
 }
 
 fn number(words: &[&str], key: &str) -> Result<u64, String> {
-    value(words, key)?.parse().map_err(|_| format!("`{key}=` is no number"))
+    value(words, key)?.parse().map_err(|_| format!("`{key}=` is not a number"))
 }
 
 const STATES: [(&str, MemberState); 5] = [
@@ -52,7 +53,7 @@ fn name(state: MemberState) -> &'static str {
     STATES.iter().find(|(_, known)| *known == state).map_or("", |(name, _)| name)
 }
 
-/// `key=value` commands write the key that is named by the bytes before `=`; all others may write any.
+/// A command `key=value` with a numeric key writes that key. Any other command may write every key.
 fn keys_of(command: &[u8], mark: &mut dyn FnMut(u64)) {
     let text = core::str::from_utf8(command).unwrap_or("");
     if let Some((Ok(key), _)) = text.split_once('=').map(|(key, value)| (key.parse(), value)) {
@@ -80,7 +81,7 @@ impl Story for ChainStory {
                 "early_frames" => config.max_early_frames = number?.unwrap_or(0) as usize,
                 "sync_lag" => config.sync_lag_entries = number?.unwrap_or(0),
                 "append_bytes" => config.max_append_bytes = number?.unwrap_or(0) as usize,
-                other => return Err(format!("no setting {other}")),
+                other => return Err(format!("unknown setting {other}")),
             }
         }
         config.validate().map_err(|error| error.to_string())?;
@@ -102,7 +103,7 @@ impl Story for ChainStory {
             "epoch {} {}{role}{lease}, last {}, durable {}, committed {}",
             chain.epoch(),
             name(chain.state()),
-            place(chain.last()),
+            position_text(chain.last()),
             chain.tail().durable_index(),
             chain.commit_index(),
         )
@@ -111,10 +112,13 @@ impl Story for ChainStory {
     fn message(&self, message: &Message) -> String {
         let what = match &message.body {
             Body::Forward { prev, entries, watermark, commit } if entries.is_empty() => {
-                format!("nothing after {} watermark {watermark} committed {commit}", place(*prev))
+                format!("nothing after {} watermark {watermark} committed {commit}", position_text(*prev))
             }
             Body::Forward { prev, entries, watermark, commit } => {
-                format!("forward after {} {entries:?} watermark {watermark} committed {commit}", place(*prev))
+                format!(
+                    "forward after {} {entries:?} watermark {watermark} committed {commit}",
+                    position_text(*prev)
+                )
             }
             Body::Ack { received, durable, commit, gap } => {
                 let gap = if *gap { ", a gap" } else { "" };

@@ -1,5 +1,5 @@
-//! Laws of gossip, on random runs over the real replicas: whatever is written where, lost, doubled, overtaken, crashed, and however small the
-//! budget is, replicas become equal once messages arrive, to what the writes say; and what a crash took nobody has heard of.
+//! Property tests on real replicas. Under any writes, message loss, duplication, reordering, crashes and
+//! budgets, the replicas converge to the result of the durable writes once messages get through.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,17 +18,17 @@ const COUNT: usize = 3;
 /// One step of a run.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A command at a replica.
+    /// A replica receives a command.
     Write(usize, u8),
-    /// A replica's round.
+    /// A replica's round timer fires.
     Round(usize),
-    /// A replica's disk has everything.
+    /// A replica's records become durable.
     Sync(usize),
-    /// A message under way arrives; twice.
+    /// A message in flight is delivered, twice if the flag is set.
     Deliver(prop::sample::Index, bool),
-    /// It is lost.
+    /// A message in flight is lost.
     Lose(prop::sample::Index),
-    /// A replica loses what was not synced, and comes back.
+    /// A replica loses its unsynced records and restarts.
     Crash(usize),
 }
 
@@ -44,12 +44,12 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..120)
 }
 
-/// Limits that matter.
+/// Values for `budget_bytes`, `recent_bytes_max` and `push_to`.
 fn limits() -> impl Strategy<Value = (usize, usize, usize)> {
     (prop::sample::select(vec![20, 80, 10_000]), prop::sample::select(vec![0, 200, 10_000]), 0_usize..3)
 }
 
-/// Socket, disk and parent of a replica.
+/// A replica's network, disk and host.
 struct Machine<L> {
     records: Vec<Record>,
     durable: usize,
@@ -60,7 +60,7 @@ struct Machine<L> {
 
 impl<L: Replicated> Outlet<Gossip<L>> for Machine<L> {
     fn append(&mut self, record: Record) -> Lsn {
-        // Through its encoding: what is read back is what was written.
+        // Records pass through their encoding, to test it too.
         let mut bytes = Vec::new();
         record.encode(&mut bytes);
         self.records.push(Record::decode(Bytes::from(bytes)).expect("a record is what was encoded"));
@@ -75,10 +75,10 @@ impl<L: Replicated> Outlet<Gossip<L>> for Machine<L> {
         panic!("nothing is refused here: {reply:?}");
     }
     fn deliver(&mut self, it: Delivery) {
-        assert_eq!(it.index, self.given + 1, "changes come in order");
+        assert_eq!(it.index, self.given + 1, "changes arrive in order");
         self.given = it.index;
-        let change = Change::decode(it.command).expect("it is a change");
-        change.apply_to(&mut self.copy).expect("of this type");
+        let change = Change::decode(it.command).expect("a delivery is a change");
+        change.apply_to(&mut self.copy).expect("the delta is valid");
     }
     fn set_timer(&mut self, _: Timer, _: u64) {}
     fn cancel_timer(&mut self, _: Timer) {}
@@ -88,28 +88,29 @@ impl<L: Replicated> Outlet<Gossip<L>> for Machine<L> {
     fn snapshot_in(&mut self, _: SnapshotChunk) {}
 }
 
-struct Seat<L: Replicated> {
+struct Node<L: Replicated> {
     replica: Gossip<L>,
     gate: Gate<Gossip<L>>,
     machine: Machine<L>,
-    lives: u64,
+    starts: u64,
 }
 
 struct Group<L: Replicated> {
-    seats: Vec<Seat<L>>,
+    members: Vec<Node<L>>,
     in_flight: VecDeque<(NodeId, NodeId, Message)>,
     config: Config,
 }
 
-fn begin<L: Replicated>(config: Config, records: Vec<Record>, lives: u64) -> Seat<L> {
-    let mut recovery = Gossip::<L>::begin(config.clone(), None, config.id.0 * 100 + lives).expect("sound");
+fn begin<L: Replicated>(config: Config, records: Vec<Record>, starts: u64) -> Node<L> {
+    let mut recovery = Gossip::<L>::begin(config.clone(), None, config.id.0 * 100 + starts)
+        .expect("the configuration is valid");
     for (at, record) in (1..).zip(&records) {
-        recovery.replay(Lsn(at), record.clone()).expect("the log makes sense");
+        recovery.replay(Lsn(at), record.clone()).expect("the log is valid");
     }
     let lsn = Lsn(records.len() as u64);
     let (durable, sent) = (records.len(), Vec::new());
     let machine = Machine { records, durable, sent, copy: L::default(), given: 0 };
-    Seat { replica: recovery.finish(), gate: Gate::new(lsn), machine, lives }
+    Node { replica: recovery.finish(), gate: Gate::new(lsn), machine, starts }
 }
 
 impl<L: Replicated> Group<L> {
@@ -121,16 +122,16 @@ impl<L: Replicated> Group<L> {
         config.recent_bytes_max = recent;
         config.push_to = push_to;
         config.transfer_timeout_ms = 1;
-        let seats =
+        let members =
             nodes.iter().map(|id| begin(Config { id: *id, ..config.clone() }, Vec::new(), 1)).collect();
-        let mut group = Group { seats, in_flight: VecDeque::new(), config };
-        (0..COUNT).for_each(|at| group.give(at, Input::Start, 0));
+        let mut group = Group { members, in_flight: VecDeque::new(), config };
+        (0..COUNT).for_each(|at| group.step(at, Input::Start, 0));
         group
     }
 
-    fn give(&mut self, at: usize, input: Input<Gossip<L>>, now_ns: u64) {
+    fn step(&mut self, at: usize, input: Input<Gossip<L>>, now_ns: u64) {
         let context = Context { now_ns, wall_ms: 1_000 + now_ns / 1_000_000 };
-        let Seat { replica, gate, machine, .. } = &mut self.seats[at];
+        let Node { replica, gate, machine, .. } = &mut self.members[at];
         replica.handle(input, context, &mut gate.sink(machine));
         replica.flush(context, &mut gate.sink(machine));
         replica.assert_invariants();
@@ -139,23 +140,23 @@ impl<L: Replicated> Group<L> {
 
     fn collect(&mut self, at: usize) {
         let from = NodeId(at as u64 + 1);
-        let sent = self.seats[at].machine.sent.drain(..);
+        let sent = self.members[at].machine.sent.drain(..);
         self.in_flight.extend(sent.map(|(to, message)| (from, to, message)));
     }
 
     fn sync(&mut self, at: usize) {
-        let Seat { gate, machine, .. } = &mut self.seats[at];
+        let Node { gate, machine, .. } = &mut self.members[at];
         machine.durable = machine.records.len();
         gate.release(Lsn(machine.durable as u64), machine);
         self.collect(at);
     }
 
     fn crash(&mut self, at: usize) {
-        let Seat { machine, lives, .. } = &mut self.seats[at];
-        let (kept, lives) = (machine.records[..machine.durable].to_vec(), *lives + 1);
+        let Node { machine, starts, .. } = &mut self.members[at];
+        let (kept, starts) = (machine.records[..machine.durable].to_vec(), *starts + 1);
         let config = Config { id: NodeId(at as u64 + 1), ..self.config.clone() };
-        self.seats[at] = begin(config, kept, lives);
-        self.give(at, Input::Start, 0);
+        self.members[at] = begin(config, kept, starts);
+        self.step(at, Input::Start, 0);
     }
 
     fn run(&mut self, step: &Step, command: impl Fn(u8) -> Vec<u8>, now_ns: u64) {
@@ -163,15 +164,16 @@ impl<L: Replicated> Group<L> {
         match step {
             Step::Write(at, what) => {
                 let command = Draft::copy_of(&command(*what));
-                self.give(*at, Input::Request(Request::Propose { id: RequestId(1), command }), now_ns);
+                self.step(*at, Input::Request(Request::Propose { id: RequestId(1), command }), now_ns);
             }
-            Step::Round(at) => self.give(*at, Input::Timer(Timer::Round), now_ns),
+            Step::Round(at) => self.step(*at, Input::Timer(Timer::Round), now_ns),
             Step::Sync(at) => self.sync(*at),
             Step::Deliver(which, twice) if len > 0 => {
-                let (from, to, message) = self.in_flight.remove(which.index(len)).expect("it is there");
+                let (from, to, message) =
+                    self.in_flight.remove(which.index(len)).expect("the index is in range");
                 for _ in 0..=u8::from(*twice) {
                     let input = Input::Message { from, message: message.clone() };
-                    self.give(to.0 as usize - 1, input, now_ns);
+                    self.step(to.0 as usize - 1, input, now_ns);
                 }
             }
             Step::Lose(which) if len > 0 => drop(self.in_flight.remove(which.index(len))),
@@ -180,28 +182,28 @@ impl<L: Replicated> Group<L> {
         }
     }
 
-    /// Everything arrives and everything is synced, round after round, until nothing is new.
+    /// Runs rounds in which every message arrives and every record is synced, enough for convergence.
     fn settle(&mut self, mut now_ns: u64) {
         for _ in 0..60 {
             now_ns += 2_000_000;
             for at in 0..COUNT {
-                self.give(at, Input::Timer(Timer::Round), now_ns);
+                self.step(at, Input::Timer(Timer::Round), now_ns);
             }
             for _ in 0..10_000 {
                 (0..COUNT).for_each(|at| self.sync(at));
                 let Some((from, to, message)) = self.in_flight.pop_front() else { break };
-                self.give(to.0 as usize - 1, Input::Message { from, message }, now_ns);
+                self.step(to.0 as usize - 1, Input::Message { from, message }, now_ns);
             }
-            assert!(self.in_flight.is_empty(), "messages give rise to messages without end");
+            assert!(self.in_flight.is_empty(), "the message exchange does not terminate");
         }
     }
 
     fn assert_equal(&self) {
-        let first = &self.seats[0];
-        for seat in &self.seats {
-            assert_eq!(seat.replica.version(), first.replica.version());
-            assert_eq!(seat.replica.state(), first.replica.state());
-            assert_eq!(&seat.machine.copy, seat.replica.state(), "the parent's copy");
+        let first = &self.members[0];
+        for node in &self.members {
+            assert_eq!(node.replica.version(), first.replica.version());
+            assert_eq!(node.replica.state(), first.replica.state());
+            assert_eq!(&node.machine.copy, node.replica.state(), "the host's copy matches");
         }
     }
 }
@@ -214,7 +216,7 @@ fn set_command(what: u8) -> Vec<u8> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Sets: equal in the end, as a merge of all states that ever were is, restricted to what crashes left.
+    /// Sets converge to the merge of all states that survived the crashes.
     #[test]
     fn sets_become_equal(steps in steps(), limits in limits()) {
         let mut group: Group<OrSet<Bytes>> = Group::new(limits);
@@ -222,31 +224,31 @@ proptest! {
             group.run(step, set_command, at * 100_000);
         }
         (0..COUNT).for_each(|at| group.sync(at));
-        // Nothing is written from here on: what all of them have now is what all of them must have.
+        // There are no more writes, so every replica must reach the merge of the current states.
         let mut all = OrSet::<Bytes>::default();
-        for seat in &group.seats {
-            all.merge(seat.replica.state().clone());
+        for node in &group.members {
+            all.merge(node.replica.state().clone());
         }
         group.settle(1_000_000_000);
         group.assert_equal();
-        let held: BTreeSet<&Bytes> = group.seats[0].replica.state().keys().collect();
+        let held: BTreeSet<&Bytes> = group.members[0].replica.state().keys().collect();
         prop_assert_eq!(held, all.keys().collect::<BTreeSet<_>>());
-        prop_assert_eq!(group.seats[0].replica.version(), &all.version());
+        prop_assert_eq!(group.members[0].replica.version(), &all.version());
     }
 
-    /// Counters, that never forget anything: the sum of what was synced in time counts once.
+    /// Counters converge to the sum of the durable increments, each counted once.
     #[test]
     fn counters_count_once(steps in steps(), limits in limits()) {
         let mut group: Group<PnCounter> = Group::new(limits);
-        // Of each replica: what was added, by the record that has it.
+        // Each replica's increments, with the position of the record that holds each.
         let mut added: BTreeMap<usize, Vec<(usize, i128)>> = BTreeMap::new();
         for (at, step) in (1..).zip(&steps) {
             if let Step::Write(node, what) = step {
-                let record = group.seats[*node].machine.records.len();
+                let record = group.members[*node].machine.records.len();
                 added.entry(*node).or_default().push((record, i128::from(*what as i8)));
             }
             if let Step::Crash(node) = step {
-                let durable = group.seats[*node].machine.durable;
+                let durable = group.members[*node].machine.durable;
                 added.entry(*node).or_default().retain(|(record, _)| *record < durable);
             }
             group.run(step, |what| i64::from(what as i8).to_le_bytes().to_vec(), at * 100_000);
@@ -255,6 +257,6 @@ proptest! {
         group.settle(1_000_000_000);
         group.assert_equal();
         let sum: i128 = added.values().flatten().map(|(_, by)| by).sum();
-        prop_assert_eq!(group.seats[0].replica.state().value(), sum);
+        prop_assert_eq!(group.members[0].replica.state().value(), sum);
     }
 }

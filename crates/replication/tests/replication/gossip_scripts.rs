@@ -1,4 +1,5 @@
-//! Interaction scripts of gossip: `interaction/gossip/*.txt`. What is replicated is a set: `+milk` adds, `-milk` removes.
+//! Interaction scripts of gossip: `interaction/gossip/*.txt`. The state is a set: `+milk` adds and `-milk`
+//! removes.
 
 use bytes::Bytes;
 use keypact_crdt::{Delta, Lattice, OrSet};
@@ -16,16 +17,17 @@ type Set = OrSet<Bytes>;
 struct GossipStory;
 
 fn number(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("`{text}` is no number"))
+    text.parse().map_err(|_| format!("`{text}` is not a number"))
 }
 
-/// `n2`, `n2/1` under its second identity, `n2@1/1` on its second folder too, `n2!` if it drains.
+/// Parses `n2`; `n2/1` for its second replica ID; `n2@1/1` for that ID on its second data directory; or `n2!`
+/// if it drains.
 fn member(text: &str) -> Result<Member, String> {
     let (text, draining) = text.strip_suffix('!').map_or((text, false), |text| (text, true));
     let (place, life) = text.split_once('/').unwrap_or((text, "0"));
     let (name, folder) = place.split_once('@').unwrap_or((place, "0"));
-    let node = NodeId(number(name.strip_prefix('n').ok_or_else(|| format!("`{name}` is no node"))?)?);
-    let replica = ReplicaId::of_life(node, Incarnation(number(life)?)).ok_or("small numbers, please")?;
+    let node = NodeId(number(name.strip_prefix('n').ok_or_else(|| format!("`{name}` is not a node"))?)?);
+    let replica = ReplicaId::of_life(node, Incarnation(number(life)?)).ok_or("the number is too large")?;
     Ok(Member { node, folder: Incarnation(number(folder)?), replica, draining })
 }
 
@@ -72,7 +74,7 @@ impl Story for GossipStory {
                 "report_ms" => config.report_ms = number,
                 "fan_out" => config.fan_out = number as usize,
                 "held" => config.held_max = number as usize,
-                other => return Err(format!("no setting {other}")),
+                other => return Err(format!("unknown setting {other}")),
             }
         }
         config.validate().map_err(|error| error.to_string())?;
@@ -133,7 +135,8 @@ impl Story for GossipStory {
         format!("in {}: {what}", message.view)
     }
 
-    /// `view 2: n1 n2@1/1 n3! forget n2/0:5`, of which the last are the events 1 to 5 of an identity.
+    /// Parses `view 2: n1 n2@1/1 n3! forget n2/0:5`, where the last word stands for events 1 to 5 of a
+    /// replica ID.
     fn said(&self, text: &str) -> Result<Message, String> {
         let text = text.strip_prefix("view ").ok_or("`view 2: n1 n2@1/1 n3! forget n2/0:5`")?;
         let (view, rest) = text.split_once(':').ok_or("`view 2: ..`")?;
@@ -175,7 +178,7 @@ impl Story for GossipStory {
     }
 
     fn command(&self, command: &[u8]) -> String {
-        match Change::decode(Bytes::copy_from_slice(command)).expect("it is a change") {
+        match Change::decode(Bytes::copy_from_slice(command)).expect("a delivery is a change") {
             Change::Join(delta) => delta_text(&delta),
             Change::Reset => "begin anew".into(),
             Change::Forget(replica) => format!("forget {replica}"),

@@ -9,13 +9,13 @@ use keypact_simulator::script::{Settings, Story, run_scripts};
 
 struct LeaderFollowerStory;
 
-fn place(position: Position) -> String {
+fn position_text(position: Position) -> String {
     format!("{}@{}", position.index, position.term)
 }
 
 fn node(text: &str) -> Result<NodeId, String> {
     let number = text.strip_prefix('n').and_then(|number| number.parse().ok());
-    number.map(NodeId).ok_or_else(|| format!("`{text}` is no node"))
+    number.map(NodeId).ok_or_else(|| format!("`{text}` is not a node"))
 }
 
 /// The value of `key=` among `words`.
@@ -27,14 +27,14 @@ fn value<'a>(words: &[&'a str], key: &str) -> Result<&'a str, String> {
 }
 
 /// `4@1`: entry 4 of epoch 1.
-fn said_place(text: &str) -> Result<Position, String> {
+fn parse_position(text: &str) -> Result<Position, String> {
     let parts =
         text.split_once('@').and_then(|(index, term)| Some((index.parse().ok()?, term.parse().ok()?)));
-    parts.map(|(index, term)| Position { index, term }).ok_or_else(|| format!("`{text}` is no place"))
+    parts.map(|(index, term)| Position { index, term }).ok_or_else(|| format!("`{text}` is not a position"))
 }
 
 fn number(words: &[&str], key: &str) -> Result<u64, String> {
-    value(words, key)?.parse().map_err(|_| format!("`{key}=` is no number"))
+    value(words, key)?.parse().map_err(|_| format!("`{key}=` is not a number"))
 }
 
 impl Story for LeaderFollowerStory {
@@ -49,7 +49,7 @@ impl Story for LeaderFollowerStory {
                 "checkpoint_bytes" => {
                     config.checkpoint_after_bytes = settings.number(key)?.unwrap_or(0) as usize;
                 }
-                other => return Err(format!("no setting {other}")),
+                other => return Err(format!("unknown setting {other}")),
             }
         }
         config.validate().map_err(|error| error.to_string())?;
@@ -72,7 +72,7 @@ impl Story for LeaderFollowerStory {
         format!(
             "epoch {} {role}, last {}, visible {}{diverged}",
             member.epoch(),
-            place(member.last()),
+            position_text(member.last()),
             member.commit_index()
         )
     }
@@ -80,10 +80,10 @@ impl Story for LeaderFollowerStory {
     fn message(&self, message: &Message) -> String {
         let what = match &message.body {
             Body::Append { prev, entries, commit, .. } if entries.is_empty() => {
-                format!("heartbeat after {} visible {commit}", place(*prev))
+                format!("heartbeat after {} visible {commit}", position_text(*prev))
             }
             Body::Append { prev, entries, commit, .. } => {
-                format!("append after {} {entries:?} visible {commit}", place(*prev))
+                format!("append after {} {entries:?} visible {commit}", position_text(*prev))
             }
             Body::AppendReply { outcome, .. } => match outcome {
                 AppendOutcome::Match { index } => format!("match {index}"),
@@ -105,12 +105,14 @@ impl Story for LeaderFollowerStory {
                 format!("snapshot up to {index} installed")
             }
             Body::Seal => "seal".into(),
-            Body::Sealed { last, visible } => format!("sealed, last {}, visible {visible}", place(*last)),
-            Body::Assign { leader, after } => format!("assign {leader} after {}", place(*after)),
-            Body::Tail { last, before, entries } => {
-                format!("tail up to {}, after {} {entries:?}", place(*last), place(*before))
+            Body::Sealed { last, visible } => {
+                format!("sealed, last {}, visible {visible}", position_text(*last))
             }
-            Body::Noted { last, kept } => format!("noted, up to {}, kept up to {kept}", place(*last)),
+            Body::Assign { leader, after } => format!("assign {leader} after {}", position_text(*after)),
+            Body::Tail { last, before, entries } => {
+                format!("tail up to {}, after {} {entries:?}", position_text(*last), position_text(*before))
+            }
+            Body::Noted { last, kept } => format!("noted, up to {}, kept up to {kept}", position_text(*last)),
             Body::Renew { sent_ns, last } => {
                 format!("renew, asked at {} ms, last {last}", sent_ns / 1_000_000)
             }
@@ -133,10 +135,10 @@ impl Story for LeaderFollowerStory {
             Some("admit") => Body::Admit { token: number(&words, "life")? },
             Some("assign") => Body::Assign {
                 leader: node(words.get(1).copied().unwrap_or(""))?,
-                after: said_place(value(&words, "after")?)?,
+                after: parse_position(value(&words, "after")?)?,
             },
             Some("noted") => {
-                Body::Noted { last: said_place(value(&words, "last")?)?, kept: number(&words, "kept")? }
+                Body::Noted { last: parse_position(value(&words, "last")?)?, kept: number(&words, "kept")? }
             }
             Some("grant") => Body::Grant {
                 sent_ns: number(&words, "sent_ms")? * 1_000_000,
@@ -152,7 +154,7 @@ impl Story for LeaderFollowerStory {
         match record {
             Record::Entry(entry) => format!("{entry:?}"),
             Record::HardState(hard) => format!("epoch {}{}", hard.epoch, if hard.led { ", led" } else { "" }),
-            Record::Reset { position } => format!("reset to {}", place(*position)),
+            Record::Reset { position } => format!("reset to {}", position_text(*position)),
         }
     }
 

@@ -1,12 +1,12 @@
-//! Cluster-wide checks: what must be true of all members of a group together.
+//! Invariants that span all members of a chain, for use in simulations.
 //!
-//! A simulator keeps one [`ChainInvariants`] a group, and gives it each member right after a batch that the member handled. Only what is new is
-//! looked at. The checks remember what members showed, so they hold across crashes.
+//! Keep one [`ChainInvariants`] per group, and pass it each member after every batch that the member handles.
+//! The checks are incremental. They remember earlier observations, so they also hold across crashes.
 
+mod complete_when_serving;
 mod durable_everywhere;
 mod one_history;
 mod prefix_order;
-mod whole_when_serving;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -19,12 +19,12 @@ use super::{Chain, Life, MemberState};
 use crate::shared::invariants::{LogMatching, checksum, first_unchecked};
 use one_history::OneHistory;
 
-/// A property that does not hold.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which.
+    /// The name of the invariant, such as `log-matching`.
     pub property: &'static str,
-    /// Who and where.
+    /// The members and log positions involved.
     pub detail: String,
 }
 
@@ -36,16 +36,16 @@ impl fmt::Display for Violation {
 
 impl core::error::Error for Violation {}
 
-/// What a member showed when it was last looked at.
+/// A member's state at its last check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Seen {
-    /// Whether that was in its present life.
+    /// Whether the member has not restarted since.
     same_life: bool,
     life: Life,
     epoch: u64,
     state: MemberState,
     commit: u64,
-    /// Of the log, how much is durable.
+    /// The highest durable log index.
     durable: u64,
     last: Position,
     base: u64,
@@ -77,7 +77,7 @@ impl Seen {
     }
 }
 
-/// One member, just looked at.
+/// The member being checked, with its previous and current state.
 struct Step<'a> {
     id: NodeId,
     member: &'a Chain,
@@ -85,7 +85,8 @@ struct Step<'a> {
     now: Seen,
 }
 
-/// All checks of one group.
+/// Checks the invariants of one chain: log matching, a single committed history, prefix order along the
+/// chain, durability of commits, and completeness of serving members.
 #[derive(Debug)]
 pub struct ChainInvariants {
     members: Vec<(NodeId, Seen)>,
@@ -94,13 +95,13 @@ pub struct ChainInvariants {
 }
 
 impl ChainInvariants {
-    /// Checks for a group of these members, none of which has lived yet.
+    /// Creates the checker for a new group of `members`.
     ///
     /// # Panics
-    /// If there are none.
+    /// If `members` is empty.
     #[must_use]
     pub fn new(members: &[NodeId]) -> ChainInvariants {
-        assert!(!members.is_empty(), "a group has members");
+        assert!(!members.is_empty(), "a group has at least one member");
         ChainInvariants {
             members: members.iter().map(|id| (*id, Seen::NOTHING)).collect(),
             log_matching: LogMatching::default(),
@@ -108,9 +109,9 @@ impl ChainInvariants {
         }
     }
 
-    /// The member begins a new life. Call it before the first [`ChainInvariants::check`] of that life.
+    /// Records that `node` restarted. Call it before the first [`ChainInvariants::check`] of the new process.
     pub fn restarted(&mut self, node: NodeId) {
-        let at = self.place(node);
+        let at = self.index_of(node);
         self.members[at].1.same_life = false;
     }
 
@@ -120,24 +121,24 @@ impl ChainInvariants {
         self.one_history.len()
     }
 
-    fn place(&self, node: NodeId) -> usize {
-        self.members.iter().position(|(id, _)| *id == node).expect("only members are checked")
+    fn index_of(&self, node: NodeId) -> usize {
+        self.members.iter().position(|(id, _)| *id == node).expect("the node is a member")
     }
 
     fn seen(&self, node: NodeId) -> Option<&Seen> {
         self.members.iter().find(|(id, _)| *id == node).map(|(_, seen)| seen)
     }
 
-    /// Looks at a member that just handled a batch. O(what is new).
+    /// Checks a member that has just handled a batch, in time proportional to its new entries.
     ///
     /// # Errors
-    /// [`Violation`] names the first property found broken.
+    /// Returns the first [`Violation`] found.
     pub fn check(&mut self, node: NodeId, member: &Chain) -> Result<(), Violation> {
-        let at = self.place(node);
+        let at = self.index_of(node);
         let before = self.members[at].1;
         let now = Seen::of(member);
-        assert!(now.base <= now.commit && now.commit <= now.last.index, "a member shows no contradiction");
-        assert!(now.durable <= now.last.index, "only what is held is durable");
+        assert!(now.base <= now.commit && now.commit <= now.last.index, "base <= commit <= last");
+        assert!(now.durable <= now.last.index, "durable entries are in the log");
         if now == before {
             return Ok(());
         }
@@ -146,7 +147,7 @@ impl ChainInvariants {
         self.log_matching
             .check(node, member.tail(), from)
             .map_err(|detail| Violation { property: LogMatching::PROPERTY, detail })?;
-        whole_when_serving::check(&step, &self.one_history)?;
+        complete_when_serving::check(&step, &self.one_history)?;
         self.one_history.check(&step)?;
         self.members[at].1 = now;
         prefix_order::check(&step, self)?;

@@ -1,4 +1,4 @@
-//! What one member has committed is what every other commits there: one history, never taken back.
+//! Checks that all members commit the same entry at each index, and that no commit is ever undone.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -9,8 +9,8 @@ use super::{Step, Violation, checksum};
 pub(super) struct OneHistory {
     /// Epoch and checksum of the committed entry at index `i + 1`.
     committed: Vec<(u64, u64)>,
-    /// In which epoch the one was who showed it first.
-    shown_in: Vec<u64>,
+    /// For each committed entry, the epoch of the first member seen to commit it.
+    committed_in: Vec<u64>,
 }
 
 impl OneHistory {
@@ -19,9 +19,12 @@ impl OneHistory {
         self.committed.len() as u64
     }
 
-    /// The last entry that was committed in this epoch or an earlier one.
+    /// The highest index committed in `epoch` or earlier.
     pub(super) fn end_at(&self, epoch: u64) -> u64 {
-        self.shown_in.iter().rposition(|shown_in| *shown_in <= epoch).map_or(0, |at| at as u64 + 1)
+        self.committed_in
+            .iter()
+            .rposition(|committed_in| *committed_in <= epoch)
+            .map_or(0, |at| at as u64 + 1)
     }
 
     /// The epoch of the committed entry at `index`.
@@ -34,13 +37,13 @@ impl OneHistory {
         let tail = step.member.tail();
         let seen = if step.before.same_life { step.before.commit } else { 0 };
         for index in seen.max(tail.base().index) + 1..=step.now.commit {
-            let slot = tail.slot(index).expect("what is committed is in the tail or checkpoint");
+            let slot = tail.slot(index).expect("committed entries are in the log");
             let entry = (slot.entry.term(), checksum(&slot.entry));
-            let at = usize::try_from(index - 1).expect("few entries");
+            let at = usize::try_from(index - 1).expect("the index fits in usize");
             match self.committed.get(at) {
                 Some(first) if *first != entry => {
                     let detail = format!(
-                        "at {index} {} commits an entry of epoch {}, not {}",
+                        "at index {index}, {} committed an entry of epoch {} instead of epoch {}",
                         step.id, entry.0, first.0
                     );
                     return Err(Violation { property: "one-history", detail });
@@ -48,11 +51,12 @@ impl OneHistory {
                 Some(_) => {}
                 None if at == self.committed.len() => {
                     self.committed.push(entry);
-                    self.shown_in.push(step.now.epoch);
-                    assert_eq!(self.committed.len(), self.shown_in.len(), "both are of each entry");
+                    self.committed_in.push(step.now.epoch);
+                    assert_eq!(self.committed.len(), self.committed_in.len(), "both lists cover every entry");
                 }
                 None => {
-                    let detail = format!("{} commits {index} before anyone the one before", step.id);
+                    let detail =
+                        format!("{} committed index {index}, but no member the previous one", step.id);
                     return Err(Violation { property: "one-history", detail });
                 }
             }

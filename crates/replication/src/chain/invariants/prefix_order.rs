@@ -1,5 +1,5 @@
-//! Order along the chain (the paper's Update Propagation Invariant): what a serving member holds its predecessor holds, and what it has
-//! committed its predecessor has.
+//! Checks the paper's Update Propagation Invariant: a serving member's log, and so its committed entries, are
+//! a prefix of its predecessor's log.
 
 use alloc::format;
 
@@ -19,7 +19,7 @@ pub(super) fn check(step: &Step<'_>, all: &ChainInvariants) -> Result<(), Violat
     Ok(())
 }
 
-/// Both are looked at only while they are in the same epoch.
+/// Compares two neighbours, provided that both were last seen in the current epoch and have not restarted.
 fn in_order(
     before: &Member,
     after: &Member,
@@ -35,18 +35,18 @@ fn in_order(
     }
     if lower.last.index > upper.last.index || lower.commit > upper.last.index {
         let detail = format!(
-            "{} has {} entries and {} committed, its predecessor {} only {}",
+            "{} has {} entries, {} of them committed, but its predecessor {} has only {}",
             after.node, lower.last.index, lower.commit, before.node, upper.last.index
         );
         return Err(Violation { property: "prefix-order", detail });
     }
-    // The one of the two that is at hand: its entry where the other's log ends.
+    // Only the log of the member being checked is available. Compare its entry at the end of the other's log.
     let (mine, other) = if step.id == before.node { (upper, lower) } else { (lower, upper) };
-    assert!(mine == &step.now, "the member at hand is the one looked at");
+    assert!(mine == &step.now, "the current state was recorded");
     let common = other.last.index.min(mine.last.index);
     let here = step.member.tail().term_at(common);
     if common == other.last.index && here.is_some_and(|term| term != other.last.term) {
-        let detail = format!("{} and {} differ at {common}", before.node, after.node);
+        let detail = format!("{} and {} differ at index {common}", before.node, after.node);
         return Err(Violation { property: "prefix-order", detail });
     }
     Ok(())

@@ -1,11 +1,12 @@
-//! The table of states, whole: every state, every event, with and without others that serve; and layouts under random events.
+//! The complete state transition table, and layouts under scripted and random events.
 
 use super::super::{Event, Layout, transition};
 use super::*;
 
 use MemberState::{LastServer, Offline, Serving, Syncing, Waiting};
 
-/// One row a state, one column an event in the order of [`Event::ALL`]; what stands left of `|` holds while others serve, right of it when none does.
+/// One row per state and one column per event, in the order of [`Event::ALL`]. In `a|b`, `a` applies while
+/// other members serve and `b` when none does.
 const TABLE: &str = "
              Missed   Returned Restarted Replaced Synced Turn Orphaned Overtaken
     serving  off|last serv     wait|serv serv      serv  serv serv     serv
@@ -22,14 +23,14 @@ fn state(word: &str) -> MemberState {
         "wait" => Waiting,
         "last" => LastServer,
         "off" => Offline,
-        other => panic!("what is {other}?"),
+        other => panic!("unknown state {other}"),
     }
 }
 
 #[test]
 fn every_state_and_every_event() {
     let mut rows = TABLE.trim().lines();
-    let events: Vec<&str> = rows.next().expect("a head").split_whitespace().collect();
+    let events: Vec<&str> = rows.next().expect("a header row").split_whitespace().collect();
     let names: Vec<_> = Event::ALL.iter().map(|event| alloc::format!("{event:?}")).collect();
     assert_eq!(events, names, "the table has all events");
     let mut looked_at = 0;
@@ -50,8 +51,8 @@ fn row(layout: &Layout) -> Vec<(u64, MemberState)> {
     layout.members.iter().map(|member| (member.node.0, member.state)).collect()
 }
 
-/// A group of three that all serve, in their first life.
-fn whole() -> Layout {
+/// A chain of three serving members, each in its first process lifetime.
+fn serving_chain() -> Layout {
     let mut layout = Layout::new(&NODES);
     for node in NODES {
         layout.heard(node, life(node.0, 1));
@@ -65,65 +66,62 @@ fn whole() -> Layout {
 }
 
 #[test]
-fn all_stop_together_and_any_of_the_last_begins_again() {
-    let mut layout = whole();
+fn any_last_server_restarts_the_chain() {
+    let mut layout = serving_chain();
     assert!(layout.missed(&[NodeId(2)]));
     assert!(layout.missed(&[NodeId(1), NodeId(3)]));
     assert_eq!(row(&layout), [(1, LastServer), (3, LastServer), (2, Offline)]);
-    assert!(layout.heard(NodeId(2), life(2, 2)), "it waits");
+    assert!(layout.heard(NodeId(2), life(2, 2)), "the member waits");
     assert_eq!(row(&layout), [(2, Waiting), (1, LastServer), (3, LastServer)]);
-    assert!(!layout.heard(NodeId(1), life(9, 1)), "a lost disk does not begin the group again");
+    assert!(!layout.heard(NodeId(1), life(9, 1)), "a replaced disk does not restart the chain");
     assert_eq!(
         layout.member(NodeId(1)).map(|member| member.life),
         Some(life(1, 1)),
-        "nor is the lost one forgotten"
+        "the original data directory is remembered"
     );
     assert!(layout.heard(NodeId(3), life(3, 2)));
     assert_eq!(row(&layout), [(3, Serving), (2, Syncing), (1, Offline)]);
 }
 
-/// A copy was given up, another took its place and serves; then a renewal of the first comes, that was long on its way. The one that serves
-/// does so until its lease is over, whatever else is heard, so its place is not another's before.
+/// A data directory is replaced, and then a delayed renewal from the old one arrives. The current one may
+/// hold a lease, so the layout must not change.
 #[test]
-fn a_late_word_of_a_copy_that_was_given_up_changes_no_place() {
-    let mut layout = whole();
+fn a_delayed_renewal_from_a_replaced_disk_changes_nothing() {
+    let mut layout = serving_chain();
     assert!(layout.missed(&[NodeId(2)]));
-    assert!(
-        layout.heard(NodeId(2), life(20, 1)),
-        "another copy comes in once the lease of the first is over"
-    );
+    assert!(layout.heard(NodeId(2), life(20, 1)), "a new data directory joins after the old lease expires");
     assert_eq!(row(&layout), [(1, Serving), (3, Serving), (2, Syncing)]);
-    for place in [Syncing, Serving] {
+    for expected in [Syncing, Serving] {
         let before = layout.clone();
-        assert_eq!(before.member(NodeId(2)).map(|member| member.state), Some(place));
-        assert!(!layout.heard(NodeId(2), life(2, 1)), "the late word");
-        assert_eq!(layout, before, "state, life and epoch are as they were");
+        assert_eq!(before.member(NodeId(2)).map(|member| member.state), Some(expected));
+        assert!(!layout.heard(NodeId(2), life(2, 1)), "the delayed renewal is ignored");
+        assert_eq!(layout, before, "the layout is unchanged");
         layout.synced(NodeId(3), layout.epoch, NodeId(2), life(20, 1));
     }
-    // Alone as well: what it holds is not given up for a copy that may be older.
+    // The same holds for the only serving member: its data must not be replaced by a possibly older copy.
     assert!(layout.missed(&[NodeId(1), NodeId(3)]));
     assert!(!layout.heard(NodeId(2), life(2, 1)));
     assert_eq!(layout.member(NodeId(2)).map(|m| (m.life, m.state)), Some((life(20, 1), Serving)));
-    // A disk that was lost indeed: nothing more is heard of the copy that has the place, until its lease is over.
+    // The disk is really lost: the recorded data directory is silent until its lease expires.
     assert!(layout.missed(&[NodeId(2)]));
-    assert!(!layout.heard(NodeId(2), life(21, 1)), "the last server is waited for");
+    assert!(!layout.heard(NodeId(2), life(21, 1)), "the chain waits for its last server");
 }
 
 #[test]
 fn all_restart_within_their_leases() {
-    let mut layout = whole();
+    let mut layout = serving_chain();
     for node in [1, 2] {
         assert!(layout.heard(NodeId(node), life(node, 2)));
     }
     assert_eq!(row(&layout), [(3, Serving), (1, Syncing), (2, Waiting)]);
-    assert!(layout.heard(NodeId(3), life(3, 2)), "the last one goes on in its new life");
+    assert!(layout.heard(NodeId(3), life(3, 2)), "the last member keeps serving after a restart");
     assert_eq!(layout.members[0], Member { node: NodeId(3), life: life(3, 2), state: Serving });
-    assert!(!layout.heard(NodeId(3), life(3, 1)), "what was said in an earlier life comes late");
+    assert!(!layout.heard(NodeId(3), life(3, 1)), "a delayed message from an earlier process is ignored");
 }
 
 #[test]
-fn only_the_tail_of_this_epoch_is_believed() {
-    let mut layout = whole();
+fn only_the_current_tail_can_report_a_member_synced() {
+    let mut layout = serving_chain();
     layout.heard(NodeId(1), life(1, 2));
     assert_eq!(row(&layout), [(2, Serving), (3, Serving), (1, Syncing)]);
     let epoch = layout.epoch;
@@ -139,7 +137,8 @@ mod laws {
 
     use super::*;
 
-    /// One thing that the catalog learns: a mask of members missed; or a member heard, in its present, next or another life; or synced.
+    /// An event at the catalog: a bit mask of members timed out; a member reported from its current process,
+    /// a restart or a new disk; or a member synced.
     #[derive(Clone, Copy, Debug)]
     enum Step {
         Missed(u8),
@@ -156,10 +155,11 @@ mod laws {
     }
 
     proptest! {
-        /// Whoever holds everything is never given up: from one epoch to the next there is always somebody who served (or was a last server) in the
-        /// one and is that still in the other, unless it has just been synced by such a one. Epochs rise by one with each change, and only then.
+        /// Every epoch keeps a serving member or last server of the previous epoch, with the same data
+        /// directory, so acknowledged writes are never dropped. The epoch increases by one with each change,
+        /// and only then.
         #[test]
-        fn somebody_whole_is_always_kept(steps in proptest::collection::vec(step(), 1..200)) {
+        fn a_member_with_all_acknowledged_writes_is_always_kept(steps in proptest::collection::vec(step(), 1..200)) {
             let nodes: Vec<NodeId> = (1..=4).map(NodeId).collect();
             let mut layout = Layout::new(&nodes);
             let mut lives: Vec<Life> = (1..=4).map(|copy| life(copy, 1)).collect();

@@ -1,4 +1,5 @@
-//! What scripts and the simulator do not pin: the table of states, encodings, configurations, recovery.
+//! Unit tests for what scripts and the simulator do not cover: state transitions, encodings, configuration
+//! and recovery.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -31,30 +32,30 @@ fn entries(range: core::ops::RangeInclusive<u64>, epoch: u64) -> Vec<Record> {
     range.map(|index| Record::Entry(entry(index, epoch))).collect()
 }
 
-fn place(index: u64, term: u64) -> Position {
+fn position(index: u64, term: u64) -> Position {
     Position { index, term }
 }
 
 fn meta(index: u64, epoch: u64) -> Bytes {
-    CheckpointMeta { position: place(index, epoch), stamp_ms: 1_000 + index }.encode()
+    CheckpointMeta { position: position(index, epoch), stamp_ms: 1_000 + index }.encode()
 }
 
 fn life(copy: u64, start: u64) -> Life {
     Life { copy, start }
 }
 
-/// What recovery makes of these records, numbered from 1.
+/// Recovers a member from a checkpoint and records with LSNs from 1.
 fn recovered(checkpoint: Option<Bytes>, records: Vec<Record>) -> Chain {
-    let mut recovery = Chain::begin(config(), checkpoint, 77).expect("the meta is ours");
+    let mut recovery = Chain::begin(config(), checkpoint, 77).expect("the metadata is valid");
     for (at, record) in records.into_iter().enumerate() {
-        recovery.replay(Lsn(at as u64 + 1), record).expect("the log makes sense");
+        recovery.replay(Lsn(at as u64 + 1), record).expect("the log is valid");
     }
     let member = recovery.finish();
     member.assert_invariants();
     member
 }
 
-fn places(member: &Chain) -> Vec<(u64, u64)> {
+fn positions(member: &Chain) -> Vec<(u64, u64)> {
     let base = member.tail().base().index;
     let slots = member.tail().slots_from(base + 1).into_iter().flatten();
     slots.map(|slot| (slot.entry.index(), slot.entry.term())).collect()
@@ -65,7 +66,12 @@ fn messages_and_records_survive_the_wire() {
     let chunk = SnapshotChunk { meta: meta(5, 2), chunk: 3, bytes: Bytes::from_static(b"state"), last: true };
     let member = |node, state| Member { node: NodeId(node), life: life(node * 10, 2), state };
     let bodies = [
-        Body::Forward { prev: place(4, 2), entries: vec![entry(5, 2), entry(6, 3)], watermark: 5, commit: 4 },
+        Body::Forward {
+            prev: position(4, 2),
+            entries: vec![entry(5, 2), entry(6, 3)],
+            watermark: 5,
+            commit: 4,
+        },
         Body::Ack { received: 6, durable: 5, commit: 4, gap: true },
         Body::Snapshot(chunk),
         Body::SnapshotReply { index: 5, outcome: SnapshotOutcome::Next { chunk: 4 } },
@@ -83,7 +89,7 @@ fn messages_and_records_survive_the_wire() {
         message.encode(&mut bytes);
         assert_eq!(Message::decode(Bytes::from(bytes.clone())), Ok(message.clone()));
         for len in 0..bytes.len() {
-            // Cut short it may be another message, of fewer entries; it must not be this one, nor panic.
+            // A truncated message may decode with fewer entries, but must not equal the original or panic.
             assert_ne!(Message::decode(Bytes::copy_from_slice(&bytes[..len])), Ok(message.clone()));
         }
     }
@@ -98,20 +104,26 @@ fn messages_and_records_survive_the_wire() {
 }
 
 #[test]
-fn what_no_member_sends_is_refused() {
+fn invalid_messages_are_rejected() {
     let decoded = |epoch, body| {
         let mut bytes = Vec::new();
         Message { group: GROUP, epoch, body }.encode(&mut bytes);
         Message::decode(Bytes::from(bytes)).map(|_| ()).map_err(|error| error.what)
     };
-    let forward = |entries| Body::Forward { prev: place(4, 2), entries, watermark: 4, commit: 4 };
+    let forward = |entries| Body::Forward { prev: position(4, 2), entries, watermark: 4, commit: 4 };
     assert_eq!(decoded(3, forward(vec![entry(5, 2), entry(6, 3)])), Ok(()));
     assert_eq!(decoded(3, forward(vec![entry(6, 3)])), Err("entries without gaps"));
-    assert_eq!(decoded(3, forward(vec![entry(5, 1)])), Err("entries whose epochs do not fall"));
-    assert_eq!(decoded(3, forward(vec![entry(5, 4)])), Err("entries whose epochs do not fall"));
+    assert_eq!(
+        decoded(3, forward(vec![entry(5, 1)])),
+        Err("entries with ordered epochs, none in the future")
+    );
+    assert_eq!(
+        decoded(3, forward(vec![entry(5, 4)])),
+        Err("entries with ordered epochs, none in the future")
+    );
     assert!(decoded(1 << 63, Body::Query { round: 1 }).is_err());
     let member = |node, state| Member { node: NodeId(node), life: life(1, 1), state };
-    let order = "members in the order of their states";
+    let order = "distinct members, sorted by state";
     let wrong = vec![member(1, MemberState::Offline), member(2, MemberState::Serving)];
     assert_eq!(decoded(1, Body::Assign { members: wrong }), Err(order));
     let twice = vec![member(1, MemberState::Serving), member(1, MemberState::Offline)];
@@ -120,14 +132,14 @@ fn what_no_member_sends_is_refused() {
     let two = two.map(|(node, state)| member(node, state)).to_vec();
     assert_eq!(
         decoded(1, Body::Assign { members: two }),
-        Err("one member at most that syncs, with one that serves")
+        Err("at most one syncing member, after a serving one")
     );
     let alone = vec![member(1, MemberState::Syncing), member(2, MemberState::Offline)];
-    assert!(decoded(1, Body::Assign { members: alone }).is_err(), "nobody to sync from");
+    assert!(decoded(1, Body::Assign { members: alone }).is_err(), "syncing needs a serving member");
 }
 
 #[test]
-fn configurations_that_cannot_work_are_named() {
+fn invalid_configurations_are_rejected() {
     type Change = fn(&mut Config);
     let cases: [(Change, ConfigError); 8] = [
         (|c| c.members.clear(), ConfigError::Members),
@@ -148,41 +160,45 @@ fn configurations_that_cannot_work_are_named() {
 }
 
 #[test]
-fn each_start_is_another_life_of_the_same_copy() {
-    assert_eq!(recovered(None, vec![]).life(), life(77, 1), "a copy is named when it is begun");
+fn a_restart_keeps_the_copy_and_increments_the_start() {
+    assert_eq!(recovered(None, vec![]).life(), life(77, 1), "a new data directory gets an ID");
     let member = recovered(None, vec![Record::Life(life(5, 1)), Record::Life(life(5, 2))]);
     assert_eq!(member.life(), life(5, 3));
-    assert_eq!((member.epoch(), member.state()), (0, MemberState::Offline), "no life begins with a place");
+    assert_eq!(
+        (member.epoch(), member.state()),
+        (0, MemberState::Offline),
+        "a member starts outside the chain"
+    );
 }
 
 #[test]
-fn recovery_of_a_log_that_was_cut_jumped_over_and_overwritten() {
+fn recovery_discards_overwritten_and_superseded_entries() {
     let mut records = entries(1..=5, 1);
     records.extend(entries(3..=4, 2));
-    assert_eq!(places(&recovered(None, records.clone())), [(1, 1), (2, 1), (3, 2), (4, 2)]);
-    // Entries that the checkpoint's history does not have: older than its last.
-    assert_eq!(places(&recovered(Some(meta(3, 4)), records.clone())), []);
+    assert_eq!(positions(&recovered(None, records.clone())), [(1, 1), (2, 1), (3, 2), (4, 2)]);
+    // These entries have older epochs than the checkpoint's last entry, so they are discarded.
+    assert_eq!(positions(&recovered(Some(meta(3, 4)), records.clone())), []);
     records.extend(entries(4..=5, 4));
-    assert_eq!(places(&recovered(Some(meta(3, 4)), records)), [(4, 4), (5, 4)]);
-    // A snapshot jumped far ahead of the log.
+    assert_eq!(positions(&recovered(Some(meta(3, 4)), records)), [(4, 4), (5, 4)]);
+    // A snapshot far ahead of the log was installed.
     let mut records = entries(1..=2, 1);
     records.extend(entries(21..=22, 3));
-    assert_eq!(places(&recovered(Some(meta(20, 3)), records)), [(21, 3), (22, 3)]);
+    assert_eq!(positions(&recovered(Some(meta(20, 3)), records)), [(21, 3), (22, 3)]);
 }
 
 #[test]
-fn logs_that_we_did_not_write_are_refused() {
+fn corrupt_logs_are_rejected() {
     let refused = |records: Vec<Record>| {
-        let mut recovery = Chain::begin(config(), None, 7).expect("no meta");
+        let mut recovery = Chain::begin(config(), None, 7).expect("there is no checkpoint");
         let results = records.into_iter().zip(1..).map(|(record, lsn)| recovery.replay(Lsn(lsn), record));
         results.filter_map(Result::err).map(|error| error.what).next()
     };
     let gap = vec![Record::Entry(entry(1, 1)), Record::Entry(entry(3, 1))];
-    assert_eq!(refused(gap), Some("an entry that leaves a gap"));
+    assert_eq!(refused(gap), Some("a gap between log entries"));
     let falls = vec![Record::Entry(entry(1, 2)), Record::Entry(entry(2, 1))];
-    assert_eq!(refused(falls), Some("an entry of an older epoch than the one before"));
+    assert_eq!(refused(falls), Some("an entry with a lower epoch than its predecessor"));
     let copies = vec![Record::Life(life(1, 1)), Record::Life(life(2, 2))];
-    assert_eq!(refused(copies), Some("a life of another copy, or an earlier one"));
+    assert_eq!(refused(copies), Some("a life record that is out of order or foreign"));
     assert!(Chain::begin(config(), Some(Bytes::from_static(b"?")), 7).is_err());
 }
 
@@ -205,7 +221,7 @@ fn keys_are_dirty_until_their_last_entry_is_applied() {
     assert_eq!(dirty(&unapplied), [true, false, false, true]);
     unapplied.add(3, b"*");
     unapplied.applied(2, b"a");
-    assert_eq!(dirty(&unapplied), [true; 4], "what may write any key");
+    assert_eq!(dirty(&unapplied), [true; 4], "a command without keys makes all keys dirty");
     unapplied.applied(3, b"*");
     assert_eq!(dirty(&unapplied), [false; 4]);
     assert!(unapplied.is_empty());

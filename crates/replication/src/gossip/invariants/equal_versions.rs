@@ -1,4 +1,4 @@
-//! Two members of a view that have applied the same events have the same state.
+//! Checks strong convergence: members of a view that have applied the same events have the same state.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -9,12 +9,12 @@ use keypact_protocol::{NodeId, Wire};
 use super::Violation;
 use crate::gossip::{Gossip, Replicated};
 
-/// What was shown is remembered for so many versions; older ones are forgotten first.
+/// The maximum number of remembered versions. Those of the oldest views are dropped first.
 const REMEMBERED_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
 pub(super) struct EqualVersions {
-    /// The encoded state by view and encoded version, and who showed it.
+    /// Maps a view number and encoded version to the first node seen with it and the hash of its state.
     states: BTreeMap<(u64, Vec<u8>), (NodeId, u64)>,
 }
 
@@ -33,7 +33,7 @@ impl EqualVersions {
         let digest = digest_of(&state);
         let (first, shown) = *self.states.entry((replica.view().number, version)).or_insert((node, digest));
         if shown != digest {
-            let detail = format!("{node} and {first} have both applied {}", replica.version());
+            let detail = format!("{node} and {first} differ at version {}", replica.version());
             return Err(Violation { property: "equal-versions-equal-states", detail });
         }
         while self.states.len() > REMEMBERED_MAX {

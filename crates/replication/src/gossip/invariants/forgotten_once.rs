@@ -1,4 +1,5 @@
-//! An identity's events are forgotten once: after that nobody can have one of them, so there is nothing left to forget.
+//! Checks that a replica ID is forgotten only once. A second time would mean that one of its events
+//! reappeared.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -10,9 +11,9 @@ use crate::gossip::View;
 
 #[derive(Debug, Default)]
 pub(super) struct ForgottenOnce {
-    /// The newest view that was looked at. Each names what older ones have ordered.
+    /// The number of the latest view checked. A view also lists what earlier views ordered.
     view: u64,
-    /// By which view each identity was forgotten.
+    /// The view in which each replica ID was forgotten.
     ordered: BTreeMap<ReplicaId, u64>,
 }
 
@@ -25,7 +26,8 @@ impl ForgottenOnce {
         for forget in &view.forgets {
             let first = *self.ordered.entry(forget.events.replica).or_insert(forget.view);
             if first != forget.view {
-                let detail = format!("{} in views {first} and {}", forget.events.replica, forget.view);
+                let detail =
+                    format!("{} was forgotten in views {first} and {}", forget.events.replica, forget.view);
                 return Err(Violation { property: "forgotten-once", detail });
             }
         }

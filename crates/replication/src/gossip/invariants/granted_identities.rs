@@ -1,4 +1,5 @@
-//! An identity is granted to one folder of one node, and counts on from where it was.
+//! Checks that each replica ID is assigned to one data directory of one node, and that all events come from
+//! assigned IDs.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -24,7 +25,7 @@ impl GrantedIdentities {
             let holder = *self.holders.entry(row.replica).or_insert((row.node, row.folder));
             if holder != (row.node, row.folder) {
                 let detail = format!(
-                    "{} is {holder:?} and {:?}, as {node} knows",
+                    "{} was assigned to both {holder:?} and {:?}, according to {node}",
                     row.replica,
                     (row.node, row.folder)
                 );
@@ -36,7 +37,7 @@ impl GrantedIdentities {
         match strange {
             None => Ok(()),
             Some(of) => {
-                let detail = format!("{node} has events of {of}, which was never granted");
+                let detail = format!("{node} has events of {of}, which was never assigned");
                 Err(Violation { property: "identities-are-granted", detail })
             }
         }

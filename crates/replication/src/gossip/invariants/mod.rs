@@ -1,7 +1,7 @@
-//! Cluster-wide checks: what must be true of all replicas of a group together.
+//! Invariants that span all replicas of a gossip group, for use in simulations.
 //!
-//! A simulator keeps one [`GossipInvariants`] a group, and gives it each replica right after a batch that the replica handled. The checks
-//! remember what replicas showed, so they hold across crashes.
+//! Keep one [`GossipInvariants`] per group, and pass it each replica after every batch that the replica
+//! handles. The checks remember earlier observations, so they also hold across crashes.
 
 mod equal_versions;
 mod forgotten_once;
@@ -21,12 +21,12 @@ use forgotten_once::ForgottenOnce;
 use granted_identities::GrantedIdentities;
 use versions_grow::VersionsGrow;
 
-/// A property that does not hold.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which.
+    /// The name of the invariant, such as `versions-grow`.
     pub property: &'static str,
-    /// Who and where.
+    /// The replicas and versions involved.
     pub detail: String,
 }
 
@@ -38,10 +38,11 @@ impl fmt::Display for Violation {
 
 impl core::error::Error for Violation {}
 
-/// All checks of one group.
+/// Checks the invariants of one group: replica IDs are unique and forgotten at most once, versions only grow,
+/// and equal versions have equal states.
 #[derive(Debug, Default)]
 pub struct GossipInvariants {
-    /// The last index and view that each showed.
+    /// Each node's index, view number and `settled` flag at its last check.
     seen: BTreeMap<NodeId, (u64, u64, bool)>,
     granted: GrantedIdentities,
     forgotten: ForgottenOnce,
@@ -50,17 +51,18 @@ pub struct GossipInvariants {
 }
 
 impl GossipInvariants {
-    /// The replica begins a new life, after `durable` was all that its disk had of it. Call it before the first
-    /// [`GossipInvariants::check`] of that life.
+    /// Records that `node` restarted, and so may have lost what was not durable. Call it before the first
+    /// [`GossipInvariants::check`] of the new process.
     pub fn restarted(&mut self, node: NodeId) {
         self.seen.remove(&node);
         self.grow.restarted(node);
     }
 
-    /// Looks at a replica that just handled a batch; `settled`: all that it wrote is durable. O(state) if anything changed.
+    /// Checks a replica that has just handled a batch. `settled` is whether all its records are durable.
+    /// O(state) if anything changed.
     ///
     /// # Errors
-    /// [`Violation`] names the first property found broken.
+    /// Returns the first [`Violation`] found.
     pub fn check<L: Replicated>(
         &mut self,
         node: NodeId,
@@ -75,7 +77,7 @@ impl GossipInvariants {
         self.granted.check(node, replica)?;
         self.forgotten.check(replica.view())?;
         self.grow.check(node, replica, settled)?;
-        // What is not durable may be lost, and its events' names given to others.
+        // Events that are not durable may be lost, and their dots reused for other writes.
         if settled { self.equal.check(node, replica) } else { Ok(()) }
     }
 }

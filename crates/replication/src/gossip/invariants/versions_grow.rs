@@ -1,5 +1,5 @@
-//! What a replica has applied durably it has applied for good, as long as it keeps its identity; of others' events it may drop the names when
-//! a view orders it.
+//! Checks that a replica never loses a durably applied event while its replica ID and view stay the same. A
+//! new view may order it to forget events.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -12,12 +12,12 @@ use crate::gossip::{Gossip, Replicated};
 
 #[derive(Debug, Default)]
 pub(super) struct VersionsGrow {
-    /// By node: identity, view, what was applied, and what of it was durable.
+    /// Each node's replica ID, view number, applied version and durable version.
     known: BTreeMap<NodeId, (Option<ReplicaId>, u64, DotContext, DotContext)>,
 }
 
 impl VersionsGrow {
-    /// Only what was durable need still be there.
+    /// After a restart, only the durable version must still be present.
     pub(super) fn restarted(&mut self, node: NodeId) {
         if let Some((_, _, applied, durable)) = self.known.get_mut(&node) {
             applied.clone_from(durable);
@@ -38,7 +38,7 @@ impl VersionsGrow {
             && *in_view == view
             && !version.contains_all(applied)
         {
-            let detail = format!("{node} had applied {applied}, now {version}");
+            let detail = format!("{node} regressed from version {applied} to {version}");
             return Err(Violation { property: "versions-grow", detail });
         }
         let kept = before.filter(|(same, in_view, ..)| *same == identity && *in_view == view);

@@ -1,10 +1,10 @@
-//! Cluster-wide checks: what must be true of all members of a group together.
+//! Invariants that span all members of a leader-follower group, for use in simulations.
 //!
-//! A simulator keeps one [`LeaderFollowerInvariants`] a group, and gives it each member right after a batch that the member handled. Only what
-//! is new is looked at. The checks remember what members showed, so they hold across crashes.
+//! Keep one [`LeaderFollowerInvariants`] per group, and pass it each member after every batch that the member
+//! handles. The checks are incremental. They remember earlier observations, so they also hold across crashes.
 
+mod commits_agree;
 mod one_leader;
-mod visible_agrees;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,15 +15,15 @@ use keypact_protocol::NodeId;
 
 use super::LeaderFollower;
 use crate::shared::invariants::{LogMatching, checksum, first_unchecked};
+use commits_agree::CommitsAgree;
 use one_leader::OneLeader;
-use visible_agrees::VisibleAgrees;
 
-/// A property that does not hold.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which.
+    /// The name of the invariant, such as `log-matching`.
     pub property: &'static str,
-    /// Who and where.
+    /// The members and log positions involved.
     pub detail: String,
 }
 
@@ -35,10 +35,10 @@ impl fmt::Display for Violation {
 
 impl core::error::Error for Violation {}
 
-/// What a member showed when it was last looked at.
+/// A member's state at its last check.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 struct Seen {
-    /// Whether that was in its present life.
+    /// Whether the member has not restarted since.
     same_life: bool,
     epoch: u64,
     leads: bool,
@@ -47,61 +47,65 @@ struct Seen {
     base: u64,
 }
 
-/// One member, just looked at.
+/// The member being checked, with its previous state.
 struct Step<'a> {
     id: NodeId,
     member: &'a LeaderFollower,
     before: Seen,
 }
 
-/// All checks of one group.
+/// Checks the invariants of one group: one leader per epoch, log matching, durable epochs that never decrease
+/// and, where the policy promises it, that committed entries are never replaced.
 #[derive(Debug)]
 pub struct LeaderFollowerInvariants {
+    /// Each member's ID, last observed state and highest durable epoch.
     members: Vec<(NodeId, Seen, u64)>,
     one_leader: OneLeader,
     log_matching: LogMatching,
-    /// Without acknowledgements what was visible may be lost, and another entry then takes its place.
-    visible_agrees: Option<VisibleAgrees>,
+    /// `None` if `acks` is 0 and there are followers, because a failover may then replace committed entries.
+    commits_agree: Option<CommitsAgree>,
 }
 
 impl LeaderFollowerInvariants {
-    /// Checks for a group of these members with this many acknowledgements, none of which has lived yet.
+    /// Creates the checker for a new group of `members` in which `acks` followers acknowledge each write.
+    ///
+    /// # Panics
+    /// If `members` is empty, or `acks` exceeds the number of followers.
     #[must_use]
     pub fn new(members: &[NodeId], acks: usize) -> LeaderFollowerInvariants {
-        assert!(
-            !members.is_empty() && acks < members.len(),
-            "a group has members, and fewer acknowledgements"
-        );
+        assert!(!members.is_empty() && acks < members.len(), "a group has more members than acks");
         LeaderFollowerInvariants {
             members: members.iter().map(|id| (*id, Seen::default(), 0)).collect(),
             one_leader: OneLeader::default(),
             log_matching: LogMatching::default(),
-            visible_agrees: (acks > 0 || members.len() == 1).then(VisibleAgrees::default),
+            commits_agree: (acks > 0 || members.len() == 1).then(CommitsAgree::default),
         }
     }
 
-    /// The member begins a new life. Call it before the first [`LeaderFollowerInvariants::check`] of that life.
+    /// Records that `node` restarted. Call it before the first [`LeaderFollowerInvariants::check`] of the new
+    /// process.
     pub fn restarted(&mut self, node: NodeId) {
-        let at = self.place(node);
+        let at = self.index_of(node);
         self.members[at].1.same_life = false;
     }
 
-    /// The member's disk was lost: it has forgotten its epoch. Call it after [`LeaderFollowerInvariants::restarted`].
+    /// Records that `node` lost its data directory, so its epoch may decrease. Call it after
+    /// [`LeaderFollowerInvariants::restarted`].
     pub fn replaced(&mut self, node: NodeId) {
-        let at = self.place(node);
+        let at = self.index_of(node);
         self.members[at].2 = 0;
     }
 
-    fn place(&self, node: NodeId) -> usize {
-        self.members.iter().position(|(id, ..)| *id == node).expect("only members are checked")
+    fn index_of(&self, node: NodeId) -> usize {
+        self.members.iter().position(|(id, ..)| *id == node).expect("the node is a member")
     }
 
-    /// Looks at a member that just handled a batch. O(what is new).
+    /// Checks a member that has just handled a batch, in time proportional to its new entries.
     ///
     /// # Errors
-    /// [`Violation`] names the first property found broken.
+    /// Returns the first [`Violation`] found.
     pub fn check(&mut self, node: NodeId, member: &LeaderFollower) -> Result<(), Violation> {
-        let at = self.place(node);
+        let at = self.index_of(node);
         let (_, before, durable_epoch) = self.members[at];
         let now = Seen {
             same_life: true,
@@ -114,10 +118,11 @@ impl LeaderFollowerInvariants {
         if now == before {
             return Ok(());
         }
-        assert!(now.base <= now.commit && now.commit <= now.last.index, "a member shows no contradiction");
-        assert!(now.last.term <= now.epoch, "no entry is of an epoch not yet known");
+        assert!(now.base <= now.commit && now.commit <= now.last.index, "base <= commit <= last");
+        assert!(now.last.term <= now.epoch, "no entry is from a future epoch");
         if member.epoch() < durable_epoch {
-            let detail = alloc::format!("{node} knew epoch {durable_epoch} durably, now {}", member.epoch());
+            let detail =
+                alloc::format!("{node} fell from durable epoch {durable_epoch} to {}", member.epoch());
             return Err(Violation { property: "epoch-never-falls", detail });
         }
         let step = Step { id: node, member, before };
@@ -126,8 +131,8 @@ impl LeaderFollowerInvariants {
         self.log_matching
             .check(node, member.tail(), from)
             .map_err(|detail| Violation { property: LogMatching::PROPERTY, detail })?;
-        if let Some(visible) = &mut self.visible_agrees {
-            visible.check(&step)?;
+        if let Some(committed) = &mut self.commits_agree {
+            committed.check(&step)?;
         }
         let durable = member.durable_hard_state().map_or(durable_epoch, |hard| hard.epoch);
         self.members[at] = (node, now, durable);

@@ -1,4 +1,5 @@
-//! At most one member leads an epoch, and only in one life.
+//! Checks that each epoch has at most one leader, and that a leader does not resume its epoch after a
+//! restart.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -20,11 +21,11 @@ impl OneLeader {
         if !step.member.leads() || led {
             return Ok(());
         }
-        assert!(epoch > 0 && step.id != CATALOG, "members lead, in epochs counted from 1");
+        assert!(epoch > 0 && step.id != CATALOG, "a leader is a member with an epoch");
         match self.leaders.insert(epoch, step.id) {
             None => Ok(()),
             Some(first) => {
-                let detail = format!("{} begins to lead epoch {epoch}, which {first} has led", step.id);
+                let detail = format!("{} leads epoch {epoch}, which {first} already led", step.id);
                 Err(Violation { property: "one-leader-per-epoch", detail })
             }
         }

@@ -1,4 +1,5 @@
-//! Laws of single parts: the table of epochs says what the log said; a follower's staleness is an upper bound, whatever the network does.
+//! Property tests: the table of epochs agrees with the log, and a follower's staleness is an upper bound
+//! under any network behaviour.
 
 use alloc::collections::BTreeMap;
 
@@ -13,13 +14,13 @@ use super::*;
 
 type Out = CollectingSink<LeaderFollower>;
 
-/// A leader and a follower, each with a clock that began at another time, and what is on its way between them.
+/// A leader and a follower with offset clocks, and the messages in flight between them.
 struct Pair {
     members: [(LeaderFollower, Out); 2],
     offsets_ns: [u64; 2],
     now_ns: u64,
-    on_its_way: Vec<(usize, NodeId, Message)>,
-    /// What the leader had made visible, by true time.
+    in_flight: Vec<(usize, NodeId, Message)>,
+    /// The leader's commit index at each true time.
     visible: BTreeMap<u64, u64>,
     requests: u64,
 }
@@ -36,12 +37,12 @@ impl Pair {
             members: [member(1), member(2)],
             offsets_ns,
             now_ns: 1_000_000,
-            on_its_way: Vec::new(),
+            in_flight: Vec::new(),
             visible: BTreeMap::new(),
             requests: 0,
         };
-        pair.give(0, Input::Start);
-        pair.give(1, Input::Start);
+        pair.step(0, Input::Start);
+        pair.step(1, Input::Start);
         pair
     }
 
@@ -49,7 +50,7 @@ impl Pair {
         self.now_ns + self.offsets_ns[at]
     }
 
-    fn give(&mut self, at: usize, input: Input<LeaderFollower>) {
+    fn step(&mut self, at: usize, input: Input<LeaderFollower>) {
         let context = Context { now_ns: self.local_ns(at), wall_ms: 1 };
         let (member, out) = &mut self.members[at];
         member.handle(input, context, out);
@@ -60,10 +61,10 @@ impl Pair {
         let from = NodeId(at as u64 + 1);
         for (to, message) in out.sent.drain(..) {
             match message.body {
-                // The catalog answers at once, and for long.
+                // Messages to the catalog are dropped; the test grants leases itself.
                 Body::Renew { .. } | Body::Tail { .. } => {}
                 _ if to == CATALOG => {}
-                _ => self.on_its_way.push((to.0 as usize - 1, from, message)),
+                _ => self.in_flight.push((to.0 as usize - 1, from, message)),
             }
         }
         self.visible.insert(self.now_ns, self.members[0].0.commit_index());
@@ -71,13 +72,13 @@ impl Pair {
 
     fn grant(&mut self, lease_ns: u64) {
         let body = Body::Grant { sent_ns: self.local_ns(0), lease_ns, allowed: 1 << 40 };
-        self.give(0, Input::Message { from: CATALOG, message: Message { epoch: 1, body } });
+        self.step(0, Input::Message { from: CATALOG, message: Message { epoch: 1, body } });
     }
 
     fn propose(&mut self) {
         self.requests += 1;
         let (id, command) = (RequestId(self.requests), Draft::copy_of(b"command"));
-        self.give(0, Input::Request(Request::Propose { id, command }));
+        self.step(0, Input::Request(Request::Propose { id, command }));
     }
 }
 
@@ -87,7 +88,7 @@ enum Step {
     Propose,
     Heartbeat,
     Grant(u32),
-    /// The one at this place, counted over all that is on its way, arrives; or is lost.
+    /// The in-flight message at this index is delivered; `Lost` drops it instead.
     Arrives(usize),
     Lost(usize),
 }
@@ -104,7 +105,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Clocks that began at any time, messages late, lost and out of order: what was visible so long ago is applied.
+    /// With arbitrary clock offsets, and delayed, lost and reordered messages, a follower has applied
+    /// everything that was committed before its reported staleness.
     #[test]
     fn staleness_is_an_upper_bound(
         offsets in (0..1_u64 << 40, 0..1_u64 << 40),
@@ -116,34 +118,34 @@ proptest! {
             match step {
                 Step::Wait(ns) => pair.now_ns += u64::from(ns),
                 Step::Propose => pair.propose(),
-                Step::Heartbeat => pair.give(0, Input::Timer(Timer::Heartbeat)),
+                Step::Heartbeat => pair.step(0, Input::Timer(Timer::Heartbeat)),
                 Step::Grant(ns) => pair.grant(u64::from(ns)),
-                Step::Arrives(at) if !pair.on_its_way.is_empty() => {
-                    let at = at % pair.on_its_way.len();
-                    let (to, from, message) = pair.on_its_way.remove(at);
-                    pair.give(to, Input::Message { from, message });
+                Step::Arrives(at) if !pair.in_flight.is_empty() => {
+                    let at = at % pair.in_flight.len();
+                    let (to, from, message) = pair.in_flight.remove(at);
+                    pair.step(to, Input::Message { from, message });
                 }
-                Step::Lost(at) if !pair.on_its_way.is_empty() => {
-                    let at = at % pair.on_its_way.len();
-                    pair.on_its_way.remove(at);
+                Step::Lost(at) if !pair.in_flight.is_empty() => {
+                    let at = at % pair.in_flight.len();
+                    pair.in_flight.remove(at);
                 }
                 Step::Arrives(_) | Step::Lost(_) => {}
             }
             let follower = &pair.members[1].0;
             if let Some(stale_ns) = follower.staleness_ns(pair.local_ns(1)) {
                 let then_ns = pair.now_ns.saturating_sub(stale_ns);
-                // Strictly before: what became visible in that very moment may have followed.
+                // Strictly earlier: a commit at the same instant may have come after the follower's message.
                 let then = pair.visible.range(..then_ns).next_back().map_or(0, |(_, index)| *index);
                 prop_assert!(
                     follower.delivered_index() >= then,
-                    "{} applied, {then} were visible {stale_ns} ns ago",
+                    "{} applied, but {then} were committed {stale_ns} ns ago",
                     follower.delivered_index()
                 );
             }
         }
     }
 
-    /// The table that a checkpoint keeps says of each index what the entries said, as far back as it reaches.
+    /// A checkpoint's table gives the right epoch for every index that it covers.
     #[test]
     fn epochs_are_remembered(
         lengths in proptest::collection::vec((1..4_u64, 1..5_u64), 1..80),
@@ -179,19 +181,19 @@ proptest! {
     }
 }
 
-/// One batch brings a delivery and then a newer epoch: the write's name is the epoch that it was made in (seed 201332 of scenario
-/// `leader-follower`: a session read with the newer epoch's name, and missed its own write).
+/// One batch brings a delivery and then a newer epoch. The token must have the epoch in which the write was
+/// made; with the newer one, a session read would miss its own write.
 #[test]
-fn a_write_is_named_by_its_own_epoch() {
+fn a_token_has_the_epoch_of_its_write() {
     let mut pair = Pair::new([0, 0]);
     pair.grant(1 << 30);
     pair.propose();
     let leader = &mut pair.members[0].0;
     assert_eq!(leader.delivered_index(), 2);
-    pair.give(0, Input::Message { from: CATALOG, message: Message { epoch: 2, body: Body::Seal } });
+    pair.step(0, Input::Message { from: CATALOG, message: Message { epoch: 2, body: Body::Seal } });
     let (leader, out) = &mut pair.members[0];
     assert_eq!((leader.epoch(), leader.token(2)), (2, Some((1, 2))));
-    // By that name it is found; by another it is not yet anywhere.
+    // The write is found under its own epoch, and refused as not yet applied under the newer one.
     for (epoch, reply) in [(1, Reply::ReadFrom { id: RequestId(9), index: 2 }), (2, refused())] {
         let read = Request::Read { id: RequestId(9), level: ReadLevel::Session { epoch, index: 2 } };
         leader.handle(Input::Request(read), Context::default(), out);
@@ -204,9 +206,9 @@ fn refused() -> Reply {
 }
 
 #[test]
-fn a_table_that_is_none_of_ours_is_refused() {
+fn an_invalid_epoch_table_is_rejected() {
     let table = |starts: &[(u64, u64)]| {
-        Epochs::decode(&postcard::to_allocvec(&starts.to_vec()).expect("a vector takes any table")).is_some()
+        Epochs::decode(&postcard::to_allocvec(&starts.to_vec()).expect("a vector can grow")).is_some()
     };
     assert!(table(&[(1, 1), (4, 9)]) && Epochs::decode(b"").is_some());
     assert!(!table(&[(4, 1), (4, 9)]) && !table(&[(1, 9), (4, 9)]) && !table(&[(4, 1), (1, 9)]));

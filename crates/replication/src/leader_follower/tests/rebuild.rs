@@ -1,5 +1,5 @@
-//! A diverged follower is rebuilt from a snapshot. It must not take back what the follower acknowledged in this epoch (seed 322302900 of
-//! scenario `leader-follower`: the leader sent its old checkpoint, and then for ever probed above the log that this left).
+//! Rebuilding a diverged follower from a snapshot. The snapshot must not discard what the follower
+//! acknowledged in this epoch, or the leader would probe beyond the follower's log forever.
 
 use alloc::vec::Vec;
 
@@ -8,7 +8,7 @@ use keypact_protocol::{Context, Delivery, Input, Reply, Sink, SnapshotChunk, Sna
 use super::super::Timer;
 use super::*;
 
-/// What a member asked for; everything is durable at once.
+/// Records a member's effects. Every record is durable at once.
 #[derive(Default)]
 struct Seen {
     lsn: u64,
@@ -67,7 +67,7 @@ fn step(member: &mut LeaderFollower, seen: &mut Seen, input: Input<LeaderFollowe
     member.assert_invariants();
 }
 
-fn said(from: NodeId, epoch: u64, body: Body) -> Input<LeaderFollower> {
+fn received(from: NodeId, epoch: u64, body: Body) -> Input<LeaderFollower> {
     Input::Message { from, message: Message { epoch, body } }
 }
 
@@ -84,24 +84,24 @@ fn a_diverged_follower_takes_no_snapshot_below_what_it_acknowledged() {
     let mut seen = Seen { lsn: 1, ..Seen::default() };
     let mut member = recovered(None, vec![hard(1, false)]);
     let old: Vec<Entry> = (1..=3).map(|index| entry(index, 1)).collect();
-    step(&mut member, &mut seen, said(NodeId(1), 1, append(place(0, 0), old.clone(), 3)), 1);
-    step(&mut member, &mut seen, said(LEADER, 2, append(place(0, 0), old[..2].to_vec(), 0)), 2);
-    step(&mut member, &mut seen, said(LEADER, 2, append(place(2, 1), vec![entry(3, 2)], 0)), 3);
+    step(&mut member, &mut seen, received(NodeId(1), 1, append(position(0, 0), old.clone(), 3)), 1);
+    step(&mut member, &mut seen, received(LEADER, 2, append(position(0, 0), old[..2].to_vec(), 0)), 2);
+    step(&mut member, &mut seen, received(LEADER, 2, append(position(2, 1), vec![entry(3, 2)], 0)), 3);
     let (_, last) = seen.sent.last().expect("each append is answered");
     assert_eq!(
         last.body,
         Body::AppendReply { outcome: AppendOutcome::Diverged { agreed: 2 }, sent_ns: 3_000_000 }
     );
-    step(&mut member, &mut seen, said(LEADER, 2, Body::Snapshot { log_end: 3, chunk: chunk(1, 1) }), 4);
+    step(&mut member, &mut seen, received(LEADER, 2, Body::Snapshot { log_end: 3, chunk: chunk(1, 1) }), 4);
     assert_eq!(seen.taken, []);
-    // Nor one that the catalog has not been told of; it hears first what is lost.
-    step(&mut member, &mut seen, said(LEADER, 2, Body::Snapshot { log_end: 3, chunk: chunk(3, 2) }), 5);
+    // A recent enough snapshot also waits until the catalog has recorded the loss.
+    step(&mut member, &mut seen, received(LEADER, 2, Body::Snapshot { log_end: 3, chunk: chunk(3, 2) }), 5);
     assert_eq!(seen.taken, []);
-    let (to, report) = seen.sent.last().expect("it tells the catalog");
-    let tail = Body::Tail { last: place(3, 1), before: place(2, 1), entries: vec![entry(3, 1)] };
+    let (to, report) = seen.sent.last().expect("the follower reports to the catalog");
+    let tail = Body::Tail { last: position(3, 1), before: position(2, 1), entries: vec![entry(3, 1)] };
     assert_eq!((*to, &report.body), (CATALOG, &tail));
-    step(&mut member, &mut seen, said(CATALOG, 2, Body::Noted { last: place(3, 1), kept: 2 }), 6);
-    step(&mut member, &mut seen, said(LEADER, 2, Body::Snapshot { log_end: 3, chunk: chunk(3, 2) }), 7);
+    step(&mut member, &mut seen, received(CATALOG, 2, Body::Noted { last: position(3, 1), kept: 2 }), 6);
+    step(&mut member, &mut seen, received(LEADER, 2, Body::Snapshot { log_end: 3, chunk: chunk(3, 2) }), 7);
     assert_eq!(seen.taken, [chunk(3, 2)]);
 }
 
@@ -111,8 +111,13 @@ fn a_leader_sends_a_diverged_follower_no_checkpoint_below_what_that_acknowledged
     records.extend(entries(1..=3, 1));
     let mut seen = Seen { lsn: 4, ..Seen::default() };
     let mut member = recovered(None, records);
-    step(&mut member, &mut seen, said(CATALOG, 2, Body::Assign { leader: NodeId(2), after: place(3, 1) }), 1);
-    let reply = |outcome| said(LEADER, 2, Body::AppendReply { outcome, sent_ns: 0 });
+    step(
+        &mut member,
+        &mut seen,
+        received(CATALOG, 2, Body::Assign { leader: NodeId(2), after: position(3, 1) }),
+        1,
+    );
+    let reply = |outcome| received(LEADER, 2, Body::AppendReply { outcome, sent_ns: 0 });
     step(&mut member, &mut seen, reply(AppendOutcome::Match { index: 1 }), 2);
     step(&mut member, &mut seen, reply(AppendOutcome::Diverged { agreed: 3 }), 3);
     assert_eq!(seen.reads, [SnapshotRead { to: LEADER, chunk: 0 }]);
@@ -122,60 +127,67 @@ fn a_leader_sends_a_diverged_follower_no_checkpoint_below_what_that_acknowledged
     let read = |chunk| Input::Snapshot(SnapshotInput::Read { to: LEADER, chunk });
     step(&mut member, &mut seen, read(chunk(2, 1)), 4);
     assert_eq!(snapshots(&seen), 0);
-    // After a while it is asked for again; by then one may be there that reaches far enough.
+    // After the resend timeout the leader reads again, and may find a recent enough checkpoint.
     step(&mut member, &mut seen, Input::Timer(Timer::Heartbeat), 10_000);
     assert_eq!(seen.reads.len(), 2);
     step(&mut member, &mut seen, read(chunk(3, 1)), 10_001);
     assert_eq!(snapshots(&seen), 1);
 }
 
-/// The leader believes that the follower has nothing and sends its checkpoint, which ends before the follower's own.
+/// The leader assumes that the follower is empty, and sends a checkpoint that is older than the follower's.
 #[test]
 fn a_follower_whose_checkpoint_is_newer_keeps_its_state() {
     let mut records = vec![hard(1, false)];
     records.extend(entries(18..=19, 1));
     let mut seen = Seen { lsn: 3, ..Seen::default() };
     let mut member = recovered(Some(meta(17, 1)), records);
-    step(&mut member, &mut seen, said(LEADER, 2, Body::Snapshot { log_end: 20, chunk: chunk(15, 1) }), 1);
+    step(&mut member, &mut seen, received(LEADER, 2, Body::Snapshot { log_end: 20, chunk: chunk(15, 1) }), 1);
     assert_eq!(seen.taken, []);
-    let (to, reply) = seen.sent.last().expect("it answers");
+    let (to, reply) = seen.sent.last().expect("the follower replies");
     let outcome = SnapshotOutcome::Ahead { base: 17 };
     assert_eq!((*to, &reply.body), (LEADER, &Body::SnapshotReply { index: 15, outcome }));
-    // A leader whose whole log ends before that has nothing to compare: its state is the right one.
-    step(&mut member, &mut seen, said(CATALOG, 3, Body::Seal), 2);
-    step(&mut member, &mut seen, said(CATALOG, 3, Body::Noted { last: place(19, 1), kept: 15 }), 2);
-    step(&mut member, &mut seen, said(LEADER, 3, Body::Snapshot { log_end: 16, chunk: chunk(15, 1) }), 2);
+    // If the leader's whole log ends before the follower's checkpoint, the logs cannot be compared and the
+    // leader's state wins.
+    step(&mut member, &mut seen, received(CATALOG, 3, Body::Seal), 2);
+    step(&mut member, &mut seen, received(CATALOG, 3, Body::Noted { last: position(19, 1), kept: 15 }), 2);
+    step(&mut member, &mut seen, received(LEADER, 3, Body::Snapshot { log_end: 16, chunk: chunk(15, 1) }), 2);
     assert_eq!(seen.taken, [chunk(15, 1)]);
 }
 
-/// The snapshot that was to take back 6 and 7 ends where the member's own checkpoint does, and could not be written. By force the member then leads
-/// with what it has: after a restart all of that must still be there.
+/// A snapshot that would roll back entries 6 and 7 ends at the member's own checkpoint, and fails to install.
+/// The member is then forced to lead with its log, which must survive a restart.
 #[test]
-fn a_snapshot_that_was_given_up_voids_nothing() {
+fn an_abandoned_snapshot_discards_no_entries() {
     let mut records = vec![hard(1, false)];
     records.extend(entries(6..=7, 1));
     let mut seen = Seen { lsn: 3, records: records.clone(), ..Seen::default() };
     let mut member = recovered(Some(meta(5, 1)), records);
-    step(&mut member, &mut seen, said(NodeId(1), 1, append(place(7, 1), Vec::new(), 7)), 1);
+    step(&mut member, &mut seen, received(NodeId(1), 1, append(position(7, 1), Vec::new(), 7)), 1);
     let assign = |leader, after| Body::Assign { leader, after };
-    step(&mut member, &mut seen, said(CATALOG, 2, assign(LEADER, place(5, 1))), 2);
-    step(&mut member, &mut seen, said(CATALOG, 2, Body::Noted { last: place(7, 1), kept: 5 }), 2);
+    step(&mut member, &mut seen, received(CATALOG, 2, assign(LEADER, position(5, 1))), 2);
+    step(&mut member, &mut seen, received(CATALOG, 2, Body::Noted { last: position(7, 1), kept: 5 }), 2);
     let last = SnapshotChunk { last: true, ..chunk(5, 1) };
-    step(&mut member, &mut seen, said(LEADER, 2, Body::Snapshot { log_end: 6, chunk: last.clone() }), 3);
+    step(&mut member, &mut seen, received(LEADER, 2, Body::Snapshot { log_end: 6, chunk: last.clone() }), 3);
     assert_eq!(seen.taken, [last]);
     step(&mut member, &mut seen, Input::Snapshot(SnapshotInput::InstallFailed), 4);
-    step(&mut member, &mut seen, said(CATALOG, 3, assign(NodeId(2), place(7, 1))), 5);
-    assert_eq!(places(&recovered(Some(meta(5, 1)), seen.records)), [(6, 1), (7, 1), (8, 3)]);
+    step(&mut member, &mut seen, received(CATALOG, 3, assign(NodeId(2), position(7, 1))), 5);
+    assert_eq!(positions(&recovered(Some(meta(5, 1)), seen.records)), [(6, 1), (7, 1), (8, 3)]);
 }
 
-/// A hint that a follower is gone, before it has ever answered, must not make the leader look from the beginning of its log.
+/// An `Unreachable` input for a follower that has never replied must not restart its probe from the beginning
+/// of the log.
 #[test]
-fn a_hint_does_not_move_a_probe() {
+fn an_unreachable_follower_keeps_its_probe() {
     let mut records = vec![hard(1, false)];
     records.extend(entries(6..=8, 1));
     let mut seen = Seen { lsn: 4, ..Seen::default() };
     let mut member = recovered(Some(meta(5, 1)), records);
-    step(&mut member, &mut seen, said(CATALOG, 2, Body::Assign { leader: NodeId(2), after: place(8, 1) }), 1);
+    step(
+        &mut member,
+        &mut seen,
+        received(CATALOG, 2, Body::Assign { leader: NodeId(2), after: position(8, 1) }),
+        1,
+    );
     step(&mut member, &mut seen, Input::Unreachable(LEADER), 2);
     member.flush(Context::default(), &mut seen);
     assert_eq!(seen.reads, []);

@@ -1,4 +1,4 @@
-//! Whoever takes a place among those that serve holds everything that was committed up to that epoch.
+//! Checks that a member that serves in an epoch holds every entry committed up to that epoch.
 
 use alloc::format;
 
@@ -11,13 +11,13 @@ pub(super) fn check(step: &Step<'_>, history: &OneHistory) -> Result<(), Violati
     if step.now.state != MemberState::Serving || !new_epoch {
         return Ok(());
     }
-    // It may hear of the epoch late, when there is a newer one in which more was committed without it.
+    // The member may adopt the epoch late, after a newer epoch has committed more without it.
     let end = history.end_at(step.now.epoch);
     let held = step.member.tail().term_at(end);
     let right = end <= step.now.base || held == history.epoch_at(end);
     if step.now.last.index < end || !right {
         let detail = format!(
-            "{} serves in epoch {} with {} entries; {end} were committed",
+            "{} serves in epoch {} with {} entries, but lacks some of the {end} committed",
             step.id, step.now.epoch, step.now.last.index
         );
         return Err(Violation { property: "serving-members-are-whole", detail });
