@@ -1,5 +1,5 @@
-//! Time per message in the machines alone: three members, every one of which broadcasts; links and disks take no time.
-//! `cargo bench -p keypact-ordering`
+//! The time per message of the protocols alone: three members that all broadcast, with instant links and
+//! disks. Run with `cargo bench -p keypact-ordering`.
 
 use std::collections::VecDeque;
 
@@ -14,10 +14,10 @@ use keypact_simulator::CollectingSink;
 
 const MEMBERS: u64 = 3;
 const MESSAGES: u64 = 300;
-/// So many are broadcast between two flushes.
+/// The number of messages broadcast between two flushes.
 const BATCH: u64 = 10;
 
-/// Members and what is on its way between them.
+/// The members, and the messages in flight between them.
 struct Group<P: Protocol> {
     members: Vec<(P, CollectingSink<P>)>,
     on_the_way: VecDeque<(NodeId, NodeId, P::Message)>,
@@ -28,13 +28,14 @@ impl<P: Protocol> Group<P> {
     fn new(config: impl Fn(NodeId, Vec<NodeId>) -> P::Config) -> Group<P> {
         let ids: Vec<NodeId> = (1..=MEMBERS).map(NodeId).collect();
         let member = |id: &NodeId| {
-            let recovery = P::begin(config(*id, ids.clone()), None, id.0).expect("settings that work");
+            let recovery =
+                P::begin(config(*id, ids.clone()), None, id.0).expect("the configuration is valid");
             (recovery.finish(), CollectingSink::default())
         };
         Group { members: ids.iter().map(member).collect(), on_the_way: VecDeque::new(), delivered: 0 }
     }
 
-    /// A batch of inputs at one member, all of it durable at once.
+    /// Handles a batch of inputs at one member, and makes its records durable.
     fn step(&mut self, id: NodeId, inputs: impl Iterator<Item = Input<P>>) {
         let context = Context { now_ns: 1, wall_ms: 1 };
         let (member, effects) = &mut self.members[id.0 as usize - 1];
@@ -54,7 +55,7 @@ impl<P: Protocol> Group<P> {
         }
     }
 
-    /// Every member broadcasts; how many deliveries that made.
+    /// Broadcasts from every member, and returns the number of deliveries.
     fn broadcast_all(&mut self) -> u64 {
         for batch in 0..MESSAGES / BATCH {
             for id in (1..=MEMBERS).map(NodeId) {

@@ -1,4 +1,4 @@
-//! Settings of one member.
+//! The configuration of a member.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -7,49 +7,55 @@ use keypact_protocol::{Incarnation, NodeId};
 
 use crate::clock::ReplicaId;
 
-/// Members of a group at most.
+/// The maximum number of members in a group.
 pub const MEMBERS_MAX: usize = 256;
-/// Streams that a member knows at most: one for each member and each of its incarnations. It refuses to begin one more, its own too, and to
-/// hear of more; a message that comes after others names up to so many streams.
+/// The maximum number of streams that a member tracks; each incarnation of each sender is one stream. At the
+/// limit, a member refuses messages that would add a stream, including its own. A message also depends on at
+/// most this many streams.
 pub const STREAMS_MAX: usize = crate::envelope::STREAMS_LIMIT;
 
-/// One member's settings. `members`, `window` and the largest body should be equal on all.
+/// The configuration of one member. `members`, `window` and `max_body_bytes` should be equal on all members.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// This member.
+    /// This member's node ID.
     pub id: NodeId,
-    /// Which life of its folder this is; with another incarnation it counts its messages from 1 again. Below 2^16.
+    /// The incarnation of the node's data directory, below 2^16. Increase it after losing the directory: each
+    /// incarnation is a new stream, numbered from 1.
     pub incarnation: Incarnation,
-    /// The group's first view.
+    /// The members of the group's first view.
     pub members: Vec<NodeId>,
-    /// It was not there from the beginning: it begins where a member says that it is ([`super::Body::Welcome`]).
+    /// Whether this member joins an existing group. It then starts from another member's clock
+    /// ([`super::Body::Welcome`]), and skips earlier messages.
     pub joins: bool,
-    /// Members tell each other what they hold after two such times, milliseconds; after sixteen when nothing changes.
+    /// The base of the status interval, in milliseconds. Status messages are sent every 2 × this while there
+    /// is traffic, slowing to 16 × when the group is idle.
     pub status_ms: u64,
-    /// What was asked for and has not come is asked for again after this, milliseconds.
+    /// The time after which an unanswered request for missing messages is repeated, in milliseconds.
     pub resend_ms: u64,
-    /// Own messages that some member may not yet hold, at most; more are refused.
+    /// The maximum number of this member's messages that some peer may still lack. Further broadcasts are
+    /// refused.
     pub window: u64,
-    /// Messages that wait for others before them, at most; more are dropped, and asked for again.
+    /// The maximum number of received messages buffered until their dependencies arrive. Further ones are
+    /// dropped and requested again.
     pub held_back_max: usize,
-    /// Content of one message between members, bytes; a single larger envelope goes alone.
+    /// The maximum size of the envelopes in one network message, in bytes. A larger envelope is sent alone.
     pub max_batch_bytes: usize,
-    /// The largest command, bytes.
+    /// The maximum size of a broadcast's payload, in bytes.
     pub max_body_bytes: usize,
-    /// A checkpoint is asked for once so much was logged since the last, bytes.
+    /// The number of bytes logged since the last checkpoint that triggers the next one.
     pub checkpoint_after_bytes: usize,
 }
 
-/// A setting that can't work.
+/// Why a [`Config`] is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigError {
-    /// No members, more than [`MEMBERS_MAX`], or number 0, which is the catalog's.
+    /// There is no member, more than [`MEMBERS_MAX`], or one with the catalog's ID, 0.
     Members,
-    /// A member stands twice.
+    /// A member is listed twice.
     DuplicateMember,
-    /// This member is not among the members, and does not join.
+    /// `id` is not in `members`, and `joins` is false.
     NotAMember,
-    /// The node's number needs more than 48 bits, or its incarnation more than 16.
+    /// The node ID needs more than 48 bits, or the incarnation more than 16.
     Identity,
     /// A limit or an interval is 0.
     Zero,
@@ -58,10 +64,10 @@ pub enum ConfigError {
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            ConfigError::Members => "a group has 1 to 256 members, none of them number 0",
+            ConfigError::Members => "a group needs 1 to 256 members, and node ID 0 is reserved",
             ConfigError::DuplicateMember => "a member is listed twice",
             ConfigError::NotAMember => "this node is not a member and is not joining",
-            ConfigError::Identity => "a node's number has 48 bits, its incarnation 16",
+            ConfigError::Identity => "the node ID must fit in 48 bits and the incarnation in 16",
             ConfigError::Zero => "a limit or an interval is 0",
         })
     }
@@ -70,7 +76,11 @@ impl fmt::Display for ConfigError {
 impl core::error::Error for ConfigError {}
 
 impl Config {
-    /// Usual settings for a founding member in its first incarnation.
+    /// The default configuration for founding member `id` of `members`, in incarnation 1.
+    ///
+    /// The status base is 50 ms and requests are repeated after 100 ms. The window and the hold-back buffer
+    /// hold 4,096 messages each. Batches carry up to 256 KiB, a payload may have 16 MiB, and a checkpoint
+    /// follows 8 MiB of log.
     #[must_use]
     pub fn new(id: NodeId, members: Vec<NodeId>) -> Config {
         Config {
@@ -88,10 +98,10 @@ impl Config {
         }
     }
 
-    /// Checks that the settings work together.
+    /// Checks that the configuration is valid.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first that can't.
+    /// Returns the first [`ConfigError`] that applies.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if !super::View::is_sound(&self.members) {
             let twice = (1..self.members.len()).any(|at| self.members[..at].contains(&self.members[at]));

@@ -1,4 +1,4 @@
-//! Who is in the group, and where a newcomer begins.
+//! View changes, joining, and skipping messages that are no longer available.
 
 use keypact_protocol::{Context, NodeId, Sink};
 
@@ -7,7 +7,7 @@ use super::{Body, Broadcast, Jump, Order, Record, TooManyStreams, View};
 use crate::clock::{Dot, VectorClock};
 
 impl<O: Order> Broadcast<O> {
-    /// Takes over a newer view, from whomever it comes: its number says that the catalog made it.
+    /// Adopts a newer view. Any sender is accepted, because only the catalog creates views.
     pub(super) fn on_view(&mut self, view: View, context: Context, out: &mut impl Sink<Self>) {
         if view.number <= self.view.number {
             let contradicts = view.number == self.view.number && view != self.view;
@@ -18,39 +18,40 @@ impl<O: Order> Broadcast<O> {
         self.view = view;
         self.counters.views += 1;
         self.pace.quiet = 0;
-        // Some may wait for what only left members have; the others come again.
+        // Buffered messages may depend on messages that only departed members have. The rest are requested
+        // again.
         self.held_back.clear();
         self.asked.clear();
         self.dropped.clear();
         self.gone.clear();
         let view = &self.view;
-        // Who comes back says anew what it holds: in between it could have become another.
+        // A member that returns must report its clock again, because it may have lost its disk meanwhile.
         self.peers.retain(|peer, _| view.has(*peer));
         self.forget_held_by_all();
         assert!(self.peers.len() <= self.view.members.len(), "only members are peers");
-        self.say_status(out);
+        self.send_status(out);
         self.set_timer(context.now_ns, out);
     }
 
-    /// Two that are in different views: the older one's is told the newer.
+    /// Handles a status from another view, so that the member with the older view learns the newer one.
     pub(super) fn compare_views(&mut self, from: NodeId, theirs: u64, out: &mut impl Sink<Self>) {
         if theirs < self.view.number {
             out.send(from, Body::View(self.view.clone()));
         } else {
-            // Early: it says nothing but a number that was true.
+            // Early: this empty status only reveals a view number, to which the peer replies with its view.
             out.send_early(from, Body::Status { view: self.view.number, holds: VectorClock::new() });
         }
     }
 
     pub(super) fn ask_to_join(&mut self, out: &mut impl Sink<Self>) {
-        assert!(!self.joined, "who is in does not ask");
+        assert!(!self.joined, "only a new member asks to join");
         let others = self.others().count() as u64;
         if others == 0 {
             return;
         }
         let turn = (self.pace.round % others) as usize;
         let member = self.others().nth(turn).expect("counted above");
-        // Early: a question.
+        // Early: a request makes no claim about the disk.
         out.send_early(member, Body::Join);
     }
 
@@ -59,12 +60,13 @@ impl<O: Order> Broadcast<O> {
             return;
         }
         self.counters.welcomed += 1;
-        // Nothing after this is forgotten here: `from` is in the view and holds nothing. What it once said is of a disk that it has lost.
+        // Forget the joiner's clock, which described a lost disk. It now counts as holding nothing, so later
+        // messages are retained for it.
         self.peers.remove(&from);
         out.send(from, Body::Welcome { holds: self.delivered.clone() });
     }
 
-    /// Begins where a member is.
+    /// Finishes joining, by starting from the clock of the member that replied.
     pub(super) fn on_welcome(
         &mut self,
         from: NodeId,
@@ -74,14 +76,14 @@ impl<O: Order> Broadcast<O> {
     ) -> Result<(), TooManyStreams> {
         self.note_held(from, holds)?;
         if self.joined {
-            // An answer that came late: by now a jump would pass over what is on its way.
+            // A late reply. Jumping now would skip messages that are in flight.
             return Ok(());
         }
-        self.begin_anew(holds, context, out)
+        self.skip_to(holds, context, out)
     }
 
-    /// A member does not have what is missing here. It may have jumped over it, or lack it, too; but if nobody has it any more, they were
-    /// members when this one was not, and it begins anew where one of them is.
+    /// Handles a peer's report that it cannot supply the message `dot`. If no peer can, the message was
+    /// discarded while this member was outside the group, and it skips ahead to a peer's clock.
     pub(super) fn on_gone(
         &mut self,
         from: NodeId,
@@ -90,16 +92,17 @@ impl<O: Order> Broadcast<O> {
         context: Context,
         out: &mut impl Sink<Self>,
     ) -> Result<(), TooManyStreams> {
-        // All that it holds. It may have held more before it lost its disk.
+        // Replace the peer's clock instead of merging: it may have held more before losing its disk.
         self.peers.insert(from, holds.clone());
         let is_first_missing = self.delivered.is_next(dot) && dot.replica != self.me;
         if is_first_missing && let Some(to) = self.note_gone(from, dot)? {
-            self.begin_anew(&to, context, out)?;
+            self.skip_to(&to, context, out)?;
         }
         Ok(())
     }
 
-    fn begin_anew(
+    /// Skips ahead: treats every message in `to` as delivered, and logs the jump.
+    fn skip_to(
         &mut self,
         to: &VectorClock,
         context: Context,
@@ -116,10 +119,10 @@ impl<O: Order> Broadcast<O> {
         self.gone.clear();
         let delivered = &self.delivered;
         self.held_back.retain(|dot, _| !delivered.contains(*dot));
-        assert!(self.delivered.contains_all(to), "what was jumped over counts as delivered");
+        assert!(self.delivered.contains_all(to), "skipped messages count as delivered");
         self.pace.quiet = 0;
-        self.pace.news = true;
-        self.say_status(out);
+        self.pace.repair_due = true;
+        self.send_status(out);
         self.set_timer(context.now_ns, out);
         Ok(())
     }

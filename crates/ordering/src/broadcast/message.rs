@@ -1,4 +1,4 @@
-//! What members say to each other.
+//! The messages between members.
 
 use alloc::vec::Vec;
 
@@ -7,37 +7,37 @@ use keypact_protocol::{DecodeError, NodeId, Wire};
 
 use super::config::{MEMBERS_MAX, STREAMS_MAX};
 use crate::clock::{COUNTER_MAX, Dot, ReplicaId, VectorClock, varint};
-use crate::envelope::{Envelope, nothing_left};
+use crate::envelope::{Envelope, expect_end};
 
-/// Who is in the group. Numbers rise with each change; who gives them never gives one twice.
+/// The membership of a group. Each change must get a higher number, and no number may be used twice.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct View {
-    /// Which.
+    /// The view's number. The first view has number 0.
     pub number: u64,
-    /// Who, ascending.
+    /// The members, in ascending order.
     pub members: Vec<NodeId>,
 }
 
 impl View {
-    /// A view of these members.
+    /// View `number` with `members`, which may be in any order.
     ///
     /// # Panics
-    /// If they are none, too many, number 0, or one of them stands twice.
+    /// If [`View::is_sound`] rejects the members.
     #[must_use]
     pub fn new(number: u64, mut members: Vec<NodeId>) -> View {
-        assert!(View::is_sound(&members), "a view has 1 to 256 members, each once, none of them number 0");
+        assert!(View::is_sound(&members), "a view has 1 to 256 distinct nonzero members");
         members.sort_unstable();
         View { number, members }
     }
 
-    /// Whether these can be the members of a view.
+    /// Whether `members` is a valid membership: 1 to [`MEMBERS_MAX`] distinct nodes, none with ID 0.
     #[must_use]
     pub fn is_sound(members: &[NodeId]) -> bool {
         let distinct = (0..members.len()).all(|at| !members[..at].contains(&members[at]));
         (1..=MEMBERS_MAX).contains(&members.len()) && distinct && !members.contains(&super::CATALOG)
     }
 
-    /// Whether a node is in it. O(log members).
+    /// Whether `node` is a member. O(log members).
     #[must_use]
     pub fn has(&self, node: NodeId) -> bool {
         self.members.binary_search(&node).is_ok()
@@ -66,47 +66,49 @@ impl View {
     }
 }
 
-/// A message.
+/// A message of the broadcast protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
-    /// Member to member: messages, all of which the sender holds durably.
+    /// Carries broadcast messages, either new or requested. The sender holds all of them durably.
     Data {
-        /// Of any streams; of each in order.
+        /// The messages, in order within each stream.
         envelopes: Vec<Envelope>,
     },
-    /// Member to member, again and again: what I hold durably, of each stream from its beginning without a gap.
+    /// Reports which messages the sender holds, so that peers can request what they lack and discard what all
+    /// have. Sent periodically.
     Status {
-        /// Number of the view I am in.
+        /// The number of the sender's view.
         view: u64,
-        /// What I hold.
+        /// The prefix of each stream that the sender has durably delivered or skipped.
         holds: VectorClock,
     },
-    /// Member to member: send me these, which you hold.
+    /// Requests a range of missing messages from one stream.
     Want {
-        /// Whose.
+        /// The stream.
         replica: ReplicaId,
-        /// The first.
+        /// The sequence number of the first requested message.
         first: u64,
-        /// The last; at least `first`.
+        /// The sequence number of the last requested message, at least `first`.
         last: u64,
     },
-    /// Node to member: I am new. Where do I begin?
+    /// A new member asks an existing one for a starting clock.
     Join,
-    /// Member to node: begin here. The answer to `Join`.
+    /// The reply to [`Body::Join`].
     Welcome {
-        /// What I hold durably: take all of it for delivered.
+        /// The sender's durable clock. The new member treats all of it as delivered.
         holds: VectorClock,
     },
-    /// Member to member: I do not have what you want. If nobody has it, you were not a member when all members held it: begin anew.
+    /// The reply to a [`Body::Want`] that the sender cannot serve. If no member has the message, the
+    /// requester skips ahead.
     Gone {
-        /// Whose message was wanted.
+        /// The stream of the requested message.
         replica: ReplicaId,
-        /// Which.
+        /// The sequence number of the requested message.
         counter: u64,
-        /// What I hold durably.
+        /// The sender's durable clock.
         holds: VectorClock,
     },
-    /// Catalog to member, and member to member: the group is now this.
+    /// Announces a view. The catalog sends it, and members forward it to peers that have an older one.
     View(View),
 }
 
@@ -125,7 +127,7 @@ impl Wire for Body {
                 holds.encode(out);
             }
             Body::Want { replica, first, last } => {
-                assert!((1..=*last).contains(first), "a range has a first and a last");
+                assert!((1..=*last).contains(first), "the range is not empty");
                 out.push(2);
                 varint::put(replica.0, out);
                 varint::put(*first, out);
@@ -166,7 +168,7 @@ impl Wire for Body {
                 let replica = ReplicaId(varint::take(&mut bytes)?);
                 let (first, last) = (varint::take(&mut bytes)?, varint::take(&mut bytes)?);
                 if first == 0 || first > last || last > COUNTER_MAX {
-                    return Err(DecodeError::new("a range from a first to a last"));
+                    return Err(DecodeError::new("a non-empty range of messages"));
                 }
                 Body::Want { replica, first, last }
             }
@@ -179,12 +181,12 @@ impl Wire for Body {
             }
             _ => return Err(DecodeError::new("a kind of broadcast message")),
         };
-        nothing_left(&bytes)?;
+        expect_end(&bytes)?;
         Ok(body)
     }
 }
 
-/// A clock of the streams that a member knows: their number is bounded, and so is how far they count.
+/// Decodes a clock of streams, enforcing the limits on their number and counters.
 pub(super) fn take_clock(bytes: &mut Bytes) -> Result<VectorClock, DecodeError> {
     VectorClock::take_of_events(bytes, STREAMS_MAX)
 }

@@ -1,30 +1,51 @@
-//! Reliable broadcast in a group: what [`crate::fifo`] and [`crate::causal`] share. They differ only in what a message waits for
-//! ([`Order`]).
+//! Reliable broadcast: the protocol behind [`crate::fifo`] and [`crate::causal`], which differ only in their
+//! delivery condition ([`Order`]).
 //!
-//! *What it guarantees.* Every member delivers a message at most once, and only messages that were broadcast. What any member has delivered
-//! every member delivers in the end, as long as the members of the view come back with their disks. Each stream is delivered in its order,
-//! over crashes of its sender, too. A member's deliveries are a log of its own: after a crash it delivers again, in the same order, what
-//! its parent's last checkpoint lacks.
+//! # Guarantees
 //!
-//! *From.* Reliable broadcast and its orders: Hadzilacos & Toueg, "A Modular Approach to Fault-Tolerant Broadcasts and Related Problems"
-//! (1994). Repair by telling what one holds: Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987). Views:
-//! Birman & Joseph, "Exploiting Virtual Synchrony in Distributed Systems" (1987). `docs/protocols/fifo.md` says where we differ.
+//! A member delivers each message at most once, and only messages that were broadcast. If one member delivers
+//! a message, all eventually do, provided that the members of the view return with their disks. Each
+//! *stream*, the messages of one sender incarnation, is delivered in order, even across crashes of the
+//! sender. A member logs its deliveries, and after a crash redelivers in the same order whatever its host's
+//! last checkpoint lacks.
+//!
+//! # Items
+//!
+//! - To run a member: [`Broadcast`] and [`Config`]. Deliveries carry an [`Envelope`].
+//! - To change the membership: [`View`], sent by an external configuration service, the *catalog*; or
+//!   [`Broadcast::set_members`].
+//! - Plumbing that a driver only passes along: [`Body`], [`Record`], [`Timer`] and [`Recovering`].
+//! - For simulators: [`invariants`].
+//!
+//! # Protocol
 //!
 //! ```text
-//!            ┌─────────┐  welcome: begin there    ┌────────┐  a view without me   ┌─────┐
+//!            ┌─────────┐  Welcome: starting clock ┌────────┐  a view excludes it  ┌─────┐
 //!  joins ───▶│ joining │ ───────────────────────▶ │ member │ ───────────────────▶ │ out │
 //!            └─────────┘              founder ──▶ └────────┘ ◀─────────────────── └─────┘
-//!                                                             a view with me
-//! ```
-//! A message on its way through a member:
-//! ```text
-//!  request ─▶ named: next of the own stream ─┐
-//!                                            ├─▶ delivered: logged, counted, kept ─▶ forgotten once all members hold it
-//!  from a member ─▶ held back until its turn ┘
+//!                                                             a view includes it
 //! ```
 //!
-//! *Reading order.* `config`, `message`, `record`; here the dispatch; then `sender`, `receiver`, `repair`, `membership`, `streams`,
-//! `store`, `recovery`; `status` is what others may see.
+//! The path of a message through a member:
+//!
+//! ```text
+//!  proposal ─▶ numbered in the local stream ─┐
+//!                                            ├─▶ logged, delivered, retained ─▶ discarded once all members hold it
+//!  from a peer ─▶ buffered until deliverable ┘
+//! ```
+//!
+//! # References
+//!
+//! Hadzilacos & Toueg, "A Modular Approach to Fault-Tolerant Broadcasts and Related Problems" (1994), for
+//! reliable broadcast and its orders. Demers et al., "Epidemic Algorithms for Replicated Database
+//! Maintenance" (1987), for repair by anti-entropy. Birman & Joseph, "Exploiting Virtual Synchrony in
+//! Distributed Systems" (1987), for views. `docs/protocols/fifo.md` lists the differences.
+//!
+//! # Source layout
+//!
+//! `config`, `message` and `record` define the data. This file dispatches inputs to `sender`, `receiver`,
+//! `repair` and `membership`. `store` retains messages, and `streams` and `retention` bound the state.
+//! `recovery` rebuilds a member and `status` exposes its state.
 
 mod config;
 pub mod invariants;
@@ -66,101 +87,106 @@ pub use recovery::Recovering;
 pub use status::Counters;
 pub use streams::TooManyStreams;
 
-/// Under this number the catalog speaks; no node has it.
+/// The node ID that stands for the catalog as a sender. No member may use it.
 pub const CATALOG: NodeId = NodeId(0);
 
-/// What a message waits for, beside the one before it in its stream.
+/// A delivery condition: what a message depends on besides the previous message of its own stream.
 pub trait Order: core::fmt::Debug + 'static {
-    /// What a message must come after that is broadcast by `me`, where `delivered` is all that was delivered here.
+    /// The dependencies to attach to a new message of stream `me`, given everything that its sender has
+    /// `delivered`.
     fn context(me: ReplicaId, delivered: &VectorClock) -> VectorClock;
 
-    /// Whether what a message must come after is there. `covered` tells it of one entry of its clock.
+    /// Whether a message with dependencies `after` may be delivered. `covered` returns whether a dependency
+    /// was delivered here, or never will be.
     fn is_ready(after: &VectorClock, covered: impl Fn(Dot) -> bool) -> bool;
 }
 
-/// The one timer: members tell each other what they hold, and ask for what they lack.
+/// The timer of a member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Timer {
-    /// Time to do so.
+    /// Sends the member's status to its peers and requests missing messages, or retries a join.
     Status,
 }
 
-/// One member of a group.
+/// One member of a reliable broadcast group with the delivery order `O`.
 ///
-/// Invariants: `delivered` holds exactly what the log has, or jumped over; what is held back was not delivered; what some member of the
-/// view may lack is kept.
+/// Invariants: `delivered` covers exactly the messages that were logged or skipped; buffered messages are not
+/// yet delivered; a message that a member of the view may lack is retained, unless the host
+/// [discards](Broadcast::discard) it.
 #[derive(Debug)]
 pub struct Broadcast<O: Order> {
     config: Config,
-    /// The name of the own stream.
+    /// The ID of this member's stream.
     me: ReplicaId,
     view: View,
     /// Members that repair does not wait for; see [`Broadcast::set_members`].
     absent: Vec<NodeId>,
+    /// Whether this member has a starting clock: it is a founder, or was welcomed.
     joined: bool,
     delivered: VectorClock,
-    /// How many messages were broadcast here.
+    /// The sequence number of this member's latest broadcast.
     own: u64,
-    /// How many were delivered here.
+    /// The number of messages delivered here.
     index: u64,
     stamp_ms: u64,
     store: Store,
-    /// Messages that wait for others before them.
+    /// Received messages whose dependencies are not yet delivered.
     held_back: BTreeMap<Dot, Envelope>,
-    /// What other members hold durably, as far as known.
+    /// The messages that each peer is known to hold durably.
     peers: BTreeMap<NodeId, VectorClock>,
-    /// Broadcast since the last flush.
+    /// Local broadcasts since the last flush, still to be sent.
     fresh: Vec<Envelope>,
-    /// When a stream's missing messages were last asked for, nanoseconds.
+    /// When each stream's missing messages were last requested, in nanoseconds.
     asked: BTreeMap<ReplicaId, u64>,
     /// For each stream whose next message did not fit into `held_back`: that message without its body.
     dropped: BTreeMap<ReplicaId, Envelope>,
-    /// Of a stream's first missing message: which members hold it no more.
+    /// For each stream, the number of its first missing message and the members that reported not having it.
     gone: BTreeMap<ReplicaId, (u64, Vec<NodeId>)>,
     log: Log,
-    /// What the parent's checkpoint may lack, from recovery to the start.
-    again: Vec<Delivery>,
+    /// Recovered deliveries that the host's checkpoint may lack, delivered again at the start.
+    redeliveries: Vec<Delivery>,
     pace: Pace,
     jump: Option<Jump>,
     counters: Counters,
     order: PhantomData<O>,
 }
 
-/// Where a member began, or began anew: everything up to `to` counts as delivered from here on, and will not be.
+/// A point at which a member skipped ahead, on joining or because messages were no longer available.
+/// Everything in `to` counts as delivered, and the skipped messages never will be.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Jump {
-    /// The last delivery before it.
+    /// The index of the member's last delivery before the jump.
     pub after_index: u64,
-    /// All that was delivered or jumped over.
+    /// The member's clock after the jump: all messages delivered or skipped.
     pub to: VectorClock,
 }
 
-/// What was written, and what of it is needed.
+/// The state of the write-ahead log and its checkpoints.
 #[derive(Clone, Copy, Debug)]
 struct Log {
     last_append: Lsn,
     bytes_since_checkpoint: usize,
-    /// A checkpoint is being written; it covers everything up to here.
+    /// The last LSN that the checkpoint being written covers, if there is one.
     pending: Option<Lsn>,
-    /// The newest durable checkpoint covers everything up to here.
+    /// The last LSN that the latest durable checkpoint covers.
     checkpointed: Lsn,
-    /// Records before this were said to be needed no more.
+    /// Records before this LSN have been released.
     dropped_before: Lsn,
     compact_wanted: bool,
 }
 
-/// How often members speak.
+/// The state that schedules status messages and repair requests.
 #[derive(Clone, Copy, Debug, Default)]
 struct Pace {
     round: u64,
-    /// Times at which something missing was asked for.
+    /// The number of repair passes that sent a request. It rotates the peer that is asked first.
     asked: u64,
-    /// Rounds in which nothing was new.
+    /// The number of consecutive rounds without changes, which lengthens the status interval.
     quiet: u32,
-    /// Deliveries since the last status.
-    unsaid: u64,
-    /// Somebody may hold what is missing here.
-    news: bool,
+    /// The number of deliveries since the last status message.
+    unreported: u64,
+    /// Whether the next flush should retry buffered messages and look for missing ones.
+    repair_due: bool,
 }
 
 impl<O: Order> Protocol for Broadcast<O> {
@@ -185,51 +211,52 @@ impl<O: Order> Protocol for Broadcast<O> {
             Input::Timer(Timer::Status) => self.on_status_timer(context, out),
             Input::Snapshot(SnapshotInput::Checkpointed { .. }) => self.on_checkpointed(),
             Input::Compact => self.log.compact_wanted = true,
-            // The gate knows what is durable; nothing here counts it. A hint changes nothing: the view says who counts.
+            // The gate tracks durability. An unreachable peer changes nothing, because the view decides who
+            // is a member.
             Input::Durable(_) | Input::Unreachable(_) => {}
-            Input::Snapshot(_) => unreachable!("no snapshot was asked for"),
+            Input::Snapshot(_) => unreachable!("broadcast requests no snapshots"),
         }
     }
 
     fn flush(&mut self, context: Context, out: &mut impl Sink<Self>) {
         self.push_fresh(out);
-        if self.pace.news {
-            self.pace.news = false;
-            // Room may have been made by who now holds more.
+        if self.pace.repair_due {
+            self.pace.repair_due = false;
+            // A peer's progress may have freed capacity in the store.
             self.release(context, out);
             self.ask_for_missing(context.now_ns, out);
         }
-        if self.pace.unsaid >= (self.config.window / 4).max(1) {
-            self.say_status(out);
+        if self.pace.unreported >= (self.config.window / 4).max(1) {
+            self.send_status(out);
         }
-        self.keep_log_short(out);
+        self.flush_checkpoint(out);
     }
 
     fn assert_invariants(&self) {
-        assert!(self.held_back.len() <= self.config.held_back_max, "what waits is bounded");
-        assert!(self.own <= self.delivered.get(self.me), "own messages are delivered at once");
-        assert!(self.fresh.is_empty(), "a flush leaves nothing unsaid");
+        assert!(self.held_back.len() <= self.config.held_back_max, "the hold-back buffer is bounded");
+        assert!(self.own <= self.delivered.get(self.me), "local messages are delivered at once");
+        assert!(self.fresh.is_empty(), "a flush sends all new messages");
         assert!(self.delivered.len() <= STREAMS_MAX, "streams are bounded");
-        assert!(self.joined || self.index == 0, "who has no place to begin from delivers nothing");
-        assert!(self.log.checkpointed <= self.log.last_append, "a checkpoint covers what was written");
+        assert!(self.joined || self.index == 0, "a member delivers only after joining");
+        assert!(self.log.checkpointed <= self.log.last_append, "a checkpoint is within the log");
         assert!(
             self.log.dropped_before <= self.log.checkpointed.next(),
-            "what a checkpoint lacks is in the log"
+            "only checkpointed records are dropped"
         );
-        assert!(!self.peers.contains_key(&self.config.id), "nobody is a peer of itself");
+        assert!(!self.peers.contains_key(&self.config.id), "a member is not its own peer");
     }
 }
 
 impl<O: Order> Broadcast<O> {
     fn start(&mut self, context: Context, out: &mut impl Sink<Self>) {
-        for delivery in core::mem::take(&mut self.again) {
-            // Early: its record was read from the disk.
+        for delivery in core::mem::take(&mut self.redeliveries) {
+            // Early: the record was read from disk, so it is durable.
             out.deliver_early(delivery);
         }
-        assert!(self.again.is_empty(), "each life starts once");
-        // Earlier than others' next: they may wait for what only this member has.
+        assert!(self.redeliveries.is_empty(), "a member starts once");
+        // Send a status at once: peers may be waiting for messages that only this member has.
         self.set_timer(context.now_ns, out);
-        self.say_status(out);
+        self.send_status(out);
     }
 
     fn on_message(&mut self, from: NodeId, body: Body, context: Context, out: &mut impl Sink<Self>) {
@@ -263,11 +290,11 @@ impl<O: Order> Broadcast<O> {
                 self.count_refused(heard);
             }
             Body::Want { replica, first, last } => self.on_want(from, replica, first, last, out),
-            Body::View(_) => unreachable!("looked at above"),
+            Body::View(_) => unreachable!("views were handled above"),
         }
     }
 
-    /// In the view, whether or not it has a place to begin from.
+    /// Whether this member is in its view, even if it has not finished joining.
     fn is_member(&self) -> bool {
         self.view.has(self.config.id)
     }
@@ -276,8 +303,8 @@ impl<O: Order> Broadcast<O> {
         self.view.members.iter().copied().filter(|member| *member != self.config.id)
     }
 
-    /// The next delivery: logged, counted, kept. The parent hears of it once it is durable, so that a crash can't change the order in which
-    /// it hears of things.
+    /// Logs and delivers a message, and retains it for peers. The host receives it only once it is durable,
+    /// so that a crash cannot change the delivery order.
     fn deliver(
         &mut self,
         envelope: Envelope,
@@ -288,7 +315,7 @@ impl<O: Order> Broadcast<O> {
         self.index += 1;
         self.stamp_ms = self.stamp_ms.max(wall_ms);
         self.delivered.observe(envelope.dot);
-        assert!(self.delivered.len() <= STREAMS_MAX, "room for the stream was asked for before");
+        assert!(self.delivered.len() <= STREAMS_MAX, "the stream limit was checked");
         let (index, stamp_ms) = (self.index, self.stamp_ms);
         let delivery = delivery_of(index, stamp_ms, &envelope, request);
         let lsn = self.append(Record::Delivered { index, stamp_ms, envelope: envelope.clone() }, out);
@@ -297,19 +324,21 @@ impl<O: Order> Broadcast<O> {
             self.store.insert(lsn, envelope);
         }
         self.counters.delivered += 1;
-        self.pace.unsaid += 1;
+        self.pace.unreported += 1;
         self.pace.quiet = 0;
         out.deliver(delivery);
     }
 
     fn append(&mut self, record: Record, out: &mut impl Sink<Self>) -> Lsn {
         let lsn = out.append(record);
-        assert!(lsn > self.log.last_append, "log sequence numbers rise");
+        assert!(lsn > self.log.last_append, "log sequence numbers increase");
         self.log.last_append = lsn;
         lsn
     }
 
-    fn keep_log_short(&mut self, out: &mut impl Sink<Self>) {
+    /// Asks the host for a checkpoint if one is due, and releases the records that neither recovery nor the
+    /// store needs.
+    fn flush_checkpoint(&mut self, out: &mut impl Sink<Self>) {
         let long = self.log.bytes_since_checkpoint >= self.config.checkpoint_after_bytes;
         let worth_it = self.log.compact_wanted && self.log.last_append > self.log.checkpointed;
         if self.log.pending.is_none() && (long || worth_it) {
@@ -319,7 +348,7 @@ impl<O: Order> Broadcast<O> {
             self.counters.checkpoints += 1;
             out.checkpoint(self.meta());
         }
-        let needed = self.store.first_place().unwrap_or(Lsn(u64::MAX)).min(self.log.checkpointed.next());
+        let needed = self.store.oldest_lsn().unwrap_or(Lsn(u64::MAX)).min(self.log.checkpointed.next());
         if needed > self.log.dropped_before {
             self.log.dropped_before = needed;
             out.drop_log_before(needed);
@@ -340,15 +369,15 @@ impl<O: Order> Broadcast<O> {
     }
 
     fn on_checkpointed(&mut self) {
-        let covers = self.log.pending.take().expect("a checkpoint was asked for");
-        assert!(covers >= self.log.checkpointed, "checkpoints are written in order");
+        let covers = self.log.pending.take().expect("a checkpoint was requested");
+        assert!(covers >= self.log.checkpointed, "checkpoints complete in order");
         self.log.checkpointed = covers;
     }
 }
 
-/// There is no one order in which a read could have a place: any state will do, or none.
+/// Answers stale reads and refuses all others, because there is no total order to place a read in.
 fn on_read<O: Order>(id: RequestId, level: ReadLevel, out: &mut impl Sink<Broadcast<O>>) {
-    // Early: nothing rests on what this member wrote.
+    // Early: the reply does not depend on anything that this member wrote.
     out.reply_early(match level {
         ReadLevel::Stale => Reply::ReadFrom { id, index: 0 },
         ReadLevel::Linearizable | ReadLevel::Lease | ReadLevel::Session { .. } => {
@@ -362,13 +391,13 @@ fn delivery_of(index: u64, stamp_ms: u64, envelope: &Envelope, request: Option<R
     Delivery { index, stamp_ms, seed, command: envelope.to_command(), request }
 }
 
-/// Equal on all members, different for each message.
+/// The random seed of a delivery. It is derived from the dot, so it is the same on all members.
 fn seed_of(dot: Dot) -> u64 {
     let mixed = (dot.replica.0 ^ dot.counter.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ (mixed >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9)
 }
 
-/// Where a stream goes on.
+/// Whether `dot` is the next message to deliver from its stream.
 fn is_next(delivered: &VectorClock, dot: Dot) -> bool {
     if planted(Plant::GapSkipped) {
         return dot.counter > delivered.get(dot.replica);

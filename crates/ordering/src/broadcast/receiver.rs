@@ -1,4 +1,4 @@
-//! Receiving: each message waits for its turn, and is delivered once.
+//! Receiving: each message is buffered until its dependencies are delivered, and then delivered once.
 
 use alloc::vec::Vec;
 
@@ -17,9 +17,9 @@ impl<O: Order> Broadcast<O> {
         context: Context,
         out: &mut impl Sink<Self>,
     ) {
-        assert!(self.joined, "who has no place to begin from takes nothing");
+        assert!(self.joined, "a member accepts data only after joining");
         for envelope in envelopes {
-            // Who sends a message has it, everything before it in its stream, and what it comes after.
+            // The sender holds the message, all earlier ones in its stream, and its dependencies.
             match self.note_sent(from, &envelope) {
                 Ok(()) => self.take(envelope, context, out),
                 refused => self.count_refused(refused),
@@ -28,7 +28,7 @@ impl<O: Order> Broadcast<O> {
         self.release(context, out);
     }
 
-    /// Delivers a message, holds it back, or drops it.
+    /// Delivers, buffers or drops a received message.
     fn take(&mut self, envelope: Envelope, context: Context, out: &mut impl Sink<Self>) {
         let dot = envelope.dot;
         let twice = planted(Plant::DuplicateDelivered) && dot.counter == self.delivered.get(dot.replica);
@@ -37,10 +37,10 @@ impl<O: Order> Broadcast<O> {
         } else if self.is_closed(dot.replica) {
             self.counters.refused_older_incarnation += 1;
         } else if (is_next(&self.delivered, dot) || twice) && self.is_ready(&envelope) {
-            if self.has_room(dot.replica) {
+            if self.has_capacity(dot.replica) {
                 self.deliver(envelope, None, context.wall_ms, out);
-                // What was asked for has come, or the first of it: if more is missing, it is asked for at once.
-                self.pace.news |= self.asked.remove(&dot.replica).is_some();
+                // A requested message arrived, so request any further missing ones at once.
+                self.pace.repair_due |= self.asked.remove(&dot.replica).is_some();
             } else {
                 self.counters.dropped_full += 1;
             }
@@ -51,11 +51,11 @@ impl<O: Order> Broadcast<O> {
 
     fn hold_back(&mut self, envelope: Envelope) {
         let dot = envelope.dot;
-        self.pace.news = true;
+        self.pace.repair_due = true;
         if self.held_back.contains_key(&dot) {
             self.counters.duplicates += 1;
         } else if self.held_back.len() >= self.config.held_back_max {
-            // Whoever sent it has it still.
+            // The sender retains it, so it can be requested again.
             self.counters.dropped_full += 1;
             if self.delivered.is_next(dot) && self.dropped.len() < STREAMS_MAX {
                 self.dropped.insert(dot.replica, Envelope { body: Bytes::new(), ..envelope });
@@ -71,10 +71,10 @@ impl<O: Order> Broadcast<O> {
             }
             self.held_back.insert(dot, envelope);
         }
-        assert!(self.held_back.len() <= self.config.held_back_max, "what waits is bounded");
+        assert!(self.held_back.len() <= self.config.held_back_max, "the hold-back buffer is bounded");
     }
 
-    /// Delivers what has come to its turn.
+    /// Delivers all buffered messages that have become deliverable.
     pub(super) fn release(&mut self, context: Context, out: &mut impl Sink<Self>) {
         let mut changed = true;
         while changed && !self.held_back.is_empty() {
@@ -88,7 +88,7 @@ impl<O: Order> Broadcast<O> {
         let ready = self.dropped.iter().filter(|(_, envelope)| self.is_ready(envelope));
         for replica in ready.map(|(replica, _)| *replica).collect::<Vec<_>>() {
             self.dropped.remove(&replica);
-            self.pace.news |= self.asked.remove(&replica).is_some();
+            self.pace.repair_due |= self.asked.remove(&replica).is_some();
         }
     }
 
@@ -104,12 +104,12 @@ impl<O: Order> Broadcast<O> {
             if !is_next(&self.delivered, dot) || !self.is_ready(envelope) {
                 return changed;
             }
-            if !self.has_room(replica) {
+            if !self.has_capacity(replica) {
                 return changed;
             }
-            let envelope = self.held_back.remove(&dot).expect("it was just seen");
+            let envelope = self.held_back.remove(&dot).expect("the key was just found");
             self.counters.released += 1;
-            self.pace.news |= self.asked.remove(&replica).is_some();
+            self.pace.repair_due |= self.asked.remove(&replica).is_some();
             self.deliver(envelope, None, context.wall_ms, out);
             changed = true;
         }
@@ -121,36 +121,39 @@ impl<O: Order> Broadcast<O> {
         streams
     }
 
-    /// Whether all that a message must come after is there.
+    /// Whether all dependencies of a message are delivered, or never will be.
     fn is_ready(&self, envelope: &Envelope) -> bool {
-        self.earlier_lives_done(envelope.dot.replica)
+        self.earlier_incarnations_done(envelope.dot.replica)
             && O::is_ready(&envelope.after, |dot| self.delivered.contains(dot) || self.is_closed(dot.replica))
     }
 
-    /// A node's messages of an earlier incarnation come before those of a later one: what a member is known to hold of them is waited for.
-    fn earlier_lives_done(&self, replica: ReplicaId) -> bool {
+    /// Whether the earlier incarnations of this stream's node are delivered as far as any peer is known to
+    /// hold them. They precede the first message of a later incarnation.
+    fn earlier_incarnations_done(&self, replica: ReplicaId) -> bool {
         if self.delivered.get(replica) > 0 {
             return true;
         }
         let (node, incarnation) = replica.life();
         let earlier = |holds: ReplicaId| holds.life().0 == node && holds.life().1 < incarnation;
-        // Only members are peers: who left holds nothing that is waited for.
+        // Messages held only by departed or absent members are not awaited.
         let held = self.present().filter_map(|member| self.peers.get(&member)).flat_map(|holds| holds.iter());
         held.filter(|(holds, _)| earlier(*holds)).all(|(holds, last)| self.delivered.get(holds) >= last)
     }
 
-    /// Whether a later incarnation of the same node was delivered: nothing of this one comes any more.
+    /// Whether a later incarnation of the same node has been delivered, which ends this stream.
     pub(super) fn is_closed(&self, replica: ReplicaId) -> bool {
         let (node, incarnation) = replica.life();
         let later = |other: ReplicaId| other.life().0 == node && other.life().1 > incarnation;
         self.delivered.iter().any(|(other, _)| later(other))
     }
 
-    /// What members may lack is kept, and that is bounded: a stream that has too much of it waits.
-    fn has_room(&mut self, replica: ReplicaId) -> bool {
+    /// Whether another message of this stream can be delivered within the stream limit and the limit on
+    /// retained messages.
+    fn has_capacity(&mut self, replica: ReplicaId) -> bool {
         let limit = self.config.window.saturating_mul(2);
         if self.store.count(replica) >= limit {
-            // Who catches up takes what all others hold: none of that need be kept, and no status has to come first.
+            // A member that is catching up receives messages that all peers hold. They can be discarded
+            // without waiting for a status.
             self.forget_held_by_all();
         }
         self.has_stream(replica) && self.store.count(replica) < limit

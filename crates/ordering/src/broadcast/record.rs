@@ -1,4 +1,4 @@
-//! What a member writes, and what a checkpoint says beside the parent's state.
+//! The records that a member writes to the write-ahead log, and the metadata of its checkpoints.
 
 use alloc::vec::Vec;
 
@@ -8,23 +8,25 @@ use keypact_protocol::{DecodeError, Wire};
 use super::message::take_clock;
 use super::{Jump, View};
 use crate::clock::{VectorClock, varint};
-use crate::envelope::{Envelope, nothing_left};
+use crate::envelope::{Envelope, expect_end};
 
-/// A record. Their order is the order of deliveries.
+/// A record in a member's write-ahead log. Records are in delivery order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
-    /// Delivered, own messages too. It is also the copy that is kept for others.
+    /// A message was delivered, whether local or received. The record is also the durable copy that is
+    /// retained for peers.
     Delivered {
-        /// Which delivery of this member, counted from 1.
+        /// The delivery's index at this member, from 1.
         index: u64,
-        /// Its stamp, Unix milliseconds.
+        /// The delivery's timestamp, in Unix milliseconds.
         stamp_ms: u64,
-        /// What.
+        /// The delivered message.
         envelope: Envelope,
     },
-    /// It began anew. A checkpoint may cover deliveries after it, so it says itself after which it was.
+    /// The member skipped ahead. The record names the preceding delivery, because a checkpoint may also cover
+    /// later ones.
     Jumped(Jump),
-    /// The group is now this.
+    /// The member adopted this view.
     View(View),
 }
 
@@ -58,7 +60,7 @@ impl Wire for Record {
             0 => {
                 let (index, stamp_ms) = (varint::take(&mut bytes)?, varint::take(&mut bytes)?);
                 if index == 0 {
-                    return Err(DecodeError::new("a delivery counted from 1"));
+                    return Err(DecodeError::new("a delivery index above 0"));
                 }
                 Record::Delivered { index, stamp_ms, envelope: Envelope::take(&mut bytes)? }
             }
@@ -66,12 +68,12 @@ impl Wire for Record {
             2 => Record::View(View::take(&mut bytes)?),
             _ => return Err(DecodeError::new("a kind of broadcast record")),
         };
-        nothing_left(&bytes)?;
+        expect_end(&bytes)?;
         Ok(record)
     }
 }
 
-/// The protocol's words in a checkpoint.
+/// The protocol state stored as a checkpoint's metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Meta {
     pub(super) index: u64,
@@ -95,7 +97,7 @@ impl Wire for Meta {
         let joined = match if bytes.is_empty() { 2 } else { bytes.split_to(1)[0] } {
             0 => false,
             1 => true,
-            _ => return Err(DecodeError::new("whether it has joined")),
+            _ => return Err(DecodeError::new("a `joined` flag of 0 or 1")),
         };
         let meta = Meta {
             index,
@@ -104,7 +106,7 @@ impl Wire for Meta {
             delivered: take_clock(&mut bytes)?,
             view: View::take(&mut bytes)?,
         };
-        nothing_left(&bytes)?;
+        expect_end(&bytes)?;
         Ok(meta)
     }
 }

@@ -1,4 +1,4 @@
-//! From checkpoint and log back to a member.
+//! Recovery from the checkpoint and the write-ahead log.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,7 +13,8 @@ use super::streams::check_union;
 use super::{Broadcast, Config, Counters, Log, Order, Pace, Record, View, delivery_of};
 use crate::clock::{ReplicaId, VectorClock};
 
-/// A member on its way back.
+/// A [`Broadcast`] member during recovery. Replay its records with [`Recover::replay`], then call
+/// [`Recover::finish`].
 #[derive(Debug)]
 pub struct Recovering<O: Order> {
     member: Broadcast<O>,
@@ -22,12 +23,10 @@ pub struct Recovering<O: Order> {
 impl<O: Order> Recovering<O> {
     pub(super) fn begin(config: Config, checkpoint: Option<Bytes>) -> Result<Recovering<O>, RecoveryError> {
         let refused = |what| RecoveryError { what, lsn: Lsn::ZERO };
-        config.validate().map_err(|_| refused("a configuration that can't work"))?;
+        config.validate().map_err(|_| refused("an invalid configuration"))?;
         let me = ReplicaId::of_life(config.id, config.incarnation).expect("the configuration was checked");
         let meta = match checkpoint {
-            Some(meta) => {
-                Meta::decode(meta).map_err(|_| refused("a checkpoint's meta of another protocol"))?
-            }
+            Some(meta) => Meta::decode(meta).map_err(|_| refused("invalid broadcast checkpoint metadata"))?,
             None => Meta {
                 index: 0,
                 stamp_ms: 0,
@@ -62,7 +61,7 @@ impl<O: Order> Recovering<O> {
             dropped: BTreeMap::new(),
             gone: BTreeMap::new(),
             log,
-            again: Vec::new(),
+            redeliveries: Vec::new(),
             pace: Pace::default(),
             jump: None,
             counters: Counters::default(),
@@ -73,19 +72,19 @@ impl<O: Order> Recovering<O> {
 }
 
 fn too_many_streams(lsn: Lsn) -> RecoveryError {
-    RecoveryError { what: "more streams than a member knows", lsn }
+    RecoveryError { what: "too many streams", lsn }
 }
 
 impl<O: Order> Recover<Broadcast<O>> for Recovering<O> {
     fn replay(&mut self, lsn: Lsn, record: Record) -> Result<(), RecoveryError> {
         let member = &mut self.member;
         if lsn <= member.log.last_append {
-            return Err(RecoveryError { what: "a record before the one before it", lsn });
+            return Err(RecoveryError { what: "a log sequence number that does not increase", lsn });
         }
         member.log.last_append = lsn;
         match record {
             Record::Delivered { index, stamp_ms, envelope } => {
-                let uncounted = RecoveryError { what: "a delivery counted from 1", lsn };
+                let uncounted = RecoveryError { what: "a delivery index above 0", lsn };
                 let before = index.checked_sub(1).ok_or(uncounted)?;
                 if before > member.index {
                     return Err(RecoveryError { what: "a delivery after a gap", lsn });
@@ -97,7 +96,7 @@ impl<O: Order> Recover<Broadcast<O>> for Recovering<O> {
                     member.index = index;
                     member.stamp_ms = stamp_ms;
                     member.delivered.observe(envelope.dot);
-                    member.again.push(delivery_of(index, stamp_ms, &envelope, None));
+                    member.redeliveries.push(delivery_of(index, stamp_ms, &envelope, None));
                 }
                 member.log.bytes_since_checkpoint += envelope.encoded_len();
                 member.store.insert(lsn, envelope);
@@ -109,7 +108,7 @@ impl<O: Order> Recover<Broadcast<O>> for Recovering<O> {
                 check_union(&member.delivered, &jump.to).map_err(|_| too_many_streams(lsn))?;
                 member.delivered.merge(&jump.to);
                 member.joined = true;
-                // Not where this life is: a checkpoint may cover what was delivered after it.
+                // Keep the recorded index: the checkpoint may cover deliveries after the jump.
                 member.jump = Some(jump);
             }
             Record::View(view) => {
@@ -127,7 +126,7 @@ impl<O: Order> Recover<Broadcast<O>> for Recovering<O> {
         if planted(Plant::SequenceRestarts) {
             member.own = 0;
         }
-        assert!(member.own <= member.delivered.get(member.me), "own messages are delivered first");
+        assert!(member.own <= member.delivered.get(member.me), "local messages are delivered first");
         member
     }
 }

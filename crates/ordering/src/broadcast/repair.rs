@@ -1,4 +1,4 @@
-//! Repair: members tell what they hold; who lacks something asks one that has it; what all hold is forgotten.
+//! Repair by anti-entropy: members report what they hold, request what they lack, and discard what all hold.
 
 use alloc::vec::Vec;
 
@@ -9,9 +9,9 @@ use super::{Body, Broadcast, MEMBERS_MAX, Order, STREAMS_MAX, Timer, TooManyStre
 use crate::clock::{Dot, ReplicaId, VectorClock};
 use crate::envelope::Envelope;
 
-/// A quiet group speaks 2^4 times as rarely.
+/// An idle group's status interval is `status_ms` shifted left by this.
 const QUIET_SHIFT_MAX: u32 = 4;
-/// Messages asked for at a time.
+/// The maximum number of messages in one request.
 const WANT_MAX: u64 = 1_024;
 
 impl<O: Order> Broadcast<O> {
@@ -19,7 +19,7 @@ impl<O: Order> Broadcast<O> {
         self.pace.round += 1;
         self.pace.quiet = (self.pace.quiet + 1).min(QUIET_SHIFT_MAX);
         if self.joined {
-            self.say_status(out);
+            self.send_status(out);
             self.forget_held_by_all();
             self.ask_for_missing(context.now_ns, out);
         } else {
@@ -33,19 +33,19 @@ impl<O: Order> Broadcast<O> {
         out.set_timer(Timer::Status, now_ns.saturating_add(interval_ms.saturating_mul(1_000_000)));
     }
 
-    pub(super) fn say_status(&mut self, out: &mut impl Sink<Self>) {
-        self.pace.unsaid = 0;
+    pub(super) fn send_status(&mut self, out: &mut impl Sink<Self>) {
+        self.pace.unreported = 0;
         if !self.joined || !self.is_member() {
             return;
         }
         for to in self.others() {
-            // Not early: what is said to be held must be durable, since others forget it then.
+            // Not early: peers discard messages on the strength of this status, so it must be durable.
             out.send(to, Body::Status { view: self.view.number, holds: self.delivered.clone() });
         }
     }
 
     pub(super) fn on_status(&mut self, from: NodeId, holds: &VectorClock) -> Result<(), TooManyStreams> {
-        assert!(from != self.config.id, "nobody tells itself");
+        assert!(from != self.config.id, "a status comes from a peer");
         if !self.peers.entry(from).or_default().contains_all(holds) {
             // A member that lacked a message may have received it since.
             for (replica, (counter, members)) in &mut self.gone {
@@ -56,12 +56,12 @@ impl<O: Order> Broadcast<O> {
             self.note_held(from, holds)?;
             self.pace.quiet = 0;
         }
-        self.pace.news = true;
+        self.pace.repair_due = true;
         self.forget_held_by_all();
         Ok(())
     }
 
-    /// Up to which message of a stream every other member of the view holds it, as far as known.
+    /// The sequence number up to which every peer is known to hold a stream.
     pub(super) fn held_by_all(&self, replica: ReplicaId) -> u64 {
         let held = self.others().map(|member| self.held_by(member, replica));
         if planted(Plant::ForgottenTooEarly) {
@@ -73,12 +73,12 @@ impl<O: Order> Broadcast<O> {
     fn held_by(&self, member: NodeId, replica: ReplicaId) -> u64 {
         let Some(holds) = self.peers.get(&member) else { return 0 };
         let (node, incarnation) = replica.life();
-        // Who has gone on to a later incarnation takes nothing of an earlier one any more.
+        // A member that has moved to a later incarnation accepts no more of the earlier one.
         let closed = holds.iter().any(|(other, _)| other.life().0 == node && other.life().1 > incarnation);
         if closed { u64::MAX } else { holds.get(replica) }
     }
 
-    /// Drops what all members hold.
+    /// Discards the retained messages that every peer holds.
     pub(super) fn forget_held_by_all(&mut self) {
         if !self.is_member() {
             return;
@@ -89,9 +89,10 @@ impl<O: Order> Broadcast<O> {
         }
     }
 
-    /// Asks for what some member holds and this one lacks: each stream from one member, and not again before it could have come.
+    /// Requests the messages that a peer holds and this member lacks. Each stream is requested from one peer,
+    /// and not again before the resend timeout.
     pub(super) fn ask_for_missing(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
-        assert!(self.joined, "who has no place to begin from lacks nothing");
+        assert!(self.joined, "a member repairs only after joining");
         if !self.is_member() {
             return;
         }
@@ -99,38 +100,40 @@ impl<O: Order> Broadcast<O> {
         if members.is_empty() {
             return;
         }
-        // Not always the same one first: it may be gone.
+        // Rotate the first peer, which may be down.
         let turn = (self.pace.asked % members.len() as u64) as usize;
         members.rotate_left(turn);
         let asked_before = self.counters.asked;
         for member in members {
             for (replica, last) in self.missing_from(member) {
                 let asked = self.asked.get(&replica).copied();
-                if self.said_gone(member, replica) {
+                if self.reported_gone(member, replica) {
                     continue;
                 }
                 if asked.is_some_and(|at_ns| now_ns < at_ns.saturating_add(self.config.resend_ns())) {
                     continue;
                 }
                 let first = self.delivered.get(replica) + 1;
-                assert!(first <= last, "only what is missing is asked for");
+                assert!(first <= last, "only missing messages are requested");
                 self.asked.insert(replica, now_ns);
                 self.counters.asked += 1;
                 let last = last.min(first + WANT_MAX - 1);
-                // Early: asking promises nothing. What was delivered and not yet durable comes twice after a crash.
+                // Early: a request makes no claim about the disk. Deliveries that a crash undoes are
+                // requested again.
                 out.send_early(member, Body::Want { replica, first, last });
             }
         }
         self.pace.asked += u64::from(self.counters.asked > asked_before);
     }
 
-    /// Whether a member said that it has dropped the first message that is missing of a stream.
-    fn said_gone(&self, member: NodeId, replica: ReplicaId) -> bool {
+    /// Whether `member` reported that it lacks the first missing message of a stream.
+    fn reported_gone(&self, member: NodeId, replica: ReplicaId) -> bool {
         let Some((counter, members)) = self.gone.get(&replica) else { return false };
         *counter == self.delivered.get(replica) + 1 && members.contains(&member)
     }
 
-    /// Notes that a member does not have what is missing here. If no other member has it: what one of those holds that once had it.
+    /// Records that `member` cannot supply the missing message `dot`. Once all peers have reported that,
+    /// returns the clock of one that has passed the message, to skip ahead to.
     pub(super) fn note_gone(
         &mut self,
         member: NodeId,
@@ -146,18 +149,19 @@ impl<O: Order> Broadcast<O> {
         if !noted.1.contains(&member) {
             noted.1.push(member);
         }
-        assert!(noted.1.len() < MEMBERS_MAX, "only other members are noted");
+        assert!(noted.1.len() < MEMBERS_MAX, "only peers are recorded");
         self.asked.remove(&dot.replica);
-        self.pace.news = true;
-        if !self.present().all(|member| self.said_gone(member, dot.replica)) {
+        self.pace.repair_due = true;
+        if !self.present().all(|member| self.reported_gone(member, dot.replica)) {
             return Ok(None);
         }
         let mut others = self.present().filter_map(|member| self.peers.get(&member));
         Ok(others.find(|holds| holds.contains(dot)).cloned())
     }
 
-    /// Streams of which a member holds more, with the last message to ask for: up to the first that is held back here. And what somebody
-    /// has no more, of which everybody is asked.
+    /// The streams to request from `member`, each with the last sequence number to request, which stops
+    /// before the first buffered message. A message that some peer reported gone is requested from all the
+    /// others.
     fn missing_from(&self, member: NodeId) -> Vec<(ReplicaId, u64)> {
         let none = VectorClock::new();
         let holds = self.peers.get(&member).unwrap_or(&none);
@@ -186,11 +190,14 @@ impl<O: Order> Broadcast<O> {
     ) {
         let run: Vec<Envelope> = self.store.run(replica, first, last).cloned().collect();
         if let Some(envelopes) = batches(&run, self.config.max_batch_bytes).next() {
-            assert!(envelopes[0].dot == Dot::new(replica, first), "it begins with what was asked for");
+            assert!(
+                envelopes[0].dot == Dot::new(replica, first),
+                "the reply starts at the requested message"
+            );
             self.counters.repaired += envelopes.len() as u64;
             return out.send(from, Body::Data { envelopes: envelopes.to_vec() });
         }
-        // All members held it, or it was jumped over, or it was never here.
+        // The message was discarded, skipped or never received.
         self.counters.gone += 1;
         out.send(from, Body::Gone { replica, counter: first, holds: self.delivered.clone() });
     }

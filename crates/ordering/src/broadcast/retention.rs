@@ -1,4 +1,5 @@
-//! Running a group without agreed views: each member bounds what it keeps, and decides alone whom to wait for.
+//! Running a group without agreed views: each member bounds what it retains, and decides on its own which
+//! peers to wait for.
 //!
 //! A member that needs a discarded message skips ahead, which [`Broadcast::gaps`] reports. So an absent member never blocks a sender.
 
@@ -15,7 +16,7 @@ impl<O: Order> Broadcast<O> {
     /// Call it after every recovery, and do not combine it with [`Body::View`](super::Body::View).
     ///
     /// # Panics
-    /// As [`View::new`].
+    /// If [`View::is_sound`] rejects `members`.
     pub fn set_members(&mut self, members: Vec<NodeId>, absent: Vec<NodeId>, out: &mut impl Sink<Self>) {
         if members == self.view.members && absent == self.absent {
             return;
@@ -25,10 +26,11 @@ impl<O: Order> Broadcast<O> {
         (self.view, self.absent) = (view, absent);
         self.asked.clear();
         self.gone.clear();
-        self.pace.news = true;
-        self.say_status(out);
+        self.pace.repair_due = true;
+        self.send_status(out);
     }
 
+    /// The peers that repair waits for: all that are not marked absent.
     pub(super) fn present(&self) -> impl Iterator<Item = NodeId> {
         self.others().filter(|member| !self.absent.contains(member))
     }
@@ -42,16 +44,17 @@ impl<O: Order> Broadcast<O> {
         }
     }
 
-    /// The memory taken by messages kept for other members.
+    /// An estimate of the memory used by messages retained for peers, in bytes.
     #[must_use]
     pub fn kept_bytes(&self) -> usize {
         self.store.bytes()
     }
 
-    /// A checkpoint for `begin`, and the oldest earlier record that recovery needs with it. For a parent without state of its own.
+    /// Checkpoint metadata to pass to `begin`, and the LSN of the oldest retained message, from which
+    /// recovery must still replay the log. For a host that has no state of its own.
     #[must_use]
     pub fn checkpoint(&self) -> (Bytes, Option<Lsn>) {
-        (self.meta(), self.store.first_place())
+        (self.meta(), self.store.oldest_lsn())
     }
 
     /// Whether each message in `clock` was delivered here, or never will be.
@@ -62,13 +65,15 @@ impl<O: Order> Broadcast<O> {
             .all(|(replica, counter)| self.delivered.get(replica) >= counter || self.is_closed(replica))
     }
 
-    /// Whether every member that is not absent has been heard, and holds nothing that is still to be delivered here.
+    /// Whether every peer that is not absent has reported its clock, and holds nothing that is still to be
+    /// delivered here.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         self.present().all(|member| self.peers.get(&member).is_some_and(|holds| self.covers(holds)))
     }
 
-    /// Rises when this member skips ahead, or learns of a message that it will never deliver because the sender's disk was replaced.
+    /// A count of delivery gaps. It increases when this member skips ahead, or learns of a message that it
+    /// will never deliver because the sender's disk was replaced.
     #[must_use]
     pub fn gaps(&self) -> u64 {
         if self.delivered.iter().all(|(replica, _)| replica.life().1.0 <= 1) {

@@ -1,4 +1,4 @@
-//! Broadcasting: a message gets the next place in the own stream, and is pushed to all members.
+//! Sending: a broadcast gets the next sequence number in the local stream, and is pushed to all members.
 
 use alloc::vec::Vec;
 
@@ -29,7 +29,7 @@ impl<O: Order> Broadcast<O> {
         let envelope = Envelope { dot, after, body };
         self.fresh.push(envelope.clone());
         self.deliver(envelope, Some(id), context.wall_ms, out);
-        assert!(self.own <= self.delivered.get(self.me), "it is delivered here first");
+        assert!(self.own <= self.delivered.get(self.me), "a message is delivered locally first");
     }
 
     fn reason_to_refuse(&mut self, command: &Draft) -> Option<Refusal> {
@@ -39,18 +39,18 @@ impl<O: Order> Broadcast<O> {
         if command.command_len() > self.config.max_body_bytes {
             return Some(Refusal::TooLarge);
         }
-        // A welcome may have said any number of the own stream.
+        // A welcome can set the local stream's counter to any value.
         if self.own >= COUNTER_MAX || !self.has_stream(self.me) {
             return Some(Refusal::Overloaded);
         }
         if self.store.count(self.me) >= self.config.window {
-            // Some may be known to be held by what came since.
+            // Messages received since the last status may show that peers hold more.
             self.forget_held_by_all();
         }
         (self.store.count(self.me) >= self.config.window).then_some(Refusal::Overloaded)
     }
 
-    /// Sends what was broadcast since the last flush.
+    /// Sends the local broadcasts since the last flush to all peers.
     pub(super) fn push_fresh(&mut self, out: &mut impl Sink<Self>) {
         if self.fresh.is_empty() {
             return;
@@ -60,14 +60,15 @@ impl<O: Order> Broadcast<O> {
         for batch in batches(&fresh, self.config.max_batch_bytes) {
             assert!(!batch.is_empty(), "every batch has a message");
             for &to in &others {
-                // Not early: a message that was sent and then lost here would leave its number to another one.
+                // Not early: if a sent message were lost in a crash here, its sequence number would be
+                // reused.
                 out.send(to, Body::Data { envelopes: batch.to_vec() });
             }
         }
     }
 }
 
-/// Cuts messages into batches of at most so many bytes; each has at least one.
+/// Splits `envelopes` into batches of at most `max_bytes`. A larger envelope forms its own batch.
 pub(super) fn batches(envelopes: &[Envelope], max_bytes: usize) -> impl Iterator<Item = &[Envelope]> {
     let mut rest = envelopes;
     core::iter::from_fn(move || {

@@ -1,113 +1,114 @@
-//! What others may see of a member.
+//! Read-only access to a member's state.
 
 use keypact_protocol::NodeId;
 
 use super::{Broadcast, Jump, Order, View};
 use crate::clock::{Dot, ReplicaId, VectorClock};
 
-/// What a member did in this life. For metrics, and to see that tests reach what they should.
+/// Counts of events since the member started, for metrics and test coverage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
-    /// Messages delivered, own ones too.
+    /// Messages delivered, including this member's own.
     pub delivered: u64,
-    /// Broadcasts refused.
+    /// Local broadcasts refused.
     pub refused: u64,
-    /// Messages that were there before.
+    /// Received messages that were already delivered or buffered.
     pub duplicates: u64,
-    /// Messages held back because one before them in their stream was missing.
+    /// Messages buffered because an earlier message of their stream was missing.
     pub held_back_for_gap: u64,
-    /// Messages held back because one of another stream was missing.
+    /// Messages buffered because a dependency in another stream was missing.
     pub held_back_for_others: u64,
-    /// Messages delivered after they were held back.
+    /// Buffered messages that were later delivered.
     pub released: u64,
-    /// Messages dropped because too many waited, or too many were kept.
+    /// Received messages dropped because the hold-back buffer or the store of retained messages was full.
     pub dropped_full: u64,
-    /// Messages of an incarnation that a later one has ended.
+    /// Messages ignored because a later incarnation of their sender had already been delivered.
     pub refused_older_incarnation: u64,
-    /// Questions for what was missing.
+    /// Requests sent for missing messages.
     pub asked: u64,
-    /// Messages sent because somebody asked.
+    /// Messages sent in answer to requests.
     pub repaired: u64,
-    /// Questions for what all members had held.
+    /// Requests that this member could not serve, and answered with `Gone`.
     pub gone: u64,
-    /// Newcomers told where to begin.
+    /// Join requests answered.
     pub welcomed: u64,
-    /// Times that it began, or began anew, where another member was.
+    /// Times that this member skipped ahead to another member's clock, including on joining.
     pub jumps: u64,
-    /// Views taken over.
+    /// Views adopted.
     pub views: u64,
-    /// Views of a number that was given to another one.
+    /// Views ignored because they differ from the current view but have the same number.
     pub refused_views: u64,
-    /// Messages refused because of the limit of streams ([`super::TooManyStreams`]).
+    /// Messages ignored because they would exceed the stream limit ([`super::TooManyStreams`]).
     pub refused_streams: u64,
-    /// Messages from who is not in the view, or while this member is not.
+    /// Messages ignored because the sender or this member is not in the view.
     pub refused_strangers: u64,
-    /// Checkpoints asked for.
+    /// Checkpoints requested from the host.
     pub checkpoints: u64,
 }
 
 impl<O: Order> Broadcast<O> {
-    /// The name of the own stream.
+    /// The ID of this member's stream, which appears in the dots of its messages.
     #[must_use]
     pub fn replica(&self) -> ReplicaId {
         self.me
     }
 
-    /// What was delivered here or jumped over, of each stream from its beginning.
+    /// The prefix of each stream that this member has delivered or skipped.
     #[must_use]
     pub fn delivered(&self) -> &VectorClock {
         &self.delivered
     }
 
-    /// How many messages were delivered here, in all lives.
+    /// The index of the latest delivery: the number of messages delivered here, including before restarts.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// The group as this member knows it.
+    /// The latest view that this member knows.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// Whether it has a place to begin from.
+    /// Whether this member has a starting clock: it is a founder, or an existing member has welcomed it.
     #[must_use]
     pub fn has_joined(&self) -> bool {
         self.joined
     }
 
-    /// The last time that it began anew, as far as its log goes back.
+    /// The most recent time that this member skipped ahead, if any. A restart forgets a jump whose record was
+    /// dropped from the log.
     #[must_use]
     pub fn last_jump(&self) -> Option<&Jump> {
         self.jump.as_ref()
     }
 
-    /// Messages that wait for others.
+    /// The number of received messages that are buffered until their dependencies are delivered.
     #[must_use]
     pub fn held_back(&self) -> usize {
         self.held_back.len()
     }
 
-    /// Messages kept for others.
+    /// The number of delivered messages retained for peers that may lack them.
     #[must_use]
     pub fn kept(&self) -> usize {
         self.store.len()
     }
 
-    /// Whether this message is kept for others.
+    /// Whether the message `dot` is retained for peers.
     #[must_use]
     pub fn keeps(&self, dot: Dot) -> bool {
         self.store.get(dot).is_some()
     }
 
-    /// What a member is known to hold.
+    /// The messages that the peer `member` is known to hold, or `None` if nothing is known about it.
     #[must_use]
     pub fn known_of(&self, member: NodeId) -> Option<&VectorClock> {
         self.peers.get(&member)
     }
 
-    /// What it did in this life.
+    /// Counts of events since the member started.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.counters

@@ -1,4 +1,4 @@
-//! Messages that were delivered here, kept for those who may lack them.
+//! Delivered messages, retained for peers that may lack them.
 
 use alloc::collections::BTreeMap;
 
@@ -7,31 +7,31 @@ use keypact_protocol::Lsn;
 use crate::clock::{Dot, ReplicaId};
 use crate::envelope::Envelope;
 
-/// Kept messages by name, each with its place in the log.
+/// The retained messages, indexed by dot and by LSN.
 #[derive(Debug, Default)]
 pub(super) struct Store {
     kept: BTreeMap<Dot, (Lsn, Envelope)>,
-    places: BTreeMap<Lsn, Dot>,
+    by_lsn: BTreeMap<Lsn, Dot>,
     bytes: usize,
-    /// How many are kept of each stream.
+    /// The number of retained messages in each stream.
     counts: BTreeMap<ReplicaId, u64>,
 }
 
-/// An estimate of a kept message's memory, the maps' share included.
+/// An estimate of a retained message's memory in bytes, including the maps' overhead.
 fn weight(envelope: &Envelope) -> usize {
     envelope.body.len() + 16 * envelope.after.len() + 256
 }
 
 impl Store {
     pub(super) fn insert(&mut self, lsn: Lsn, envelope: Envelope) {
-        assert!(lsn > Lsn::ZERO, "what is kept stands in the log");
-        self.places.insert(lsn, envelope.dot);
+        assert!(lsn > Lsn::ZERO, "a retained message is logged");
+        self.by_lsn.insert(lsn, envelope.dot);
         self.bytes += weight(&envelope);
         let dot = envelope.dot;
         match self.kept.insert(dot, (lsn, envelope)) {
             Some((before, replaced)) => {
                 self.bytes -= weight(&replaced);
-                self.places.remove(&before);
+                self.by_lsn.remove(&before);
             }
             None => *self.counts.entry(dot.replica).or_default() += 1,
         }
@@ -41,24 +41,24 @@ impl Store {
         self.kept.get(&dot).map(|(_, envelope)| envelope)
     }
 
-    /// Messages of one stream from `first` to `last`, as long as none is missing between them.
+    /// The retained messages of one stream from `first` up to `last` or the first gap.
     pub(super) fn run(&self, replica: ReplicaId, first: u64, last: u64) -> impl Iterator<Item = &Envelope> {
-        assert!((1..=last).contains(&first), "a range has a first and a last");
+        assert!((1..=last).contains(&first), "the range is not empty");
         let dots = Dot::new(replica, first)..=Dot::new(replica, last);
         let run = self.kept.range(dots).zip(first..);
         run.take_while(|((dot, _), counter)| dot.counter == *counter).map(|((_, (_, envelope)), _)| envelope)
     }
 
-    /// Forgets a stream's messages up to `last`. O(n log n) in how many these are.
+    /// Discards a stream's messages up to `last`. O(log n) per message.
     pub(super) fn forget(&mut self, replica: ReplicaId, last: u64) {
         while let Some((&dot, _)) = self.kept.range(Dot::new(replica, 1)..).next()
             && dot.replica == replica
             && dot.counter <= last
         {
-            let (lsn, envelope) = self.kept.remove(&dot).expect("it was just seen");
+            let (lsn, envelope) = self.kept.remove(&dot).expect("the key was just found");
             self.bytes -= weight(&envelope);
-            assert!(self.places.remove(&lsn).is_some(), "every kept message has its place");
-            let count = self.counts.get_mut(&replica).expect("what is kept is counted");
+            assert!(self.by_lsn.remove(&lsn).is_some(), "every retained message has an LSN");
+            let count = self.counts.get_mut(&replica).expect("retained messages are counted");
             *count -= 1;
             if *count == 0 {
                 self.counts.remove(&replica);
@@ -66,23 +66,23 @@ impl Store {
         }
     }
 
-    /// Streams of which something is kept.
+    /// The streams that have retained messages.
     pub(super) fn replicas(&self) -> impl Iterator<Item = ReplicaId> {
         self.counts.keys().copied()
     }
 
-    /// How many of one stream are kept.
+    /// The number of retained messages in one stream.
     pub(super) fn count(&self, replica: ReplicaId) -> u64 {
         self.counts.get(&replica).copied().unwrap_or(0)
     }
 
-    /// The oldest record that is needed for a kept message.
-    pub(super) fn first_place(&self) -> Option<Lsn> {
+    /// The LSN of the oldest retained message.
+    pub(super) fn oldest_lsn(&self) -> Option<Lsn> {
         self.oldest().map(|(lsn, _)| lsn)
     }
 
     pub(super) fn oldest(&self) -> Option<(Lsn, Dot)> {
-        self.places.first_key_value().map(|(lsn, dot)| (*lsn, *dot))
+        self.by_lsn.first_key_value().map(|(lsn, dot)| (*lsn, *dot))
     }
 
     pub(super) fn bytes(&self) -> usize {

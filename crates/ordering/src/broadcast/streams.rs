@@ -1,4 +1,4 @@
-//! The limit of streams: what a member counts, for itself and of others, never has more of them than [`STREAMS_MAX`].
+//! The stream limit: no clock that a member keeps, for itself or a peer, exceeds [`STREAMS_MAX`] entries.
 
 use core::fmt;
 
@@ -8,7 +8,7 @@ use super::{Broadcast, Order, STREAMS_MAX};
 use crate::clock::{ReplicaId, VectorClock};
 use crate::envelope::Envelope;
 
-/// What was said has, with what is known, more than [`STREAMS_MAX`] streams. The clock that it should have gone into is unchanged.
+/// Merging a received clock would exceed [`STREAMS_MAX`] streams. The local clock is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TooManyStreams;
 
@@ -20,31 +20,32 @@ impl fmt::Display for TooManyStreams {
 
 impl core::error::Error for TooManyStreams {}
 
-/// Whether a clock may take in another one. The exact count only if the sum of both is too large: most often it is not.
+/// Checks that the union of two clocks is within the limit. It counts exactly only if the sum of their
+/// lengths exceeds the limit, which is rare.
 pub(super) fn check_union(clock: &VectorClock, other: &VectorClock) -> Result<(), TooManyStreams> {
     let fits = clock.len() + other.len() <= STREAMS_MAX || clock.merged_len(other) <= STREAMS_MAX;
     if fits { Ok(()) } else { Err(TooManyStreams) }
 }
 
 impl<O: Order> Broadcast<O> {
-    /// Whether the stream is known, or can become so.
+    /// Whether the stream is already tracked, or can be added within the limit.
     pub(super) fn has_stream(&self, replica: ReplicaId) -> bool {
         self.delivered.get(replica) > 0 || self.delivered.len() < STREAMS_MAX
     }
 
-    /// Notes that a member holds these, too. A member's own clock is within the limit and only grows, so one that keeps the rules is never
-    /// refused.
+    /// Records that `member` holds the messages in `holds`. A member's own clock is within the limit and only
+    /// grows, so a correct peer is never refused.
     pub(super) fn note_held(&mut self, member: NodeId, holds: &VectorClock) -> Result<(), TooManyStreams> {
         let known = self.peers.entry(member).or_default();
         check_union(known, holds)?;
         known.merge(holds);
-        assert!(known.len() <= STREAMS_MAX, "what is known of a member is bounded");
+        assert!(known.len() <= STREAMS_MAX, "a peer's clock is bounded");
         Ok(())
     }
 
-    /// Notes that a member holds a message, and with it what that comes after.
+    /// Records that `member` holds a message, and therefore its dependencies too.
     pub(super) fn note_sent(&mut self, member: NodeId, envelope: &Envelope) -> Result<(), TooManyStreams> {
-        assert!(envelope.after.get(envelope.dot.replica) == 0, "the dot counts the sender's own messages");
+        assert!(envelope.after.get(envelope.dot.replica) == 0, "dependencies exclude the sender's stream");
         let known = self.peers.entry(member).or_default();
         let own = usize::from(known.get(envelope.dot.replica) == 0);
         let bound = known.len() + envelope.after.len() + own;

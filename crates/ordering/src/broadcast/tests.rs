@@ -1,4 +1,4 @@
-//! Bytes from outside, limits, and recovery; stories stand in `interaction/`.
+//! Unit tests of decoding, limits and recovery. Scripted tests are in `interaction/`.
 
 extern crate std;
 
@@ -83,18 +83,18 @@ fn encoded(value: &impl Wire) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn messages_and_records_come_back(body in body(), record in record()) {
+    fn messages_and_records_round_trip(body in body(), record in record()) {
         prop_assert_eq!(Body::decode(Bytes::from(encoded(&body))), Ok(body));
         prop_assert_eq!(Record::decode(Bytes::from(encoded(&record))), Ok(record));
     }
 
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..60), body in body(), flip in any::<(u8, u8)>()) {
+    fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..60), body in body(), flip in any::<(u8, u8)>()) {
         let _ = Body::decode(Bytes::from(bytes.clone()));
         let _ = Record::decode(Bytes::from(bytes.clone()));
         let _ = Meta::decode(Bytes::from(bytes.clone()));
         let _ = Envelope::decode(Bytes::from(bytes));
-        // Nearly right is harder to refuse.
+        // An almost valid encoding is harder to reject.
         let mut near = encoded(&body);
         let at = usize::from(flip.0) % near.len();
         near[at] = flip.1;
@@ -105,7 +105,7 @@ proptest! {
 }
 
 #[test]
-fn settings_that_cant_work_are_named() {
+fn invalid_configurations_are_rejected() {
     let good = || Config::new(NodeId(1), vec![NodeId(1), NodeId(2)]);
     assert_eq!(good().validate(), Ok(()));
     let with = |change: fn(&mut Config)| {
@@ -123,7 +123,7 @@ fn settings_that_cant_work_are_named() {
 }
 
 #[test]
-fn recovery_refuses_what_no_log_has() {
+fn corrupt_logs_are_rejected() {
     let config = || Config::new(NodeId(1), vec![NodeId(1)]);
     let delivered = |index| {
         let dot = Dot::new(ReplicaId::of_life(NodeId(1), Incarnation(1)).expect("it fits"), index);
@@ -134,9 +134,9 @@ fn recovery_refuses_what_no_log_has() {
     recovery.replay(Lsn(1), delivered(1)).expect("the first");
     let gap = recovery.replay(Lsn(2), delivered(3)).expect_err("the second is missing");
     assert_eq!(gap.what, "a delivery after a gap");
-    let backwards = recovery.replay(Lsn(1), delivered(2)).expect_err("the log goes back");
-    assert_eq!(backwards.what, "a record before the one before it");
-    assert!(Fifo::begin(config(), Some(Bytes::from_static(&[9, 9])), 1).is_err(), "no meta of ours");
+    let backwards = recovery.replay(Lsn(1), delivered(2)).expect_err("the LSN decreases");
+    assert_eq!(backwards.what, "a log sequence number that does not increase");
+    assert!(Fifo::begin(config(), Some(Bytes::from_static(&[9, 9])), 1).is_err(), "the metadata is invalid");
     let member = recovery.finish();
     assert_eq!((member.index(), member.delivered().get(member.replica())), (1, 1));
 }

@@ -1,41 +1,45 @@
-//! Causal order: no member delivers a message before the messages that its sender had delivered when it sent it.
+//! Causal broadcast: a message is delivered only after every message that its sender had delivered before
+//! sending it.
 //!
-//! *What it guarantees.* FIFO order ([`crate::fifo`]), and more: if a message was sent by who had delivered another one, everyone delivers
-//! the other one first. An answer never comes before its question. Concurrent messages come in any order.
+//! Causal order includes FIFO order ([`crate::fifo`]). A reply is never delivered before the message that it
+//! answers. Concurrent messages may be delivered in any order.
 //!
-//! *How.* Each message carries the vector clock of what its sender had delivered. A member holds it back until all of that was delivered
-//! here, and asks the sender, who has it, for what is missing. The buffer is bounded: what does not fit is dropped and asked for again.
+//! Each message carries a vector clock of what its sender had delivered. A member buffers the message until
+//! it has delivered all of that, and requests missing messages from a member that has them. The buffer is
+//! bounded: a message that does not fit is dropped and requested again.
 //!
-//! *From.* Birman, Schiper & Stephenson, "Lightweight Causal and Atomic Group Multicast" (1991), the protocol CBCAST; vector clocks: Fidge
-//! (1988), Mattern (1989). `docs/protocols/causal.md` says where we differ.
+//! This is CBCAST from Birman, Schiper & Stephenson, "Lightweight Causal and Atomic Group Multicast" (1991),
+//! with the vector clocks of Fidge (1988) and Mattern (1989). `docs/protocols/causal.md` lists the
+//! differences.
 //!
-//! *Membership.* A view change replaces who is waited for. Messages of a member that left are still delivered as long as anybody who stays
-//! has them: whoever sent what comes after them does. A newcomer begins with a member's clock, and takes all before it for delivered.
+//! After a view change, the messages of a departed member are still delivered as long as a remaining member
+//! has them, which the sender of any dependent message does. A new member starts from an existing member's
+//! clock, and treats everything in it as delivered.
 //!
-//! The states and the dispatch are those of [`crate::broadcast`].
+//! [`crate::broadcast`] implements the protocol. This module only supplies the delivery condition.
 
 use keypact_protocol::{Plant, planted};
 
 use crate::broadcast::{Broadcast, Order};
 use crate::clock::{Dot, ReplicaId, VectorClock};
 
-/// One member of a causal group.
+/// One member of a causal broadcast group.
 pub type Causal = Broadcast<CausalOrder>;
 
-/// A message waits for everything that its sender had delivered.
+/// The causal delivery condition: a message depends on everything that its sender had delivered.
 #[derive(Clone, Copy, Debug)]
 pub struct CausalOrder;
 
 impl Order for CausalOrder {
     fn context(me: ReplicaId, delivered: &VectorClock) -> VectorClock {
         let mut after = delivered.clone();
-        // The dot says it already.
+        // The message's dot already gives its position in the sender's stream.
         after.forget(me);
         if planted(Plant::ContextStale) {
-            // As if taken before the newest message of each stream was counted.
+            // Injected bug: the clock omits the latest message of each stream.
             after = after.iter().map(|(replica, counter)| (replica, counter - 1)).collect();
         }
-        assert!(after.get(me) == 0, "a message does not come after itself");
+        assert!(after.get(me) == 0, "dependencies exclude the sender's stream");
         after
     }
 

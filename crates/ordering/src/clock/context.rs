@@ -1,9 +1,10 @@
 //! The dotted causal context.
 //!
-//! N. Preguiça, C. Baquero, P. Almeida, V. Fonte, R. Gonçalves, "Dotted Version Vectors", 2010; P. Almeida, A. Shoker, C. Baquero,
-//! "Delta State Replicated Data Types", 2018, section 7.2 for its use. The papers keep a vector and a cloud of single dots beside it. Here
-//! a replica's dots are a list of spans, of which the vector is the one that begins at 1: a delta of a thousand neighbouring dots is one
-//! span, and compaction is not a step that someone could forget.
+//! See N. Preguiça, C. Baquero, P. Almeida, V. Fonte, R. Gonçalves, "Dotted Version Vectors" (2010), and for
+//! its use P. Almeida, A. Shoker, C. Baquero, "Delta State Replicated Data Types" (2018), section 7.2. The
+//! papers keep a version vector and a cloud of separate dots. Here each replica's dots are a list of spans,
+//! and the span that starts at 1 is its vector entry. A thousand consecutive dots are thus one span, and no
+//! separate compaction step is needed.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -13,31 +14,31 @@ use keypact_protocol::{DecodeError, Wire};
 
 use super::{COUNTER_MAX, Dot, ReplicaId, VectorClock, decode_whole, varint};
 
-/// Events `first` to `last` of one replica, both included.
+/// The consecutive events `first..=last` of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Span {
-    /// Whose events.
+    /// The replica that created the events.
     pub replica: ReplicaId,
-    /// The first, at least 1.
+    /// The counter of the first event, at least 1.
     pub first: u64,
-    /// The last, at least `first`.
+    /// The counter of the last event, at least `first`.
     pub last: u64,
 }
 
 impl Span {
-    /// The span of one event.
+    /// The span that contains only `dot`.
     #[must_use]
     pub const fn of(dot: Dot) -> Span {
         Span { replica: dot.replica, first: dot.counter, last: dot.counter }
     }
 
-    /// How many events.
+    /// The number of events in the span.
     #[must_use]
     pub const fn count(&self) -> u64 {
         self.last - self.first + 1
     }
 
-    /// Whether this event is one of them.
+    /// Whether the span contains `dot`.
     #[must_use]
     pub fn contains(&self, dot: Dot) -> bool {
         self.replica == dot.replica && self.first <= dot.counter && dot.counter <= self.last
@@ -47,7 +48,7 @@ impl Span {
         self.first > 0 && self.first <= self.last
     }
 
-    /// Whether `next`, which begins no earlier, overlaps or touches this one, so that both are one span.
+    /// Whether `next`, which starts no earlier, overlaps or adjoins this span, so that they can be merged.
     fn reaches(&self, next: &Span) -> bool {
         self.replica == next.replica && next.first - 1 <= self.last
     }
@@ -57,24 +58,25 @@ impl Span {
     }
 }
 
-/// A set of [`Dot`]s: which events were seen, in whatever order they came.
+/// A set of [`Dot`]s that records exactly which events were seen, even if they arrived out of order.
 ///
-/// Spans sorted by replica and first event, that neither overlap nor touch, so equal sets are equal values. With `s` spans: a look-up
-/// takes O(log s), one more dot O(log s) if it extends a span and O(s) if it opens one, operations on two contexts O(s1 + s2). A replica
-/// whose events came without gaps has one span, so `s` is mostly the number of replicas.
+/// It is stored as sorted spans that neither overlap nor adjoin, so equal sets are equal values. With `s`
+/// spans, a lookup takes O(log s); an insertion takes O(log s) if it extends a span and O(s) if it adds one;
+/// and a union takes O(s1 + s2). A replica whose events have no gaps has one span, so `s` is usually the
+/// number of replicas.
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub struct DotContext {
     spans: Vec<Span>,
 }
 
 impl DotContext {
-    /// Nothing seen.
+    /// The empty set.
     #[must_use]
     pub const fn new() -> DotContext {
         DotContext { spans: Vec::new() }
     }
 
-    /// Whether this event was seen.
+    /// Whether the set contains `dot`.
     #[must_use]
     #[inline]
     pub fn contains(&self, dot: Dot) -> bool {
@@ -84,17 +86,17 @@ impl DotContext {
         }
     }
 
-    /// Sees one event. Whether it was new.
+    /// Adds `dot`, and returns whether it was new.
     pub fn insert(&mut self, dot: Dot) -> bool {
         self.insert_span(Span::of(dot))
     }
 
-    /// Sees all events of a span. Whether any was new.
+    /// Adds all events of `span`, and returns whether any was new.
     ///
     /// # Panics
-    /// If the span is empty or begins at 0.
+    /// If the span is empty or starts at 0.
     pub fn insert_span(&mut self, mut span: Span) -> bool {
-        assert!(span.is_sound(), "spans hold at least one event, counted from 1");
+        assert!(span.is_sound(), "a span is non-empty and starts above 0");
         let mut begin = match self.before_or_at(span.replica, span.first) {
             Some(at) if self.spans[at].reaches(&span) => at,
             Some(at) => at + 1,
@@ -121,24 +123,25 @@ impl DotContext {
             self.spans.drain(begin..end);
         }
         let Span { replica, first, last } = span;
-        assert!(self.contains(Dot { replica, counter: first }), "all of the span is seen");
-        assert!(self.contains(Dot { replica, counter: last }), "all of the span is seen");
+        assert!(self.contains(Dot { replica, counter: first }), "the span was inserted");
+        assert!(self.contains(Dot { replica, counter: last }), "the span was inserted");
         true
     }
 
-    /// Counts one more event of `replica`, after the largest seen, and names it. Only the replica itself may do so.
+    /// Adds and returns the next event of `replica`, one after its highest counter. Only that replica may
+    /// call this, or dots would collide.
     ///
     /// # Panics
     /// After 2^64 - 1 events.
     pub fn next(&mut self, replica: ReplicaId) -> Dot {
-        let counter = self.max(replica).checked_add(1).expect("2^64 events outlast any cluster");
+        let counter = self.max(replica).checked_add(1).expect("a replica has fewer than 2^64 events");
         let dot = Dot::new(replica, counter);
         let new = self.insert(dot);
-        assert!(new, "no event above the largest was seen");
+        assert!(new, "the next dot is new");
         dot
     }
 
-    /// The largest event seen of `replica`, 0 if none; there may be gaps below it.
+    /// The highest counter of `replica` in the set, or 0 if it has none. There may be gaps below it.
     #[must_use]
     pub fn max(&self, replica: ReplicaId) -> u64 {
         self.before_or_at(replica, u64::MAX).map_or(0, |at| match self.spans[at] {
@@ -147,7 +150,7 @@ impl DotContext {
         })
     }
 
-    /// Sees all that `other` has seen (set union).
+    /// Adds all events of `other` (set union).
     pub fn merge(&mut self, other: &DotContext) {
         if other.spans.len() <= 2 {
             for &span in &other.spans {
@@ -164,18 +167,18 @@ impl DotContext {
                 (None, Some(_)) => false,
                 (None, None) => break,
             };
-            let span = if from_left { left.next() } else { right.next() }.expect("it was peeked at");
+            let span = if from_left { left.next() } else { right.next() }.expect("the iterator was peeked");
             match united.last_mut() {
                 Some(before) if before.reaches(span) => before.last = before.last.max(span.last),
                 _ => united.push(*span),
             }
         }
-        assert!(united.len() <= self.spans.len() + other.spans.len(), "spans only join");
+        assert!(united.len() <= self.spans.len() + other.spans.len(), "merging adds no spans");
         self.spans = united;
-        assert!(self.is_canonical(), "what touches is one span");
+        assert!(self.is_canonical(), "adjacent spans are merged");
     }
 
-    /// The union of two.
+    /// The events that are in either set.
     #[must_use]
     pub fn union(&self, other: &DotContext) -> DotContext {
         let mut union = self.clone();
@@ -183,7 +186,7 @@ impl DotContext {
         union
     }
 
-    /// Whether all that `other` has seen was seen here.
+    /// Whether this set is a superset of `other`.
     #[must_use]
     pub fn contains_all(&self, other: &DotContext) -> bool {
         other.spans.iter().all(|span| {
@@ -192,14 +195,14 @@ impl DotContext {
         })
     }
 
-    /// What was seen here and not by `other`.
+    /// The events that are in this set but not in `other`.
     #[must_use]
     pub fn difference(&self, other: &DotContext) -> DotContext {
         let mut rest: Vec<Span> = Vec::new();
         let mut theirs = other.spans.iter().peekable();
         for span in &self.spans {
             let mut first = span.first;
-            // Spans that end before this one begins can't meet the next one either.
+            // A span of `other` that ends before this one starts cannot overlap later ones either.
             while theirs.next_if(|cut| (cut.replica, cut.last) < (span.replica, first)).is_some() {}
             while let Some(cut) = theirs.peek().filter(|cut| cut.start() <= (span.replica, span.last)) {
                 if cut.first > first {
@@ -217,75 +220,76 @@ impl DotContext {
             }
         }
         let rest = DotContext { spans: rest };
-        assert!(self.contains_all(&rest), "a difference is a part");
+        assert!(self.contains_all(&rest), "a difference is a subset");
         rest
     }
 
-    /// What both have seen.
+    /// The events that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &DotContext) -> DotContext {
         let both = self.difference(&self.difference(other));
-        assert!(other.contains_all(&both), "an intersection is a part of both");
+        assert!(other.contains_all(&both), "an intersection is a subset of both");
         both
     }
 
-    /// Whether both have seen some event.
+    /// Whether the two sets have an event in common.
     #[must_use]
+    #[doc(alias = "intersects")]
     pub fn meets(&self, other: &DotContext) -> bool {
         !self.intersection(other).is_empty()
     }
 
-    /// Whether it is a mere vector clock: no gaps, no events whose forerunners are missing.
+    /// Whether the set has no gaps, and so is equivalent to a vector clock.
     #[must_use]
     pub fn is_compact(&self) -> bool {
         self.spans.iter().all(|span| span.first == 1)
     }
 
-    /// The events without gaps, from each replica's first on.
+    /// The gap-free prefix of each replica's events, as a vector clock.
     #[must_use]
     pub fn vector(&self) -> VectorClock {
         let compact = self.spans.iter().filter(|span| span.first == 1);
         let vector: VectorClock = compact.map(|span| (span.replica, span.last)).collect();
-        assert!(vector.len() <= self.spans.len(), "a replica has at most one span from its first event on");
+        assert!(vector.len() <= self.spans.len(), "a replica has at most one prefix");
         vector
     }
 
-    /// The events beyond a gap: all that [`DotContext::vector`] leaves out.
+    /// The spans that follow a gap: everything that [`DotContext::vector`] omits.
     pub fn beyond_gaps(&self) -> impl Iterator<Item = Span> + '_ {
         self.spans.iter().copied().filter(|span| span.first > 1)
     }
 
-    /// All spans, by replica and first event.
+    /// All spans, sorted by replica and first counter.
     pub fn spans(&self) -> impl ExactSizeIterator<Item = Span> + '_ {
         self.spans.iter().copied()
     }
 
-    /// All dots, in order. There can be very many: a span of a million is a million dots.
+    /// All dots in order. This expands every span, so it can yield very many items.
     pub fn dots(&self) -> impl Iterator<Item = Dot> + '_ {
         self.spans
             .iter()
             .flat_map(|span| (span.first..=span.last).map(|counter| Dot { replica: span.replica, counter }))
     }
 
-    /// How many events were seen; 2^64 - 1 stands for all larger numbers.
+    /// The number of events in the set, saturating at `u64::MAX`.
     #[must_use]
     pub fn dot_count(&self) -> u64 {
         self.spans.iter().fold(0, |sum, span| span.count().saturating_add(sum))
     }
 
-    /// How many spans: the measure of its size.
+    /// The number of spans, which determines the size in memory and on the wire.
     #[must_use]
     pub fn span_count(&self) -> usize {
         self.spans.len()
     }
 
-    /// Whether nothing was seen.
+    /// Whether the set has no events.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
-    /// Bytes of the encoding.
+    /// The length of the encoding, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         let mut bytes = varint::len(self.spans.len() as u64);
@@ -295,24 +299,24 @@ impl DotContext {
             bytes += varint::len(step) + varint::len(gap) + varint::len(span.last - span.first);
             before = Some(span);
         }
-        assert!(bytes > 2 * self.spans.len(), "a span takes three bytes at least");
+        assert!(bytes > 2 * self.spans.len(), "a span takes at least three bytes");
         bytes
     }
 
-    /// Reads a context from the front of `bytes`.
+    /// Decodes a context from the front of `bytes` and advances past it.
     ///
     /// # Errors
-    /// Bytes that [`Wire::encode`] does not write, and counters above [`COUNTER_MAX`].
+    /// Fails if the encoding is invalid or a counter exceeds [`COUNTER_MAX`].
     pub fn take(bytes: &mut Bytes) -> Result<DotContext, DecodeError> {
         let beyond = DecodeError::new("dots below 2^63");
         let count = varint::take_count(bytes, 3)?;
-        assert!(count <= bytes.len(), "what is allocated is bounded by what was sent");
+        assert!(count <= bytes.len(), "the input bounds the allocation");
         let mut spans: Vec<Span> = Vec::with_capacity(count);
         for _ in 0..count {
             let (step, gap, length) = (varint::take(bytes)?, varint::take(bytes)?, varint::take(bytes)?);
             let (replica, reached) = match spans.last() {
                 None => (step, 0),
-                // Behind a span of the same replica at least one event is missing.
+                // At least one event is missing between two spans of the same replica.
                 Some(before) if step == 0 => (before.replica.0, before.last.checked_add(1).ok_or(beyond)?),
                 Some(before) => (before.replica.0.checked_add(step).ok_or(beyond)?, 0),
             };
@@ -321,11 +325,11 @@ impl DotContext {
             spans.push(Span { replica: ReplicaId(replica), first, last });
         }
         let context = DotContext { spans };
-        assert!(context.is_canonical(), "steps and gaps give sorted spans that do not touch");
+        assert!(context.is_canonical(), "decoded spans are canonical");
         Ok(context)
     }
 
-    /// The last span that begins at or before this event.
+    /// The index of the last span that starts at or before this event.
     fn before_or_at(&self, replica: ReplicaId, counter: u64) -> Option<usize> {
         self.spans.partition_point(|span| span.start() <= (replica, counter)).checked_sub(1)
     }
@@ -336,7 +340,8 @@ impl DotContext {
     }
 }
 
-/// What a span adds to the one before it: the step to its replica, and the events missing before it.
+/// Delta-encodes the start of `span` relative to the previous span: the increase in replica ID, and the
+/// number of missing events beyond the minimum gap.
 fn steps(before: Option<&Span>, span: &Span) -> (u64, u64) {
     match before {
         None => (span.replica.0, span.first - 1),
@@ -355,36 +360,36 @@ impl From<&VectorClock> for DotContext {
 }
 
 impl FromIterator<Dot> for DotContext {
-    /// O(n log n), whatever order the dots come in.
+    /// Collects dots in any order. O(n log n).
     fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> DotContext {
         dots.into_iter().map(Span::of).collect()
     }
 }
 
 impl FromIterator<Span> for DotContext {
-    /// The same for spans, which may overlap.
+    /// Collects spans in any order. They may overlap.
     ///
     /// # Panics
-    /// If a span is empty or begins at 0.
+    /// If a span is empty or starts at 0.
     fn from_iter<I: IntoIterator<Item = Span>>(spans: I) -> DotContext {
         let mut sorted: Vec<Span> = spans.into_iter().collect();
         sorted.sort_unstable_by_key(Span::start);
         let mut spans: Vec<Span> = Vec::new();
         for span in sorted {
-            assert!(span.is_sound(), "spans hold at least one event, counted from 1");
+            assert!(span.is_sound(), "a span is non-empty and starts above 0");
             match spans.last_mut() {
                 Some(before) if before.reaches(&span) => before.last = before.last.max(span.last),
                 _ => spans.push(span),
             }
         }
-        assert!(spans.is_sorted_by(|a, b| a.start() < b.start()), "sorted spans stay so");
+        assert!(spans.is_sorted_by(|a, b| a.start() < b.start()), "the spans are still sorted");
         DotContext { spans }
     }
 }
 
 impl Wire for DotContext {
     fn encode(&self, out: &mut Vec<u8>) {
-        assert!(self.is_canonical(), "sorted spans that do not touch");
+        assert!(self.is_canonical(), "encoded spans are canonical");
         varint::put(self.spans.len() as u64, out);
         let mut before = None;
         for span in &self.spans {

@@ -1,4 +1,4 @@
-//! One event's name.
+//! Dots, which identify events, and the replica IDs that they contain.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -8,28 +8,30 @@ use keypact_protocol::{DecodeError, Incarnation, NodeId, Plant, planted};
 
 use super::varint;
 
-/// Who counts events: one replica in one life. Never count two different events under one number of the same identity.
+/// The identity under which a replica numbers its events. An ID must never use one counter value for two
+/// different events, so a replica that loses its state needs a new ID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ReplicaId(pub u64);
 
-/// Bits of an incarnation in [`ReplicaId::of_life`].
+/// The number of low bits that hold the incarnation in [`ReplicaId::of_life`].
 const INCARNATION_BITS: u32 = 16;
 
 impl ReplicaId {
-    /// The identity of a node in one incarnation: `node * 2^16 + incarnation`. `None` if the node's number needs more than 48 bits, or the
-    /// incarnation more than 16.
+    /// The ID of `node` in one incarnation of its data directory: `node * 2^16 + incarnation`. Returns `None`
+    /// if the node ID needs more than 48 bits or the incarnation more than 16.
     #[must_use]
+    #[doc(alias = "from_incarnation")]
     pub fn of_life(node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
         let fits = node.0 >> (64 - INCARNATION_BITS) == 0 && incarnation.0 >> INCARNATION_BITS == 0;
         if planted(Plant::ReplicaIdReused) {
             return fits.then_some(ReplicaId(node.0 << INCARNATION_BITS));
         }
         let replica = ReplicaId(node.0 << INCARNATION_BITS | incarnation.0);
-        assert!(!fits || replica.life() == (node, incarnation), "two lives share no identity");
+        assert!(!fits || replica.life() == (node, incarnation), "each incarnation has its own ID");
         fits.then_some(replica)
     }
 
-    /// Reads back [`ReplicaId::of_life`].
+    /// The node and incarnation in this ID: the inverse of [`ReplicaId::of_life`].
     #[must_use]
     pub fn life(self) -> (NodeId, Incarnation) {
         (NodeId(self.0 >> INCARNATION_BITS), Incarnation(self.0 & ((1 << INCARNATION_BITS) - 1)))
@@ -51,43 +53,43 @@ impl fmt::Display for ReplicaId {
     }
 }
 
-/// The largest counter that decoders let in. Nobody counts so far; and whoever is told so large a number of its own events, by mistake or
-/// from malice, can still count on for as long as anything lives.
+/// The largest event counter that decoders accept, 2^63 - 1. No replica gets that far, and one that is sent
+/// such a counter, by a bug or an attacker, can still continue without overflow.
 pub const COUNTER_MAX: u64 = u64::MAX >> 1;
 
-/// One event: the `counter`th of `replica`, counted from 1.
+/// The identity of one event: a replica and its sequence number there.
 ///
-/// Ordered by replica, then counter; that order means nothing beyond being total.
+/// Dots sort by replica and then by counter. That order is not causal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {
-    /// Whose event.
+    /// The replica that created the event.
     pub replica: ReplicaId,
-    /// Which of its events, from 1.
+    /// The event's sequence number at that replica, from 1.
     pub counter: u64,
 }
 
 impl Dot {
-    /// The `counter`th event of `replica`.
+    /// The dot of event number `counter` at `replica`.
     ///
     /// # Panics
-    /// If `counter` is 0: events are counted from 1.
+    /// If `counter` is 0.
     #[must_use]
     pub const fn new(replica: ReplicaId, counter: u64) -> Dot {
-        assert!(counter > 0, "events are counted from 1");
+        assert!(counter > 0, "counters start at 1");
         Dot { replica, counter }
     }
 
-    /// Appends the encoding, 2 to 20 bytes.
+    /// Appends the dot's encoding, 2 to 20 bytes, to `out`.
     pub fn put(self, out: &mut Vec<u8>) {
-        assert!(self.counter > 0, "events are counted from 1");
+        assert!(self.counter > 0, "counters start at 1");
         varint::put(self.replica.0, out);
         varint::put(self.counter, out);
     }
 
-    /// Reads a dot from the front of `bytes`.
+    /// Decodes a dot from the front of `bytes` and advances past it.
     ///
     /// # Errors
-    /// Bytes that [`Dot::put`] does not write, and counters above [`COUNTER_MAX`].
+    /// Fails if the encoding is invalid, or the counter is 0 or exceeds [`COUNTER_MAX`].
     pub fn take(bytes: &mut Bytes) -> Result<Dot, DecodeError> {
         let replica = ReplicaId(varint::take(bytes)?);
         match varint::take(bytes)? {

@@ -1,8 +1,9 @@
 //! The hybrid logical clock.
 //!
-//! S. Kulkarni, M. Demirbas, D. Madappa, B. Avva, M. Leone, "Logical Physical Clocks", 2014, figure 5. `wall_ms` is the paper's `l`,
-//! `count` its `c`. Where we differ: a stamp too far ahead of one's own wall is refused instead of believed (the paper's section 3.4
-//! names the attack), and a full count carries into the milliseconds instead of overflowing.
+//! See S. Kulkarni, M. Demirbas, D. Madappa, B. Avva, M. Leone, "Logical Physical Clocks" (2014), figure 5.
+//! `wall_ms` is the paper's `l` and `count` its `c`. There are two differences: a timestamp too far ahead of
+//! the local wall clock is rejected (the paper's section 3.4 describes the attack), and a full counter
+//! carries into the milliseconds instead of overflowing.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -12,44 +13,45 @@ use keypact_protocol::{DecodeError, Plant, Wire, planted};
 
 use super::{decode_whole, varint};
 
-/// A point of hybrid time. Ordered by the wall, then the count. Two replicas may give the same one: who needs a total order adds the replica.
+/// A hybrid logical timestamp, ordered by `wall_ms` and then `count`. Two replicas can issue the same one, so
+/// add the replica ID for a total order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct HybridStamp {
-    /// The largest wall clock known when it was given, Unix milliseconds.
+    /// The highest physical time known when the timestamp was issued, in Unix milliseconds.
     pub wall_ms: u64,
-    /// Events within that millisecond.
+    /// The logical counter, which orders timestamps with the same `wall_ms`.
     pub count: u32,
 }
 
-/// The last millisecond a clock may reach: far beyond any calendar, and a carry still fits.
+/// The upper bound of `wall_ms`: far beyond any real date, with capacity left for a carry.
 const WALL_MS_MAX: u64 = 1 << 62;
 
 impl HybridStamp {
-    /// Before all others.
+    /// The smallest timestamp.
     pub const ZERO: HybridStamp = HybridStamp { wall_ms: 0, count: 0 };
 
-    /// The next stamp: the count goes on, and carries into the milliseconds when it is full.
+    /// The smallest timestamp after this one. The counter carries into the milliseconds when it is full.
     #[must_use]
     pub fn next(self) -> HybridStamp {
-        assert!(self.wall_ms <= WALL_MS_MAX, "walls are bounded when they enter");
+        assert!(self.wall_ms <= WALL_MS_MAX, "wall times are bounded on input");
         let next = match self.count.checked_add(1) {
             Some(count) => HybridStamp { wall_ms: self.wall_ms, count },
             None => HybridStamp { wall_ms: self.wall_ms + 1, count: 0 },
         };
-        assert!(next > self, "the next stamp is later");
+        assert!(next > self, "the next timestamp is greater");
         next
     }
 
-    /// Appends the encoding, 2 to 14 bytes.
+    /// Appends the timestamp's encoding, 2 to 14 bytes, to `out`.
     pub fn put(self, out: &mut Vec<u8>) {
         varint::put(self.wall_ms, out);
         varint::put(u64::from(self.count), out);
     }
 
-    /// Reads a stamp from the front of `bytes`.
+    /// Decodes a timestamp from the front of `bytes` and advances past it.
     ///
     /// # Errors
-    /// Bytes that [`HybridStamp::put`] does not write, or a wall above 2^62 ms.
+    /// Fails if the encoding is invalid, or `wall_ms` is 2^62 or more.
     pub fn take(bytes: &mut Bytes) -> Result<HybridStamp, DecodeError> {
         let wall_ms = varint::take(bytes)?;
         let count = varint::take(bytes)?;
@@ -82,14 +84,15 @@ impl Wire for HybridStamp {
     }
 }
 
-/// A stamp further ahead of one's own wall than the bound allows. The clock has not changed; whatever bears the stamp should be refused.
+/// A received timestamp was further ahead of the local wall clock than the drift bound allows. The clock is
+/// unchanged, and the caller should reject whatever carried the timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DriftError {
-    /// The stamp.
+    /// The rejected timestamp.
     pub stamp: HybridStamp,
-    /// One's own wall clock then.
+    /// The local wall clock at the time, in Unix milliseconds.
     pub wall_ms: u64,
-    /// The bound, milliseconds.
+    /// The clock's drift bound, in milliseconds.
     pub drift_max_ms: u64,
 }
 
@@ -102,10 +105,12 @@ impl fmt::Display for DriftError {
 
 impl core::error::Error for DriftError {}
 
-/// Gives stamps that never fall, whatever the wall clock does, and stay within the drift bound of the largest wall clock in the cluster.
+/// A hybrid logical clock. Its timestamps increase even if the wall clock goes backwards, respect causality,
+/// and stay within the drift bound of the cluster's highest wall clock.
 ///
-/// Keep [`HybridClock::last`] over a restart, in the same write as what was stamped: a clock that begins anew under a wall that went back
-/// gives stamps below older ones, and last-writer-wins then drops what was written last.
+/// Persist [`HybridClock::last`] in the same write as the timestamped data, and restore it with
+/// [`HybridClock::resume`]. Otherwise a restart after the wall clock went backwards issues timestamps below
+/// older ones, and last-writer-wins discards the newest writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HybridClock {
     last: HybridStamp,
@@ -113,37 +118,39 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// A clock that has seen nothing, and believes stamps up to `drift_max_ms` ahead of its own wall.
+    /// A new clock that accepts timestamps up to `drift_max_ms` ahead of the local wall clock.
     #[must_use]
     pub const fn new(drift_max_ms: u64) -> HybridClock {
         HybridClock { last: HybridStamp::ZERO, drift_max_ms }
     }
 
-    /// Goes on after `last`, kept over a restart.
+    /// A clock that continues after `last`, the value of [`HybridClock::last`] saved before a restart.
     #[must_use]
     pub const fn resume(last: HybridStamp, drift_max_ms: u64) -> HybridClock {
         HybridClock { last, drift_max_ms }
     }
 
-    /// The last stamp given or seen.
+    /// The highest timestamp issued or observed.
     #[must_use]
     pub const fn last(&self) -> HybridStamp {
         self.last
     }
 
-    /// The bound, milliseconds.
+    /// How far ahead of the local wall clock an observed timestamp may be, in milliseconds.
     #[must_use]
     pub const fn drift_max_ms(&self) -> u64 {
         self.drift_max_ms
     }
 
-    /// How far the clock has run ahead of the wall: up to the drift bound by the stamps of others, more only if this wall went back.
+    /// How many milliseconds the clock is ahead of the wall time `wall_ms`, or 0. Observed timestamps can
+    /// advance it by up to the drift bound; more means that the wall clock went backwards.
     #[must_use]
     pub const fn ahead_ms(&self, wall_ms: u64) -> u64 {
         self.last.wall_ms.saturating_sub(wall_ms)
     }
 
-    /// The stamp of an event here and now, above all given and seen so far. A wall beyond 2^62 ms counts as 2^62 - 1.
+    /// Issues a timestamp for a local event at wall time `wall_ms`. It is greater than every timestamp issued
+    /// or observed before. `wall_ms` is capped at 2^62 - 1.
     pub fn now(&mut self, wall_ms: u64) -> HybridStamp {
         let before = self.last;
         let wall = HybridStamp { wall_ms: wall_ms.min(WALL_MS_MAX - 1), count: 0 };
@@ -152,23 +159,25 @@ impl HybridClock {
             return wall;
         }
         self.last = wall.max(self.last.next());
-        assert!(self.last > before, "stamps of one clock only grow");
+        assert!(self.last > before, "timestamps increase");
         self.last
     }
 
-    /// Takes note of another's stamp, so that all stamps given from now on are above it.
+    /// Observes another replica's timestamp at local wall time `wall_ms`, so that all later timestamps exceed
+    /// it.
     ///
     /// # Errors
-    /// [`DriftError`] if it is more than the bound ahead of `wall_ms`; the clock is unchanged.
+    /// Returns [`DriftError`] if the timestamp would advance the clock to more than the drift bound ahead of
+    /// `wall_ms`. The clock is unchanged.
     pub fn observe(&mut self, stamp: HybridStamp, wall_ms: u64) -> Result<(), DriftError> {
         let latest_ms = wall_ms.saturating_add(self.drift_max_ms).min(WALL_MS_MAX - 1);
-        // Below what is known already there is nothing to believe.
+        // A timestamp that does not advance the clock is harmless.
         if stamp > self.last && stamp.wall_ms > latest_ms {
             return Err(DriftError { stamp, wall_ms, drift_max_ms: self.drift_max_ms });
         }
         self.last = self.last.max(stamp);
-        assert!(self.last >= stamp, "later stamps are above what was seen");
-        assert!(self.last.wall_ms <= WALL_MS_MAX, "no stamp leaves the calendar");
+        assert!(self.last >= stamp, "the clock covers the observed timestamp");
+        assert!(self.last.wall_ms <= WALL_MS_MAX, "wall times are bounded");
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Lamport's clock.
 //!
-//! L. Lamport, "Time, Clocks, and the Ordering of Events in a Distributed System", 1978: rules IR1 and IR2, and the total order at the
-//! end of its section "Ordering the Events Totally".
+//! See L. Lamport, "Time, Clocks, and the Ordering of Events in a Distributed System" (1978): rules IR1 and
+//! IR2, and the total order in the section "Ordering the Events Totally".
 
 use alloc::vec::Vec;
 
@@ -10,44 +10,47 @@ use keypact_protocol::{DecodeError, Wire};
 
 use super::{COUNTER_MAX, ReplicaId, decode_whole, varint};
 
-/// Counts so that a cause has a smaller time than its effect. The reverse does not hold: a smaller time may also be concurrent.
+/// A logical clock in which a cause always has a smaller time than its effect. The converse does not hold: an
+/// event with a smaller time may be concurrent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LamportClock {
     time: u64,
 }
 
 impl LamportClock {
-    /// A clock that has seen nothing.
+    /// A clock at time 0.
     #[must_use]
     pub const fn new() -> LamportClock {
         LamportClock { time: 0 }
     }
 
-    /// Goes on from a time that was kept over a restart.
+    /// A clock that continues from `time`, saved before a restart.
     #[must_use]
     pub const fn resume(time: u64) -> LamportClock {
         LamportClock { time }
     }
 
-    /// The time of the last event, 0 before the first.
+    /// The time of the latest event, or 0 before the first.
     #[must_use]
     pub const fn time(&self) -> u64 {
         self.time
     }
 
-    /// An event of one's own, or a message about to be sent: its time (IR1).
+    /// Advances the clock for a local event or an outgoing message, and returns the new time (IR1).
     ///
     /// # Panics
-    /// After 2^63 events.
+    /// If the time overflows, which takes at least 2^63 events.
     pub fn tick(&mut self) -> u64 {
-        self.time = self.time.checked_add(1).expect("2^64 events outlast any cluster");
+        self.time = self.time.checked_add(1).expect("a replica has fewer than 2^64 events");
         self.time
     }
 
-    /// A message of time `sent` arrives: the time of its arrival, above both (IR2).
+    /// Advances the clock on receiving a message with time `sent`, and returns the new time, which exceeds
+    /// both `sent` and the previous time (IR2).
     ///
     /// # Errors
-    /// A time of 2^63 or more, which would leave the clock few events; nothing changed. Only a broken or hostile sender says it.
+    /// Fails if `sent` is 2^63 or more, which only a faulty sender produces and which could lead to overflow.
+    /// The clock is unchanged.
     pub fn observe(&mut self, sent: u64) -> Result<u64, DecodeError> {
         if sent > COUNTER_MAX {
             return Err(DecodeError::new("a Lamport time below 2^63"));
@@ -55,32 +58,33 @@ impl LamportClock {
         let before = self.time;
         self.time = self.time.max(sent);
         let arrived = self.tick();
-        assert!(arrived > sent && arrived > before, "an arrival is after the sending and after all here");
+        assert!(arrived > sent && arrived > before, "a receipt follows its send and all local events");
         Ok(arrived)
     }
 
-    /// [`LamportClock::tick`], with the replica that breaks ties.
+    /// Advances the clock like [`LamportClock::tick`], and pairs the new time with `replica` to break ties.
     pub fn stamp(&mut self, replica: ReplicaId) -> LamportStamp {
         let stamp = LamportStamp { time: self.tick(), replica };
-        assert!(stamp.time > 0, "0 is before the first event");
+        assert!(stamp.time > 0, "event times start at 1");
         stamp
     }
 }
 
-/// A Lamport time that two replicas never share: a total order that agrees with "happened before".
+/// A Lamport time with a replica ID to break ties. Stamps are unique, and totally ordered consistently with
+/// happened-before.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LamportStamp {
-    /// Lamport time.
+    /// The Lamport time of the event.
     pub time: u64,
-    /// Who decides between equal times.
+    /// The replica at which the event occurred. It orders equal times.
     pub replica: ReplicaId,
 }
 
 impl LamportStamp {
-    /// Reads a stamp from the front of `bytes`.
+    /// Decodes a stamp from the front of `bytes` and advances past it.
     ///
     /// # Errors
-    /// Bytes that [`Wire::encode`] does not write.
+    /// Fails if the encoding is invalid.
     pub fn take(bytes: &mut Bytes) -> Result<LamportStamp, DecodeError> {
         Ok(LamportStamp { time: varint::take(bytes)?, replica: ReplicaId(varint::take(bytes)?) })
     }

@@ -1,31 +1,33 @@
-//! Clocks that order events without trusting anybody's watch.
+//! Logical clocks, which order events without relying on synchronized physical clocks.
 //!
-//! | clock | what it tells | size | source |
+//! | clock | what it captures | size | source |
 //! |---|---|---|---|
-//! | [`LamportClock`] | a total order that agrees with "happened before"; nothing about concurrency | 8 bytes | Lamport 1978 |
-//! | [`VectorClock`] | exactly "happened before" and "concurrent" | one counter per replica | Fidge 1988, Mattern 1989 |
-//! | [`DotContext`] | exactly which events were seen, with gaps | one span per replica and gap | Preguiça et al. 2010, Almeida et al. 2014 |
-//! | [`HybridClock`] | Lamport's order, close to physical time | 16 bytes | Kulkarni et al. 2014 |
+//! | [`LamportClock`] | a total order consistent with happened-before; not concurrency | 8 bytes | Lamport 1978 |
+//! | [`VectorClock`] | happened-before and concurrency, exactly | one counter per replica | Fidge 1988, Mattern 1989 |
+//! | [`DotContext`] | the exact set of events seen, including gaps | one span per replica and gap | Preguiça et al. 2010, Almeida et al. 2014 |
+//! | [`HybridClock`] | Lamport order that stays close to physical time | 16 bytes | Kulkarni et al. 2014 |
 //!
-//! # Which one
+//! # Choosing a clock
 //!
-//! - Events of one replica arrive in order, and each message means "all before it": a [`VectorClock`].
-//! - Events arrive in any order and single ones can be missing: a [`DotContext`]. One event is a [`Dot`].
-//! - Someone must win, and it should be who came last by the watch: a [`HybridClock`].
-//! - Someone must win, no matter who: a [`LamportClock`].
+//! - Use a [`VectorClock`] if each replica's events arrive in order, so that seeing one implies seeing all
+//!   earlier ones.
+//! - Use a [`DotContext`] if events can arrive out of order or be missing. A [`Dot`] identifies one event.
+//! - Use a [`HybridClock`] to resolve conflicts in favour of the latest write in physical time.
+//! - Use a [`LamportClock`] to resolve conflicts if any consistent winner will do.
 //!
-//! # Who is counted
+//! # Replica IDs
 //!
-//! A [`ReplicaId`] must never count the same number twice. A replica that lost what it counted (its disk, or the end of its log) has to
-//! come back under another identity, for which [`ReplicaId::of_life`] joins a node with its incarnation. Otherwise two different
-//! events bear one dot, and whoever has seen one of them takes the other for seen.
+//! A [`ReplicaId`] must never reuse a counter value. A replica that loses its disk, or the end of its log,
+//! must return under a new ID; [`ReplicaId::of_life`] builds one from a node ID and an incarnation. Otherwise
+//! two events share a dot, and a replica that has seen one of them ignores the other.
 //!
-//! # Bytes
+//! # Encoding
 //!
-//! All of them implement [`Wire`](keypact_protocol::Wire); `take` reads one from the front of a longer message. Integers travel as
-//! [`varint`]s. Decoders refuse what no encoder writes: unsorted or overlapping entries, zeros, trailing bytes, counts that can't fit. Of
-//! events they refuse counters above [`COUNTER_MAX`], too; a [`VectorClock`] may count other things, so
-//! [`VectorClock::take_of_events`] is told.
+//! Vector clocks, contexts and stamps implement [`Wire`](keypact_protocol::Wire), and their `take` functions
+//! decode one from the front of a longer message. Integers are [`varint`]s. Decoders reject anything that no
+//! encoder writes: unsorted or overlapping entries, zero counters, trailing bytes and impossible lengths.
+//! They also reject event counters above [`COUNTER_MAX`]. A [`VectorClock`] may count other things, so only
+//! [`VectorClock::take_of_events`] applies that limit.
 
 mod context;
 mod dot;
@@ -45,14 +47,14 @@ pub use vector::{Causality, VectorClock};
 use bytes::Bytes;
 use keypact_protocol::DecodeError;
 
-/// Reads a whole value with `take`; refuses bytes behind it.
+/// Decodes one value with `take`, and rejects trailing bytes.
 fn decode_whole<T>(
     mut bytes: Bytes,
     take: impl FnOnce(&mut Bytes) -> Result<T, DecodeError>,
 ) -> Result<T, DecodeError> {
     let value = take(&mut bytes)?;
     if !bytes.is_empty() {
-        return Err(DecodeError::new("nothing behind a clock"));
+        return Err(DecodeError::new("no bytes after a clock"));
     }
     Ok(value)
 }

@@ -1,7 +1,7 @@
 //! The vector clock.
 //!
-//! C. Fidge 1988 and F. Mattern, "Virtual Time and Global States of Distributed Systems", 1989. Where we differ: members need not be
-//! known before; a replica without an entry counts as 0.
+//! See C. Fidge (1988), and F. Mattern, "Virtual Time and Global States of Distributed Systems" (1989).
+//! Unlike there, the replicas need not be known in advance: a missing entry counts as 0.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -12,57 +12,58 @@ use keypact_protocol::{DecodeError, Wire};
 
 use super::{COUNTER_MAX, Dot, ReplicaId, decode_whole, varint};
 
-/// How two vector clocks stand to each other.
+/// The causal relation of one vector clock to another, as [`VectorClock::compare`] returns it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Causality {
-    /// The same events.
+    /// Both clocks have the same events.
     Equal,
-    /// The left has seen less.
+    /// The first clock happened before the second: its events are a strict subset.
     Before,
-    /// The left has seen more.
+    /// The first clock happened after the second: its events are a strict superset.
     After,
-    /// Each has seen something the other has not.
+    /// Each clock has an event that the other lacks.
     Concurrent,
 }
 
-/// How many events of each replica were seen, without gaps: an entry of 5 means the events 1 to 5.
+/// A vector clock: the number of events seen from each replica. An entry of 5 stands for events 1 to 5.
 ///
-/// A sorted list without zeros, so that equal clocks are equal values. Finding an entry is O(log n). Of what takes two clocks,
-/// [`VectorClock::merge`] is O(n), the rest O(n log n): it finds each entry of one in the other.
+/// It is stored as a sorted list without zeros, so equal clocks are equal values. A lookup takes O(log n),
+/// [`VectorClock::merge`] O(n), and other operations on two clocks O(n log n).
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub struct VectorClock {
     entries: Vec<(ReplicaId, u64)>,
 }
 
 impl VectorClock {
-    /// Nothing seen.
+    /// The clock with no events.
     #[must_use]
     pub const fn new() -> VectorClock {
         VectorClock { entries: Vec::new() }
     }
 
-    /// Events seen of a replica, 0 for one that is not known.
+    /// The number of events seen from `replica`; 0 if it has no entry.
     #[must_use]
     pub fn get(&self, replica: ReplicaId) -> u64 {
-        self.place(replica).map_or(0, |at| self.entries[at].1)
+        self.index_of(replica).map_or(0, |at| self.entries[at].1)
     }
 
-    /// Counts one more event of `replica`, and names it.
+    /// Increments the entry of `replica`, and returns the dot of the new event.
     ///
     /// # Panics
     /// After 2^64 - 1 events.
     pub fn increment(&mut self, replica: ReplicaId) -> Dot {
-        let counter = self.get(replica).checked_add(1).expect("2^64 events outlast any cluster");
+        let counter = self.get(replica).checked_add(1).expect("a replica has fewer than 2^64 events");
         let dot = Dot::new(replica, counter);
         let new = self.observe(dot);
-        assert!(new && self.contains(dot), "an event is seen by who makes it, and was not before");
+        assert!(new && self.contains(dot), "the new event is in the clock");
         dot
     }
 
-    /// Sees all events of `dot.replica` up to and with `dot`. Whether there was a new one.
+    /// Raises the entry of `dot.replica` to `dot.counter`, which also marks all earlier events as seen.
+    /// Returns whether the clock changed.
     pub fn observe(&mut self, dot: Dot) -> bool {
-        assert!(dot.counter > 0, "events are counted from 1");
-        match self.place(dot.replica) {
+        assert!(dot.counter > 0, "counters start at 1");
+        match self.index_of(dot.replica) {
             Ok(at) if self.entries[at].1 >= dot.counter => false,
             Ok(at) => {
                 self.entries[at].1 = dot.counter;
@@ -75,26 +76,26 @@ impl VectorClock {
         }
     }
 
-    /// Whether this event was seen.
+    /// Whether the clock includes the event `dot`.
     #[must_use]
     pub fn contains(&self, dot: Dot) -> bool {
         self.get(dot.replica) >= dot.counter
     }
 
-    /// Whether `dot` is the next event of its replica: all before it were seen, it was not.
+    /// Whether `dot` directly follows the last event seen from its replica.
     #[must_use]
     pub fn is_next(&self, dot: Dot) -> bool {
-        assert!(dot.counter > 0, "events are counted from 1");
+        assert!(dot.counter > 0, "counters start at 1");
         dot.counter - 1 == self.get(dot.replica)
     }
 
-    /// Whether all events that `other` has seen were seen here.
+    /// Whether this clock includes every event of `other`, that is, `self >= other`.
     #[must_use]
     pub fn contains_all(&self, other: &VectorClock) -> bool {
         other.entries.iter().all(|&(replica, counter)| self.get(replica) >= counter)
     }
 
-    /// How the two stand to each other.
+    /// The causal relation of this clock to `other`.
     #[must_use]
     pub fn compare(&self, other: &VectorClock) -> Causality {
         match (self.contains_all(other), other.contains_all(self)) {
@@ -108,7 +109,7 @@ impl VectorClock {
         }
     }
 
-    /// Sees all that `other` has seen: the least clock above both (join).
+    /// Raises each entry to its value in `other`, giving the least upper bound (join).
     pub fn merge(&mut self, other: &VectorClock) {
         let mut at = 0;
         let mut unknown = Vec::new();
@@ -123,58 +124,60 @@ impl VectorClock {
         }
         if !unknown.is_empty() {
             self.entries.append(&mut unknown);
-            // Two ascending runs, which this sort joins in one pass.
+            // The list is now two ascending runs, which this sort merges in linear time.
             self.entries.sort_by_key(|&(replica, _)| replica);
         }
-        assert!(self.entries.len() >= other.entries.len(), "no replica is lost by a merge");
+        assert!(self.entries.len() >= other.entries.len(), "a merge keeps every replica");
         assert!(self.entries.is_sorted_by(|a, b| a.0 < b.0), "each replica has one entry");
     }
 
-    /// Of how many replicas the merge of both would have events.
+    /// The number of entries that merging with `other` would give, computed without merging.
     #[must_use]
     pub fn merged_len(&self, other: &VectorClock) -> usize {
-        let unknown = other.entries.iter().filter(|(replica, _)| self.place(*replica).is_err());
+        let unknown = other.entries.iter().filter(|(replica, _)| self.index_of(*replica).is_err());
         let merged = self.entries.len() + unknown.count();
-        assert!(merged >= other.entries.len(), "no replica is lost by a merge");
+        assert!(merged >= other.entries.len(), "a merge keeps every replica");
         merged
     }
 
-    /// The greatest clock below both (meet): what both have seen. Over all replicas that is what is stable everywhere.
+    /// The entry-wise minimum (meet): the events that both clocks include. Taken over all replicas, it gives
+    /// the events that are stable everywhere.
     #[must_use]
     pub fn meet(&self, other: &VectorClock) -> VectorClock {
         let both = self.entries.iter().map(|&(replica, counter)| (replica, counter.min(other.get(replica))));
         let met = VectorClock { entries: both.filter(|&(_, counter)| counter > 0).collect() };
-        assert!(met.entries.len() <= self.entries.len().min(other.entries.len()), "nothing is made up");
+        assert!(met.entries.len() <= self.entries.len().min(other.entries.len()), "a meet adds no entries");
         met
     }
 
-    /// Drops a replica that left for good. Only safe once every clock that will be compared has done so.
+    /// Removes the entry of a replica that has left permanently. This is safe only if every clock that it
+    /// will be compared with does the same.
     pub fn forget(&mut self, replica: ReplicaId) {
-        if let Ok(at) = self.place(replica) {
+        if let Ok(at) = self.index_of(replica) {
             let (forgotten, _) = self.entries.remove(at);
-            assert!(forgotten == replica, "the others stay");
+            assert!(forgotten == replica, "the right entry was removed");
         }
-        assert!(self.get(replica) == 0, "a replica that is forgotten counts as unknown");
+        assert!(self.get(replica) == 0, "a forgotten replica has no entry");
     }
 
-    /// Replicas with at least one event seen.
+    /// The number of replicas with at least one event.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether nothing was seen.
+    /// Whether the clock has no events.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Replicas and their counts, by replica.
+    /// The nonzero entries as (replica, count), sorted by replica.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (ReplicaId, u64)> + '_ {
         self.entries.iter().copied()
     }
 
-    /// Bytes of the encoding.
+    /// The length of the encoding, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         let mut before = 0;
@@ -186,10 +189,10 @@ impl VectorClock {
         bytes
     }
 
-    /// Reads a clock from the front of `bytes`.
+    /// Decodes a clock from the front of `bytes` and advances past it.
     ///
     /// # Errors
-    /// Bytes that [`Wire::encode`] does not write.
+    /// Fails if the encoding is invalid.
     pub fn take(bytes: &mut Bytes) -> Result<VectorClock, DecodeError> {
         let count = varint::take_count(bytes, 2)?;
         let mut entries: Vec<(ReplicaId, u64)> = Vec::with_capacity(count);
@@ -206,33 +209,35 @@ impl VectorClock {
                 counter => entries.push((ReplicaId(replica), counter)),
             }
         }
-        assert!(entries.is_sorted_by(|a, b| a.0 < b.0), "steps above 0 give ascending replicas");
+        assert!(entries.is_sorted_by(|a, b| a.0 < b.0), "decoded replicas are ascending");
         Ok(VectorClock { entries })
     }
 
-    /// Reads a clock of events from the front of `bytes`, of at most `replicas_max` replicas.
+    /// Decodes a clock like [`VectorClock::take`], with limits suitable for event counters from an untrusted
+    /// sender.
     ///
     /// # Errors
-    /// As [`VectorClock::take`]; for more replicas, before anything is allocated for them; and for counters above [`COUNTER_MAX`].
+    /// Fails if the encoding is invalid, a counter exceeds [`COUNTER_MAX`], or there are more than
+    /// `replicas_max` entries. The length is checked before anything is allocated.
     pub fn take_of_events(bytes: &mut Bytes, replicas_max: usize) -> Result<VectorClock, DecodeError> {
         if varint::take(&mut bytes.clone())? > replicas_max as u64 {
-            return Err(DecodeError::new("a vector clock of fewer replicas"));
+            return Err(DecodeError::new("a vector clock within the replica limit"));
         }
         let clock = VectorClock::take(bytes)?;
-        assert!(clock.len() <= replicas_max, "the count was looked at");
+        assert!(clock.len() <= replicas_max, "the length was checked");
         if clock.entries.iter().any(|&(_, counter)| counter > COUNTER_MAX) {
             return Err(DecodeError::new("a vector clock's counters below 2^63"));
         }
         Ok(clock)
     }
 
-    fn place(&self, replica: ReplicaId) -> Result<usize, usize> {
+    fn index_of(&self, replica: ReplicaId) -> Result<usize, usize> {
         self.entries.binary_search_by_key(&replica, |&(replica, _)| replica)
     }
 }
 
 impl PartialOrd for VectorClock {
-    /// `None`: concurrent.
+    /// Orders clocks by happened-before. Returns `None` for concurrent clocks.
     fn partial_cmp(&self, other: &VectorClock) -> Option<Ordering> {
         match self.compare(other) {
             Causality::Equal => Some(Ordering::Equal),
@@ -244,7 +249,7 @@ impl PartialOrd for VectorClock {
 }
 
 impl FromIterator<(ReplicaId, u64)> for VectorClock {
-    /// Zeros are passed over; of several counts for one replica the largest counts.
+    /// Collects (replica, count) pairs. Zeros are skipped, and the highest count for a replica wins.
     fn from_iter<I: IntoIterator<Item = (ReplicaId, u64)>>(entries: I) -> VectorClock {
         let mut clock = VectorClock::new();
         for (replica, counter) in entries.into_iter().filter(|&(_, counter)| counter > 0) {
@@ -257,7 +262,7 @@ impl FromIterator<(ReplicaId, u64)> for VectorClock {
 impl Wire for VectorClock {
     fn encode(&self, out: &mut Vec<u8>) {
         let mut before = 0;
-        assert!(self.entries.iter().all(|(_, counter)| *counter > 0), "zeros are not written");
+        assert!(self.entries.iter().all(|(_, counter)| *counter > 0), "no entry is zero");
         varint::put(self.entries.len() as u64, out);
         for &(replica, counter) in &self.entries {
             varint::put(replica.0 - before, out);

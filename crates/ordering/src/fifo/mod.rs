@@ -1,25 +1,27 @@
-//! FIFO order: every member delivers each sender's messages in the order in which they were sent.
+//! FIFO broadcast: every member delivers each sender's messages in the order in which they were sent.
 //!
-//! *What it guarantees.* What [`crate::broadcast`] does: no message twice, none that nobody sent, in the end the same messages everywhere;
-//! and of each stream message n + 1 only after message n. Messages of different senders come in any order, a different one at each member.
+//! It has the guarantees of [`crate::broadcast`]: no duplicates, no invented messages, and eventually the
+//! same messages on every member. In addition, message n + 1 of a stream is delivered only after message n.
+//! Messages from different senders may interleave differently on each member.
 //!
-//! *How.* A stream is a node in one incarnation of its folder. Its messages are counted from 1 without gaps, and the count goes on after a
-//! crash, since a message is on the sender's disk before anybody hears of it. A member delivers the next of a stream, drops what it has, and
-//! holds back what comes after a gap while it asks for what is missing. A node that lost its disk comes back under the next incarnation:
-//! a new stream, which comes after everything that any member holds of the old one.
+//! A *stream* is the messages of one node in one incarnation of its data directory. They are numbered from 1
+//! without gaps. The numbering survives crashes, because a message is durable at its sender before it is
+//! sent. A member delivers the next message of a stream, drops duplicates, and buffers messages after a gap
+//! while it requests the missing ones. A node that loses its disk returns with the next incarnation. That is
+//! a new stream, which is delivered after everything that members are known to hold of the old one.
 //!
-//! *From.* Hadzilacos & Toueg (1994), FIFO broadcast. Bare TCP gives the same order on one connection; over a reconnect it loses or doubles
-//! what was on its way.
+//! See Hadzilacos & Toueg (1994). A single TCP connection gives the same order, but can lose or duplicate
+//! messages in flight when it reconnects.
 //!
-//! The states and the dispatch are those of [`crate::broadcast`]; here stands only what a message waits for: nothing more.
+//! [`crate::broadcast`] implements the protocol. This module only supplies the delivery condition.
 
 use crate::broadcast::{Broadcast, Order};
 use crate::clock::{Dot, ReplicaId, VectorClock};
 
-/// One member of a FIFO group.
+/// One member of a FIFO broadcast group.
 pub type Fifo = Broadcast<FifoOrder>;
 
-/// A message waits for the one before it in its stream, and for nothing else.
+/// The FIFO delivery condition: a message depends only on the previous message of its own stream.
 #[derive(Clone, Copy, Debug)]
 pub struct FifoOrder;
 

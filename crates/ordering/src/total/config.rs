@@ -1,4 +1,4 @@
-//! Settings of one member.
+//! The configuration of a member.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -7,49 +7,50 @@ use keypact_protocol::{Incarnation, NodeId};
 
 use crate::clock::ReplicaId;
 
-/// Nodes that ever broadcast in one group, at most.
+/// The maximum number of nodes that can ever broadcast in one group.
 pub const SENDERS_MAX: usize = 1_024;
 
-/// One member's settings, with those of its log.
+/// The configuration of one member. `C` is the configuration type of the underlying log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config<C> {
-    /// This member.
+    /// This member's node ID.
     pub id: NodeId,
-    /// Who may broadcast.
+    /// The nodes that may broadcast. Submissions from other nodes are ignored.
     pub members: Vec<NodeId>,
-    /// The log's own settings.
+    /// The configuration of the underlying log.
     pub log: C,
-    /// Own messages that were not delivered yet, at most; more are refused.
+    /// The maximum number of this member's undelivered messages. Further broadcasts are refused.
     pub window: usize,
-    /// Own messages that have not come are submitted again after this, milliseconds.
+    /// The time without a delivery after which this member resubmits its messages, in milliseconds.
     pub resend_ms: u64,
-    /// Content of one submission, bytes; a single larger message goes alone.
+    /// The maximum size of the items in one submission, in bytes. A larger item is sent alone.
     pub max_batch_bytes: usize,
-    /// The largest command, bytes. The log must take [`super::ITEM_BYTES_MAX`] more.
+    /// The maximum size of a broadcast's payload, in bytes. The log must accept commands that are
+    /// [`super::ITEM_BYTES_MAX`] longer.
     pub max_body_bytes: usize,
 }
 
-/// A setting that can't work.
+/// Why a [`Config`] is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigError {
-    /// No members, more than [`SENDERS_MAX`], or one stands twice.
+    /// There is no member, more than [`SENDERS_MAX`], or one that is listed twice.
     Members,
-    /// This node is no member.
+    /// `id` is not in `members`.
     NotAMember,
-    /// A node's number needs more than 48 bits, or is 0.
+    /// A member's node ID is 0 or needs more than 48 bits.
     Identity,
     /// A limit or an interval is 0.
     Zero,
 }
 
 impl ConfigError {
-    /// What is wrong.
+    /// A one-line description of the error.
     #[must_use]
     pub fn what(self) -> &'static str {
         match self {
-            ConfigError::Members => "a group has 1 to 1,024 members, each once",
+            ConfigError::Members => "a group needs 1 to 1,024 distinct members",
             ConfigError::NotAMember => "this node is not a member",
-            ConfigError::Identity => "a node's number is above 0 and has 48 bits",
+            ConfigError::Identity => "node IDs must be above 0 and fit in 48 bits",
             ConfigError::Zero => "a limit or an interval is 0",
         }
     }
@@ -64,7 +65,8 @@ impl fmt::Display for ConfigError {
 impl core::error::Error for ConfigError {}
 
 impl<C> Config<C> {
-    /// Usual settings over this log.
+    /// The default configuration for member `id` of `members`, over a log configured by `log`: a window of
+    /// 4,096 messages, resubmission after 200 ms, batches of 256 KiB and payloads of up to 15 MiB.
     #[must_use]
     pub fn new(id: NodeId, members: Vec<NodeId>, log: C) -> Config<C> {
         Config {
@@ -78,10 +80,10 @@ impl<C> Config<C> {
         }
     }
 
-    /// Checks that the settings work together; the log checks its own.
+    /// Checks that this layer's settings are valid. The log validates its own.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first that can't.
+    /// Returns the first [`ConfigError`] that applies.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let twice = (1..self.members.len()).any(|at| self.members[..at].contains(&self.members[at]));
         if self.members.is_empty() || self.members.len() > SENDERS_MAX || twice {
@@ -100,7 +102,8 @@ impl<C> Config<C> {
     }
 }
 
-/// The name of a node's stream. It has one over all its lives: the count of its messages stands in the log.
+/// The ID of a node's stream, or `None` if the node ID is invalid. It is the same across restarts, because
+/// the log holds the node's message count.
 pub(super) fn stream_of(node: NodeId) -> Option<ReplicaId> {
     ReplicaId::of_life(node, Incarnation(0)).filter(|_| node > NodeId(0))
 }

@@ -1,4 +1,4 @@
-//! What total order needs of a log.
+//! The interface that total order broadcast requires of a replicated log.
 
 use core::fmt::Debug;
 
@@ -6,24 +6,26 @@ use keypact_protocol::{NodeId, Protocol};
 
 use super::sequencer::Sequencer;
 
-/// A log that all members deliver alike: whoever implements it says that `Core` keeps this contract.
+/// A replicated log that can order broadcasts. An implementation asserts that `Core` meets this contract:
 ///
-/// 1. All members deliver the same commands at the same indexes, counted from 1 without gaps, or take a snapshot of them.
-/// 2. What was delivered anywhere is delivered everywhere in the end, and nothing else takes its place.
-/// 3. A command that was proposed stands in the log once at most for each time that it was proposed; never, if it was refused.
-/// 4. A proposal that is neither refused at once nor answered by [`Uncertain`](keypact_protocol::Reply::Uncertain) later is delivered in the end.
-/// 5. An empty command is the log's own.
+/// 1. All members deliver the same commands at the same indexes, from 1 without gaps, or install a snapshot
+///    of them.
+/// 2. A command delivered on one member is eventually delivered on all, and is never replaced.
+/// 3. A command enters the log at most once per proposal, and never if the proposal was refused.
+/// 4. A proposal is eventually delivered, unless it is refused immediately or answered with
+///    [`Uncertain`](keypact_protocol::Reply::Uncertain).
+/// 5. Empty commands are reserved for the log's own use.
 ///
-/// Chandra & Toueg (1996) call it repeated consensus. The node wires it to Raft.
+/// This is repeated consensus in the terms of Chandra & Toueg (1996). Raft meets the contract.
 pub trait ReplicatedLog: Debug + 'static {
-    /// The protocol that keeps the log.
+    /// The protocol that replicates the log.
     type Core: Protocol + Debug;
 
-    /// Who takes proposals, as far as this member knows: itself, if it does.
+    /// The member that currently accepts proposals as far as `core` knows, which may be itself.
     fn leader(core: &Self::Core) -> Option<NodeId>;
 }
 
-/// The log by sequencer.
+/// Selects the built-in [`Sequencer`] as the [`ReplicatedLog`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BySequencer;
 

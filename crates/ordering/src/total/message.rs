@@ -1,4 +1,4 @@
-//! What stands in the log, and what members say beside the log's own messages.
+//! The items stored in the log, and the messages between members.
 
 use alloc::vec::Vec;
 use core::fmt::Debug;
@@ -8,32 +8,34 @@ use keypact_protocol::{DecodeError, NodeId, Wire};
 
 use super::config::stream_of;
 use crate::clock::{COUNTER_MAX, varint};
-use crate::envelope::{nothing_left, put_bytes, take_bytes};
+use crate::envelope::{expect_end, put_bytes, take_bytes};
 
-/// Bytes that an item takes beside a message's body, at most.
+/// The maximum number of bytes that an item's encoding adds to a message's payload.
 pub const ITEM_BYTES_MAX: usize = 1 + 4 * varint::BYTES_MAX;
 
-/// What is proposed to the log.
+/// The command that a sender proposes to the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Item {
-    /// A life of a node begins to broadcast: from here on its older lives' messages count no more.
+    /// Opens a session for a sender's process. From here on, messages of the node's earlier sessions are
+    /// ignored.
     Open {
-        /// The node.
+        /// The sender.
         node: NodeId,
-        /// The life's own number.
+        /// The new session's ID, a random nonzero number.
         session: u64,
-        /// The session that it knows to be open; 0: none. Otherwise a late one could close a newer one.
+        /// The session that the sender believes to be open, or 0 for none. The item takes effect only if that
+        /// is right, so that a delayed one cannot close a newer session.
         after: u64,
     },
-    /// A message.
+    /// A broadcast message.
     Message {
-        /// Who broadcasts it.
+        /// The sender.
         node: NodeId,
-        /// In which life.
+        /// The session in which it was sent.
         session: u64,
-        /// Which of the node's messages, from 1, over all its lives.
+        /// The message's sequence number, counted from 1 across all sessions of the sender.
         counter: u64,
-        /// The command.
+        /// The application's payload.
         body: Bytes,
     },
 }
@@ -45,13 +47,13 @@ impl Wire for Item {
             Item::Open { node, session, after } => {
                 out.push(0);
                 [node.0, *session, *after].into_iter().for_each(|number| varint::put(number, out));
-                assert!(out.len() - start <= ITEM_BYTES_MAX, "the limit is known");
+                assert!(out.len() - start <= ITEM_BYTES_MAX, "the item's overhead is bounded");
             }
             Item::Message { node, session, counter, body } => {
                 out.push(1);
                 [node.0, *session, *counter].into_iter().for_each(|number| varint::put(number, out));
                 put_bytes(body, out);
-                assert!(out.len() - start <= ITEM_BYTES_MAX + body.len(), "the limit is known");
+                assert!(out.len() - start <= ITEM_BYTES_MAX + body.len(), "the item's overhead is bounded");
             }
         }
     }
@@ -68,29 +70,29 @@ impl Wire for Item {
             1 => {
                 let counter = varint::take(&mut bytes)?;
                 if counter == 0 || counter > COUNTER_MAX {
-                    return Err(DecodeError::new("a message counted from 1, below 2^63"));
+                    return Err(DecodeError::new("a sequence number from 1 to 2^63 - 1"));
                 }
                 Item::Message { node, session, counter, body: take_bytes(&mut bytes)? }
             }
             _ => return Err(DecodeError::new("a kind of item")),
         };
-        nothing_left(&bytes)?;
+        expect_end(&bytes)?;
         Ok(item)
     }
 }
 
-/// A node that can have a stream.
+/// Decodes a node ID that is valid for a sender.
 pub(super) fn take_sender(bytes: &mut Bytes) -> Result<NodeId, DecodeError> {
     let node = NodeId(varint::take(bytes)?);
-    stream_of(node).map(|_| node).ok_or(DecodeError::new("a node's number of at most 48 bits"))
+    stream_of(node).map(|_| node).ok_or(DecodeError::new("a nonzero node ID of at most 48 bits"))
 }
 
-/// What members say to each other; `M` are the log's messages.
+/// A message between members. `M` is the message type of the underlying log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message<M> {
-    /// The log's own.
+    /// A message of the underlying log.
     Log(M),
-    /// To whom leads the log: put these into it, in this order.
+    /// Sender to the log's leader: asks it to propose these items, in order.
     Submit {
         /// Encoded [`Item`]s.
         items: Vec<Bytes>,
@@ -118,9 +120,9 @@ impl<M: Wire> Wire for Message<M> {
             1 => {
                 let count = varint::take_count(&mut bytes, 2)?;
                 let items = (0..count).map(|_| take_bytes(&mut bytes)).collect::<Result<Vec<_>, _>>()?;
-                nothing_left(&bytes)?;
+                expect_end(&bytes)?;
                 if items.iter().any(Bytes::is_empty) {
-                    return Err(DecodeError::new("items that are something"));
+                    return Err(DecodeError::new("non-empty items"));
                 }
                 Ok(Message::Submit { items })
             }

@@ -1,27 +1,49 @@
-//! Total order: all members deliver all messages in one order.
+//! Total order (atomic) broadcast: all members deliver the same messages in the same order.
 //!
-//! *What it guarantees.* Every member delivers the same messages in the same order; none twice, none that nobody broadcast; and of each
-//! sender's in the order in which it sent them (FIFO), over its crashes, too. What one member has delivered, all deliver. What a live
-//! member broadcasts is delivered once the log goes on.
+//! # Guarantees
 //!
-//! *How.* Over any log that all deliver alike ([`ReplicatedLog`]): Raft in the node, or the log [by sequencer](sequencer). A member gives its
-//! messages to whom leads the log, again and again until they are delivered; so one message may stand in the log several times, and one
-//! may stand there before an earlier one of its sender. What counts is the first at its turn, by a table that is a function of the log:
-//! of each node, the life that broadcasts and how many of its messages came. A life begins by an item of the log that closes the lives
-//! before it, so nothing need be written before a message is sent, and nothing that an older life had on its way comes late.
+//! No message is delivered twice, or without having been broadcast. Each sender's messages are delivered in
+//! the order in which it sent them, even across its crashes. If one member delivers a message, all do. A
+//! message from a member that stays up is delivered as soon as the log makes progress.
 //!
-//! *From.* Chandra & Toueg (1996), section 7: total order broadcast and consensus are each built from the other. Hadzilacos & Toueg (1994)
-//! for the properties' names. Duplicates found by the sender's count: Kaashoek & Tanenbaum (1991). `docs/protocols/total.md` says where
-//! we differ.
+//! # Items
+//!
+//! - To run a member: [`Sequenced`] over the built-in [`sequencer`], or [`Total`] over your own
+//!   [`ReplicatedLog`]; and [`Config`]. Deliveries carry an [`Envelope`](crate::Envelope).
+//! - For senders that hold no replica of the log: [`Submitter`] and [`SenderTable`].
+//! - Plumbing that a driver only passes along: [`Message`], [`Item`], [`Timer`] and [`Recovering`].
+//! - For simulators: [`invariants`].
+//!
+//! # Protocol
+//!
+//! The order comes from a replicated log, such as Raft or the [`sequencer`]. A member resubmits its messages
+//! to the log's leader until they are delivered, so the log can hold a message several times, or before an
+//! earlier one of the same sender. A *session table* filters these out. It is a deterministic function of the
+//! log, and records each node's open session and the number of its messages delivered. Only the next message
+//! of an open session is delivered.
+//!
+//! Each process lifetime of a sender opens a session through the log, which closes its earlier ones. A sender
+//! therefore needs no storage of its own, and messages that were in flight before a restart cannot arrive
+//! late.
 //!
 //! ```text
-//!  a message at its sender:   waits ──session open──▶ submitted ──in the log, at its turn──▶ delivered, answered
-//!                               ▲                         │
-//!                               └── other leader, silence, came too early
-//!  a life of a sender:        closed ──Open in the log, the last known session was open──▶ open ──a newer life's Open──▶ closed
+//!  a message:   queued ──session open──▶ submitted ──next of its sender in the log──▶ delivered, answered
+//!                 ▲                          │
+//!                 └── new leader, timeout, or out of order in the log
+//!  a session:   closed ──its Open names the current session──▶ open ──a later session's Open──▶ closed
 //! ```
-//! *Reading order.* `log`, `config`, `message`; here the dispatch; then `sessions` (what the log says), `sender`, `admission` (at whom leads), `ordering` (between log and
-//! parent), `recovery`; `status` is what others may see. Then [`sequencer`].
+//!
+//! # References
+//!
+//! Chandra & Toueg (1996), section 7, for the equivalence of total order broadcast and consensus. Hadzilacos
+//! & Toueg (1994), for the names of the properties. Kaashoek & Tanenbaum (1991), for detecting duplicates by
+//! a per-sender count. `docs/protocols/total.md` lists the differences.
+//!
+//! # Source layout
+//!
+//! `log`, `config` and `message` define the interface and data. This file dispatches inputs to `sender`,
+//! `admission` (at the leader) and `ordering` (between the log and the host). `sessions` is the table,
+//! `recovery` rebuilds a member, and `status` exposes its state.
 
 mod admission;
 mod config;
@@ -60,31 +82,32 @@ pub use recovery::Recovering;
 pub use remote::{Progress, SenderTable, Submitter};
 pub use status::Counters;
 
-/// A timer of either; `T` are the log's.
+/// A timer of this layer or of the underlying log, whose timer type is `T`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Timer<T> {
-    /// The log's.
+    /// A timer of the underlying log.
     Log(T),
-    /// Time to submit again what has not come.
+    /// Resubmits this member's undelivered messages if none was delivered since the timer was set.
     Resend,
 }
 
-/// One member of a group.
+/// One member of a total order broadcast group over the log `L`.
 ///
-/// Its deliveries have the log's indexes; where the log has nothing of a sender's, or something for the second time, the command is empty.
-/// Requests have ids below 2^63.
+/// Its deliveries keep the log's indexes. An entry that yields no message, such as a duplicate or a session
+/// opening, is delivered with an empty command. Request IDs must be below 2^63.
 #[derive(Debug)]
 pub struct Total<L: ReplicatedLog> {
     config: Config<()>,
+    /// The underlying replicated log.
     core: L::Core,
     ordering: Ordering,
     admission: Admission,
-    /// Proposals made to the log.
+    /// The number of proposals made to the log, from which their request IDs are derived.
     proposals: u64,
     timer_set: bool,
 }
 
-/// The same by a sequencer.
+/// Total order broadcast over the built-in [`sequencer`] log.
 pub type Sequenced = Total<BySequencer>;
 
 impl<L: ReplicatedLog> Protocol for Total<L> {
@@ -116,7 +139,7 @@ impl<L: ReplicatedLog> Protocol for Total<L> {
             Input::Snapshot(input) => {
                 let (input, passed_over) = self.ordering.translate(input);
                 for id in passed_over {
-                    // They stand in the log that the snapshot covers, or never will: this member can't tell.
+                    // The snapshot skipped their deliveries, so this member cannot report their results.
                     out.reply(Reply::Uncertain { id });
                 }
                 Input::Snapshot(input)
@@ -132,7 +155,7 @@ impl<L: ReplicatedLog> Protocol for Total<L> {
             Input::Unreachable(peer) => Input::Unreachable(peer),
             Input::Compact => Input::Compact,
         };
-        self.give_log(input, context, out);
+        self.step_log(input, context, out);
     }
 
     fn flush(&mut self, context: Context, out: &mut impl Sink<Self>) {
@@ -145,24 +168,26 @@ impl<L: ReplicatedLog> Protocol for Total<L> {
     fn assert_invariants(&self) {
         self.core.assert_invariants();
         self.ordering.sender.assert_invariants(self.config.window);
-        assert!(self.ordering.sessions.len() <= SENDERS_LIMIT, "the table is bounded");
-        assert!(self.ordering.answers.is_empty(), "the log has all its answers");
-        assert!(self.timer_set || self.ordering.sender.waiting() == 0, "what waits is not forgotten");
+        assert!(self.ordering.sessions.len() <= SENDERS_LIMIT, "the session table is bounded");
+        assert!(self.ordering.answers.is_empty(), "the log received all its answers");
+        assert!(self.timer_set || self.ordering.sender.waiting() == 0, "queued messages have a resend timer");
     }
 }
 
 impl<L: ReplicatedLog> Total<L> {
-    fn give_log(&mut self, input: Input<L::Core>, context: Context, out: &mut impl Sink<Self>) {
+    /// Passes an input to the underlying log, and filters its effects through the session table.
+    fn step_log(&mut self, input: Input<L::Core>, context: Context, out: &mut impl Sink<Self>) {
         let (core, ordering) = (&mut self.core, &mut self.ordering);
         core.handle(input, context, &mut LogSink::<L, _> { ordering, out, log: PhantomData });
         self.answer_log(context, out);
-        assert!(self.ordering.answers.is_empty(), "the log has all its answers");
+        assert!(self.ordering.answers.is_empty(), "the log received all its answers");
         if core::mem::take(&mut self.ordering.lost) {
             self.admission.clear();
         }
     }
 
-    /// What this layer answers in the parent's place. Each answer lets the log send or ask for one chunk, so there is an end.
+    /// Gives the log the snapshot inputs that this layer produces in place of the host. Each one advances a
+    /// transfer by one chunk, so the loop terminates.
     fn answer_log(&mut self, context: Context, out: &mut impl Sink<Self>) {
         while let Some(answer) = self.ordering.answers.pop_front() {
             let (core, ordering) = (&mut self.core, &mut self.ordering);
@@ -172,7 +197,7 @@ impl<L: ReplicatedLog> Total<L> {
     }
 
     fn broadcast(&mut self, id: RequestId, command: Draft, out: &mut impl Sink<Self>) {
-        assert!(id.0 < OWN_REQUESTS, "the parent's requests have ids below 2^63");
+        assert!(id.0 < OWN_REQUESTS, "the host's request IDs are below 2^63");
         let why = if command.command_len() > self.config.max_body_bytes {
             Some(Refusal::TooLarge)
         } else if self.ordering.sender.waiting() >= self.config.window {
@@ -182,14 +207,14 @@ impl<L: ReplicatedLog> Total<L> {
         };
         if let Some(why) = why {
             self.ordering.counters.refused += 1;
-            // Early: nothing was submitted, which no crash can make untrue.
+            // Early: a refusal states that nothing was submitted, which remains true after a crash.
             return out.reply_early(Reply::Refused { id, why });
         }
         self.ordering.sender.push(id, command.seal(|_| ()).slice(HEADROOM_BYTES..));
-        assert!(self.ordering.sender.waiting() <= self.config.window, "what waits is bounded");
+        assert!(self.ordering.sender.waiting() <= self.config.window, "queued messages are bounded");
     }
 
-    /// Gives what waits to whom leads the log.
+    /// Submits the queued messages to the log's leader.
     fn submit(&mut self, context: Context, out: &mut impl Sink<Self>) {
         if self.ordering.sender.waiting() > 0 && !self.timer_set {
             self.timer_set = true;
@@ -208,7 +233,7 @@ impl<L: ReplicatedLog> Total<L> {
             if leader == node {
                 self.propose(node, items, context, out);
             } else {
-                // Early: an item claims nothing of this disk. If this life ends, its session does.
+                // Early: an item makes no claim about this disk, and a restart closes its session.
                 out.send_early(leader, Message::Submit { items });
             }
         }
@@ -218,7 +243,7 @@ impl<L: ReplicatedLog> Total<L> {
         if !self.config.members.contains(&from) {
             self.ordering.counters.refused_strangers += 1;
         } else if L::leader(&self.core) != Some(self.config.id) {
-            // The sender learns who leads as this member did, and submits again.
+            // The sender learns of the new leader from the log, and resubmits.
             self.ordering.counters.misdirected += 1;
             self.admission.clear();
         } else {
@@ -226,7 +251,8 @@ impl<L: ReplicatedLog> Total<L> {
         }
     }
 
-    /// Puts a sender's items before the log. Refused or not: senders wait for deliveries, not for this.
+    /// Proposes a sender's items to the log. Refusals are not reported, because senders resubmit until they
+    /// see the delivery.
     fn propose(&mut self, from: NodeId, items: Vec<Bytes>, context: Context, out: &mut impl Sink<Self>) {
         for item in items {
             let too_long = item.len() > self.config.max_body_bytes.saturating_add(ITEM_BYTES_MAX);
@@ -246,7 +272,7 @@ impl<L: ReplicatedLog> Total<L> {
         }
     }
 
-    /// A message, if it is its sender's next, and those behind it that came before it.
+    /// Proposes a message if it is its sender's next, followed by any buffered messages that it unblocks.
     fn propose_message(
         &mut self,
         (node, session, counter): (NodeId, u64, u64),
@@ -276,18 +302,18 @@ impl<L: ReplicatedLog> Total<L> {
         }
     }
 
-    /// Whether the log took it.
+    /// Proposes one item, and returns false if the log refused it immediately.
     fn propose_one(&mut self, item: &Bytes, context: Context, out: &mut impl Sink<Self>) -> bool {
         self.proposals = (self.proposals + 1) % OWN_REQUESTS;
         let id = RequestId(OWN_REQUESTS | self.proposals);
         assert!(
             id.0 >= OWN_REQUESTS && !item.is_empty(),
-            "it is no request of the parent's, and no entry of the log's own"
+            "an item has an internal request ID and is not empty"
         );
         self.ordering.refused = None;
         self.ordering.counters.proposed += 1;
         let command = Draft::copy_of(item);
-        self.give_log(Input::Request(Request::Propose { id, command }), context, out);
+        self.step_log(Input::Request(Request::Propose { id, command }), context, out);
         self.ordering.refused != Some(id)
     }
 }

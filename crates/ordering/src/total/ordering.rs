@@ -1,4 +1,5 @@
-//! From the log's deliveries to messages in order, and what stands between log and parent: checkpoints with the table of sessions in them.
+//! The layer between the log and the host. It turns the log's deliveries into ordered messages, and adds the
+//! session table to checkpoints and snapshots.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -16,31 +17,31 @@ use super::sender::Sender;
 use super::sessions::{Sessions, Verdict};
 use super::{Counters, ReplicatedLog, Timer, Total};
 use crate::clock::{Dot, VectorClock};
-use crate::envelope::{Envelope, nothing_left, put_bytes, take_bytes};
+use crate::envelope::{Envelope, expect_end, put_bytes, take_bytes};
 
-/// Requests from here on are this layer's own.
+/// Request IDs from this value up belong to this layer's own proposals.
 pub(super) const OWN_REQUESTS: u64 = 1 << 63;
 
-/// What is kept of the order beside the log.
+/// The state that this layer keeps on top of the log.
 #[derive(Debug)]
 pub(super) struct Ordering {
     pub(super) node: NodeId,
     pub(super) sessions: Sessions,
     pub(super) sender: Sender,
-    /// The newest durable checkpoint: the log's own meta, and the sessions at it.
+    /// The latest durable checkpoint: the log's metadata, and the session table at that point.
     pub(super) checkpoint: Option<(Bytes, Sessions)>,
-    /// Of the snapshot that is being received, the same.
+    /// The same for the snapshot being received.
     incoming: Option<(Bytes, Sessions)>,
-    /// Answers to the log that the parent need not be asked for.
+    /// Snapshot inputs for the log that this layer produces without the host.
     pub(super) answers: VecDeque<SnapshotInput>,
-    /// The last proposal of this layer that the log refused.
+    /// The latest of this layer's proposals that the log refused.
     pub(super) refused: Option<RequestId>,
-    /// The log does not know what becomes of something that this layer proposed.
+    /// Whether the log reported one of this layer's proposals as uncertain.
     pub(super) lost: bool,
     pub(super) counters: Counters,
 }
 
-/// A checkpoint's meta: the log's, and the sessions.
+/// Encodes a checkpoint's metadata: the log's own, followed by the session table.
 pub(super) fn wrap(meta: &[u8], sessions: &Sessions) -> Bytes {
     let mut out = Vec::new();
     put_bytes(meta, &mut out);
@@ -48,11 +49,11 @@ pub(super) fn wrap(meta: &[u8], sessions: &Sessions) -> Bytes {
     Bytes::from(out)
 }
 
-/// Reads back [`wrap`].
+/// Decodes the output of [`wrap`].
 pub(super) fn unwrap_meta(mut bytes: Bytes) -> Result<(Bytes, Sessions), DecodeError> {
     let meta = take_bytes(&mut bytes)?;
     let sessions = Sessions::decode(take_bytes(&mut bytes)?)?;
-    nothing_left(&bytes)?;
+    expect_end(&bytes)?;
     Ok((meta, sessions))
 }
 
@@ -72,10 +73,11 @@ impl Ordering {
         }
     }
 
-    /// What a delivery of the log is for the parent: a message, or nothing in the same place.
+    /// Converts a delivery of the log into one for the host: a message, or an empty command at the same
+    /// index.
     fn order(&mut self, delivery: Delivery) -> Delivery {
         let (command, request) = self.open_item(&delivery.command);
-        assert!(request.is_none() || !command.is_empty(), "who is answered has broadcast something");
+        assert!(request.is_none() || !command.is_empty(), "only a message answers a request");
         Delivery { command, request, ..delivery }
     }
 
@@ -121,7 +123,7 @@ impl Ordering {
             Verdict::Gap => {
                 self.counters.gaps += 1;
                 if is_own {
-                    self.sender.came_too_early();
+                    self.sender.on_gap();
                 }
                 return None;
             }
@@ -133,18 +135,19 @@ impl Ordering {
         }
         self.counters.delivered += 1;
         let request = if is_own { self.sender.delivered(counter) } else { None };
-        let replica = stream_of(node).expect("items name nodes that have streams");
+        let replica = stream_of(node).expect("the decoder checked the node ID");
         let envelope = Envelope { dot: Dot::new(replica, counter), after: VectorClock::new(), body };
         Some((envelope.to_command(), request))
     }
 
-    /// What the parent says about checkpoints and snapshots, as the log takes it. A snapshot's first chunk is the table of sessions, so
-    /// the parent's chunks are the log's from 1 on.
+    /// Converts a snapshot input from the host into one for the log, and returns the requests that an
+    /// installed snapshot skipped. Chunk 0 of the log's snapshots is the session table, so the host's chunk
+    /// numbers are one lower.
     pub(super) fn translate(&mut self, input: SnapshotInput) -> (SnapshotInput, Vec<RequestId>) {
         let mut passed_over = Vec::new();
         let translated = match input {
             SnapshotInput::Checkpointed { meta } => {
-                let (meta, sessions) = unwrap_meta(meta).expect("the parent gives back our own meta");
+                let (meta, sessions) = unwrap_meta(meta).expect("the host returns the metadata unchanged");
                 self.checkpoint = Some((meta.clone(), sessions));
                 SnapshotInput::Checkpointed { meta }
             }
@@ -156,9 +159,9 @@ impl Ordering {
             },
             SnapshotInput::Taken { chunk } => SnapshotInput::Taken { chunk: chunk + 1 },
             SnapshotInput::Installed { meta } => {
-                let (meta, sessions) = unwrap_meta(meta).expect("the parent gives back our own meta");
+                let (meta, sessions) = unwrap_meta(meta).expect("the host returns the metadata unchanged");
                 self.incoming = None;
-                assert!(sessions.len() >= self.sessions.len(), "a snapshot only goes forward");
+                assert!(sessions.len() >= self.sessions.len(), "a snapshot never rolls the state back");
                 self.sessions = sessions.clone();
                 self.checkpoint = Some((meta.clone(), sessions));
                 passed_over = self.sender.passed_over(self.sessions.get(self.node));
@@ -174,8 +177,9 @@ impl Ordering {
         (translated, passed_over)
     }
 
-    /// A sender is told by the delivery; what becomes of one attempt to get there only this layer wants to know.
-    fn is_parents(&mut self, reply: &Reply) -> bool {
+    /// Whether a reply from the log is for the host. Replies to this layer's own proposals are recorded
+    /// instead, because senders learn the outcome from deliveries.
+    fn is_for_host(&mut self, reply: &Reply) -> bool {
         let (Reply::ReadFrom { id, .. } | Reply::Refused { id, .. } | Reply::Uncertain { id }) = *reply;
         if id.0 < OWN_REQUESTS {
             return true;
@@ -188,7 +192,7 @@ impl Ordering {
         false
     }
 
-    /// The log asks for a chunk: the first is here, the others are the parent's.
+    /// Serves the log's request for chunk 0, and returns any other request renumbered for the host.
     fn read_chunk(&mut self, read: SnapshotRead) -> Option<SnapshotRead> {
         if let Some(chunk) = read.chunk.checked_sub(1) {
             return Some(SnapshotRead { chunk, ..read });
@@ -205,7 +209,7 @@ impl Ordering {
         None
     }
 
-    /// The log gives a chunk of a snapshot: the first stays here, the others go to the parent.
+    /// Keeps a received chunk 0, and returns any other chunk renumbered for the host.
     fn take_chunk(&mut self, chunk: SnapshotChunk) -> Option<SnapshotChunk> {
         let Some(number) = chunk.chunk.checked_sub(1) else {
             self.incoming = Sessions::decode(chunk.bytes).ok().map(|sessions| (chunk.meta, sessions));
@@ -226,7 +230,7 @@ impl Ordering {
     }
 }
 
-/// The log's sink: what it does goes out under this protocol's names.
+/// The sink given to the underlying log. It translates the log's effects into this protocol's.
 pub(super) struct LogSink<'a, L, S> {
     pub(super) ordering: &'a mut Ordering,
     pub(super) out: &'a mut S,
@@ -251,13 +255,13 @@ impl<L: ReplicatedLog, S: Sink<Total<L>>> Sink<L::Core> for LogSink<'_, L, S> {
     }
 
     fn reply(&mut self, reply: Reply) {
-        if self.ordering.is_parents(&reply) {
+        if self.ordering.is_for_host(&reply) {
             self.out.reply(reply);
         }
     }
 
     fn reply_early(&mut self, reply: Reply) {
-        if self.ordering.is_parents(&reply) {
+        if self.ordering.is_for_host(&reply) {
             self.out.reply_early(reply);
         }
     }
@@ -269,7 +273,7 @@ impl<L: ReplicatedLog, S: Sink<Total<L>>> Sink<L::Core> for LogSink<'_, L, S> {
 
     fn deliver_early(&mut self, delivery: Delivery) {
         let delivery = self.ordering.order(delivery);
-        // Early with the log's own argument: this layer writes nothing.
+        // Early: the log's own argument applies, because this layer writes no records.
         self.out.deliver_early(delivery);
     }
 

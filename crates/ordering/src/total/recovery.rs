@@ -1,4 +1,4 @@
-//! From checkpoint and log back to a member: this layer has no records of its own.
+//! Recovery, which is delegated to the log because this layer has no records of its own.
 
 use core::fmt;
 
@@ -9,7 +9,8 @@ use super::admission::Admission;
 use super::ordering::{Ordering, unwrap_meta};
 use super::{Config, ReplicatedLog, Total};
 
-/// A member on its way back.
+/// A [`Total`] member during recovery. Replay its records with [`Recover::replay`], then call
+/// [`Recover::finish`].
 pub struct Recovering<L: ReplicatedLog> {
     config: Config<()>,
     log: <L::Core as Protocol>::Recovery,
@@ -33,7 +34,7 @@ impl<L: ReplicatedLog> Recovering<L> {
         let Config { id, members, log, window, resend_ms, max_batch_bytes, max_body_bytes } = config;
         let config = Config { id, members, log: (), window, resend_ms, max_batch_bytes, max_body_bytes };
         let kept = checkpoint.map(unwrap_meta).transpose();
-        let kept = kept.map_err(|_| refused("a checkpoint's meta of another protocol"))?;
+        let kept = kept.map_err(|_| refused("invalid checkpoint metadata"))?;
         let meta = kept.as_ref().map(|(meta, _)| meta.clone());
         let log = L::Core::begin(log, meta, seed)?;
         Ok(Recovering { ordering: Ordering::new(id, seed, kept), config, log })
@@ -46,7 +47,7 @@ impl<L: ReplicatedLog> Recover<Total<L>> for Recovering<L> {
     }
 
     fn finish(self) -> Total<L> {
-        assert!(self.ordering.answers.is_empty(), "nothing was asked yet");
+        assert!(self.ordering.answers.is_empty(), "the log has requested nothing yet");
         Total {
             admission: Admission::new(self.config.window),
             config: self.config,

@@ -58,7 +58,7 @@ pub struct Submitter {
 }
 
 impl Submitter {
-    /// `seed` must differ after every restart.
+    /// A submitter for `node`, with no open session. `seed` must differ after every restart.
     #[must_use]
     pub fn new(node: NodeId, seed: u64) -> Submitter {
         Submitter { node, sender: Sender::new(node, seed), reported: 0 }
@@ -69,7 +69,7 @@ impl Submitter {
         self.sender.push(id, body);
     }
 
-    /// The number of queued messages.
+    /// The number of queued messages that the table has not confirmed yet.
     #[must_use]
     pub fn unconfirmed(&self) -> usize {
         self.sender.waiting()
@@ -85,7 +85,8 @@ impl Submitter {
         self.sender.rewind();
     }
 
-    /// Takes an answer of the table, in any order, and returns the messages that it confirms.
+    /// Handles a result of [`SenderTable::apply`], and returns the IDs of the messages that it confirms.
+    /// Results may arrive in any order.
     pub fn confirm(&mut self, (session, count): Progress) -> Vec<RequestId> {
         if self.sender.is_session(self.node, session) {
             return self.sender.passed_over(Some(Session { session, count }));

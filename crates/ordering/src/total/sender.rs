@@ -1,4 +1,4 @@
-//! This member's own messages, from the request to the delivery.
+//! The sending side: tracks this member's broadcasts from the request to the delivery.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -9,38 +9,38 @@ use keypact_protocol::{NodeId, RequestId, Wire};
 use super::message::Item;
 use super::sessions::Session;
 
-/// How many submissions one flush makes.
+/// The maximum number of submissions per flush.
 const BATCHES_PER_FLUSH: usize = 4;
 
-/// What waits for its delivery.
+/// A broadcast that is not yet delivered.
 #[derive(Debug)]
 struct Waiting {
     id: RequestId,
     body: Bytes,
 }
 
-/// See the module's documentation.
+/// A sender's session and its queue of undelivered messages.
 #[derive(Debug)]
 pub(super) struct Sender {
     node: NodeId,
-    /// Sessions are drawn from this.
+    /// The state of the generator for session IDs.
     seed: u64,
-    /// The session of this life: the one that is open, or that it tries to open.
+    /// This process's session, which is open or being opened.
     session: u64,
     is_open: bool,
-    /// The request to open it was submitted.
+    /// Whether a request to open the session is in flight.
     asked: bool,
     waiting: VecDeque<Waiting>,
-    /// The counter of the first that waits.
+    /// The sequence number of the first queued message.
     first: u64,
-    /// How many of those that wait were submitted.
+    /// How many of the queued messages have been submitted.
     submitted: usize,
-    /// Whom they were submitted to.
+    /// The leader that they were submitted to.
     leader: Option<NodeId>,
-    /// Something of this member's was delivered since the timer was last looked at.
+    /// Whether a message was delivered, or the session decided, since the resend timer last fired.
     progress: bool,
-    /// All were submitted again since the last delivery, because one came too early.
-    gone_back: bool,
+    /// Whether a gap has already caused a resubmission since the last delivery.
+    rewound: bool,
 }
 
 impl Sender {
@@ -56,19 +56,19 @@ impl Sender {
             submitted: 0,
             leader: None,
             progress: false,
-            gone_back: false,
+            rewound: false,
         };
         sender.draw_session();
         sender
     }
 
-    /// Another number for the session. Two lives, or two attempts of one, have the same with a chance of 2^-64.
+    /// Picks a new random session ID. Two sessions collide with a probability of 2^-64.
     fn draw_session(&mut self) {
         self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.seed ^ self.seed >> 30 ^ self.node.0).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         self.session = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb).max(1);
         (self.is_open, self.asked, self.submitted) = (false, false, 0);
-        assert!(self.session > 0, "0 is no session");
+        assert!(self.session > 0, "session IDs are nonzero");
     }
 
     pub(super) fn waiting(&self) -> usize {
@@ -83,7 +83,8 @@ impl Sender {
         self.waiting.push_back(Waiting { id, body });
     }
 
-    /// This life asked for its session, and the log has decided.
+    /// Handles the log's decision on this process's request to open its session. `table` is the node's entry
+    /// in the session table.
     pub(super) fn decided(&mut self, is_open: bool, table: Option<Session>) {
         if self.is_open {
             return;
@@ -92,60 +93,62 @@ impl Sender {
         if is_open {
             self.is_open = true;
             self.submitted = 0;
-            let table = table.expect("what is open is in the table");
-            assert!(table.session == self.session, "this life's session is the open one");
+            let table = table.expect("an open session is in the table");
+            assert!(table.session == self.session, "the table has this session");
             self.first = table.count + 1;
         } else {
-            // What it knew of the table was old: again, with what is known now, and by the same name. Another request of this life may
-            // still come to be open; a life that gave itself a new name for each would run behind its own requests (seed 22434).
+            // The request named an outdated session. Retry with the current one, but keep the session ID:
+            // another request for it may still succeed, and a sender that picked a new ID each time could
+            // chase its own requests forever.
             self.asked = false;
         }
-        assert!(self.submitted == 0, "nothing is submitted before its number is known");
+        assert!(self.submitted == 0, "submissions wait for the session");
     }
 
-    /// The first that waits was delivered; whose request it is.
+    /// Dequeues the first message if it has the sequence number `counter`, and returns its request.
     pub(super) fn delivered(&mut self, counter: u64) -> Option<RequestId> {
         if !self.is_open || counter != self.first {
             return None;
         }
-        assert!(self.first > 0, "messages are counted from 1");
+        assert!(self.first > 0, "sequence numbers start at 1");
         let first = self.waiting.pop_front()?;
         self.first += 1;
         self.submitted = self.submitted.saturating_sub(1);
-        (self.progress, self.gone_back) = (true, false);
+        (self.progress, self.rewound) = (true, false);
         Some(first.id)
     }
 
-    /// One of this member's messages came before another one of its own. Not every such message makes it begin again: all that were
-    /// submitted behind the missing one come too early.
-    pub(super) fn came_too_early(&mut self) {
-        if !self.gone_back {
-            (self.gone_back, self.submitted) = (true, 0);
+    /// Resubmits the queue after one of its messages was committed out of order. It does so once per gap,
+    /// because every message submitted after the missing one is out of order too.
+    pub(super) fn on_gap(&mut self) {
+        if !self.rewound {
+            (self.rewound, self.submitted) = (true, 0);
         }
     }
 
-    /// The log was passed over up to a snapshot. Requests of which it can't be said any more what became of them.
+    /// Catches up with `table`, this node's entry in a newer session table, and returns the requests that are
+    /// no longer queued as a result.
     pub(super) fn passed_over(&mut self, table: Option<Session>) -> Vec<RequestId> {
         if !self.is_open {
-            // The request to open it may be among what was passed over (seed 40323).
+            // The skipped entries may include the request that opened the session.
             if table.is_some_and(|table| table.session == self.session) {
                 self.decided(true, table);
             }
             return Vec::new();
         }
         let Some(table) = table.filter(|table| table.session == self.session) else {
-            // Only a later life of this node closes a session, and then this one is over.
+            // Only a later process of this node closes a session, so this one has been superseded.
             self.draw_session();
             return self.waiting.drain(..).map(|waiting| waiting.id).collect();
         };
         let passed = (table.count + 1).saturating_sub(self.first).min(self.waiting.len() as u64) as usize;
         self.first = self.first.max(table.count + 1);
-        assert!(self.first > 0 && passed <= self.waiting.len(), "only what waits is passed over");
+        assert!(self.first > 0 && passed <= self.waiting.len(), "only queued messages are skipped");
         self.submitted = self.submitted.saturating_sub(passed);
         self.waiting.drain(..passed).map(|waiting| waiting.id).collect()
     }
 
-    /// Nothing came for a while: what waits is submitted again.
+    /// Called by the resend timer. Resubmits the queue unless there was progress since the last call.
     pub(super) fn overdue(&mut self) {
         if !core::mem::take(&mut self.progress) {
             self.rewind();
@@ -156,7 +159,8 @@ impl Sender {
         (self.asked, self.submitted) = (false, 0);
     }
 
-    /// What is to be submitted to this leader now, in batches of at most so many bytes. `present` is this node's open session.
+    /// The items to submit to `leader` now, in batches of at most `max_bytes`. `present` is the node's open
+    /// session according to the table.
     pub(super) fn due(&mut self, leader: NodeId, present: u64, max_bytes: usize) -> Vec<Vec<Bytes>> {
         if self.leader != Some(leader) {
             self.leader = Some(leader);
@@ -186,19 +190,19 @@ impl Sender {
                 bytes = item.len();
                 batches.push(Vec::new());
             }
-            batches.last_mut().expect("one was begun").push(item);
+            batches.last_mut().expect("a batch was started").push(item);
             self.submitted += 1;
         }
-        assert!(batches.iter().all(|batch| !batch.is_empty()), "every submission says something");
-        assert!(batches.len() <= BATCHES_PER_FLUSH, "a flush has an end");
+        assert!(batches.iter().all(|batch| !batch.is_empty()), "no submission is empty");
+        assert!(batches.len() <= BATCHES_PER_FLUSH, "submissions per flush are bounded");
         batches
     }
 
     pub(super) fn assert_invariants(&self, window: usize) {
-        assert!(self.waiting.len() <= window, "what waits is bounded");
-        assert!(self.submitted <= self.waiting.len(), "only what waits was submitted");
-        assert!(!self.is_open || self.first > 0, "who is open knows its next number");
-        assert!(self.is_open || self.submitted == 0, "nothing is submitted before its number is known");
+        assert!(self.waiting.len() <= window, "queued messages are bounded");
+        assert!(self.submitted <= self.waiting.len(), "only queued messages are submitted");
+        assert!(!self.is_open || self.first > 0, "an open session has a sequence number");
+        assert!(self.is_open || self.submitted == 0, "submissions wait for the session");
     }
 }
 

@@ -1,4 +1,5 @@
-//! Which life of each node broadcasts, and how far it is: a function of the log, and so equal on all members at each index.
+//! The session table: each node's open session and message count. It is a function of the log, so it is equal
+//! on all members at each index.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -9,31 +10,31 @@ use keypact_protocol::{DecodeError, NodeId, Plant, Wire, planted};
 use super::config::SENDERS_MAX;
 use super::message::take_sender;
 use crate::clock::{COUNTER_MAX, varint};
-use crate::envelope::nothing_left;
+use crate::envelope::expect_end;
 
-/// One node's.
+/// A node's entry in the session table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Session {
-    /// The life that broadcasts.
+    /// The ID of the open session.
     pub(super) session: u64,
-    /// Messages of the node that were delivered, over all its lives.
+    /// The number of the node's messages delivered, across all its sessions.
     pub(super) count: u64,
 }
 
-/// What an item of the log comes to.
+/// The table's decision about a committed message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// The next message of its sender.
+    /// It is its sender's next message, and is delivered.
     Next,
-    /// It was delivered before: submitted twice.
+    /// It was already delivered.
     Duplicate,
-    /// One before it is missing: it comes again.
+    /// An earlier message is missing. The sender resubmits both.
     Gap,
-    /// Of a life that is over.
+    /// Its session is not open.
     Closed,
 }
 
-/// Of all nodes that ever broadcast.
+/// The session table, with an entry for every node that ever broadcast.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Sessions {
     open: BTreeMap<NodeId, Session>,
@@ -48,9 +49,10 @@ impl Sessions {
         self.open.len()
     }
 
-    /// Opens a session behind the one that its node knows of; whether it is open then.
+    /// Opens `session` if the node's current session is `after` and the table has capacity. Returns whether
+    /// `session` is now open.
     pub(super) fn open(&mut self, node: NodeId, session: u64, after: u64) -> bool {
-        assert!(session > 0, "0 is no session");
+        assert!(session > 0, "session IDs are nonzero");
         let known = self.get(node);
         let present = known.map_or(0, |known| known.session);
         let is_late = present != after && !planted(Plant::LateOpeningTaken);
@@ -59,13 +61,13 @@ impl Sessions {
         }
         let count = known.map_or(0, |known| known.count);
         self.open.insert(node, Session { session, count });
-        assert!(self.open.len() <= SENDERS_MAX, "the table is bounded");
+        assert!(self.open.len() <= SENDERS_MAX, "the session table is bounded");
         true
     }
 
-    /// Takes a message in the log's order.
+    /// Judges a committed message, and counts it if it is its sender's next.
     pub(super) fn take(&mut self, node: NodeId, session: u64, counter: u64) -> Verdict {
-        assert!(counter > 0 && counter <= COUNTER_MAX, "decoders let no other in");
+        assert!(counter > 0 && counter <= COUNTER_MAX, "the decoder checked the sequence number");
         let Some(known) = self.open.get_mut(&node).filter(|known| known.session == session) else {
             return Verdict::Closed;
         };
@@ -111,7 +113,7 @@ impl Wire for Sessions {
             }
             open.insert(node, Session { session, count });
         }
-        nothing_left(&bytes)?;
+        expect_end(&bytes)?;
         Ok(Sessions { open })
     }
 }

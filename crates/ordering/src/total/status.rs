@@ -1,66 +1,70 @@
-//! What others may see of a member.
+//! Read-only access to a member's state.
 
 use keypact_protocol::NodeId;
 
 use super::{ReplicatedLog, Total};
 
-/// What a member has done since it started.
+/// Counts of events since the member started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
-    /// Messages delivered.
+    /// Broadcast messages delivered, from all senders.
     pub delivered: u64,
-    /// Sessions that became open here.
+    /// Committed requests to open this process's session that left it open.
     pub sessions_opened: u64,
-    /// Requests to open one that came too late.
+    /// Committed requests to open this process's session that were rejected, usually because they named an
+    /// outdated one.
     pub sessions_refused: u64,
-    /// Own items given to the leader, again ones too.
+    /// Items that this member submitted to the leader, including resubmissions.
     pub submitted: u64,
-    /// Items put before the log.
+    /// Items that this member, as the leader, proposed to the log.
     pub proposed: u64,
-    /// Messages that were submitted though they were on their way, or in the log.
+    /// Submitted messages that the leader dropped because they were already proposed or delivered, or their
+    /// session was not open.
     pub again: u64,
-    /// Messages that were submitted before an earlier one of their sender.
+    /// Submitted messages that reached the leader before an earlier one of their sender.
     pub early: u64,
-    /// Submissions that came while this member did not lead.
+    /// Submissions ignored because this member was not the leader.
     pub misdirected: u64,
-    /// Own messages that were refused at once.
+    /// Local broadcasts refused because they were too large or the window was full.
     pub refused: u64,
-    /// Items in the log that were there before.
+    /// Committed items skipped because their message was already delivered.
     pub duplicates: u64,
-    /// Items in the log that came before an earlier one of their sender.
+    /// Committed items skipped because an earlier message of their sender was missing.
     pub gaps: u64,
-    /// Items in the log of a life that was over.
+    /// Committed items skipped because their session was not open.
     pub closed: u64,
-    /// Of them, those of the present life: a late request has opened an earlier session again. Never, unless two processes have one number.
+    /// The subset of `closed` from this process's own session. It stays 0 unless two processes use the same
+    /// node ID.
     pub usurped: u64,
-    /// Entries of the log that are no items.
+    /// Log entries and submitted items that were not valid items.
     pub malformed: u64,
-    /// Submissions of who is no member.
+    /// Submissions ignored because they came from a non-member.
     pub refused_strangers: u64,
-    /// Own messages passed over by a snapshot.
+    /// Local broadcasts answered as uncertain because a snapshot skipped their delivery.
     pub passed_over: u64,
 }
 
 impl<L: ReplicatedLog> Total<L> {
-    /// The log.
+    /// The underlying replicated log.
     #[must_use]
     pub fn log(&self) -> &L::Core {
         &self.core
     }
 
-    /// How many messages of a node were delivered, over all its lives; as far as this member knows.
+    /// The number of messages from `node`, across all its sessions, that this member has delivered or
+    /// received in a snapshot.
     #[must_use]
     pub fn delivered_of(&self, node: NodeId) -> u64 {
         self.ordering.sessions.get(node).map_or(0, |session| session.count)
     }
 
-    /// How many own messages wait for their delivery.
+    /// The number of this member's broadcasts that are not yet delivered.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.ordering.sender.waiting()
     }
 
-    /// What it has done since it started.
+    /// Counts of events since the member started.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.ordering.counters

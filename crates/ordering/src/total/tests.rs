@@ -1,4 +1,5 @@
-//! Laws of what travels, of the table of sessions, and of a sender before a log that loses, doubles and mixes up what it is given.
+//! Property tests of the encodings, the session table, and a sender whose submissions are lost, duplicated
+//! and reordered.
 
 extern crate std;
 
@@ -50,7 +51,7 @@ fn item() -> impl Strategy<Value = Item> {
 fn entries() -> impl Strategy<Value = (Viewstamp, Vec<Entry>)> {
     let each = prop::collection::vec((0..3_u64, any::<u32>(), body()), 0..5);
     let at = (1..9_u64, 1..99_u64).prop_map(|(epoch, position)| Viewstamp { epoch, position });
-    // With what comes right behind nothing, and behind little, a log can begin.
+    // Include predecessors at the start of the log, so that a member can accept some of the entries.
     let prev = prop_oneof![at, Just(Viewstamp::ZERO), Just(Viewstamp { epoch: 1, position: 1 })];
     (prev, each).prop_map(|(prev, each)| {
         let mut at = prev;
@@ -67,7 +68,7 @@ fn order() -> impl Strategy<Value = Body> {
     (entries(), committed).prop_map(|((prev, entries), committed)| Body::Order { prev, entries, committed })
 }
 
-fn said() -> impl Strategy<Value = Body> {
+fn any_body() -> impl Strategy<Value = Body> {
     let at = (1..99_u64, 1..99_u64).prop_map(|(epoch, position)| Viewstamp { epoch, position });
     let chunk = (0..9_u32, any::<bool>(), body(), body())
         .prop_map(|(chunk, last, meta, bytes)| keypact_protocol::SnapshotChunk { meta, chunk, bytes, last });
@@ -99,48 +100,48 @@ fn record() -> impl Strategy<Value = Record> {
     ]
 }
 
-/// One sender's way to the log: what is under way, and what the network does to it.
+/// An event between one sender and the log.
 #[derive(Clone, Copy, Debug)]
-enum Fate {
-    /// The oldest arrives.
+enum Step {
+    /// The oldest submission in flight arrives.
     Arrive,
-    /// The oldest arrives, and stays under way.
+    /// The oldest arrives, and also stays in flight.
     Double,
     /// The oldest is lost.
     Lose,
-    /// The oldest goes behind the others.
+    /// The oldest moves behind the others.
     Delay,
-    /// The log delivers its next.
+    /// The log delivers its next item.
     Deliver,
-    /// Nothing came for a while.
+    /// The resend timer fires.
     Silence,
-    /// Another leads from now on.
+    /// The leader changes.
     Change,
-    /// One more is broadcast.
+    /// The sender broadcasts a message.
     Broadcast,
 }
 
-fn fates() -> impl Strategy<Value = Vec<Fate>> {
-    let fate = prop_oneof![
-        6 => Just(Fate::Arrive),
-        1 => Just(Fate::Double),
-        1 => Just(Fate::Lose),
-        2 => Just(Fate::Delay),
-        6 => Just(Fate::Deliver),
-        1 => Just(Fate::Silence),
-        1 => Just(Fate::Change),
-        3 => Just(Fate::Broadcast),
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let step = prop_oneof![
+        6 => Just(Step::Arrive),
+        1 => Just(Step::Double),
+        1 => Just(Step::Lose),
+        2 => Just(Step::Delay),
+        6 => Just(Step::Deliver),
+        1 => Just(Step::Silence),
+        1 => Just(Step::Change),
+        3 => Just(Step::Broadcast),
     ];
-    prop::collection::vec(fate, 0..150)
+    prop::collection::vec(step, 0..150)
 }
 
-/// A sender, the network, whom it submits to, and the log.
-struct Way {
+/// A model of a sender, the network, the leader and the log.
+struct Model {
     sender: Sender,
     sessions: Sessions,
     admission: Admission,
     leader: u64,
-    under_way: VecDeque<Bytes>,
+    in_flight: VecDeque<Bytes>,
     log: VecDeque<Bytes>,
     broadcast: u64,
     answered: Vec<u64>,
@@ -149,14 +150,14 @@ struct Way {
 
 const ME: NodeId = NodeId(7);
 
-impl Way {
-    fn new(seed: u64) -> Way {
-        Way {
+impl Model {
+    fn new(seed: u64) -> Model {
+        Model {
             sender: Sender::new(ME, seed),
             sessions: Sessions::default(),
             admission: Admission::new(3),
             leader: 1,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             log: VecDeque::new(),
             broadcast: 0,
             answered: Vec::new(),
@@ -167,7 +168,7 @@ impl Way {
     fn submit(&mut self) {
         let present = self.sessions.get(ME).map_or(0, |known| known.session);
         let batches = self.sender.due(NodeId(self.leader), present, 40);
-        self.under_way.extend(batches.into_iter().flatten());
+        self.in_flight.extend(batches.into_iter().flatten());
         self.sender.assert_invariants(1_000);
     }
 
@@ -188,7 +189,7 @@ impl Way {
 
     fn deliver(&mut self) {
         let Some(item) = self.log.pop_front() else { return };
-        match Item::decode(item).expect("the sender's own") {
+        match Item::decode(item).expect("the sender encoded it") {
             Item::Open { node, session, after } => {
                 let open = self.sessions.open(node, session, after);
                 if self.sender.is_session(node, session) {
@@ -201,38 +202,38 @@ impl Way {
                         self.delivered.push(u64::from(body[0]));
                         self.answered.extend(self.sender.delivered(counter).map(|id| id.0));
                     }
-                    Verdict::Gap => self.sender.came_too_early(),
+                    Verdict::Gap => self.sender.on_gap(),
                     Verdict::Duplicate | Verdict::Closed => {}
                 }
             }
         }
     }
 
-    fn suffer(&mut self, fate: Fate) {
-        match fate {
-            Fate::Arrive => {
-                if let Some(item) = self.under_way.pop_front() {
+    fn apply(&mut self, step: Step) {
+        match step {
+            Step::Arrive => {
+                if let Some(item) = self.in_flight.pop_front() {
                     self.arrive(item);
                 }
             }
-            Fate::Double => {
-                if let Some(item) = self.under_way.front().cloned() {
+            Step::Double => {
+                if let Some(item) = self.in_flight.front().cloned() {
                     self.arrive(item);
                 }
             }
-            Fate::Lose => drop(self.under_way.pop_front()),
-            Fate::Delay => {
-                if let Some(item) = self.under_way.pop_front() {
-                    self.under_way.push_back(item);
+            Step::Lose => drop(self.in_flight.pop_front()),
+            Step::Delay => {
+                if let Some(item) = self.in_flight.pop_front() {
+                    self.in_flight.push_back(item);
                 }
             }
-            Fate::Deliver => self.deliver(),
-            Fate::Silence => self.sender.overdue(),
-            Fate::Change => {
+            Step::Deliver => self.deliver(),
+            Step::Silence => self.sender.overdue(),
+            Step::Change => {
                 self.leader += 1;
                 self.admission.clear();
             }
-            Fate::Broadcast => {
+            Step::Broadcast => {
                 self.broadcast += 1;
                 let body = Bytes::from(vec![self.broadcast as u8]);
                 self.sender.push(RequestId(self.broadcast), body);
@@ -246,7 +247,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_written_is_read_back(item in item(), body in said(), epoch in 0..99_u64, record in record(), all in prop::collection::vec(item(), 0..4)) {
+    fn encodings_round_trip(item in item(), body in any_body(), epoch in 0..99_u64, record in record(), all in prop::collection::vec(item(), 0..4)) {
         prop_assert_eq!(Item::decode(encoded(&item)), Ok(item));
         prop_assert_eq!(Record::decode(encoded(&record)), Ok(record));
         let message = sequencer::Message { epoch, body };
@@ -258,7 +259,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_may_come(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+    fn arbitrary_bytes_are_rejected_or_canonical(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
         let bytes = Bytes::from(bytes);
         let again = |read: Result<Bytes, DecodeError>| read.map_or(true, |again| again == bytes);
         prop_assert!(again(Item::decode(bytes.clone()).map(|item| encoded(&item))));
@@ -268,7 +269,8 @@ proptest! {
         prop_assert!(again(message.map(|message| encoded(&message))));
     }
 
-    /// However often and in whatever order items stand in the log: of each node the messages 1, 2, 3, each once.
+    /// Whatever the order and multiplicity of the items in the log, each node's messages are accepted once
+    /// and in order.
     #[test]
     fn sessions_are_a_function_of_the_log(items in prop::collection::vec(item(), 0..200), cut in any::<prop::sample::Index>()) {
         let mut sessions = Sessions::default();
@@ -276,7 +278,7 @@ proptest! {
         let mut middle = Sessions::default();
         for (at, item) in items.iter().enumerate() {
             if at == cut.index(items.len()) {
-                middle = Sessions::decode(encoded(&sessions)).expect("its own bytes");
+                middle = Sessions::decode(encoded(&sessions)).expect("the table was just encoded");
                 prop_assert_eq!(&middle, &sessions);
             }
             match *item {
@@ -290,7 +292,7 @@ proptest! {
                 }
             }
         }
-        // Who begins with a checkpoint comes to the same.
+        // A table restored from a checkpoint reaches the same state.
         for item in items.iter().skip(if items.is_empty() { 0 } else { cut.index(items.len()) }) {
             match *item {
                 Item::Open { node, session, after } => { middle.open(node, session, after); }
@@ -300,25 +302,26 @@ proptest! {
         prop_assert_eq!(middle, sessions);
     }
 
-    /// What a sender broadcasts is delivered once, in its order, and answered, if the network lets anything through in the end.
+    /// Each broadcast is delivered once, in order, and answered, provided that the network eventually
+    /// delivers.
     #[test]
-    fn all_is_delivered_once_in_order(fates in fates(), seed in any::<u64>()) {
-        let mut way = Way::new(seed);
-        for fate in fates {
-            way.suffer(fate);
+    fn all_is_delivered_once_in_order(steps in steps(), seed in any::<u64>()) {
+        let mut model = Model::new(seed);
+        for step in steps {
+            model.apply(step);
         }
         for _ in 0..3_000 {
-            if way.answered.len() as u64 == way.broadcast {
+            if model.answered.len() as u64 == model.broadcast {
                 break;
             }
-            [Fate::Arrive, Fate::Deliver].into_iter().for_each(|fate| way.suffer(fate));
-            if way.under_way.is_empty() && way.log.is_empty() {
-                way.suffer(Fate::Silence);
+            [Step::Arrive, Step::Deliver].into_iter().for_each(|step| model.apply(step));
+            if model.in_flight.is_empty() && model.log.is_empty() {
+                model.apply(Step::Silence);
             }
         }
-        let all: Vec<u64> = (1..=way.broadcast).collect();
-        prop_assert_eq!(&way.delivered, &all);
-        prop_assert_eq!(&way.answered, &all);
+        let all: Vec<u64> = (1..=model.broadcast).collect();
+        prop_assert_eq!(&model.delivered, &all);
+        prop_assert_eq!(&model.answered, &all);
     }
 }
 
@@ -332,14 +335,15 @@ fn numbers_that_could_overflow_are_refused() {
     let refused = sequencer::Message::decode(beyond(&[COUNT_MAX + 1, 0])).expect_err("too large");
     assert_eq!(refused.what, "a number of at most 2^62");
     let refused = sequencer::Message::decode(beyond(&[1, 3, 5, 0])).expect_err("half a viewstamp");
-    assert_eq!(refused.what, "a viewstamp, both parts above 0 or none");
-    let refused = sequencer::Message::decode(beyond(&[1, 11, 5, u64::from(u32::MAX)])).expect_err("no next");
-    assert_eq!(refused.what, "a piece's number below 2^32 - 1");
+    assert_eq!(refused.what, "a viewstamp whose parts are both zero or both nonzero");
+    let refused = sequencer::Message::decode(beyond(&[1, 11, 5, u64::from(u32::MAX)]))
+        .expect_err("the chunk number is too large");
+    assert_eq!(refused.what, "a chunk number below 2^32 - 1");
     let refused = Item::decode(beyond(&[1, 1, 1, 1 << 63, 0])).expect_err("too large");
-    assert_eq!(refused.what, "a message counted from 1, below 2^63");
-    let refused = Item::decode(beyond(&[0, 1 << 48, 1, 0])).expect_err("no stream for it");
-    assert_eq!(refused.what, "a node's number of at most 48 bits");
-    // A gap between entries, and an epoch that falls.
+    assert_eq!(refused.what, "a sequence number from 1 to 2^63 - 1");
+    let refused = Item::decode(beyond(&[0, 1 << 48, 1, 0])).expect_err("the node ID is too large");
+    assert_eq!(refused.what, "a nonzero node ID of at most 48 bits");
+    // A gap between entries, and a decreasing epoch.
     for second in [[1_u64, 7, 0, 0], [0, 6, 0, 0]] {
         let bytes = beyond(&[&[2, 7, 1, 4, 2, 1, 5, 0, 0][..], &second, &[0]].concat());
         assert!(sequencer::Message::decode(bytes).is_err());
@@ -349,10 +353,10 @@ fn numbers_that_could_overflow_are_refused() {
 #[test]
 fn a_late_request_closes_no_newer_session() {
     let mut sessions = Sessions::default();
-    assert!(sessions.open(ME, 11, 0) && sessions.open(ME, 11, 0), "said twice");
+    assert!(sessions.open(ME, 11, 0) && sessions.open(ME, 11, 0), "opening is idempotent");
     assert_eq!(sessions.take(ME, 11, 1), Verdict::Next);
-    assert!(sessions.open(ME, 22, 11), "the next life");
-    assert!(!sessions.open(ME, 33, 11) && !sessions.open(ME, 11, 0), "both come late");
+    assert!(sessions.open(ME, 22, 11), "a restart opens the next session");
+    assert!(!sessions.open(ME, 33, 11) && !sessions.open(ME, 11, 0), "outdated requests are rejected");
     assert_eq!(sessions.take(ME, 11, 2), Verdict::Closed);
     assert_eq!(
         [2, 2, 4].map(|counter| sessions.take(ME, 22, counter)),
@@ -365,12 +369,12 @@ fn the_table_of_sessions_is_bounded() {
     let mut sessions = Sessions::default();
     let opened = (1..=SENDERS_MAX as u64 + 5).filter(|node| sessions.open(NodeId(*node), 1, 0)).count();
     assert_eq!((opened, sessions.len()), (SENDERS_MAX, SENDERS_MAX));
-    assert!(sessions.open(ME, 2, 1), "who is in it goes on");
+    assert!(sessions.open(ME, 2, 1), "a known sender can still open a session");
     assert_eq!(Sessions::decode(encoded(&sessions)), Ok(sessions));
 }
 
 #[test]
-fn settings_that_cannot_work_are_named() {
+fn invalid_configurations_are_rejected() {
     let members: Vec<NodeId> = (1..=3).map(NodeId).collect();
     let log = sequencer::Config::new(NodeId(1), members.clone());
     let good = Config::new(NodeId(1), members, log.clone());

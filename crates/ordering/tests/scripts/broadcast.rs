@@ -13,7 +13,7 @@ use keypact_simulator::script::{Settings, Story, run_scripts};
 
 struct BroadcastStory<O>(PhantomData<O>);
 
-/// `n2`, or `n2#3` for another incarnation than the first.
+/// Formats a stream as `n2`, or `n2#3` for a later incarnation.
 fn stream(replica: ReplicaId) -> String {
     let (node, incarnation) = replica.life();
     if incarnation == Incarnation(1) { node.to_string() } else { format!("{node}#{}", incarnation.0) }
@@ -24,16 +24,16 @@ fn read_stream(text: &str) -> Result<ReplicaId, String> {
     let node = node.strip_prefix('n').and_then(|number| number.parse().ok());
     let life = node.zip(incarnation.parse().ok());
     let replica = life.and_then(|(node, life)| ReplicaId::of_life(NodeId(node), Incarnation(life)));
-    replica.ok_or_else(|| format!("`{text}` is no stream; `n2` is, and `n2#3`"))
+    replica.ok_or_else(|| format!("`{text}` is not a stream such as `n2` or `n2#3`"))
 }
 
-/// `n2.5`.
+/// Parses a dot such as `n2.5`.
 fn read_dot(text: &str) -> Result<Dot, String> {
     let (name, counter) =
-        text.rsplit_once('.').ok_or_else(|| format!("`{text}` is no message; `n2.5` is"))?;
+        text.rsplit_once('.').ok_or_else(|| format!("`{text}` is not a dot such as `n2.5`"))?;
     let counter: u64 = counter.parse().map_err(|_| format!("`{text}` has no number"))?;
     if counter == 0 {
-        Err("messages are counted from 1".into())
+        Err("sequence numbers start at 1".into())
     } else {
         Ok(Dot::new(read_stream(name)?, counter))
     }
@@ -68,7 +68,7 @@ impl<O: Order> Story for BroadcastStory<O> {
 
     fn config(&self, id: NodeId, members: &[NodeId], settings: &Settings) -> Result<Config, String> {
         let mut config = Config::new(id, members.to_vec());
-        // A newcomer is on the stage, but not in the first view.
+        // A joining member runs from the start, but is not in the first view.
         if let Some(founders) = settings.number("founders")? {
             config.members.retain(|member| member.0 <= founders);
             config.joins = id.0 > founders;
@@ -82,7 +82,7 @@ impl<O: Order> Story for BroadcastStory<O> {
                 "batch_bytes" => config.max_batch_bytes = number as usize,
                 "checkpoint_bytes" => config.checkpoint_after_bytes = number as usize,
                 "body_bytes" => config.max_body_bytes = number as usize,
-                other => return Err(format!("no setting {other}")),
+                other => return Err(format!("unknown setting {other}")),
             }
         }
         config.validate().map_err(|error| error.to_string())?;
@@ -131,7 +131,7 @@ impl<O: Order> Story for BroadcastStory<O> {
                     members.iter().map(|member| read_stream(member).map(|stream| stream.life().0)).collect();
                 let members = members?;
                 if !View::is_sound(&members) {
-                    return Err("these can't be members".into());
+                    return Err("invalid members".into());
                 }
                 Ok(Body::View(View::new(number, members)))
             }

@@ -1,7 +1,8 @@
 //! Interaction scripts of the clocks: `interaction/clock/*.txt`.
 //!
-//! `n1 event e1 [wall=10]` is an event with its stamps by all clocks; `n1 hears e1 e2 [wall=10]` the event e2 of n1 hearing of e1;
-//! `compare e1 e2` what the clocks say of two events; `sees n1 3.2` puts a dot into n1's context, `context n1` shows it.
+//! `n1 event e1 [wall=10]` creates an event and stamps it with every clock. `n1 hears e1 e2 [wall=10]`
+//! creates the event e2 in which n1 receives e1. `compare e1 e2` shows how each clock orders two events.
+//! `sees n1 3.2` adds a dot to n1's context, and `context n1` shows it.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ fn number(text: &str) -> Result<u64, String> {
 
 impl Stage {
     fn member(&mut self, name: &str) -> Result<(ReplicaId, &mut Member), String> {
-        let id = name.strip_prefix('n').ok_or_else(|| format!("`{name}` is no member"))?;
+        let id = name.strip_prefix('n').ok_or_else(|| format!("`{name}` is not a member"))?;
         let begun = || Member {
             lamport: LamportClock::new(),
             vector: VectorClock::new(),
@@ -110,7 +111,7 @@ impl Stage {
             }
             [who, "event", name, wall] => return self.event(who, None, name, wall, out),
             [who, "hears", heard, name, wall] => return self.event(who, Some(heard), name, wall, out),
-            _ => return Err(format!("`{line}` is not understood")),
+            _ => return Err(format!("unknown command `{line}`")),
         }
         Ok(())
     }

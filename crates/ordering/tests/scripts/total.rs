@@ -9,7 +9,7 @@ use keypact_simulator::script::{Settings, Story, run_scripts};
 
 struct TotalStory;
 
-/// An item of the log. Sessions are drawn; what is equal in all runs is whose they are.
+/// Formats a log item. Session IDs are random, so only their node is shown.
 fn item(bytes: &Bytes) -> String {
     match Item::decode(bytes.clone()) {
         Ok(Item::Open { node, after, .. }) => {
@@ -71,7 +71,7 @@ impl Story for TotalStory {
                 "batch_bytes" => config.max_batch_bytes = number as usize,
                 "body_bytes" => config.max_body_bytes = number as usize,
                 "inflight" => config.log.max_inflight = number,
-                other => return Err(format!("no setting {other}")),
+                other => return Err(format!("unknown setting {other}")),
             }
         }
         config.validate().map_err(|error| error.to_string())?;
@@ -145,7 +145,7 @@ impl Story for TotalStory {
                 let body = String::from_utf8_lossy(&delivered.body);
                 format!("{}.{} \"{body}\"", delivered.dot.replica.life().0, delivered.dot.counter)
             }
-            // What the log makes for itself, and what came twice.
+            // The log's own entries and duplicates are delivered empty.
             Err(_) if command.is_empty() => "nothing".into(),
             Err(error) => error.to_string(),
         }

@@ -1,4 +1,5 @@
-//! What a member delivered to its parent stays counted, over crashes, too: the record was durable before.
+//! Checks that a member's clock includes every message that it has delivered, even after a crash. This holds
+//! because deliveries are durable first.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -23,7 +24,7 @@ impl ClockNeverFalls {
         if clock.contains_all(told) {
             return Ok(());
         }
-        let detail = format!("{node} delivered {told}, and now counts {clock}");
+        let detail = format!("{node} delivered {told}, but its clock is now {clock}");
         Err(Violation { property: "delivered-stays-counted", detail })
     }
 }

@@ -1,7 +1,7 @@
-//! Cluster-wide checks: what must be true of all members of a group together.
+//! Invariants that span all members of a broadcast group, for use in simulations.
 //!
-//! A simulator keeps one [`BroadcastInvariants`] a group, and gives it each member right after a batch, with what the batch delivered. The
-//! checks remember what members showed, so they hold across crashes.
+//! Keep one [`BroadcastInvariants`] per group, and pass it each member after every batch, with that batch's
+//! deliveries. The checks remember earlier observations, so they also hold across crashes.
 
 mod clock_never_falls;
 mod one_message;
@@ -16,12 +16,12 @@ use crate::envelope::Envelope;
 use clock_never_falls::ClockNeverFalls;
 use one_message::OneMessage;
 
-/// A property that does not hold.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which.
+    /// The name of the invariant, such as `one-message-per-name`.
     pub property: &'static str,
-    /// Who and where.
+    /// The members and messages involved.
     pub detail: String,
 }
 
@@ -33,7 +33,8 @@ impl fmt::Display for Violation {
 
 impl core::error::Error for Violation {}
 
-/// All checks of one group.
+/// Checks the invariants of one group: a dot always identifies the same message, and a member never forgets a
+/// delivery.
 #[derive(Debug, Default)]
 pub struct BroadcastInvariants {
     one_message: OneMessage,
@@ -41,10 +42,11 @@ pub struct BroadcastInvariants {
 }
 
 impl BroadcastInvariants {
-    /// Looks at a member that has just started, or handled a batch, and at what that delivered. O(what is new).
+    /// Checks a member that has just started or handled a batch, and the messages that it `delivered` in
+    /// doing so. The cost is proportional to those deliveries and the number of streams.
     ///
     /// # Errors
-    /// [`Violation`] names the first property found broken.
+    /// Returns the first [`Violation`] found.
     pub fn check<O: Order>(
         &mut self,
         node: NodeId,

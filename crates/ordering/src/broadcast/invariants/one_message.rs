@@ -1,4 +1,4 @@
-//! One name, one message: no two different messages are ever delivered under one dot.
+//! Checks that two different messages are never delivered with the same dot.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -21,7 +21,7 @@ impl OneMessage {
         if *first == envelope.body {
             return Ok(());
         }
-        let detail = format!("{node} delivers another message as {}", envelope.dot);
+        let detail = format!("{node} delivered a different message as {}", envelope.dot);
         Err(Violation { property: "one-message-per-name", detail })
     }
 }

@@ -1,4 +1,4 @@
-//! What others say can't take a member beyond its limits: it refuses, counts that, and goes on.
+//! Peers' messages cannot push a member beyond its limits: it refuses them, counts that, and continues.
 
 use keypact_protocol::{Context, Draft, Input, Refusal, Reply, Request, RequestId};
 use keypact_simulator::CollectingSink;
@@ -12,17 +12,17 @@ type Seen = CollectingSink<Fifo>;
 const ME: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
 
-fn first_life(node: u64) -> ReplicaId {
+fn stream_of(node: u64) -> ReplicaId {
     ReplicaId::of_life(NodeId(node), Incarnation(1)).expect("small numbers fit")
 }
 
 fn first_message(node: u64) -> Envelope {
-    Envelope { dot: Dot::new(first_life(node), 1), after: VectorClock::new(), body: Bytes::new() }
+    Envelope { dot: Dot::new(stream_of(node), 1), after: VectorClock::new(), body: Bytes::new() }
 }
 
-/// One message of each of so many streams of nodes that are long gone.
+/// A clock with one message in each of `count` streams of departed nodes.
 fn streams(first_node: u64, count: usize) -> VectorClock {
-    (first_node..first_node + count as u64).map(|node| (first_life(node), 1)).collect()
+    (first_node..first_node + count as u64).map(|node| (stream_of(node), 1)).collect()
 }
 
 fn recovered(config: Config, records: Vec<Record>) -> (Fifo, Seen) {
@@ -30,13 +30,13 @@ fn recovered(config: Config, records: Vec<Record>) -> (Fifo, Seen) {
     let mut seen = Seen::default();
     for record in records {
         seen.lsn = seen.lsn.next();
-        recovery.replay(seen.lsn, record).expect("a log that was written");
+        recovery.replay(seen.lsn, record).expect("the log is valid");
     }
     (recovery.finish(), seen)
 }
 
-/// A member of two that jumped over the first messages of so many streams.
-fn who_knows(count: usize) -> (Fifo, Seen) {
+/// A member of a group of two that skipped the first message of `count` streams.
+fn member_with_streams(count: usize) -> (Fifo, Seen) {
     let jump = Jump { after_index: 0, to: streams(1_000, count) };
     recovered(Config::new(ME, vec![ME, OTHER]), vec![Record::Jumped(jump)])
 }
@@ -48,7 +48,7 @@ fn step(member: &mut Fifo, seen: &mut Seen, input: Input<Fifo>) {
     member.assert_invariants();
 }
 
-fn says(body: Body) -> Input<Fifo> {
+fn from_peer(body: Body) -> Input<Fifo> {
     Input::Message { from: OTHER, message: body }
 }
 
@@ -59,130 +59,135 @@ fn propose(member: &mut Fifo, seen: &mut Seen) -> Option<Reply> {
 }
 
 #[test]
-fn who_knows_all_streams_begins_no_other() {
+fn a_member_at_the_stream_limit_adds_no_stream() {
     let overloaded = Some(Reply::Refused { id: RequestId(1), why: Refusal::Overloaded });
-    let (mut member, mut seen) = who_knows(STREAMS_MAX);
+    let (mut member, mut seen) = member_with_streams(STREAMS_MAX);
     assert_eq!(propose(&mut member, &mut seen), overloaded);
     let envelope = first_message(2);
-    step(&mut member, &mut seen, says(Body::Data { envelopes: vec![envelope.clone()] }));
+    step(&mut member, &mut seen, from_peer(Body::Data { envelopes: vec![envelope.clone()] }));
     assert_eq!((member.counters().refused, member.counters().dropped_full), (1, 1));
     assert_eq!((member.index(), seen.delivered.len(), seen.lsn), (0, 0, Lsn(1)), "nothing was written");
-    // With room for one stream it is taken by who comes first.
-    let (mut member, mut seen) = who_knows(STREAMS_MAX - 1);
+    // With capacity for one more stream, the first to use it gets it.
+    let (mut member, mut seen) = member_with_streams(STREAMS_MAX - 1);
     assert_eq!(propose(&mut member, &mut seen), None);
     assert_eq!(propose(&mut member, &mut seen), None, "its own stream is known now");
-    step(&mut member, &mut seen, says(Body::Data { envelopes: vec![envelope] }));
+    step(&mut member, &mut seen, from_peer(Body::Data { envelopes: vec![envelope] }));
     assert_eq!((member.index(), member.delivered().len()), (2, STREAMS_MAX));
 }
 
 #[test]
-fn what_would_be_too_many_streams_is_refused() {
+fn clocks_beyond_the_stream_limit_are_refused() {
     // Each clock is within the limit, the union of two is not.
-    let (mut member, mut seen) = who_knows(0);
+    let (mut member, mut seen) = member_with_streams(0);
     let holds = |first, count| Body::Status { view: 0, holds: streams(first, count) };
-    step(&mut member, &mut seen, says(holds(1_000, STREAMS_MAX)));
-    step(&mut member, &mut seen, says(holds(1_001, STREAMS_MAX)));
-    step(&mut member, &mut seen, says(Body::Welcome { holds: streams(5, 1) }));
+    step(&mut member, &mut seen, from_peer(holds(1_000, STREAMS_MAX)));
+    step(&mut member, &mut seen, from_peer(holds(1_001, STREAMS_MAX)));
+    step(&mut member, &mut seen, from_peer(Body::Welcome { holds: streams(5, 1) }));
     let data = |node| {
-        let dot = Dot::new(first_life(node), 1);
+        let dot = Dot::new(stream_of(node), 1);
         Body::Data { envelopes: vec![Envelope { dot, after: VectorClock::new(), body: Bytes::new() }] }
     };
-    step(&mut member, &mut seen, says(data(5)));
+    step(&mut member, &mut seen, from_peer(data(5)));
     assert_eq!((member.counters().refused_streams, member.index()), (3, 0));
     assert_eq!(member.known_of(OTHER), Some(&streams(1_000, STREAMS_MAX)));
-    step(&mut member, &mut seen, says(data(1_000)));
-    assert_eq!((member.counters().refused_streams, member.index()), (3, 1), "what is known goes on");
+    step(&mut member, &mut seen, from_peer(data(1_000)));
+    assert_eq!((member.counters().refused_streams, member.index()), (3, 1), "known streams continue");
 }
 
 #[test]
-fn nobody_begins_anew_beyond_the_limit() {
-    let (mut member, mut seen) = who_knows(STREAMS_MAX - 1);
+fn a_jump_respects_the_stream_limit() {
+    let (mut member, mut seen) = member_with_streams(STREAMS_MAX - 1);
     let holds = streams(10, 2);
-    let gone = Body::Gone { replica: first_life(10), counter: 1, holds };
-    step(&mut member, &mut seen, says(gone.clone()));
+    let gone = Body::Gone { replica: stream_of(10), counter: 1, holds };
+    step(&mut member, &mut seen, from_peer(gone.clone()));
     assert_eq!((member.counters().refused_streams, member.counters().jumps), (1, 0));
     assert_eq!((member.delivered(), seen.lsn), (&streams(1_000, STREAMS_MAX - 1), Lsn(1)), "nothing changed");
-    // One stream fewer, and both find room.
-    let (mut member, mut seen) = who_knows(STREAMS_MAX - 2);
-    step(&mut member, &mut seen, says(gone));
+    // With one stream fewer, both new ones fit.
+    let (mut member, mut seen) = member_with_streams(STREAMS_MAX - 2);
+    step(&mut member, &mut seen, from_peer(gone));
     assert_eq!((member.counters().refused_streams, member.counters().jumps), (0, 1));
     assert_eq!(member.delivered().len(), STREAMS_MAX);
 }
 
 #[test]
-fn questions_nobody_asked_are_bounded() {
-    let (mut member, mut seen) = who_knows(0);
+fn unsolicited_gone_replies_are_bounded() {
+    let (mut member, mut seen) = member_with_streams(0);
     for node in 10..10 + STREAMS_MAX as u64 + 2 {
-        let gone = Body::Gone { replica: first_life(node), counter: 1, holds: VectorClock::new() };
-        step(&mut member, &mut seen, says(gone));
+        let gone = Body::Gone { replica: stream_of(node), counter: 1, holds: VectorClock::new() };
+        step(&mut member, &mut seen, from_peer(gone));
     }
     assert_eq!(member.counters().refused_streams, 2);
-    assert_eq!(member.note_gone(OTHER, Dot::new(first_life(9), 1)), Err(TooManyStreams));
-    assert_eq!(member.note_gone(OTHER, Dot::new(first_life(10), 1)), Ok(None), "what is noted goes on");
+    assert_eq!(member.note_gone(OTHER, Dot::new(stream_of(9), 1)), Err(TooManyStreams));
+    assert_eq!(
+        member.note_gone(OTHER, Dot::new(stream_of(10), 1)),
+        Ok(None),
+        "a recorded stream is still accepted"
+    );
 }
 
-/// A member may say again and again that it has something no more: it counts once.
+/// Repeated `Gone` replies from one peer count once.
 #[test]
-fn who_says_it_again_is_noted_once() {
+fn a_repeated_gone_reply_counts_once() {
     let (mut member, _) = recovered(Config::new(ME, vec![ME, OTHER, NodeId(3)]), vec![]);
     for _ in 0..2 * MEMBERS_MAX {
-        assert_eq!(member.note_gone(OTHER, Dot::new(first_life(9), 1)), Ok(None));
+        assert_eq!(member.note_gone(OTHER, Dot::new(stream_of(9), 1)), Ok(None));
     }
 }
 
-/// What was said of one message says nothing of the next: everybody is asked anew, and what nobody has is passed over.
+/// A `Gone` applies to one message. For the next, all peers are asked again, and it is skipped if none has
+/// it.
 #[test]
-fn a_second_gap_is_passed_over_too() {
+fn a_second_gap_is_skipped_too() {
     let third = NodeId(3);
     let (mut member, mut seen) = recovered(Config::new(ME, vec![ME, OTHER, third]), vec![]);
     let gone = |counter| {
-        let holds = [(first_life(9), 2)].into_iter().collect();
-        Body::Gone { replica: first_life(9), counter, holds }
+        let holds = [(stream_of(9), 2)].into_iter().collect();
+        Body::Gone { replica: stream_of(9), counter, holds }
     };
     let data = Body::Data { envelopes: vec![first_message(9)] };
     for (from, message) in [(OTHER, gone(1)), (third, data), (OTHER, gone(2)), (third, gone(2))] {
         step(&mut member, &mut seen, Input::Message { from, message });
     }
-    assert_eq!((member.counters().jumps, member.delivered().get(first_life(9))), (1, 2));
+    assert_eq!((member.counters().jumps, member.delivered().get(stream_of(9))), (1, 2));
 }
 
 #[test]
-fn a_welcome_leaves_no_number_to_overflow() {
+fn a_welcome_cannot_overflow_the_sequence_number() {
     let config = Config { joins: true, ..Config::new(ME, vec![ME, OTHER]) };
     let (mut member, mut seen) = recovered(config, vec![]);
-    let welcome = |counter| Body::Welcome { holds: [(first_life(1), counter)].into_iter().collect() };
+    let welcome = |counter| Body::Welcome { holds: [(stream_of(1), counter)].into_iter().collect() };
     for counter in [COUNTER_MAX + 1, u64::MAX] {
         let refused = Body::decode(Bytes::from(encoded(&welcome(counter)))).expect_err("refused");
         assert_eq!(refused.what, "a vector clock's counters below 2^63");
     }
-    step(&mut member, &mut seen, says(welcome(COUNTER_MAX)));
+    step(&mut member, &mut seen, from_peer(welcome(COUNTER_MAX)));
     assert!(member.has_joined());
     let overloaded = Some(Reply::Refused { id: RequestId(1), why: Refusal::Overloaded });
-    assert_eq!(propose(&mut member, &mut seen), overloaded, "its numbers are used up");
-    step(&mut member, &mut seen, says(Body::Status { view: 0, holds: streams(3, 1) }));
+    assert_eq!(propose(&mut member, &mut seen), overloaded, "its sequence numbers are exhausted");
+    step(&mut member, &mut seen, from_peer(Body::Status { view: 0, holds: streams(3, 1) }));
 }
 
 #[test]
 fn no_message_names_more_streams_than_the_limit() {
     let many = streams(10, STREAMS_MAX + 1);
-    let envelope = |after| Envelope { dot: Dot::new(first_life(1), 1), after, body: Bytes::new() };
+    let envelope = |after| Envelope { dot: Dot::new(stream_of(1), 1), after, body: Bytes::new() };
     let messages = [
         Body::Status { view: 0, holds: many.clone() },
         Body::Welcome { holds: many.clone() },
-        Body::Gone { replica: first_life(1), counter: 1, holds: many.clone() },
+        Body::Gone { replica: stream_of(1), counter: 1, holds: many.clone() },
         Body::Data { envelopes: vec![envelope(many.clone())] },
     ];
     for message in messages {
         let refused = Body::decode(Bytes::from(encoded(&message))).expect_err("refused");
-        assert_eq!(refused.what, "a vector clock of fewer replicas");
+        assert_eq!(refused.what, "a vector clock within the replica limit");
     }
     let most = Body::Welcome { holds: streams(10, STREAMS_MAX) };
     assert_eq!(Body::decode(Bytes::from(encoded(&most))), Ok(most));
     let mut far = vec![2];
-    for number in [first_life(1).0, 1, COUNTER_MAX + 1] {
+    for number in [stream_of(1).0, 1, COUNTER_MAX + 1] {
         crate::clock::varint::put(number, &mut far);
     }
-    assert_eq!(Body::decode(Bytes::from(far)).expect_err("refused").what, "a range from a first to a last");
+    assert_eq!(Body::decode(Bytes::from(far)).expect_err("refused").what, "a non-empty range of messages");
 }
 
 #[test]
@@ -197,22 +202,22 @@ fn a_log_beyond_the_limit_is_refused() {
     let delivered =
         replayed(Record::Delivered { index: 1, stamp_ms: 0, envelope }).expect_err("one too many");
     let jumped = |first| replayed(Record::Jumped(Jump { after_index: 0, to: streams(first, 5) }));
-    assert_eq!(delivered.what, "more streams than a member knows");
-    assert_eq!(jumped(998).expect_err("two too many").what, "more streams than a member knows");
+    assert_eq!(delivered.what, "too many streams");
+    assert_eq!(jumped(998).expect_err("two too many").what, "too many streams");
     assert_eq!(jumped(1_001), Ok(STREAMS_MAX), "all of them known");
 }
 
-/// The checkpoint covers deliveries after the jump. Who reads the log must not take the jump for one from there.
+/// The checkpoint covers deliveries after the jump. Recovery must keep the jump's original index.
 #[test]
-fn a_jump_is_where_it_was_after_a_restart_too() {
+fn a_jump_keeps_its_index_after_a_restart() {
     let to = streams(20, 2);
-    let delivered: VectorClock = to.iter().chain([(first_life(2), 3)]).collect();
+    let delivered: VectorClock = to.iter().chain([(stream_of(2), 3)]).collect();
     let view = View::new(0, vec![ME, OTHER]);
     let meta = Meta { index: 5, stamp_ms: 0, joined: true, delivered, view };
     let jump = Jump { after_index: 2, to };
     let begin = || {
         let checkpoint = Bytes::from(encoded(&meta));
-        Fifo::begin(Config::new(ME, vec![ME, OTHER]), Some(checkpoint), 1).expect("a meta of ours")
+        Fifo::begin(Config::new(ME, vec![ME, OTHER]), Some(checkpoint), 1).expect("the metadata is valid")
     };
     let mut recovery = begin();
     recovery.replay(Lsn(1), Record::Jumped(jump.clone())).expect("it was written");
@@ -222,47 +227,48 @@ fn a_jump_is_where_it_was_after_a_restart_too() {
     assert_eq!(begin().replay(Lsn(1), late).expect_err("refused").what, "a jump after a gap");
 }
 
-/// A checkpoint does not wait for the record of the view that it names: a crash can leave it with a log that knows only an older one.
+/// A checkpoint does not wait for the record of its view, so a crash can leave a log with only an older view.
 #[test]
-fn the_log_brings_no_older_view_back() {
+fn recovery_restores_no_older_view() {
     let view = View::new(2, vec![ME, OTHER]);
     let meta = Meta { index: 0, stamp_ms: 0, joined: true, delivered: VectorClock::new(), view };
     let checkpoint = Bytes::from(encoded(&meta));
-    let mut recovery = Fifo::begin(Config::new(ME, vec![ME]), Some(checkpoint), 1).expect("a meta of ours");
+    let mut recovery =
+        Fifo::begin(Config::new(ME, vec![ME]), Some(checkpoint), 1).expect("the metadata is valid");
     recovery.replay(Lsn(1), Record::View(View::new(1, vec![ME]))).expect("it was written");
     assert_eq!(recovery.finish().view(), &meta.view);
 }
 
-/// A member that lost its disk holds nothing of what it once said: a stream must not be jumped over because of that.
+/// A member that lost its disk no longer holds what it reported. Its old clock must not cause a jump.
 #[test]
-fn what_a_lost_disk_held_moves_nobody() {
+fn the_clock_of_a_lost_disk_causes_no_jump() {
     let third = NodeId(3);
     let (mut member, mut seen) = recovered(Config::new(ME, vec![ME, OTHER, third]), vec![]);
     let clock = |dots: &[(u64, u64)]| -> VectorClock {
-        dots.iter().map(|(node, counter)| (first_life(*node), *counter)).collect()
+        dots.iter().map(|(node, counter)| (stream_of(*node), *counter)).collect()
     };
-    let gone = |holds| Body::Gone { replica: first_life(3), counter: 1, holds };
+    let gone = |holds| Body::Gone { replica: stream_of(3), counter: 1, holds };
     let told = [
         (third, Body::Status { view: 0, holds: clock(&[(2, 5), (3, 1)]) }),
-        // Now it has lost its disk, and nobody else has its message.
+        // It has now lost its disk, and no other member has its message.
         (third, gone(VectorClock::new())),
         (OTHER, gone(clock(&[(2, 5)]))),
     ];
     for (from, message) in told {
         step(&mut member, &mut seen, Input::Message { from, message });
     }
-    step(&mut member, &mut seen, says(Body::Data { envelopes: vec![first_message(2)] }));
+    step(&mut member, &mut seen, from_peer(Body::Data { envelopes: vec![first_message(2)] }));
     assert_eq!((member.counters().jumps, member.index()), (0, 1));
 }
 
-/// Who is asked for what is missing changes with each question, however often statuses are said in between.
+/// Each request goes to another peer, however many status rounds come in between.
 #[test]
 fn another_member_is_asked_next() {
     let third = NodeId(3);
     let config = Config { status_ms: 50, resend_ms: 200, ..Config::new(ME, vec![ME, OTHER, third]) };
     let (mut member, mut seen) = recovered(config, vec![]);
     for from in [OTHER, third] {
-        let message = Body::Status { view: 0, holds: [(first_life(2), 1)].into_iter().collect() };
+        let message = Body::Status { view: 0, holds: [(stream_of(2), 1)].into_iter().collect() };
         step(&mut member, &mut seen, Input::Message { from, message });
     }
     let mut asked = Vec::new();
@@ -277,7 +283,7 @@ fn another_member_is_asked_next() {
     assert!(asked.len() > 5 && asked.windows(2).all(|pair| pair[0] != pair[1]), "{asked:?}");
 }
 
-/// A log's stamps never fall, whatever the wall clock does.
+/// Delivery timestamps never decrease, whatever the wall clock does.
 #[test]
 fn stamps_do_not_go_back_with_the_clock() {
     let (mut member, mut seen) = recovered(Config::new(ME, vec![ME]), vec![]);
@@ -290,39 +296,39 @@ fn stamps_do_not_go_back_with_the_clock() {
     assert_eq!(stamps, [1_000, 1_000, 1_100]);
 }
 
-/// Whoever lacks very much asks for it piece by piece; and never for its own messages, nor for what it has.
+/// A large gap is requested in pieces. A member never requests its own messages, or ones that it has.
 #[test]
-fn a_question_is_bounded() {
-    let (mut member, mut seen) = who_knows(0);
-    let holds = [(first_life(1), 9), (first_life(2), 5_000)].into_iter().collect();
-    step(&mut member, &mut seen, says(Body::Status { view: 0, holds }));
+fn a_request_is_bounded() {
+    let (mut member, mut seen) = member_with_streams(0);
+    let holds = [(stream_of(1), 9), (stream_of(2), 5_000)].into_iter().collect();
+    step(&mut member, &mut seen, from_peer(Body::Status { view: 0, holds }));
     let wanted: Vec<Body> = seen.sent.drain(..).map(|(_, body)| body).collect();
-    assert_eq!(wanted, [Body::Want { replica: first_life(2), first: 1, last: 1_024 }]);
+    assert_eq!(wanted, [Body::Want { replica: stream_of(2), first: 1, last: 1_024 }]);
 }
 
-/// That nobody has a message moves a member only if it waits for just that one: not what it has, and none of its own.
+/// A `Gone` causes a jump only for the next missing message, not for a delivered or local one.
 #[test]
-fn an_answer_that_comes_late_moves_nobody() {
-    let (mut member, mut seen) = who_knows(0);
-    step(&mut member, &mut seen, says(Body::Data { envelopes: vec![first_message(2)] }));
+fn a_late_gone_reply_causes_no_jump() {
+    let (mut member, mut seen) = member_with_streams(0);
+    step(&mut member, &mut seen, from_peer(Body::Data { envelopes: vec![first_message(2)] }));
     for stream in [ME, OTHER] {
-        let holds = [(first_life(1), 7), (first_life(2), 7)].into_iter().collect();
-        let gone = Body::Gone { replica: first_life(stream.0), counter: 1, holds };
-        step(&mut member, &mut seen, says(gone));
+        let holds = [(stream_of(1), 7), (stream_of(2), 7)].into_iter().collect();
+        let gone = Body::Gone { replica: stream_of(stream.0), counter: 1, holds };
+        step(&mut member, &mut seen, from_peer(gone));
     }
     assert_eq!((member.counters().jumps, member.delivered().len()), (0, 1));
 }
 
 #[test]
-fn nobody_speaks_in_a_members_own_name() {
-    let (mut member, mut seen) = who_knows(0);
+fn messages_from_the_local_node_id_are_ignored() {
+    let (mut member, mut seen) = member_with_streams(0);
     let message = Body::Status { view: 0, holds: streams(2, 1) };
     step(&mut member, &mut seen, Input::Message { from: ME, message });
     assert_eq!((member.counters().refused_strangers, member.known_of(ME)), (1, None));
 }
 
 #[test]
-fn views_questions_and_records_that_can_not_be_are_not_read() {
+fn invalid_views_requests_and_records_are_rejected() {
     let is_read = |bytes: &[u8]| Body::decode(Bytes::copy_from_slice(bytes)).is_ok();
     assert!(is_read(&[5, 1, 2, 1, 2]));
     for (members, what) in

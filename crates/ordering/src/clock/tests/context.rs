@@ -1,4 +1,4 @@
-//! A dotted context is a set of dots, whatever order they come in.
+//! A dotted context behaves as a set of dots, in whatever order they are inserted.
 
 extern crate std;
 
@@ -13,7 +13,7 @@ use crate::clock::{Dot, DotContext, ReplicaId, Span, VectorClock};
 type Model = BTreeSet<Dot>;
 
 fn dots() -> impl Strategy<Value = Vec<Dot>> {
-    // Few replicas and small counters, so that spans grow, touch and join.
+    // Few replicas and small counters make spans grow, adjoin and merge.
     prop::collection::vec((0_u64..4, 1_u64..14).prop_map(|(replica, counter)| dot(replica, counter)), 0..40)
 }
 
@@ -24,7 +24,7 @@ fn both(dots: &[Dot]) -> (DotContext, Model) {
 fn same(context: &DotContext, model: &Model) {
     assert!(context.dots().eq(model.iter().copied()), "{context} is not {model:?}");
     assert_eq!(context.dot_count(), model.len() as u64);
-    // Equal sets are equal values: built in order there is one way to write them.
+    // Equal sets must be equal values, however they were built.
     assert_eq!(context, &model.iter().copied().collect::<DotContext>());
 }
 
@@ -94,7 +94,7 @@ fn counts_its_own_events_after_the_largest() {
     assert_eq!(context.next(ReplicaId(7)), dot(7, 1));
     assert_eq!(context.next(ReplicaId(7)), dot(7, 2));
     context.insert(dot(7, 9));
-    assert_eq!(context.next(ReplicaId(7)), dot(7, 10), "a number above a gap is never given again");
+    assert_eq!(context.next(ReplicaId(7)), dot(7, 10), "a counter beyond a gap is not reused");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn the_largest_counter_is_an_event_like_any_other() {
 
 #[test]
 #[should_panic(expected = "2^64 events")]
-fn a_counter_that_is_used_up_stops() {
+fn an_exhausted_counter_panics() {
     DotContext::from_iter([dot(1, u64::MAX)]).next(ReplicaId(1));
 }
 

@@ -1,4 +1,4 @@
-//! Tables: two clocks in, what they say about each other out.
+//! Table-driven tests of clock comparisons and set operations.
 
 extern crate std;
 
@@ -48,7 +48,7 @@ fn vector_clocks_compared() {
 }
 
 #[test]
-fn contexts_drawn() {
+fn contexts_formatted() {
     for (dots, drawn, vector, spans) in [
         ("", "{}", "{}", 0),
         ("1.1", "{1:1}", "{1:1}", 1),
@@ -65,7 +65,7 @@ fn contexts_drawn() {
 }
 
 #[test]
-fn contexts_taken_apart() {
+fn context_set_operations() {
     for (left, right, union, difference, intersection) in [
         ("1.1 1.2", "1.2 1.3", "{1:1..3}", "{1:1}", "{1:2}"),
         ("1.1 1.2 1.3", "1.2", "{1:1..3}", "{1:1 1:3}", "{1:2}"),
@@ -79,7 +79,8 @@ fn contexts_taken_apart() {
     }
 }
 
-/// Figure 1 of the paper on hybrid clocks tells such a story: a message from a clock that is ahead, and the way back to the wall.
+/// After figure 1 of the hybrid clock paper: a message arrives from a clock that is ahead, and the wall clock
+/// then catches up.
 #[test]
 fn a_hybrid_clock_catches_up() {
     let mut clock = HybridClock::new(100);
@@ -107,7 +108,7 @@ fn a_lamport_clock_jumps_ahead() {
     let times =
         [clock.tick(), clock.observe(7).expect("small"), clock.observe(2).expect("small"), clock.tick()];
     assert_eq!(times, [1, 8, 9, 10]);
-    // After any of them a next event would have no time.
+    // These times could make later events overflow.
     for last in [u64::MAX, u64::MAX - 1, COUNTER_MAX + 1] {
         assert!(clock.observe(last).is_err());
     }

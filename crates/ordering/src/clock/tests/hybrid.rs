@@ -1,4 +1,4 @@
-//! The hybrid clock: never backwards, never far ahead, and Lamport's order.
+//! The hybrid clock never goes backwards, stays near the wall clock, and respects causality.
 
 extern crate std;
 
@@ -11,7 +11,8 @@ use crate::clock::{DriftError, HybridClock, HybridStamp};
 const DRIFT_MS: u64 = 50;
 
 proptest! {
-    /// Three clocks whose walls wander and jump back; each step one of them stamps an event or hears another's stamp.
+    /// Three clocks with wall times that drift and jump back. In each step, one stamps an event or observes
+    /// another's timestamp.
     #[test]
     fn stamps_only_grow_and_stay_near_the_wall(
         steps in prop::collection::vec((0_usize..3, 0_usize..3, 900_u64..1200, any::<bool>()), 1..80),
@@ -33,7 +34,7 @@ proptest! {
             } else {
                 prop_assert!(clocks[here].now(wall_ms) > before);
             }
-            // Counts are far from carrying here, so no clock leaves behind the highest wall that anybody had.
+            // The counters never carry here, so no clock exceeds the highest wall time.
             prop_assert!(clocks[here].last().wall_ms <= highest_wall_ms);
         }
     }
@@ -51,7 +52,7 @@ fn a_stamp_beyond_the_bound_is_refused() {
     assert_eq!(clock.last(), HybridStamp { wall_ms: 1000, count: 0 });
     assert_eq!(clock.observe(just, 1000), Ok(()));
     assert_eq!(clock.ahead_ms(1000), 50);
-    // Its own wall goes back: what it knows already it need not refuse.
+    // After the wall clock goes back, an already observed timestamp is still accepted.
     assert_eq!(clock.observe(just, 10), Ok(()));
     assert_eq!(clock.now(10), HybridStamp { wall_ms: 1050, count: 4 });
 }
@@ -63,7 +64,7 @@ fn a_full_count_carries() {
 }
 
 #[test]
-fn a_restart_goes_on_after_what_was_kept() {
+fn a_resumed_clock_continues_after_the_saved_stamp() {
     let mut clock = HybridClock::new(DRIFT_MS);
     let kept = clock.now(5000);
     let mut again = HybridClock::resume(kept, DRIFT_MS);
@@ -75,7 +76,7 @@ fn a_restart_goes_on_after_what_was_kept() {
 }
 
 #[test]
-fn the_end_of_time_is_not_reached() {
+fn wall_times_are_capped() {
     let mut clock = HybridClock::new(u64::MAX);
     let first = clock.now(u64::MAX);
     assert_eq!(first.wall_ms, (1 << 62) - 1);

@@ -1,4 +1,4 @@
-//! Laws of the clocks, each against a model that is too simple to be wrong: sets of events.
+//! Property tests of the clocks, each against a simple model: sets of events.
 
 mod context;
 mod goldens;

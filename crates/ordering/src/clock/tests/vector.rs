@@ -1,4 +1,4 @@
-//! A vector clock is the set of the first n events of each replica.
+//! A vector clock behaves as the set of the first n events of each replica.
 
 extern crate std;
 
@@ -50,22 +50,23 @@ proptest! {
         prop_assert_eq!(join(&join(&a, &b), &c), join(&a, &join(&b, &c)));
         prop_assert_eq!(&join(&a, &a), &a);
         prop_assert!(join(&a, &b).contains_all(&a));
-        // The same events as dots: one order, two representations.
+        // Vector clocks and dotted contexts agree on the same events.
         prop_assert_eq!(DotContext::from(&join(&a, &b)), DotContext::from(&a).union(&DotContext::from(&b)));
     }
 
-    /// A random run of messages: the vector clocks say exactly what "happened before" says, Lamport's agree with it one way.
+    /// In a random run, vector clocks capture happened-before exactly, and Lamport times are consistent with
+    /// it.
     #[test]
-    fn clocks_tell_what_happened_before(steps in prop::collection::vec((0_u64..3, 0_usize..12), 1..40)) {
+    fn clocks_capture_happened_before(steps in prop::collection::vec((0_u64..3, 0_usize..12), 1..40)) {
         let mut clocks: BTreeMap<u64, (VectorClock, LamportClock)> = BTreeMap::new();
-        // Of each event: its clock, its Lamport time, and the events before it, kept by hand.
+        // Each event's vector clock, Lamport time and explicitly tracked causes.
         let mut log: Vec<(VectorClock, u64, BTreeSet<usize>)> = Vec::new();
         let mut latest: BTreeMap<u64, BTreeSet<usize>> = BTreeMap::new();
         for (at, (replica, heard)) in steps.into_iter().enumerate() {
             let (vector, lamport) = clocks.entry(replica).or_default();
             let causes = latest.entry(replica).or_default();
             if let Some((sent, time, before)) = log.get(heard) {
-                // It hears what was sent with an earlier event, late, again, or from itself.
+                // The replica receives an earlier event's message, which may be late, duplicated or its own.
                 vector.merge(sent);
                 lamport.observe(*time).expect("times are small");
                 causes.extend(before);
@@ -93,7 +94,7 @@ fn events_come_one_by_one() {
     let first = clock.increment(ReplicaId(3));
     assert_eq!(first, dot(3, 1));
     assert!(clock.is_next(dot(3, 2)) && !clock.is_next(dot(3, 3)) && !clock.is_next(first));
-    assert!(clock.is_next(dot(9, 1)), "a replica that is not known has seen nothing");
+    assert!(clock.is_next(dot(9, 1)), "an unknown replica has no events");
     assert!(!clock.observe(first), "seen before");
     assert!(clock.observe(dot(3, 7)) && clock.get(ReplicaId(3)) == 7);
     clock.forget(ReplicaId(3));

@@ -1,4 +1,4 @@
-//! What is written is read back; what nobody wrote is refused, never a panic.
+//! Encodings round-trip, and invalid bytes are rejected without a panic.
 
 extern crate std;
 
@@ -14,7 +14,7 @@ use crate::clock::{COUNTER_MAX, Dot, DotContext, HybridStamp, LamportStamp, Repl
 fn bytes_of<T: Wire>(value: &T) -> Vec<u8> {
     let mut out = std::vec![7];
     value.encode(&mut out);
-    assert_eq!(out.remove(0), 7, "what is there already stays");
+    assert_eq!(out.remove(0), 7, "encoding only appends");
     out
 }
 
@@ -30,8 +30,8 @@ fn round_trip<T: Wire + PartialEq + core::fmt::Debug>(value: &T) -> usize {
     bytes.len()
 }
 
-/// Whatever is accepted is what the encoder would have written.
-fn accepts_only_its_own<T: Wire>(bytes: &[u8]) {
+/// Checks that any accepted input is exactly what the encoder would write.
+fn assert_canonical<T: Wire>(bytes: &[u8]) {
     if let Ok(value) = T::decode(Bytes::copy_from_slice(bytes)) {
         assert_eq!(bytes_of(&value), bytes);
     }
@@ -46,7 +46,7 @@ fn any_dot() -> impl Strategy<Value = Dot> {
 
 proptest! {
     #[test]
-    fn values_come_back(dots in prop::collection::vec(any_dot(), 0..20)) {
+    fn values_round_trip(dots in prop::collection::vec(any_dot(), 0..20)) {
         let context: DotContext = dots.iter().copied().collect();
         prop_assert_eq!(round_trip(&context), context.encoded_len());
         let clock: VectorClock = dots.iter().map(|dot| (dot.replica, dot.counter)).collect();
@@ -62,14 +62,14 @@ proptest! {
 
     #[test]
     fn any_bytes_are_refused_or_canonical(bytes in prop::collection::vec(prop_oneof![0_u8..6, any::<u8>()], 0..40)) {
-        accepts_only_its_own::<DotContext>(&bytes);
-        accepts_only_its_own::<VectorClock>(&bytes);
-        accepts_only_its_own::<LamportStamp>(&bytes);
-        accepts_only_its_own::<HybridStamp>(&bytes);
+        assert_canonical::<DotContext>(&bytes);
+        assert_canonical::<VectorClock>(&bytes);
+        assert_canonical::<LamportStamp>(&bytes);
+        assert_canonical::<HybridStamp>(&bytes);
     }
 
     #[test]
-    fn integers_come_back(value in prop_oneof![any::<u64>(), 0_u64..300, (0_u32..64).prop_map(|bits| (1 << bits) - 1)]) {
+    fn integers_round_trip(value in prop_oneof![any::<u64>(), 0_u64..300, (0_u32..64).prop_map(|bits| (1 << bits) - 1)]) {
         let mut out = Vec::new();
         varint::put(value, &mut out);
         prop_assert_eq!(out.len(), varint::len(value));
@@ -80,12 +80,12 @@ proptest! {
 }
 
 #[test]
-fn bad_bytes_are_named() {
+fn decode_errors_name_the_problem() {
     let refuse = |bytes: &[u8]| DotContext::decode(Bytes::copy_from_slice(bytes)).expect_err("refused").what;
-    assert_eq!(refuse(&[]), "a whole integer");
-    assert_eq!(refuse(&[9, 0, 0, 0]), "a count that the rest can hold");
-    assert_eq!(refuse(&[0, 0]), "nothing behind a clock");
-    assert_eq!(refuse(&[1, 0x80, 0, 0, 0]), "an integer without idle bytes");
+    assert_eq!(refuse(&[]), "a complete integer");
+    assert_eq!(refuse(&[9, 0, 0, 0]), "a length that fits the remaining input");
+    assert_eq!(refuse(&[0, 0]), "no bytes after a clock");
+    assert_eq!(refuse(&[1, 0x80, 0, 0, 0]), "an integer in its shortest encoding");
     let end = [0xff; 9].iter().chain(&[1]).copied().collect::<Vec<u8>>();
     assert_eq!(refuse(&[&[1, 0][..], &end, &[0]].concat()), "dots below 2^63");
     let refuse = |bytes: &[u8]| VectorClock::decode(Bytes::copy_from_slice(bytes)).expect_err("refused").what;
@@ -97,14 +97,14 @@ fn bad_bytes_are_named() {
     );
 }
 
-/// A replica that takes in "I have seen 2^64 - 1 events of yours" could not count its next one.
+/// A replica that accepted a counter of 2^64 - 1 for its own events could not create another.
 #[test]
 fn no_counter_leaves_a_replica_without_a_next_one() {
     let context = |last| {
         let span = crate::clock::Span { replica: ReplicaId(7), first: 3, last };
         DotContext::decode(Bytes::from(bytes_of(&DotContext::from_iter([span]))))
     };
-    let mut held = context(COUNTER_MAX).expect("it can still be counted on");
+    let mut held = context(COUNTER_MAX).expect("the largest counter is accepted");
     assert_eq!(held.next(ReplicaId(7)).counter, COUNTER_MAX + 1);
     for beyond in [COUNTER_MAX + 1, u64::MAX - 1, u64::MAX] {
         assert_eq!(context(beyond).expect_err("refused").what, "dots below 2^63");
@@ -122,7 +122,7 @@ fn a_clock_of_too_many_replicas_is_refused_before_it_is_read() {
     let clock: VectorClock = (1..=5).map(|replica| (ReplicaId(replica), 1)).collect();
     let take = |max| VectorClock::take_of_events(&mut bytes_of(&clock).into(), max);
     assert_eq!(take(5), Ok(clock.clone()));
-    assert_eq!(take(4).expect_err("refused").what, "a vector clock of fewer replicas");
+    assert_eq!(take(4).expect_err("refused").what, "a vector clock within the replica limit");
     let other: VectorClock = (4..=7).map(|replica| (ReplicaId(replica), 2)).collect();
     let mut both = clock.clone();
     both.merge(&other);
@@ -130,7 +130,7 @@ fn a_clock_of_too_many_replicas_is_refused_before_it_is_read() {
 }
 
 #[test]
-fn a_life_has_an_identity() {
+fn each_incarnation_has_its_own_replica_id() {
     use keypact_protocol::{Incarnation, NodeId};
     let replica = ReplicaId::of_life(NodeId(5), Incarnation(2)).expect("small numbers fit");
     assert_eq!(replica.life(), (NodeId(5), Incarnation(2)));

@@ -1,4 +1,4 @@
-//! What must hold over all members at once; for simulators and tests.
+//! Invariants that span all members of a total order group, for use in simulations and tests.
 
 mod one_order;
 
@@ -8,26 +8,26 @@ use keypact_protocol::{Delivery, NodeId};
 
 use one_order::OneOrder;
 
-/// A rule that does not hold.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which.
+    /// The name of the invariant, such as `one-order`.
     pub property: &'static str,
-    /// For a person to read.
+    /// A description of the members and deliveries involved.
     pub detail: String,
 }
 
-/// All of them, with what they remember.
+/// Checks that all members of a group deliver the same command at each index. It remembers every delivery.
 #[derive(Debug, Default)]
 pub struct TotalInvariants {
     one_order: OneOrder,
 }
 
 impl TotalInvariants {
-    /// Looks at what a member has just delivered. O(deliveries).
+    /// Checks the deliveries that `node` has just made against all earlier ones. O(deliveries).
     ///
     /// # Errors
-    /// [`Violation`], the first.
+    /// Returns the first [`Violation`] found.
     pub fn check(&mut self, node: NodeId, delivered: &[Delivery]) -> Result<(), Violation> {
         self.one_order.check(node, delivered)
     }

@@ -1,4 +1,4 @@
-//! At one index all members deliver the same, with the same stamp and seed, in every life.
+//! Checks that all members deliver the same command, timestamp and seed at each index, even after restarts.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -8,7 +8,7 @@ use keypact_protocol::{Delivery, NodeId};
 
 use super::Violation;
 
-/// What was delivered where.
+/// The first delivery seen at each index.
 #[derive(Debug, Default)]
 pub(super) struct OneOrder {
     delivered: BTreeMap<u64, (NodeId, Bytes, u64, u64)>,
@@ -22,7 +22,7 @@ impl OneOrder {
             let first = self.delivered.entry(index).or_insert_with(|| this.clone());
             if (&first.1, first.2, first.3) != (&this.1, this.2, this.3) {
                 let detail = format!(
-                    "at {index} {} delivered {:?}, and {node} delivers {:?}",
+                    "at index {index}, {} delivered {:?} but {node} delivered {:?}",
                     first.0, first.1, this.1
                 );
                 return Err(Violation { property: "one-order", detail });

@@ -1,4 +1,5 @@
-//! A new sequencer on its way: what a majority holds, and the latest of it brought here.
+//! A new sequencer's view change: collects the log positions of a majority, and fetches the most advanced
+//! log.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -7,12 +8,13 @@ use keypact_protocol::{Context, Lsn, NodeId, Plant, Sink, planted};
 
 use super::{Body, Entry, Sequencer, State, Timer, Viewstamp};
 
-/// What is known while a majority is asked.
+/// The progress of a collection.
 #[derive(Debug)]
 pub(super) struct Collection {
-    /// Who obeys no older epoch, and its last entry. This member too, once its own promise is durable.
+    /// The last viewstamp of each member that has promised to reject older epochs. This member is included
+    /// once its own promise is durable.
     holds: BTreeMap<NodeId, Viewstamp>,
-    /// Whose log is brought here, once a majority has answered.
+    /// The member whose log is being fetched, chosen once a majority has answered.
     source: Option<NodeId>,
 }
 
@@ -24,9 +26,9 @@ impl Collection {
 }
 
 impl Sequencer {
-    /// Begins to collect.
+    /// Starts collecting in the current epoch.
     pub(super) fn collect(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
-        assert!(self.hard.sequencer == Some(self.config.id), "it is written who sequences");
+        assert!(self.hard.sequencer == Some(self.config.id), "the assignment was recorded");
         assert!(self.disk.hard > Lsn::ZERO, "the promise was written");
         self.counters.collections += 1;
         self.state = State::Collecting(Collection { holds: BTreeMap::new(), source: None });
@@ -38,12 +40,13 @@ impl Sequencer {
         let State::Collecting(collection) = &self.state else { return };
         let silent = self.config.others().filter(|member| !collection.holds.contains_key(member));
         for member in silent.collect::<Vec<_>>() {
-            // Not early: it must not be forgotten that this member collected in this epoch, or it would do so twice.
-            out.send(member, self.say(Body::Collect));
+            // Not early: the assignment must be durable first, or a restart could collect twice in this
+            // epoch.
+            out.send(member, self.message(Body::Collect));
         }
     }
 
-    /// The collector's timer.
+    /// Repeats the unanswered collect and fetch requests.
     pub(super) fn collect_again(&mut self, out: &mut impl Sink<Self>) {
         self.ask_members(out);
         self.fetch(out);
@@ -51,20 +54,20 @@ impl Sequencer {
 
     pub(super) fn on_collect(&mut self, from: NodeId, out: &mut impl Sink<Self>) {
         if self.is_installing() {
-            // What is held changes at any moment; it is asked again.
+            // A snapshot may replace the log at any moment. The sequencer retries.
             return;
         }
         let last = self.log.last();
-        assert!(last.epoch <= self.hard.epoch, "what is held is of no later epoch than the promise");
-        // Held until the promise, and all of the log that it speaks of, are durable.
-        out.send(from, self.say(Body::Holds { last }));
+        assert!(last.epoch <= self.hard.epoch, "no entry is from a future epoch");
+        // The gate holds this until the promise and the reported log are durable.
+        out.send(from, self.message(Body::Holds { last }));
     }
 
-    /// The own answer counts as everybody's does: once the promise, and all of the log that it speaks of, are durable.
+    /// Counts this member's own answer once its promise and log are durable, like any other member's.
     ///
-    /// Among several members two other rules would do without this one: no answer of others comes before the promise is durable, since the
-    /// question waits for it; and for a commit the own copy counts by itself, when it is durable. It is for a member that is
-    /// alone in its group, and would else open an epoch that a crash makes it forget, and then open it again.
+    /// With several members this is redundant: peers answer only after the promise is durable, because the
+    /// request waits for it, and commits count only durable copies. It matters in a group of one, which could
+    /// otherwise open an epoch, forget it in a crash, and open it again.
     pub(super) fn count_own_hold(&mut self, context: Context, out: &mut impl Sink<Self>) {
         let (id, last) = (self.config.id, self.log.last());
         let is_written = self.disk.durable >= self.disk.last_append && !self.is_installing();
@@ -83,22 +86,22 @@ impl Sequencer {
         context: Context,
         out: &mut impl Sink<Self>,
     ) {
-        // Who answers after that is a member like any other.
+        // An answer that arrives after the collection has ended is not needed.
         let State::Collecting(collection) = &mut self.state else { return };
         if last.epoch > self.hard.epoch {
             self.counters.refused_contradictions += 1;
             return;
         }
-        assert!(from != self.config.id, "the own hold is counted when it is durable");
+        assert!(from != self.config.id, "the local answer is counted separately");
         collection.holds.insert(from, last);
         self.choose(context, out);
     }
 
-    /// Once a majority has answered: the latest of their logs has everything that was ever committed, since each commit was held by a
-    /// majority, and any two have a member in common.
+    /// Once a majority has answered, opens the epoch or fetches the most advanced of their logs. That log has
+    /// every committed entry, because each commit was held by a majority and any two majorities intersect.
     fn choose(&mut self, context: Context, out: &mut impl Sink<Self>) {
         let majority = self.config.majority();
-        assert!(majority * 2 > self.config.members.len(), "any two majorities have a member in common");
+        assert!(majority * 2 > self.config.members.len(), "any two majorities intersect");
         let id = self.config.id;
         let State::Collecting(collection) = &mut self.state else { return };
         let own = collection.holds.contains_key(&id);
@@ -108,10 +111,10 @@ impl Sequencer {
         if planted(Plant::OpensWithoutCollecting) {
             return self.open_epoch(context, out);
         }
-        let latest = collection.holds.values().max().copied().expect("a majority is somebody");
-        assert!(latest >= self.log.last(), "the own log is among them, and what is fetched");
+        let latest = collection.holds.values().max().copied().expect("a majority is not empty");
+        assert!(latest >= self.log.last(), "the local log is not ahead of all answers");
         if latest == self.log.last() {
-            // Equal names at the end, equal logs.
+            // Log matching: equal last viewstamps imply equal logs.
             return self.open_epoch(context, out);
         }
         assert!(collection.holds.len() >= majority, "a majority has promised");
@@ -119,8 +122,8 @@ impl Sequencer {
         if !collection.source.as_ref().is_some_and(is_latest) {
             self.counters.fetches += 1;
             collection.source = collection.holds.keys().copied().find(|member| is_latest(member));
-            // Nothing was yet compared with this one. Were it asked for what comes after that which was compared with another, and differed
-            // there, nothing that it says would ever fit: the epoch would pass unopened, until the catalog turns to somebody else.
+            // Nothing has been matched against the new source yet. Fetching from a position matched against
+            // another source could conflict forever, and the epoch would never open.
             self.agreed = 0;
             self.fetch(out);
         }
@@ -128,16 +131,16 @@ impl Sequencer {
 
     fn fetch(&mut self, out: &mut impl Sink<Self>) {
         let State::Collecting(Collection { source: Some(source), .. }) = &self.state else { return };
-        // Up to what was committed, or compared since, both logs are equal.
+        // The logs are equal up to the committed or already matched position.
         let after = self.committed.max(self.agreed);
-        assert!(*source != self.config.id, "the own log is not fetched");
-        assert!(after >= self.log.base().position, "what a checkpoint covers is not asked for");
-        // Early: a question.
-        out.send_early(*source, self.say(Body::Fetch { after }));
+        assert!(*source != self.config.id, "the local log is not fetched");
+        assert!(after >= self.log.base().position, "compacted entries are not fetched");
+        // Early: a request makes no claim about the disk.
+        out.send_early(*source, self.message(Body::Fetch { after }));
     }
 
     pub(super) fn on_fetch(&mut self, from: NodeId, after: u64, out: &mut impl Sink<Self>) {
-        assert!(matches!(self.state, State::Member), "who has a role answers no other sequencer");
+        assert!(matches!(self.state, State::Member), "only a follower answers a fetch");
         let base = self.log.base().position;
         let body = match self.log.at(after) {
             Some(prev) => {
@@ -150,7 +153,7 @@ impl Sequencer {
                 return;
             }
         };
-        out.send(from, self.say(body));
+        out.send(from, self.message(body));
     }
 
     pub(super) fn on_fetched(
@@ -166,8 +169,8 @@ impl Sequencer {
         {
             return;
         }
-        let Ok(end) = self.take_over(prev, entries, out) else { return };
-        assert!(end >= prev.position, "entries go forward");
+        let Ok(end) = self.append_entries(prev, entries, out) else { return };
+        assert!(end >= prev.position, "fetched entries follow `prev`");
         let progress = end > self.agreed;
         self.agreed = self.agreed.max(end);
         let State::Collecting(collection) = &self.state else { return };
@@ -179,7 +182,8 @@ impl Sequencer {
         }
     }
 
-    /// What it needs is only in a checkpoint. It goes on asking in vain until the catalog turns to another member, which has more.
+    /// Notes that the entries that this member needs are compacted. It keeps asking until the catalog assigns
+    /// a more advanced member.
     pub(super) fn on_compacted(&mut self, from: NodeId, base: u64) {
         if let State::Collecting(collection) = &self.state
             && collection.source == Some(from)

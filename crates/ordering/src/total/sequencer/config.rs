@@ -1,4 +1,4 @@
-//! Members, times and limits of one group.
+//! The membership, timeouts and limits of a group.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -7,57 +7,58 @@ use keypact_protocol::NodeId;
 
 use super::CATALOG;
 
-/// Members of a group at most.
+/// The maximum number of members in a group.
 pub const MEMBERS_MAX: usize = 32;
 
-/// One member's settings; equal on all, except `id`.
+/// The configuration of one member. All fields except `id` must be equal on all members.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// This member. One that lost its disk must not come back under its number: it would be counted as one that never held anything.
+    /// This member's node ID. A member that lost its disk must not return under the same ID, because a
+    /// majority would count it as never having held anything.
     pub id: NodeId,
-    /// The group, fixed.
+    /// All members, including this one. The membership is fixed.
     pub members: Vec<NodeId>,
-    /// A sequencer speaks to each member at least so often, milliseconds.
+    /// The interval between the sequencer's heartbeats, in milliseconds.
     pub heartbeat_ms: u64,
-    /// What was sent and not answered is sent again after this, milliseconds.
+    /// The time after which unacknowledged entries or snapshot chunks are resent, in milliseconds.
     pub resend_ms: u64,
-    /// Entry bytes in one message; a single larger entry goes alone.
+    /// The maximum total size of the entries in one message, in bytes. A larger entry is sent alone.
     pub max_batch_bytes: usize,
-    /// Entries on their way to one member, at most.
+    /// The maximum number of unacknowledged entries in flight to one member.
     pub max_inflight: u64,
-    /// The largest command, bytes.
+    /// The maximum size of a command, in bytes.
     pub max_command_bytes: usize,
-    /// Entry bytes kept in memory; a sequencer refuses more.
+    /// The size of the in-memory log, in bytes, at which the sequencer refuses proposals.
     pub log_limit_bytes: usize,
-    /// A checkpoint is asked for once the log is longer, bytes.
+    /// The size of the in-memory log, in bytes, above which a checkpoint is due.
     pub checkpoint_after_bytes: usize,
 }
 
-/// Settings that can't work.
+/// Why a [`Config`] is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigError {
-    /// No members, more than [`MEMBERS_MAX`], or number 0, which is the catalog's.
+    /// There is no member, more than [`MEMBERS_MAX`], or one with the catalog's ID, 0.
     Members,
-    /// A member stands twice.
+    /// A member is listed twice.
     DuplicateMember,
-    /// This node is no member.
+    /// `id` is not in `members`.
     NotAMember,
-    /// A time or limit is 0.
+    /// A timeout or limit that must be positive is zero.
     Zero,
-    /// The log can't hold twice what starts a checkpoint.
+    /// `log_limit_bytes` is less than twice `checkpoint_after_bytes`.
     LogTooSmall,
 }
 
 impl ConfigError {
-    /// What is wrong.
+    /// A one-line description of the error.
     #[must_use]
     pub fn what(self) -> &'static str {
         match self {
-            ConfigError::Members => "a group has 1 to 32 members, none of them number 0",
+            ConfigError::Members => "a group needs 1 to 32 members, and node ID 0 is reserved",
             ConfigError::DuplicateMember => "a member is listed twice",
             ConfigError::NotAMember => "this node is not a member",
-            ConfigError::Zero => "a time or limit is 0",
-            ConfigError::LogTooSmall => "the log must hold twice what starts a checkpoint",
+            ConfigError::Zero => "a timeout or limit is zero",
+            ConfigError::LogTooSmall => "log_limit_bytes must be at least twice checkpoint_after_bytes",
         }
     }
 }
@@ -71,7 +72,11 @@ impl fmt::Display for ConfigError {
 impl core::error::Error for ConfigError {}
 
 impl Config {
-    /// Usual settings, for nodes in one site.
+    /// The default configuration for member `id` of `members`, suitable for one data centre.
+    ///
+    /// Heartbeats are sent every 50 ms, with retransmission after 200 ms. Messages carry up to 256 KiB, with
+    /// 4,096 entries in flight. The in-memory log holds 64 MiB, checkpoints start at 16 MiB, and a command
+    /// may have 16 MiB.
     #[must_use]
     pub fn new(id: NodeId, members: Vec<NodeId>) -> Config {
         Config {
@@ -87,10 +92,10 @@ impl Config {
         }
     }
 
-    /// Checks that the settings work together.
+    /// Checks that the configuration is valid.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first that can't.
+    /// Returns the first [`ConfigError`] that applies.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.members.is_empty() || self.members.len() > MEMBERS_MAX || self.members.contains(&CATALOG) {
             return Err(ConfigError::Members);
@@ -112,7 +117,7 @@ impl Config {
         Ok(())
     }
 
-    /// How many members are a majority. Any two majorities have a member in common.
+    /// The size of a majority of the members. Any two majorities intersect.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.members.len() / 2 + 1

@@ -1,4 +1,4 @@
-//! Following: the sequencer's order is written down and answered; what is committed is delivered.
+//! A follower: logs and acknowledges the sequencer's entries, and delivers the committed ones.
 
 use alloc::vec::Vec;
 
@@ -7,7 +7,7 @@ use keypact_protocol::{NodeId, Sink};
 use super::snapshot::Incoming;
 use super::{Body, Entry, Record, Sequencer, Viewstamp};
 
-/// Entries that contradict what a majority holds, or what was said before. Nothing was taken over.
+/// The received entries conflict with committed or already matched ones. None was appended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Contradiction;
 
@@ -20,9 +20,10 @@ impl Sequencer {
         committed: u64,
         out: &mut impl Sink<Self>,
     ) {
-        assert!(matches!(self.state, super::State::Member), "who has a role obeys nobody");
-        if self.incoming.as_ref().is_some_and(Incoming::is_whole) {
-            // The snapshot is about to replace the log: what was answered for now would be thrown away with it. It is sent again.
+        assert!(matches!(self.state, super::State::Member), "only a follower handles orders");
+        if self.incoming.as_ref().is_some_and(Incoming::is_complete) {
+            // A snapshot is about to replace the log, and would discard anything acknowledged now. The
+            // sequencer resends.
             return;
         }
         if entries.last().is_some_and(|entry| entry.at.epoch > self.hard.epoch) {
@@ -30,24 +31,26 @@ impl Sequencer {
             return;
         }
         if prev.position > self.log.base().position && self.log.at(prev.position) != Some(prev) {
-            // Up to what was committed all logs are equal.
+            // After a conflict, retry from the commit position, up to which all logs are equal.
             let last = self.log.last().position.min(prev.position - 1);
             let conflict = self.log.at(prev.position).is_some();
             let last = if conflict { self.committed } else { last };
-            return out.send(from, self.say(Body::Gap { last }));
+            return out.send(from, self.message(Body::Gap { last }));
         }
-        let Ok(end) = self.take_over(prev, entries, out) else { return };
-        // A base is committed, and so surely the sequencer's.
+        let Ok(end) = self.append_entries(prev, entries, out) else { return };
+        // The checkpoint is committed, so it matches the sequencer's log.
         self.agreed = self.agreed.max(end).max(self.log.base().position);
         self.commit_to(committed.min(self.agreed), out);
-        assert!(self.agreed <= self.log.last().position, "it answers for what it has");
-        // Held until all of it is durable.
-        out.send(from, self.say(Body::Accept { held: self.agreed }));
+        assert!(self.agreed <= self.log.last().position, "acknowledged entries are in the log");
+        // The gate holds this until the entries are durable.
+        out.send(from, self.message(Body::Accept { held: self.agreed }));
     }
 
-    /// Writes down entries behind `prev`, which is here. Those that are here already stay: cutting them off and writing them again would
-    /// leave a moment in which a crash takes what this member has answered for. Returns the last position that is then equal.
-    pub(super) fn take_over(
+    /// Appends the entries that follow `prev`, which this log has, and returns the position of the last one.
+    ///
+    /// Matching entries are left in place. Truncating and rewriting them would let a crash lose entries that
+    /// this member has acknowledged.
+    pub(super) fn append_entries(
         &mut self,
         prev: Viewstamp,
         entries: Vec<Entry>,
@@ -55,7 +58,7 @@ impl Sequencer {
     ) -> Result<u64, Contradiction> {
         let follow =
             entries.iter().zip(prev.position + 1..).all(|(entry, position)| entry.at.position == position);
-        assert!(follow, "entries stand one behind the other");
+        assert!(follow, "entries are consecutive");
         let end = prev.position + entries.len() as u64;
         let base = self.log.base().position;
         let new = entries.into_iter().skip_while(|entry| {
@@ -63,7 +66,7 @@ impl Sequencer {
         });
         let new: Vec<Entry> = new.collect();
         let Some(first) = new.first().map(|entry| entry.at) else { return Ok(end) };
-        // What was compared is as it is there: who says otherwise in the same epoch contradicts itself.
+        // Within one epoch, committed and matched entries never change.
         let settled = self.committed.max(self.agreed);
         if first.position <= settled || self.log.at(first.position - 1).is_none() {
             self.counters.refused_contradictions += 1;
@@ -81,18 +84,18 @@ impl Sequencer {
             let lsn = self.append(Record::Entry(entry.clone()), out);
             self.log.push(entry, lsn, None);
         }
-        assert!(self.log.last().position >= end, "all of it is here");
-        assert!(self.log.last().position >= self.committed, "what is committed stays");
+        assert!(self.log.last().position >= end, "all entries were appended");
+        assert!(self.log.last().position >= self.committed, "committed entries are never truncated");
         Ok(end)
     }
 
-    /// A majority holds everything up to here.
+    /// Raises the commit position to `position`, if that is higher, and delivers the newly committed entries.
     pub(super) fn commit_to(&mut self, position: u64, out: &mut impl Sink<Self>) {
         if position > self.committed {
-            assert!(position <= self.log.last().position, "what is committed is here");
+            assert!(position <= self.log.last().position, "committed entries are in the log");
             self.committed = position;
             self.deliver(out);
-            assert!(self.delivered <= self.committed, "no more is delivered than is committed");
+            assert!(self.delivered <= self.committed, "only committed entries are delivered");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What members, the sequencer and the catalog say to each other.
+//! The messages between members, and between the sequencer and the catalog.
 
 use alloc::vec::Vec;
 
@@ -7,94 +7,97 @@ use keypact_protocol::{DecodeError, SnapshotChunk, Wire};
 
 use super::record::{Entry, Viewstamp, take_number};
 use crate::clock::varint;
-use crate::envelope::{nothing_left, put_bytes, take_bytes};
+use crate::envelope::{expect_end, put_bytes, take_bytes};
 
-/// A message, and the epoch in which it was said.
+/// A message of the sequencer protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
-    /// The sender's epoch.
+    /// The sender's epoch. For [`Body::Assign`], the epoch being assigned.
     pub epoch: u64,
-    /// What it says.
+    /// The type and content of the message.
     pub body: Body,
 }
 
-/// What is said.
+/// The type and content of a [`Message`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
-    /// Catalog to one member: you are this epoch's sequencer. Said to nobody else in this epoch.
+    /// Catalog to member: appoints it the sequencer of this epoch. The catalog must not assign the epoch to
+    /// another member.
     Assign,
-    /// Sequencer to catalog: I am at work.
+    /// Sequencer to catalog: a heartbeat, which shows that the epoch is open.
     Working {
-        /// Up to here a majority holds everything.
+        /// The sequencer's commit position.
         committed: u64,
     },
-    /// Sequencer to members: obey no older epoch from now on, and tell me what you hold.
+    /// New sequencer to member: durably reject all older epochs, then report the end of the log.
     Collect,
-    /// The answer; durable.
+    /// Member to new sequencer: the reply to [`Body::Collect`], sent once the epoch and the log are durable.
     Holds {
-        /// The last entry.
+        /// The viewstamp of the member's last entry.
         last: Viewstamp,
     },
-    /// Sequencer to the member that holds most: send me what comes after this position.
+    /// New sequencer to the member with the most advanced log: requests the entries that it lacks.
     Fetch {
-        /// The position.
+        /// The position after which entries are requested.
         after: u64,
     },
-    /// The answer.
+    /// The reply to [`Body::Fetch`].
     Fetched {
-        /// The entry before the first.
+        /// The viewstamp that precedes the first entry.
         prev: Viewstamp,
-        /// Entries, as many as one message carries.
+        /// Consecutive entries, as many as fit in one message.
         entries: Vec<Entry>,
     },
-    /// The answer, if what is wanted is no longer in the log.
+    /// The reply to a [`Body::Fetch`] for entries that have been compacted.
     Compacted {
-        /// The last position in its checkpoint.
+        /// The last position that the member's checkpoint covers.
         base: u64,
     },
-    /// Sequencer to members: this is the order.
+    /// Sequencer to member: new entries, or a heartbeat if there are none.
     Order {
-        /// The entry before the first.
+        /// The viewstamp that precedes the first entry.
         prev: Viewstamp,
-        /// Entries; none: a heartbeat.
+        /// Consecutive log entries.
         entries: Vec<Entry>,
-        /// Up to here a majority holds everything.
+        /// The sequencer's commit position.
         committed: u64,
     },
-    /// The answer: everything up to here is as the sequencer has it, and durable.
+    /// Member to sequencer: acknowledges a [`Body::Order`] or a complete snapshot.
     Accept {
-        /// The position.
+        /// The position up to which the member's log is durable and matches the sequencer's.
         held: u64,
     },
-    /// The answer, if the entry before the first is not there.
+    /// Member to sequencer: rejects a [`Body::Order`] whose `prev` is missing from its log or conflicts with
+    /// it.
     Gap {
-        /// Up to here it may be: try after this.
+        /// The position after which the sequencer should retry.
         last: u64,
     },
-    /// Sequencer to a member that needs what is no longer in the log: a piece of the checkpoint.
+    /// Sequencer to member: one chunk of a snapshot, for a member that needs compacted entries.
     Snapshot {
-        /// The piece.
+        /// The snapshot's metadata and one part of its content.
         chunk: SnapshotChunk,
     },
-    /// The answer: this piece next.
+    /// Member to sequencer: requests a snapshot chunk.
     WantChunk {
-        /// Of the snapshot up to this position.
+        /// The last position that the snapshot covers, which identifies it.
         position: u64,
-        /// The piece, from 0.
+        /// The number of the requested chunk, from 0.
         chunk: u32,
     },
 }
 
 fn put_entries(entries: &[Entry], out: &mut Vec<u8>) {
     let follow = entries.windows(2).all(|pair| pair[1].at.position == pair[0].at.position + 1);
-    assert!(follow, "entries stand one behind the other");
+    assert!(follow, "entries are consecutive");
     varint::put(entries.len() as u64, out);
     for entry in entries {
         entry.put(out);
     }
 }
 
-/// Entries that follow each other: positions without gaps, epochs that never fall.
+/// Decodes entries, and checks that their positions follow `prev` without gaps and their epochs never
+/// decrease.
 fn take_entries(prev: Viewstamp, bytes: &mut Bytes) -> Result<Vec<Entry>, DecodeError> {
     let count = varint::take_count(bytes, 4)?;
     let mut entries: Vec<Entry> = Vec::with_capacity(count);
@@ -102,12 +105,12 @@ fn take_entries(prev: Viewstamp, bytes: &mut Bytes) -> Result<Vec<Entry>, Decode
     for _ in 0..count {
         let entry = Entry::take(bytes)?;
         if entry.at.position != before.position + 1 || entry.at.epoch < before.epoch {
-            return Err(DecodeError::new("entries one after the other"));
+            return Err(DecodeError::new("consecutive entries"));
         }
         before = entry.at;
         entries.push(entry);
     }
-    assert!(entries.len() == count, "all were read");
+    assert!(entries.len() == count, "every entry was decoded");
     Ok(entries)
 }
 
@@ -180,7 +183,7 @@ impl Wire for Message {
                 let last = match varint::take(bytes)? {
                     0 => false,
                     1 => true,
-                    _ => return Err(DecodeError::new("whether it is the last piece")),
+                    _ => return Err(DecodeError::new("a `last` flag of 0 or 1")),
                 };
                 let (meta, bytes) = (take_bytes(bytes)?, take_bytes(bytes)?);
                 Body::Snapshot { chunk: SnapshotChunk { meta, chunk, bytes, last } }
@@ -188,7 +191,7 @@ impl Wire for Message {
             11 => Body::WantChunk { position: take_number(bytes)?, chunk: take_chunk_number(bytes)? },
             _ => return Err(DecodeError::new("a kind of sequencer message")),
         };
-        nothing_left(bytes)?;
+        expect_end(bytes)?;
         Ok(Message { epoch, body })
     }
 }
@@ -196,6 +199,6 @@ impl Wire for Message {
 fn take_chunk_number(bytes: &mut Bytes) -> Result<u32, DecodeError> {
     match u32::try_from(varint::take(bytes)?) {
         Ok(chunk) if chunk < u32::MAX => Ok(chunk),
-        _ => Err(DecodeError::new("a piece's number below 2^32 - 1")),
+        _ => Err(DecodeError::new("a chunk number below 2^32 - 1")),
     }
 }

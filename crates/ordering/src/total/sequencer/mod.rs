@@ -1,29 +1,49 @@
-//! A replicated log by sequencer: one member numbers what the group delivers; it is delivered once a majority holds it.
+//! A replicated log ordered by a sequencer: one member numbers the commands, and they are delivered once a
+//! majority holds them.
 //!
-//! *What it guarantees.* All members deliver the same commands in the same order, without gaps. What any member has delivered is on the disks
-//! of a majority, and every later sequencer finds it there, so no crash of a minority loses or renumbers it.
+//! # Guarantees
 //!
-//! *Who sequences* comes from outside, in epochs: the catalog gives each epoch to one member, once. Before a new sequencer orders anything it
-//! collects from a majority: each member that answers obeys no older epoch any more, and the log with the latest viewstamp (epoch,
-//! position) among them has all that was ever delivered. The sequencer takes over what it lacks of that, and opens its epoch by an
-//! entry of its own; only by that one, not by counting copies of older ones, older entries come to be delivered.
+//! All members deliver the same commands in the same order, without gaps. A delivered command is on the disks
+//! of a majority, where every later sequencer finds it, so no crash of a minority loses or renumbers it.
 //!
-//! *From.* Sequencer: Kaashoek & Tanenbaum, "Group Communication in the Amoeba Distributed Operating System" (1991), its method PB with a
-//! resilience degree of half the group. Collection: Birman & Joseph (1987), Oki & Liskov, "Viewstamped Replication" (1988). Why it can't be
-//! had for less: Chandra & Toueg, "Unreliable Failure Detectors for Reliable Distributed Systems" (1996), section 7: total order
-//! broadcast is consensus. `docs/protocols/total.md` says where we differ.
+//! # Items
+//!
+//! - To run a member: [`Sequencer`] and [`Config`], usually through [`Sequenced`](super::Sequenced).
+//! - To appoint a sequencer: send it [`Body::Assign`] from [`CATALOG`].
+//! - Plumbing that a driver only passes along: [`Message`], [`Record`], [`Timer`] and [`Recovering`].
+//! - For simulators: [`invariants`].
+//!
+//! # Protocol
+//!
+//! An external configuration service, the *catalog*, assigns each epoch to one member, once. A new sequencer
+//! first *collects* the last viewstamps (epoch, position) of a majority. Each member that answers rejects
+//! older epochs from then on, so the log with the highest viewstamp among them contains everything that was
+//! ever delivered. The sequencer fetches what it lacks of that log, and opens its epoch with an entry of its
+//! own. Older entries are committed only together with that entry, never by counting their copies.
 //!
 //! ```text
-//!           assign, this epoch never sequenced here    a majority has answered, the latest log is here
+//!              assigned a new epoch              a majority answered and the latest log is fetched
 //!            ┌────────┐ ──────────────────────▶ ┌────────────┐ ──────────────────────▶ ┌────────────┐
 //!   start ──▶│ member │                         │ collecting │                         │ sequencing │
 //!            └────────┘ ◀────────────────────── └────────────┘ ◀────────────────────── └────────────┘
 //!                                              any newer epoch
 //! ```
-//! A restart ends both roles for ever in this epoch: members may hold what this disk lost.
 //!
-//! *Reading order.* `config`, `message`, `record`; here the dispatch; then `log`, `collecting`, `sequencing`, `following`, `snapshot`,
-//! `recovery`; `status` is what others may see.
+//! A restart ends both roles for the rest of the epoch, because other members may hold entries that the
+//! sequencer lost.
+//!
+//! # References
+//!
+//! Kaashoek & Tanenbaum, "Group Communication in the Amoeba Distributed Operating System" (1991): this is its
+//! PB method with a resilience degree of half the group. Birman & Joseph (1987) and Oki & Liskov,
+//! "Viewstamped Replication" (1988), for the collection. Chandra & Toueg, "Unreliable Failure Detectors for
+//! Reliable Distributed Systems" (1996), section 7, show that total order broadcast needs consensus.
+//! `docs/protocols/total.md` lists the differences.
+//!
+//! # Source layout
+//!
+//! `config`, `message`, `record` and `log` define the data. This file dispatches inputs to `collecting`,
+//! `sequencing`, `following` and `snapshot`. `recovery` rebuilds a member and `status` exposes its state.
 
 mod collecting;
 mod config;
@@ -58,35 +78,36 @@ pub use record::{COUNT_MAX, Entry, HardState, Record, Viewstamp};
 pub use recovery::Recovering;
 pub use status::{Counters, Role};
 
-/// Under this number the catalog speaks; no node has it.
+/// The node ID that stands for the catalog as a sender or recipient. No member may use it.
 pub const CATALOG: NodeId = NodeId(0);
 
-/// The timer of who collects or sequences.
+/// The timer of a member that is collecting or sequencing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Timer {
-    /// Time to speak to the members and the catalog.
+    /// Sends heartbeats to the members and the catalog, and retries unanswered messages.
     Heartbeat,
 }
 
-/// One member of a group.
+/// One member of a sequencer-ordered log, in any [`Role`].
 ///
-/// Invariants: `log.base <= delivered <= committed <= log.last`; no entry is of a later epoch than the member's; requests stand in the log
-/// only while this member sequences.
+/// Invariants: `log.base <= delivered <= committed <= log.last`; no entry is from a later epoch than the
+/// member's; only the sequencer has client requests attached to its entries.
 #[derive(Debug)]
 pub struct Sequencer {
     config: Config,
     hard: HardState,
     log: Log,
     disk: Disk,
-    /// Up to here a majority is known to hold everything.
+    /// The highest position known to be committed.
     committed: u64,
-    /// Up to here it was given to the parent.
+    /// The highest position delivered to the host.
     delivered: u64,
-    /// Up to here this log is known to be as the sequencer's of this epoch.
+    /// The position up to which this log is known to match the current sequencer's or, while collecting, the
+    /// fetched log.
     agreed: u64,
     state: State,
     incoming: Option<Incoming>,
-    /// For whom a piece of the checkpoint is being read.
+    /// The members for which the host is reading a snapshot chunk.
     reading: Vec<NodeId>,
     checkpoint_pending: bool,
     compact_wanted: bool,
@@ -100,14 +121,14 @@ enum State {
     Sequencing(Box<Sequencing>),
 }
 
-/// What was written, and how much of it is durable.
+/// This member's positions in the write-ahead log.
 #[derive(Clone, Copy, Debug)]
 struct Disk {
     durable: Lsn,
     last_append: Lsn,
-    /// The newest hard state.
+    /// The LSN of the latest [`Record::HardState`].
     hard: Lsn,
-    /// Once this hard state is durable, everything before it and before the log can go.
+    /// Once this record is durable, records older than both it and the in-memory log can be dropped.
     drop_after: Option<Lsn>,
 }
 
@@ -124,7 +145,7 @@ impl Protocol for Sequencer {
 
     fn handle(&mut self, input: Input<Self>, context: Context, out: &mut impl Sink<Self>) {
         match input {
-            // Who sequences is told so.
+            // A member has no role until the catalog assigns one.
             Input::Start => {}
             Input::Message { from: CATALOG, message } => self.on_catalog(message, context, out),
             Input::Message { from, message } => self.on_message(from, message, context, out),
@@ -148,35 +169,33 @@ impl Protocol for Sequencer {
     fn assert_invariants(&self) {
         self.log.assert_invariants();
         let last = self.log.last();
-        assert!(self.log.base().position <= self.delivered, "a checkpoint holds only what was delivered");
-        assert!(self.delivered <= self.committed, "only what a majority holds is delivered");
-        assert!(self.committed <= last.position, "what is committed is in the log");
-        assert!(self.agreed <= last.position, "only what is held can agree");
-        assert!(self.reading.len() < self.config.members.len(), "one piece is read for each other member");
-        assert!(last.epoch <= self.hard.epoch, "no entry is of an epoch not yet known");
+        assert!(self.log.base().position <= self.delivered, "a checkpoint covers only delivered entries");
+        assert!(self.delivered <= self.committed, "only committed entries are delivered");
+        assert!(self.committed <= last.position, "committed entries are in the log");
+        assert!(self.agreed <= last.position, "the matched prefix is within the log");
+        assert!(self.reading.len() < self.config.members.len(), "one chunk is read per peer at a time");
+        assert!(last.epoch <= self.hard.epoch, "no entry is from a future epoch");
         assert!(self.disk.hard <= self.disk.last_append, "the hard state was written");
         assert!(!(self.checkpoint_pending && self.is_installing()), "one checkpoint is written at a time");
         match &self.state {
             State::Member => {}
             State::Collecting(collection) => {
-                assert!(self.hard.sequencer == Some(self.config.id), "who collects has written that it does");
+                assert!(self.hard.sequencer == Some(self.config.id), "a collector recorded its assignment");
                 collection.assert_invariants(self.config.members.len());
             }
             State::Sequencing(sequencing) => {
-                assert!(
-                    self.hard.sequencer == Some(self.config.id),
-                    "a sequencer has written that it is one"
-                );
-                assert!(self.incoming.is_none(), "a sequencer takes no snapshot");
+                assert!(self.hard.sequencer == Some(self.config.id), "a sequencer recorded its assignment");
+                assert!(self.incoming.is_none(), "a sequencer receives no snapshot");
                 sequencing.assert_invariants(last.position);
             }
         }
     }
 }
 
-/// What this member has committed is not what others have: a read would need to ask a majority, and a broadcast has no reads.
+/// Answers stale reads and refuses all others. This member's commit position may lag, so a consistent read
+/// would need a majority, which a broadcast protocol has no use for.
 fn on_read(id: RequestId, level: ReadLevel, out: &mut impl Sink<Sequencer>) {
-    // Early: nothing rests on what this member wrote.
+    // Early: the reply does not depend on anything that this member wrote.
     out.reply_early(match level {
         ReadLevel::Stale => Reply::ReadFrom { id, index: 0 },
         ReadLevel::Linearizable | ReadLevel::Lease | ReadLevel::Session { .. } => {
@@ -200,21 +219,21 @@ impl Sequencer {
             return self.collect(context.now_ns, out);
         }
         match (&self.state, self.hard.sequencer) {
-            // Said again.
+            // A repeated assignment.
             (State::Collecting(_) | State::Sequencing(_), _) => {}
             (State::Member, Some(sequencer)) if sequencer == self.config.id => {
                 if planted(Plant::SequencerResumes) && !self.is_installing() {
                     return self.open_epoch(context, out);
                 }
-                // It was, in an earlier life. Members may hold entries of this epoch that this disk lost, and it would give their
-                // places to others.
+                // It had this epoch before a restart. Members may hold entries that it lost, and it would
+                // reuse their positions.
                 self.counters.refused_to_resume += 1;
             }
             (State::Member, _) if planted(Plant::TwoSequencers) => {
                 self.write_hard(HardState { epoch, sequencer: Some(self.config.id) }, out);
                 self.collect(context.now_ns, out);
             }
-            // Each epoch is given to one member.
+            // The epoch already has another sequencer.
             (State::Member, _) => self.counters.refused_contradictions += 1,
         }
     }
@@ -238,14 +257,14 @@ impl Sequencer {
             return self.on_sequencer(from, body, out);
         }
         if epoch > self.hard.epoch || matches!(self.state, State::Member) {
-            // Nothing of this epoch was asked here, at least not in this life.
+            // A reply to a request that this process did not send.
             self.counters.refused_contradictions += 1;
             return;
         }
         if let State::Sequencing(sequencing) = &mut self.state
             && let Some(peer) = sequencing.peer(from)
         {
-            peer.heard_ns = context.now_ns;
+            peer.last_contact_ns = context.now_ns;
         }
         match body {
             Body::Holds { last } => self.on_holds(from, last, context, out),
@@ -260,27 +279,27 @@ impl Sequencer {
         }
     }
 
-    /// What the sequencer of this member's epoch says.
+    /// Handles a message that only the current epoch's sequencer may send.
     fn on_sequencer(&mut self, from: NodeId, body: Body, out: &mut impl Sink<Self>) {
-        let obeys = self.hard.sequencer == Some(from) || planted(Plant::TwoSequencers);
-        if !obeys || !matches!(self.state, State::Member) {
-            // A second one in the same epoch would number other messages alike.
+        let follows = self.hard.sequencer == Some(from) || planted(Plant::TwoSequencers);
+        if !follows || !matches!(self.state, State::Member) {
+            // A second sequencer in the same epoch would give the same positions to different commands.
             self.counters.refused_contradictions += 1;
             return;
         }
-        assert!(from != self.config.id, "nobody obeys itself");
+        assert!(from != self.config.id, "a member does not follow itself");
         match body {
             Body::Collect => self.on_collect(from, out),
             Body::Fetch { after } => self.on_fetch(from, after, out),
             Body::Order { prev, entries, committed } => self.on_order(from, prev, entries, committed, out),
             Body::Snapshot { chunk } => self.on_snapshot_chunk(from, chunk, out),
-            _ => unreachable!("only these were let through"),
+            _ => unreachable!("the caller passes only these bodies"),
         }
     }
 
-    /// Older epochs are obeyed no more, and in this one nobody but `sequencer`.
+    /// Moves to a newer epoch. From now on, this member rejects older epochs and follows only `sequencer`.
     fn adopt(&mut self, epoch: u64, sequencer: NodeId, out: &mut impl Sink<Self>) {
-        assert!(epoch > self.hard.epoch, "epochs never fall");
+        assert!(epoch > self.hard.epoch, "epochs never decrease");
         if !matches!(self.state, State::Member) {
             self.step_down(out);
         }
@@ -293,12 +312,12 @@ impl Sequencer {
     }
 
     fn step_down(&mut self, out: &mut impl Sink<Self>) {
-        assert!(!matches!(self.state, State::Member), "who steps down had a role");
+        assert!(!matches!(self.state, State::Member), "only a collector or sequencer steps down");
         self.state = State::Member;
         self.counters.stepped_down += 1;
         out.cancel_timer(Timer::Heartbeat);
         for id in self.log.take_requests() {
-            // The next sequencer may find it in some log, or not.
+            // The next sequencer may or may not find the entry in some log.
             out.reply(Reply::Uncertain { id });
         }
     }
@@ -316,16 +335,16 @@ impl Sequencer {
         };
         if let Some(why) = why {
             self.counters.refused += 1;
-            // Early: a refusal says that nothing was written, which no crash can make untrue.
+            // Early: a refusal states that nothing was written, which remains true after a crash.
             return out.reply_early(Reply::Refused { id, why });
         }
-        assert!(self.log.bytes() < self.config.log_limit_bytes, "there is room in the log");
+        assert!(self.log.bytes() < self.config.log_limit_bytes, "the log has capacity");
         let command = command.seal(|_| ()).slice(keypact_protocol::HEADROOM_BYTES..);
         self.sequence(command, Some(id), context.wall_ms, out);
     }
 
     fn on_durable(&mut self, lsn: Lsn, context: Context, out: &mut impl Sink<Self>) {
-        assert!(lsn >= self.disk.durable, "what is durable stays so");
+        assert!(lsn >= self.disk.durable, "the durable LSN never decreases");
         self.disk.durable = lsn;
         self.log.written(lsn);
         self.drop_log_if_safe(out);
@@ -335,58 +354,60 @@ impl Sequencer {
         self.deliver(out);
     }
 
-    /// Gives the parent what a majority holds. While a checkpoint is wanted, only what is on this disk, too: others may have faster ones, and what
-    /// was delivered would for ever be ahead of what a checkpoint may cover.
+    /// Delivers committed entries to the host, unless a snapshot is replacing the host's state.
+    ///
+    /// While a checkpoint is due, delivery stops at the locally durable position. If other members' disks are
+    /// faster, the delivered position would otherwise stay ahead of what a checkpoint may cover.
     fn deliver(&mut self, out: &mut impl Sink<Self>) {
         if self.is_installing() {
             return;
         }
-        assert!(self.committed <= self.log.last().position, "what is committed is in the log");
+        assert!(self.committed <= self.log.last().position, "committed entries are in the log");
         let end = if self.wants_checkpoint() { self.log.durable() } else { self.committed };
         while self.delivered < self.committed.min(end) {
             self.delivered += 1;
             let request = self.log.take_request(self.delivered);
-            let slot = self.log.slot(self.delivered).expect("what is committed is in the log");
+            let slot = self.log.slot(self.delivered).expect("committed entries are in the log");
             let Entry { at, stamp_ms, command } = slot.entry.clone();
             assert!(at.position == self.delivered, "deliveries have no gap");
-            assert!(at.epoch <= self.hard.epoch, "nothing is delivered of an epoch not yet known");
+            assert!(at.epoch <= self.hard.epoch, "no entry is from a future epoch");
             self.counters.delivered += 1;
-            // Early: the entry is on a majority's disks. Should this member lose power now, it loses the parent's state with it, and
-            // delivers the entry again once it hears again that it is committed.
+            // Early: the entry is on the disks of a majority. If this member crashes now, the host's state is
+            // lost too, and the entry is delivered again once its commit is known.
             out.deliver_early(Delivery { index: at.position, stamp_ms, seed: seed_of(at), command, request });
         }
     }
 
     fn append(&mut self, record: Record, out: &mut impl Sink<Self>) -> Lsn {
         let lsn = out.append(record);
-        assert!(lsn > self.disk.last_append, "log sequence numbers rise");
+        assert!(lsn > self.disk.last_append, "log sequence numbers increase");
         self.disk.last_append = lsn;
         lsn
     }
 
     fn write_hard(&mut self, hard: HardState, out: &mut impl Sink<Self>) {
-        assert!(hard.epoch >= self.hard.epoch, "epochs never fall");
-        assert!(hard.epoch == 0 || hard.sequencer.is_some(), "an epoch is somebody's");
+        assert!(hard.epoch >= self.hard.epoch, "epochs never decrease");
+        assert!(hard.epoch == 0 || hard.sequencer.is_some(), "an epoch has a sequencer");
         self.hard = hard;
         self.disk.hard = self.append(Record::HardState(hard), out);
     }
 
-    /// Writes the hard state anew, so that the records before the log are needed no more; says so once that is durable.
+    /// Rewrites the hard state so that older records become obsolete. They are dropped once it is durable.
     fn shorten_log(&mut self, out: &mut impl Sink<Self>) {
         self.write_hard(self.hard, out);
         self.disk.drop_after = Some(self.disk.hard);
-        assert!(self.disk.hard == self.disk.last_append, "the hard state stands behind what is dropped");
+        assert!(self.disk.hard == self.disk.last_append, "the hard state is the last record");
     }
 
     fn drop_log_if_safe(&mut self, out: &mut impl Sink<Self>) {
         if let Some(hard) = self.disk.drop_after.take_if(|hard| *hard <= self.disk.durable) {
             let first = self.log.slot(self.log.base().position + 1).map_or(hard, |slot| slot.lsn);
-            assert!(first > Lsn::ZERO && hard <= self.disk.durable, "what replaces it is durable");
+            assert!(first > Lsn::ZERO && hard <= self.disk.durable, "the new hard state is durable");
             out.drop_log_before(first.min(hard));
         }
     }
 
-    fn say(&self, body: Body) -> Message {
+    fn message(&self, body: Body) -> Message {
         Message { epoch: self.hard.epoch, body }
     }
 
@@ -395,7 +416,7 @@ impl Sequencer {
     }
 }
 
-/// Equal on all members, different for each entry.
+/// The random seed of a delivery. It is derived from the viewstamp, so it is the same on all members.
 fn seed_of(at: Viewstamp) -> u64 {
     let mixed = (at.position ^ at.epoch.rotate_left(40)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ (mixed >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9)

@@ -1,4 +1,4 @@
-//! What a member writes to its log, what its checkpoints say of themselves, and the names of entries.
+//! Log entries and their viewstamps, write-ahead log records, and checkpoint metadata.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -7,26 +7,27 @@ use bytes::Bytes;
 use keypact_protocol::{DecodeError, NodeId, Wire};
 
 use crate::clock::varint;
-use crate::envelope::{nothing_left, put_bytes, take_bytes};
+use crate::envelope::{expect_end, put_bytes, take_bytes};
 
-/// No epoch or position is larger; decoders refuse what is, so that no number from outside can overflow.
+/// The largest epoch or position. Decoders reject larger ones, so that no received number can cause an
+/// overflow.
 pub const COUNT_MAX: u64 = 1 << 62;
 
-/// The name of an entry: who sequenced it, and where. Ordered by the epoch first. 0 and 0: before all entries.
+/// Identifies a log entry by its epoch and position. Viewstamps are ordered by epoch first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Viewstamp {
-    /// The epoch in which it was sequenced.
+    /// The epoch in which the entry was sequenced.
     pub epoch: u64,
-    /// Its place in the one order, from 1.
+    /// The entry's position in the log, from 1.
     pub position: u64,
 }
 
 impl Viewstamp {
-    /// Before all entries.
+    /// The viewstamp of the empty log, which precedes all entries.
     pub const ZERO: Viewstamp = Viewstamp { epoch: 0, position: 0 };
 
     pub(super) fn put(self, out: &mut Vec<u8>) {
-        assert!(self.epoch.max(self.position) <= COUNT_MAX, "what is written can be read back");
+        assert!(self.epoch.max(self.position) <= COUNT_MAX, "a viewstamp is within the decoder's limit");
         varint::put(self.epoch, out);
         varint::put(self.position, out);
     }
@@ -34,7 +35,7 @@ impl Viewstamp {
     pub(super) fn take(bytes: &mut Bytes) -> Result<Viewstamp, DecodeError> {
         let (epoch, position) = (take_number(bytes)?, take_number(bytes)?);
         if (epoch == 0) != (position == 0) {
-            return Err(DecodeError::new("a viewstamp, both parts above 0 or none"));
+            return Err(DecodeError::new("a viewstamp whose parts are both zero or both nonzero"));
         }
         Ok(Viewstamp { epoch, position })
     }
@@ -52,7 +53,7 @@ impl fmt::Display for Viewstamp {
     }
 }
 
-/// A number that can still be counted on from.
+/// Decodes a number of at most [`COUNT_MAX`].
 pub(super) fn take_number(bytes: &mut Bytes) -> Result<u64, DecodeError> {
     match varint::take(bytes)? {
         number if number <= COUNT_MAX => Ok(number),
@@ -60,26 +61,26 @@ pub(super) fn take_number(bytes: &mut Bytes) -> Result<u64, DecodeError> {
     }
 }
 
-/// A command in its place.
+/// A log entry: a command with its position in the total order.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its name.
+    /// The entry's epoch and position.
     pub at: Viewstamp,
-    /// Unix milliseconds; never smaller than the entry before.
+    /// When it was sequenced, in Unix milliseconds. Never less than the previous entry's timestamp.
     pub stamp_ms: u64,
-    /// The command; empty in the entry with which a sequencer opens its epoch.
+    /// The command. It is empty in the entry with which a sequencer opens its epoch.
     pub command: Bytes,
 }
 
 impl Entry {
-    /// Bytes of the encoding, at most.
+    /// An upper bound on the length of the entry's encoding, in bytes.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         4 * varint::BYTES_MAX + self.command.len()
     }
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {
-        assert!(self.at > Viewstamp::ZERO, "entries are counted from 1");
+        assert!(self.at > Viewstamp::ZERO, "positions start at 1");
         self.at.put(out);
         varint::put(self.stamp_ms, out);
         put_bytes(&self.command, out);
@@ -88,7 +89,7 @@ impl Entry {
     pub(super) fn take(bytes: &mut Bytes) -> Result<Entry, DecodeError> {
         let at = Viewstamp::take(bytes)?;
         if at == Viewstamp::ZERO {
-            return Err(DecodeError::new("an entry counted from 1"));
+            return Err(DecodeError::new("an entry with a position above 0"));
         }
         Ok(Entry { at, stamp_ms: take_number(bytes)?, command: take_bytes(bytes)? })
     }
@@ -104,23 +105,25 @@ impl fmt::Debug for Entry {
     }
 }
 
-/// What a member must not forget: it obeys no older epoch, and in this one nobody else.
+/// The promise that a member persists: to reject older epochs, and to follow only one sequencer in this one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
-    /// The newest epoch that it knows.
+    /// The latest epoch that the member knows.
     pub epoch: u64,
-    /// Its sequencer. If that is this member, and it does not sequence, it did in an earlier life, and never will again in this epoch.
+    /// The sequencer of that epoch; `None` before the first. A member that restarts and finds itself here
+    /// never resumes the epoch.
     pub sequencer: Option<NodeId>,
 }
 
-/// A record of a member's log.
+/// A record in a member's write-ahead log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
-    /// An entry. It replaces everything from its place on.
+    /// A log entry. It replaces any earlier entries at or after its position.
     Entry(Entry),
-    /// The newest one counts.
+    /// The member's hard state. The latest record wins.
     HardState(HardState),
-    /// A snapshot up to here takes the place of all before. It counts if the checkpoint is that one.
+    /// Marks that a snapshot replaces the log: if the checkpoint ends at `at`, recovery discards all entries
+    /// written before this record.
     Reset {
         /// The last entry that the snapshot covers.
         at: Viewstamp,
@@ -157,12 +160,12 @@ impl Wire for Record {
             2 => Record::Reset { at: Viewstamp::take(&mut bytes)? },
             _ => return Err(DecodeError::new("a kind of sequencer record")),
         };
-        nothing_left(&bytes)?;
+        expect_end(&bytes)?;
         Ok(record)
     }
 }
 
-/// What a checkpoint covers.
+/// A checkpoint's metadata: the viewstamp and timestamp of the last entry that it covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Meta {
     pub(super) at: Viewstamp,
@@ -177,7 +180,7 @@ impl Wire for Meta {
 
     fn decode(mut bytes: Bytes) -> Result<Meta, DecodeError> {
         let meta = Meta { at: Viewstamp::take(&mut bytes)?, stamp_ms: take_number(&mut bytes)? };
-        nothing_left(&bytes)?;
+        expect_end(&bytes)?;
         Ok(meta)
     }
 }

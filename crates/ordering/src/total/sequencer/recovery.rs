@@ -1,4 +1,4 @@
-//! From checkpoint and records back to a member.
+//! Recovery from the checkpoint and the write-ahead log.
 
 use alloc::vec::Vec;
 
@@ -9,13 +9,15 @@ use super::log::Log;
 use super::record::Meta;
 use super::{Config, Counters, Disk, Entry, HardState, Record, Sequencer, State, Viewstamp};
 
-/// A member on its way back.
+/// A [`Sequencer`] member during recovery. Replay its records with [`Recover::replay`], then call
+/// [`Recover::finish`].
 #[derive(Debug)]
 pub struct Recovering {
     config: Config,
     hard: HardState,
     log: Log,
-    /// Whether the records as far as they were read agree with the checkpoint; while they do not, entries behind it do not count.
+    /// Whether the log replayed so far is consistent with the checkpoint. While it is not, entries after the
+    /// checkpoint are skipped.
     agrees: bool,
     last: Lsn,
 }
@@ -26,9 +28,7 @@ impl Recovering {
         config.validate().map_err(|error| refused(error.what()))?;
         let meta = match checkpoint {
             None => Meta { at: Viewstamp::ZERO, stamp_ms: 0 },
-            Some(meta) => {
-                Meta::decode(meta).map_err(|_| refused("a checkpoint's meta of another protocol"))?
-            }
+            Some(meta) => Meta::decode(meta).map_err(|_| refused("invalid checkpoint metadata"))?,
         };
         let log = Log::new(meta.at, meta.stamp_ms);
         Ok(Recovering { config, hard: HardState::default(), log, agrees: true, last: Lsn::ZERO })
@@ -38,7 +38,7 @@ impl Recovering {
         let refused = |what| Err(RecoveryError { what, lsn });
         let base = self.log.base();
         if entry.at.position <= base.position {
-            // It replaced everything behind it.
+            // This entry replaced all entries after its position.
             self.log.reset(base, self.log.base_stamp_ms());
             self.agrees = entry.at == base;
             return Ok(());
@@ -48,20 +48,20 @@ impl Recovering {
             return Ok(());
         }
         let Some(before) = self.log.at(entry.at.position - 1) else {
-            return refused("an entry that leaves a gap");
+            return refused("a gap between log entries");
         };
         if entry.at.epoch < before.epoch {
             if before == base {
-                // Older than the checkpoint: what replaced it is still to come.
+                // The entry's epoch is older than the checkpoint's. Its replacement comes later in the log.
                 self.log.reset(base, self.log.base_stamp_ms());
                 return Ok(());
             }
-            return refused("an entry of an older epoch than the one before");
+            return refused("an entry with a lower epoch than its predecessor");
         }
         if entry.at.position <= last {
             self.log.truncate_from(entry.at.position);
         }
-        assert!(self.agrees, "only what follows the checkpoint counts");
+        assert!(self.agrees, "the entry continues the checkpoint");
         self.log.push(entry, lsn, None);
         Ok(())
     }
@@ -70,20 +70,20 @@ impl Recovering {
 impl Recover<Sequencer> for Recovering {
     fn replay(&mut self, lsn: Lsn, record: Record) -> Result<(), RecoveryError> {
         if lsn <= self.last {
-            return Err(RecoveryError { what: "a log sequence number that does not rise", lsn });
+            return Err(RecoveryError { what: "a log sequence number that does not increase", lsn });
         }
         self.last = lsn;
         match record {
             Record::Entry(entry) => self.replay_entry(lsn, entry),
             Record::HardState(hard) => {
                 if hard.epoch < self.hard.epoch {
-                    return Err(RecoveryError { what: "an epoch that falls", lsn });
+                    return Err(RecoveryError { what: "an epoch that decreases", lsn });
                 }
                 self.hard = hard;
                 Ok(())
             }
             Record::Reset { at } => {
-                // Otherwise the snapshot never took its place, or a later checkpoint did.
+                // Otherwise the snapshot was never installed, or a later checkpoint replaced it.
                 if at == self.log.base() {
                     self.log.reset(at, self.log.base_stamp_ms());
                     self.agrees = true;
@@ -96,12 +96,13 @@ impl Recover<Sequencer> for Recovering {
     fn finish(mut self) -> Sequencer {
         self.log.written(self.last);
         let last = self.log.last();
-        assert!(self.log.durable() == last.position, "all that was read is durable");
+        assert!(self.log.durable() == last.position, "replayed entries are durable");
         if self.hard.epoch < last.epoch {
-            // No order of our own writes leaves this; that this member sequenced that epoch can't be excluded.
+            // The member's own write order cannot produce this. Assume conservatively that it sequenced that
+            // epoch.
             self.hard = HardState { epoch: last.epoch, sequencer: Some(self.config.id) };
         }
-        assert!(self.hard.epoch >= self.log.last().epoch, "no entry is of an epoch not yet known");
+        assert!(self.hard.epoch >= self.log.last().epoch, "no entry is from a future epoch");
         let base = self.log.base().position;
         Sequencer {
             config: self.config,

@@ -1,4 +1,5 @@
-//! Sequencing: each command gets the next position, goes to all members, and is committed once a majority holds it.
+//! The sequencer: gives each command the next position, replicates it, and commits it once a majority holds
+//! it.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -8,36 +9,36 @@ use keypact_protocol::{Context, NodeId, Plant, RequestId, Sink, SnapshotRead, pl
 
 use super::{Body, CATALOG, Entry, Record, Sequencer, State, Timer, Viewstamp};
 
-/// How many messages one flush sends to one member.
+/// The maximum number of batches that one flush sends to a member.
 const FRAMES_PER_FLUSH: usize = 4;
 
-/// What only a sequencer knows.
+/// The state that exists only on the sequencer.
 #[derive(Debug)]
 pub(super) struct Sequencing {
-    /// The entry that opened the epoch. Older ones are committed with it, not before.
+    /// The position of the entry that opened the epoch. Older entries are committed only together with it.
     opened_at: u64,
     peers: Vec<Peer>,
 }
 
-/// A member, as its sequencer sees it.
+/// A member's replication progress, as tracked by the sequencer.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: NodeId,
     /// The next position to send.
     pub(super) next: u64,
-    /// Up to here it holds everything, durably.
+    /// The position up to which its log is durable and matches the sequencer's.
     pub(super) held: u64,
-    /// It has not yet been heard whether `next` fits its log: nothing but heartbeats goes there.
+    /// Whether it has yet to confirm that `next` continues its log. Until then it gets only heartbeats.
     probing: bool,
-    /// What it was told is committed.
-    told: u64,
-    /// When something was last sent that it should answer.
+    /// The commit position last sent to it.
+    sent_commit: u64,
+    /// When it was last sent a message that needs a reply.
     sent_ns: u64,
-    /// When it last accepted more.
+    /// When it last acknowledged new entries.
     progress_ns: u64,
-    /// When it last said anything.
-    pub(super) heard_ns: u64,
-    /// The piece of the checkpoint that it wants, and when that was last asked for.
+    /// When its latest message arrived.
+    pub(super) last_contact_ns: u64,
+    /// The snapshot chunk that it needs, and when that was last read.
     pub(super) snapshot: Option<(u32, u64)>,
 }
 
@@ -46,24 +47,25 @@ impl Sequencing {
         self.peers.iter_mut().find(|peer| peer.id == id)
     }
 
-    /// Whether a member that is there receives a snapshot. One that has died in the middle may be gone for good.
+    /// Whether a snapshot is being sent to a member that responded within `patience_ns`. A member that failed
+    /// during the transfer may never return.
     pub(super) fn sends_snapshot(&self, now_ns: u64, patience_ns: u64) -> bool {
-        self.peers.iter().any(|peer| peer.snapshot.is_some() && peer.heard_ns + patience_ns > now_ns)
+        self.peers.iter().any(|peer| peer.snapshot.is_some() && peer.last_contact_ns + patience_ns > now_ns)
     }
 
     pub(super) fn assert_invariants(&self, last: u64) {
         assert!(self.opened_at <= last, "the epoch's first entry is in the log");
         for peer in &self.peers {
-            assert!(peer.held < peer.next, "what is held is not sent again");
-            assert!(peer.next <= last + 1 && peer.held <= last, "nobody holds more than was sequenced");
+            assert!(peer.held < peer.next, "acknowledged entries are not resent");
+            assert!(peer.next <= last + 1 && peer.held <= last, "no member is ahead of the sequencer");
         }
     }
 }
 
 impl Peer {
-    /// It does not have what should come before: begins again behind its last.
-    pub(super) fn begins_after(&mut self, position: u64) {
-        assert!(position < self.next, "it only goes back");
+    /// Restarts probing after `position`, because the member reported a gap.
+    pub(super) fn probe_after(&mut self, position: u64) {
+        assert!(position < self.next, "a gap moves `next` backwards");
         self.next = position.max(self.held) + 1;
         self.probing = true;
         self.sent_ns = 0;
@@ -71,7 +73,7 @@ impl Peer {
 }
 
 impl Sequencer {
-    /// Collected, and the latest log is here: begins to sequence.
+    /// Starts sequencing, once this member holds the most advanced log of a majority.
     pub(super) fn open_epoch(&mut self, context: Context, out: &mut impl Sink<Self>) {
         self.incoming = None;
         self.counters.epochs_opened += 1;
@@ -81,21 +83,24 @@ impl Sequencer {
             next,
             held: 0,
             probing: true,
-            told: 0,
+            sent_commit: 0,
             sent_ns: 0,
             progress_ns: context.now_ns,
-            heard_ns: context.now_ns,
+            last_contact_ns: context.now_ns,
             snapshot: None,
         };
         let peers: Vec<Peer> = self.config.others().map(peer).collect();
-        assert!(peers.len() + 1 == self.config.members.len(), "all others are spoken to");
+        assert!(peers.len() + 1 == self.config.members.len(), "the sequencer tracks every peer");
         self.state = State::Sequencing(Box::new(Sequencing { opened_at: next, peers }));
         self.sequence(Bytes::new(), None, context.wall_ms, out);
-        assert!(self.log.last() == Viewstamp { epoch: self.hard.epoch, position: next }, "it is opened");
+        assert!(
+            self.log.last() == Viewstamp { epoch: self.hard.epoch, position: next },
+            "the opening entry is the last"
+        );
         self.on_heartbeat(context.now_ns, out);
     }
 
-    /// Gives a command the next position.
+    /// Appends a command at the next position.
     pub(super) fn sequence(
         &mut self,
         command: Bytes,
@@ -103,17 +108,17 @@ impl Sequencer {
         wall_ms: u64,
         out: &mut impl Sink<Self>,
     ) {
-        assert!(matches!(self.state, State::Sequencing(_)), "nobody else gives positions");
+        assert!(matches!(self.state, State::Sequencing(_)), "only the sequencer assigns positions");
         let at = Viewstamp { epoch: self.hard.epoch, position: self.log.last().position + 1 };
         let stamp_ms = self.log.last_stamp_ms().max(wall_ms.min(super::COUNT_MAX));
-        assert!(at > self.log.last(), "names only rise");
+        assert!(at > self.log.last(), "viewstamps increase");
         let entry = Entry { at, stamp_ms, command };
         let lsn = self.append(Record::Entry(entry.clone()), out);
         self.log.push(entry, lsn, request);
         self.counters.sequenced += 1;
     }
 
-    /// Sends each member what it lacks, and what is newly committed.
+    /// Sends each member its pending entries and any new commit position.
     pub(super) fn push_orders(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let State::Sequencing(sequencing) = &mut self.state else { return };
         let (log, config, committed) = (&self.log, &self.config, self.committed);
@@ -122,31 +127,31 @@ impl Sequencer {
         for peer in &mut sequencing.peers {
             for _ in 0..FRAMES_PER_FLUSH {
                 let inflight = peer.next - 1 - peer.held;
-                let room = config.max_inflight.saturating_sub(inflight);
+                let capacity = config.max_inflight.saturating_sub(inflight);
                 if peer.probing
                     || peer.snapshot.is_some()
                     || peer.next > last
-                    || room == 0
+                    || capacity == 0
                     || peer.next <= base
                 {
                     break;
                 }
-                let prev = log.at(peer.next - 1).expect("what is in the log, or just before it, has a name");
-                let entries = log.batch(peer.next, config.max_batch_bytes, room);
-                assert!(!entries.is_empty(), "there is something to send");
+                let prev = log.at(peer.next - 1).expect("the previous position is in the log");
+                let entries = log.batch(peer.next, config.max_batch_bytes, capacity);
+                assert!(!entries.is_empty(), "a batch is not empty");
                 peer.next += entries.len() as u64;
                 if inflight == 0 {
                     peer.progress_ns = now_ns;
                 }
-                (peer.sent_ns, peer.told) = (now_ns, committed);
+                (peer.sent_ns, peer.sent_commit) = (now_ns, committed);
                 let order = Body::Order { prev, entries, committed };
-                // Early: that others hold it before this disk does no harm. This member counts its own copy only when durable, and after
-                // a restart it sequences no more in this epoch.
+                // Early: peers may sync first. The sequencer counts its own copy only once it is durable, and
+                // never resumes this epoch after a restart.
                 out.send_early(peer.id, super::Message { epoch: self.hard.epoch, body: order });
             }
             let asks = peer.probing && peer.sent_ns == 0;
-            if asks || peer.told < committed.min(peer.held) {
-                peer.told = committed;
+            if asks || peer.sent_commit < committed.min(peer.held) {
+                peer.sent_commit = committed;
                 heartbeat(peer, log, self.hard.epoch, committed, now_ns, out);
             }
         }
@@ -160,10 +165,12 @@ impl Sequencer {
         if matches!(self.state, State::Collecting(_)) {
             return self.collect_again(out);
         }
-        // Early: it says nothing that a crash could make untrue.
-        out.send_early(CATALOG, self.say(Body::Working { committed: self.committed }));
+        // Early: a crash cannot undo a commit.
+        out.send_early(CATALOG, self.message(Body::Working { committed: self.committed }));
         let (resend_ns, heartbeat_ns) = (self.config.resend_ns(), self.config.heartbeat_ns());
-        let State::Sequencing(sequencing) = &mut self.state else { unreachable!("looked at above") };
+        let State::Sequencing(sequencing) = &mut self.state else {
+            unreachable!("other states returned above")
+        };
         let base = self.log.base().position;
         for peer in &mut sequencing.peers {
             let overdue = now_ns >= peer.progress_ns.saturating_add(resend_ns);
@@ -202,7 +209,7 @@ impl Sequencer {
         }
         peer.probing = false;
         peer.next = peer.next.max(peer.held + 1);
-        assert!(peer.next <= last + 1, "nobody is sent what was not sequenced");
+        assert!(peer.next <= last + 1, "only existing entries are sent");
         if peer.held >= self.log.base().position {
             peer.snapshot = None;
         }
@@ -213,15 +220,15 @@ impl Sequencer {
         let own_last = self.log.last().position;
         let State::Sequencing(sequencing) = &mut self.state else { return };
         let Some(peer) = sequencing.peer(from) else { return };
-        // One that came late says less than what is held.
+        // Ignore a delayed report that would not move `next` backwards.
         if last < peer.next - 1 && last <= own_last {
             self.counters.gaps += 1;
-            peer.begins_after(last);
-            assert!(peer.held < peer.next && peer.next <= own_last + 1, "it begins within the log");
+            peer.probe_after(last);
+            assert!(peer.held < peer.next && peer.next <= own_last + 1, "the probe is within the log");
         }
     }
 
-    /// Commits what a majority holds: the position that the majority-th largest member has reached, if it is of this epoch.
+    /// Commits up to the highest position that a majority holds, provided that its entry is from this epoch.
     pub(super) fn advance_committed(&mut self, out: &mut impl Sink<Self>) {
         let State::Sequencing(sequencing) = &self.state else { return };
         let mut held: Vec<u64> = sequencing.peers.iter().map(|peer| peer.held).collect();
@@ -239,14 +246,14 @@ impl Sequencer {
         }
         let of_this_epoch =
             self.log.at(reached).is_some_and(|at| at.epoch == self.hard.epoch) || counts_older;
-        assert!(of_this_epoch, "what comes after the epoch's first entry is of the epoch");
-        assert!(reached <= self.log.last().position, "only what was sequenced is held");
+        assert!(of_this_epoch, "entries after the opening one are from this epoch");
+        assert!(reached <= self.log.last().position, "only existing entries are committed");
         self.committed = reached;
         self.deliver(out);
     }
 }
 
-/// Says what is committed, and asks whether the log up to `next` is there.
+/// Sends an empty `Order`, which carries the commit position and checks where the member's log matches.
 fn heartbeat(
     peer: &mut Peer,
     log: &super::Log,
@@ -255,15 +262,16 @@ fn heartbeat(
     now_ns: u64,
     out: &mut impl Sink<Sequencer>,
 ) {
-    // While entries are on their way they may overtake each other: what was accepted is surely there.
+    // Entries in flight may be reordered, so refer to the acknowledged position, which the member certainly
+    // has.
     let before = if peer.probing { peer.next - 1 } else { peer.held };
     peer.sent_ns = now_ns.max(1);
     if !peer.probing && before < log.base().position && peer.next > log.base().position {
-        // What it would be asked about is no longer in the log, and what comes after is on its way.
+        // The acknowledged position is compacted, and the entries after it are in flight.
         return;
     }
     let prev = log.at(before).unwrap_or(log.base());
-    // Early: positions are committed by the disks of a majority.
+    // Early: committed entries are on the disks of a majority.
     let body = Body::Order { prev, entries: Vec::new(), committed };
     out.send_early(peer.id, super::Message { epoch, body });
 }

@@ -1,14 +1,15 @@
-//! Checkpoints of this member, and snapshots for a member whose next entry is gone.
+//! Checkpoints, and snapshot transfer to a member that needs compacted entries.
 //!
 //! ```text
 //!  sequencer                                     member
-//!  snapshot_out ─▶ parent                        parent ◀─ snapshot_in
-//!  Read ◀───────── parent                        parent ─▶ Taken
+//!  snapshot_out ─▶ host                            host ◀─ snapshot_in
+//!  Read ◀───────── host                            host ─▶ Taken
 //!     └── Snapshot{chunk k} ──────────────────────▶│   ──▶ WantChunk{k + 1}
-//!                                          last: Reset record, durable; parent ─▶ Installed ──▶ Accept
+//!                     last: Reset record, durable; host ─▶ Installed ──▶ Accept
 //! ```
-//! A checkpoint covers what was committed, so a snapshot only ever goes forward. From the last chunk on the member takes no orders: it would answer
-//! for entries that the snapshot then throws away.
+//!
+//! A checkpoint covers only committed entries, so a snapshot never rolls the state back. Once it has the last
+//! chunk, a member ignores new entries, which it would otherwise acknowledge and then discard.
 
 use bytes::Bytes;
 use keypact_protocol::{Lsn, NodeId, Sink, SnapshotChunk, SnapshotInput, SnapshotRead, Wire};
@@ -21,16 +22,16 @@ use super::{Body, Record, Sequencer, State};
 #[derive(Debug)]
 pub(super) struct Incoming {
     from: NodeId,
-    /// As the sequencer's parent wrote it.
+    /// The encoded metadata, which identifies the snapshot.
     bytes: Bytes,
     meta: Meta,
-    /// The chunk wanted next.
+    /// The number of the chunk expected next.
     next: u32,
-    /// The parent has not yet taken the chunk given to it.
+    /// Whether the host is still storing a chunk.
     taking: bool,
-    /// The last chunk waits for the record that makes it safe.
+    /// The last chunk, held back until the [`Record::Reset`] at this LSN is durable.
     last: Option<(Lsn, SnapshotChunk)>,
-    /// The last chunk was given to the parent, whose state may be replaced at any moment.
+    /// Whether the host has the last chunk, and may replace its state at any moment.
     installing: bool,
 }
 
@@ -39,21 +40,21 @@ impl Incoming {
         self.installing
     }
 
-    /// Whether the last chunk is here, so that nothing but this member's disk stands between the snapshot and the log.
-    pub(super) fn is_whole(&self) -> bool {
+    /// Whether all chunks have arrived, so that the snapshot replaces the log as soon as the disk allows.
+    pub(super) fn is_complete(&self) -> bool {
         self.installing || self.last.is_some()
     }
 }
 
 impl Sequencer {
-    /// Whether the log has grown, or the node wants it shorter, and no checkpoint is on its way.
+    /// Whether a checkpoint is due or requested, and none is being written or received.
     pub(super) fn wants_checkpoint(&self) -> bool {
         let grown = self.log.bytes() > self.config.checkpoint_after_bytes;
         (grown || self.compact_wanted) && !self.checkpoint_pending && self.incoming.is_none()
     }
 
-    /// Asks for a checkpoint if one is wanted, once the log is on the disk as far as it was delivered. Under load that is not by itself so: see
-    /// [`Sequencer::deliver`].
+    /// Asks the host for a wanted checkpoint once all delivered entries are durable. [`Sequencer::deliver`]
+    /// ensures that this happens under load too.
     pub(super) fn flush_checkpoint(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         if !self.wants_checkpoint() || self.delivered > self.log.durable() {
             return;
@@ -64,18 +65,19 @@ impl Sequencer {
             }
             return;
         }
-        // A new checkpoint makes a member that receives the old one begin again; so it waits while there is room.
-        let room = self.log.bytes() < self.config.log_limit_bytes / 4 * 3;
+        // A new checkpoint restarts a snapshot transfer in progress, so postpone it while the log has
+        // capacity.
+        let has_capacity = self.log.bytes() < self.config.log_limit_bytes / 4 * 3;
         let patience_ns = self.config.resend_ns() * 4;
-        if room
+        if has_capacity
             && matches!(&self.state, State::Sequencing(sequencing) if sequencing.sends_snapshot(now_ns, patience_ns))
         {
             return;
         }
-        let slot = self.log.slot(self.delivered).expect("what was delivered since the base is in the log");
+        let slot = self.log.slot(self.delivered).expect("delivered entries after the base are in the log");
         let meta = Meta { at: slot.entry.at, stamp_ms: slot.entry.stamp_ms };
-        assert!(meta.at.position > self.log.base().position, "a checkpoint covers more than the last");
-        assert!(self.delivered <= self.log.durable(), "a checkpoint covers what is on the disk");
+        assert!(meta.at.position > self.log.base().position, "a checkpoint advances the base");
+        assert!(self.delivered <= self.log.durable(), "a checkpoint covers only durable entries");
         self.compact_wanted = false;
         self.checkpoint_pending = true;
         self.counters.checkpoints += 1;
@@ -91,22 +93,23 @@ impl Sequencer {
             }
             SnapshotInput::Taken { chunk } => self.on_chunk_taken(chunk, out),
             SnapshotInput::Installed { meta } => self.on_installed(&meta, out),
-            // No answer: the sequencer tries again after a while.
+            // No reply: the sequencer retries after its timeout.
             SnapshotInput::InstallFailed => self.incoming = None,
         }
     }
 
     fn on_checkpointed(&mut self, meta: Bytes, out: &mut impl Sink<Self>) {
-        let meta = Meta::decode(meta).expect("the parent gives back our own meta");
-        assert!(self.checkpoint_pending, "a checkpoint was asked for");
-        assert!(self.log.at(meta.at.position) == Some(meta.at), "what is committed is not replaced");
+        let meta = Meta::decode(meta).expect("the host returns the metadata unchanged");
+        assert!(self.checkpoint_pending, "a checkpoint was requested");
+        assert!(self.log.at(meta.at.position) == Some(meta.at), "committed entries are never replaced");
         self.checkpoint_pending = false;
         self.log.compact(meta.at.position);
-        assert!(self.log.base() == meta.at, "the log goes on behind the checkpoint");
+        assert!(self.log.base() == meta.at, "the log continues from the checkpoint");
         self.shorten_log(out);
     }
 
-    /// A piece was read, or can't be; whether it is the one that is wanted now. If not, that one is read.
+    /// Handles a chunk read for `to`, or a failed read (`None`). Returns whether it is the chunk that the
+    /// member needs now; if it is another, reads the right one.
     fn was_read(&mut self, to: NodeId, chunk: Option<u32>, out: &mut impl Sink<Self>) -> bool {
         self.reading.retain(|other| *other != to);
         let State::Sequencing(sequencing) = &mut self.state else { return false };
@@ -117,14 +120,14 @@ impl Sequencer {
                 let chunk = *wanted;
                 self.read(to, chunk, out);
             }
-            // The checkpoint was replaced; it begins anew with a later heartbeat.
+            // The checkpoint was replaced. A later heartbeat restarts the transfer.
             None => *wanted = 0,
         }
         false
     }
 
     fn read(&mut self, to: NodeId, chunk: u32, out: &mut impl Sink<Self>) {
-        assert!(to != self.config.id, "nobody needs its own snapshot");
+        assert!(to != self.config.id, "a snapshot is read for a peer");
         if !self.reading.contains(&to) {
             self.reading.push(to);
             out.snapshot_out(SnapshotRead { to, chunk });
@@ -134,8 +137,8 @@ impl Sequencer {
     fn on_chunk_read(&mut self, to: NodeId, chunk: SnapshotChunk, out: &mut impl Sink<Self>) {
         if self.was_read(to, Some(chunk.chunk), out) {
             self.counters.chunks_sent += 1;
-            // Early: a checkpoint that can be read is durable, and holds only what is committed.
-            out.send_early(to, self.say(Body::Snapshot { chunk }));
+            // Early: a readable checkpoint is durable, and covers only committed entries.
+            out.send_early(to, self.message(Body::Snapshot { chunk }));
         }
     }
 
@@ -151,7 +154,7 @@ impl Sequencer {
         let State::Sequencing(sequencing) = &mut self.state else { return };
         let Some(peer) = sequencing.peer(from) else { return };
         let Some((wanted, _)) = &mut peer.snapshot else { return };
-        // Of an older checkpoint there is nothing more to be had.
+        // An older checkpoint no longer exists, so restart with the current one.
         let chunk = if position == base { chunk } else { 0 };
         if *wanted != chunk {
             peer.snapshot = Some((chunk, now_ns.max(1)));
@@ -170,49 +173,51 @@ impl Sequencer {
             return;
         };
         if self.is_installing() || self.checkpoint_pending || meta.at.epoch > self.hard.epoch {
-            // Not answered: it is sent again. Two writers of checkpoints at once would leave open which is the newest.
+            // No reply: the sequencer resends the chunk. With two checkpoints being written at once, it would
+            // be unclear which is the latest.
             return;
         }
         if meta.at.position <= self.committed || self.log.at(meta.at.position) == Some(meta.at) {
-            // All of it is here: the sequencer goes on from there.
+            // The log already covers the snapshot, so the sequencer can continue from there.
             self.incoming = None;
             self.agreed = self.agreed.max(meta.at.position.min(self.log.last().position));
             self.commit_to(meta.at.position, out);
-            return out.send(from, self.say(Body::Accept { held: self.agreed }));
+            return out.send(from, self.message(Body::Accept { held: self.agreed }));
         }
         if self.incoming.as_ref().is_none_or(|incoming| incoming.bytes != chunk.meta) {
             if chunk.chunk != 0 {
-                return out.send(from, self.say(Body::WantChunk { position: meta.at.position, chunk: 0 }));
+                return out
+                    .send(from, self.message(Body::WantChunk { position: meta.at.position, chunk: 0 }));
             }
             let bytes = chunk.meta.clone();
             self.incoming =
                 Some(Incoming { from, bytes, meta, next: 0, taking: false, last: None, installing: false });
         }
-        let incoming = self.incoming.as_mut().expect("just looked at or set");
+        let incoming = self.incoming.as_mut().expect("a transfer is in progress");
         incoming.from = from;
-        assert!(!incoming.installing, "nothing follows the last piece");
+        assert!(!incoming.installing, "no chunk follows the last");
         if incoming.taking || incoming.last.is_some() {
             return;
         }
         if chunk.chunk != incoming.next {
             let body = Body::WantChunk { position: meta.at.position, chunk: incoming.next };
-            return out.send(from, self.say(body));
+            return out.send(from, self.message(body));
         }
         if chunk.last {
             let lsn = self.append(Record::Reset { at: meta.at }, out);
-            self.incoming.as_mut().expect("still there").last = Some((lsn, chunk));
+            self.incoming.as_mut().expect("a transfer is in progress").last = Some((lsn, chunk));
         } else {
             incoming.taking = true;
             out.snapshot_in(chunk);
         }
     }
 
-    /// Gives the last chunk to the parent once the record before it is durable.
+    /// Passes the last chunk to the host once the reset record is durable.
     pub(super) fn install_if_durable(&mut self, out: &mut impl Sink<Self>) {
         let durable = self.disk.durable;
         let Some(incoming) = &mut self.incoming else { return };
         if !incoming.installing && incoming.meta.at.position <= self.committed {
-            // Meanwhile the order itself has come as far.
+            // The log has caught up with the snapshot in the meantime.
             self.incoming = None;
             return;
         }
@@ -226,32 +231,32 @@ impl Sequencer {
     fn on_chunk_taken(&mut self, chunk: u32, out: &mut impl Sink<Self>) {
         let Some(incoming) = &mut self.incoming else { return };
         if incoming.taking && chunk == incoming.next {
-            assert!(incoming.last.is_none() && !incoming.installing, "the last piece comes last");
+            assert!(incoming.last.is_none() && !incoming.installing, "no chunk follows the last");
             incoming.taking = false;
             incoming.next += 1;
             let body = Body::WantChunk { position: incoming.meta.at.position, chunk: incoming.next };
             let to = incoming.from;
-            out.send(to, self.say(body));
+            out.send(to, self.message(body));
         }
     }
 
     fn on_installed(&mut self, bytes: &Bytes, out: &mut impl Sink<Self>) {
-        let incoming = self.incoming.take().expect("only what was given can be installed");
-        assert!(incoming.installing && incoming.bytes == *bytes, "and only whole");
+        let incoming = self.incoming.take().expect("only a received snapshot is installed");
+        assert!(incoming.installing && incoming.bytes == *bytes, "only a complete snapshot is installed");
         let at = incoming.meta.at;
-        assert!(at.position > self.delivered, "a snapshot only goes forward");
-        assert!(at.position > self.agreed, "nothing that was answered for is thrown away");
+        assert!(at.position > self.delivered, "a snapshot never rolls the state back");
+        assert!(at.position > self.agreed, "acknowledged entries are never discarded");
         self.counters.truncated += self.log.last().position.saturating_sub(at.position);
         self.log.reset(at, incoming.meta.stamp_ms);
         self.delivered = at.position;
         self.committed = at.position;
-        assert!(self.log.last() == at, "the snapshot is all there is");
+        assert!(self.log.last() == at, "the log ends at the snapshot");
         self.counters.snapshots_installed += 1;
         self.shorten_log(out);
-        // Committed, and so in every later sequencer's log.
+        // The snapshot is committed, so it matches every later sequencer's log.
         self.agreed = at.position;
         if self.hard.sequencer == Some(incoming.from) {
-            out.send(incoming.from, self.say(Body::Accept { held: self.agreed }));
+            out.send(incoming.from, self.message(Body::Accept { held: self.agreed }));
         }
     }
 }

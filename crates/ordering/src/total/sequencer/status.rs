@@ -1,72 +1,73 @@
-//! What others may see of a member.
+//! Read-only access to a member's state.
 
 use keypact_protocol::NodeId;
 
 use super::log::Log;
 use super::{Config, Entry, HardState, Sequencer, State, Viewstamp};
 
-/// What a member is doing.
+/// A member's role in its current epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It follows, or waits to be told whom.
+    /// It follows the sequencer, or waits for one to be assigned.
     Member,
-    /// It asks a majority what they hold.
+    /// It was assigned the epoch, and is collecting the most advanced log from a majority.
     Collecting,
-    /// It numbers what the group delivers.
+    /// It has opened the epoch, and assigns positions to proposals.
     Sequencing,
 }
 
-/// What a member has done since it started.
+/// Counts of events since the member started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
-    /// Collections begun.
+    /// Collections started, one per epoch assigned to this member.
     pub collections: u64,
-    /// Logs that had to be brought from another member.
+    /// Times that this member started to fetch a more advanced log while collecting.
     pub fetches: u64,
-    /// Answers that it is too far behind to sequence.
+    /// Fetches that failed because the entries were compacted, which keeps this member from opening its
+    /// epoch.
     pub too_far_behind: u64,
-    /// Epochs opened.
+    /// Epochs that this member opened as the sequencer.
     pub epochs_opened: u64,
-    /// Roles given up for a newer epoch.
+    /// Times that a newer epoch ended this member's collecting or sequencing.
     pub stepped_down: u64,
-    /// Positions given.
+    /// Entries that this member sequenced, including those that open an epoch.
     pub sequenced: u64,
-    /// Entries given to the parent.
+    /// Entries delivered to the host.
     pub delivered: u64,
     /// Proposals refused.
     pub refused: u64,
-    /// Messages of older epochs.
+    /// Messages ignored because they belong to an earlier epoch.
     pub refused_stale: u64,
-    /// Messages that no member should have said.
+    /// Messages ignored because they contradict the protocol, such as a second sequencer in one epoch.
     pub refused_contradictions: u64,
-    /// Assignments of an epoch in which this member sequenced before a restart.
+    /// Assignments refused because this member had the same epoch before a restart.
     pub refused_to_resume: u64,
-    /// Messages from who is no member.
+    /// Messages ignored because they came from a non-member.
     pub refused_strangers: u64,
-    /// Members that did not have what should come before.
+    /// `Gap` replies that made this sequencer retry from an earlier position.
     pub gaps: u64,
-    /// Members to which entries were sent again.
+    /// Retransmissions of entries after a member's acknowledgement timed out.
     pub resent: u64,
-    /// Logs of which an end was replaced.
+    /// Times that a conflicting suffix of this log was replaced.
     pub conflicts: u64,
-    /// Entries that were.
+    /// Entries removed from this log by conflicts or snapshots.
     pub truncated: u64,
-    /// Checkpoints asked for.
+    /// Checkpoints requested from the host.
     pub checkpoints: u64,
-    /// Pieces of snapshots sent.
+    /// Snapshot chunks sent.
     pub chunks_sent: u64,
-    /// Snapshots taken over.
+    /// Snapshots installed by this member.
     pub snapshots_installed: u64,
 }
 
 impl Sequencer {
-    /// Its settings.
+    /// This member's configuration.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// What it is doing.
+    /// This member's role in its current epoch.
     #[must_use]
     pub fn role(&self) -> Role {
         match self.state {
@@ -76,44 +77,45 @@ impl Sequencer {
         }
     }
 
-    /// The newest epoch that it knows, and whom it obeys in that.
+    /// The latest epoch that this member knows, and that epoch's sequencer. It may not be durable yet.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
         self.hard
     }
 
-    /// Who sequences, as far as it knows.
+    /// The current epoch's sequencer, if known. This member names itself only while it is sequencing, not
+    /// while collecting or after a restart.
     #[must_use]
     pub fn sequencer(&self) -> Option<NodeId> {
         let own = matches!(self.state, State::Sequencing(_));
         self.hard.sequencer.filter(|node| own || *node != self.config.id)
     }
 
-    /// Up to here a majority is known to hold everything.
+    /// The highest position known to be committed, that is, held by a majority.
     #[must_use]
     pub fn committed(&self) -> u64 {
         self.committed
     }
 
-    /// Its last entry.
+    /// The viewstamp of the last log entry, which may not be durable yet.
     #[must_use]
     pub fn last(&self) -> Viewstamp {
         self.log.last()
     }
 
-    /// The last entry that its checkpoint covers.
+    /// The viewstamp of the last entry that the checkpoint covers.
     #[must_use]
     pub fn base(&self) -> Viewstamp {
         self.log.base()
     }
 
-    /// The entry at a position, if it is in the log.
+    /// The entry at `position`, or `None` if it is compacted or beyond the end of the log.
     #[must_use]
     pub fn entry(&self, position: u64) -> Option<&Entry> {
         Log::slot(&self.log, position).map(|slot| &slot.entry)
     }
 
-    /// What it has done since it started.
+    /// Counts of events since the member started.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.counters

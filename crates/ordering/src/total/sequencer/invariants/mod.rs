@@ -1,4 +1,4 @@
-//! What must hold over all members at once; for simulators and tests. One file each.
+//! Invariants that span all members of a sequencer group, for use in simulations and tests.
 
 mod one_entry;
 mod one_sequencer;
@@ -11,16 +11,17 @@ use super::Sequencer;
 use one_entry::OneEntry;
 use one_sequencer::OneSequencer;
 
-/// A rule that does not hold.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which.
+    /// The name of the invariant, such as `one-sequencer-an-epoch`.
     pub property: &'static str,
-    /// For a person to read.
+    /// A description of the members and entries involved.
     pub detail: String,
 }
 
-/// All of them, with what they remember.
+/// Checks that each epoch has one sequencer, and each committed position one entry. It remembers every
+/// committed entry.
 #[derive(Debug, Default)]
 pub struct SequencerInvariants {
     one_entry: OneEntry,
@@ -28,10 +29,10 @@ pub struct SequencerInvariants {
 }
 
 impl SequencerInvariants {
-    /// Looks at a member after each of its steps. O(entries committed since the last look).
+    /// Checks a member after each of its steps, in time proportional to its newly committed entries.
     ///
     /// # Errors
-    /// [`Violation`], the first.
+    /// Returns the first [`Violation`] found.
     pub fn check(&mut self, node: NodeId, member: &Sequencer) -> Result<(), Violation> {
         self.one_sequencer.check(node, member)?;
         self.one_entry.check(node, member)

@@ -1,4 +1,4 @@
-//! A committed position has one entry, for ever, on all members.
+//! Checks that all members commit the same entry at each position, and that it never changes.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -8,24 +8,24 @@ use keypact_protocol::NodeId;
 use super::Violation;
 use crate::total::sequencer::{Entry, Sequencer};
 
-/// What was committed where.
+/// The first entry seen committed at each position.
 #[derive(Debug, Default)]
 pub(super) struct OneEntry {
     committed: BTreeMap<u64, Entry>,
-    /// Up to where a member was looked at.
+    /// The position up to which each member has been checked.
     seen: BTreeMap<NodeId, u64>,
 }
 
 impl OneEntry {
     pub(super) fn check(&mut self, node: NodeId, member: &Sequencer) -> Result<(), Violation> {
         let seen = self.seen.entry(node).or_default();
-        // After a restart it commits again, which is looked at again.
+        // A restarted member commits its entries again, and they are checked again.
         let from = (*seen).min(member.committed()).max(member.base().position);
         for position in from + 1..=member.committed() {
             let Some(entry) = member.entry(position) else { continue };
             let first = self.committed.entry(position).or_insert_with(|| entry.clone());
             if first != entry {
-                let detail = format!("{node} commits {entry:?}, and {first:?} was committed before");
+                let detail = format!("{node} committed {entry:?}, but {first:?} was committed earlier");
                 return Err(Violation { property: "one-entry-a-position", detail });
             }
         }

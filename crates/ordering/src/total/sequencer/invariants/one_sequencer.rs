@@ -1,4 +1,4 @@
-//! An epoch is opened by one member, once.
+//! Checks that only one member opens each epoch.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -8,7 +8,7 @@ use keypact_protocol::NodeId;
 use super::Violation;
 use crate::total::sequencer::{Role, Sequencer};
 
-/// Who sequenced which epoch.
+/// The sequencer of each epoch.
 #[derive(Debug, Default)]
 pub(super) struct OneSequencer {
     opened: BTreeMap<u64, NodeId>,
