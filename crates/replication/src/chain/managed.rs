@@ -145,7 +145,7 @@ impl Managed {
         &self.member
     }
 
-    /// Reports the size of the host's state; see [`Chain::weigh_state`].
+    /// See [`Chain::weigh_state`].
     pub fn weigh_state(&mut self, bytes: u64) {
         self.member.weigh_state(bytes);
     }

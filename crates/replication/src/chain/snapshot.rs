@@ -47,9 +47,9 @@ impl Chain {
         }
         // A new checkpoint restarts a snapshot transfer in progress, so postpone it while the log has
         // capacity.
-        let has_capacity = self.tail.len_bytes() < self.config.tail_limit_bytes / 4 * 3;
+        let room = self.tail.len_bytes() < self.config.tail_limit_bytes / 4 * 3;
         let sends = |outgoing: &Option<Outgoing>| outgoing.as_ref().is_some_and(Outgoing::has_begun);
-        if has_capacity && self.successor.as_ref().is_some_and(|successor| sends(&successor.outgoing)) {
+        if room && self.successor.as_ref().is_some_and(|successor| sends(&successor.outgoing)) {
             return;
         }
         let slot = self.tail.slot(self.delivered).expect("delivered entries after the base are in the log");

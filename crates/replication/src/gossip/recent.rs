@@ -10,22 +10,22 @@ use super::config::DELTAS_MAX;
 
 /// A cached delta.
 #[derive(Debug)]
-struct Cached {
+struct Kept {
     /// The counter of its first event.
     first: u64,
     delta: Bytes,
     /// Its insertion sequence number, for eviction.
-    sequence: u64,
+    turn: u64,
 }
 
 /// Encoded deltas indexed by their events. The size is bounded in bytes, and the oldest are evicted first.
 #[derive(Debug)]
 pub(super) struct Recent {
     /// The deltas, keyed by replica ID and the counter of their last event.
-    cached: BTreeMap<(ReplicaId, u64), Cached>,
+    kept: BTreeMap<(ReplicaId, u64), Kept>,
     /// The keys in insertion order.
-    by_age: BTreeMap<u64, (ReplicaId, u64)>,
-    next_sequence: u64,
+    turns: BTreeMap<u64, (ReplicaId, u64)>,
+    next_turn: u64,
     bytes: usize,
     bytes_max: usize,
 }
@@ -35,7 +35,7 @@ const ENTRY_BYTES: usize = 64;
 
 impl Recent {
     pub(super) fn new(bytes_max: usize) -> Recent {
-        Recent { cached: BTreeMap::new(), by_age: BTreeMap::new(), next_sequence: 0, bytes: 0, bytes_max }
+        Recent { kept: BTreeMap::new(), turns: BTreeMap::new(), next_turn: 0, bytes: 0, bytes_max }
     }
 
     pub(super) fn clear(&mut self) {
@@ -48,48 +48,48 @@ impl Recent {
         let (Some(span), None) = (spans.next(), spans.next()) else { return };
         // A delta supersedes those whose events it covers, as the deltas of a counter do.
         let within = (span.replica, span.first)..=(span.replica, span.last);
-        let covered: Vec<u64> = self.cached.range(within).map(|(key, _)| key.1).collect();
+        let covered: Vec<u64> = self.kept.range(within).map(|(key, _)| key.1).collect();
         for last in covered {
-            if self.cached[&(span.replica, last)].first >= span.first {
+            if self.kept[&(span.replica, last)].first >= span.first {
                 self.remove((span.replica, last));
             }
         }
-        let sequence = self.next_sequence;
-        self.next_sequence += 1;
+        let turn = self.next_turn;
+        self.next_turn += 1;
         self.bytes += delta.len() + ENTRY_BYTES;
         let key = (span.replica, span.last);
         self.remove(key);
-        self.by_age.insert(sequence, key);
-        self.cached.insert(key, Cached { first: span.first, delta, sequence });
+        self.turns.insert(turn, key);
+        self.kept.insert(key, Kept { first: span.first, delta, turn });
         while self.bytes > self.bytes_max {
-            let Some((_, oldest)) = self.by_age.first_key_value() else { break };
+            let Some((_, oldest)) = self.turns.first_key_value() else { break };
             self.remove(*oldest);
         }
-        assert!(self.by_age.len() == self.cached.len(), "both indexes cover every delta");
+        assert!(self.turns.len() == self.kept.len(), "both indexes cover every delta");
         assert!(self.bytes <= self.bytes_max, "the cache is bounded");
     }
 
     fn remove(&mut self, key: (ReplicaId, u64)) {
-        if let Some(cached) = self.cached.remove(&key) {
-            self.by_age.remove(&cached.sequence);
-            self.bytes -= cached.delta.len() + ENTRY_BYTES;
+        if let Some(kept) = self.kept.remove(&key) {
+            self.turns.remove(&kept.turn);
+            self.bytes -= kept.delta.len() + ENTRY_BYTES;
         }
     }
 
     /// The deltas that contain `missing`, truncated to `bytes_max`, and whether they are complete. Returns
-    /// `None` if an event is not cached. `rotation` selects the span to start with, so that a small budget
+    /// `None` if an event is not cached. `turn` selects the span to start with, so that a small budget
     /// does not starve any replica's events.
     pub(super) fn cover(
         &self,
         missing: &DotContext,
         bytes_max: usize,
-        rotation: usize,
+        turn: usize,
     ) -> Option<(Vec<Bytes>, bool)> {
         let mut found: Vec<&Bytes> = Vec::new();
         let spans: Vec<Span> = missing.spans().collect();
         assert!(!spans.is_empty(), "some event is missing");
         for at in 0..spans.len() {
-            self.cover_span(spans[(at + rotation) % spans.len()], &mut found)?;
+            self.cover_span(spans[(at + turn) % spans.len()], &mut found)?;
         }
         let mut deltas: Vec<Bytes> = Vec::new();
         let mut bytes = 0;
@@ -108,11 +108,11 @@ impl Recent {
     fn cover_span<'a>(&'a self, span: Span, found: &mut Vec<&'a Bytes>) -> Option<()> {
         let mut next = span.first;
         while next <= span.last {
-            let (key, cached) = self.cached.range((span.replica, next)..=(span.replica, u64::MAX)).next()?;
-            if cached.first > next {
+            let (key, kept) = self.kept.range((span.replica, next)..=(span.replica, u64::MAX)).next()?;
+            if kept.first > next {
                 return None;
             }
-            found.push(&cached.delta);
+            found.push(&kept.delta);
             let Some(after) = key.1.checked_add(1) else { break };
             next = after;
         }

@@ -190,7 +190,7 @@ impl Managed {
         &self.member
     }
 
-    /// Reports the size of the host's state; see [`LeaderFollower::weigh_state`].
+    /// See [`LeaderFollower::weigh_state`].
     pub fn weigh_state(&mut self, bytes: u64) {
         self.member.weigh_state(bytes);
     }

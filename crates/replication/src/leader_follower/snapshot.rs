@@ -90,11 +90,9 @@ impl LeaderFollower {
         }
         // A new checkpoint restarts a snapshot transfer in progress, so postpone it while the log has
         // capacity.
-        let has_capacity = self.tail.len_bytes() < self.config.tail_limit_bytes / 4 * 3;
+        let room = self.tail.len_bytes() < self.config.tail_limit_bytes / 4 * 3;
         let patience_ns = self.config.resend_ns() * 4;
-        if has_capacity
-            && self.leading.as_ref().is_some_and(|leader| leader.sends_snapshot(now_ns, patience_ns))
-        {
+        if room && self.leading.as_ref().is_some_and(|leader| leader.sends_snapshot(now_ns, patience_ns)) {
             return;
         }
         // If nothing was delivered, this checkpoints the empty state. Followers that share no entry with this
