@@ -1,4 +1,4 @@
-//! What a lookup costs by each partitioner, and what a join of a large ring does.
+//! Benchmarks of a lookup in each partitioner, and of a join in a large ring.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use keypact_partitioning::Member;
@@ -8,7 +8,7 @@ use keypact_partitioning::ring::{Point, Ring, RingConfig, RingTable};
 use keypact_protocol::NodeId;
 use std::hint::black_box;
 
-/// How many keys are looked up in turn: more than fit the nearest cache.
+/// The number of keys looked up in rotation; enough to exceed the L1 cache.
 const KEYS: usize = 4_096;
 
 fn keys() -> Vec<Vec<u8>> {
@@ -28,7 +28,7 @@ fn lookups(criterion: &mut Criterion) {
     let points: Vec<_> =
         (1..1_000u64).map(|at| KeyOrder::Integer.split_point((at * 1_000).to_string().as_bytes())).collect();
     let replicas = (0..1_000).map(|at| vec![NodeId(at % 10 + 1)]).collect();
-    let range = RangeMap::new(KeyOrder::Integer, &points, replicas).expect("split points rise");
+    let range = RangeMap::new(KeyOrder::Integer, &points, replicas).expect("split points increase");
     group.bench_function("range, 1000 slices", |bench| {
         bench.iter(|| black_box(range.find(black_box(&keys[key()])).owner()));
     });
@@ -40,8 +40,8 @@ fn lookups(criterion: &mut Criterion) {
     });
 
     let members: Vec<Member> = (1..=1_000).map(|id| Member::alone(NodeId(id))).collect();
-    let ring = Ring::of(RingConfig::default(), &members).expect("members are different");
-    let table = RingTable::new(&ring).expect("members are there");
+    let ring = Ring::of(RingConfig::default(), &members).expect("members are distinct");
+    let table = RingTable::new(&ring).expect("the ring is not empty");
     group.bench_function("ring, 1000 nodes x 128", |bench| {
         bench.iter(|| black_box(table.owner(Point::of(black_box(&keys[key()])))));
     });
@@ -50,11 +50,11 @@ fn lookups(criterion: &mut Criterion) {
 
 fn joins(criterion: &mut Criterion) {
     let members: Vec<Member> = (1..=100).map(|id| Member::alone(NodeId(id))).collect();
-    let ring = Ring::of(RingConfig::default(), &members).expect("members are different");
+    let ring = Ring::of(RingConfig::default(), &members).expect("members are distinct");
     criterion.bench_function("partitioning/join, 100 nodes x 128", |bench| {
         bench.iter(|| {
             let mut ring = ring.clone();
-            ring.join(Member::alone(NodeId(101))).expect("it is not there yet");
+            ring.join(Member::alone(NodeId(101))).expect("the node is new");
             black_box(ring.len())
         });
     });

@@ -1,5 +1,5 @@
-//! Nodes that share 16,384 slots, over UDP, with their map in a file: whoever is asked for another's key says whose it is, as in Redis Cluster.
-//! `cargo run -p keypact-partitioning --example hash -- 3`, then with 4 for 3: the map is found again, and the fourth node gets its share.
+//! Nodes share 16,384 slots and redirect UDP requests for other nodes' keys, as in Redis Cluster.
+//! Run `cargo run -p keypact-partitioning --example hash -- 3`, then again with 4 to rebalance the saved map.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -14,7 +14,7 @@ use keypact_partitioning::{Map, Member};
 
 type Failure = Box<dyn std::error::Error>;
 
-/// The map that the file has. Before the first run all slots are node 1's.
+/// Loads the saved map. On the first run, node 1 owns all slots.
 fn load(path: &Path) -> Result<Map<Slot>, Failure> {
     match fs::read(path) {
         Ok(bytes) => Ok(Map::decode(bytes.into())?),
@@ -23,7 +23,7 @@ fn load(path: &Path) -> Result<Map<Slot>, Failure> {
     }
 }
 
-/// The new map gets the old one's name once all of it is on the disk: a crash leaves one of them, whole.
+/// Saves the map by syncing and renaming a new file, so a crash leaves either version intact.
 fn save(map: &Map<Slot>, path: &Path) -> io::Result<()> {
     let (mut bytes, new) = (Vec::new(), path.with_extension("new"));
     map.encode(&mut bytes);
@@ -33,7 +33,7 @@ fn save(map: &Map<Slot>, path: &Path) -> io::Result<()> {
     fs::rename(new, path)
 }
 
-/// Gives each node its share, moving as little as can be. The map is saved after each step, so a plan that is interrupted goes on from there.
+/// Rebalances with the fewest moves. The map is saved after each step, so an interrupted run resumes.
 fn spread(map: &mut Map<Slot>, nodes: u64, path: &Path) -> Result<(), Failure> {
     let slots: Vec<Slot> = (0..SLOTS).filter_map(Slot::new).collect();
     let members: Vec<Member> = (1..=nodes).map(|id| Member::alone(NodeId(id))).collect();
@@ -42,14 +42,14 @@ fn spread(map: &mut Map<Slot>, nodes: u64, path: &Path) -> Result<(), Failure> {
     let wanted = Map::from_lows(map.version(), slots.into_iter().zip(placed).collect())?;
     for step in Plan::between(map, &wanted, |_| 1 << 20).steps {
         println!("moving {step}");
-        // Here the nodes copy the slots' keys: `docs/protocols/range.md` says who tells whom what.
+        // A real system copies the slots' keys here; see `docs/protocols/range.md`.
         map.assign(&step.slice, &step.from, &step.to)?;
         save(map, path)?;
     }
     Ok(())
 }
 
-/// A node: keys come in, and it says whether they are its own.
+/// Runs a node, which answers each key with its slot or a redirection.
 fn serve(id: NodeId, socket: &UdpSocket, table: &SlotTable) -> io::Result<()> {
     let mut key = [0; 1_400];
     loop {
@@ -61,7 +61,7 @@ fn serve(id: NodeId, socket: &UdpSocket, table: &SlotTable) -> io::Result<()> {
     }
 }
 
-/// Asks until there is an answer: datagrams get lost. Each question has its own socket, so that no late answer is taken for the next one.
+/// Retries until answered. Each request has its own socket, so a late reply cannot answer the next one.
 fn ask(node: SocketAddr, key: &str) -> Result<String, Failure> {
     let (socket, mut answer) = (UdpSocket::bind("127.0.0.1:0")?, [0; 100]);
     socket.set_read_timeout(Some(Duration::from_millis(200)))?;
@@ -76,7 +76,7 @@ fn ask(node: SocketAddr, key: &str) -> Result<String, Failure> {
 
 fn main() -> Result<(), Failure> {
     let nodes = env::args().nth(1).map_or(Ok(3), |word| word.parse());
-    let nodes = nodes.ok().filter(|nodes| (1..=100).contains(nodes)).ok_or("say how many nodes, 1 to 100")?;
+    let nodes = nodes.ok().filter(|nodes| (1..=100).contains(nodes)).ok_or("expected 1 to 100 nodes")?;
     let path = env::temp_dir().join("keypact-hash.map");
     let mut map = load(&path)?;
     println!("{} has version {} of the map", path.display(), map.version());

@@ -1,5 +1,5 @@
-//! Nodes that each know the whole ring, over UDP, each with a file of who joined. No directory, no order: random tokens lie where they lie, whoever
-//! was heard of first. `cargo run -p keypact-partitioning --example ring`; at each run one more node joins, and takes its share.
+//! Each node keeps its own ring and a file of members. Random tokens make the order of joins irrelevant.
+//! Each run of `cargo run -p keypact-partitioning --example ring` adds one node.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
@@ -13,11 +13,11 @@ use keypact_partitioning::ring::{Point, Ring, RingConfig, RingError, Tokens};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// What a node knows: the ring, and the file that it is built from at the next start.
+/// A node's ring, and the file from which the ring is rebuilt at startup.
 struct Node(Ring, File);
 
 impl Node {
-    /// The file has the numbers of those who joined, eight bytes each.
+    /// Rebuilds the ring from a file of 8-byte node numbers.
     fn open(path: &Path) -> Result<Node, Failure> {
         let mut file = File::options().read(true).append(true).create(true).open(path)?;
         let mut bytes = Vec::new();
@@ -29,25 +29,25 @@ impl Node {
         Ok(Node(ring, file))
     }
 
-    /// Takes a node into the ring. Said twice it changes nothing, so whoever gets no answer may say it again.
+    /// Adds a node to the ring. Idempotent, so a sender may retry.
     fn join(&mut self, id: u64) -> Result<(), Failure> {
         match self.0.join(Member::alone(NodeId(id))) {
             Err(RingError::Present(_)) => return Ok(()),
             joined => joined?,
         }
-        // A node that went on without it would say yes to the next who asks, and forget it.
+        // Stop on failure: otherwise a retry would be acknowledged although the join is not durable.
         self.1.write_all(&id.to_le_bytes()).expect("the file can be written");
-        self.1.sync_data().expect("the disk takes it");
+        self.1.sync_data().expect("the file can be synced");
         Ok(())
     }
 
-    /// Answers `join 4`, and `who key`: the nodes that hold the key, its owner first.
+    /// Answers `join NUMBER`, or `who KEY` with the key's replicas, owner first.
     fn answer(&mut self, question: &str) -> Result<String, Failure> {
         if let Some(id) = question.strip_prefix("join ") {
             self.join(id.parse()?)?;
             return Ok(format!("{} nodes", self.0.members().len()));
         }
-        let key = question.strip_prefix("who ").ok_or("say `join NUMBER` or `who KEY`")?;
+        let key = question.strip_prefix("who ").ok_or("expected `join NUMBER` or `who KEY`")?;
         Ok(format!("{:?}", self.0.preference(Point::of(key.as_bytes()), 2).nodes))
     }
 }
@@ -61,7 +61,7 @@ fn serve(mut node: Node, socket: &UdpSocket) -> Result<(), Failure> {
     }
 }
 
-/// Asks until there is an answer: datagrams get lost. Each question has its own socket, so that no late answer is taken for the next one.
+/// Retries until answered. Each request has its own socket, so a late reply cannot answer the next one.
 fn ask(node: SocketAddr, question: &str) -> Result<String, Failure> {
     let (socket, mut answer) = (UdpSocket::bind("127.0.0.1:0")?, [0; 1_400]);
     socket.set_read_timeout(Some(Duration::from_millis(200)))?;
@@ -87,7 +87,7 @@ fn main() -> Result<(), Failure> {
     }
     let keys = ["cart:1", "cart:2", "cart:3", "cart:4", "cart:5", "cart:6"].map(|key| format!("who {key}"));
     let old = keys.each_ref().map(|key| ask(nodes[0], key));
-    // Everybody hears of everybody: the newcomer of the others, and whoever missed something in an earlier run.
+    // Announce every member to every node, which also repairs joins missed in an earlier run.
     for node in &nodes {
         (1..=nodes.len()).try_for_each(|id| ask(*node, &format!("join {id}")).map(drop))?;
     }

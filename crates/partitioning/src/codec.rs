@@ -1,11 +1,11 @@
-//! Numbers and lists from and to bytes. All numbers are little-endian.
+//! Encoding of integers and length-prefixed lists. All integers are little-endian.
 
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use keypact_protocol::{DecodeError, NodeId};
 
-/// More elements than this no encoder of ours writes into one list.
+/// The maximum number of elements in an encoded list.
 pub(crate) const LIST_LIMIT: usize = 1 << 20;
 
 pub(crate) fn byte(bytes: &mut Bytes) -> Result<u8, DecodeError> {
@@ -31,15 +31,16 @@ fn take<const N: usize>(bytes: &mut Bytes) -> Result<[u8; N], DecodeError> {
     };
     let before = bytes.len();
     drop(bytes.split_to(N));
-    assert!(bytes.len() + N == before, "exactly the number's bytes are taken");
+    assert!(bytes.len() + N == before, "exactly N bytes are consumed");
     Ok(head)
 }
 
-/// The length of a list that follows. Bounded by what is left: an element has at least one byte.
+/// Reads a list's length. Every element takes at least one byte, so a length above the remaining input is an
+/// error.
 pub(crate) fn len(bytes: &mut Bytes) -> Result<usize, DecodeError> {
     let len = u32(bytes)? as usize;
     if len > LIST_LIMIT || len > bytes.len() {
-        return Err(DecodeError::new("a list of a length that fits"));
+        return Err(DecodeError::new("a list length within the limit and the input"));
     }
     Ok(len)
 }
@@ -62,5 +63,5 @@ pub(crate) fn push_nodes(nodes: &[NodeId], out: &mut Vec<u8>) {
 }
 
 pub(crate) fn end(bytes: &Bytes) -> Result<(), DecodeError> {
-    if bytes.is_empty() { Ok(()) } else { Err(DecodeError::new("the end")) }
+    if bytes.is_empty() { Ok(()) } else { Err(DecodeError::new("the end of the input")) }
 }

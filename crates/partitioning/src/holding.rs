@@ -1,13 +1,13 @@
-//! What one node holds, and whether it may serve it: the owner's side of a map, and the fence of each move.
+//! A node's record of the slices it holds, which fences requests while ownership moves.
 //!
 //! ```text
-//!   giver    Serving ──give──▶ Giving ──release──▶ (gone)
-//!   taker    (none) ──take──▶ Taken ──activate(version)──▶ Serving since version
+//!   source   Serving ──give──▶ Giving ──release──▶ (removed)
+//!   target   (absent) ──take──▶ Taken ──activate(version)──▶ Serving
 //! ```
-//! Between `give` and `activate` nobody serves the slice. A node that is told to give stops first; the catalog switches its map only once
-//! the taker has everything on its disk; the taker serves only once it hears of that switch. So at each version one node serves a position.
 //!
-//! Each change is to be on disk before it is spoken of. All operations may be repeated: messages come twice, and nodes restart.
+//! No node serves the slice between `give` and `activate`. The source stops serving first. The catalog
+//! switches its map only after the target has stored all the data durably, and the target starts serving only
+//! after it learns of the switch. Hence at most one node serves a position at any map version.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -18,12 +18,15 @@ use keypact_protocol::{DecodeError, Plant, Wire, planted};
 use crate::codec;
 use crate::slice::{Position, Slice};
 
-/// A step of a plan. Plans of one map are numbered upwards, one at a time; so a move of an older plan is over.
+/// Identifies one step of one rebalancing plan.
+///
+/// A map's plans run one at a time under increasing numbers, so the plan number is a fencing token: a move of
+/// an older plan is stale.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct MoveId {
-    /// Which plan.
+    /// The plan's number.
     pub plan: u64,
-    /// Which of its steps, counted from 0.
+    /// The step's index in the plan, from 0.
     pub step: u32,
 }
 
@@ -33,49 +36,57 @@ impl fmt::Display for MoveId {
     }
 }
 
-/// Whether a held slice is served.
+/// The state of a slice on a node that holds it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HoldingState {
-    /// Yes.
+    /// The node owns the slice and serves requests for it.
     Serving,
-    /// No more: it is being given away.
+    /// The node has stopped serving the slice, which this move transfers to another node.
     Giving(MoveId),
-    /// Not yet: the map does not say so.
+    /// The node received the slice in this move, and does not serve it until the map has switched.
     Taken(MoveId),
 }
 
 /// A slice that a node holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holding<B> {
-    /// What.
+    /// The positions held.
     pub slice: Slice<B>,
-    /// A map version since which the node owns all of it. Whoever owned some of it before has an older one, whoever will own it a newer one.
+    /// A map version from which this node has owned the whole slice; 0 until a received slice is activated.
+    /// Any previous owner of a part of it has a lower version, and any later owner a higher one.
     pub since: u64,
-    /// Whether it is served.
+    /// Whether the slice is served, outgoing or incoming.
     pub state: HoldingState,
 }
 
-/// All that a node holds.
+/// The slices that one node holds, and their transfer states.
+///
+/// Check [`serves`](Self::serves) for every request. To move a slice, the source calls [`give`](Self::give)
+/// and the target [`take`](Self::take). Once the map has switched, the target calls
+/// [`activate`](Self::activate) and the source [`release`](Self::release).
+///
+/// Persist each change before acknowledging it. Duplicate messages and restarts are safe: repeating an
+/// operation changes nothing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holdings<B> {
-    /// Sorted by their low ends.
+    /// Sorted by lower bound.
     held: Vec<Holding<B>>,
-    /// The newest plan that it took part in.
+    /// The highest plan number in which this node took part.
     newest_plan: u64,
-    /// At most so many slices are held; bounds the table.
+    /// The maximum length of `held`.
     limit: usize,
 }
 
-/// Why a step was not taken. In every case nothing has changed.
+/// Why an operation on [`Holdings`] was rejected. The holdings are unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HoldingError {
-    /// The move is of a plan that is over.
+    /// The node has already taken part in a newer plan.
     StalePlan,
-    /// Not all of the slice is served here, so it can't be given away.
+    /// The node does not serve the whole slice, so it cannot transfer it.
     NotServed,
-    /// Something of the slice is held already.
+    /// The slice overlaps one that the node already holds.
     Held,
-    /// Too many slices are held.
+    /// The operation would exceed the limit on the number of slices.
     Full,
 }
 
@@ -84,7 +95,7 @@ impl fmt::Display for HoldingError {
         f.write_str(match self {
             HoldingError::StalePlan => "the move is of a plan that is over; nothing changed",
             HoldingError::NotServed => "the slice is not served here; nothing changed",
-            HoldingError::Held => "something of the slice is held already; nothing changed",
+            HoldingError::Held => "the slice overlaps one that is already held; nothing changed",
             HoldingError::Full => "too many slices are held; nothing changed",
         })
     }
@@ -93,16 +104,18 @@ impl fmt::Display for HoldingError {
 impl core::error::Error for HoldingError {}
 
 impl<B: Position> Holdings<B> {
-    /// Nothing held, and never more than `limit` slices; at most 2^20, so that a table can always be written down.
+    /// Creates an empty table of at most `limit` slices. The limit is capped at 2^20, the longest encodable
+    /// list.
     #[must_use]
     pub fn new(limit: usize) -> Holdings<B> {
         Holdings { held: Vec::new(), newest_plan: 0, limit: limit.min(codec::LIST_LIMIT) }
     }
 
-    /// A node that begins with these slices of a map's first version.
+    /// Creates the table of a node that serves `slices` from map version `since`, usually the initial map's.
+    /// `limit` is as in [`Holdings::new`].
     ///
     /// # Errors
-    /// [`HoldingError::Full`], [`HoldingError::Held`] if two of them overlap.
+    /// [`HoldingError::Full`] if there are too many slices; [`HoldingError::Held`] if two overlap.
     pub fn begin(
         slices: impl IntoIterator<Item = Slice<B>>,
         since: u64,
@@ -116,26 +129,28 @@ impl<B: Position> Holdings<B> {
         Ok(holdings)
     }
 
-    /// All that is held, in order.
+    /// Returns all held slices, served or not, sorted by lower bound.
     #[must_use]
     pub fn held(&self) -> &[Holding<B>] {
         &self.held
     }
 
-    /// Since which version this node serves the position, or the slice that it is in now; `None` if it does not. O(log held).
+    /// If this node serves `position`, returns the [`Holding::since`] version of the slice that contains it.
+    /// O(log held).
     #[must_use]
     pub fn serves(&self, position: &B) -> Option<u64> {
-        let behind = self.held.partition_point(|holding| holding.slice.low <= *position);
-        let holding = self.held[..behind]
+        let after = self.held.partition_point(|holding| holding.slice.low <= *position);
+        let holding = self.held[..after]
             .iter()
             .rev()
             .take(2)
             .find(|holding| holding.slice.contains(position) && is_served(holding))?;
-        assert!(holding.slice.low <= *position, "found from below");
+        assert!(holding.slice.low <= *position, "the slice starts at or before the position");
         Some(holding.since)
     }
 
-    /// Whether this node serves all of the slice: a range query that it answered in part would look complete.
+    /// Returns whether this node serves every position of `slice`. Check this before a range query, because a
+    /// partial answer would look complete.
     #[must_use]
     pub fn serves_all(&self, slice: &Slice<B>) -> bool {
         if planted(Plant::RangeAnsweredInPart) {
@@ -157,10 +172,12 @@ impl<B: Position> Holdings<B> {
         false
     }
 
-    /// Stops serving a slice, to give it away. Repeated for the same move: nothing changes.
+    /// Stops serving `slice` so that move `id` can transfer it, splitting held slices at its bounds if
+    /// necessary. Does nothing if that move is already in progress.
     ///
     /// # Errors
-    /// [`HoldingError::StalePlan`], [`HoldingError::NotServed`], [`HoldingError::Full`].
+    /// [`HoldingError::StalePlan`]; [`HoldingError::NotServed`] unless all of `slice` is served;
+    /// [`HoldingError::Full`] if the splits would exceed the limit.
     pub fn give(&mut self, id: MoveId, slice: &Slice<B>) -> Result<(), HoldingError> {
         self.admit_plan(id)?;
         if self.held.iter().any(|holding| holding.state == HoldingState::Giving(id)) {
@@ -169,8 +186,11 @@ impl<B: Position> Holdings<B> {
         if !self.serves_all(slice) {
             return Err(HoldingError::NotServed);
         }
-        // An end that cuts a slice in two needs room; a full node can still give away what it holds as a whole.
-        let cuts = [Some(slice.low()), slice.high()].into_iter().flatten().filter(|at| self.is_cut_by(at));
+        // Only a bound inside a held slice adds an entry, so a full node can still transfer whole slices.
+        let cuts = [Some(slice.low()), slice.high()]
+            .into_iter()
+            .flatten()
+            .filter(|at| self.is_inside_served_slice(at));
         if self.held.len() + cuts.count() > self.limit {
             return Err(HoldingError::Full);
         }
@@ -187,22 +207,24 @@ impl<B: Position> Holdings<B> {
             holding.state = HoldingState::Giving(id);
             count += 1;
         }
-        assert!(count > 0, "a slice that is served is made of held ones");
+        assert!(count > 0, "a served slice consists of held slices");
         self.newest_plan = id.plan;
         Ok(())
     }
 
-    /// Holds a slice that another node gave, without serving it. Repeated, or served by now: nothing changes, and `Ok(false)`.
+    /// Records that move `id` delivered `slice`, which is not served until [`Holdings::activate`]. Returns
+    /// `true` if the slice was added, and `false` for a duplicate, even one that arrives after activation.
     ///
     /// # Errors
-    /// [`HoldingError::StalePlan`], [`HoldingError::Held`], [`HoldingError::Full`].
+    /// [`HoldingError::StalePlan`]; [`HoldingError::Held`] if `slice` overlaps another held slice;
+    /// [`HoldingError::Full`].
     pub fn take(&mut self, id: MoveId, slice: &Slice<B>) -> Result<bool, HoldingError> {
         self.admit_plan(id)?;
         let mut overlapping = self.held.iter().filter(|holding| holding.slice.intersection(slice).is_some());
         if let Some(first) = overlapping.next() {
             let again = match first.state {
                 HoldingState::Taken(earlier) => earlier == id,
-                // A plan moves nothing twice: what is served since this plan was taken by this move.
+                // A plan moves each position once, so a slice served under this plan came from this move.
                 HoldingState::Serving => self.newest_plan == id.plan && first.slice.covers(slice),
                 HoldingState::Giving(_) => false,
             };
@@ -212,12 +234,14 @@ impl<B: Position> Holdings<B> {
         self.admit(slice)?;
         self.insert(Holding { slice: slice.clone(), since: 0, state: HoldingState::Taken(id) });
         self.newest_plan = id.plan;
-        assert!(self.serves(slice.low()).is_none(), "what is taken is not yet served");
+        assert!(self.serves(slice.low()).is_none(), "a received slice is not served before activation");
         Ok(true)
     }
 
-    /// Serves what was taken: the map says so since `version`. Whether anything changed. Also while later plans are carried out: until it
-    /// hears this nobody serves the slice. Served slices that meet are one from then on. O(held).
+    /// Starts serving the slice received in move `id`, which the map assigns to this node as of `version`,
+    /// and merges adjacent served slices. Returns `false` if no slice awaits that activation. O(held).
+    ///
+    /// This is accepted even after a later plan has started, since no node serves the slice until then.
     pub fn activate(&mut self, id: MoveId, version: u64) -> bool {
         let mut changed = false;
         for holding in &mut self.held {
@@ -228,16 +252,17 @@ impl<B: Position> Holdings<B> {
             }
         }
         if changed {
-            self.join();
+            self.merge_adjacent();
         }
         changed
     }
 
-    /// Makes one of served slices that meet. Else the cuts of all moves would add up, until the table is full and refuses every plan.
+    /// Merges adjacent served slices. Otherwise the splits of successive moves would fill the table, and
+    /// every further plan would be rejected.
     ///
-    /// The newest version counts for all of it. No other owner of a part has the same: one before has an older version, and one to come will own
-    /// it by a switch that has yet to be, so by a newer one.
-    fn join(&mut self) {
+    /// The merged slice takes the highest `since`. No other owner of any part shares that version: a previous
+    /// owner has a lower one, and a later owner needs a future switch, so it gets a higher one.
+    fn merge_adjacent(&mut self) {
         self.held.dedup_by(|right, left| {
             let are_served = left.state == HoldingState::Serving && right.state == HoldingState::Serving;
             let meet = are_served && left.slice.high.as_ref() == Some(&right.slice.low);
@@ -249,7 +274,8 @@ impl<B: Position> Holdings<B> {
         });
     }
 
-    /// Lets go of what was given away: the map says that another node owns it. Gives back what is gone; its keys may go, too.
+    /// Removes and returns the slices given up in move `id`; the caller may then delete their keys. Call this
+    /// only after the map has switched to the new owner.
     pub fn release(&mut self, id: MoveId) -> Vec<Slice<B>> {
         let before = self.held.len();
         let mut gone = Vec::new();
@@ -260,7 +286,7 @@ impl<B: Position> Holdings<B> {
             }
             !goes
         });
-        assert!(self.held.len() + gone.len() == before, "only what was given goes");
+        assert!(self.held.len() + gone.len() == before, "only the transferred slices are removed");
         gone
     }
 
@@ -279,16 +305,16 @@ impl<B: Position> Holdings<B> {
     fn insert(&mut self, holding: Holding<B>) {
         let at = self.held.partition_point(|held| held.slice.low < holding.slice.low);
         self.held.insert(at, holding);
-        assert!(self.held.len() <= self.limit, "the limit was asked for before");
+        assert!(self.held.len() <= self.limit, "the caller checked the limit");
     }
 
-    /// Whether a served slice has `at` inside.
-    fn is_cut_by(&self, at: &B) -> bool {
+    /// Returns whether a served slice contains `at` other than as its lower bound.
+    fn is_inside_served_slice(&self, at: &B) -> bool {
         let is_inside = |holding: &Holding<B>| holding.slice.contains(at) && holding.slice.low != *at;
         self.held.iter().any(|holding| holding.state == HoldingState::Serving && is_inside(holding))
     }
 
-    /// Splits the served slice that has `at` inside.
+    /// Splits the served slice that contains `at`, unless `at` is already a boundary.
     fn cut(&mut self, at: &B) {
         let Some(index) = self
             .held
@@ -302,14 +328,14 @@ impl<B: Position> Holdings<B> {
             holding.slice = left;
             let right = Holding { slice: right, since: holding.since, state: holding.state };
             self.held.insert(index + 1, right);
-            assert!(self.held.len() <= self.limit, "room for a cut was asked for before");
+            assert!(self.held.len() <= self.limit, "the caller checked that the split fits the limit");
         }
     }
 
-    /// The table is sorted and bounded. O(held).
+    /// Checks the table's invariants. O(held).
     ///
     /// # Panics
-    /// If not.
+    /// If the table is unsorted or exceeds its limit.
     pub fn assert_invariants(&self) {
         assert!(self.held.len() <= self.limit, "the table is bounded");
         let sorted = self.held.windows(2).all(|pair| pair[0].slice.low <= pair[1].slice.low);

@@ -1,40 +1,66 @@
-//! Partitioners, placement and rebalancing plans.
+//! Range, hash and consistent-hash partitioning, with replica placement and resumable rebalancing.
 //!
-//! A partitioner turns a key into a [`Position`] in an ordered space: the key itself ([`range`]), a slot ([`hash`]), a point of a circle
-//! ([`ring`]). A [`Map`] then says, for every [`Slice`] of that space, which nodes hold it; so all three share maps, plans and fences.
+//! Use this crate to decide which nodes store a key, and to move data safely when nodes join or leave. It
+//! does no I/O and reads no clock: the caller supplies times and seeds, copies the data, and persists state.
 //!
-//! ```text
-//!   key ──▶ position ──▶ Map (version v) ──▶ replicas of one slice
-//!             range: RangeKey    │
-//!             hash:  Slot        │ Plan::between(map, wanted): the least that must move, as data
-//!             ring:  Point       ▼
-//!                              Executor: throttled, step by step, resumable from checkpoint and records
-//!                                │ each switch: map version + 1
-//!                                ▼
-//!                              Holdings of each node: serve, give, take; re-checked for every request
-//! ```
+//! # Choosing a partitioner
 //!
-//! # What is guaranteed
+//! | Module | Choose it for | Cost |
+//! |---|---|---|
+//! | [`range`] | range queries, and partitions that split as they grow | sequential keys make one partition hot |
+//! | [`hash`] | an even spread, and Redis Cluster's slots and hash tags | a range query must visit every node |
+//! | [`ring`] | placement computed from weighted members, as in Dynamo | as `hash`, and many small partitions |
 //!
-//! 1. A map covers its whole space, without gap or overlap: at each version a key has one set of replicas ([`Map::assert_invariants`]).
-//! 2. A plan moves no position twice, and copies nothing to a node that has it.
-//! 3. A node serves a slice only between having taken it and having begun to give it away ([`Holdings`]); both are written down first.
-//! 4. Replicas of a slice stand on distinct hosts, and in distinct zones where there are enough.
+//! Each of these modules and [`placement`] has a Cargo feature of its name. All four are enabled by default,
+//! and each works alone.
 //!
-//! Nothing here has a clock, a file or randomness of its own: times and seeds are arguments.
-//!
-//! Features: `range`, `hash`, `ring`, `placement`, each usable alone; all are in the default. `examples/` has a program for each partitioner, over
-//! UDP and a file, in less than 100 lines.
+//! # Example
 //!
 //! ```
 //! # #[cfg(feature = "hash")] {
 //! use keypact_partitioning::hash::SlotTable;
 //! use keypact_partitioning::protocol::NodeId;
 //!
-//! let table = SlotTable::even(&[1, 2, 3].map(NodeId)).expect("there are nodes");
+//! let table = SlotTable::even(&[1, 2, 3].map(NodeId)).expect("the node list is not empty");
+//! assert_eq!(table.find(b"foo").owner(), NodeId(3));
+//! // Keys with the same hash tag are in the same partition.
 //! assert_eq!(table.find(b"{user:7}:name").owner(), table.find(b"{user:7}:cart").owner());
 //! # }
 //! ```
+//!
+//! `examples/` has a short program for each partitioner that uses UDP and a file.
+//!
+//! # Main types
+//!
+//! A partitioner maps a key to a [`Position`] in an ordered space. A [`Slice`] is a half-open interval of
+//! positions, and a versioned [`Map`] assigns each slice to a replica set, whose first node is the *owner*.
+//! [`Member`] gives a node's weight and failure domain. All partitioners share the rebalancing code in
+//! [`placement`], and [`Holdings`], with which a node fences requests while a slice moves.
+//!
+//! ```text
+//!   key ──▶ position ──▶ Map (version v) ──▶ replica set
+//!             range: RangeKey    │
+//!             hash:  Slot        │ Plan::between(map, wanted): the slices that must move
+//!             ring:  Point       ▼
+//!                              Executor: runs the steps; throttled, resumable after a crash
+//!                                │ each completed step increments the map version
+//!                                ▼
+//!                              Holdings, on each node: checked for every request
+//! ```
+//!
+//! # Guarantees
+//!
+//! 1. A map covers its space without gaps or overlaps, so at each version a key has exactly one replica set
+//!    ([`Map::assert_invariants`]).
+//! 2. A plan moves each position at most once, and copies nothing to a node that already holds it.
+//! 3. A node serves a slice only from its activation until the node starts to transfer it away, provided that
+//!    the caller persists [`Holdings`] before acknowledging a change.
+//! 4. Placement puts the replicas of a slice on distinct hosts, and in distinct zones if there are enough.
+//!
+//! # Plumbing
+//!
+//! [`invariants`] has cluster-wide checks for simulation tests. [`protocol`] re-exports the node identifier and
+//! the encoding trait. The `plant` feature compiles in injected bugs; never enable it in production.
 #![no_std]
 
 extern crate alloc;
@@ -61,5 +87,6 @@ pub use map::{Assigned, Map, MapError};
 pub use member::{Domain, Member};
 pub use slice::{Position, Slice};
 
-/// The contract that all protocols are written to, and the types of its own: [`protocol::NodeId`], [`protocol::Gate`], [`protocol::bytes`].
+/// The shared protocol crate, re-exported for [`protocol::NodeId`], [`protocol::Wire`] and
+/// [`protocol::bytes`].
 pub use keypact_protocol as protocol;

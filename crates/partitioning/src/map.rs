@@ -1,4 +1,4 @@
-//! Which nodes hold which slice.
+//! The versioned partition map from slices to replica sets.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -9,55 +9,56 @@ use keypact_protocol::{DecodeError, NodeId, Wire};
 use crate::codec;
 use crate::slice::{Position, Slice};
 
-/// A slice and the nodes that hold it; the first of them owns it: it orders writes.
+/// One partition of a [`Map`]: a slice and its replica set.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Assigned<B> {
-    /// What.
+    /// The positions in the partition.
     pub slice: Slice<B>,
-    /// Who. At least one, each once.
+    /// The nodes that hold the slice, owner first. Non-empty and without duplicates.
     pub replicas: Vec<NodeId>,
 }
 
 impl<B> Assigned<B> {
-    /// Who orders its writes.
+    /// Returns the first replica, which orders the slice's writes. Panics if there are no replicas.
     #[must_use]
     pub fn owner(&self) -> NodeId {
         self.replicas[0]
     }
 }
 
-/// A partition map: slices in order that cover the whole space, under a version that grows with each change.
+/// A partition map: sorted slices that cover the whole space exactly once, each with a replica set. Every
+/// split, merge and reassignment increments the version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Map<B> {
     version: u64,
     parts: Vec<Assigned<B>>,
 }
 
-/// Why a map was not made, or not changed. In every case nothing has changed.
+/// Why a map could not be built or changed. An existing map is unchanged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MapError {
-    /// Slices leave a gap, overlap, or do not reach from the first position to the end.
+    /// The slices have a gap or an overlap, or do not span the whole space.
     NotCovered,
-    /// A slice has no replica, or one twice.
+    /// A replica set is empty or lists a node twice.
     Replicas,
-    /// The slice is not held by the nodes that the change expects.
+    /// The slice's current replicas differ from those that the change expects.
     Conflict {
-        /// The nodes expected.
+        /// The replicas that the caller expected.
         expected: Vec<NodeId>,
-        /// The nodes that hold the first part of it that differs.
+        /// The actual replicas of the first partition that differs.
         found: Vec<NodeId>,
     },
-    /// A split point is a boundary already.
+    /// The split point is already a boundary.
     NothingToSplit,
-    /// Two slices with different replicas can't be merged.
+    /// The position is not a boundary between two slices with equal replica lists.
     NothingToMerge,
 }
 
 impl fmt::Display for MapError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            MapError::NotCovered => f.write_str("the slices do not cover the space once"),
-            MapError::Replicas => f.write_str("a slice needs replicas, each once"),
+            MapError::NotCovered => f.write_str("the slices must cover the space without gaps or overlaps"),
+            MapError::Replicas => f.write_str("a slice needs at least one replica, and no duplicates"),
             MapError::Conflict { expected, found } => {
                 write!(f, "the slice is held by {found:?}, not by {expected:?}; the map is unchanged")
             }
@@ -69,22 +70,22 @@ impl fmt::Display for MapError {
 
 impl core::error::Error for MapError {}
 
-/// No node twice, and at least one.
-pub(crate) fn are_replicas(replicas: &[NodeId]) -> bool {
+/// Returns whether `replicas` is non-empty and has no duplicates.
+pub(crate) fn is_valid_replica_set(replicas: &[NodeId]) -> bool {
     let twice = replicas.iter().enumerate().any(|(at, node)| replicas[..at].contains(node));
     !replicas.is_empty() && !twice
 }
 
 impl<B: Position> Map<B> {
-    /// A map of one slice, version 1.
+    /// Creates a map at version 1 that assigns the whole space to `replicas`.
     ///
     /// # Errors
-    /// [`MapError::Replicas`].
+    /// [`MapError::Replicas`] if `replicas` is empty or has duplicates.
     pub fn whole(replicas: Vec<NodeId>) -> Result<Map<B>, MapError> {
         Map::new(1, alloc::vec![Assigned { slice: Slice::whole(), replicas }])
     }
 
-    /// A map of these slices, in order.
+    /// Creates a map at `version` from `parts`, which must be sorted and cover the space exactly once.
     ///
     /// # Errors
     /// [`MapError::NotCovered`], [`MapError::Replicas`].
@@ -94,7 +95,7 @@ impl<B: Position> Map<B> {
             if expected.as_ref() != Some(part.slice.low()) {
                 return Err(MapError::NotCovered);
             }
-            if !are_replicas(&part.replicas) {
+            if !is_valid_replica_set(&part.replicas) {
                 return Err(MapError::Replicas);
             }
             expected = part.slice.high().cloned();
@@ -107,10 +108,12 @@ impl<B: Position> Map<B> {
         Ok(map)
     }
 
-    /// A map whose slices begin at the given positions, each with its replicas.
+    /// Creates a map at `version` from each slice's lower bound and replicas. A slice ends where the next
+    /// begins.
     ///
     /// # Errors
-    /// [`MapError::NotCovered`] if the first is not [`Position::first`] or they do not rise; [`MapError::Replicas`].
+    /// [`MapError::NotCovered`] unless the bounds start at [`Position::first`] and strictly increase;
+    /// [`MapError::Replicas`] for an empty or duplicated replica set.
     pub fn from_lows(version: u64, lows: Vec<(B, Vec<NodeId>)>) -> Result<Map<B>, MapError> {
         let mut ends: Vec<Option<B>> = lows.iter().skip(1).map(|(low, _)| Some(low.clone())).collect();
         ends.push(None);
@@ -121,19 +124,21 @@ impl<B: Position> Map<B> {
         Map::new(version, parts.collect::<Result<_, _>>()?)
     }
 
-    /// Grows with each change.
+    /// Returns the version, which every change increments.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// All slices, in order.
+    /// Returns all partitions, sorted by position.
     #[must_use]
     pub fn parts(&self) -> &[Assigned<B>] {
         &self.parts
     }
 
-    /// Index of the slice that has the position, given how a slice's low end compares with it. O(log slices).
+    /// Returns the index in [`Map::parts`] of the slice that contains a position, without requiring a `B` for
+    /// it. `is_at_or_before(low)` must return whether the lower bound `low` is at most that position. O(log
+    /// slices).
     #[inline]
     pub fn index_by(&self, is_at_or_before: impl Fn(&B) -> bool) -> usize {
         let after = self.parts.partition_point(|part| is_at_or_before(&part.slice.low));
@@ -141,7 +146,7 @@ impl<B: Position> Map<B> {
         after.max(1) - 1
     }
 
-    /// The slice that has the position. O(log slices).
+    /// Returns the partition that contains `position`. O(log slices).
     #[must_use]
     #[inline]
     pub fn find(&self, position: &B) -> &Assigned<B> {
@@ -150,21 +155,23 @@ impl<B: Position> Map<B> {
         part
     }
 
-    /// The slices that have something of `slice`, in order: all that a range query must touch, and no more. O(log slices) to the first.
+    /// Returns, in order, the partitions that intersect `slice`: exactly those that a range query must visit.
+    /// O(log slices).
     pub fn overlapping(&self, slice: &Slice<B>) -> &[Assigned<B>] {
         let first = self.index_by(|low| low <= slice.low());
-        let behind = match slice.high() {
+        let after = match slice.high() {
             None => self.parts.len(),
             Some(high) => self.parts.partition_point(|part| part.slice.low() < high),
         };
-        assert!(first < behind, "a slice is never empty, and the map covers it");
-        &self.parts[first..behind]
+        assert!(first < after, "a slice is never empty, and the map covers it");
+        &self.parts[first..after]
     }
 
-    /// Splits a slice in two with the same replicas: a boundary at `at`.
+    /// Splits the slice that contains `at` so that `at` starts the second half, and increments the version.
+    /// Both halves keep the replicas.
     ///
     /// # Errors
-    /// [`MapError::NothingToSplit`].
+    /// [`MapError::NothingToSplit`] if `at` is already a boundary.
     pub fn split(&mut self, at: &B) -> Result<(), MapError> {
         if !self.cut(at) {
             return Err(MapError::NothingToSplit);
@@ -174,10 +181,10 @@ impl<B: Position> Map<B> {
         Ok(())
     }
 
-    /// Takes the boundary at `at` away.
+    /// Merges the two slices that meet at `at`, and increments the version.
     ///
     /// # Errors
-    /// [`MapError::NothingToMerge`] if there is none, or the slices beside it have different replicas.
+    /// [`MapError::NothingToMerge`] if `at` is not such a boundary, or the slices' replica lists differ.
     pub fn merge(&mut self, at: &B) -> Result<(), MapError> {
         let right = self.index_by(|low| low <= at);
         if right == 0 || self.parts[right].slice.low != *at {
@@ -193,12 +200,14 @@ impl<B: Position> Map<B> {
         Ok(())
     }
 
-    /// Gives a slice to other nodes, if those who hold all of it are the ones expected. One version on, whatever the slice's size.
+    /// Reassigns `slice` from the replicas `from` to the replicas `to`, as a compare-and-set. Splits
+    /// partitions at the slice's bounds if necessary, and increments the version exactly once.
     ///
     /// # Errors
-    /// [`MapError::Conflict`], [`MapError::Replicas`].
+    /// [`MapError::Conflict`] if any part of `slice` has a replica list other than `from`;
+    /// [`MapError::Replicas`] if `to` is empty or has duplicates.
     pub fn assign(&mut self, slice: &Slice<B>, from: &[NodeId], to: &[NodeId]) -> Result<(), MapError> {
-        if !are_replicas(to) {
+        if !is_valid_replica_set(to) {
             return Err(MapError::Replicas);
         }
         if let Some(other) = self.overlapping(slice).iter().find(|part| part.replicas != from) {
@@ -219,7 +228,8 @@ impl<B: Position> Map<B> {
         Ok(())
     }
 
-    /// The same map with as few slices as say the same. The version stays: nothing changes for any position.
+    /// Returns a copy in which adjacent slices with equal replica lists are merged. The version is kept,
+    /// because no position's replicas change.
     #[must_use]
     pub fn coalesced(&self) -> Map<B> {
         let mut parts: Vec<Assigned<B>> = Vec::with_capacity(self.parts.len());
@@ -234,17 +244,18 @@ impl<B: Position> Map<B> {
         map
     }
 
-    /// The same under another version, when a catalog adopts a map that was made elsewhere.
+    /// Replaces the version, for example when a catalog adopts a map that was computed elsewhere.
     #[must_use]
     pub fn with_version(mut self, version: u64) -> Map<B> {
         self.version = version;
         self
     }
 
-    /// Makes `at` a boundary; whether it was none.
+    /// Makes `at` a boundary without changing the version. Returns `false` if it already was one.
     fn cut(&mut self, at: &B) -> bool {
         let index = self.index_by(|low| low <= at);
-        // Not `Slice::split`: its result is what an owner acts on, and is fenced; this keeps the table.
+        // Deliberately independent of `Slice::split`, which the owners' fences use: a bug there must not also
+        // alter the map.
         let part = &mut self.parts[index];
         if part.slice.low == *at {
             return false;
@@ -255,29 +266,35 @@ impl<B: Position> Map<B> {
         true
     }
 
-    /// What must hold around a change. O(1) beside the search.
+    /// Checks that a slice contains `at` and adjoins its predecessor. O(log slices).
     fn assert_around(&self, at: &B) {
         let index = self.index_by(|low| low <= at);
         assert!(self.parts[index].slice.contains(at), "every position has a slice");
         if index > 0 {
             let before = &self.parts[index - 1].slice;
-            assert!(before.high.as_ref() == Some(&self.parts[index].slice.low), "slices meet");
+            assert!(
+                before.high.as_ref() == Some(&self.parts[index].slice.low),
+                "adjacent slices share a boundary"
+            );
         }
     }
 
-    /// Slices cover the space once, each with replicas. O(slices).
+    /// Checks the map's invariants. O(slices).
     ///
     /// # Panics
-    /// If not.
+    /// Unless the slices cover the space exactly once, in order, each with a valid replica set.
     pub fn assert_invariants(&self) {
-        assert!(!self.parts.is_empty(), "the space is covered");
-        assert!(self.parts[0].slice.low == B::first(), "from its first position");
-        assert!(self.parts[self.parts.len() - 1].slice.high.is_none(), "to its end");
+        assert!(!self.parts.is_empty(), "the map has at least one slice");
+        assert!(self.parts[0].slice.low == B::first(), "the first slice starts at the first position");
+        assert!(self.parts[self.parts.len() - 1].slice.high.is_none(), "the last slice is unbounded");
         for pair in self.parts.windows(2) {
-            assert!(pair[0].slice.high.as_ref() == Some(&pair[1].slice.low), "without gap or overlap");
-            assert!(pair[0].slice.low < pair[1].slice.low, "in order");
+            assert!(pair[0].slice.high.as_ref() == Some(&pair[1].slice.low), "slices have no gap or overlap");
+            assert!(pair[0].slice.low < pair[1].slice.low, "slices are sorted");
         }
-        assert!(self.parts.iter().all(|part| are_replicas(&part.replicas)), "each slice has replicas");
+        assert!(
+            self.parts.iter().all(|part| is_valid_replica_set(&part.replicas)),
+            "each slice has replicas"
+        );
     }
 }
 

@@ -1,42 +1,43 @@
-//! Nodes as a partitioner sees them.
+//! Cluster members, with the weights and failure domains that placement uses.
 
 use keypact_protocol::NodeId;
 
-/// Where a node stands. A host is in one zone: two hosts of one number in different zones are different hosts.
+/// A node's failure domain. Host numbers are local to a zone: equal numbers in different zones are different
+/// hosts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Domain {
-    /// Site, room or rack: what fails together, beyond a machine.
+    /// A group of hosts that can fail together, such as a rack or a data centre.
     pub zone: u32,
-    /// The machine.
+    /// The machine within the zone.
     pub host: u32,
 }
 
 /// A node that may hold replicas.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Member {
-    /// Its name.
+    /// The node's identifier.
     pub node: NodeId,
-    /// Its share, relative to the others'; 0: it holds nothing, and is emptied.
+    /// The node's capacity relative to other members. Placement drains a node of weight 0; a ring rejects it.
     pub weight: u32,
-    /// Where it stands.
+    /// The node's zone and host.
     pub domain: Domain,
 }
 
 impl Member {
-    /// A node of weight 1 on a host of its own, in the one zone.
+    /// Returns a member of weight 1 in zone 0, whose host number is its node number (capped at `u32::MAX`).
     #[must_use]
     pub fn alone(node: NodeId) -> Member {
         let host = u32::try_from(node.0).unwrap_or(u32::MAX);
         Member { node, weight: 1, domain: Domain { zone: 0, host } }
     }
 
-    /// The same with another weight.
+    /// Returns this member with the given weight.
     #[must_use]
     pub fn with_weight(self, weight: u32) -> Member {
         Member { weight, ..self }
     }
 
-    /// The same, elsewhere.
+    /// Returns this member located in `zone` on `host`.
     #[must_use]
     pub fn at(self, zone: u32, host: u32) -> Member {
         Member { domain: Domain { zone, host }, ..self }

@@ -8,35 +8,35 @@ use keypact_protocol::{DecodeError, Plant, Wire, planted};
 
 use crate::codec;
 
-/// A place in a partitioner's ordered space.
+/// A point in a partitioner's totally ordered space, such as a key, a hash slot or a point on a ring.
 pub trait Position: Ord + Clone + Debug {
-    /// The smallest of all.
+    /// Returns the smallest position.
     fn first() -> Self;
 
-    /// The smallest that is greater; `None` if this is the greatest.
+    /// Returns the immediate successor, or `None` for the greatest position.
     fn next(&self) -> Option<Self>;
 
-    /// Appends the encoding. It says its own length.
+    /// Appends a self-delimiting encoding to `out`.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Reads back what [`Position::encode`] wrote, from the front of `bytes`, which is then behind it.
+    /// Decodes one position from the front of `bytes` and advances past it.
     ///
     /// # Errors
-    /// [`DecodeError`] for anything else; never panics.
+    /// [`DecodeError`] if the input is truncated or invalid. Implementations must not panic.
     fn decode(bytes: &mut Bytes) -> Result<Self, DecodeError>;
 }
 
-/// From `low`, included, to `high`, excluded. Never empty.
+/// A non-empty, half-open interval of positions, `[low, high)`. It may extend to the end of the space.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slice<B> {
-    /// The first position in it.
+    /// The inclusive lower bound.
     pub(crate) low: B,
-    /// The first behind it; `None`: it goes to the end of the space.
+    /// The exclusive upper bound, or `None` for the end of the space.
     pub(crate) high: Option<B>,
 }
 
 impl<B: Position> Slice<B> {
-    /// The slice between two positions; `None` if it would be empty.
+    /// Returns `[low, high)`, or `None` if that is empty. A `high` of `None` means the end of the space.
     #[must_use]
     pub fn new(low: B, high: Option<B>) -> Option<Slice<B>> {
         if high.as_ref().is_some_and(|high| *high <= low) {
@@ -45,32 +45,32 @@ impl<B: Position> Slice<B> {
         Some(Slice { low, high })
     }
 
-    /// The whole space.
+    /// Returns the slice that contains every position.
     #[must_use]
     pub fn whole() -> Slice<B> {
         Slice { low: B::first(), high: None }
     }
 
-    /// The first position in it.
+    /// Returns the inclusive lower bound.
     #[must_use]
     pub fn low(&self) -> &B {
         &self.low
     }
 
-    /// The first position behind it; `None`: there is none.
+    /// Returns the exclusive upper bound, or `None` if the slice extends to the end of the space.
     #[must_use]
     pub fn high(&self) -> Option<&B> {
         self.high.as_ref()
     }
 
-    /// Whether the position is in it.
+    /// Returns whether `position` lies in this slice.
     #[must_use]
     #[inline]
     pub fn contains(&self, position: &B) -> bool {
         self.low <= *position && self.ends_after(position)
     }
 
-    /// Whether all of `other` is in it.
+    /// Returns whether `other` lies entirely within this slice.
     #[must_use]
     pub fn covers(&self, other: &Slice<B>) -> bool {
         let low = self.low <= other.low;
@@ -81,7 +81,7 @@ impl<B: Position> Slice<B> {
         }
     }
 
-    /// What both have; `None` if nothing.
+    /// Returns the positions common to both slices, or `None` if they are disjoint.
     #[must_use]
     pub fn intersection(&self, other: &Slice<B>) -> Option<Slice<B>> {
         let low = self.low.clone().max(other.low.clone());
@@ -94,15 +94,13 @@ impl<B: Position> Slice<B> {
         Some(both)
     }
 
-    /// Whether it goes on behind `position`.
+    /// Returns whether `position` is below the upper bound.
     #[inline]
     pub(crate) fn ends_after(&self, position: &B) -> bool {
         self.high.as_ref().is_none_or(|high| position < high)
     }
 
-    /// Both halves: up to `at`, and from `at` on. `at` itself is in the second.
-    ///
-    /// `None` if one of them would be empty; nothing is split then.
+    /// Returns `[low, at)` and `[at, high)`, or `None` unless `at` is strictly between the bounds.
     #[must_use]
     pub fn split(&self, at: &B) -> Option<(Slice<B>, Slice<B>)> {
         if *at <= self.low || !self.contains(at) {
@@ -139,7 +137,7 @@ impl<B: Position> Slice<B> {
         let high = match codec::byte(bytes)? {
             0 => None,
             1 => Some(B::decode(bytes)?),
-            _ => return Err(DecodeError::new("whether a slice has an end")),
+            _ => return Err(DecodeError::new("a flag for the slice's upper bound")),
         };
         Slice::new(low, high).ok_or(DecodeError::new("a slice that is not empty"))
     }

@@ -1,4 +1,4 @@
-//! Laws of maps, plans, fences and rings, on random ones.
+//! Property tests of maps, plans, holdings and rings.
 
 use bytes::Bytes;
 use keypact_partitioning::hash::{SLOTS, Slot, SlotTable, crc16};
@@ -18,11 +18,12 @@ fn members(count: u64) -> Vec<Member> {
     (1..=count).map(|id| Member::alone(NodeId(id))).collect()
 }
 
-/// A map of slots with boundaries and owners by chance.
+/// Generates slot maps with random boundaries and owners.
 fn slot_maps() -> impl Strategy<Value = Map<Slot>> {
     let cuts = prop::collection::btree_map(1..SLOTS, 1..6u64, 0..12);
     (cuts, 1..6u64).prop_map(|(cuts, first)| {
-        let rest = cuts.into_iter().map(|(low, owner)| (Slot::new(low).expect("below"), vec![NodeId(owner)]));
+        let rest =
+            cuts.into_iter().map(|(low, owner)| (Slot::new(low).expect("a valid slot"), vec![NodeId(owner)]));
         let lows = std::iter::once((Slot::first(), vec![NodeId(first)])).chain(rest);
         Map::from_lows(1, lows.collect()).expect("rising boundaries")
     })
@@ -33,12 +34,12 @@ fn rings() -> impl Strategy<Value = Ring> {
         |(count, tokens_per_weight, seed, allocated)| {
             let tokens = if allocated { Tokens::Allocated } else { Tokens::Random };
             let config = RingConfig { tokens_per_weight, tokens, seed, tokens_max: 10_000 };
-            Ring::of(config, &members(count)).expect("members are different")
+            Ring::of(config, &members(count)).expect("members are distinct")
         },
     )
 }
 
-/// Bit by bit, as the specification has it.
+/// A bitwise reference implementation of CRC16/XMODEM.
 fn slow_crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, byte| {
         (0..8).fold(
@@ -53,9 +54,9 @@ fn slow_crc16(bytes: &[u8]) -> u16 {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// A plan leads from one map to the other, moves each position at most once, and copies to nobody who has it.
+    /// A plan yields the target map, moves each position at most once, and makes no redundant copy.
     #[test]
-    fn a_plan_leads_there_with_the_fewest_copies(from in slot_maps(), to in slot_maps(), order in any::<u64>()) {
+    fn a_plan_reaches_the_target_with_the_fewest_copies(from in slot_maps(), to in slot_maps(), order in any::<u64>()) {
         let plan = Plan::between(&from, &to, |slice| u64::from(slice.low().number()) + 1);
         let differ = (0..SLOTS).filter_map(Slot::new).filter(|slot| from.find(slot).replicas != to.find(slot).replicas);
         let covered: usize = plan.steps.iter().map(|step| {
@@ -65,7 +66,7 @@ proptest! {
         prop_assert_eq!(covered, differ.count());
         let run = plan.dry_run(&from, &Throttle::default()).expect("it fits the map that it was made for");
         prop_assert_eq!(run.copies, plan.steps.len());
-        // In any order.
+        // The steps apply in any order.
         let mut map = from;
         let mut steps = plan.steps;
         if !steps.is_empty() {
@@ -79,7 +80,7 @@ proptest! {
         prop_assert_eq!(map.parts(), to.parts());
     }
 
-    /// Wherever a crash cuts the records off, the executor goes on from there to the same end.
+    /// Recovery from any prefix of the log reaches the same final map.
     #[test]
     fn a_plan_can_be_resumed_anywhere(from in slot_maps(), to in slot_maps(), cut in any::<prop::sample::Index>()) {
         let throttle = Throttle { steps_max: 2, steps_per_node_max: 1, bytes_per_s: u64::MAX };
@@ -101,9 +102,10 @@ proptest! {
         prop_assert_eq!(again.map(), executor.map());
     }
 
-    /// A checkpoint after any record says all that the records said: a step under way goes on, and a number is not used twice.
+    /// A checkpoint after any record equals the replayed log: steps in flight resume, and plan numbers are
+    /// not reused.
     #[test]
-    fn a_checkpoint_forgets_nothing(from in slot_maps(), to in slot_maps()) {
+    fn a_checkpoint_equals_the_replayed_log(from in slot_maps(), to in slot_maps()) {
         let throttle = Throttle { steps_max: 2, steps_per_node_max: 1, bytes_per_s: u64::MAX };
         let mut executor = Executor::new(from.clone(), throttle);
         let plan = Plan::between(&from, &to, |_| 1);
@@ -120,9 +122,9 @@ proptest! {
         prop_assert_eq!(again.begin(1, plan), Err(ExecutorError::OldPlan { plan_id: 1, newest: 1 }));
     }
 
-    /// However late nodes hear of a switch, and whatever slices they join, no two own a position since the same version.
+    /// Despite delayed activations and merged slices, no two nodes own a position under the same version.
     #[test]
-    fn versions_tell_owners_apart(from in slot_maps(), wanted in prop::collection::vec(slot_maps(), 1..6), mut draws in any::<u64>()) {
+    fn owners_never_share_a_version(from in slot_maps(), wanted in prop::collection::vec(slot_maps(), 1..6), mut draws in any::<u64>()) {
         let probes = (0..SLOTS).step_by(997).filter_map(Slot::new).collect();
         let mut one_owner = OneOwner::new(probes);
         let mut nodes: Vec<Holdings<Slot>> = (0..6).map(|node| {
@@ -142,8 +144,8 @@ proptest! {
                     given = given || nodes[giver.0 as usize].give(id, &step.slice).is_ok();
                     taken = given && nodes[taker.0 as usize].take(id, &step.slice).is_ok();
                     draws = draws.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                    // What stands in the way is that a node has not yet heard of an earlier switch.
-                    prop_assert!(taken || !late.is_empty(), "nothing else stands in the way");
+                    // Only an undelivered earlier switch can block a transfer.
+                    prop_assert!(taken || !late.is_empty(), "only an undelivered switch blocks a transfer");
                     if !late.is_empty() && (!taken || draws >> 63 == 0) {
                         let (id, giver, taker, switched) = late.swap_remove((draws >> 33) as usize % late.len());
                         let told = if draws >> 62 & 1 == 0 { switched } else { executor.map().version() };
@@ -154,13 +156,13 @@ proptest! {
                         prop_assert_eq!(one_owner.check(node, held), Ok(()));
                     }
                 }
-                drop(executor.switch(id).expect("it is under way"));
+                drop(executor.switch(id).expect("the step is in flight"));
                 late.push((id, giver, taker, executor.map().version()));
             }
         }
     }
 
-    /// With a byte changed it is refused, or still a plan that can be carried out.
+    /// A checkpoint with one corrupt byte is rejected, or still holds an executable plan.
     #[test]
     fn a_damaged_checkpoint_does_no_harm(
         from in slot_maps(), to in slot_maps(), at in any::<prop::sample::Index>(), change in 1..=u8::MAX,
@@ -177,18 +179,18 @@ proptest! {
         }
     }
 
-    /// With one replica, nobody could even slots out with fewer moves: exactly what is over the quotas moves.
+    /// With one replica, exactly the units above the quotas move, which is the minimum.
     #[test]
     fn balance_is_even_and_moves_the_least(owners in prop::collection::vec(1..7u64, 1..200), count in 1..6u64) {
         let units: Vec<Unit> =
             owners.iter().map(|owner| Unit { size: 1, replicas: vec![NodeId(*owner)] }).collect();
-        let placed = balance(&units, &members(count), 1).expect("members are different");
+        let placed = balance(&units, &members(count), 1).expect("members are distinct");
         let total = owners.len() as u64;
         let (low, high) = (total / count, total.div_ceil(count));
         let held = |node: u64| placed.iter().filter(|nodes| nodes[0] == NodeId(node)).count() as u64;
         prop_assert!((1..=count).all(|node| (low..=high).contains(&held(node))));
         let moved = units.iter().zip(&placed).filter(|(unit, nodes)| unit.replicas != **nodes).count() as u64;
-        // The fullest keep one more where it does not come out even.
+        // The most loaded members keep the rounding remainder.
         let mut had: Vec<u64> =
             (1..=count).map(|node| owners.iter().filter(|owner| **owner == node).count() as u64).collect();
         had.sort_unstable_by(|a, b| b.cmp(a));
@@ -197,7 +199,7 @@ proptest! {
         prop_assert_eq!(moved, total - stay);
     }
 
-    /// Replicas stand on distinct hosts.
+    /// Replicas are placed on distinct hosts.
     #[test]
     fn balance_keeps_replicas_apart(hosts in prop::collection::vec((0..3u32, 0..4u32), 3..9), units in 1..60usize) {
         let members: Vec<Member> = hosts.iter().enumerate()
@@ -210,11 +212,11 @@ proptest! {
         }
     }
 
-    /// The table finds what the ring finds, the map too; shares sum to one.
+    /// The ring, its lookup table and its map agree on every owner, and the shares sum to one.
     #[test]
     fn ring_table_and_map_agree(ring in rings(), points in prop::collection::vec(any::<u64>(), 1..50)) {
-        let table = RingTable::new(&ring).expect("somebody is there");
-        let map = ring.map(1, 1).expect("somebody is there");
+        let table = RingTable::new(&ring).expect("the ring is not empty");
+        let map = ring.map(1, 1).expect("the ring is not empty");
         let tokens = ring.tokens().flat_map(|(token, _)| [token.0, token.0.wrapping_add(1), token.0.wrapping_sub(1)]);
         for point in points.into_iter().chain(tokens).chain([0, u64::MAX]).map(Point) {
             prop_assert_eq!(Some(table.owner(point)), ring.owner(point));
@@ -223,12 +225,13 @@ proptest! {
         prop_assert!((ring.shares().iter().sum::<f64>() - 1.0).abs() < 1e-9);
     }
 
-    /// A join moves keys to the new node only, a departure from the old one only; allocated tokens move the node's share exactly.
+    /// Keys move only to a joining node or from a leaving one. Allocated tokens move at most the node's
+    /// share.
     #[test]
-    fn only_who_joins_or_leaves_moves(ring in rings(), gone in any::<prop::sample::Index>()) {
+    fn keys_move_only_to_or_from_the_changed_node(ring in rings(), gone in any::<prop::sample::Index>()) {
         let newcomer = Member::alone(NodeId(99));
         let mut joined = ring.clone();
-        joined.join(newcomer).expect("it is not there");
+        joined.join(newcomer).expect("the node is new");
         let moved = ring.moved(&joined, newcomer.node);
         prop_assert_eq!(moved.elsewhere, 0.0);
         if ring.config().tokens == Tokens::Allocated {
@@ -236,7 +239,7 @@ proptest! {
         }
         let leaver = joined.members()[gone.index(joined.members().len())].node;
         let mut left = joined.clone();
-        left.leave(leaver).expect("it is there");
+        left.leave(leaver).expect("the node is a member");
         prop_assert_eq!(joined.moved(&left, leaver).elsewhere, 0.0);
     }
 
@@ -263,13 +266,13 @@ proptest! {
     }
 
     #[test]
-    fn crc16_is_the_slow_one(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+    fn crc16_matches_the_bitwise_reference(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
         prop_assert_eq!(crc16(&bytes), slow_crc16(&bytes));
     }
 
-    /// Bytes that nobody encoded are refused, without a panic; what was encoded comes back.
+    /// Decoding arbitrary bytes never panics, and an encoded map round-trips.
     #[test]
-    fn any_bytes_may_come(bytes in prop::collection::vec(any::<u8>(), 0..80), map in slot_maps()) {
+    fn decoding_never_panics_and_maps_round_trip(bytes in prop::collection::vec(any::<u8>(), 0..80), map in slot_maps()) {
         let bytes = Bytes::from(bytes);
         let _ = Map::<RangeKey>::decode(bytes.clone());
         let _ = Plan::<RangeKey>::decode(bytes.clone());
@@ -295,13 +298,13 @@ fn finish(executor: &mut Executor<Slot>, log: &mut Vec<ExecutorRecord<Slot>>) {
             log.push(record);
         }
         let Some(id) = open.pop() else { return };
-        log.push(executor.switch(id).expect("it is under way"));
+        log.push(executor.switch(id).expect("the step is in flight"));
     }
 }
 
 #[test]
 fn a_thousand_nodes_are_even() {
-    let ring = Ring::of(RingConfig::default(), &members(1_000)).expect("members are different");
+    let ring = Ring::of(RingConfig::default(), &members(1_000)).expect("members are distinct");
     let most = ring.shares().into_iter().fold(0.0, f64::max) * 1_000.0;
     assert!(most < 1.10, "max/mean {most}");
 }
@@ -313,7 +316,7 @@ fn slots_are_even() {
     assert!(owned.iter().all(|(_, slots)| (2_340..=2_341).contains(slots)), "{owned:?}");
 }
 
-/// What can't be is refused at the door; deeper down it would be a panic, or a map with a slice that nobody asked for.
+/// Invalid settings are rejected up front; later they would cause a panic or an unintended slice.
 #[test]
 fn settings_that_do_not_fit_are_refused() {
     let nodes = |count| (1..=count).map(NodeId).collect::<Vec<NodeId>>();
@@ -335,13 +338,13 @@ fn settings_that_do_not_fit_are_refused() {
 }
 
 fn slots(low: u16, high: u16) -> Slice<Slot> {
-    let slot = |number| Slot::new(number).expect("below");
+    let slot = |number| Slot::new(number).expect("a valid slot");
     Slice::new(slot(low), Some(slot(high))).expect("not empty")
 }
 
-/// A full node that may give nothing away could never become less full.
+/// A full node must be able to transfer whole slices, or it could never free an entry.
 #[test]
-fn who_is_full_can_give_what_needs_no_room() {
+fn a_full_node_can_give_whole_slices() {
     let parts = || [slots(0, 10), slots(10, 20), slots(30, 40)];
     let give = |limit, low, high| {
         let mut held = Holdings::begin(parts(), 1, limit).expect("they fit");
@@ -351,16 +354,16 @@ fn who_is_full_can_give_what_needs_no_room() {
     };
     assert_eq!(give(3, 30, 40), (Ok(()), 3), "as a whole");
     assert_eq!(give(3, 0, 20), (Ok(()), 3), "two, as a whole");
-    assert_eq!(give(3, 5, 20), (Err(HoldingError::Full), 3), "one cut, no room");
+    assert_eq!(give(3, 5, 20), (Err(HoldingError::Full), 3), "one split exceeds the limit");
     assert_eq!(give(4, 5, 20), (Ok(()), 4));
-    assert_eq!(give(4, 3, 7), (Err(HoldingError::Full), 3), "two cuts, room for one; nothing changed");
+    assert_eq!(give(4, 3, 7), (Err(HoldingError::Full), 3), "two splits, capacity for one");
     assert_eq!(give(5, 3, 7), (Ok(()), 5));
     assert_eq!(give(5, 20, 40), (Err(HoldingError::NotServed), 3));
 }
 
-/// Each move cuts; if what comes back stayed apart, the table would be full after a few.
+/// Every move splits a slice. Without merging, a few round trips would fill the table.
 #[test]
-fn what_comes_back_is_one_slice_again() {
+fn a_returning_slice_merges_with_its_neighbours() {
     let mut held = Holdings::begin([Slice::<Slot>::whole()], 1, 3).expect("it fits");
     for round in 1..100 {
         let moved = slots(round * 10, round * 10 + 10);
@@ -368,7 +371,7 @@ fn what_comes_back_is_one_slice_again() {
         assert_eq!(held.give(away, &moved), Ok(()));
         assert_eq!(held.release(away), std::slice::from_ref(&moved));
         assert_eq!(held.take(back, &moved), Ok(true));
-        assert_eq!(held.held().len(), 3, "what is not served stays apart");
+        assert_eq!(held.held().len(), 3, "an inactive slice is not merged");
         let version = back.plan + 1;
         assert!(held.activate(back, version));
         let whole = Holding { slice: Slice::whole(), since: version, state: HoldingState::Serving };
@@ -376,7 +379,7 @@ fn what_comes_back_is_one_slice_again() {
     }
 }
 
-/// A key may be longer than a list.
+/// A key may exceed the length limit of encoded lists.
 #[test]
 fn a_split_point_may_be_a_long_key() {
     let record = ExecutorRecord::Split(KeyOrder::Bytes.position(&vec![b'k'; (1 << 20) + 1]));
@@ -390,11 +393,11 @@ fn a_split_point_may_be_a_long_key() {
     assert_eq!(ExecutorRecord::decode(bytes), Ok(record));
 }
 
-/// Sizes are estimates, and come from files, too: none may make a sum overflow.
+/// Sizes are untrusted estimates, so no sum may overflow.
 #[test]
-fn sizes_beyond_all_bounds_are_taken() {
+fn huge_sizes_do_not_overflow() {
     let [from, to] = [[1, 2, 3], [2, 3, 1]].map(|owners| {
-        let part = |(low, owner)| (Slot::new(low).expect("below"), vec![NodeId(owner)]);
+        let part = |(low, owner)| (Slot::new(low).expect("a valid slot"), vec![NodeId(owner)]);
         Map::from_lows(1, [0, 100, 200].into_iter().zip(owners).map(part).collect()).expect("rising")
     });
     let plan = Plan::between(&from, &to, |_| u64::MAX);
@@ -411,7 +414,7 @@ fn sizes_beyond_all_bounds_are_taken() {
     assert!((1..=5).all(|node| even.contains(&vec![NodeId(node)])), "equal sizes, however large, one each");
 }
 
-/// Guards against a node that joins and gets a third of its share, and against plans that place every slot unlike its neighbour.
+/// Guards against a joining node that gets only a third of its share, and against fragmented placements.
 #[test]
 fn replicas_are_even_move_the_least_and_stay_together() {
     for (count, replicas) in [(3, 2), (5, 3), (9, 3), (12, 5)] {
@@ -435,7 +438,7 @@ fn replicas_are_even_move_the_least_and_stay_together() {
             let pairs = || placed.iter().zip(&next);
             let copies: usize =
                 pairs().map(|(old, new)| new.iter().filter(|node| !old.contains(node)).count()).sum();
-            // It is greedy: the least would take a search for flows.
+            // The algorithm is greedy; the minimum would require solving a flow problem.
             let most = needed + needed / 10 + members.len();
             assert!(copies <= most, "{what}: {copies} copies, where {needed} might do");
             let spread = owned.iter().max().unwrap() - owned.iter().min().unwrap();

@@ -1,4 +1,4 @@
-//! What maps, plans and fences refuse: each guard has its row here, and taking it out fails.
+//! One case for each validation in maps, plans and holdings. Removing a validation fails its case.
 
 use bytes::Bytes;
 use keypact_partitioning::hash::Slot;
@@ -11,7 +11,7 @@ use keypact_protocol::{NodeId, Wire};
 const QUICK: Throttle = Throttle { steps_max: 9, steps_per_node_max: 9, bytes_per_s: u64::MAX };
 
 fn slot(number: u16) -> Slot {
-    Slot::new(number).expect("below")
+    Slot::new(number).expect("a valid slot")
 }
 
 fn slots(low: u16, high: u16) -> Slice<Slot> {
@@ -28,7 +28,7 @@ fn encoded(value: &impl Wire) -> Vec<u8> {
     bytes
 }
 
-/// Slots below 100 are n1's, the others n2's.
+/// Returns a map in which n1 owns the slots below 100 and n2 the rest.
 fn halves() -> Map<Slot> {
     Map::from_lows(1, vec![(slot(0), nodes(&[1])), (slot(100), nodes(&[2]))]).expect("rising")
 }
@@ -83,13 +83,13 @@ fn a_plan_that_does_not_fit_is_not_begun() {
     assert_eq!(begin(1, vec![step(0, 50, 1, 3), step(50, 60, 1, 3)]), Ok(()));
     let other = PlanError::OtherBase { planned: 2, found: 1 };
     assert_eq!(begin(2, vec![step(0, 50, 1, 3)]), Err(ExecutorError::Plan(other)));
-    // Each fits what the one before it leaves behind; but steps begin in any order.
+    // The steps are valid in sequence, but they may start in any order.
     let twice = vec![step(0, 50, 1, 3), step(40, 50, 3, 1)];
     assert_eq!(begin(1, twice), Err(ExecutorError::Plan(PlanError::Twice { step: 1 })));
 }
 
 #[test]
-fn while_a_plan_is_under_way_nothing_else_changes_the_map() {
+fn a_running_plan_blocks_other_map_changes() {
     let mut executor = Executor::new(halves(), QUICK);
     let plan = |base| Plan { base, steps: vec![step(0, 50, 1, 3)] };
     drop(executor.begin(1, plan(1)).expect("it fits"));
@@ -99,15 +99,15 @@ fn while_a_plan_is_under_way_nothing_else_changes_the_map() {
         assert_eq!(executor.merge(&slot(100)), Err(ExecutorError::Busy));
         drop(executor.start_next(0));
     }
-    drop(executor.switch(id(1, 0)).expect("it is under way"));
+    drop(executor.switch(id(1, 0)).expect("the step is in flight"));
     let back = Plan { base: 2, steps: vec![step(0, 50, 3, 1)] };
     drop(executor.begin(2, back).expect("it fits"));
-    drop(executor.start_next(0).expect("nothing stands in the way"));
-    assert_eq!(executor.switch(id(1, 0)), Err(ExecutorError::Stale(id(1, 0))), "a word that comes late");
+    drop(executor.start_next(0).expect("a step can start"));
+    assert_eq!(executor.switch(id(1, 0)), Err(ExecutorError::Stale(id(1, 0))), "a delayed message");
     assert_eq!(executor.map().version(), 2);
 }
 
-/// Settings that people wrote: a limit of nothing would hold a plan up for ever.
+/// A configured limit of 0 must not block a plan forever.
 #[test]
 fn a_throttle_of_zeros_lets_one_step_go() {
     let throttle = Throttle { steps_max: 0, steps_per_node_max: 0, bytes_per_s: 0 };
@@ -115,7 +115,7 @@ fn a_throttle_of_zeros_lets_one_step_go() {
     let steps = vec![step(0, 50, 1, 3), step(100, 150, 2, 4)];
     drop(executor.begin(1, Plan { base: 1, steps }).expect("it fits"));
     assert!(executor.start_next(0).is_some() && executor.start_next(1_000_000).is_none());
-    // And with room for two at one node, two go there.
+    // A per-node limit of 2 admits exactly two steps on one node.
     let mut executor = Executor::new(halves(), Throttle { steps_per_node_max: 2, ..QUICK });
     let steps = vec![step(0, 10, 1, 3), step(10, 20, 1, 3), step(20, 30, 1, 3)];
     drop(executor.begin(1, Plan { base: 1, steps }).expect("it fits"));
@@ -123,7 +123,7 @@ fn a_throttle_of_zeros_lets_one_step_go() {
     assert!(executor.start_next(0).is_none());
 }
 
-/// Sizes may be unknown; then each step counts as much as another.
+/// Steps of unknown size (0 bytes) are weighted equally.
 #[test]
 fn steps_without_sizes_take_turns() {
     let owners = |owners: [u64; 4]| {
@@ -138,7 +138,7 @@ fn steps_without_sizes_take_turns() {
 }
 
 #[test]
-fn records_that_can_not_follow_are_refused() {
+fn out_of_order_records_are_refused() {
     let begun = |plan_id| {
         let steps = vec![step(0, 50, 1, 3), step(50, 60, 1, 3)];
         ExecutorRecord::Begun { plan_id, plan: Plan { base: 1, steps } }
@@ -168,12 +168,12 @@ fn a_checkpoint_of_another_plan_is_refused() {
     let steps = || vec![step(0, 50, 1, 3), step(50, 60, 1, 3)];
     assert!(decode(steps(), &[0, 1]));
     assert!(!decode(steps(), &[0]) && !decode(steps(), &[0, 1, 0]), "a state for each step");
-    assert!(!decode(steps(), &[0, 2]), "the map does not say so");
+    assert!(!decode(steps(), &[0, 2]), "a done step is not reflected in the map");
     assert!(!decode(vec![step(0, 50, 1, 3), step(40, 60, 1, 3)], &[0, 0]), "some slots are moved twice");
 }
 
 #[test]
-fn bytes_that_nobody_encodes_are_refused() {
+fn invalid_encodings_are_refused() {
     let plan = |from: &[u64], to: &[u64]| {
         let steps = vec![Step { from: nodes(from), to: nodes(to), ..step(0, 50, 1, 3) }];
         Plan::<Slot>::decode(Bytes::from(encoded(&Plan { base: 1, steps }))).is_ok()
@@ -183,7 +183,7 @@ fn bytes_that_nobody_encodes_are_refused() {
     let mut more = encoded(&halves());
     more.push(0);
     assert!(Map::<Slot>::decode(Bytes::from(more)).is_err(), "one byte more");
-    // The longest list that is written has 2^20 elements.
+    // An encoded list has at most 2^20 elements.
     let cancelled = |count: usize| {
         let few = encoded(&ExecutorRecord::<Slot>::Cancelled { plan_id: 1, steps: vec![] });
         let mut bytes = few[..few.len() - 4].to_vec();
@@ -195,14 +195,14 @@ fn bytes_that_nobody_encodes_are_refused() {
 }
 
 #[test]
-fn nobody_holds_a_slice_twice_or_too_many() {
+fn overlapping_or_excess_holdings_are_refused() {
     let begin = |slices: &[Slice<Slot>], limit| Holdings::begin(slices.to_vec(), 1, limit);
     assert_eq!(begin(&[slots(0, 10), slots(5, 20)], 9), Err(HoldingError::Held));
     assert_eq!(begin(&[slots(0, 10), slots(20, 30)], 1), Err(HoldingError::Full));
     let mut held = begin(&[slots(0, 10)], 2).expect("it fits");
     assert_eq!(held.take(id(1, 0), &slots(5, 20)), Err(HoldingError::Held));
     assert_eq!(held.take(id(1, 0), &slots(20, 30)), Ok(true));
-    assert_eq!(held.take(id(1, 0), &slots(20, 30)), Ok(false), "told twice");
+    assert_eq!(held.take(id(1, 0), &slots(20, 30)), Ok(false), "a duplicate");
     assert_eq!(held.take(id(1, 1), &slots(20, 30)), Err(HoldingError::Held), "another step's");
     assert_eq!(held.take(id(1, 1), &slots(40, 50)), Err(HoldingError::Full));
 }
@@ -219,5 +219,5 @@ fn a_table_of_holdings_is_sorted_and_bounded() {
     let (first, second) = bytes[16..].split_at((bytes.len() - 16) / 2);
     assert!(!decode([&bytes[..16], second, first].concat()), "not in order");
     let unlimited = Holdings::<Slot>::new(usize::MAX);
-    assert!(decode(encoded(&unlimited)), "any table can be written down");
+    assert!(decode(encoded(&unlimited)), "an unlimited table is encodable");
 }

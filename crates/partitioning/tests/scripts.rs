@@ -1,17 +1,17 @@
-//! Interaction scripts of the partitioners: golden tables, commands in, drawings out. `interaction/{range,hash,ring}/*.txt`.
+//! Runs the golden interaction scripts in `interaction/{range,hash,ring}/*.txt`.
 
-mod stories;
+mod interpreter;
 
+use interpreter::Interpreter;
 use keypact_simulator::script::{replay_lines, run_files};
-use stories::Story;
 
-fn run(folder: &str) {
-    let path = format!("{}/../../interaction/{folder}", env!("CARGO_MANIFEST_DIR"));
+fn run(directory: &str) {
+    let path = format!("{}/../../interaction/{directory}", env!("CARGO_MANIFEST_DIR"));
     run_files(path, |text| {
-        let mut story = Story::default();
+        let mut interpreter = Interpreter::default();
         replay_lines(text, |line, output| {
             let words: Vec<&str> = line.split_whitespace().collect();
-            story.tell(&words, output)
+            interpreter.execute(&words, output)
         })
     });
 }

@@ -1,8 +1,9 @@
-//! CRC16 as Redis Cluster uses it: polynomial 0x1021, start 0, not reflected, no final inversion (XMODEM).
+//! The CRC16 variant of Redis Cluster (XMODEM): polynomial 0x1021, initial value 0, no reflection, no final
+//! XOR.
 
 const POLYNOMIAL: u16 = 0x1021;
 
-/// By first byte: what eight shifts make of it. Row r: of a byte with r more bytes behind it.
+/// Slicing-by-4 tables: `TABLES[r][b]` is the CRC of byte `b` followed by `r` zero bytes.
 static TABLES: [[u16; 256]; 4] = tables();
 
 const fn tables() -> [[u16; 256]; 4] {
@@ -31,7 +32,7 @@ const fn tables() -> [[u16; 256]; 4] {
     tables
 }
 
-/// The checksum. Four bytes at a time, so that a key's length costs little.
+/// Returns the CRC16/XMODEM checksum of `bytes`.
 #[must_use]
 #[inline]
 pub fn crc16(bytes: &[u8]) -> u16 {

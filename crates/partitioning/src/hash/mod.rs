@@ -1,12 +1,14 @@
-//! Hash partitioning: a key's slot among 16,384, by CRC16 of the key or of its `{tag}`, as Redis Cluster defines it; and plain `hash % n`.
+//! Hash partitioning with Redis Cluster's 16,384 slots. A key's slot is the CRC16 of the key, or of its
+//! `{tag}`, modulo the number of slots.
 //!
-//! What it gives: an even spread, whatever the keys; a lookup that costs the same for any number of nodes; keys with one tag stay
-//! together. What it costs: neighbours are scattered, so a range query asks every node.
+//! Keys spread evenly, lookup cost is independent of the number of nodes, and keys with the same tag stay
+//! together. Key order is lost, so a range query must visit every node.
 //!
-//! Slots are moved in ranges, by plans ([`crate::placement`]). [`Modulo`] is here to be compared with: when n changes, nearly all keys move.
+//! [`SlotTable`] routes keys, and [`crate::placement`] moves ranges of slots. [`Modulo`] is a baseline for
+//! comparison.
 //!
-//! Source: the Redis Cluster specification, sections "Key distribution model" and "Hash tags". Where we differ: slots are owned in ranges
-//! under one map version, not each by itself with its own epoch.
+//! Source: the Redis Cluster specification, sections "Key distribution model" and "Hash tags". Unlike there,
+//! slots are assigned in ranges under a single map version, not individually with their own epochs.
 
 mod crc16;
 mod modulo;
@@ -27,21 +29,21 @@ pub use crc16::crc16;
 pub use modulo::Modulo;
 pub use tag::tag;
 
-/// How many slots there are.
+/// The number of hash slots, as in Redis Cluster.
 pub const SLOTS: u16 = 16_384;
 
-/// A slot, below [`SLOTS`].
+/// A hash slot number in `0..SLOTS`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(u16);
 
 impl Slot {
-    /// The slot of this number; `None` if there is no such slot.
+    /// Returns the slot with this number, or `None` if `number` is at least [`SLOTS`].
     #[must_use]
     pub const fn new(number: u16) -> Option<Slot> {
         if number < SLOTS { Some(Slot(number)) } else { None }
     }
 
-    /// A key's slot. O(key), nothing allocated.
+    /// Returns the slot of `key`, honouring its hash [`tag()`]. O(key length); does not allocate.
     #[must_use]
     #[inline]
     pub fn of(key: &[u8]) -> Slot {
@@ -50,7 +52,7 @@ impl Slot {
         slot
     }
 
-    /// Its number.
+    /// Returns the slot number.
     #[must_use]
     pub const fn number(self) -> u16 {
         self.0
@@ -81,16 +83,16 @@ impl Position for Slot {
     }
 }
 
-/// A map of slots with each slot's owner at hand: one load per lookup.
+/// A partition map over hash slots, indexed so that finding a slot's replicas takes constant time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlotTable {
-    /// By slot: which of the map's slices.
+    /// For each slot, the index of its slice in `map`.
     parts: Box<[u16]>,
     map: Map<Slot>,
 }
 
 impl SlotTable {
-    /// The table of this map. O(slots).
+    /// Builds the lookup table for `map`. O(slots).
     #[must_use]
     pub fn new(map: Map<Slot>) -> SlotTable {
         let mut parts = alloc::vec![0; usize::from(SLOTS)].into_boxed_slice();
@@ -100,14 +102,18 @@ impl SlotTable {
             // Slices are not empty, so there are no more of them than slots.
             parts[range].fill(u16::try_from(index).expect("at most 16384 slices"));
         }
-        assert!(usize::from(parts[parts.len() - 1]) + 1 == map.parts().len(), "every slice has its slots");
+        assert!(
+            usize::from(parts[parts.len() - 1]) + 1 == map.parts().len(),
+            "the last slot is in the last slice"
+        );
         SlotTable { parts, map }
     }
 
-    /// Consecutive slots in equal numbers to each of these nodes, the first ones one more where it does not come out even.
+    /// Divides the slots into one contiguous range per node, in the order given, with one replica each. Range
+    /// sizes differ by at most one slot. The map has version 1.
     ///
     /// # Errors
-    /// [`MapError::Replicas`] for no node, or more nodes than slots.
+    /// [`MapError::Replicas`] if `nodes` is empty or longer than [`SLOTS`].
     pub fn even(nodes: &[NodeId]) -> Result<SlotTable, MapError> {
         let count = nodes.len();
         if count == 0 || count > usize::from(SLOTS) {
@@ -120,20 +126,20 @@ impl SlotTable {
         Ok(SlotTable::new(Map::from_lows(1, lows.collect())?))
     }
 
-    /// The slices of slots.
+    /// Returns the underlying partition map.
     #[must_use]
     pub fn map(&self) -> &Map<Slot> {
         &self.map
     }
 
-    /// The slice that has the key's slot. O(key).
+    /// Returns the slice that contains the slot of `key`, with its replicas. O(key length).
     #[must_use]
     #[inline]
     pub fn find(&self, key: &[u8]) -> &Assigned<Slot> {
         &self.map.parts()[usize::from(self.parts[usize::from(Slot::of(key).0)])]
     }
 
-    /// How many slots each node owns, in the order in which nodes first appear.
+    /// Returns each owner with the number of slots it owns, ordered by the owner's lowest slot.
     #[must_use]
     pub fn owned(&self) -> Vec<(NodeId, u32)> {
         let mut owned: Vec<(NodeId, u32)> = Vec::new();

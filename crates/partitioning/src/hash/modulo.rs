@@ -1,23 +1,23 @@
-//! Plain `hash % n`, to be compared with.
+//! Modulo hashing, a baseline for comparison with slots and the ring.
 
 use core::num::NonZeroU32;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// `hash(key) % n`: as simple as can be, and nearly all keys move when n changes: n / (n + 1) of them from n to n + 1.
+/// Assigns a key to node `hash(key) % n`. Growing from n to n + 1 nodes moves n / (n + 1) of the keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Modulo {
     nodes: NonZeroU32,
 }
 
 impl Modulo {
-    /// Over so many nodes.
+    /// Creates a partitioner over `nodes` nodes.
     #[must_use]
     pub fn new(nodes: NonZeroU32) -> Modulo {
         Modulo { nodes }
     }
 
-    /// Which of the nodes, counted from 0. O(key).
+    /// Returns the index in `0..nodes` of the node that owns `key`. O(key length).
     #[must_use]
     #[inline]
     pub fn index(&self, key: &[u8]) -> u32 {

@@ -1,24 +1,25 @@
-//! Hash tags: the part of a key that is hashed, so that keys which belong together get one slot.
+//! Hash tags, which put related keys in the same slot.
 
 use keypact_protocol::{Plant, planted};
 
-/// What of the key is hashed: what stands between its first `{` and the first `}` behind it, if that is anything; else all of it.
+/// Returns the part of `key` that is hashed: the bytes between the first `{` and the next `}`. If there is no
+/// such pair, or it is empty, returns the whole key.
 #[must_use]
 #[inline]
 pub fn tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|byte| *byte == b'{') else { return key };
-    let behind = &key[open + 1..];
+    let after = &key[open + 1..];
     let close = if planted(Plant::TagToLastBrace) {
-        behind.iter().rposition(|byte| *byte == b'}')
+        after.iter().rposition(|byte| *byte == b'}')
     } else {
-        behind.iter().position(|byte| *byte == b'}')
+        after.iter().position(|byte| *byte == b'}')
     };
     match close {
-        // `{}` says nothing, and all such keys in one slot would help nobody.
+        // An empty tag is ignored, as in Redis Cluster.
         None | Some(0) => key,
         Some(close) => {
-            debug_assert!(close < behind.len(), "the brace is in the key");
-            &behind[..close]
+            debug_assert!(close < after.len(), "the brace is in the key");
+            &after[..close]
         }
     }
 }

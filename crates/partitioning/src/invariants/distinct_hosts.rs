@@ -1,4 +1,4 @@
-//! Replicas of a slice stand on distinct hosts, and in as many zones as there are.
+//! Invariant: the replicas of a slice are on distinct hosts.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -8,23 +8,23 @@ use crate::map::Map;
 use crate::member::{Domain, Member};
 use crate::slice::Position;
 
-/// Knows where nodes stand.
+/// Checks that no two replicas of a slice share a host. Zone diversity is not checked.
 #[derive(Clone, Debug)]
 pub struct DistinctHosts {
     members: Vec<Member>,
 }
 
 impl DistinctHosts {
-    /// Of these nodes.
+    /// Creates a checker that takes the nodes' hosts from `members`.
     #[must_use]
     pub fn new(members: Vec<Member>) -> DistinctHosts {
         DistinctHosts { members }
     }
 
-    /// All replica sets of this map.
+    /// Checks every replica set of `map`, ignoring nodes that are not among the members.
     ///
     /// # Errors
-    /// `distinct-hosts`: two replicas on one host.
+    /// `distinct-hosts` if two replicas of a slice share a host.
     pub fn check<B: Position>(&self, map: &Map<B>) -> Result<(), InvariantViolation> {
         for part in map.parts() {
             let domains: Vec<Domain> = part
@@ -35,7 +35,7 @@ impl DistinctHosts {
                 .collect();
             let twice = domains.iter().enumerate().any(|(at, domain)| domains[..at].contains(domain));
             if twice {
-                let detail = format!("{:?} of {:?} stand on one host", part.replicas, part.slice);
+                let detail = format!("replicas {:?} of {:?} share a host", part.replicas, part.slice);
                 return Err(InvariantViolation { property: "distinct-hosts", detail });
             }
         }

@@ -1,4 +1,5 @@
-//! What must hold over all nodes at once: for simulators, which see everything. They share no table with what they judge.
+//! Cluster-wide invariant checks for simulation tests, which can observe all nodes at once. Each check keeps
+//! its own state, separate from that of the code under test.
 
 mod distinct_hosts;
 mod moved_once;
@@ -10,11 +11,11 @@ pub use distinct_hosts::DistinctHosts;
 pub use moved_once::MovedOnce;
 pub use one_owner::OneOwner;
 
-/// A property that did not hold.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InvariantViolation {
-    /// Which, in kebab case.
+    /// The invariant's name, in kebab case.
     pub property: &'static str,
-    /// What was seen.
+    /// A description of the offending state.
     pub detail: String,
 }

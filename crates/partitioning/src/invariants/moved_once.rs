@@ -1,4 +1,4 @@
-//! A plan changes the owner of a position at most once.
+//! Invariant: a plan changes the owner of a position at most once.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -9,7 +9,7 @@ use crate::invariants::InvariantViolation;
 use crate::map::Map;
 use crate::slice::Position;
 
-/// Watches a catalog's map through its versions.
+/// Checks, over successive versions of a map, that no plan changes the owner of a sampled position twice.
 #[derive(Clone, Debug)]
 pub struct MovedOnce<B> {
     probes: Vec<B>,
@@ -20,7 +20,7 @@ pub struct MovedOnce<B> {
 }
 
 impl<B: Position> MovedOnce<B> {
-    /// Watches these positions, from this map on.
+    /// Creates a checker for the positions in `probes`, starting from their owners in `map`.
     #[must_use]
     pub fn new(probes: Vec<B>, map: &Map<B>) -> MovedOnce<B> {
         let owners: Vec<NodeId> = probes.iter().map(|probe| map.find(probe).owner()).collect();
@@ -28,10 +28,11 @@ impl<B: Position> MovedOnce<B> {
         MovedOnce { probes, plan: 0, version: map.version(), owners, changes }
     }
 
-    /// The map as it is while this plan is carried out.
+    /// Observes the current `map`, while the plan numbered `plan` is the latest.
     ///
     /// # Errors
-    /// `moved-once`: a position has its third owner within one plan. `versions-rise`: the map went back.
+    /// `moved-once` if a probe changed owner twice within that plan; `versions-rise` if the map's version
+    /// decreased.
     pub fn check(&mut self, plan: u64, map: &Map<B>) -> Result<(), InvariantViolation> {
         if map.version() < self.version {
             let detail = format!("version {} after {}", map.version(), self.version);

@@ -1,4 +1,4 @@
-//! A position has one owner at each map version, and nobody else serves it meanwhile.
+//! Invariant: at most one node serves a position at any time, and under any map version.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -10,18 +10,19 @@ use crate::holding::Holdings;
 use crate::invariants::InvariantViolation;
 use crate::slice::Position;
 
-/// Watches some positions on all nodes.
+/// Checks that no two nodes serve a sampled position (a *probe*) at the same time, or under the same map
+/// version.
 #[derive(Clone, Debug)]
 pub struct OneOwner<B> {
     probes: Vec<B>,
-    /// By probe: who serves it now, and since which version.
+    /// For each probe, the nodes that serve it now, with their `since` versions.
     serving: Vec<Vec<(NodeId, u64)>>,
-    /// By probe: who ever served it since each version.
+    /// For each probe, the node that served it under each `since` version seen so far.
     history: Vec<BTreeMap<u64, NodeId>>,
 }
 
 impl<B: Position> OneOwner<B> {
-    /// Watches these.
+    /// Creates a checker for the positions in `probes`.
     #[must_use]
     pub fn new(probes: Vec<B>) -> OneOwner<B> {
         let count = probes.len();
@@ -32,27 +33,28 @@ impl<B: Position> OneOwner<B> {
         }
     }
 
-    /// A position to be watched from now on, such as a new boundary.
+    /// Adds a probe, such as a new boundary, unless it is already present.
     pub fn watch(&mut self, probe: B) {
         if !self.probes.contains(&probe) {
             self.probes.push(probe);
             self.serving.push(Vec::new());
             self.history.push(BTreeMap::new());
         }
-        assert!(self.probes.len() == self.serving.len(), "each probe has its place");
+        assert!(self.probes.len() == self.serving.len(), "each probe has an entry");
     }
 
-    /// A node's process is gone: it serves nothing.
+    /// Records that `node` has stopped, so it serves nothing until its next [`OneOwner::check`].
     pub fn stopped(&mut self, node: NodeId) {
         for serving in &mut self.serving {
             serving.retain(|(other, _)| *other != node);
         }
     }
 
-    /// A node holds this now.
+    /// Records the current `holdings` of `node` and checks them against the other nodes' latest ones.
     ///
     /// # Errors
-    /// `one-owner`: two nodes serve a position at once. `one-owner-a-version`: another node served it since the same version.
+    /// `one-owner` if two nodes serve a probe at once; `one-owner-a-version` if another node has served it
+    /// under the same version.
     pub fn check(&mut self, node: NodeId, holdings: &Holdings<B>) -> Result<(), InvariantViolation> {
         for (at, probe) in self.probes.iter().enumerate() {
             self.serving[at].retain(|(other, _)| *other != node);
@@ -71,15 +73,15 @@ impl<B: Position> OneOwner<B> {
         Ok(())
     }
 
-    /// Who serves the probe of this place now.
+    /// Returns the node that currently serves `probe`; `None` if none does or the position is not a probe.
     #[must_use]
     pub fn server(&self, probe: &B) -> Option<NodeId> {
         let at = self.probes.iter().position(|other| other == probe)?;
         self.serving[at].first().map(|(node, _)| *node)
     }
 
-    /// How many owners in a row some probe has had at most: that anything moved at all. An owner may have had it since several versions, as its
-    /// slices were joined.
+    /// Returns the largest number of successive owners that any probe has had; a value above 1 shows that
+    /// something moved. Consecutive versions under one owner, which arise when slices merge, count once.
     #[must_use]
     pub fn owners_most(&self) -> usize {
         let owners = |history: &BTreeMap<u64, NodeId>| {

@@ -1,4 +1,4 @@
-//! Where replicas should lie.
+//! Greedy replica placement by weight and failure domain.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -7,28 +7,28 @@ use keypact_protocol::NodeId;
 
 use crate::member::Member;
 
-/// Something that is placed as a whole: a slot, a slice.
+/// An indivisible unit of placement, such as a slot or a slice.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Unit {
-    /// How much of a load it is: keys, bytes. [`balance`] counts each as one.
+    /// The unit's load in any consistent measure, such as keys or bytes. Only [`even_out`] uses it.
     pub size: u64,
-    /// Who holds it now, the owner first; may be empty.
+    /// The current replicas, owner first. Empty for a unit that is not placed yet.
     pub replicas: Vec<NodeId>,
 }
 
-/// Why there is no placement.
+/// Why no placement exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PlacementError {
-    /// There are fewer hosts with a weight than replicas asked for.
+    /// Members with a nonzero weight occupy fewer hosts than the replication factor.
     TooFewHosts {
-        /// So many there are.
+        /// The number of eligible hosts.
         hosts: usize,
-        /// So many replicas each unit should have.
+        /// The requested replication factor.
         replicas: usize,
     },
-    /// A node stands twice in the list.
+    /// This node appears twice in the member list.
     MemberTwice(NodeId),
-    /// No replicas were asked for.
+    /// The replication factor is 0.
     NoReplicas,
 }
 
@@ -46,18 +46,19 @@ impl fmt::Display for PlacementError {
 
 impl core::error::Error for PlacementError {}
 
-/// The members that may hold something, and how much each has.
-struct Shelf<'a> {
+/// The members with a nonzero weight, sorted by node, and their current and target loads. The functions below
+/// identify a member by its index here.
+struct Loads<'a> {
     members: Vec<&'a Member>,
-    /// By member: replicas held.
+    /// For each member, the total size of the replicas assigned to it.
     held: Vec<u64>,
-    /// By member: replicas it should hold.
+    /// For each member, its target for `held`.
     quota: Vec<u64>,
     zones: usize,
 }
 
-impl<'a> Shelf<'a> {
-    fn new(members: &'a [Member], replicas: usize) -> Result<Shelf<'a>, PlacementError> {
+impl<'a> Loads<'a> {
+    fn new(members: &'a [Member], replicas: usize) -> Result<Loads<'a>, PlacementError> {
         if replicas == 0 {
             return Err(PlacementError::NoReplicas);
         }
@@ -66,9 +67,9 @@ impl<'a> Shelf<'a> {
         if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(PlacementError::MemberTwice(pair[0]));
         }
-        let mut able: Vec<&Member> = members.iter().filter(|member| member.weight > 0).collect();
-        able.sort_unstable_by_key(|member| member.node);
-        let mut hosts: Vec<_> = able.iter().map(|member| member.domain).collect();
+        let mut eligible: Vec<&Member> = members.iter().filter(|member| member.weight > 0).collect();
+        eligible.sort_unstable_by_key(|member| member.node);
+        let mut hosts: Vec<_> = eligible.iter().map(|member| member.domain).collect();
         hosts.sort_unstable();
         hosts.dedup();
         if hosts.len() < replicas {
@@ -76,9 +77,9 @@ impl<'a> Shelf<'a> {
         }
         let mut zones: Vec<u32> = hosts.iter().map(|domain| domain.zone).collect();
         zones.dedup();
-        let count = able.len();
-        Ok(Shelf {
-            members: able,
+        let count = eligible.len();
+        Ok(Loads {
+            members: eligible,
             held: alloc::vec![0; count],
             quota: alloc::vec![0; count],
             zones: zones.len(),
@@ -89,7 +90,7 @@ impl<'a> Shelf<'a> {
         self.members.binary_search_by_key(&node, |member| member.node).ok()
     }
 
-    /// What may stay of each unit's replicas, and counts it as held.
+    /// Returns, for each unit, the current replicas that satisfy the constraints, and adds them to `held`.
     fn keep(&mut self, units: &[Unit], replicas: usize, sizes: &[u64]) -> Vec<Vec<usize>> {
         assert!(units.len() == sizes.len(), "each unit has a size");
         let mut placed = Vec::with_capacity(units.len());
@@ -102,13 +103,14 @@ impl<'a> Shelf<'a> {
                     self.held[at] += size;
                 }
             }
-            assert!(kept.len() <= replicas, "no more than were asked for");
+            assert!(kept.len() <= replicas, "the replication factor is not exceeded");
             placed.push(kept);
         }
         placed
     }
 
-    /// Each member's share of `total`, whole numbers: what is left over goes to those who have more already, so that less moves.
+    /// Divides `total` among the members by weight. The rounding remainder goes to the most overloaded
+    /// members, which minimizes movement.
     fn set_quotas(&mut self, total: u64) {
         let weights: u64 = self.members.iter().map(|member| u64::from(member.weight)).sum();
         for (quota, member) in self.quota.iter_mut().zip(&self.members) {
@@ -121,10 +123,11 @@ impl<'a> Shelf<'a> {
         for at in order.into_iter().take(left as usize) {
             self.quota[at] += 1;
         }
-        assert!(self.quota.iter().sum::<u64>() == total, "quotas give out everything");
+        assert!(self.quota.iter().sum::<u64>() == total, "the quotas sum to the total");
     }
 
-    /// Whether this member may join these replicas: no two on one host, and a zone only as often as there are zones too few.
+    /// Returns whether member `at` may join `chosen`: its host must be unused, and its zone must have fewer
+    /// than `ceil(replicas / zones)` of the replicas.
     fn fits(&self, at: usize, chosen: &[usize], replicas: usize) -> bool {
         let domain = self.members[at].domain;
         let on_host = chosen.iter().any(|other| self.members[*other].domain == domain);
@@ -132,38 +135,40 @@ impl<'a> Shelf<'a> {
         !on_host && in_zone < replicas.div_ceil(self.zones)
     }
 
-    /// The member with the most room that fits; if zones have too few hosts, then on distinct hosts alone.
-    fn roomiest(&self, chosen: &[usize], replicas: usize) -> usize {
-        let room = |at: &usize| (self.quota[*at] as i64 - self.held[*at] as i64, core::cmp::Reverse(*at));
+    /// Returns the member with the most spare capacity that may join `chosen`. If the zone constraint
+    /// excludes all members, only distinct hosts are required.
+    fn least_loaded(&self, chosen: &[usize], replicas: usize) -> usize {
+        let spare = |at: &usize| (self.quota[*at] as i64 - self.held[*at] as i64, core::cmp::Reverse(*at));
         let all = 0..self.members.len();
-        let fitting = all.clone().filter(|at| self.fits(*at, chosen, replicas)).max_by_key(room);
+        let fitting = all.clone().filter(|at| self.fits(*at, chosen, replicas)).max_by_key(spare);
         let apart = || {
             all.filter(|at| {
                 chosen.iter().all(|other| self.members[*other].domain != self.members[*at].domain)
             })
-            .max_by_key(room)
+            .max_by_key(spare)
         };
         fitting.or_else(apart).expect("there are as many hosts as replicas")
     }
 }
 
-impl Shelf<'_> {
-    fn has_room(&self, at: usize) -> bool {
+impl Loads<'_> {
+    fn has_capacity(&self, at: usize) -> bool {
         self.held[at] < self.quota[at]
     }
 
-    /// Gives each unit the replicas that it lacks. Neighbours get the same as long as those have room, so that a plan has few steps. If nobody who
-    /// fits has room, somebody gets too much; [`Shelf::level`] takes it back. O(units * replicas * members) at worst.
+    /// Adds the missing replicas of each unit. Adjacent units get the same members while those have capacity,
+    /// which keeps plans short. If no eligible member has capacity, one exceeds its quota until
+    /// [`Loads::level`] corrects it. O(units * replicas * members) at worst.
     fn fill(&mut self, placed: &mut [Vec<usize>], replicas: usize) {
         let mut last: Vec<Option<usize>> = alloc::vec![None; replicas];
         for kept in placed {
             while kept.len() < replicas {
                 let again = last[kept.len()].filter(|at| self.fits(*at, kept, replicas));
-                let at = again.filter(|at| self.has_room(*at)).unwrap_or_else(|| {
-                    let roomiest = self.roomiest(kept, replicas);
-                    if self.has_room(roomiest) { roomiest } else { again.unwrap_or(roomiest) }
+                let at = again.filter(|at| self.has_capacity(*at)).unwrap_or_else(|| {
+                    let least_loaded = self.least_loaded(kept, replicas);
+                    if self.has_capacity(least_loaded) { least_loaded } else { again.unwrap_or(least_loaded) }
                 });
-                assert!(!kept.contains(&at), "nobody holds a unit twice");
+                assert!(!kept.contains(&at), "a unit's replicas are distinct");
                 last[kept.len()] = Some(at);
                 kept.push(at);
                 self.held[at] += 1;
@@ -171,15 +176,16 @@ impl Shelf<'_> {
         }
     }
 
-    /// Takes from who has more than its share, and gives to who has less. The first `stay` replicas of a unit are where they were.
+    /// Moves replicas from members above their quota to members below it. The first `stay[i]` replicas of
+    /// unit `i` are existing copies; the rest are only planned.
     fn level(&mut self, placed: &mut [Vec<usize>], stay: &mut [usize], replicas: usize) {
-        assert!(placed.len() == stay.len(), "of each unit it is known what stays");
+        assert!(placed.len() == stay.len(), "each unit has a count of existing replicas");
         let all = 0..self.members.len();
         let mut full: Vec<usize> = all.clone().filter(|at| self.held[*at] > self.quota[*at]).collect();
-        let mut empty: Vec<usize> = all.filter(|at| self.has_room(*at)).collect();
+        let mut empty: Vec<usize> = all.filter(|at| self.has_capacity(*at)).collect();
         full.sort_by_key(|at| core::cmp::Reverse(self.held[*at] - self.quota[*at]));
         empty.sort_by_key(|at| core::cmp::Reverse(self.quota[*at] - self.held[*at]));
-        // What is not there yet costs no copy.
+        // Reassign planned replicas first, since that needs no extra copy.
         for moves_old in [false, true] {
             for from in &full {
                 empty.iter().for_each(|to| self.shift(*from, *to, placed, stay, replicas, moves_old));
@@ -187,7 +193,9 @@ impl Shelf<'_> {
         }
     }
 
-    /// Puts one member in another's place, from the last unit on, so that what stays is in one piece: until one of the two has its share.
+    /// Replaces member `from` with `to` until either reaches its quota. Works backwards from the last unit,
+    /// so that the units which stay remain contiguous. Moves only existing copies if `moves_old`, and
+    /// otherwise only planned ones.
     fn shift(
         &mut self,
         from: usize,
@@ -197,10 +205,10 @@ impl Shelf<'_> {
         replicas: usize,
         moves_old: bool,
     ) {
-        assert!(from != to, "who has too much has no room");
+        assert!(from != to, "an overloaded member has no spare capacity");
         for (kept, stay) in placed.iter_mut().zip(stay).rev() {
-            assert!(*stay <= kept.len(), "what stays is among what there is");
-            if self.held[from] <= self.quota[from] || !self.has_room(to) {
+            assert!(*stay <= kept.len(), "existing replicas are a prefix of the replica set");
+            if self.held[from] <= self.quota[from] || !self.has_capacity(to) {
                 return;
             }
             let Some(place) = kept.iter().position(|at| *at == from) else { continue };
@@ -219,42 +227,47 @@ impl Shelf<'_> {
     }
 }
 
-/// Places units of equal size: each member gets its share by weight, rounded; replicas of a unit stand on distinct hosts, and in distinct zones
-/// as far as there are. What may stay stays. Returns each unit's replicas, the owner first.
+/// Places `replicas` copies of each unit, treating all units as equal in size. Returns each unit's replicas,
+/// owner first, in the order of `units`.
 ///
-/// With one replica no placement of such shares moves less. With more it may be that one does, or that hosts and zones leave somebody short of its
-/// share: finding the best is a flow problem, and this is greedy. O(units * replicas * members) where few members have too much or too little.
+/// Each member gets a share proportional to its weight, rounded. A unit's replicas are on distinct hosts, and
+/// in distinct zones if there are enough. Existing replicas stay where possible.
+///
+/// With one replica, the number of moves is minimal. With more, the optimum is a flow problem and this
+/// algorithm is greedy: it may move more than necessary, and the constraints may leave a member below its
+/// share. O(units * replicas * members) if few members are off their share.
 ///
 /// # Errors
-/// [`PlacementError`].
+/// [`PlacementError`] if `replicas` is 0, a member is listed twice, or there are too few hosts.
 pub fn balance(
     units: &[Unit],
     members: &[Member],
     replicas: usize,
 ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
-    let mut shelf = Shelf::new(members, replicas)?;
-    let mut placed = shelf.keep(units, replicas, &alloc::vec![1; units.len()]);
-    shelf.set_quotas(units.len() as u64 * replicas as u64);
+    let mut loads = Loads::new(members, replicas)?;
+    let mut placed = loads.keep(units, replicas, &alloc::vec![1; units.len()]);
+    loads.set_quotas(units.len() as u64 * replicas as u64);
     let mut stay: Vec<usize> = placed.iter().map(Vec::len).collect();
-    shelf.fill(&mut placed, replicas);
-    shelf.level(&mut placed, &mut stay, replicas);
-    spread_owners(&mut placed, &shelf, units);
-    let name = |kept: &Vec<usize>| kept.iter().map(|at| shelf.members[*at].node).collect::<Vec<_>>();
+    loads.fill(&mut placed, replicas);
+    loads.level(&mut placed, &mut stay, replicas);
+    spread_owners(&mut placed, &loads, units);
+    let name = |kept: &Vec<usize>| kept.iter().map(|at| loads.members[*at].node).collect::<Vec<_>>();
     let named: Vec<Vec<NodeId>> = placed.iter().map(name).collect();
     assert!(named.iter().all(|nodes| nodes.len() == replicas), "each unit has its replicas");
     Ok(named)
 }
 
-/// Puts first, of each unit's replicas, who owned it before if it is among them, and else the neighbour's owner; then evens out how many each owns,
-/// by weight, to about a hundredth. Costs no copy. O(units * replicas) for each time that somebody hands units on, or can't.
-fn spread_owners(placed: &mut [Vec<usize>], shelf: &Shelf<'_>, units: &[Unit]) {
-    let weights: u64 = shelf.members.iter().map(|member| u64::from(member.weight)).sum();
+/// Chooses each unit's owner by reordering its replicas, which copies no data. Prefers the current owner,
+/// then the preceding unit's owner, and then balances ownership by weight to within about 1%. O(units *
+/// replicas) per attempted transfer.
+fn spread_owners(placed: &mut [Vec<usize>], loads: &Loads<'_>, units: &[Unit]) {
+    let weights: u64 = loads.members.iter().map(|member| u64::from(member.weight)).sum();
     let share = |member: &&Member| (units.len() as u64 * u64::from(member.weight) / weights) as i64;
-    // By member: units owned beyond its share.
-    let mut excess: Vec<i64> = shelf.members.iter().map(|member| -share(member)).collect();
+    // For each member, the number of units it owns above its share.
+    let mut excess: Vec<i64> = loads.members.iter().map(|member| -share(member)).collect();
     let mut last = None;
     for (kept, unit) in placed.iter_mut().zip(units) {
-        let old = unit.replicas.first().and_then(|node| shelf.index(*node));
+        let old = unit.replicas.first().and_then(|node| loads.index(*node));
         let place_of = |owner: Option<usize>| kept.iter().position(|at| Some(*at) == owner);
         let place = place_of(old).or_else(|| place_of(last)).unwrap_or(0);
         kept.swap(0, place);
@@ -263,22 +276,23 @@ fn spread_owners(placed: &mut [Vec<usize>], shelf: &Shelf<'_>, units: &[Unit]) {
     }
     let beyond: i64 = excess.iter().sum();
     assert!((0..=excess.len() as i64).contains(&beyond), "shares are rounded down by less than one each");
-    let least = (units.len() / shelf.members.len() / 100).max(1) as i64;
-    // From member to member until it is even: some are reached by way of others only.
-    for _ in 0..4 * shelf.members.len() {
-        let mut fullest: Vec<usize> = (0..shelf.members.len()).collect();
+    let least = (units.len() / loads.members.len() / 100).max(1) as i64;
+    // Repeat, because a surplus may reach an underloaded member only through intermediaries.
+    for _ in 0..4 * loads.members.len() {
+        let mut fullest: Vec<usize> = (0..loads.members.len()).collect();
         fullest.sort_by_key(|at| core::cmp::Reverse(excess[*at]));
         let lowest = fullest.last().map_or(0, |at| excess[*at]);
-        // Whoever is this near to the lowest has too little to hand on.
+        // A member this close to the minimum cannot transfer `least` units.
         fullest.retain(|at| (excess[*at] - lowest) / 2 >= least);
-        if !fullest.into_iter().any(|from| hand_on(from, placed, &mut excess, least)) {
+        if !fullest.into_iter().any(|from| transfer_ownership(from, placed, &mut excess, least)) {
             return;
         }
     }
 }
 
-/// Has one member hand units on, neighbours together, to the one other that this evens out most. `false` if that would be fewer than `least`.
-fn hand_on(from: usize, placed: &mut [Vec<usize>], excess: &mut [i64], least: i64) -> bool {
+/// Transfers ownership of adjacent units from `from` to the co-replica that can take the most. Returns
+/// `false`, changing nothing, if fewer than `least` units would move.
+fn transfer_ownership(from: usize, placed: &mut [Vec<usize>], excess: &mut [i64], least: i64) -> bool {
     let mut shared = alloc::vec![0i64; excess.len()];
     for kept in placed.iter().filter(|kept| kept[0] == from) {
         kept[1..].iter().for_each(|at| shared[*at] += 1);
@@ -289,24 +303,28 @@ fn hand_on(from: usize, placed: &mut [Vec<usize>], excess: &mut [i64], least: i6
     if count < least {
         return false;
     }
-    assert!(to != from && excess[to] < excess[from], "it goes to who has less");
+    assert!(to != from && excess[to] < excess[from], "ownership moves to a less loaded member");
     let both = placed.iter_mut().rev().filter(|kept| kept[0] == from && kept.contains(&to));
     for kept in both.take(count as usize) {
-        let place = kept.iter().position(|at| *at == to).expect("it was just seen");
+        let place =
+            kept.iter().position(|at| *at == to).expect("the filter selected units that contain the target");
         kept.swap(0, place);
     }
     (excess[from], excess[to]) = (excess[from] - count, excess[to] + count);
     true
 }
 
-/// Evens out units of different sizes by moving whole ones, largest gap first, until no move would make it better by more than `slack_percent`
-/// of the mean, or `moves_max` moves are reached. Returns each unit's replicas. Units on nodes that left or have no weight move in any case.
+/// Balances units of different sizes by moving whole replicas. Returns each unit's `replicas` nodes, owner
+/// first, in the order of `units`.
 ///
-/// A local search: each move is the unit that best fills the gap between the fullest and the emptiest member.
+/// Missing replicas, and those on removed or zero-weight members or in violation of the host and zone
+/// constraints, are always placed anew. A local search then repeatedly moves the unit that best closes the
+/// gap between the most and the least loaded member. It stops when every member is within `slack_percent` of
+/// the mean load from its weighted share, when no move between those two helps, or after `moves_max` moves.
 /// O(moves * units).
 ///
 /// # Errors
-/// [`PlacementError`].
+/// [`PlacementError`] if `replicas` is 0, a member is listed twice, or there are too few hosts.
 pub fn even_out(
     units: &[Unit],
     members: &[Member],
@@ -314,47 +332,49 @@ pub fn even_out(
     slack_percent: u64,
     moves_max: usize,
 ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
-    let mut shelf = Shelf::new(members, replicas)?;
+    let mut loads = Loads::new(members, replicas)?;
     let sizes = capped_sizes(units, replicas);
-    let mut placed = shelf.keep(units, replicas, &sizes);
-    shelf.set_quotas(sizes.iter().sum::<u64>() * replicas as u64);
+    let mut placed = loads.keep(units, replicas, &sizes);
+    loads.set_quotas(sizes.iter().sum::<u64>() * replicas as u64);
     for (kept, size) in placed.iter_mut().zip(&sizes) {
         while kept.len() < replicas {
-            let at = shelf.roomiest(kept, replicas);
+            let at = loads.least_loaded(kept, replicas);
             kept.push(at);
-            shelf.held[at] += size;
+            loads.held[at] += size;
         }
     }
-    let mean = shelf.quota.iter().sum::<u64>() / shelf.members.len() as u64;
+    let mean = loads.quota.iter().sum::<u64>() / loads.members.len() as u64;
     let slack = u128::from(mean) * u128::from(slack_percent) / 100;
     let slack = i64::try_from(slack.max(1)).unwrap_or(i64::MAX);
     for _ in 0..moves_max {
-        if !move_one(&mut placed, &mut shelf, &sizes, replicas, slack) {
+        if !move_one(&mut placed, &mut loads, &sizes, replicas, slack) {
             break;
         }
     }
-    let name = |kept: &Vec<usize>| kept.iter().map(|at| shelf.members[*at].node).collect::<Vec<_>>();
+    let name = |kept: &Vec<usize>| kept.iter().map(|at| loads.members[*at].node).collect::<Vec<_>>();
     let named: Vec<Vec<NodeId>> = placed.iter().map(name).collect();
     assert!(named.iter().all(|nodes| nodes.len() == replicas), "each unit has its replicas");
     Ok(named)
 }
 
-/// Sizes whose sum over all replicas stays below 2^60: a larger one counts as its even share of that, far above any node's memory.
+/// Returns the units' sizes, capped so that their sum over all replicas is at most 2^60 and cannot overflow.
+/// The cap is far above any real size.
 fn capped_sizes(units: &[Unit], replicas: usize) -> Vec<u64> {
     let most = (1 << 60) / (units.len().max(1) as u64).saturating_mul(replicas as u64);
     units.iter().map(|unit| unit.size.min(most)).collect()
 }
 
-/// Moves one unit from the fullest member to the emptiest, if that helps; whether it did.
+/// Moves one replica from the most to the least loaded member. Returns `false` if both are within `slack` of
+/// their quotas, or no unit narrows the gap.
 fn move_one(
     placed: &mut [Vec<usize>],
-    shelf: &mut Shelf<'_>,
+    loads: &mut Loads<'_>,
     sizes: &[u64],
     replicas: usize,
     slack: i64,
 ) -> bool {
-    let over = |at: &usize| shelf.held[*at] as i64 - shelf.quota[*at] as i64;
-    let all = 0..shelf.members.len();
+    let over = |at: &usize| loads.held[*at] as i64 - loads.quota[*at] as i64;
+    let all = 0..loads.members.len();
     let full = all.clone().max_by_key(over).expect("there are members");
     let empty = all.min_by_key(over).expect("there are members");
     let gap = over(&full) - over(&empty);
@@ -366,15 +386,15 @@ fn move_one(
         let mut others = kept.clone();
         others.remove(place);
         let size = sizes[number] as i64;
-        // Half of the gap is what evens it out; the whole gap or more only turns it round.
-        (size > 0 && size < gap && !others.contains(&empty) && shelf.fits(empty, &others, replicas))
+        // Moving half the gap equalizes the two. Moving the whole gap or more only reverses the imbalance.
+        (size > 0 && size < gap && !others.contains(&empty) && loads.fits(empty, &others, replicas))
             .then_some(((2 * size - gap).abs(), number, place))
     };
     let Some((_, number, place)) = placed.iter().enumerate().filter_map(candidate).min() else {
         return false;
     };
     placed[number][place] = empty;
-    shelf.held[full] -= sizes[number];
-    shelf.held[empty] += sizes[number];
+    loads.held[full] -= sizes[number];
+    loads.held[empty] += sizes[number];
     true
 }

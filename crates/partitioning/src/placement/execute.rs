@@ -1,4 +1,4 @@
-//! A plan is carried out.
+//! The crash-recoverable state machine that executes a plan.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -13,63 +13,66 @@ use crate::placement::throttle::Debt;
 use crate::placement::{Plan, PlanError, Step, Throttle};
 use crate::slice::Position;
 
-/// How far a step is. The numbers stand in checkpoints.
+/// The progress of a plan's step. The discriminants are stored in checkpoints.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StepState {
-    /// It has not begun.
+    /// The step has not started.
     Waiting = 0,
-    /// Its nodes are told to copy.
+    /// The step is in flight: its nodes may be copying the slice.
     Started = 1,
-    /// The map says so.
+    /// The map assigns the slice to the step's new replicas.
     Done = 2,
-    /// It will not begin.
+    /// The step was cancelled before it started.
     Cancelled = 3,
 }
 
-/// What the executor must not forget. To be written down before anybody is told.
+/// A log record of a change to an [`Executor`]. Persist it before sending any message that depends on the
+/// change, and pass it to [`Executor::replay`] after a restart.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExecutorRecord<B> {
-    /// A plan begins, under this number.
+    /// A plan was accepted.
     Begun {
-        /// Its number: greater than that of any plan before it.
+        /// The plan's number, greater than that of every earlier plan.
         plan_id: u64,
-        /// The plan.
+        /// The plan to execute.
         plan: Plan<B>,
     },
-    /// A step's nodes are about to be told. Without this record a restart would forget that a giver may have stopped serving, and a cancellation
-    /// would leave it so.
+    /// A step started. Without this record, a restart would forget that the source may have stopped serving,
+    /// and cancelling the step would leave the slice unavailable.
     Started(MoveId),
-    /// A step was switched: the map is one version on.
+    /// A step completed: the map assigns its slice to the new replicas, at the next version.
     Switched(MoveId),
-    /// These steps will not begin.
+    /// Waiting steps were cancelled.
     Cancelled {
-        /// Of this plan.
+        /// The number of the steps' plan.
         plan_id: u64,
-        /// Which, counted from 0.
+        /// The indexes of the cancelled steps.
         steps: Vec<u32>,
     },
-    /// A boundary was added, between plans; nothing moved.
+    /// The map was split at this position, between plans. No data moved.
     Split(B),
-    /// A boundary was taken away, between plans; nothing moved.
+    /// The two slices that met at this position were merged, between plans. No data moved.
     Merged(B),
 }
 
-/// Why an input was refused. Nothing has changed.
+/// Why an [`Executor`] rejected a call or a record. Its state is unchanged, except that replaying an invalid
+/// `Cancelled` record may have cancelled the steps listed before the invalid one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExecutorError {
-    /// The plan does not fit the map.
+    /// The plan is not valid for the current map.
     Plan(PlanError),
-    /// It is of another plan, or of a step that is not under way: a message that comes late or twice.
+    /// The step belongs to another plan or is not in the required state, usually because a message was
+    /// delayed or duplicated.
     Stale(MoveId),
-    /// A plan is under way.
+    /// The current plan has unfinished steps.
     Busy,
-    /// The map can't be split or merged there.
+    /// The map cannot be split or merged at that position.
     Map(MapError),
-    /// Plans are numbered upwards.
+    /// The plan's number is not greater than the latest plan's.
     OldPlan {
-        /// The number given.
+        /// The rejected number.
         plan_id: u64,
-        /// The newest so far.
+        /// The latest plan's number.
         newest: u64,
     },
 }
@@ -90,11 +93,16 @@ impl fmt::Display for ExecutorError {
 
 impl core::error::Error for ExecutorError {}
 
-/// The plan under way, if one is, and the map that it changes. One map, one executor.
+/// Owns a partition map and applies one plan at a time to it.
 ///
-/// Its state is its records, from the first map on ([`Executor::new`]), or from a checkpoint on ([`Executor::encode`], [`Executor::decode`]): after
-/// a restart [`Executor::replay`] what was written since. A later map alone is no checkpoint: the nodes refuse plans whose numbers begin anew, and
-/// one of them may have stopped serving for a step that is under way. Such a step is told again; copying is repeatable ([`crate::Holdings::take`]).
+/// Call [`begin`](Self::begin), then [`start_next`](Self::start_next) for steps to send to their nodes, and
+/// [`switch`](Self::switch) when a step's data has been copied. Each change returns an [`ExecutorRecord`] to
+/// persist.
+///
+/// To recover, start from the initial map ([`Executor::new`]) or a checkpoint ([`Executor::decode`]) and
+/// [`replay`](Self::replay) the later records. Then resend the [`started`](Self::started) steps; copying is
+/// idempotent ([`crate::Holdings::take`]). A saved map alone is not a checkpoint: nodes reject plans whose
+/// numbering restarts, and a source may have stopped serving for a step in flight.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Executor<B> {
     map: Map<B>,
@@ -106,45 +114,45 @@ pub struct Executor<B> {
 }
 
 impl<B: Position> Executor<B> {
-    /// No plan yet: for a map that no plan has ever changed.
+    /// Creates an idle executor for a map that no plan has changed yet.
     #[must_use]
     pub fn new(map: Map<B>, throttle: Throttle) -> Executor<B> {
         let plan = Plan { base: map.version(), steps: Vec::new() };
         Executor { map, plan_id: 0, plan, states: Vec::new(), throttle, debt: Debt::default() }
     }
 
-    /// The map as it is.
+    /// Returns the current map, which reflects all switched steps.
     #[must_use]
     pub fn map(&self) -> &Map<B> {
         &self.map
     }
 
-    /// The newest plan's number, 0 before the first.
+    /// Returns the latest plan's number, or 0 before the first plan.
     #[must_use]
     pub fn plan_id(&self) -> u64 {
         self.plan_id
     }
 
-    /// The newest plan.
+    /// Returns the latest plan, finished or not. It is empty before the first plan.
     #[must_use]
     pub fn plan(&self) -> &Plan<B> {
         &self.plan
     }
 
-    /// How far each step is.
+    /// Returns the state of each step of the latest plan, in plan order.
     #[must_use]
     pub fn states(&self) -> &[StepState] {
         &self.states
     }
 
-    /// Whether nothing is left to decide. Whoever gave and whoever took in a switched step are to be told until they answer, though a later
-    /// plan has begun.
+    /// Returns whether every step is done or cancelled. The caller must still notify the source and target of
+    /// each switched step until they acknowledge, even after a later plan has begun.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.states.iter().all(|state| matches!(state, StepState::Done | StepState::Cancelled))
     }
 
-    /// A step of the newest plan.
+    /// Returns step `id` and its state, or `None` if it is not a step of the latest plan.
     #[must_use]
     pub fn step(&self, id: MoveId) -> Option<(&Step<B>, StepState)> {
         if id.plan != self.plan_id {
@@ -154,10 +162,12 @@ impl<B: Position> Executor<B> {
         Some((step, self.states[id.step as usize]))
     }
 
-    /// Begins a plan. Write the record down before anything is started.
+    /// Validates `plan` against the map and makes it the current plan, with all steps waiting. Persist the
+    /// returned record before starting a step.
     ///
     /// # Errors
-    /// [`ExecutorError::Busy`], [`ExecutorError::OldPlan`], [`ExecutorError::Plan`].
+    /// [`ExecutorError::Busy`] unless idle; [`ExecutorError::OldPlan`] unless `plan_id` exceeds the latest
+    /// number; [`ExecutorError::Plan`] if [`Plan::dry_run`] fails.
     pub fn begin(&mut self, plan_id: u64, plan: Plan<B>) -> Result<ExecutorRecord<B>, ExecutorError> {
         if !self.is_idle() {
             return Err(ExecutorError::Busy);
@@ -181,10 +191,10 @@ impl<B: Position> Executor<B> {
         assert!(self.states.len() == self.plan.steps.len(), "each step has a state");
     }
 
-    /// Adds a boundary, between plans. Write the record down before anybody is told.
+    /// Splits the map at `at`, as [`Map::split`] does. Persist the returned record before publishing the map.
     ///
     /// # Errors
-    /// [`ExecutorError::Busy`], [`ExecutorError::Map`].
+    /// [`ExecutorError::Busy`] unless idle; [`ExecutorError::Map`] if `at` is already a boundary.
     pub fn split(&mut self, at: &B) -> Result<ExecutorRecord<B>, ExecutorError> {
         if !self.is_idle() {
             return Err(ExecutorError::Busy);
@@ -193,10 +203,11 @@ impl<B: Position> Executor<B> {
         Ok(ExecutorRecord::Split(at.clone()))
     }
 
-    /// Takes a boundary away, between plans. Write the record down before anybody is told.
+    /// Merges the slices that meet at `at`, as [`Map::merge`] does. Persist the returned record before
+    /// publishing the map.
     ///
     /// # Errors
-    /// [`ExecutorError::Busy`], [`ExecutorError::Map`].
+    /// [`ExecutorError::Busy`] unless idle; [`ExecutorError::Map`] if the slices cannot be merged.
     pub fn merge(&mut self, at: &B) -> Result<ExecutorRecord<B>, ExecutorError> {
         if !self.is_idle() {
             return Err(ExecutorError::Busy);
@@ -205,60 +216,67 @@ impl<B: Position> Executor<B> {
         Ok(ExecutorRecord::Merged(at.clone()))
     }
 
-    /// The next step that may begin at this time; it has then started. Write the record down before anybody is told. Call until `None`.
-    /// O(steps).
+    /// Starts the first waiting step that the throttle allows at `now_ms`, if any. Persist the returned
+    /// record before contacting the step's nodes. Call repeatedly until it returns `None`. O(steps) per
+    /// candidate examined.
     pub fn start_next(&mut self, now_ms: u64) -> Option<(MoveId, ExecutorRecord<B>)> {
         if !self.debt.is_paid(now_ms) {
             return None;
         }
-        let under_way = self.started().count();
-        if under_way >= self.throttle.steps_max.max(1) {
+        let in_flight = self.started().count();
+        if in_flight >= self.throttle.steps_max.max(1) {
             return None;
         }
         let next = (0..self.states.len()).find(|at| {
             self.states[*at] == StepState::Waiting
-                && self.is_next(*at)
+                && self.matches_map(*at)
                 && self.nodes_of(*at).all(|node| self.load_of(node) < self.throttle.steps_per_node_max.max(1))
         })?;
         self.states[next] = StepState::Started;
         self.debt.charge(&self.throttle, self.plan.steps[next].copied_bytes(), now_ms);
-        assert!(self.started().count() == under_way + 1, "one more is under way");
+        assert!(self.started().count() == in_flight + 1, "exactly one step was started");
         let id = MoveId { plan: self.plan_id, step: next as u32 };
         Some((id, ExecutorRecord::Started(id)))
     }
 
-    /// Whether the map is as the step expects it. Always, but for a planted bug.
-    fn is_next(&self, at: usize) -> bool {
+    /// Returns whether the map has the replicas that step `at` expects. Only an injected bug makes this
+    /// false.
+    fn matches_map(&self, at: usize) -> bool {
         let step = &self.plan.steps[at];
         self.map.overlapping(&step.slice).iter().all(|part| part.replicas == step.from)
     }
 
-    /// When the throttle lets the next step begin, at the earliest.
+    /// Returns the earliest time at which the bandwidth limit allows another step, on the clock of
+    /// [`Executor::start_next`]. The concurrency limits may delay it further.
     #[must_use]
     pub fn next_start_ms(&self) -> u64 {
         self.debt.paid_at_ms()
     }
 
+    /// Returns the receivers and the sender of step `at`.
     fn nodes_of(&self, at: usize) -> impl Iterator<Item = NodeId> {
         let step = &self.plan.steps[at];
         step.receivers().chain(core::iter::once(step.sender()))
     }
 
+    /// Returns the number of steps in flight that involve `node`.
     fn load_of(&self, node: NodeId) -> usize {
         let takes_part = |id: &MoveId| self.nodes_of(id.step as usize).any(|other| other == node);
         self.started().filter(takes_part).count()
     }
 
-    /// Steps under way: to be told to their nodes until they answer.
+    /// Returns the steps in flight. Resend each to its nodes until they acknowledge it.
     pub fn started(&self) -> impl Iterator<Item = MoveId> {
         let started = self.states.iter().enumerate().filter(|(_, state)| **state == StepState::Started);
         started.map(|(at, _)| MoveId { plan: self.plan_id, step: at as u32 })
     }
 
-    /// All receivers have the step's slice on disk: the map changes, one version on. Write the record down before anybody is told.
+    /// Completes step `id`: assigns its slice to the new replicas and increments the map version. Call this
+    /// once all receivers have stored the slice durably, and persist the returned record before publishing
+    /// the map.
     ///
     /// # Errors
-    /// [`ExecutorError::Stale`]: of another plan, or not under way.
+    /// [`ExecutorError::Stale`] if the step belongs to another plan or is not in flight.
     pub fn switch(&mut self, id: MoveId) -> Result<ExecutorRecord<B>, ExecutorError> {
         if self.step(id).is_none_or(|(_, state)| state != StepState::Started) {
             return Err(ExecutorError::Stale(id));
@@ -272,13 +290,13 @@ impl<B: Position> Executor<B> {
         let step = &self.plan.steps[at];
         let before = self.map.version();
         let assigned = self.map.assign(&step.slice, &step.from, &step.to);
-        assert!(assigned.is_ok(), "the plan was tried before: {assigned:?}");
-        assert!(self.map.version() == before + 1, "a switch is one version");
+        assert!(assigned.is_ok(), "the plan was validated: {assigned:?}");
+        assert!(self.map.version() == before + 1, "a switch increments the version once");
         self.states[at] = StepState::Done;
     }
 
-    /// Steps that have not begun will not; those under way end as planned. The map stays whole: any number of steps may be carried out.
-    /// `None` if nothing was waiting.
+    /// Cancels all waiting steps and returns the record to persist, or `None` if none was waiting. Steps in
+    /// flight must still complete. The map stays valid, because any subset of a plan's steps may be applied.
     pub fn cancel(&mut self) -> Option<ExecutorRecord<B>> {
         let waiting = self.states.iter().enumerate().filter(|(_, state)| **state == StepState::Waiting);
         let steps: Vec<u32> = waiting.map(|(at, _)| at as u32).collect();
@@ -288,12 +306,14 @@ impl<B: Position> Executor<B> {
         for step in &steps {
             self.states[*step as usize] = StepState::Cancelled;
         }
-        assert!(!self.states.contains(&StepState::Waiting), "nothing waits any more");
+        assert!(!self.states.contains(&StepState::Waiting), "no step is left waiting");
         Some(ExecutorRecord::Cancelled { plan_id: self.plan_id, steps })
     }
 
-    /// Appends a checkpoint: what the records so far have led to. Once it is on disk they may go, but for what the caller still needs of them: the
-    /// steps of earlier plans whose nodes have not yet answered ([`Executor::is_idle`]). The throttle is not in it.
+    /// Appends a checkpoint of the map, the plan and its progress to `out`. The throttle is not included.
+    ///
+    /// Once the checkpoint is durable, earlier records may be deleted. The caller must itself keep the steps
+    /// of earlier plans that nodes have not yet acknowledged (see [`Executor::is_idle`]).
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.map.framed());
         out.extend_from_slice(&self.plan.framed());
@@ -301,10 +321,11 @@ impl<B: Position> Executor<B> {
         out.extend(self.states.iter().map(|state| *state as u8));
     }
 
-    /// Takes up a checkpoint; `bytes` is exactly that. The throttle begins without debt.
+    /// Restores an executor from `bytes`, which must be exactly one checkpoint. The bandwidth limit starts
+    /// with no debt.
     ///
     /// # Errors
-    /// [`DecodeError`] for anything that [`Executor::encode`] could not have written.
+    /// [`DecodeError`] if the checkpoint is malformed or its plan is inconsistent with its map.
     pub fn decode(mut bytes: Bytes, throttle: Throttle) -> Result<Executor<B>, DecodeError> {
         let map = Map::take_framed(&mut bytes)?.ok_or(DecodeError::new("a whole map"))?;
         let plan = Plan::take_framed(&mut bytes)?.ok_or(DecodeError::new("a whole plan"))?;
@@ -319,7 +340,7 @@ impl<B: Position> Executor<B> {
         Ok(executor)
     }
 
-    /// Whether the plan could have led to this map, and can go on from it.
+    /// Returns whether the plan and its step states are consistent with the map.
     fn fits(&self) -> bool {
         let is_held = |(step, state): (&Step<B>, &StepState)| {
             let holders = if *state == StepState::Done { &step.to } else { &step.from };
@@ -327,14 +348,14 @@ impl<B: Position> Executor<B> {
         };
         self.states.len() == self.plan.steps.len()
             && self.plan.base <= self.map.version()
-            && self.plan.check_once().is_ok()
+            && self.plan.check_disjoint().is_ok()
             && self.plan.steps.iter().zip(&self.states).all(is_held)
     }
 
-    /// Takes up a record again, after a restart, in the order in which they were written.
+    /// Applies a persisted record during recovery. Replay records in the order in which they were written.
     ///
     /// # Errors
-    /// [`ExecutorError::Stale`], [`ExecutorError::Plan`] for a record that can't follow what came before.
+    /// An [`ExecutorError`] if the record cannot follow the current state.
     pub fn replay(&mut self, record: ExecutorRecord<B>) -> Result<(), ExecutorError> {
         match record {
             ExecutorRecord::Begun { plan_id, plan } => {
@@ -375,17 +396,20 @@ impl<B: Position> Executor<B> {
         Ok(())
     }
 
-    /// States and plan belong together. O(1).
+    /// Checks the executor's invariants. O(1).
     ///
     /// # Panics
-    /// If not.
+    /// If a step has no state, or the map is older than the plan's base version.
     pub fn assert_invariants(&self) {
         assert!(self.states.len() == self.plan.steps.len(), "each step has a state");
-        assert!(self.map.version() >= self.plan.base || self.plan.steps.is_empty(), "a map does not go back");
+        assert!(
+            self.map.version() >= self.plan.base || self.plan.steps.is_empty(),
+            "the map is not older than the plan"
+        );
     }
 }
 
-/// By their bytes in a checkpoint.
+/// The step states, indexed by their encoding in a checkpoint.
 const STATES: [StepState; 4] =
     [StepState::Waiting, StepState::Started, StepState::Done, StepState::Cancelled];
 

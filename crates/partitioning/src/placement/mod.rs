@@ -1,19 +1,19 @@
-//! Who gets what, and how to get there: a wanted placement, the plan between two maps, and its execution.
+//! Replica placement, rebalancing plans, and their execution.
 //!
 //! ```text
-//!   balance / even_out: where units should lie, with few moves and replicas apart
-//!        │ wanted map
+//!   balance / even_out: choose replica sets, with few moves and across failure domains
+//!        │ target map
 //!        ▼
-//!   Plan::between(map, wanted): each slice whose replicas change, once ── dry_run ──▶ what it would cost
+//!   Plan::between(map, wanted): one step per slice whose replicas change ── dry_run ──▶ cost estimate
 //!        │
-//!        ▼                    throttle
-//!   Executor   Waiting ──start──▶ Started ──switched──▶ Done      (the map: version + 1 at each switch)
-//!                 ▲                   │
-//!                 └──── recovery ─────┘   a started step is told again; a switched one never
+//!        ▼
+//!   Executor, per step:  Waiting ──start_next (throttled)──▶ Started ──switch (map version + 1)──▶ Done
 //! ```
 //!
-//! A plan is data: it can be printed, kept in a file, sent, refused. Its steps are independent of each other, so any order is right; they are
-//! ordered so that no node gets much before it gave.
+//! After a restart the caller resends every started step; a switched step is never executed again.
+//!
+//! A [`Plan`] is plain data that can be reviewed, stored or sent. Its steps are independent, so any order is
+//! correct. They are ordered to keep a node from receiving much data before it has shed some.
 
 mod balance;
 mod execute;

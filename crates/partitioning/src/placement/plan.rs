@@ -1,4 +1,4 @@
-//! A plan between two maps, as data.
+//! Rebalancing plans: the difference between two maps, as a list of steps.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -8,41 +8,41 @@ use bytes::Bytes;
 use keypact_protocol::{DecodeError, NodeId, Plant, Wire, planted};
 
 use crate::codec;
-use crate::map::{Map, MapError, are_replicas};
+use crate::map::{Map, MapError, is_valid_replica_set};
 use crate::placement::Throttle;
 use crate::slice::{Position, Slice};
 
-/// One slice changes hands.
+/// One step of a [`Plan`]: the reassignment of a slice from one replica set to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step<B> {
-    /// What.
+    /// The positions to reassign.
     pub slice: Slice<B>,
-    /// Who holds it before, the owner first.
+    /// The replicas before the step, owner first.
     pub from: Vec<NodeId>,
-    /// Who holds it after.
+    /// The replicas after the step, owner first.
     pub to: Vec<NodeId>,
-    /// About how much one copy is, bytes.
+    /// The estimated size of one copy of the slice, in bytes.
     pub bytes: u64,
 }
 
 impl<B: Position> Step<B> {
-    /// Who must get a copy.
+    /// Returns the nodes that need a copy: those in `to` but not in `from`.
     pub fn receivers(&self) -> impl Iterator<Item = NodeId> {
         self.to.iter().copied().filter(|node| !self.from.contains(node))
     }
 
-    /// Who may let go.
+    /// Returns the nodes that may delete their copy after the step: those in `from` but not in `to`.
     pub fn leavers(&self) -> impl Iterator<Item = NodeId> {
         self.from.iter().copied().filter(|node| !self.to.contains(node))
     }
 
-    /// Who sends the copies: a replica that leaves if there is one, else the owner.
+    /// Returns the node that sends the copies: the first departing replica, or the old owner if none departs.
     #[must_use]
     pub fn sender(&self) -> NodeId {
         self.leavers().next().unwrap_or(self.from[0])
     }
 
-    /// Bytes that are copied; sums beyond 2^64 - 1 count as that.
+    /// Returns the bytes to transfer: the slice's size times the number of receivers, saturating.
     #[must_use]
     pub fn copied_bytes(&self) -> u64 {
         self.bytes.saturating_mul(self.receivers().count() as u64)
@@ -65,35 +65,35 @@ impl<B: Position> fmt::Display for Step<B> {
     }
 }
 
-/// The steps from one map to another.
+/// The reassignments that turn one map into another. No two steps may overlap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan<B> {
-    /// The version of the map that it was made for.
+    /// The version of the map to which the plan applies.
     pub base: u64,
-    /// In the order in which they should begin.
+    /// The steps, in their preferred start order.
     pub steps: Vec<Step<B>>,
 }
 
-/// Why a plan can't be carried out. Nothing has changed.
+/// Why a plan cannot be executed. The map is unchanged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PlanError {
-    /// It was made for another version of the map.
+    /// The plan was made for a different version of the map.
     OtherBase {
-        /// For this.
+        /// The plan's base version.
         planned: u64,
-        /// The map's.
+        /// The map's current version.
         found: u64,
     },
-    /// A step does not fit the map.
+    /// A step cannot be applied to the map.
     Step {
-        /// Which, counted from 0.
+        /// The step's index.
         step: usize,
-        /// Why.
+        /// The error from [`Map::assign`].
         why: MapError,
     },
     /// Two steps move the same position.
     Twice {
-        /// The second of them, counted from 0.
+        /// The index of the later step.
         step: usize,
     },
 }
@@ -105,42 +105,43 @@ impl fmt::Display for PlanError {
                 write!(f, "the plan is for version {planned} of the map, which is at {found}; make a new one")
             }
             PlanError::Step { step, why } => write!(f, "step {step}: {why}"),
-            PlanError::Twice { step } => write!(f, "step {step} moves what an earlier one moves"),
+            PlanError::Twice { step } => write!(f, "step {step} overlaps an earlier step"),
         }
     }
 }
 
 impl core::error::Error for PlanError {}
 
-/// What goes through one node.
+/// The data that one node transfers during a plan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Flow {
-    /// Bytes that it gets.
+    /// Bytes received.
     pub in_bytes: u64,
-    /// Bytes that it sends.
+    /// Bytes sent.
     pub out_bytes: u64,
 }
 
-/// What a plan would do.
+/// The estimated cost of a plan, from [`Plan::dry_run`]. Byte counts saturate at `u64::MAX`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DryRun {
-    /// Steps.
+    /// The number of steps.
     pub steps: usize,
-    /// Copies that are made.
+    /// The number of slice copies, one for each receiver of each step.
     pub copies: usize,
-    /// Their bytes; here and in the flows a sum beyond 2^64 - 1 counts as that.
+    /// The total size of those copies, in bytes.
     pub bytes: u64,
-    /// By node.
+    /// The traffic of each node that sends or receives data.
     pub flows: BTreeMap<NodeId, Flow>,
-    /// The map's version afterwards.
+    /// The map's version after all steps.
     pub version: u64,
-    /// The least time that it takes under the throttle, milliseconds.
+    /// The time needed to transfer `bytes` at the throttle's bandwidth, in milliseconds.
     pub least_ms: u64,
 }
 
 impl<B: Position> Plan<B> {
-    /// The plan that leads from `map` to `wanted` with the fewest copies: every slice whose replicas differ, in one step; nothing else.
-    /// `bytes` says how large a slice is. O((slices of both) * log).
+    /// Computes the plan from `map` to `wanted` with the fewest copies: one step for each maximal slice that
+    /// has the same old replicas and the same, different, new ones. `bytes` estimates the size of one copy of
+    /// a slice. O(slices of both maps + steps * nodes).
     #[must_use]
     pub fn between(map: &Map<B>, wanted: &Map<B>, mut bytes: impl FnMut(&Slice<B>) -> u64) -> Plan<B> {
         let mut steps: Vec<Step<B>> = Vec::new();
@@ -173,15 +174,15 @@ impl<B: Position> Plan<B> {
         Plan { base: map.version(), steps: ordered(steps) }
     }
 
-    /// What the plan would do to this map, which stays as it is. Also the check that it can be carried out at all. O(steps * slices).
+    /// Validates the plan against `map` and estimates its cost, without changing anything. O(steps * slices).
     ///
     /// # Errors
-    /// [`PlanError`].
+    /// [`PlanError`] if the plan is for another map version, two steps overlap, or a step does not apply.
     pub fn dry_run(&self, map: &Map<B>, throttle: &Throttle) -> Result<DryRun, PlanError> {
         if self.base != map.version() {
             return Err(PlanError::OtherBase { planned: self.base, found: map.version() });
         }
-        self.check_once()?;
+        self.check_disjoint()?;
         let mut after = map.clone();
         let mut run = DryRun {
             steps: self.steps.len(),
@@ -207,12 +208,15 @@ impl<B: Position> Plan<B> {
         after.assert_invariants();
         run.version = after.version();
         run.least_ms = throttle.least_ms(run.bytes);
-        assert!(run.version == map.version() + self.steps.len() as u64, "each step is a version");
+        assert!(
+            run.version == map.version() + self.steps.len() as u64,
+            "each step increments the version once"
+        );
         Ok(run)
     }
 
-    /// No position is in two steps.
-    pub(super) fn check_once(&self) -> Result<(), PlanError> {
+    /// Checks that no two steps overlap.
+    pub(super) fn check_disjoint(&self) -> Result<(), PlanError> {
         let mut order: Vec<usize> = (0..self.steps.len()).collect();
         order.sort_by(|a, b| self.steps[*a].slice.low().cmp(self.steps[*b].slice.low()));
         for pair in order.windows(2) {
@@ -225,8 +229,9 @@ impl<B: Position> Plan<B> {
     }
 }
 
-/// Steps in an order in which no node gets much before it gave: each time one whose receivers have got the least so far, less what they gave.
-/// By node a queue in the order of slices; O(steps * nodes).
+/// Orders steps so that no node receives much data before it has shed some. Steps are queued by their first
+/// receiver, in slice order, and the next one comes from the receiver with the lowest net gain so far.
+/// O(steps * nodes).
 fn ordered<B: Position>(steps: Vec<Step<B>>) -> Vec<Step<B>> {
     let count = steps.len();
     let mut queues: BTreeMap<NodeId, Vec<Step<B>>> = BTreeMap::new();
@@ -234,7 +239,7 @@ fn ordered<B: Position>(steps: Vec<Step<B>>) -> Vec<Step<B>> {
         let receiver = step.receivers().next().unwrap_or(step.to[0]);
         queues.entry(receiver).or_default().push(step);
     }
-    // Sizes may be anything that a file says; 2^20 steps of 2^64 bytes fit.
+    // Sizes are untrusted, but `i128` holds 2^20 steps of 2^64 bytes each.
     let mut gained: BTreeMap<NodeId, i128> = BTreeMap::new();
     let mut ordered = Vec::with_capacity(count);
     while let Some(receiver) = queues
@@ -253,11 +258,11 @@ fn ordered<B: Position>(steps: Vec<Step<B>>) -> Vec<Step<B>> {
         }
         ordered.push(step);
     }
-    assert!(ordered.len() == count, "every step is in the order");
+    assert!(ordered.len() == count, "ordering keeps every step");
     ordered
 }
 
-/// Only for a planted bug: a slice goes to its new owner by way of a third node.
+/// An injected bug: routes the first step's slice through a third node.
 fn detour<B: Position>(steps: &mut Vec<Step<B>>, map: &Map<B>) {
     let Some(first) = steps.first().cloned() else { return };
     let involved = |node: &NodeId| first.from.contains(node) || first.to.contains(node);
@@ -289,8 +294,8 @@ impl<B: Position> Wire for Plan<B> {
             let slice = Slice::decode_from(&mut bytes)?;
             let from = codec::nodes(&mut bytes)?;
             let to = codec::nodes(&mut bytes)?;
-            if !are_replicas(&from) || !are_replicas(&to) {
-                return Err(DecodeError::new("a step with replicas, each once"));
+            if !is_valid_replica_set(&from) || !is_valid_replica_set(&to) {
+                return Err(DecodeError::new("a step with non-empty, duplicate-free replica sets"));
             }
             steps.push(Step { slice, from, to, bytes: codec::u64(&mut bytes)? });
         }

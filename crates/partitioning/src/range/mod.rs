@@ -1,12 +1,12 @@
-//! Range partitioning: keys in their order, cut into slices.
+//! Range partitioning: the sorted key space is divided into contiguous slices.
 //!
-//! What it gives: neighbours stay together, so a range query touches only the slices that it needs ([`Scan`]). What it costs: keys that come
-//! in order all go to one slice; therefore slices split, by size and by load ([`SplitPolicy`]), and move.
+//! Adjacent keys stay together, so a range query visits only the slices it overlaps ([`Scan`]). In return,
+//! sequential keys all go to one slice, so slices must be split by size or load ([`SplitPolicy`]) and moved.
 //!
-//! The order is that of bytes, or of the number behind a key's last `:` ([`KeyOrder`]).
+//! [`RangeMap`] routes keys, which sort by their bytes or by a trailing integer ([`KeyOrder`]).
 //!
-//! Source: range partitioning as in Bigtable (Chang et al. 2006, section 5.1: tablets) and Spanner (Corbett et al. 2012, section 2.1);
-//! splits by load after CockroachDB's and TiKV's: the median of sampled requests.
+//! Sources: Bigtable's tablets (Chang et al. 2006, section 5.1) and Spanner (Corbett et al. 2012, section
+//! 2.1). Load-based splitting follows CockroachDB and TiKV in using the median of sampled requests.
 
 mod order;
 mod scan;
@@ -22,7 +22,7 @@ pub use order::{KeyOrder, RangeKey};
 pub use scan::{Leg, Scan};
 pub use split::{LoadSample, SplitPolicy, SplitReason, split_by_size};
 
-/// Keys in their order, and who holds which slice of them.
+/// A partition map over key ranges, together with the order of its keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RangeMap {
     order: KeyOrder,
@@ -30,10 +30,13 @@ pub struct RangeMap {
 }
 
 impl RangeMap {
-    /// Slices cut at the given split points, each with the replicas at its place: one more than split points.
+    /// Creates a map at version 1 with a boundary at each split point. `replicas` lists the replica set of
+    /// each resulting slice, in order.
     ///
     /// # Errors
-    /// [`MapError::NotCovered`] if split points do not rise, or replicas are not one more; [`MapError::Replicas`].
+    /// [`MapError::NotCovered`] unless the split points strictly increase from above the smallest key and
+    /// there is one more replica set than split points; [`MapError::Replicas`] for an empty or duplicated
+    /// replica set.
     pub fn new(
         order: KeyOrder,
         split_points: &[RangeKey],
@@ -42,29 +45,29 @@ impl RangeMap {
         if replicas.len() != split_points.len() + 1 {
             return Err(MapError::NotCovered);
         }
-        let first = RangeKey::first_of_all();
+        let first = RangeKey::smallest();
         let lows = core::iter::once(first).chain(split_points.iter().cloned());
         Ok(RangeMap { order, map: Map::from_lows(1, lows.zip(replicas).collect())? })
     }
 
-    /// How keys are ordered.
+    /// Returns the key order.
     #[must_use]
     pub fn order(&self) -> KeyOrder {
         self.order
     }
 
-    /// The slices.
+    /// Returns the underlying partition map.
     #[must_use]
     pub fn map(&self) -> &Map<RangeKey> {
         &self.map
     }
 
-    /// The slices, to be split, merged, assigned.
+    /// Returns the underlying partition map, for splits, merges and reassignments.
     pub fn map_mut(&mut self) -> &mut Map<RangeKey> {
         &mut self.map
     }
 
-    /// The slice that has the key. Nothing is allocated. O(key + log slices).
+    /// Returns the partition that contains `key`, by binary search. Does not allocate.
     #[must_use]
     #[inline]
     pub fn find(&self, key: &[u8]) -> &Assigned<RangeKey> {
@@ -72,7 +75,7 @@ impl RangeMap {
         &self.map.parts()[self.map.index_by(|low| low.is_at_or_before(number, key))]
     }
 
-    /// What it takes, bytes. O(slices).
+    /// Returns the approximate heap usage in bytes. O(slices).
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let parts = self.map.parts();

@@ -1,4 +1,4 @@
-//! How keys are ordered.
+//! Key orders for range partitioning.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -10,24 +10,26 @@ use keypact_protocol::DecodeError;
 use crate::codec;
 use crate::slice::Position;
 
-/// What a keyspace's keys are ordered by.
+/// The sort order of keys in a range-partitioned keyspace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyOrder {
-    /// Their bytes.
+    /// Lexicographic order of the key's bytes.
     Bytes,
-    /// The decimal number behind their last `:`, as a 64-bit signed integer; equal numbers by all bytes. Keys without such a number come
-    /// first, by their bytes.
+    /// Numeric order of the signed 64-bit decimal integer after the key's last `:`, so `user:9` precedes
+    /// `user:10`. Ties are broken by the whole key's bytes. Keys without such an integer sort first, by
+    /// bytes.
     Integer,
 }
 
 impl KeyOrder {
-    /// The key's place.
+    /// Returns the position of `key` in this order. Copies the key.
     #[must_use]
     pub fn position(self, key: &[u8]) -> RangeKey {
         RangeKey { number: self.number(key), bytes: key.to_vec() }
     }
 
-    /// The number that orders the key; `None`: bytes do.
+    /// Returns the integer by which `key` sorts, or `None` if it has none or the order is
+    /// [`KeyOrder::Bytes`].
     #[must_use]
     #[inline]
     pub fn number(self, key: &[u8]) -> Option<i64> {
@@ -37,7 +39,8 @@ impl KeyOrder {
         }
     }
 
-    /// A split point as a person gives it: a key, or for [`KeyOrder::Integer`] a number, which then lies before all keys of that number.
+    /// Parses a user-supplied split point. `text` is a key or, under [`KeyOrder::Integer`], may be a bare
+    /// integer, which sorts before all keys with that integer.
     #[must_use]
     pub fn split_point(self, text: &[u8]) -> RangeKey {
         match self {
@@ -50,13 +53,13 @@ impl KeyOrder {
     }
 }
 
-/// The number behind the last `:`; `None` if there is none, or it has no place in 64 bits.
+/// Parses the integer after the last `:`. Returns `None` if there is none or it overflows.
 fn trailing_integer(key: &[u8]) -> Option<i64> {
     let colon = key.iter().rposition(|byte| *byte == b':')?;
     integer(&key[colon + 1..])
 }
 
-/// `-?[0-9]+` within 64 bits. No `+`, no blanks: one number is written in one way, but for leading zeros.
+/// Parses `-?[0-9]+` as an `i64`. Leading zeros are allowed; `+` and whitespace are not.
 fn integer(text: &[u8]) -> Option<i64> {
     let (digits, is_negative) = match text.split_first()? {
         (b'-', digits) => (digits, true),
@@ -68,39 +71,40 @@ fn integer(text: &[u8]) -> Option<i64> {
     let mut number: i64 = 0;
     for byte in digits {
         let digit = byte.checked_sub(b'0').filter(|digit| *digit <= 9)?;
-        // Downwards: the negative side reaches one further.
+        // Accumulate negatively, so that `i64::MIN` does not overflow.
         number = number.checked_mul(10)?.checked_sub(i64::from(digit))?;
     }
     if is_negative { Some(number) } else { number.checked_neg() }
 }
 
-/// A key's place in the order.
+/// The position of a key or split point in a [`KeyOrder`]. Compares by integer, then by bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RangeKey {
-    /// First by this; `None` is before every number.
+    /// The primary sort key. `None` precedes every integer.
     number: Option<i64>,
-    /// Then by this.
+    /// The secondary sort key.
     bytes: Vec<u8>,
 }
 
 impl RangeKey {
-    pub(super) fn first_of_all() -> RangeKey {
+    pub(super) fn smallest() -> RangeKey {
         RangeKey { number: None, bytes: Vec::new() }
     }
 
-    /// The number that orders it, if one does.
+    /// Returns the integer by which this position sorts, if it has one.
     #[must_use]
     pub fn number(&self) -> Option<i64> {
         self.number
     }
 
-    /// The key, or for a split point by number nothing.
+    /// Returns the key's bytes. They are empty for a split point given as a bare integer.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Compares with a key in parts, so that a lookup allocates nothing.
+    /// Returns whether `self` is at most the position `(number, bytes)`, which a lookup thus need not
+    /// allocate.
     #[inline]
     pub(super) fn is_at_or_before(&self, number: Option<i64>, bytes: &[u8]) -> bool {
         match self.number.cmp(&number) {
@@ -113,10 +117,10 @@ impl RangeKey {
 
 impl Position for RangeKey {
     fn first() -> RangeKey {
-        RangeKey::first_of_all()
+        RangeKey::smallest()
     }
 
-    /// The same bytes and a zero: no key lies between. There is no greatest key.
+    /// Appends a zero byte, which gives the immediate successor. Never `None`: there is no greatest key.
     fn next(&self) -> Option<RangeKey> {
         let mut bytes = self.bytes.clone();
         bytes.push(0);
@@ -128,7 +132,7 @@ impl Position for RangeKey {
         if let Some(number) = self.number {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        // Not the length of a list, whose limit is below that of a key.
+        // `codec::push_len` is unsuitable: a key may be longer than the list limit.
         let len = u32::try_from(self.bytes.len()).expect("a key is below 4 GiB");
         out.extend_from_slice(&len.to_le_bytes());
         out.extend_from_slice(&self.bytes);
@@ -138,11 +142,11 @@ impl Position for RangeKey {
         let number = match codec::byte(bytes)? {
             0 => None,
             1 => Some(codec::u64(bytes)?.cast_signed()),
-            _ => return Err(DecodeError::new("whether a key has a number")),
+            _ => return Err(DecodeError::new("a flag for the key's number")),
         };
         let len = codec::u32(bytes)? as usize;
         if len > bytes.len() {
-            return Err(DecodeError::new("a key of its length"));
+            return Err(DecodeError::new("a key of the declared length"));
         }
         Ok(RangeKey { number, bytes: bytes.split_to(len).to_vec() })
     }

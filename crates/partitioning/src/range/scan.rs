@@ -1,47 +1,53 @@
-//! A range query: leg by leg, each at the one node that has it, through changes of the map.
+//! Splitting a range query into per-partition requests while the map may change.
 
 use crate::map::Map;
 use crate::range::RangeKey;
 use crate::slice::Slice;
 use keypact_protocol::NodeId;
 
-/// What is left of a range query. The map may change between legs: what was answered stays answered, the rest is looked up anew.
+/// A cursor over a range query, which is executed as one request ([`Leg`]) per partition, in key order.
+///
+/// The map may change between legs: completed legs remain valid, and the remainder is routed by the newer
+/// map.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scan {
-    /// What is not answered yet; `None`: all is.
+    /// The range still to be queried, or `None` when the scan is complete.
     rest: Option<Slice<RangeKey>>,
     legs: u64,
 }
 
-/// One question of a range query.
+/// The part of a range query that lies within one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Leg {
-    /// What is asked.
+    /// The range to query.
     pub slice: Slice<RangeKey>,
-    /// Who is asked.
+    /// The node to send the request to.
     pub owner: NodeId,
-    /// The version of the map that says so.
+    /// The version of the map by which the leg was routed.
     pub version: u64,
 }
 
 impl Scan {
-    /// A query for all keys of this slice.
+    /// Starts a query for all keys in `slice`.
     #[must_use]
     pub fn new(slice: Slice<RangeKey>) -> Scan {
         Scan { rest: Some(slice), legs: 0 }
     }
 
-    /// The next question by this map; `None` if all was answered. Asked again, it may differ: the map may.
+    /// Returns the next leg according to `map`, or `None` if the scan is complete. Does not advance the
+    /// cursor; call [`Scan::answered`] for that.
     #[must_use]
     pub fn next(&self, map: &Map<RangeKey>) -> Option<Leg> {
         let rest = self.rest.as_ref()?;
         let part = map.find(rest.low());
-        let slice = part.slice.intersection(rest).expect("the part has the rest's first position");
+        let slice =
+            part.slice.intersection(rest).expect("the partition contains the remainder's first position");
         assert!(slice.low() == rest.low(), "a leg begins where the last one ended");
         Some(Leg { slice, owner: part.owner(), version: map.version() })
     }
 
-    /// The leg was answered, completely. One that does not begin where the rest does (an answer that came twice) changes nothing.
+    /// Advances the cursor past `leg`, which must have been answered in full. A leg that does not start at
+    /// the cursor, such as a duplicate, is ignored.
     pub fn answered(&mut self, leg: &Leg) {
         let Some(rest) = self.rest.take() else { return };
         if leg.slice.low() != rest.low() {
@@ -51,17 +57,17 @@ impl Scan {
         self.legs += 1;
         self.rest = leg.slice.high().and_then(|high| Slice::new(high.clone(), rest.high().cloned()));
         if let Some(left) = &self.rest {
-            assert!(left.low() > rest.low(), "each leg shortens the rest");
+            assert!(left.low() > rest.low(), "each leg advances the cursor");
         }
     }
 
-    /// Whether all was answered.
+    /// Returns whether the whole range has been answered.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.rest.is_none()
     }
 
-    /// How many questions were answered.
+    /// Returns the number of legs answered so far.
     #[must_use]
     pub fn legs(&self) -> u64 {
         self.legs

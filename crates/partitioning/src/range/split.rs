@@ -1,18 +1,18 @@
-//! When and where a slice splits.
+//! Deciding when and where to split a range.
 
 use alloc::vec::Vec;
 
 use crate::range::RangeKey;
 use crate::slice::Slice;
 
-/// When a slice splits.
+/// The size and load thresholds above which a slice should split.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SplitPolicy {
-    /// Above so many bytes it splits by size.
+    /// The largest size that needs no split, in bytes. Default: 64 MiB.
     pub bytes_max: u64,
-    /// Above so many requests a second it splits by load.
+    /// The highest request rate that needs no split, per second. Default: 5,000.
     pub requests_per_s_max: u64,
-    /// How many requests a [`LoadSample`] keeps, at most.
+    /// The limit to pass to [`LoadSample::new`]. Default: 256.
     pub samples_max: usize,
 }
 
@@ -25,14 +25,15 @@ impl Default for SplitPolicy {
 /// Why a slice should split.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SplitReason {
-    /// It is too large.
+    /// Its size exceeds [`SplitPolicy::bytes_max`].
     Size,
-    /// It is asked too often.
+    /// Its request rate exceeds [`SplitPolicy::requests_per_s_max`].
     Load,
 }
 
 impl SplitPolicy {
-    /// Why a slice of this size and load should split; `None`: it should not. Size counts first: it is what can't be taken back.
+    /// Returns why a slice of this size and request rate should split, or `None` if it is within both
+    /// thresholds. Size takes precedence, because load may be transient.
     #[must_use]
     pub fn reason(&self, bytes: u64, requests_per_s: u64) -> Option<SplitReason> {
         match () {
@@ -43,9 +44,13 @@ impl SplitPolicy {
     }
 }
 
-/// Where a slice splits so that both halves have about the same bytes. `keys` are its keys in order, with their bytes.
+/// Returns the key that divides `slice` most evenly by size; it becomes the first key of the upper half.
+/// `keys` yields the slice's keys in order, each with its size in bytes.
 ///
-/// `None` if it has fewer than two keys: nothing can be split. O(keys).
+/// Returns `None` if no key has any bytes before it, as with fewer than two keys. O(keys).
+///
+/// # Panics
+/// If a key is outside `slice`.
 #[must_use]
 pub fn split_by_size<'a>(
     slice: &Slice<RangeKey>,
@@ -57,38 +62,39 @@ pub fn split_by_size<'a>(
     for (key, bytes) in keys {
         assert!(slice.contains(key), "a key outside the slice can't split it");
         let uneven = total.abs_diff(2 * before);
-        // The first key splits nothing off.
+        // The lower half must not be empty.
         if before > 0 && best.is_none_or(|(least, _)| uneven < least) {
             best = Some((uneven, key));
         }
         before += u128::from(bytes);
     }
-    assert!(before == total, "both walks see the same keys");
+    assert!(before == total, "both passes see the same keys");
     best.map(|(_, key)| key.clone())
 }
 
-/// The keys of the last requests to a slice, thinned evenly: enough to find where half of the load lies.
+/// A bounded, evenly spaced sample of the keys requested from a slice, used to find the median of its load.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LoadSample {
     kept: Vec<RangeKey>,
     limit: usize,
-    /// Every so many-th request is kept.
+    /// One request in every `stride` is sampled.
     stride: u64,
     requests: u64,
 }
 
 impl LoadSample {
-    /// Keeps at most `limit` keys.
+    /// Creates an empty sample of at most `limit` keys.
     ///
     /// # Panics
-    /// If `limit` is below 4: no median could be told.
+    /// If `limit` is below 4, too few to estimate a median.
     #[must_use]
     pub fn new(limit: usize) -> LoadSample {
         assert!(limit >= 4, "a median needs samples");
         LoadSample { kept: Vec::new(), limit, stride: 1, requests: 0 }
     }
 
-    /// A request for this key. When the sample is full every second one is dropped, and from then on half as many are kept.
+    /// Counts a request, calling `key` only if it is sampled. When the sample is full, every second key is
+    /// dropped and the sampling rate is halved.
     pub fn request(&mut self, key: impl FnOnce() -> RangeKey) {
         if self.requests.is_multiple_of(self.stride) {
             if self.kept.len() == self.limit {
@@ -107,19 +113,22 @@ impl LoadSample {
         assert!(self.kept.len() <= self.limit, "the sample is bounded");
     }
 
-    /// How many requests there were since the last [`LoadSample::restart`].
+    /// Returns the number of requests, sampled or not, since creation or the last [`LoadSample::restart`].
     #[must_use]
     pub fn requests(&self) -> u64 {
         self.requests
     }
 
-    /// A new period begins.
+    /// Clears the sample and the request count, to start a new measurement period.
     pub fn restart(&mut self) {
         *self = LoadSample::new(self.limit);
     }
 
-    /// Where half of the load lies, by the median of the sample; `None` if one key has so much of it that a split would leave three
-    /// quarters or more on one side: that moves a hot key, and does not cool it.
+    /// Returns the key that divides the sampled requests within `slice` most evenly; it becomes the first key
+    /// of the upper half.
+    ///
+    /// Returns `None` with fewer than four samples, or if one half would keep at least three quarters of the
+    /// load. Such a split would only relocate a hot key.
     #[must_use]
     pub fn split_point(&self, slice: &Slice<RangeKey>) -> Option<RangeKey> {
         let mut keys: Vec<&RangeKey> = self.kept.iter().filter(|key| slice.contains(key)).collect();
@@ -128,7 +137,7 @@ impl LoadSample {
         }
         keys.sort_unstable();
         let middle = keys[keys.len() / 2];
-        // All requests for one key go to one side: split in front of the median's first, or behind its last.
+        // All requests for a key go to one half, so split either just before or just after the median key.
         let before = keys.partition_point(|key| *key < middle);
         let through = keys.partition_point(|key| *key <= middle);
         let (at, left) = if keys.len().abs_diff(2 * before) <= keys.len().abs_diff(2 * through) {
@@ -137,11 +146,14 @@ impl LoadSample {
             (keys.get(through).copied(), through)
         };
         let most = left.max(keys.len() - left);
-        assert!(most <= keys.len() && 2 * most >= keys.len(), "two sides");
+        assert!(
+            most <= keys.len() && 2 * most >= keys.len(),
+            "the larger half has at least half of the samples"
+        );
         if 4 * most >= 3 * keys.len() {
             return None;
         }
-        assert!(at.is_none_or(|at| at > slice.low()), "with nothing on one side all would be on the other");
+        assert!(at.is_none_or(|at| at > slice.low()), "the lower half is not empty");
         at.cloned()
     }
 }

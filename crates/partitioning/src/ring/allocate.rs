@@ -1,10 +1,10 @@
-//! Tokens that are placed so that shares come out even.
+//! Token allocation that keeps shares even.
 //!
-//! A node that joins N others is to get 1 / (N + 1) of the circle (by weight). It takes that in as many pieces as it has tokens: each time from
-//! the node that has the most for its weight, out of that node's longest arc. What it takes is exact, so what moves is exactly its share; and
-//! as each piece is small, the donors stay near each other.
+//! A node that joins N others of equal weight should own 1 / (N + 1) of the circle. It takes that share in
+//! one piece per token, each from the longest arc of the member with the highest load per weight. So only its
+//! share moves, and because the pieces are small, the donors stay balanced.
 //!
-//! A node that leaves gives its arcs to the tokens behind them, mostly those that it once took them from.
+//! A leaving node's arcs fall to the following tokens, which mostly belong to its original donors.
 
 use alloc::collections::BinaryHeap;
 use alloc::vec::Vec;
@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use crate::member::Member;
 use crate::ring::{Ring, arc_len};
 
-/// How much of the circle each member owns, in the order of members. O(tokens).
+/// Returns the number of points that each member owns, in member order. O(tokens).
 pub(super) fn owned(ring: &Ring) -> Vec<u128> {
     let mut owned = alloc::vec![0; ring.members.len()];
     let Some((last, _)) = ring.tokens.last_key_value() else { return owned };
@@ -25,20 +25,20 @@ pub(super) fn owned(ring: &Ring) -> Vec<u128> {
     owned
 }
 
-/// What stands in the way of a search for the longest arc: length, the token before, the token.
+/// An arc as (length, previous token, token), so that a max-heap yields the longest first.
 type Arc = (u128, u64, u64);
 
-/// The state of a run of joins; made once for all of them.
+/// Ownership statistics, built once and updated across a sequence of joins.
 struct Shares {
     owned: Vec<u128>,
-    /// By member: its arcs, the longest first.
+    /// For each member, a max-heap of its arcs.
     arcs: Vec<BinaryHeap<Arc>>,
-    /// By load: the member that has the most for its weight first. Entries of an earlier load are passed over.
+    /// A max-heap of (load, member index). Entries with an outdated load are skipped.
     heaviest: BinaryHeap<(u128, u32)>,
     weight: u64,
 }
 
-/// Owned per weight, in units that no 32-bit weight rounds away.
+/// Returns the points owned per unit of weight, scaled by 2^32 so that the division keeps its precision.
 fn load(owned: u128, weight: u32) -> u128 {
     (owned << 32) / u128::from(weight)
 }
@@ -64,7 +64,7 @@ impl Shares {
         shares
     }
 
-    /// The member with the most for its weight, other than one that joins just now (which is not among them yet).
+    /// Pops the member with the highest load. The joining member is not yet in the heap.
     fn donor(&mut self, ring: &Ring) -> u32 {
         loop {
             let (seen, index) = self.heaviest.pop().expect("a ring that is not empty has a heaviest member");
@@ -76,7 +76,7 @@ impl Shares {
     }
 }
 
-/// Adds members one after the other. Whether they may join has been asked.
+/// Adds `members` in order. The caller has validated them.
 pub(super) fn join_all(ring: &mut Ring, members: &[Member]) {
     let mut shares = Shares::of(ring);
     for member in members {
@@ -92,10 +92,10 @@ pub(super) fn join_all(ring: &mut Ring, members: &[Member]) {
         }
         shares.heaviest.push((load(shares.owned[index as usize], member.weight), index));
     }
-    debug_assert!(shares.owned == owned(ring), "shares were kept up");
+    debug_assert!(shares.owned == owned(ring), "the incremental shares match the ring");
 }
 
-/// The first member's tokens stand at equal distances.
+/// Spaces the first member's tokens evenly around the circle.
 fn first(ring: &mut Ring, shares: &mut Shares, member: Member) {
     let count = ring.tokens_of(&member) as u128;
     let offset = ring.config.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -105,7 +105,7 @@ fn first(ring: &mut Ring, shares: &mut Shares, member: Member) {
     }
     *shares = Shares::of(ring);
     shares.heaviest.clear();
-    assert!(shares.owned[0] == 1 << 64, "the first has all");
+    assert!(shares.owned[0] == 1 << 64, "the first member owns the whole circle");
 }
 
 fn join(ring: &mut Ring, shares: &mut Shares, member: Member, index: u32) {
@@ -116,8 +116,8 @@ fn join(ring: &mut Ring, shares: &mut Shares, member: Member, index: u32) {
         let piece = (left / (tokens - number)).max(1);
         let donor = shares.donor(ring);
         let at = donor as usize;
-        let (len, previous, token) = shares.arcs[at].pop().expect("who owns the most has an arc");
-        // The donor keeps its token and some of the arc: what is missing comes from the next donors.
+        let (len, previous, token) = shares.arcs[at].pop().expect("the most loaded member has an arc");
+        // The donor keeps its token and part of the arc. Later donors make up any shortfall.
         let taken = if piece < len { piece } else { (len / 2).max(1) };
         let new = previous.wrapping_add(taken as u64);
         assert!(new != token && taken < len, "an arc of one point can't be shared");

@@ -1,4 +1,4 @@
-//! A ring made ready for lookups.
+//! A read-only index of a ring for fast lookups.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -7,22 +7,24 @@ use keypact_protocol::NodeId;
 
 use crate::ring::{Point, Ring};
 
-/// A ring as two arrays: tokens in order, and for each of as many equal stretches of the circle the first token at or behind its
-/// beginning. A stretch has one token on average, so a lookup reads one entry of each array and seldom more: O(1) expected.
+/// An immutable snapshot of a [`Ring`] with O(1) expected lookups, at about 16 bytes per token. Rebuild it
+/// after the ring changes.
 ///
-/// About 16 bytes a token.
+/// The circle is divided into equal buckets, about one per token. A lookup jumps to the first token at or
+/// after the start of its bucket and scans forward, usually reading a single entry.
 #[derive(Clone, Debug)]
 pub struct RingTable {
-    /// In order, then the first again, as the one behind all: no lookup asks whether it must wrap.
+    /// The tokens in order, then a sentinel at `u64::MAX` for the first token's node, which handles
+    /// wrap-around.
     entries: Box<[Entry]>,
-    /// One more than there are stretches.
+    /// For each bucket, the index of the first entry at or after its start; one extra element ends the list.
     starts: Box<[u32]>,
-    /// A point's stretch is its high bits.
+    /// A point's bucket is `point >> shift`.
     shift: u32,
     nodes: Box<[NodeId]>,
 }
 
-/// A token and whose it is. Together, for one miss of the cache instead of two.
+/// A token and its member index, packed into 12 bytes so that a lookup has one cache miss instead of two.
 #[derive(Clone, Copy, Debug)]
 #[repr(C)]
 struct Entry {
@@ -43,7 +45,7 @@ impl Entry {
 }
 
 impl RingTable {
-    /// The table of this ring; `None` if it is empty. O(tokens).
+    /// Builds the table for `ring`, or returns `None` if the ring is empty. O(tokens).
     #[must_use]
     pub fn new(ring: &Ring) -> Option<RingTable> {
         let (_, first_node) = ring.tokens.first_key_value()?;
@@ -62,32 +64,32 @@ impl RingTable {
             starts.push(entries.len() as u32);
         }
         entries.push(Entry::new(u64::MAX, *first_node));
-        assert!(starts.len() == (1 << bits) + 1, "each stretch has its start");
+        assert!(starts.len() == (1 << bits) + 1, "each bucket has a start index");
         assert!(entries.len() == ring.tokens.len() + 1, "each token has its entry");
         let nodes = ring.members.iter().map(|member| member.node).collect();
         Some(RingTable { entries: entries.into(), starts: starts.into(), shift, nodes })
     }
 
-    /// Which node owns the point.
+    /// Returns the node that owns `point`, as [`Ring::owner`] does.
     #[must_use]
     #[inline]
     pub fn owner(&self, point: Point) -> NodeId {
         self.nodes[self.index(point) as usize]
     }
 
-    /// The same, as an index into [`Ring::members`].
+    /// Returns the index in [`Ring::members`] of the node that owns `point`.
     #[must_use]
     #[inline]
     pub fn index(&self, point: Point) -> u32 {
         let mut at = self.starts[(point.0 >> self.shift) as usize] as usize;
-        // The last entry is at or behind every point.
+        // The sentinel ends the scan for every point.
         while self.entries[at].token() < point.0 {
             at += 1;
         }
         self.entries[at].node
     }
 
-    /// What it takes, bytes.
+    /// Returns the table's heap usage in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         size_of_val(&*self.entries) + size_of_val(&*self.starts) + size_of_val(&*self.nodes)

@@ -1,16 +1,20 @@
-//! Consistent hashing: nodes own points of a circle, and a key belongs to the first one at or behind its own point.
+//! Consistent hashing. Each node owns several *tokens* (virtual nodes) on a circle of 2^64 points, and a key
+//! belongs to the first token at or after its hash, wrapping around at the end.
 //!
-//! What it gives: a node that joins or leaves moves about 1/N of the keys, and only its own. What it costs: a lookup searches, and chance
-//! makes shares uneven: with 128 random tokens each, the largest of 1,000 shares is about 1.3 times the mean. Therefore tokens can be
-//! *allocated* ([`Tokens::Allocated`]): a node that joins takes exactly its share, from those who have the most.
+//! When one of N nodes joins or leaves, about 1/N of the keys move, all to or from that node. Random tokens
+//! give uneven shares: with 1,000 nodes of 128 tokens each, the largest share is about 1.3 times the mean.
+//! With [`Tokens::Allocated`], a joining node instead takes its exact share from the most loaded nodes.
+//!
+//! [`Ring`] tracks membership, and [`RingTable`] speeds up lookups.
 //!
 //! ```text
 //!         0 ──▶ ... prev ─────────────┬─ token t of node n ─▶ ... ─▶ 2^64
 //!                        (prev, t]: n │
 //! ```
 //!
-//! Source: Karger et al. 1997; virtual nodes and preference lists: Dynamo (DeCandia et al. 2007, sections 4.2, 4.3 and 6.2). Where we
-//! differ: tokens are allocated so that shares come out even without fixed equal arcs (Dynamo's strategy 3) or a rebalancing afterwards.
+//! Sources: Karger et al. 1997; for virtual nodes and preference lists, Dynamo (DeCandia et al. 2007, sections
+//! 4.2, 4.3 and 6.2). Unlike Dynamo, token allocation evens out the shares without fixed equal partitions (its
+//! strategy 3) or later rebalancing.
 
 mod allocate;
 mod lookup;
@@ -33,12 +37,12 @@ use crate::slice::{Position, Slice};
 pub use lookup::RingTable;
 pub use preference::Preference;
 
-/// A place on the circle of 2^64.
+/// A position on the hash ring, which has 2^64 points.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Point(pub u64);
 
 impl Point {
-    /// A key's point. O(key).
+    /// Hashes `key` onto the ring with XXH3. The whole key is hashed; hash tags have no effect.
     #[must_use]
     #[inline]
     pub fn of(key: &[u8]) -> Point {
@@ -70,25 +74,27 @@ impl Position for Point {
     }
 }
 
-/// How a node gets its tokens.
+/// The strategy for placing a node's tokens.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tokens {
-    /// Where a hash of seed, node and number falls. Independent of who else is there.
+    /// Each token is a hash of the seed, the node and the token's index. Barring collisions, the ring does
+    /// not depend on the order of joins, but shares are uneven.
     Random,
-    /// Where they take the node's share from those who have the most. Depends on who was there before, in which order.
+    /// Tokens are placed to take the node's share from the most loaded members. Shares are nearly even, but
+    /// the ring depends on the order of joins and leaves.
     Allocated,
 }
 
-/// Settings of a ring.
+/// The configuration of a [`Ring`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RingConfig {
-    /// Tokens of a node of weight 1.
+    /// The number of tokens per unit of a member's weight; 0 is treated as 1. Default: 128.
     pub tokens_per_weight: u32,
-    /// How tokens are placed.
+    /// The token placement strategy. Default: [`Tokens::Allocated`].
     pub tokens: Tokens,
-    /// Decides where tokens fall.
+    /// The seed for token positions. Nodes that compute the same ring must use the same seed.
     pub seed: u64,
-    /// At most so many tokens altogether.
+    /// The maximum number of tokens in the ring. Default: 2^20.
     pub tokens_max: usize,
 }
 
@@ -98,16 +104,16 @@ impl Default for RingConfig {
     }
 }
 
-/// Why a ring was not changed. In every case nothing has changed.
+/// Why a membership change was rejected. The ring is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RingError {
-    /// The node is there already.
+    /// The node is already a member, or is listed twice.
     Present(NodeId),
-    /// The node is not there.
+    /// The node is not a member.
     Absent(NodeId),
-    /// A node without weight gets no tokens.
+    /// The node has weight 0, so it would get no tokens.
     NoWeight(NodeId),
-    /// Too many tokens.
+    /// The ring would exceed [`RingConfig::tokens_max`].
     Full,
 }
 
@@ -117,30 +123,30 @@ impl fmt::Display for RingError {
             RingError::Present(node) => write!(f, "{node} is in the ring already; nothing changed"),
             RingError::Absent(node) => write!(f, "{node} is not in the ring; nothing changed"),
             RingError::NoWeight(node) => write!(f, "{node} has weight 0; nothing changed"),
-            RingError::Full => f.write_str("the ring has as many tokens as it may; nothing changed"),
+            RingError::Full => f.write_str("the ring would exceed its token limit; nothing changed"),
         }
     }
 }
 
 impl core::error::Error for RingError {}
 
-/// Nodes and their tokens.
+/// A consistent-hash ring: its members and their tokens.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ring {
     config: RingConfig,
     members: Vec<Member>,
-    /// By place; the node's index in `members`.
+    /// Maps each token to its node's index in `members`.
     tokens: BTreeMap<u64, u32>,
 }
 
 impl Ring {
-    /// A ring without nodes.
+    /// Creates an empty ring.
     #[must_use]
     pub fn new(config: RingConfig) -> Ring {
         Ring { config, members: Vec::new(), tokens: BTreeMap::new() }
     }
 
-    /// A ring of these nodes, joined in this order.
+    /// Creates a ring by joining `members` in the order given.
     ///
     /// # Errors
     /// As [`Ring::join`].
@@ -157,38 +163,38 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Its settings.
+    /// Returns the ring's configuration.
     #[must_use]
     pub fn config(&self) -> &RingConfig {
         &self.config
     }
 
-    /// Its nodes, in the order in which they joined.
+    /// Returns the members in the order in which they joined.
     #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// All tokens with their nodes, in the order of the circle.
+    /// Returns every token with its node, in ascending order of position.
     pub fn tokens(&self) -> impl Iterator<Item = (Point, NodeId)> {
         self.tokens.iter().map(|(token, index)| (Point(*token), self.members[*index as usize].node))
     }
 
-    /// How many tokens there are.
+    /// Returns the number of tokens, not of members.
     #[must_use]
     pub fn len(&self) -> usize {
         self.tokens.len()
     }
 
-    /// Whether nobody is there.
+    /// Returns whether the ring has no members.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.tokens.is_empty()
     }
 
-    /// Adds a node. Keys move to it, and between no others.
+    /// Adds `member`. Keys move only to the new member, never between existing ones.
     ///
-    /// Random: O(its tokens * log tokens). Allocated: O(tokens).
+    /// Costs O(its tokens * log tokens) with random tokens, and O(tokens) with allocated ones.
     ///
     /// # Errors
     /// [`RingError::Present`], [`RingError::NoWeight`], [`RingError::Full`].
@@ -203,12 +209,10 @@ impl Ring {
         Ok(())
     }
 
-    /// Takes a node out. Its keys move, and no others.
-    ///
-    /// O(tokens).
+    /// Removes `node` and its tokens. Only that node's keys move. O(tokens).
     ///
     /// # Errors
-    /// [`RingError::Absent`].
+    /// [`RingError::Absent`] if it is not a member.
     pub fn leave(&mut self, node: NodeId) -> Result<(), RingError> {
         let gone = self.index(node).ok_or(RingError::Absent(node))?;
         self.members.remove(gone as usize);
@@ -218,7 +222,7 @@ impl Ring {
         }
         assert!(
             self.tokens.values().all(|index| (*index as usize) < self.members.len()),
-            "no token is left over"
+            "every token belongs to a member"
         );
         Ok(())
     }
@@ -267,7 +271,7 @@ impl Ring {
         }
     }
 
-    /// Only for a planted bug: where tokens fall depends on how many nodes there are.
+    /// An injected bug: recomputes all tokens with a seed that depends on the number of members.
     fn redraw(&mut self) {
         self.tokens.clear();
         let seed = self.config.seed.wrapping_add(self.members.len() as u64);
@@ -276,30 +280,31 @@ impl Ring {
         }
     }
 
-    /// Puts a token at the place or, if one is there, at the next that is free.
+    /// Inserts a token for member `index` at `token`, or at the next free point after a collision.
     fn place(&mut self, mut token: u64, index: u32) {
         let before = self.tokens.len();
         while self.tokens.contains_key(&token) {
             token = token.wrapping_add(1);
         }
         self.tokens.insert(token, index);
-        assert!(self.tokens.len() == before + 1, "no token takes another's place");
+        assert!(self.tokens.len() == before + 1, "no token is overwritten");
     }
 
-    /// Which node owns the point; `None` in an empty ring. O(log tokens); [`RingTable`] is faster.
+    /// Returns the node with the first token at or after `point`, wrapping around, or `None` if the ring is
+    /// empty. O(log tokens); [`RingTable`] is faster.
     #[must_use]
     pub fn owner(&self, point: Point) -> Option<NodeId> {
-        let at_or_behind = self.tokens.range(point.0..).next();
-        let found = match at_or_behind {
+        let at_or_after = self.tokens.range(point.0..).next();
+        let found = match at_or_after {
             Some(found) => Some(found),
-            // Behind the last token the circle begins anew.
+            // Past the last token, wrap around to the first.
             None if planted(Plant::RingDoesNotWrap) => self.tokens.last_key_value(),
             None => self.tokens.first_key_value(),
         };
         found.map(|(_, index)| self.members[*index as usize].node)
     }
 
-    /// Each node's share of the circle, as a fraction, in the order of [`Ring::members`].
+    /// Returns the fraction of the circle that each member owns, in the order of [`Ring::members`].
     #[must_use]
     pub fn shares(&self) -> Vec<f64> {
         let shares = allocate::owned(self);
@@ -307,10 +312,11 @@ impl Ring {
         shares.iter().map(|share| *share as f64 / circle).collect()
     }
 
-    /// The ring as a map: each arc with the preference list of `replicas` nodes of its keys.
+    /// Converts the ring to a partition map at `version`. Each arc is assigned its preference list of up to
+    /// `replicas` nodes ([`Ring::preference`]), and adjacent arcs with equal lists are merged.
     ///
     /// # Errors
-    /// [`MapError::NotCovered`] for an empty ring, [`MapError::Replicas`] for no replicas.
+    /// [`MapError::NotCovered`] if the ring is empty; [`MapError::Replicas`] if `replicas` is 0.
     pub fn map(&self, version: u64, replicas: usize) -> Result<Map<Point>, MapError> {
         let Some((last, _)) = self.tokens.last_key_value() else { return Err(MapError::NotCovered) };
         if replicas == 0 {
@@ -320,21 +326,21 @@ impl Ring {
         let mut lows = Vec::with_capacity(self.tokens.len() + 1);
         let mut low = Some(Point(0));
         for token in self.tokens.keys() {
-            // Two tokens side by side leave nothing between them; the first arc begins at 0 whatever its token.
+            // A token's arc starts just after the previous token, and the first arc at 0.
             if let Some(low) = low {
                 lows.push((low, list(*token)));
             }
             low = Point(*token).next();
         }
         if let Some(low) = low {
-            assert!(low.0 > *last, "behind the last token");
+            assert!(low.0 > *last, "the wrapping arc starts after the last token");
             lows.push((low, list(low.0)));
         }
         Ok(Map::from_lows(version, lows)?.coalesced())
     }
 
-    /// The arcs that have other first owners in `after`: what a change of the ring moves. As a fraction of the circle, and how much of
-    /// that goes to or comes from nodes other than `changed`.
+    /// Measures how much of the circle has a different owner in `after` than in this ring. `changed` is the
+    /// node that joined or left. Replicas other than the owner are ignored.
     #[must_use]
     pub fn moved(&self, after: &Ring, changed: NodeId) -> Moved {
         let mut moved = Moved { share: 0.0, elsewhere: 0.0 };
@@ -363,16 +369,17 @@ impl Ring {
     }
 }
 
-/// What a change of a ring moves, as fractions of the circle.
+/// The ownership change between two rings, from [`Ring::moved`].
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Moved {
-    /// All that gets another first owner.
+    /// The fraction of the circle whose owner changed.
     pub share: f64,
-    /// Of it, what neither came from nor went to the node that changed. Should be 0.
+    /// The fraction of the circle that moved between nodes other than the one that joined or left. Consistent
+    /// hashing keeps this at 0.
     pub elsewhere: f64,
 }
 
-/// An arc and its length on the circle; one that begins where it ends goes all round.
+/// Returns the length of the arc `(previous, token]`. Equal ends mean the whole circle.
 pub(crate) fn arc_len(previous: u64, token: u64) -> u128 {
     match token.wrapping_sub(previous) {
         0 => 1 << 64,
@@ -380,7 +387,7 @@ pub(crate) fn arc_len(previous: u64, token: u64) -> u128 {
     }
 }
 
-/// The whole circle as one slice.
+/// Returns the whole circle as one slice.
 #[must_use]
 pub fn circle() -> Slice<Point> {
     Slice::whole()

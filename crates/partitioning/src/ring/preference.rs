@@ -1,4 +1,4 @@
-//! Preference lists: who else holds a key.
+//! Preference lists: the replica set of a point on the ring.
 
 use alloc::vec::Vec;
 
@@ -7,46 +7,48 @@ use keypact_protocol::{NodeId, Plant, planted};
 use crate::member::Domain;
 use crate::ring::{Point, Ring};
 
-/// The nodes that hold a key, the owner first.
+/// A preference list: the nodes that store a key, from [`Ring::preference`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Preference {
-    /// At most as many as were asked for; fewer if there are fewer hosts.
+    /// The replicas, owner first. Fewer than requested if the ring has too few hosts.
     pub nodes: Vec<NodeId>,
-    /// In how many zones they stand.
+    /// The number of distinct zones among `nodes`.
     pub zones: usize,
 }
 
 impl Ring {
-    /// The first `replicas` nodes behind the point that stand on distinct hosts, and in distinct zones as far as there are any: a zone gets a
-    /// second replica only when every zone has one. Never two on one host.
+    /// Returns the preference list of `point`: up to `replicas` nodes on distinct hosts, found by walking the
+    /// ring from that point. A zone gets a second replica only after every zone has one.
     ///
-    /// O(tokens passed): about `replicas` times the number of zones of a well-mixed ring; at worst all tokens.
+    /// Visits about `replicas` times the number of zones tokens in a well-mixed ring, and all tokens at
+    /// worst.
     #[must_use]
     pub fn preference(&self, point: Point, replicas: usize) -> Preference {
         let mut chosen: Vec<(NodeId, Domain)> = Vec::with_capacity(replicas);
         let mut zones: Vec<u32> = self.members.iter().map(|member| member.domain.zone).collect();
         zones.sort_unstable();
         zones.dedup();
-        // Each time round every zone may get one more.
+        // Each round allows one more replica per zone.
         for round in 1..=replicas {
             if chosen.len() >= replicas {
                 break;
             }
             let before = chosen.len();
             self.collect(point, replicas, round, zones.len(), &mut chosen);
-            // Every zone had room for one more: who did not fit now stands on a host that is taken.
+            // Every zone could take another replica, so all remaining nodes are on hosts already used.
             if chosen.len() == before {
                 break;
             }
         }
-        assert!(chosen.len() <= replicas, "no more than were asked for");
+        assert!(chosen.len() <= replicas, "the replication factor is not exceeded");
         let mut used: Vec<u32> = chosen.iter().map(|(_, domain)| domain.zone).collect();
         used.sort_unstable();
         used.dedup();
         Preference { nodes: chosen.into_iter().map(|(node, _)| node).collect(), zones: used.len() }
     }
 
-    /// Once round the circle from the point: takes nodes whose zone has fewer than `round` replicas. Ends early when it can't take more.
+    /// Walks the ring once from `point`, adding nodes on unused hosts whose zone has fewer than `round`
+    /// replicas. Stops early when no more can be added.
     fn collect(
         &self,
         point: Point,

@@ -6,15 +6,15 @@ use keypact_partitioning::ring::{Point, Ring, RingConfig, RingTable, Tokens};
 use super::general::Stage;
 use super::{names, node, number};
 
-/// A ring, and the map that was made of it.
-pub(crate) struct RingStory {
+/// A ring, and the map derived from it.
+pub(crate) struct RingScript {
     ring: Ring,
     stage: Option<Stage<Point>>,
 }
 
-impl RingStory {
-    /// `ring random|allocated TOKENS`: of the members told so far.
-    pub(crate) fn begin(words: &[&str], members: &[Member]) -> Result<RingStory, String> {
+impl RingScript {
+    /// `ring random|allocated TOKENS`: builds a ring of the members declared so far.
+    pub(crate) fn begin(words: &[&str], members: &[Member]) -> Result<RingScript, String> {
         let [how, tokens] = words else { return Err("ring random|allocated TOKENS".into()) };
         let tokens_per_weight = number(tokens)? as u32;
         let tokens = match *how {
@@ -23,10 +23,10 @@ impl RingStory {
             other => return Err(format!("no tokens {other}")),
         };
         let config = RingConfig { tokens_per_weight, tokens, seed: 7, tokens_max: 10_000 };
-        Ok(RingStory { ring: Ring::of(config, members).map_err(|error| error.to_string())?, stage: None })
+        Ok(RingScript { ring: Ring::of(config, members).map_err(|error| error.to_string())?, stage: None })
     }
 
-    pub(crate) fn tell(
+    pub(crate) fn execute(
         &mut self,
         words: &[&str],
         members: &[Member],
@@ -40,10 +40,13 @@ impl RingStory {
                 out.extend(named.map(|(member, share)| format!("  {}  {:.1} %", member.node, share * 100.0)));
             }
             ["find", keys @ ..] => {
-                let table = RingTable::new(&self.ring).ok_or("nobody is there")?;
+                let table = RingTable::new(&self.ring).ok_or("the ring is empty")?;
                 for key in keys {
                     let point = Point::of(key.as_bytes());
-                    assert!(self.ring.owner(point) == Some(table.owner(point)), "both find the same");
+                    assert!(
+                        self.ring.owner(point) == Some(table.owner(point)),
+                        "the ring and its table agree"
+                    );
                     out.push(format!("{key}  {point:?}  {}", table.owner(point)));
                 }
             }
@@ -84,8 +87,10 @@ impl RingStory {
                 stage.plan(&wanted, |_| 100, out);
             }
             _ => {
-                let stage = self.stage.as_mut().ok_or_else(|| format!("what is `{}`?", words[0]))?;
-                return stage.tell(words, out).unwrap_or_else(|| Err(format!("what is `{}`?", words[0])));
+                let stage = self.stage.as_mut().ok_or_else(|| format!("unknown command `{}`", words[0]))?;
+                return stage
+                    .execute(words, out)
+                    .unwrap_or_else(|| Err(format!("unknown command `{}`", words[0])));
             }
         }
         Ok(())

@@ -9,7 +9,7 @@ use keypact_partitioning::{Map, Member, Slice};
 use super::general::Stage;
 use super::{names, nodes, number};
 
-/// Slots of a slice.
+/// Returns the number of slots in `slice`.
 fn count(slice: &Slice<Slot>) -> u64 {
     u64::from(slice.high().map_or(SLOTS, |high| high.number()) - slice.low().number())
 }
@@ -25,7 +25,7 @@ pub(crate) fn begin(words: &[&str]) -> Result<Stage<Slot>, String> {
     }
 }
 
-pub(crate) fn tell(
+pub(crate) fn execute(
     stage: Option<&mut Stage<Slot>>,
     words: &[&str],
     members: &[Member],
@@ -62,7 +62,7 @@ pub(crate) fn tell(
             Ok(())
         }
         ["rebalance", replicas] => rebalance(stage, number(replicas)? as usize, members, out),
-        _ => stage.tell(words, out).unwrap_or_else(|| Err(format!("what is `{}`?", words[0]))),
+        _ => stage.execute(words, out).unwrap_or_else(|| Err(format!("unknown command `{}`", words[0]))),
     }
 }
 
@@ -86,7 +86,7 @@ fn rebalance(
     Ok(())
 }
 
-/// How many of so many keys another number of nodes moves, by `hash % n` and by slots.
+/// Prints the fraction of keys that `hash % n` moves when the node count changes, and the minimum.
 fn modulo(before: &str, after: &str, keys: &str, out: &mut Vec<String>) -> Result<(), String> {
     let modulo = |count: &str| -> Result<Modulo, String> {
         let count = NonZeroU32::new(number(count)? as u32).ok_or("at least one node")?;

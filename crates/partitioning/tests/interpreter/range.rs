@@ -10,17 +10,17 @@ use super::general::Stage;
 use super::{names, nodes, number};
 
 /// A range map, and keys with their sizes.
-pub(crate) struct RangeStory {
+pub(crate) struct RangeScript {
     order: KeyOrder,
     stage: Stage<RangeKey>,
     keys: Vec<(RangeKey, u64)>,
     sample: LoadSample,
 }
 
-impl RangeStory {
+impl RangeScript {
     /// `range bytes|integer n1 POINT n2 POINT n1,n2`: replicas and split points in turn.
-    pub(crate) fn begin(words: &[&str]) -> Result<RangeStory, String> {
-        let [order, rest @ ..] = words else { return Err("bytes or integer?".into()) };
+    pub(crate) fn begin(words: &[&str]) -> Result<RangeScript, String> {
+        let [order, rest @ ..] = words else { return Err("expected `bytes` or `integer`".into()) };
         let order = match *order {
             "bytes" => KeyOrder::Bytes,
             "integer" => KeyOrder::Integer,
@@ -31,7 +31,7 @@ impl RangeStory {
             rest.iter().skip(1).step_by(2).map(|word| order.split_point(word.as_bytes())).collect();
         let map = RangeMap::new(order, &points, replicas).map_err(|error| error.to_string())?;
         let sample = LoadSample::new(16);
-        Ok(RangeStory { order, stage: Stage::new(map.map().clone()), keys: Vec::new(), sample })
+        Ok(RangeScript { order, stage: Stage::new(map.map().clone()), keys: Vec::new(), sample })
     }
 
     fn slice(&self, low: &str, high: Option<&&str>) -> Result<Slice<RangeKey>, String> {
@@ -43,7 +43,7 @@ impl RangeStory {
         self.keys.iter().filter(|(key, _)| slice.contains(key)).map(|(_, bytes)| bytes).sum()
     }
 
-    pub(crate) fn tell(
+    pub(crate) fn execute(
         &mut self,
         words: &[&str],
         members: &[Member],
@@ -106,8 +106,8 @@ impl RangeStory {
             _ => {
                 return self
                     .stage
-                    .tell(words, out)
-                    .unwrap_or_else(|| Err(format!("what is `{}`?", words[0])));
+                    .execute(words, out)
+                    .unwrap_or_else(|| Err(format!("unknown command `{}`", words[0])));
             }
         }
         Ok(())

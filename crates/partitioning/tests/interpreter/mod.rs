@@ -1,4 +1,4 @@
-//! The command set of the partitioners' scripts: one for all three, over whichever map the script begins with.
+//! The interpreter of the partitioners' interaction scripts.
 
 mod general;
 mod hash;
@@ -12,16 +12,16 @@ use general::Stage;
 
 /// A script's state.
 #[derive(Default)]
-pub(crate) struct Story {
+pub(crate) struct Interpreter {
     members: Vec<Member>,
-    range: Option<range::RangeStory>,
+    range: Option<range::RangeScript>,
     hash: Option<Stage<keypact_partitioning::hash::Slot>>,
-    ring: Option<ring::RingStory>,
+    ring: Option<ring::RingScript>,
 }
 
-impl Story {
+impl Interpreter {
     /// Runs one command.
-    pub(crate) fn tell(&mut self, words: &[&str], out: &mut Vec<String>) -> Result<(), String> {
+    pub(crate) fn execute(&mut self, words: &[&str], out: &mut Vec<String>) -> Result<(), String> {
         match words {
             ["member", rest @ ..] => {
                 for word in rest {
@@ -37,7 +37,7 @@ impl Story {
                 Ok(())
             }
             ["range", rest @ ..] => {
-                self.range = Some(range::RangeStory::begin(rest)?);
+                self.range = Some(range::RangeScript::begin(rest)?);
                 Ok(())
             }
             ["slots", rest @ ..] => {
@@ -45,23 +45,23 @@ impl Story {
                 Ok(())
             }
             ["ring", rest @ ..] => {
-                self.ring = Some(ring::RingStory::begin(rest, &self.members)?);
+                self.ring = Some(ring::RingScript::begin(rest, &self.members)?);
                 Ok(())
             }
             _ => {
                 if let Some(range) = &mut self.range {
-                    return range.tell(words, &self.members, out);
+                    return range.execute(words, &self.members, out);
                 }
                 if let Some(ring) = &mut self.ring {
-                    return ring.tell(words, &self.members, out);
+                    return ring.execute(words, &self.members, out);
                 }
-                hash::tell(self.hash.as_mut(), words, &self.members, out)
+                hash::execute(self.hash.as_mut(), words, &self.members, out)
             }
         }
     }
 }
 
-/// `n3`, `n3@2/7` (zone 2, host 7), `n3*4` (weight 4), `n3@2/7*4`.
+/// Parses a member: `n3`, `n3@2/7` (zone 2, host 7), `n3*4` (weight 4) or `n3@2/7*4`.
 fn member(word: &str) -> Result<Member, String> {
     let (word, weight) = match word.split_once('*') {
         Some((word, weight)) => (word, number(weight)? as u32),
@@ -82,7 +82,7 @@ fn member(word: &str) -> Result<Member, String> {
 }
 
 pub(crate) fn node(word: &str) -> Result<NodeId, String> {
-    let digits = word.strip_prefix('n').ok_or_else(|| format!("`{word}` is no node; n1 is"))?;
+    let digits = word.strip_prefix('n').ok_or_else(|| format!("`{word}` is not a node name such as n1"))?;
     Ok(NodeId(number(digits)?))
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn nodes(word: &str) -> Result<Vec<NodeId>, String> {
 }
 
 pub(crate) fn number(word: &str) -> Result<u64, String> {
-    word.parse().map_err(|_| format!("`{word}` is no number"))
+    word.parse().map_err(|_| format!("`{word}` is not a number"))
 }
 
 pub(crate) fn names(nodes: &[NodeId]) -> String {

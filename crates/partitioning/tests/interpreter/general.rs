@@ -7,10 +7,10 @@ use keypact_protocol::{NodeId, Wire};
 
 use super::{node, number};
 
-/// A map, who holds what, and a plan.
+/// The partitioner-independent state of a script: an executor, its log, and the nodes' holdings.
 pub(crate) struct Stage<B> {
     pub(crate) executor: Executor<B>,
-    /// Where the executor's records go, as bytes.
+    /// The executor's encoded records.
     log: Vec<Vec<u8>>,
     first: Map<B>,
     throttle: Throttle,
@@ -44,7 +44,7 @@ impl<B: Position> Stage<B> {
         self.log.push(bytes);
     }
 
-    /// Makes a plan towards this map, and shows what it would do.
+    /// Plans the change to `wanted`, prints the dry run, and begins the plan.
     pub(crate) fn plan(&mut self, wanted: &Map<B>, bytes: impl Fn(&Slice<B>) -> u64, out: &mut Vec<String>) {
         let plan = Plan::between(self.map(), wanted, bytes);
         for (at, step) in plan.steps.iter().enumerate() {
@@ -96,8 +96,8 @@ impl<B: Position> Stage<B> {
         }
     }
 
-    /// Commands that every partitioner knows. `None`: it is none of them.
-    pub(crate) fn tell(&mut self, words: &[&str], out: &mut Vec<String>) -> Option<Result<(), String>> {
+    /// Runs a command common to all partitioners, or returns `None` for any other command.
+    pub(crate) fn execute(&mut self, words: &[&str], out: &mut Vec<String>) -> Option<Result<(), String>> {
         let told = match words {
             ["map"] => {
                 self.draw(out);
@@ -167,7 +167,7 @@ impl<B: Position> Stage<B> {
         Ok(())
     }
 
-    /// The executor is made anew, from the first map and the log.
+    /// Rebuilds the executor from the initial map and the log.
     fn restart(&mut self, out: &mut Vec<String>) -> Result<(), String> {
         let mut executor = Executor::new(self.first.clone(), self.throttle);
         for bytes in &self.log {
@@ -199,22 +199,22 @@ impl<B: Position> Stage<B> {
             }
             return Ok(());
         }
-        let [verb, name, id, rest @ ..] = words else { return Err("who, and which step?".into()) };
+        let [verb, name, id, rest @ ..] = words else { return Err("expected a node and a step".into()) };
         let id = self.id(id)?;
         let slice = self.started.iter().find(|(other, _)| *other == id).map(|(_, slice)| slice.clone());
         let held = self.holdings_of(name)?;
         let slice = slice.ok_or("no such step");
-        let said = match *verb {
+        let outcome = match *verb {
             "give" => held.give(id, &slice?).map(|()| String::from("stops serving")),
             "take" => held.take(id, &slice?).map(|new| String::from(if new { "takes" } else { "has it" })),
             "activate" => {
-                let version = number(rest.first().ok_or("since which version?")?)?;
+                let version = number(rest.first().ok_or("expected a map version")?)?;
                 Ok(String::from(if held.activate(id, version) { "serves" } else { "nothing changes" }))
             }
             _ => Ok(format!("lets go of {:?}", held.release(id))),
         };
         held.assert_invariants();
-        out.push(format!("{name}: {}", said.unwrap_or_else(|error| error.to_string())));
+        out.push(format!("{name}: {}", outcome.unwrap_or_else(|error| error.to_string())));
         Ok(())
     }
 }
