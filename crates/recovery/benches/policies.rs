@@ -1,4 +1,4 @@
-//! What each policy costs a call. Beside other libraries: `cargo xtask peers recovery`.
+//! Benchmarks of each policy's cost per call. `cargo xtask peers recovery` compares other libraries.
 
 use std::hint::black_box;
 
@@ -27,7 +27,8 @@ fn breaker(c: &mut Criterion) {
     ];
     for (name, window) in windows {
         c.bench_function(&format!("circuit-breaker/{name}"), |b| {
-            let mut breaker = CircuitBreaker::new(Config { window, ..Config::default() }).expect("it holds");
+            let mut breaker =
+                CircuitBreaker::new(Config { window, ..Config::default() }).expect("a valid configuration");
             let mut now_ns = 0;
             b.iter(|| {
                 now_ns += 1_000;
@@ -37,7 +38,8 @@ fn breaker(c: &mut Criterion) {
         });
     }
     c.bench_function("circuit-breaker/one of 1,000 keys", |b| {
-        let mut breakers: Breakers<u32> = Breakers::new(Config::default(), 1_000).expect("it holds");
+        let mut breakers: Breakers<u32> =
+            Breakers::new(Config::default(), 1_000).expect("a valid configuration");
         let mut key = 0;
         b.iter(|| {
             key = (key + 7) % 1_000;

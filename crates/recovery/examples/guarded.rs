@@ -1,5 +1,5 @@
-//! A counter, and a client with tokens, retries and a breaker, over UDP and a file: `cargo run -p keypact-recovery --example guarded`.
-//! Every fifth answer gets lost, and the service is away for a while. Yet no call counts twice, also if it is run again.
+//! An idempotent counter and a client with retries and a breaker. Replies get lost and the service has an
+//! outage, yet no call counts twice. Run `cargo run -p keypact-recovery --example guarded`.
 
 use std::net::UdpSocket;
 use std::path::Path;
@@ -17,7 +17,7 @@ fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
 }
 
-/// Counts each token once. Deaf between 0.3 s and 1 s of its life. Returns what it has counted, with what the file had.
+/// Counts each token once, dropping every fifth reply and all requests from 0.3 s to 1 s. Returns the total.
 fn serve(socket: &UdpSocket, path: &Path) -> Result<usize, Error> {
     let ((store, records), mut counted) = (FileStore::open(path)?, 0);
     let mut once = Once::recover(idempotency::Config::default(), store, records, |_| counted += 1);
@@ -33,7 +33,7 @@ fn serve(socket: &UdpSocket, path: &Path) -> Result<usize, Error> {
         }
         let ticket = Ticket::Free(Token(u128::from_le_bytes(request)));
         if once.begin(ticket, Fingerprint::of(&[b"count"]), (), now_ms())? == Begun::New {
-            // Effect and answer are one record, on the disk before anybody hears of it.
+            // The effect and the answer form one record, which is durable before the reply.
             once.commit(Some(ticket), None, b"one more".to_vec())?;
             counted += 1;
         }
@@ -44,7 +44,7 @@ fn serve(socket: &UdpSocket, path: &Path) -> Result<usize, Error> {
     Ok(counted)
 }
 
-/// Asks once. Answers to earlier questions may still come, and are passed over.
+/// Makes one attempt, skipping late replies to earlier requests.
 fn ask(service: &UdpSocket, token: Token) -> Result<(), &'static str> {
     let (question, mut answer) = (token.0.to_le_bytes(), [0; 16]);
     service.send(&question).map_err(|_| "not sent")?;
@@ -93,7 +93,7 @@ fn main() -> Result<(), Error> {
         thread::sleep(Duration::from_millis(20));
     }
     client.send(b"end")?;
-    let counted = serving.join().map_err(|_| "the service fell over")??;
+    let counted = serving.join().map_err(|_| "the service panicked")??;
     println!("{answered} of 60 calls were answered; the service has counted {counted}, with those before");
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! A bank over UDP and a file: money moves once, however often it is asked, and across a crash between effect and answer. Here the first answer
-//! gets lost: `cargo run -p keypact-recovery --example transfer_funds`. `tests/transfer.rs` shows the double debit without a token.
+//! A bank transfer that applies once, although its first reply is lost. `tests/transfer.rs` adds crashes.
+//! Run `cargo run -p keypact-recovery --example transfer_funds`.
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
@@ -8,9 +8,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use keypact_recovery::idempotency::{Begun, Config, FileStore, Fingerprint, Once, Replayed, Ticket, Token};
 use keypact_recovery::retry::{Failure, Policy};
 
-type Told = Result<String, String>;
+type Text = Result<String, String>;
 
-/// Accounts, and the record of what was done.
+/// Account balances, and the log of transfers from which they are recovered.
 pub(crate) struct Bank {
     accounts: BTreeMap<String, i64>,
     once: Once<FileStore, ()>,
@@ -33,13 +33,13 @@ impl Bank {
         Ok(Bank { accounts, once })
     }
 
-    /// Everyone begins with 100.
+    /// Returns an account's balance. Every account starts with 100.
     pub(crate) fn balance(&self, account: &str) -> i64 {
         self.accounts.get(account).copied().unwrap_or(100)
     }
 
-    /// Moves money. Without a token, each call moves it again.
-    pub(crate) fn transfer_funds(&mut self, from: &str, to: &str, amount: i64, token: Option<Token>) -> Told {
+    /// Transfers `amount`. Without a token, every retry transfers it again.
+    pub(crate) fn transfer_funds(&mut self, from: &str, to: &str, amount: i64, token: Option<Token>) -> Text {
         let ticket = token.map(Ticket::Free);
         if let Some(ticket) = ticket {
             let asked = Fingerprint::of(&[from.as_bytes(), to.as_bytes(), &amount.to_le_bytes()]);

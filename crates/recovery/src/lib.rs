@@ -1,40 +1,57 @@
-//! What a client and a service do about failures: pure policies, with thin adapters behind features.
+//! Idempotency tokens, retry with backoff, and circuit breakers.
 //!
-//! | module, feature | pattern | what it decides |
+//! Use this crate to make calls to an unreliable service safe and bounded. The policies are `no_std` state
+//! machines without clocks, locks or random number generators: the caller passes in the time and random bits.
+//! The same code therefore runs in a server, a client and a deterministic simulator.
+//!
+//! # Choosing a pattern
+//!
+//! | Module | Choose it to | Start with |
 //! |---|---|---|
-//! | [`idempotency`] | idempotency tokens | has this operation run already, and what came of it? |
-//! | [`retry`] | retry with backoff | may this failure be tried again, and after how long? |
-//! | [`circuit_breaker`] | circuit breaker | is it worth asking at all? |
+//! | [`idempotency`] | apply a retried request at most once | [`idempotency::Once`] |
+//! | [`retry`] | ride out transient failures without overloading the service | [`retry::Policy`] |
+//! | [`circuit_breaker`] | fail fast while a service is down | [`circuit_breaker::CircuitBreaker`] |
 //!
-//! The policies are `no_std` values: no clock, no randomness, no lock, no allocation per call on the way of a success. Time comes in as
-//! nanoseconds or Unix milliseconds, chance as a `u64` that the caller drew. So the same code runs in a service, in a client, and in a
-//! simulator where one seed decides everything.
+//! Each module has a default Cargo feature of its name. The retry policy and the breaker do not allocate for a
+//! successful call.
 //!
-//! | feature | adds |
-//! |---|---|
-//! | `std` | `retry::Policy::retry`, a blocking loop; `idempotency::FileStore`; `circuit_breaker::SharedBreaker`, which threads share and which reads the clock itself |
-//! | `tokio` | plain async functions: `tokio::retry`, `tokio::guarded`, `tokio::Flights` |
-//! | `tower` | `tower::{RetryLayer, BreakerLayer, OnceLayer}` |
+//! # Example
 //!
 //! ```
 //! # #[cfg(all(feature = "retry", feature = "circuit-breaker"))] {
 //! use keypact_recovery::circuit_breaker::{CircuitBreaker, Config, Outcome};
 //! use keypact_recovery::retry::{Failure, Policy};
 //!
-//! let mut breaker = CircuitBreaker::new(Config::default()).expect("settings that work");
+//! let mut breaker = CircuitBreaker::new(Config::default()).expect("the default configuration is valid");
 //! let mut retry = Policy::default().begin(false, 0);
-//! // At nanosecond 5 the service may be asked. It is overloaded, and says so.
+//!
+//! // A call starts at 5 ns. At 9 ns the service rejects it as overloaded.
 //! let permit = breaker.admit(5).expect("a new breaker is closed");
 //! breaker.record(permit, Outcome::Error, 9);
-//! // 64 random bits decide a part of the wait.
+//!
+//! // The delay is 100 ms plus jitter, which the random bits in the last argument determine.
 //! let wait_ns = retry.failed(Failure::NotApplied, None, 9, 0x5eed).expect("five retries are allowed");
 //! assert!((100_000_000..200_000_000).contains(&wait_ns));
 //! # }
 //! ```
 //!
-//! `examples/` has programs over UDP and a file, in less than 100 lines: a bank that moves money once, and a client that is patient but no nuisance.
+//! `examples/` has two programs that use UDP and a file: an idempotent bank transfer, and a client that
+//! combines all three patterns.
 //!
-//! Invariant: this crate depends on no other of the workspace, and without features on nothing at all.
+//! # Adapters
+//!
+//! | Feature | Adds |
+//! |---|---|
+//! | `std` | the blocking `retry::Policy::retry`, `idempotency::FileStore`, `circuit_breaker::SharedBreaker` |
+//! | `tokio` | the async `tokio::retry`, `tokio::guarded` and `tokio::Flights` |
+//! | `tower` | the middleware `tower::{RetryLayer, BreakerLayer, OnceLayer}` |
+//!
+//! The crate depends on no other Keypact crate, and with the default features on no crate at all.
+//!
+//! # Plumbing
+//!
+//! [`Now`] lets a function take the time as a number or a closure; callers need not implement it. [`plant`]
+//! lists injected bugs for Keypact's simulator; never enable the `plant` feature in production.
 
 #![no_std]
 

@@ -1,4 +1,4 @@
-//! Time, given by the caller: as a number, or as a function that is called only if the time is needed.
+//! Time supplied by the caller, either as a number or lazily as a closure.
 
 /// Nanoseconds in a microsecond.
 pub const MICROSECOND_NS: u64 = 1_000;
@@ -7,11 +7,12 @@ pub const MILLISECOND_NS: u64 = 1_000_000;
 /// Nanoseconds in a second.
 pub const SECOND_NS: u64 = 1_000_000_000;
 
-/// The monotonic time in nanoseconds since some fixed moment. A number is the time; a function is asked for it, at most once per call.
+/// A source of the current monotonic time, in nanoseconds since any fixed origin. Pass a `u64`, or a closure
+/// that is called at most once and only if the time is needed.
 ///
-/// Most calls through a closed breaker need no time, and reading a clock costs more than all the rest.
+/// Most calls through a closed breaker need no time, and reading a clock would dominate their cost.
 pub trait Now {
-    /// The time.
+    /// Returns the current time in nanoseconds.
     fn now_ns(self) -> u64;
 }
 

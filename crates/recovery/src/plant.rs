@@ -1,9 +1,11 @@
-//! Planted bugs of this crate: known mistakes that a build with feature `plant` can switch on, one at a time, to show that the checks find
-//! them. Without the feature [`planted`] is `false` at compile time, and the mistakes are not in the binary.
+//! Injected bugs (*plants*), which verify that the simulator's checks can find real mistakes.
+//!
+//! A build with the `plant` feature can enable one at a time. Without it, [`planted`] is `false` at compile
+//! time and the bugs are compiled out.
 
 macro_rules! plants {
     ($(($plant:ident, $name:literal, $scenario:literal, $about:literal),)*) => {
-        /// The mistakes that can be planted.
+        /// A bug that can be injected into this crate.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[repr(u32)]
         pub enum Plant {
@@ -11,10 +13,10 @@ macro_rules! plants {
         }
 
         impl Plant {
-            /// All of them, in a fixed order.
+            /// All injectable bugs, in a fixed order.
             pub const ALL: &[Plant] = &[$(Plant::$plant),*];
 
-            /// Its name on the command line.
+            /// Returns the bug's name for `keypact sim --plant`.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -22,7 +24,7 @@ macro_rules! plants {
                 }
             }
 
-            /// The scenario whose random seeds must catch it.
+            /// Returns the name of the simulator scenario that must detect the bug.
             #[must_use]
             pub const fn scenario(self) -> &'static str {
                 match self {
@@ -30,7 +32,7 @@ macro_rules! plants {
                 }
             }
 
-            /// What is wrong with it, one line.
+            /// Returns a one-line description of the bug.
             #[must_use]
             pub const fn about(self) -> &'static str {
                 match self {
@@ -54,11 +56,11 @@ plants! {
     (ProbeSuccessLeavesOpen, "probe-success-leaves-open", "circuit-breaker", "a breaker opens again although its probes succeeded"),
 }
 
-/// 0: none; else the plant's place in the list, counted from 1.
+/// The enabled bug's index in [`Plant::ALL`] plus 1, or 0 if none is enabled.
 #[cfg(feature = "plant")]
 static ACTIVE: core::sync::atomic::AtomicU32 = core::sync::atomic::AtomicU32::new(0);
 
-/// Whether this bug is switched on. Always `false` without feature `plant`.
+/// Returns whether `plant` is enabled. Always `false` without the `plant` feature.
 #[must_use]
 #[inline]
 pub fn planted(plant: Plant) -> bool {
@@ -71,7 +73,7 @@ pub fn planted(plant: Plant) -> bool {
     }
 }
 
-/// Switches one bug on, for the whole process; `None` switches all off.
+/// Enables `plant` for the whole process in place of any other bug. `None` disables injection.
 #[cfg(feature = "plant")]
 pub fn switch_on(plant: Option<Plant>) {
     ACTIVE.store(plant.map_or(0, |p| p as u32 + 1), core::sync::atomic::Ordering::Relaxed);

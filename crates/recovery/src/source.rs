@@ -39,7 +39,7 @@ impl Error for Chained {
 macro_rules! chain {
     ($wrapper:ident, $inner:ident in $pattern:pat) => {
         impl<E: Error + 'static> $wrapper<E> {
-            /// The operation's own error, or the reason why it was not run.
+            /// Returns the operation's own error, or the reason why it was not run if there is one.
             #[allow(irrefutable_let_patterns, reason = "a struct always has its inner error")]
             pub fn source(&self) -> Option<&(dyn Error + 'static)> {
                 if let $pattern = self { Some($inner) } else { Error::source(self) }

@@ -1,4 +1,5 @@
-//! Plain async functions: a retry loop, a call through a breaker, one flight for many callers. They read tokio's clock and use its timer.
+//! Async adapters that use Tokio's timer: a retry loop ([`retry()`]), a call through a circuit breaker
+//! ([`guarded`]), and in-memory request deduplication ([`Flights`]).
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -25,7 +26,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A budget that tasks share, with its own clock.
+/// A retry [`Budget`] that tasks can share, and that keeps its own clock.
 #[cfg(feature = "retry")]
 #[derive(Debug)]
 pub struct SharedBudget {
@@ -35,44 +36,48 @@ pub struct SharedBudget {
 
 #[cfg(feature = "retry")]
 impl SharedBudget {
-    /// An empty budget.
+    /// Creates an empty budget.
+    ///
+    /// # Panics
+    /// If `config.capacity` is 0.
     #[must_use]
     pub fn new(config: BudgetConfig) -> SharedBudget {
         SharedBudget { budget: Mutex::new(Budget::new(config, 0)), epoch: Instant::now() }
     }
 
-    /// Looks at it.
+    /// Calls `look` with the budget under its lock, for example to read statistics.
     pub fn with<R>(&self, look: impl FnOnce(&mut Budget) -> R) -> R {
         look(&mut locked(&self.budget))
     }
 }
 
-/// How to retry: the policy, whose budget, and where chance comes from.
+/// The settings for one call of [`retry()`].
 #[cfg(feature = "retry")]
 #[derive(Clone, Copy, Debug)]
 pub struct Retrying<'a> {
-    /// Waits and limits.
+    /// The backoff schedule and limits.
     pub policy: &'a Policy,
-    /// The budget that pays, if any.
+    /// The budget to credit for the first attempt and charge for retries, if any.
     pub budget: Option<&'a SharedBudget>,
-    /// Whether the operation carries a token.
+    /// Whether the operation has an idempotency token, which makes uncertain failures retryable.
     pub token: bool,
-    /// Draws 64 bits for each wait.
+    /// Returns 64 random bits for each delay's jitter.
     pub random: fn() -> u64,
 }
 
-/// Runs an operation until it succeeds or may not be tried again. `classify` says what an error means for its effect. Tokio's timer counts
-/// milliseconds: a try may begin up to one after the policy's deadline.
+/// Runs `operation` until it succeeds or the policy gives up, sleeping between attempts. `classify` maps each
+/// error to a [`Failure`]. Tokio's timer has millisecond resolution, so an attempt may start up to 1 ms after
+/// the deadline.
 ///
 /// # Errors
-/// [`GaveUp`], whose error is uncertain if any try was.
+/// [`GaveUp`], with the last uncertain error if there was one, and otherwise the last error.
 #[cfg(feature = "retry")]
 pub async fn retry<T, E, F: Future<Output = Result<T, E>>>(
     retrying: Retrying<'_>,
     mut operation: impl FnMut() -> F,
     classify: impl Fn(&E) -> Failure,
 ) -> Result<T, GaveUp<E>> {
-    // The clock's zero; read only by who needs it.
+    // The clock's origin, read only if the time is needed.
     let mut epoch = None;
     let mut now = || {
         let epoch = retrying.budget.map_or_else(|| *epoch.get_or_insert_with(Instant::now), |b| b.epoch);
@@ -103,10 +108,11 @@ pub async fn retry<T, E, F: Future<Output = Result<T, E>>>(
     }
 }
 
-/// Makes a call through a breaker. `outcome` says what a result means for the service. Dropped before its end, the call counts as ignored.
+/// Runs `operation` if `breaker` admits it, and records the [`Outcome`] that `outcome` derives from the
+/// result. If the future is dropped before completion, the call counts as ignored.
 ///
 /// # Errors
-/// [`Called`].
+/// [`Called::Rejected`] if the operation was not run; [`Called::Failed`] with its error.
 #[cfg(feature = "circuit-breaker")]
 pub async fn guarded<T, E, F: Future<Output = Result<T, E>>>(
     breaker: &SharedBreaker,
@@ -119,17 +125,18 @@ pub async fn guarded<T, E, F: Future<Output = Result<T, E>>>(
     result.map_err(Called::Failed)
 }
 
-/// Why a flight has no answer.
+/// Why [`Flights::run`] returned no answer.
 #[cfg(feature = "idempotency")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Grounded<E> {
-    /// The ledger refused it. [`Refused::Uncertain`]: who ran it was dropped or panicked; it may have been applied or not.
+    /// The ledger refused the request. [`Refused::Uncertain`] means that the attempt that ran it was dropped
+    /// or panicked, so it may or may not have been applied.
     Refused(Refused),
-    /// It was run here, and failed without effect.
+    /// This caller ran the operation, which failed without effect.
     Failed(E),
-    /// Another caller ran it, and it failed without effect. Not applied.
+    /// This caller waited for another one's attempt, which ended without effect.
     NotApplied,
-    /// It is still in flight elsewhere.
+    /// This caller timed out waiting for another one's attempt, which may still complete.
     StillInFlight,
 }
 
@@ -139,7 +146,7 @@ impl<E: fmt::Display> fmt::Display for Grounded<E> {
         match self {
             Grounded::Refused(refused) => refused.fmt(f),
             Grounded::Failed(error) => error.fmt(f),
-            Grounded::NotApplied => f.write_str("another caller's try had no effect: not applied"),
+            Grounded::NotApplied => f.write_str("another caller's attempt had no effect: not applied"),
             Grounded::StillInFlight => f.write_str("the operation is still in flight"),
         }
     }
@@ -153,20 +160,21 @@ impl<E: fmt::Debug + fmt::Display> core::error::Error for Grounded<E> {
 }
 
 #[cfg(feature = "idempotency")]
-type Waiting = BTreeMap<u64, ::tokio::sync::oneshot::Sender<Landed>>;
+type Waiting = BTreeMap<u64, ::tokio::sync::oneshot::Sender<Completion>>;
 
-/// How a flight ended, for those who wait.
+/// The outcome of an operation, as sent to its waiters.
 #[cfg(feature = "idempotency")]
 #[derive(Clone, Debug)]
-enum Landed {
+enum Completion {
     Answered(Answer),
     NotApplied,
-    /// Nobody knows.
+    /// The operation was interrupted and may or may not have taken effect.
     Lost,
 }
 
-/// A flight under way. Dropped before it has landed, by a caller who gave up or by a panic, it is lost: the operation may have had its effect
-/// or not, so the ticket is neither new again nor in flight for ever. But if the operation had not begun, the ticket is new again.
+/// A guard for an operation in flight. If cancellation or a panic drops it, the ticket is marked as lost, so
+/// that it neither runs again nor stays in flight forever. If the operation had not begun, the ticket becomes
+/// new again.
 #[cfg(feature = "idempotency")]
 struct Flight<'a> {
     flights: &'a Flights,
@@ -176,9 +184,9 @@ struct Flight<'a> {
 
 #[cfg(feature = "idempotency")]
 impl Flight<'_> {
-    fn land(mut self, landed: &Landed) {
-        let ticket = self.ticket.take().expect("a flight lands once");
-        self.flights.land(ticket, landed);
+    fn finish(mut self, completion: &Completion) {
+        let ticket = self.ticket.take().expect("an operation finishes once");
+        self.flights.finish(ticket, completion);
     }
 }
 
@@ -187,14 +195,16 @@ impl Drop for Flight<'_> {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket.take() {
             let has_begun = self.has_begun.load(Ordering::Relaxed);
-            self.flights.land(ticket, if has_begun { &Landed::Lost } else { &Landed::NotApplied });
+            self.flights.finish(ticket, if has_begun { &Completion::Lost } else { &Completion::NotApplied });
         }
     }
 }
 
-/// A ledger in memory that tasks share: the first caller with a ticket runs the operation, the others wait for its answer.
+/// In-memory request deduplication for async tasks: the first caller with a ticket runs the operation, and
+/// concurrent or later duplicates get its answer. Clones share one ledger.
 ///
-/// It lasts as long as the process. Effects that outlive the process need [`crate::idempotency::Once`] over a store that does, too.
+/// Answers are lost when the process exits. For effects that outlive it, use [`crate::idempotency::Once`]
+/// with a durable store.
 #[cfg(feature = "idempotency")]
 #[derive(Clone, Debug)]
 pub struct Flights {
@@ -204,19 +214,25 @@ pub struct Flights {
 
 #[cfg(feature = "idempotency")]
 impl Flights {
-    /// No flight yet.
+    /// Creates an empty ledger with the given limits.
+    ///
+    /// # Panics
+    /// If `config` is invalid, as in [`Ledger::new`].
     #[must_use]
     pub fn new(config: Config) -> Flights {
         let shared = (Ledger::new(config), BTreeMap::new(), 0);
         Flights { shared: Arc::new(Mutex::new(shared)), wait_max: Duration::from_millis(config.wait_max_ms) }
     }
 
-    /// Runs the operation, waits for who runs it, or answers from memory. `now_ms`: Unix milliseconds. An `Err` of the operation means that it
-    /// had no effect. If the future is dropped while it runs the operation, or the operation panics, nobody knows: who waits, and who asks
-    /// again, is told [`Refused::Uncertain`], and it is not run again while that is remembered.
+    /// Runs `operation` if `ticket` is new. Otherwise returns the stored answer, or waits for the attempt in
+    /// flight. `now_ms` is the time in Unix milliseconds.
+    ///
+    /// An `Err` from the operation must mean that it had no effect, since the ticket may then run again. If
+    /// the operation panics or is dropped midway, its outcome is unknown: waiters and retries get
+    /// [`Refused::Uncertain`] for as long as the ticket is retained.
     ///
     /// # Errors
-    /// [`Grounded`].
+    /// [`Grounded`] if the request is refused, the operation fails, or the wait times out.
     pub async fn run<E, F: Future<Output = Result<Answer, E>>>(
         &self,
         ticket: Ticket,
@@ -224,11 +240,12 @@ impl Flights {
         now_ms: u64,
         operation: impl FnOnce() -> F,
     ) -> Result<Answer, Grounded<E>> {
-        self.run_noting(ticket, fingerprint, now_ms, &AtomicBool::new(true), operation).await
+        self.run_tracking_start(ticket, fingerprint, now_ms, &AtomicBool::new(true), operation).await
     }
 
-    /// The same of an operation that sets `has_begun` when it can have an effect.
-    pub(crate) async fn run_noting<E, F: Future<Output = Result<Answer, E>>>(
+    /// Like [`Flights::run`], for an operation that sets `has_begun` before it can take effect. Dropping it
+    /// earlier leaves the ticket new.
+    pub(crate) async fn run_tracking_start<E, F: Future<Output = Result<Answer, E>>>(
         &self,
         ticket: Ticket,
         fingerprint: Fingerprint,
@@ -242,7 +259,7 @@ impl Flights {
             *next += 1;
             let mut begun = ledger.begin(ticket, fingerprint, *next, now_ms);
             if begun == Err(Refused::TooManyWait) {
-                // Some may have given up meanwhile, or been dropped.
+                // Some waiters may have timed out or been dropped since.
                 ledger.forget_waiters(ticket, |number| {
                     let is_gone = waiting.get(number).is_none_or(::tokio::sync::oneshot::Sender::is_closed);
                     if is_gone {
@@ -269,9 +286,9 @@ impl Flights {
             None => {
                 let flight = Flight { flights: self, ticket: Some(ticket), has_begun };
                 let result = operation().await;
-                flight.land(&match &result {
-                    Ok(answer) => Landed::Answered(answer.clone()),
-                    Err(_) => Landed::NotApplied,
+                flight.finish(&match &result {
+                    Ok(answer) => Completion::Answered(answer.clone()),
+                    Err(_) => Completion::NotApplied,
                 });
                 result.map_err(Grounded::Failed)
             }
@@ -280,28 +297,28 @@ impl Flights {
                 drop(operation);
                 let told = ::tokio::time::timeout(self.wait_max, receiver).await;
                 let left = locked(&self.shared).1.remove(&number);
-                assert!(left.is_none() || told.is_err(), "who is told is no longer waiting");
+                assert!(left.is_none() || told.is_err(), "a notified waiter was removed");
                 match told {
-                    Ok(Ok(Landed::Answered(answer))) => Ok(answer),
-                    Ok(Ok(Landed::NotApplied)) => Err(Grounded::NotApplied),
-                    Ok(Ok(Landed::Lost)) => Err(Grounded::Refused(Refused::Uncertain)),
+                    Ok(Ok(Completion::Answered(answer))) => Ok(answer),
+                    Ok(Ok(Completion::NotApplied)) => Err(Grounded::NotApplied),
+                    Ok(Ok(Completion::Lost)) => Err(Grounded::Refused(Refused::Uncertain)),
                     Ok(Err(_)) | Err(_) => Err(Grounded::StillInFlight),
                 }
             }
         }
     }
 
-    fn land(&self, ticket: Ticket, landed: &Landed) {
+    fn finish(&self, ticket: Ticket, completion: &Completion) {
         let mut shared = locked(&self.shared);
         let (ledger, waiting, _) = &mut *shared;
-        let waiters = match landed {
-            Landed::Answered(answer) => ledger.end(ticket, answer.clone()),
-            Landed::NotApplied => ledger.abandon(ticket),
-            Landed::Lost => ledger.lose(ticket),
+        let waiters = match completion {
+            Completion::Answered(answer) => ledger.end(ticket, answer.clone()),
+            Completion::NotApplied => ledger.abandon(ticket),
+            Completion::Lost => ledger.lose(ticket),
         };
         for sender in waiters.iter().filter_map(|number| waiting.remove(number)) {
-            // Who no longer waits is told nothing.
-            let _ = sender.send(landed.clone());
+            // Sending fails only if the waiter has gone.
+            let _ = sender.send(completion.clone());
         }
     }
 }

@@ -1,7 +1,10 @@
-//! The policies as layers of `tower`, around any service. Retries outside, breaker inside is the usual order: then each try asks the breaker, and
-//! a rejected one is "not applied". A time limit goes inside both: outside the breaker it cancels calls, which says nothing about the service.
+//! Tower middleware for retries, circuit breaking and request deduplication.
 //!
-//! Every layer passes backpressure on: it is ready when its inner service is.
+//! The usual order is retries outside and the breaker inside, so that each attempt consults the breaker and a
+//! rejection counts as "not applied". Put timeouts inside both: outside the breaker they cancel calls, which
+//! it ignores.
+//!
+//! Every layer propagates backpressure: it is ready when its inner service is.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -99,16 +102,16 @@ async fn oneshot<S: Service<R, Error: 'static>, R>(
     service.call(request).await
 }
 
-/// What retrying needs to know of requests and errors.
+/// Classifies requests of type `R` and errors of type `E` for a [`RetryLayer`].
 #[cfg(feature = "retry")]
 pub trait Retryable<R, E>: Send + Sync + 'static {
-    /// Whether the request carries a token.
+    /// Returns whether `request` has an idempotency token, or is otherwise safe to repeat.
     fn has_token(&self, request: &R) -> bool;
-    /// What the error means for the request's effect.
+    /// Returns whether `error` means that the request was not applied, is uncertain, or failed permanently.
     fn classify(&self, error: &E) -> Failure;
 }
 
-/// Retries by policy and budget.
+/// A layer that retries failed requests according to a [`Policy`] and an optional shared budget.
 #[cfg(feature = "retry")]
 #[derive(Debug)]
 pub struct RetryLayer<C> {
@@ -128,7 +131,8 @@ impl<C> Clone for RetryLayer<C> {
 
 #[cfg(feature = "retry")]
 impl<C> RetryLayer<C> {
-    /// A layer with this policy. `random` draws 64 bits.
+    /// Creates the layer. `random` returns 64 random bits for each delay's jitter, and `classes` implements
+    /// [`Retryable`].
     pub fn new(
         policy: Policy,
         budget: Option<Arc<SharedBudget>>,
@@ -148,7 +152,7 @@ impl<S, C> Layer<S> for RetryLayer<C> {
     }
 }
 
-/// A service that retries.
+/// The service that [`RetryLayer`] produces. It clones the request for each attempt.
 #[cfg(feature = "retry")]
 #[derive(Debug)]
 pub struct Retries<S, C> {
@@ -177,7 +181,7 @@ where
     type Error = GaveUp<S::Error>;
     type Future = Boxed<S::Response, Self::Error>;
 
-    /// Reserves capacity for the first try. Each retry waits for its own.
+    /// Reserves capacity for the first attempt. Each retry waits for its own.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.inner.poll_ready::<R>(context).map(Ok)
     }
@@ -198,7 +202,7 @@ where
     }
 }
 
-/// A breaker before a service.
+/// A layer that passes every request through a shared circuit breaker.
 #[cfg(feature = "circuit-breaker")]
 #[derive(Debug)]
 pub struct BreakerLayer<T, E> {
@@ -215,7 +219,8 @@ impl<T, E> Clone for BreakerLayer<T, E> {
 
 #[cfg(feature = "circuit-breaker")]
 impl<T, E> BreakerLayer<T, E> {
-    /// A layer with this breaker. `outcome`: what a result means for the service.
+    /// Creates the layer. `outcome` maps each result of the inner service to the [`Outcome`] recorded with
+    /// `breaker`.
     pub fn new(breaker: Arc<SharedBreaker>, outcome: fn(&Result<T, E>) -> Outcome) -> BreakerLayer<T, E> {
         BreakerLayer { breaker, outcome }
     }
@@ -230,7 +235,8 @@ impl<S, T, E> Layer<S> for BreakerLayer<T, E> {
     }
 }
 
-/// A service behind a breaker.
+/// The service that [`BreakerLayer`] produces. It fails with [`Called::Rejected`] when the breaker does not
+/// admit a request.
 #[cfg(feature = "circuit-breaker")]
 #[derive(Debug)]
 pub struct Guarded<S, T, E> {
@@ -282,15 +288,19 @@ where
     }
 }
 
-/// What running once needs to know of requests: their ticket, if they have one, and what they ask for.
+/// A request that [`OnceLayer`] can deduplicate.
 #[cfg(feature = "idempotency")]
 pub trait Ticketed {
-    /// The ticket and the fingerprint.
+    /// Returns the request's ticket and fingerprint, or `None` to run it without deduplication.
     fn ticket(&self) -> Option<(Ticket, Fingerprint)>;
 }
 
-/// Runs each ticket once, in this process's life. The inner service answers with bytes, or nil; its errors mean "no effect", and the ticket is new
-/// again. So a time limit goes outside this layer: inside it would be such an error, and the operation might run twice.
+/// A layer that runs each ticket at most once during the process's lifetime, and replays its answer to
+/// duplicates.
+///
+/// The inner service must return an [`Answer`], and its errors must mean that nothing was applied, since the
+/// ticket may then run again. Put timeouts outside this layer: inside, a timeout would be such an error, and
+/// the operation could run twice.
 #[cfg(feature = "idempotency")]
 #[derive(Clone, Debug)]
 pub struct OnceLayer {
@@ -300,7 +310,7 @@ pub struct OnceLayer {
 
 #[cfg(feature = "idempotency")]
 impl OnceLayer {
-    /// A layer over these flights. `now_ms`: Unix milliseconds.
+    /// Creates a layer that keeps its tickets in `flights`. `now_ms` returns the time in Unix milliseconds.
     #[must_use]
     pub fn new(flights: Flights, now_ms: fn() -> u64) -> OnceLayer {
         OnceLayer { flights, now_ms }
@@ -316,7 +326,8 @@ impl<S> Layer<S> for OnceLayer {
     }
 }
 
-/// A service that runs each ticket once.
+/// The service that [`OnceLayer`] produces. It deduplicates requests that have a ticket, and passes others
+/// through.
 #[cfg(feature = "idempotency")]
 #[derive(Clone, Debug)]
 pub struct RunsOnce<S> {
@@ -346,14 +357,14 @@ where
             let Some((ticket, fingerprint)) = request.ticket() else {
                 return oneshot(inner, request).await.map_err(Grounded::Failed);
             };
-            // Who is dropped while the inner service is not ready has asked it for nothing.
+            // A call that is dropped while it waits for readiness has had no effect.
             let has_begun = AtomicBool::new(false);
             let operation = || async {
                 let mut service = inner.ready::<R>().await?;
                 has_begun.store(true, Ordering::Relaxed);
                 service.call(request).await
             };
-            flights.run_noting(ticket, fingerprint, now_ms(), &has_begun, operation).await
+            flights.run_tracking_start(ticket, fingerprint, now_ms(), &has_begun, operation).await
         })
     }
 }

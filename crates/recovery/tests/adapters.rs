@@ -1,4 +1,4 @@
-//! The async functions and the layers, on tokio's paused clock.
+//! Tests of the Tokio and Tower adapters, on Tokio's paused clock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,7 +18,7 @@ fn policy() -> Policy {
     Policy { base_ns: 100_000_000, max_ns: 1_000_000_000, jitter, retries_max: 3, deadline_ns: None }
 }
 
-/// Fails so often, then succeeds.
+/// A service that fails a given number of times, then succeeds.
 #[derive(Clone)]
 struct Flaky {
     left: Arc<AtomicU32>,
@@ -87,7 +87,8 @@ async fn a_shared_budget_ends_retries_early() {
 
 fn breaker() -> SharedBreaker {
     let window = WindowKind::Count { calls: 2 };
-    SharedBreaker::new(Config { window, minimum_calls: 2, ..Config::default() }).expect("the settings hold")
+    SharedBreaker::new(Config { window, minimum_calls: 2, ..Config::default() })
+        .expect("a valid configuration")
 }
 
 fn judge<T, E>(result: &Result<T, E>) -> Outcome {
@@ -95,7 +96,7 @@ fn judge<T, E>(result: &Result<T, E>) -> Outcome {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_given_up_halfway_counts_as_ignored() {
+async fn a_cancelled_call_counts_as_ignored() {
     let (breaker, flaky) = (breaker(), Flaky::new(9));
     let call = guarded(&breaker, || flaky.clone().answer(), judge);
     assert!(tokio::time::timeout(Duration::from_millis(1), call).await.is_err());
@@ -108,7 +109,7 @@ async fn a_call_given_up_halfway_counts_as_ignored() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_flight_for_all_who_ask_at_once() {
+async fn concurrent_duplicates_run_once() {
     let (flights, flaky) = (Flights::new(idempotency::Config::default()), Flaky::new(0));
     let ticket = Ticket::Free(Token::new(1_000, 1));
     let run = || flights.run(ticket, Fingerprint(1), 1_000, || flaky.clone().answer());
@@ -119,7 +120,7 @@ async fn one_flight_for_all_who_ask_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waited_for_a_failure_is_told() {
+async fn waiters_learn_of_a_failure() {
     let (flights, flaky) = (Flights::new(idempotency::Config::default()), Flaky::new(1));
     let ticket = Ticket::Free(Token::new(1_000, 1));
     let run = || flights.run(ticket, Fingerprint(1), 1_000, || flaky.clone().answer());
@@ -136,9 +137,9 @@ async fn waiting_is_bounded() {
     assert_eq!(tokio::join!(run(), run()), (Ok(None), Err(Grounded::StillInFlight)));
 }
 
-/// Guards callers with short time limits: who was dropped while it waited has left its place.
+/// A dropped waiter must not count against the waiter limit.
 #[tokio::test(start_paused = true)]
-async fn who_waits_no_more_takes_no_place() {
+async fn a_dropped_waiter_frees_its_slot() {
     let config = idempotency::Config { waiters_max: 1, ..idempotency::Config::default() };
     let (flights, flaky) = (Flights::new(config), Flaky::new(0));
     let ticket = Ticket::Free(Token::new(1_000, 1));
@@ -151,16 +152,16 @@ async fn who_waits_no_more_takes_no_place() {
     assert_eq!(tokio::join!(run(), late), (Ok(None), Ok(None)));
 }
 
-/// Room for one flight: whatever a lost one leaves behind, the next would be refused.
+/// Allows one operation in flight, so a leaked slot makes the next one fail.
 fn narrow() -> Flights {
     Flights::new(idempotency::Config { in_flight_max: 1, ..idempotency::Config::default() })
 }
 
 const UNCERTAIN: Result<Answer, Grounded<&str>> = Err(Grounded::Refused(Refused::Uncertain));
 
-/// Guards against tickets that stay in flight for good, and against "not applied" for what may have been.
+/// Guards against tickets stuck in flight, and against reporting an unknown outcome as not applied.
 #[tokio::test(start_paused = true)]
-async fn a_flight_that_is_dropped_is_uncertain_and_leaves_its_place() {
+async fn a_dropped_operation_is_uncertain_and_frees_its_slot() {
     let (flights, flaky) = (narrow(), Flaky::new(0));
     for number in 1..=3 {
         let ticket = Ticket::Free(Token::new(1_000, number));
@@ -168,7 +169,7 @@ async fn a_flight_that_is_dropped_is_uncertain_and_leaves_its_place() {
         let dropped = tokio::time::timeout(Duration::from_millis(1), run());
         let (dropped, waited) = tokio::join!(dropped, run());
         assert!(dropped.is_err(), "its caller gave up halfway");
-        assert_eq!(waited, UNCERTAIN, "who waited is told");
+        assert_eq!(waited, UNCERTAIN, "the waiter is notified");
         assert_eq!(run().await, UNCERTAIN, "it is not run again");
     }
     assert_eq!(flaky.calls(), 3);
@@ -177,7 +178,7 @@ async fn a_flight_that_is_dropped_is_uncertain_and_leaves_its_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flight_that_panics_is_uncertain_and_leaves_its_place() {
+async fn a_panicking_operation_is_uncertain_and_frees_its_slot() {
     let flights = narrow();
     for number in 1..=3 {
         let ticket = Ticket::Free(Token::new(1_000, number));
@@ -192,15 +193,15 @@ async fn a_flight_that_panics_is_uncertain_and_leaves_its_place() {
         });
         tokio::task::yield_now().await;
         let again = || flights.run(ticket, Fingerprint(1), 1_000, || async { Ok(None) });
-        assert_eq!(again().await, UNCERTAIN, "who waited is told");
+        assert_eq!(again().await, UNCERTAIN, "the waiter is notified");
         assert!(panics.await.is_err_and(|error| error.is_panic()));
         assert_eq!(again().await, UNCERTAIN, "it is not run again");
     }
 }
 
-/// The same through the layer: calls that time out must not fill the ledger.
+/// Calls that time out around the layer must not fill the ledger.
 #[tokio::test(start_paused = true)]
-async fn calls_dropped_through_the_layer_leave_their_place() {
+async fn calls_dropped_through_the_layer_free_their_slot() {
     let flaky = Flaky::new(0);
     let mut service = OnceLayer::new(narrow(), || 1_000).layer(flaky.clone());
     for number in 1..=3 {
@@ -226,12 +227,12 @@ impl Retryable<Request, Called<Grounded<&'static str>>> for Classes {
     }
 }
 
-/// Retries outside, breaker inside, one run a ticket within: all three as layers.
+/// Stacks all three layers: retries outermost, then the breaker, then deduplication.
 #[tokio::test(start_paused = true)]
 async fn layers_stack() {
     let flaky = Flaky::new(1);
     let flights = Flights::new(idempotency::Config::default());
-    let breaker = Arc::new(SharedBreaker::new(Config::default()).expect("the settings hold"));
+    let breaker = Arc::new(SharedBreaker::new(Config::default()).expect("a valid configuration"));
     let once = OnceLayer::new(flights, || 1_000).layer(flaky.clone());
     let guarded = BreakerLayer::new(breaker.clone(), judge).layer(once);
     let mut service = RetryLayer::new(policy(), None, || 0, Classes).layer(guarded);
@@ -243,7 +244,7 @@ async fn layers_stack() {
     assert_eq!((gave_up.why, gave_up.retries, flaky.calls()), (GiveUp::Retries, 3, 2));
 }
 
-/// Never becomes ready: a pool without connections.
+/// A service whose readiness check always fails, like a pool that cannot connect.
 #[derive(Clone)]
 struct Unready(Arc<AtomicU32>);
 
@@ -262,7 +263,7 @@ impl Service<Request> for Unready {
     }
 }
 
-/// Ready only once it is told so: a pool whose connections are all busy.
+/// A service that is pending until its flag is set, like a pool whose connections are all busy.
 #[derive(Clone)]
 struct Busy(Flaky, Arc<AtomicU32>);
 
@@ -280,9 +281,9 @@ impl Service<Request> for Busy {
     }
 }
 
-/// Guards against tickets that are uncertain for a day although the service never heard of them.
+/// A request that never reached the service must not become uncertain.
 #[tokio::test(start_paused = true)]
-async fn who_gives_up_before_the_service_is_ready_may_ask_again() {
+async fn a_call_cancelled_before_readiness_can_be_retried() {
     let (flaky, ready) = (Flaky::new(0), Arc::new(AtomicU32::new(0)));
     let mut service = OnceLayer::new(narrow(), || 1_000).layer(Busy(flaky.clone(), ready.clone()));
     let call = service.call(Request(1));
@@ -291,7 +292,7 @@ async fn who_gives_up_before_the_service_is_ready_may_ask_again() {
     assert_eq!((service.call(Request(1)).await, flaky.calls()), (Ok(None), 1));
 }
 
-/// Guards against a breaker that passes `poll_ready` through, and never learns of a service that fails there.
+/// Errors from `poll_ready` must count towards the breaker's error rate.
 #[tokio::test(start_paused = true)]
 async fn a_service_that_is_never_ready_opens_the_breaker() {
     let (asked, breaker) = (Arc::new(AtomicU32::new(0)), Arc::new(breaker()));
@@ -303,7 +304,7 @@ async fn a_service_that_is_never_ready_opens_the_breaker() {
     assert_eq!(breaker.with(|breaker, _| (breaker.state(), breaker.counts().errors)), (State::Open, 2));
     assert!(std::future::poll_fn(|context| service.poll_ready(context)).await.is_ok());
     assert!(matches!(service.call(Request(1)).await, Err(Called::Rejected(_))));
-    assert_eq!(asked.load(Ordering::Relaxed), 2, "open, it is not asked");
+    assert_eq!(asked.load(Ordering::Relaxed), 2, "an open breaker does not poll the service");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! Laws that hold for all settings and all orders of events.
+//! Property tests over arbitrary configurations and event orders.
 
 use keypact_recovery::circuit_breaker::{CircuitBreaker, Config, Outcome, State, WindowKind};
 use keypact_recovery::idempotency::{
@@ -14,7 +14,7 @@ fn jitters() -> impl Strategy<Value = Jitter> {
 }
 
 proptest! {
-    /// No wait is longer than the cap and its jitter; with added and equal jitter none is shorter than the one before, but for chance.
+    /// Every delay is within the bounds that its jitter strategy defines.
     #[test]
     fn waits_stay_in_their_bounds(base_ns: u64, more: u64, jitter in jitters(), randoms in vec(any::<u64>(), 1..200)) {
         let max_ns = base_ns.saturating_add(more);
@@ -34,7 +34,7 @@ proptest! {
         }
     }
 
-    /// Whatever order first tries, retries and time come in: never more than the ratio and the minimum.
+    /// In any order of events, retries never exceed the ratio plus the minimum rate.
     #[test]
     fn a_budget_is_never_exceeded(
         ratio_ppm in 0..2_000_000u32, minimum_per_s in 0..50u32, capacity in 1..50u32,
@@ -53,14 +53,14 @@ proptest! {
         }
     }
 
-    /// A window's rates are those of the last calls, counted anew.
+    /// A count window's totals equal a recount of the last calls.
     #[test]
     fn a_window_counts_its_last_calls(calls in 1..70u32, outcomes in vec(any::<bool>(), 1..300)) {
         let config = Config {
             window: WindowKind::Count { calls }, minimum_calls: calls, error_rate_percent: 100, duration_ns: u64::MAX,
             ..Config::default()
         };
-        let mut breaker = CircuitBreaker::new(config).expect("the settings hold");
+        let mut breaker = CircuitBreaker::new(config).expect("a valid configuration");
         for (at, error) in outcomes.iter().enumerate() {
             let permit = breaker.admit(0).expect("it stays closed");
             breaker.record(permit, if *error { Outcome::Error } else { Outcome::Success }, 0);
@@ -71,14 +71,14 @@ proptest! {
         }
     }
 
-    /// Half-open, however calls begin, end, are ignored or never come back: no more under way than there are probes.
+    /// A half-open breaker never exceeds its probe limit, however calls end, are ignored or hang.
     #[test]
     fn probes_are_bounded(probes in 1..5u32, steps in vec((0..4u8, any::<prop::sample::Index>(), 0..60u64), 1..200)) {
         let config = Config {
             window: WindowKind::Count { calls: 3 }, minimum_calls: 1, cool_down_ns: 100, probe_timeout_ns: 200, probes,
             ..Config::default()
         };
-        let mut breaker = CircuitBreaker::new(config).expect("the settings hold");
+        let mut breaker = CircuitBreaker::new(config).expect("a valid configuration");
         let (mut now_ns, mut out, mut probing) = (0, Vec::new(), 0u32);
         for (step, index, later_ns) in steps {
             now_ns += later_ns;
@@ -109,7 +109,7 @@ proptest! {
         }
     }
 
-    /// Whatever is asked, repeated, lost and forgotten: every effect once, and recovery finds what was there.
+    /// No effect is applied twice under any sequence of retries, evictions and recoveries.
     #[test]
     fn an_effect_happens_once(
         answers_max in 1..6usize, steps in vec((0..12u64, 0..3u8, 0..4u8), 1..120),
@@ -134,7 +134,7 @@ proptest! {
         }
     }
 
-    /// Bytes that come from outside are refused or read, and never panic; what is read is written back alike.
+    /// Decoding arbitrary bytes never panics, and a decoded record round-trips.
     #[test]
     fn records_survive_any_bytes(bytes in vec(any::<u8>(), 0..200)) {
         if let Ok(record) = Record::decode(&bytes) {
@@ -146,7 +146,7 @@ proptest! {
 }
 
 #[test]
-fn a_ledger_that_never_saw_a_token_says_so() {
+fn an_unseen_token_is_new() {
     let mut ledger: Ledger<()> = Ledger::new(idempotency::Config::default());
     let ticket = Ticket::Free(Token::new(1_000, 7));
     assert_eq!(ledger.begin(ticket, Fingerprint(1), (), 1_000), Ok(Begun::New));

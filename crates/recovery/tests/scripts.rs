@@ -1,28 +1,29 @@
-//! Interaction scripts: event tables with expected states, waits and answers. `UPDATE=1` rewrites them.
+//! Runs the golden interaction scripts of the three patterns. `UPDATE=1` rewrites their expected output.
 //!
-//! All begin with a line of settings, `key=value`; times are milliseconds. `at T` sets the time. Each story explains its own commands.
+//! A script starts with a line of `key=value` settings. Times are in milliseconds, and `at T` sets the clock.
+//! Each interpreter lists its own commands.
 
-#[path = "stories/circuit_breaker.rs"]
+#[path = "interpreters/circuit_breaker.rs"]
 mod circuit_breaker;
-#[path = "stories/idempotency.rs"]
+#[path = "interpreters/idempotency.rs"]
 mod idempotency;
-#[path = "stories/retry.rs"]
+#[path = "interpreters/retry.rs"]
 mod retry;
 
 use keypact_simulator::script::{replay_lines, run_files};
 
-/// One story: takes a command line, adds what came of it.
-trait Story: Default {
-    fn tell(&mut self, words: &[&str], out: &mut Vec<String>) -> Result<(), String>;
+/// A script interpreter, which executes one command at a time and appends its output.
+trait Interpreter: Default {
+    fn execute(&mut self, words: &[&str], out: &mut Vec<String>) -> Result<(), String>;
 }
 
-fn run<S: Story>(name: &str) {
-    let folder = format!("{}/../../interaction/{name}", env!("CARGO_MANIFEST_DIR"));
-    run_files(folder, |text| {
-        let mut story = S::default();
+fn run<S: Interpreter>(name: &str) {
+    let directory = format!("{}/../../interaction/{name}", env!("CARGO_MANIFEST_DIR"));
+    run_files(directory, |text| {
+        let mut interpreter = S::default();
         replay_lines(text, |line, out| {
             let words: Vec<&str> = line.split_whitespace().collect();
-            story.tell(&words, out)
+            interpreter.execute(&words, out)
         })
     });
 }
@@ -42,16 +43,16 @@ fn circuit_breaker_scripts() {
     run::<circuit_breaker::Breaker>("circuit-breaker");
 }
 
-/// The value of `key=value` among these words.
+/// Returns the value of `key=value` among `words`.
 fn setting<'a>(words: &[&'a str], key: &str) -> Option<&'a str> {
     words.iter().find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
 }
 
 fn number(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("{text} is no number"))
+    text.parse().map_err(|_| format!("{text} is not a number"))
 }
 
-/// A number among the settings, or what it is without.
+/// Returns the numeric setting `key`, or `default` if it is absent.
 fn number_or(words: &[&str], key: &str, default: u64) -> Result<u64, String> {
     setting(words, key).map_or(Ok(default), number)
 }

@@ -1,5 +1,5 @@
-//! The textbook's example: a transfer whose answer is lost. Without a token the retry debits again; with one it does not, also across a crash
-//! between effect and answer, and whatever of the file's last record the crash left.
+//! Tests of the bank example and the file store. Without a token, retrying a transfer debits twice. With one
+//! it debits once, even across a crash before the reply or a torn final record.
 
 #[path = "../examples/transfer_funds.rs"]
 mod transfer_funds;
@@ -54,7 +54,7 @@ fn with_a_token_it_debits_once_also_across_a_crash() {
     let file = File::new("with");
     let token = token(1);
     let first = file.bank().transfer_funds("ann", "ben", 30, token);
-    // The process dies before its answer leaves; another one takes the retry.
+    // The process dies before replying, and its successor handles the retry.
     let mut bank = file.bank();
     assert_eq!(bank.transfer_funds("ann", "ben", 30, token), first);
     assert_eq!((bank.balance("ann"), bank.balance("ben")), (70, 130));
@@ -72,9 +72,9 @@ fn a_refusal_is_an_answer_too() {
     assert_eq!(bank.transfer_funds("ann", "ben", 101, token), refused, "although ann now has enough");
 }
 
-/// A crash may leave any beginning of the last write.
+/// A crash may leave any prefix of the last write.
 #[test]
-fn a_torn_tail_is_as_if_it_had_not_been() {
+fn a_torn_tail_is_discarded() {
     let file = File::new("torn");
     file.bank().transfer_funds("ann", "ben", 1, token(3)).expect("it is stored");
     let before = fs::read(&file.0).expect("a file").len();
@@ -100,7 +100,7 @@ fn damage_below_what_was_synced_is_refused_and_nothing_changes() {
     assert_eq!(fs::read(&file.0).expect("a file"), bytes);
 }
 
-/// Guards against looking for the next whole record for hours: in the middle of a record nearly everything looks like the length of a long one.
+/// Guards against a very slow search for the next valid frame, when record contents look like large lengths.
 #[test]
 fn damage_in_a_long_file_is_found_at_once() {
     let file = File::new("long");
@@ -112,7 +112,7 @@ fn damage_in_a_long_file_is_found_at_once() {
         }
         store.sync().expect("it is stored");
     }
-    assert!(matches!(FileStore::open(&file.0), Err(FileError::InUse)), "two would write over each other");
+    assert!(matches!(FileStore::open(&file.0), Err(FileError::InUse)), "a second store is locked out");
     drop(store);
     let mut bytes = fs::read(&file.0).expect("a file");
     bytes[500] ^= 1;
@@ -120,7 +120,7 @@ fn damage_in_a_long_file_is_found_at_once() {
     assert!(matches!(FileStore::open(&file.0), Err(FileError::Damaged { at: 0 })));
 }
 
-/// Guards against the same after an ordinary crash: numbers in a long effect that was cut off look like lengths, too.
+/// Guards against the same slow search after a crash tears a long effect made of integers.
 #[test]
 fn a_torn_effect_of_numbers_is_cut_off_at_once() {
     let file = File::new("numbers");
@@ -131,10 +131,11 @@ fn a_torn_effect_of_numbers_is_cut_off_at_once() {
     drop(store);
     let bytes = fs::read(&file.0).expect("a file");
     fs::write(&file.0, &bytes[..bytes.len() - 1]).expect("written");
-    assert_eq!(FileStore::open(&file.0).expect("a torn end is no damage").1, []);
+    assert_eq!(FileStore::open(&file.0).expect("a torn tail is not corruption").1, []);
 }
 
-/// The disk may write the end of a batch before its beginning. Nothing of it was answered, and no later frame knows it as synced.
+/// The disk may persist the end of a batch before its start. No watermark covers the batch, and none of it
+/// was answered.
 #[test]
 fn a_batch_without_its_beginning_is_cut_off() {
     let file = File::new("hole");
@@ -151,7 +152,7 @@ fn a_batch_without_its_beginning_is_cut_off() {
     let mut bytes = fs::read(&file.0).expect("a file");
     bytes[before + 20] = 0xff;
     fs::write(&file.0, &bytes).expect("written");
-    assert_eq!(FileStore::open(&file.0).expect("a torn end is no damage").1, [record(1)]);
+    assert_eq!(FileStore::open(&file.0).expect("a torn tail is not corruption").1, [record(1)]);
     assert_eq!(fs::read(&file.0).expect("a file").len(), before);
 }
 
@@ -167,13 +168,14 @@ fn open_once(file: &File) -> (Once<FileStore, ()>, Vec<u8>) {
 
 fn run(once: &mut Once<FileStore, ()>, random: u128) {
     let ticket = Ticket::Free(Token::new(1_000, random));
-    once.begin(ticket, Fingerprint(random), (), 1_000).expect("there is room");
+    once.begin(ticket, Fingerprint(random), (), 1_000).expect("the ledger has capacity");
     once.commit(Some(ticket), None, vec![b'e']).expect("it is stored");
 }
 
-/// A compacted file was synced before it got its name: it has no torn tail. Guards against taking rot in it for one, and cutting off answers.
+/// A compacted file is synced before its rename, so it cannot be torn. Treating its corruption as a torn tail
+/// would discard answers.
 #[test]
-fn no_byte_of_a_compacted_file_rots_unseen() {
+fn any_corrupt_byte_of_a_compacted_file_is_detected() {
     for answers in [0, 2] {
         let file = File::new(&format!("rot-{answers}"));
         let (mut once, _) = open_once(&file);
@@ -184,25 +186,25 @@ fn no_byte_of_a_compacted_file_rots_unseen() {
         let whole = FileStore::open(&file.0).expect("the file is whole").1;
         assert_eq!(whole.len() as u128, 1 + answers);
         for at in 0..bytes.len() {
-            let mut rotten = bytes.clone();
-            rotten[at] ^= 1 << (at % 8);
-            fs::write(&file.0, &rotten).expect("written");
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= 1 << (at % 8);
+            fs::write(&file.0, &corrupt).expect("written");
             assert!(matches!(FileStore::open(&file.0), Err(FileError::Damaged { .. })), "byte {at}");
-            assert_eq!(fs::read(&file.0).expect("a file"), rotten, "nothing is changed");
+            assert_eq!(fs::read(&file.0).expect("a file"), corrupt, "nothing is changed");
             if at > 20 && at % 5 != 0 {
                 continue;
             }
             fs::write(&file.0, &bytes[..at]).expect("written");
             let cut = FileStore::open(&file.0);
-            // Less than the seal is like no file.
+            // A file shorter than the seal counts as empty.
             assert_eq!(matches!(cut, Err(FileError::Damaged { .. })), at >= 16, "{at} bytes are left");
         }
     }
 }
 
-/// After a compaction, a crash leaves any beginning of the next batch; all that was there before stays. Rot before that batch is seen.
+/// A torn batch after a compaction loses only that batch. Corruption before it is still detected.
 #[test]
-fn what_follows_a_compaction_may_be_torn() {
+fn a_batch_after_a_compaction_may_be_torn() {
     let file = File::new("torn-after");
     let (mut once, _) = open_once(&file);
     run(&mut once, 1);
@@ -217,14 +219,14 @@ fn what_follows_a_compaction_may_be_torn() {
         assert_eq!(open_once(&file).1, expected, "{len} of {} bytes", bytes.len());
     }
     for at in 0..before {
-        let mut rotten = bytes.clone();
-        rotten[at] ^= 0x80;
-        fs::write(&file.0, &rotten).expect("written");
+        let mut corrupt = bytes.clone();
+        corrupt[at] ^= 0x80;
+        fs::write(&file.0, &corrupt).expect("written");
         assert!(matches!(FileStore::open(&file.0), Err(FileError::Damaged { .. })), "byte {at}");
     }
 }
 
-/// Guards against a store that stops for good because one answer, or the state, is too long.
+/// An oversized answer or state must not stop the store.
 #[test]
 fn a_record_that_is_too_long_leaves_the_file_and_the_store_as_they_were() {
     let file = File::new("too-long");

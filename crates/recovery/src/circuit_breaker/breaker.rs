@@ -1,4 +1,4 @@
-//! The machine.
+//! The circuit breaker's state machine.
 
 use alloc::collections::VecDeque;
 use core::fmt;
@@ -9,14 +9,14 @@ use super::window::{Rates, Window};
 use crate::Now;
 use crate::plant::{Plant, planted};
 
-/// A breaker's state.
+/// The state of a circuit breaker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum State {
-    /// Calls go through, and are counted.
+    /// Calls are admitted and their results are measured.
     Closed,
-    /// None does.
+    /// Calls are rejected until the cool-down ends.
     Open,
-    /// A few do, to find out.
+    /// A limited number of probe calls test whether the service has recovered.
     HalfOpen,
 }
 
@@ -30,23 +30,25 @@ impl fmt::Display for State {
     }
 }
 
-/// What came of a call.
+/// What a finished call indicates about the service's health.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Outcome {
-    /// The service did its work.
+    /// The service handled the call.
     Success,
-    /// It did not.
+    /// The service failed or timed out. Counts towards the error rate.
     Error,
-    /// This says nothing about the service.
+    /// The call says nothing about the service, for example because it was invalid or cancelled. It is
+    /// excluded from the rates.
     Ignored,
 }
 
-/// The right to make one call. Give it back with [`CircuitBreaker::record`]; one that is dropped instead is a probe that never answers.
+/// Permission to make one call. Return it through [`CircuitBreaker::record`] or [`CircuitBreaker::cancel`].
+/// Dropping a probe's permit leaves the probe outstanding until it times out.
 #[derive(PartialEq, Eq, Debug)]
 #[must_use = "the call's outcome has to be recorded"]
 pub struct Permit {
     generation: u64,
-    /// 0 if nobody looks at durations.
+    /// The admission time. May be 0 if slow calls are not tracked.
     begun_ns: u64,
 }
 
@@ -62,12 +64,12 @@ impl Permit {
     }
 }
 
-/// A call that was not let through: it had no effect.
+/// The error for a call that the breaker did not admit. The call was not made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rejected {
-    /// [`State::Open`], or [`State::HalfOpen`] with all probes under way.
+    /// [`State::Open`], or [`State::HalfOpen`] if all probes have been admitted.
     pub state: State,
-    /// After so long it is worth asking again, nanoseconds: the rest of the cool-down, or of the probes' time.
+    /// The remaining cool-down or probe timeout, in nanoseconds: a hint for when to try again.
     pub retry_after_ns: u64,
 }
 
@@ -84,78 +86,80 @@ impl fmt::Display for Rejected {
 
 impl core::error::Error for Rejected {}
 
-/// Calls since the breaker was made.
+/// Cumulative statistics since a breaker was created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
-    /// Let through outside the closed state.
+    /// Calls admitted while half-open.
     pub probes: u64,
-    /// Not let through.
+    /// Calls that were not admitted.
     pub rejected: u64,
-    /// Ended well.
+    /// Calls recorded as successful, excluding late ones.
     pub successes: u64,
-    /// Ended with an error.
+    /// Calls recorded as failed, excluding late ones.
     pub errors: u64,
-    /// Of both, slow.
+    /// Successes and errors that exceeded [`Config::slow_call_ns`].
     pub slow: u64,
-    /// Ignored or cancelled.
+    /// Calls that were ignored or cancelled, excluding late ones.
     pub ignored: u64,
-    /// Ended after the state in which they began.
+    /// Calls whose result was disregarded because the state changed after their admission.
     pub late: u64,
-    /// Times it opened.
+    /// The number of times the breaker opened.
     pub opened: u64,
-    /// Events thrown away because nobody took them.
+    /// Events discarded because the queue had reached [`Config::events_max`].
     pub events_lost: u64,
 }
 
-/// What is known in each state.
+/// The breaker's state together with its state-specific data.
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// Since when a rate has been at or above its threshold, without a break.
+    /// `above_since_ns` is the time since which a rate has continuously been at or above its threshold.
     Closed { above_since_ns: Option<u64> },
-    /// Until when.
+    /// `until_ns` is the end of the cool-down.
     Open { until_ns: u64 },
-    /// Probes let through, what came back, and until when the last one must.
+    /// The number of probes admitted, their results so far, and the deadline of the latest one.
     HalfOpen { admitted: u32, results: Rates, until_ns: u64 },
 }
 
-/// One circuit breaker. A pure value: it neither calls nor reads a clock.
+/// A circuit breaker as a pure state machine. Call [`admit`](Self::admit) before each call and
+/// [`record`](Self::record) after it. The caller makes the call and supplies the time.
 #[derive(Clone, Debug)]
 pub struct CircuitBreaker {
     config: Config,
     phase: Phase,
     window: Window,
-    /// How often the state has changed; tells whose calls still count.
+    /// The number of state changes. Only permits of the current generation affect the rates.
     generation: u64,
     counts: Counts,
     events: VecDeque<Event>,
-    /// Calls that ended with a result that counts: those that are no errors are successes.
+    /// The number of successes plus errors, from which [`Counts::successes`] is derived.
     ended: u64,
-    /// Durations, or a window of time. Never changes.
-    looks_at_time: bool,
-    /// The generation, as long as nobody looks at time, it is closed and no rate is too high; else [`NOT_CALM`].
-    calm: u64,
+    /// Whether slow-call tracking or a time window needs the clock for every call. Constant.
+    needs_clock: bool,
+    /// The current generation while the fast path applies: the breaker is closed, no rate has reached its
+    /// threshold, and no clock is needed. Otherwise [`NO_FAST_PATH`].
+    fast_path: u64,
 }
 
-/// No breaker changes its state so often.
-const NOT_CALM: u64 = u64::MAX;
+/// A sentinel that no generation reaches.
+const NO_FAST_PATH: u64 = u64::MAX;
 
-/// What a call in the calm has come to.
+/// The result of recording a call on the fast path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Calm {
-    /// Nothing else.
-    Goes,
-    /// A rate is too high now, and has to be judged.
+enum FastPath {
+    /// No rate has reached its threshold.
+    Continues,
+    /// A rate has reached its threshold, so the window must be evaluated.
     Ends,
 }
 
 impl CircuitBreaker {
-    /// A closed breaker.
+    /// Creates a closed breaker.
     ///
     /// # Errors
-    /// [`ConfigError`] if no breaker can have these settings.
+    /// [`ConfigError`] if `config` is invalid.
     pub fn new(config: Config) -> Result<CircuitBreaker, ConfigError> {
         config.check()?;
-        let looks_at_time = config.slow_call_ns.is_some() || matches!(config.window, WindowKind::Time { .. });
+        let needs_clock = config.slow_call_ns.is_some() || matches!(config.window, WindowKind::Time { .. });
         Ok(CircuitBreaker {
             config,
             phase: Phase::Closed { above_since_ns: None },
@@ -164,15 +168,17 @@ impl CircuitBreaker {
             counts: Counts::default(),
             events: VecDeque::new(),
             ended: 0,
-            looks_at_time,
-            calm: if looks_at_time { NOT_CALM } else { 0 },
+            needs_clock,
+            fast_path: if needs_clock { NO_FAST_PATH } else { 0 },
         })
     }
 
-    /// May a call be made now? Closed, the time is asked for only if durations are looked at.
+    /// Requests permission to make a call. This also applies any transition that is due: to half-open after
+    /// the cool-down, or back to open after a probe timeout. A closed breaker evaluates `now` only if it
+    /// tracks slow calls.
     ///
     /// # Errors
-    /// [`Rejected`]: the call must not be made.
+    /// [`Rejected`] if the breaker is open or has admitted all its probes. The call must not be made.
     #[inline]
     pub fn admit(&mut self, now: impl Now) -> Result<Permit, Rejected> {
         if let Phase::Closed { .. } = self.phase {
@@ -190,7 +196,7 @@ impl CircuitBreaker {
             let half_open = Phase::HalfOpen { admitted: 0, results: Rates::default(), until_ns };
             self.change(half_open, Why::CooledDown, now_ns, Rates::default());
         }
-        assert!(self.state() != State::Closed, "a closed breaker admits without asking");
+        assert!(self.state() != State::Closed, "a closed breaker admits calls without probing");
         if let Phase::HalfOpen { admitted, results, until_ns } = self.phase
             && now_ns >= until_ns
             && admitted > results.calls
@@ -206,7 +212,8 @@ impl CircuitBreaker {
                     return Err(Rejected { state: State::HalfOpen, retry_after_ns });
                 }
                 *admitted += 1;
-                // Few callers may take long to make all probes; only one that does not answer is a reason to stop waiting.
+                // With little traffic, admitting all probes can take long. Restart the timeout, so that only
+                // an unanswered probe triggers it.
                 *until_ns = now_ns.saturating_add(self.config.probe_timeout_ns);
                 self.counts.probes += 1;
                 Ok(Permit { generation: self.generation, begun_ns: now_ns })
@@ -215,46 +222,50 @@ impl CircuitBreaker {
                 self.counts.rejected += 1;
                 Err(Rejected { state: State::Open, retry_after_ns: *until_ns - now_ns })
             }
-            Phase::Closed { .. } => unreachable!("a closed breaker admits before it comes here"),
+            Phase::Closed { .. } => unreachable!("admit handles the closed state"),
         }
     }
 
-    /// A call has ended. In the closed state the time is asked for only if durations, a time window or the rates need it.
+    /// Records the outcome of the call admitted with `permit`, which may open or close the breaker. The
+    /// outcome is disregarded if the state has changed since admission.
+    ///
+    /// A closed breaker evaluates `now` only for slow-call tracking, a time window, or a rate at its
+    /// threshold.
     #[inline]
     pub fn record(&mut self, permit: Permit, outcome: Outcome, now: impl Now) {
-        self.stays_after(permit, outcome, now);
+        self.record_unchanged(permit, outcome, now);
     }
 
-    /// The same. Whether the breaker is as calm as it was, and in the same state; it may be so without this being told.
+    /// Like [`CircuitBreaker::record`], and returns `true` if the call stayed on the fast path, so the state
+    /// is unchanged. `false` means that the state may have changed.
     #[inline]
-    pub(super) fn stays_after(&mut self, permit: Permit, outcome: Outcome, now: impl Now) -> bool {
-        match self.record_calm(&permit, outcome) {
-            Some(Calm::Goes) => return true,
-            Some(Calm::Ends) => self.judge(now.now_ns()),
-            None => self.record_otherwise(permit, outcome, now),
+    pub(super) fn record_unchanged(&mut self, permit: Permit, outcome: Outcome, now: impl Now) -> bool {
+        match self.record_fast(&permit, outcome) {
+            Some(FastPath::Continues) => return true,
+            Some(FastPath::Ends) => self.evaluate(now.now_ns()),
+            None => self.record_slow(permit, outcome, now),
         }
         false
     }
 
-    /// What nearly every call comes to: closed, no rate too high, over a window of calls, and nobody looks at durations. `None`: it is
-    /// otherwise, and nothing was done.
+    /// Records a call on the fast path. Returns `None`, changing nothing, if that path does not apply.
     #[inline]
-    fn record_calm(&mut self, permit: &Permit, outcome: Outcome) -> Option<Calm> {
-        if permit.generation != self.calm || outcome == Outcome::Ignored {
+    fn record_fast(&mut self, permit: &Permit, outcome: Outcome) -> Option<FastPath> {
+        if permit.generation != self.fast_path || outcome == Outcome::Ignored {
             return None;
         }
         let error = outcome == Outcome::Error;
         self.ended += 1;
         self.counts.errors += u64::from(error);
         let calls = self.window.add_call(error, false);
-        // A success lowers the rate, or leaves it; it can only be the one with which there are enough.
+        // A success cannot raise a rate, but it may be the call that reaches `minimum_calls`.
         let may_be_high = error || calls == self.config.minimum_calls;
-        Some(if may_be_high && self.too_high().is_some() { Calm::Ends } else { Calm::Goes })
+        Some(if may_be_high && self.too_high().is_some() { FastPath::Ends } else { FastPath::Continues })
     }
 
-    fn record_otherwise(&mut self, permit: Permit, outcome: Outcome, now: impl Now) {
+    fn record_slow(&mut self, permit: Permit, outcome: Outcome, now: impl Now) {
         if permit.generation != self.generation {
-            assert!(permit.generation < self.generation, "a permit is of this breaker");
+            assert!(permit.generation < self.generation, "the permit belongs to this breaker");
             self.counts.late += 1;
             return;
         }
@@ -266,18 +277,19 @@ impl CircuitBreaker {
             return self.record_probe(permit, error, now.now_ns());
         };
         assert!(
-            above_since_ns.is_some() || self.looks_at_time,
-            "calls that need no time come here only while a rate is too high"
+            above_since_ns.is_some() || self.needs_clock,
+            "without a clock, the slow path is used only while a rate is at its threshold"
         );
         let now_ns = now.now_ns();
         let slow = self.is_slow(&permit, now_ns);
         self.count(error, slow);
         self.advance(now_ns);
         self.window.add(now_ns, error, slow);
-        self.judge(now_ns);
+        self.evaluate(now_ns);
     }
 
-    /// A call was not made after all, or given up by its caller: as if it had never been let through.
+    /// Returns the permit of a call that was abandoned or never made. Equivalent to recording
+    /// [`Outcome::Ignored`].
     pub fn cancel(&mut self, permit: Permit) {
         self.record(permit, Outcome::Ignored, 0);
     }
@@ -285,7 +297,7 @@ impl CircuitBreaker {
     fn ignore(&mut self) {
         self.counts.ignored += 1;
         if let Phase::HalfOpen { admitted, .. } = &mut self.phase {
-            assert!(*admitted > 0, "a probe comes back to where it left");
+            assert!(*admitted > 0, "an ignored probe was admitted");
             *admitted -= 1;
         }
     }
@@ -302,7 +314,7 @@ impl CircuitBreaker {
         self.counts.slow += u64::from(slow);
     }
 
-    /// Which rate is at or above its threshold.
+    /// Returns which rate is at or above its threshold, if the window has enough calls.
     #[inline]
     fn too_high(&self) -> Option<Why> {
         let rates = self.window.rates();
@@ -314,12 +326,13 @@ impl CircuitBreaker {
         if rates.errors_reach(self.config.error_rate_percent) {
             return Some(Why::Errors);
         }
-        // Never, if nobody looks at durations: then no call is slow, and no threshold is 0.
+        // Without slow-call tracking this is never true: no call is slow, and the threshold is at least 1.
         rates.slowness_reaches(self.config.slow_rate_percent).then_some(Why::Slowness)
     }
 
-    /// Time goes on. A rate that falls because calls leave the window ends the period above the threshold, also if nobody is there to see it:
-    /// else one error before a silence and one after it would be a rate that was too high all the while.
+    /// Advances a time window bucket by bucket. A rate that drops as calls expire ends the period above the
+    /// threshold, even if no call observed the drop. Otherwise one error before an idle period and one after
+    /// it would count as a continuously high rate.
     #[inline]
     fn advance(&mut self, now_ns: u64) {
         while self.window.step(now_ns) {
@@ -330,16 +343,17 @@ impl CircuitBreaker {
     }
 
     fn fall_below(&mut self, now_ns: u64) {
-        assert!(self.above_since_ns().is_some(), "only what was above falls below");
+        assert!(self.above_since_ns().is_some(), "a rate was at its threshold");
         self.enter(Phase::Closed { above_since_ns: None });
-        self.tell(Event::BelowThreshold { at_ns: now_ns, rates: self.window.rates() });
+        self.emit(Event::BelowThreshold { at_ns: now_ns, rates: self.window.rates() });
     }
 
-    /// A result came in while closed: opens if a rate has been too high for the duration.
-    fn judge(&mut self, now_ns: u64) {
+    /// Evaluates the window after a result in the closed state, and opens the breaker if a rate has been at
+    /// its threshold for the configured duration.
+    fn evaluate(&mut self, now_ns: u64) {
         let why = self.too_high();
         let Phase::Closed { above_since_ns } = self.phase else {
-            unreachable!("only a closed breaker judges its window");
+            unreachable!("only a closed breaker evaluates its window");
         };
         let rates = self.window.rates();
         let Some(why) = why else {
@@ -353,12 +367,12 @@ impl CircuitBreaker {
             None => {
                 self.enter(Phase::Closed { above_since_ns: Some(now_ns) });
                 if self.config.duration_ns > 0 {
-                    self.tell(Event::AboveThreshold { at_ns: now_ns, rates });
+                    self.emit(Event::AboveThreshold { at_ns: now_ns, rates });
                 }
                 now_ns
             }
         };
-        assert!(rates.calls >= self.config.minimum_calls, "too few calls have no rate");
+        assert!(rates.calls >= self.config.minimum_calls, "rates are evaluated only with enough calls");
         if now_ns.saturating_sub(since_ns) >= self.config.duration_ns {
             self.open(why, now_ns, rates);
         }
@@ -369,10 +383,10 @@ impl CircuitBreaker {
         self.count(error, slow);
         let probes = self.config.probes;
         let Phase::HalfOpen { admitted, results, .. } = &mut self.phase else {
-            unreachable!("an open breaker has let nobody through");
+            unreachable!("an open breaker issues no permits");
         };
         results.add(error, slow);
-        assert!(results.calls <= *admitted, "what comes back was let through");
+        assert!(results.calls <= *admitted, "every probe result was admitted");
         let results = *results;
         if results.calls < probes {
             return;
@@ -396,19 +410,19 @@ impl CircuitBreaker {
         self.enter(phase);
         self.window.clear();
         let to = self.state();
-        assert!(from != to || why == Why::Told, "a change changes something");
-        self.tell(Event::Changed { from, to, why, at_ns, rates });
+        assert!(from != to || why == Why::Told, "only a manual transition may keep the state");
+        self.emit(Event::Changed { from, to, why, at_ns, rates });
         self.assert_invariants();
     }
 
     fn enter(&mut self, phase: Phase) {
-        assert!(self.generation < NOT_CALM, "generations are counted from 0");
+        assert!(self.generation < NO_FAST_PATH, "the generation never reaches the sentinel");
         self.phase = phase;
-        let calm = matches!(phase, Phase::Closed { above_since_ns: None }) && !self.looks_at_time;
-        self.calm = if calm { self.generation } else { NOT_CALM };
+        let fast_path = matches!(phase, Phase::Closed { above_since_ns: None }) && !self.needs_clock;
+        self.fast_path = if fast_path { self.generation } else { NO_FAST_PATH };
     }
 
-    fn tell(&mut self, event: Event) {
+    fn emit(&mut self, event: Event) {
         if self.events.len() >= self.config.events_max {
             self.counts.events_lost += 1;
             if self.events.pop_front().is_none() {
@@ -419,19 +433,20 @@ impl CircuitBreaker {
         assert!(self.events.len() <= self.config.events_max, "events are bounded");
     }
 
-    /// Opens it by hand, for one cool-down: the service is known to be away.
+    /// Opens the breaker for one cool-down from `now_ns`, for example when the service is known to be down.
     pub fn force_open(&mut self, now_ns: u64) {
         let rates = self.window.rates();
         self.open(Why::Told, now_ns, rates);
     }
 
-    /// Closes it by hand, and forgets all results.
+    /// Closes the breaker and clears its window. Outstanding permits are disregarded; [`Counts`] are kept.
     pub fn reset(&mut self, now_ns: u64) {
         let rates = self.window.rates();
         self.change(Phase::Closed { above_since_ns: None }, Why::Told, now_ns, rates);
     }
 
-    /// Its state as of the last call. An open breaker becomes half-open with the first call after the cool-down, not by itself.
+    /// Returns the state as of the last operation. An open breaker becomes half-open only at the first
+    /// [`admit`](Self::admit) after the cool-down.
     #[must_use]
     #[inline]
     pub fn state(&self) -> State {
@@ -442,7 +457,8 @@ impl CircuitBreaker {
         }
     }
 
-    /// The window's calls as of now; half-open, the probes' results. A rate counts only from [`Config::minimum_calls`] on.
+    /// Advances the window to `now_ns` and returns its counts, or the probes' results while half-open. A
+    /// closed breaker acts on the counts only from [`Config::minimum_calls`] calls.
     #[must_use]
     pub fn rates(&mut self, now_ns: u64) -> Rates {
         self.advance(now_ns);
@@ -452,7 +468,8 @@ impl CircuitBreaker {
         }
     }
 
-    /// Since when a rate has been at or above its threshold, nanoseconds.
+    /// Returns the time, in nanoseconds, since which a rate has continuously been at or above its threshold.
+    /// `None` if no rate is, or the breaker is not closed.
     #[must_use]
     pub fn above_since_ns(&self) -> Option<u64> {
         match self.phase {
@@ -461,65 +478,71 @@ impl CircuitBreaker {
         }
     }
 
-    /// The oldest event that nobody has taken yet.
+    /// Removes and returns the oldest queued event.
     pub fn take_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// Calls so far.
+    /// Returns the statistics since the breaker was created.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        assert!(self.counts.errors <= self.ended, "an error is a call that ended");
+        assert!(self.counts.errors <= self.ended, "errors are a subset of the finished calls");
         Counts { successes: self.ended - self.counts.errors, ..self.counts }
     }
 
-    /// Its settings.
+    /// Returns the breaker's configuration.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The generation in which a call needs no permission but this number: closed, and nobody looks at durations.
+    /// Returns the generation if permits can be issued without consulting the breaker: it is closed and does
+    /// not track slow calls.
     #[cfg(feature = "std")]
-    pub(super) fn calm_generation(&self) -> Option<u64> {
-        let calm = self.state() == State::Closed && self.config.slow_call_ns.is_none();
-        calm.then_some(self.generation)
+    pub(super) fn admitting_generation(&self) -> Option<u64> {
+        let fast_path = self.state() == State::Closed && self.config.slow_call_ns.is_none();
+        fast_path.then_some(self.generation)
     }
 
-    /// The generation in which one more success changes no state, however many there are: in the calm, with enough calls for a rate.
+    /// Returns the generation if no number of successes can change the state: the fast path applies and the
+    /// window has `minimum_calls` calls.
     #[cfg(feature = "std")]
     pub(super) fn steady_generation(&self) -> Option<u64> {
-        let steady = self.calm != NOT_CALM && self.window.rates().calls >= self.config.minimum_calls;
+        let steady = self.fast_path != NO_FAST_PATH && self.window.rates().calls >= self.config.minimum_calls;
         steady.then_some(self.generation)
     }
 
-    /// Successes of the steady generation that were not recorded one by one. O(their number, at most the window's).
+    /// Records a batch of successes of the steady generation. O(min(successes, window size)).
     #[cfg(feature = "std")]
     pub(super) fn add_successes(&mut self, successes: u32) {
         if successes == 0 {
             return;
         }
-        assert!(self.steady_generation().is_some(), "others may decide something");
+        assert!(self.steady_generation().is_some(), "successes are batched only in a steady generation");
         self.ended += u64::from(successes);
         self.window.add_successes(successes);
         assert!(self.too_high().is_none(), "a success raises no rate");
     }
 
-    /// Until when an open breaker lets nobody through.
+    /// Returns the end of the cool-down if the breaker is open.
     #[cfg(feature = "std")]
     pub(super) fn open_until_ns(&self) -> Option<u64> {
         if let Phase::Open { until_ns } = self.phase { Some(until_ns) } else { None }
     }
 
-    /// Calls that were rejected without asking, because it is open.
+    /// Counts calls that the lock-free path rejected while the breaker was open.
     #[cfg(feature = "std")]
     pub(super) fn add_rejected(&mut self, rejected: u64) {
-        assert!(rejected == 0 || self.state() == State::Open, "else they would have asked");
+        assert!(
+            rejected == 0 || self.state() == State::Open,
+            "only an open breaker rejects without the lock"
+        );
         self.counts.rejected += rejected;
     }
 
-    /// Whether nothing would be lost with it but a window: closed and not about to open, or nobody asked when it would have let a call through.
-    pub(super) fn is_dispensable(&self, now_ns: u64) -> bool {
+    /// Returns whether evicting this breaker loses no more than its window: it is closed with no rate at its
+    /// threshold, or the cool-down or probe timeout, current or impending, has already passed.
+    pub(super) fn is_evictable(&self, now_ns: u64) -> bool {
         match self.phase {
             Phase::Closed { above_since_ns: None } => true,
             Phase::Closed { above_since_ns: Some(since_ns) } => {
@@ -530,23 +553,29 @@ impl CircuitBreaker {
         }
     }
 
-    /// What must hold after every call.
+    /// Checks the breaker's internal consistency.
     ///
     /// # Panics
-    /// If it does not.
+    /// If an invariant is violated, which indicates a bug.
     pub fn assert_invariants(&self) {
         self.window.assert_invariants();
-        let calm = matches!(self.phase, Phase::Closed { above_since_ns: None }) && !self.looks_at_time;
-        assert!(self.calm == if calm { self.generation } else { NOT_CALM }, "the calm is as the state says");
+        let fast_path = matches!(self.phase, Phase::Closed { above_since_ns: None }) && !self.needs_clock;
+        assert!(
+            self.fast_path == if fast_path { self.generation } else { NO_FAST_PATH },
+            "the fast path matches the state"
+        );
         assert!(
             self.counts.errors <= self.ended && self.counts.slow <= self.ended,
-            "of the calls that ended"
+            "errors and slow calls are subsets of the finished calls"
         );
         assert!(self.events.len() <= self.config.events_max, "events are bounded");
         if let Phase::HalfOpen { admitted, results, .. } = self.phase {
-            assert!(admitted <= self.config.probes || planted(Plant::HalfOpenAdmitsAll), "probes only");
-            assert!(results.calls <= admitted, "what came back was let through");
-            assert!(results.calls < self.config.probes, "all results decide at once");
+            assert!(
+                admitted <= self.config.probes || planted(Plant::HalfOpenAdmitsAll),
+                "probes are bounded"
+            );
+            assert!(results.calls <= admitted, "every probe result was admitted");
+            assert!(results.calls < self.config.probes, "the last probe result ends the half-open state");
         }
     }
 }

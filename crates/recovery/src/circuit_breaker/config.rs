@@ -1,54 +1,60 @@
-//! Settings.
+//! Circuit breaker configuration.
 
 use core::fmt;
 
 use crate::{MILLISECOND_NS, SECOND_NS};
 
-/// Over what rates are taken.
+/// The sliding window over which a breaker measures its rates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WindowKind {
-    /// The last so many calls: a ring of bits.
+    /// A window of the most recent calls, regardless of their age.
     Count {
-        /// Calls.
+        /// The number of calls in a full window, 1 to 65,536.
         calls: u32,
     },
-    /// The calls of the last `buckets * bucket_ns` nanoseconds. The oldest bucket leaves as a whole, so the window is up to one bucket
-    /// shorter than its length.
+    /// A window of the calls that finished in the last `buckets * bucket_ns` nanoseconds. Buckets expire as a
+    /// whole, so the window can be up to one bucket shorter.
     Time {
-        /// Sums kept.
+        /// The number of buckets, 1 to 65,536.
         buckets: u32,
-        /// What each covers, nanoseconds.
+        /// The length of a bucket in nanoseconds. Must not be 0.
         bucket_ns: u64,
     },
 }
 
-/// How a breaker judges.
+/// The thresholds and timing of a circuit breaker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// Errors in a hundred calls, at or above which the breaker opens: 1..=100.
+    /// The percentage of failed calls at or above which the breaker opens, 1 to 100.
     pub error_rate_percent: u32,
-    /// Slow calls in a hundred, likewise.
+    /// The percentage of slow calls at or above which the breaker opens, 1 to 100.
     pub slow_rate_percent: u32,
-    /// A call that takes longer is slow, nanoseconds. `None`: nobody looks, and no clock is read for it.
+    /// The duration above which a call is slow, in nanoseconds. `None` disables slow-call tracking and its
+    /// clock reads.
     pub slow_call_ns: Option<u64>,
-    /// Over what rates are taken.
+    /// The sliding window over which both rates are measured.
     pub window: WindowKind,
-    /// With fewer calls in the window there is no rate. At most the size of a count window.
+    /// The number of calls that the window must hold before the breaker can open. At least 1, and at most the
+    /// size of a count window.
     pub minimum_calls: u32,
-    /// How long a rate must have been at or above its threshold before the breaker opens, nanoseconds. 0: opens at once.
+    /// How long a rate must stay at or above its threshold before the breaker opens, in nanoseconds. With 0
+    /// it opens immediately.
     pub duration_ns: u64,
-    /// How long it stays open, nanoseconds.
+    /// How long the breaker stays open before it admits probes, in nanoseconds.
     pub cool_down_ns: u64,
-    /// Calls let through half-open.
+    /// The number of calls admitted while half-open, 1 to 65,536. Their combined rates decide whether the
+    /// breaker closes.
     pub probes: u32,
-    /// A call that asks so long after the last probe, while one has not answered, finds that they have failed, nanoseconds.
+    /// How long to wait for outstanding probes after the latest one was admitted, in nanoseconds. The first
+    /// admission request after that reopens the breaker.
     pub probe_timeout_ns: u64,
-    /// Events kept until someone takes them; the oldest go first.
+    /// The capacity of the event queue. When it is full, the oldest event is discarded.
     pub events_max: usize,
 }
 
 impl Default for Config {
-    /// Half of the last 100 calls, at once; open for a minute; one probe, 10 s.
+    /// Opens as soon as half of the last 100 calls have failed, stays open for a minute, and then admits one
+    /// probe with a 10 s timeout.
     fn default() -> Self {
         Config {
             error_rate_percent: 50,
@@ -65,19 +71,19 @@ impl Default for Config {
     }
 }
 
-/// The largest window, in calls or buckets.
+/// The maximum number of calls or buckets in a window, and of probes.
 pub(super) const WINDOW_MAX: u32 = 1 << 16;
 
-/// Settings that no breaker can have.
+/// Why a [`Config`] is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ConfigError {
     /// A threshold is not in 1..=100.
     Threshold,
-    /// The window has no room, or more than 65,536 calls or buckets.
+    /// The window has 0 or more than 65,536 calls or buckets, or its buckets have length 0.
     Window,
-    /// The minimum of calls is 0, or more than a count window holds.
+    /// `minimum_calls` is 0 or exceeds the size of a count window.
     MinimumCalls,
-    /// No probe would ever be let through, or more than 65,536.
+    /// `probes` is 0 or exceeds 65,536.
     Probes,
 }
 
@@ -97,10 +103,10 @@ impl fmt::Display for ConfigError {
 impl core::error::Error for ConfigError {}
 
 impl Config {
-    /// Whether a breaker can have it.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// [`ConfigError`].
+    /// [`ConfigError`] for the first setting that is out of range.
     pub fn check(&self) -> Result<(), ConfigError> {
         let percent = 1..=100;
         if !percent.contains(&self.error_rate_percent) || !percent.contains(&self.slow_rate_percent) {

@@ -1,55 +1,59 @@
-//! What a breaker tells about itself.
+//! Events that a breaker emits for logging and monitoring.
 
 use super::breaker::State;
 use super::window::Rates;
 
-/// Why a breaker changed its state.
+/// The cause of a breaker's state change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Why {
-    /// The error rate was too high for too long.
+    /// The error rate stayed at or above its threshold for the configured duration.
     Errors,
-    /// The rate of slow calls was.
+    /// The slow-call rate stayed at or above its threshold for the configured duration.
     Slowness,
-    /// The cool-down is over.
+    /// A call arrived after the cool-down, so the breaker became half-open.
     CooledDown,
-    /// The probes were well.
+    /// The probes' rates were below both thresholds, so the breaker closed.
     ProbesSucceeded,
-    /// The probes were not.
+    /// The probes' error rate or slow-call rate reached its threshold, so the breaker reopened.
     ProbesFailed,
-    /// The probes did not answer in time.
+    /// A probe did not finish within the probe timeout, so the breaker reopened.
     ProbesTimedOut,
-    /// Someone wanted it so.
+    /// The caller used [`force_open`](super::CircuitBreaker::force_open) or
+    /// [`reset`](super::CircuitBreaker::reset).
     Told,
 }
 
-/// Something that an operator wants to know. Single calls are only counted ([`super::Counts`]).
+/// A state change or threshold crossing, from
+/// [`CircuitBreaker::take_event`](super::CircuitBreaker::take_event). Individual calls appear only in
+/// [`Counts`](super::Counts).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// A rate has reached its threshold; the breaker opens if it stays there for the duration. Not told if the duration is 0.
+    /// A rate reached its threshold; the breaker opens if it stays there for the configured duration. Not
+    /// emitted if that duration is 0.
     AboveThreshold {
-        /// When, nanoseconds.
+        /// The time of the crossing, in nanoseconds.
         at_ns: u64,
-        /// The rates then.
+        /// The window's counts at that time.
         rates: Rates,
     },
-    /// All rates are below their thresholds again, in time.
+    /// All rates fell below their thresholds before the breaker opened.
     BelowThreshold {
-        /// When, nanoseconds.
+        /// The time at which the drop was noticed, in nanoseconds.
         at_ns: u64,
-        /// The rates then.
+        /// The window's counts after the drop.
         rates: Rates,
     },
-    /// The state has changed.
+    /// The breaker changed state, or was forced into a state.
     Changed {
-        /// From this,
+        /// The previous state.
         from: State,
-        /// to this,
+        /// The new state.
         to: State,
-        /// because of this.
+        /// The cause of the change.
         why: Why,
-        /// When, nanoseconds.
+        /// The time of the change, in nanoseconds.
         at_ns: u64,
-        /// The rates that decided.
+        /// The counts of the window or the probes just before the change; all zero after a cool-down.
         rates: Rates,
     },
 }

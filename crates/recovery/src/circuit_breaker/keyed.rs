@@ -1,4 +1,4 @@
-//! Many breakers, one for each key: a node, an address, a method.
+//! A bounded collection of breakers, one per key, such as a node, an address or a method.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -8,18 +8,20 @@ use super::breaker::{CircuitBreaker, Outcome, Permit, Rejected};
 use super::config::{Config, ConfigError};
 use crate::Now;
 
-/// Breakers by key, at most so many.
+/// A bounded map from keys to circuit breakers, which are created on first use.
 ///
-/// When a new key finds no place, one that was not used lately gives way: a closed breaker, with which goes its window and nothing else, or one
-/// whose key nobody has asked for since its cool-down or its probes' time was over. Others that are open, half-open or about to open stay:
-/// forgetting them would let calls through that must not be. O(log n) a call; a search for a place looks at each breaker at most twice.
+/// When the map is full, a new key evicts a breaker that was not used recently. The victim must be closed
+/// with no rate at its threshold, or have been idle past its cool-down or probe timeout. Other breakers are
+/// kept, because forgetting them would admit calls that should be rejected.
+///
+/// A call costs O(log n). An eviction visits each breaker at most twice.
 #[derive(Clone, Debug)]
 pub struct Breakers<K> {
     config: Config,
     keys_max: usize,
-    places: BTreeMap<K, usize>,
+    slot_by_key: BTreeMap<K, usize>,
     slots: Vec<Slot<K>>,
-    /// Where the next search for a place begins (the "clock" algorithm).
+    /// The hand of the CLOCK eviction algorithm.
     hand: usize,
     evicted: u64,
 }
@@ -28,26 +30,26 @@ pub struct Breakers<K> {
 struct Slot<K> {
     key: K,
     breaker: CircuitBreaker,
-    /// Which key's life this is; permits of an evicted breaker are void.
-    life: u64,
+    /// Incremented when the slot is reused, which invalidates the evicted breaker's permits.
+    incarnation: u64,
     used: bool,
 }
 
-/// A permit of one of many breakers.
+/// Permission for one call from [`Breakers::admit`]. Return it through [`Breakers::record`].
 #[derive(PartialEq, Eq, Debug)]
 #[must_use = "the call's outcome has to be recorded"]
 pub struct KeyedPermit {
     slot: usize,
-    life: u64,
+    incarnation: u64,
     permit: Permit,
 }
 
-/// A call that was not let through.
+/// Why [`Breakers::admit`] refused a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyRefused {
-    /// By its breaker.
+    /// The key's breaker rejected it.
     Rejected(Rejected),
-    /// There are too many keys, and every other breaker is needed.
+    /// The key is new, the map is full, and no breaker can be evicted.
     Full,
 }
 
@@ -55,7 +57,9 @@ impl fmt::Display for KeyRefused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             KeyRefused::Rejected(rejected) => rejected.fmt(f),
-            KeyRefused::Full => f.write_str("no circuit breaker is free for another key: not asked"),
+            KeyRefused::Full => {
+                f.write_str("too many keys: no circuit breaker can be evicted; the call was not made")
+            }
         }
     }
 }
@@ -63,29 +67,36 @@ impl fmt::Display for KeyRefused {
 impl core::error::Error for KeyRefused {}
 
 impl<K: Ord + Clone> Breakers<K> {
-    /// No breaker yet; each will have these settings.
+    /// Creates an empty map for at most `keys_max` breakers, each with `config`.
     ///
     /// # Errors
-    /// [`ConfigError`] if no breaker can have them.
+    /// [`ConfigError`] if `config` is invalid.
     ///
     /// # Panics
     /// If `keys_max` is 0.
     pub fn new(config: Config, keys_max: usize) -> Result<Breakers<K>, ConfigError> {
-        assert!(keys_max > 0, "there is room for one key");
+        assert!(keys_max > 0, "keys_max must be at least 1");
         config.check()?;
-        Ok(Breakers { config, keys_max, places: BTreeMap::new(), slots: Vec::new(), hand: 0, evicted: 0 })
+        Ok(Breakers {
+            config,
+            keys_max,
+            slot_by_key: BTreeMap::new(),
+            slots: Vec::new(),
+            hand: 0,
+            evicted: 0,
+        })
     }
 
-    /// May this key's service be called now?
+    /// Requests permission for a call from the breaker of `key`, creating the breaker if necessary.
     ///
     /// # Errors
-    /// [`KeyRefused`]: the call must not be made.
+    /// [`KeyRefused`] if the call must not be made.
     pub fn admit(&mut self, key: &K, now: impl Now) -> Result<KeyedPermit, KeyRefused> {
-        match self.places.get(key) {
+        match self.slot_by_key.get(key) {
             Some(at) => self.admit_at(*at, key, now),
             None => {
                 let now_ns = now.now_ns();
-                let at = self.make_room(key, now_ns).ok_or(KeyRefused::Full)?;
+                let at = self.allocate_slot(key, now_ns).ok_or(KeyRefused::Full)?;
                 self.admit_at(at, key, now_ns)
             }
         }
@@ -93,72 +104,72 @@ impl<K: Ord + Clone> Breakers<K> {
 
     fn admit_at(&mut self, at: usize, key: &K, now: impl Now) -> Result<KeyedPermit, KeyRefused> {
         let slot = &mut self.slots[at];
-        assert!(slot.key == *key, "a key's place is its own");
+        assert!(slot.key == *key, "the index points to the key's slot");
         slot.used = true;
         let permit = slot.breaker.admit(now).map_err(KeyRefused::Rejected)?;
-        Ok(KeyedPermit { slot: at, life: slot.life, permit })
+        Ok(KeyedPermit { slot: at, incarnation: slot.incarnation, permit })
     }
 
-    /// A call has ended. If its breaker has given way to another since, nothing happens.
+    /// Records the outcome of an admitted call. Does nothing if its breaker has been evicted since.
     pub fn record(&mut self, permit: KeyedPermit, outcome: Outcome, now: impl Now) {
-        assert!(permit.slot < self.slots.len(), "slots are never given up");
+        assert!(permit.slot < self.slots.len(), "slots are never removed");
         let slot = &mut self.slots[permit.slot];
-        assert!(permit.life <= slot.life, "a permit is of one of these breakers");
-        if permit.life == slot.life {
+        assert!(permit.incarnation <= slot.incarnation, "the permit belongs to this map");
+        if permit.incarnation == slot.incarnation {
             slot.breaker.record(permit.permit, outcome, now);
         }
     }
 
-    fn make_room(&mut self, key: &K, now_ns: u64) -> Option<usize> {
-        assert!(!self.places.contains_key(key), "room is made for a key that has none");
+    fn allocate_slot(&mut self, key: &K, now_ns: u64) -> Option<usize> {
+        assert!(!self.slot_by_key.contains_key(key), "the key has no breaker yet");
         let breaker = CircuitBreaker::new(self.config).expect("the settings were checked");
         let at = if self.slots.len() < self.keys_max {
-            self.slots.push(Slot { key: key.clone(), breaker, life: 0, used: true });
+            self.slots.push(Slot { key: key.clone(), breaker, incarnation: 0, used: true });
             self.slots.len() - 1
         } else {
-            let at = self.find_dispensable(now_ns)?;
+            let at = self.find_evictable(now_ns)?;
             let slot = &mut self.slots[at];
-            self.places.remove(&slot.key).expect("a slot's key has its place");
-            *slot = Slot { key: key.clone(), breaker, life: slot.life + 1, used: true };
+            self.slot_by_key.remove(&slot.key).expect("every slot's key is indexed");
+            *slot = Slot { key: key.clone(), breaker, incarnation: slot.incarnation + 1, used: true };
             self.evicted += 1;
             at
         };
-        self.places.insert(key.clone(), at);
-        assert!(self.places.len() == self.slots.len(), "one place for each key");
+        self.slot_by_key.insert(key.clone(), at);
+        assert!(self.slot_by_key.len() == self.slots.len(), "each key has one slot");
         assert!(self.slots.len() <= self.keys_max, "keys are bounded");
         Some(at)
     }
 
-    fn find_dispensable(&mut self, now_ns: u64) -> Option<usize> {
-        assert!(self.slots.len() == self.keys_max, "nobody gives way while there is room");
+    fn find_evictable(&mut self, now_ns: u64) -> Option<usize> {
+        assert!(self.slots.len() == self.keys_max, "eviction happens only when the map is full");
         for _ in 0..2 * self.slots.len() {
             let at = self.hand;
             self.hand = (self.hand + 1) % self.slots.len();
             let slot = &mut self.slots[at];
-            if slot.breaker.is_dispensable(now_ns) && !core::mem::take(&mut slot.used) {
+            if slot.breaker.is_evictable(now_ns) && !core::mem::take(&mut slot.used) {
                 return Some(at);
             }
         }
         None
     }
 
-    /// This key's breaker, if it has one now.
+    /// Returns the breaker of `key`, or `None` if the key is unknown or was evicted.
     #[must_use]
     pub fn breaker(&self, key: &K) -> Option<&CircuitBreaker> {
-        self.places.get(key).map(|at| &self.slots[*at].breaker)
+        self.slot_by_key.get(key).map(|at| &self.slots[*at].breaker)
     }
 
-    /// The same, to take its events.
+    /// Returns the breaker of `key` mutably, for example to take its events.
     pub fn breaker_mut(&mut self, key: &K) -> Option<&mut CircuitBreaker> {
-        self.places.get(key).map(|at| &mut self.slots[*at].breaker)
+        self.slot_by_key.get(key).map(|at| &mut self.slots[*at].breaker)
     }
 
-    /// All keys that have a breaker now, in order.
+    /// Returns the keys that currently have a breaker, in ascending order.
     pub fn keys(&self) -> impl Iterator<Item = &K> {
-        self.places.keys()
+        self.slot_by_key.keys()
     }
 
-    /// How many breakers have given way.
+    /// Returns the total number of evictions.
     #[must_use]
     pub fn evicted(&self) -> u64 {
         self.evicted

@@ -1,14 +1,21 @@
-//! Circuit breaker: stop asking a service that fails, and find out carefully when it is well again.
+//! A circuit breaker, which stops calling a failing service and probes it until it recovers.
 //!
-//! What it guarantees:
-//! - *Opens* when the rate of errors, or of slow calls, has been at or above its threshold for the configured duration, measured over the
-//!   last calls or the last seconds ([`WindowKind`]), and never on fewer calls than the minimum. It opens with the first result after that.
-//! - *Open*, it lets nothing through until the cool-down is over.
-//! - *Half-open*, it lets through `probes` calls and no more, whatever happens; their results alone decide. Probes that never come back
-//!   count as failed after the probe timeout, so that they can't hold it half-open.
-//! - A call that was let through in an earlier state counts for nothing when it ends.
-//! - Ignored outcomes (the caller's own mistakes, cancelled calls) leave no trace in the rates and give a probe back. So a time limit belongs
-//!   inside the breaker, where it is an error: outside it cancels the call, and a service that hangs is never found out.
+//! [`CircuitBreaker`] is the state machine, and [`Breakers`] keeps one per key. With the `std` feature,
+//! `SharedBreaker` is thread-safe and reads the clock itself.
+//!
+//! # Guarantees
+//!
+//! - A *closed* breaker opens once the error rate or slow-call rate has been at or above its threshold for
+//!   [`Config::duration_ns`], at the first result recorded after that. Rates are measured over a sliding
+//!   window ([`WindowKind`]) that must hold at least [`Config::minimum_calls`].
+//! - An *open* breaker rejects all calls until the cool-down ends.
+//! - A *half-open* breaker admits at most [`Config::probes`] calls, whose results alone decide the next
+//!   state. Probes that never finish fail by timeout, so they cannot keep it half-open.
+//! - The result of a call that was admitted before the last state change is disregarded.
+//! - [`Outcome::Ignored`] does not affect the rates, and frees its probe for another call.
+//!
+//! Put timeouts inside the breaker, where they count as errors. A timeout outside cancels the call, which is
+//! ignored, so a hanging service would never be detected.
 //!
 //! ```text
 //!               rate at or above threshold, for the duration
@@ -18,11 +25,11 @@
 //!          ▲           ┌───────────┐   a call, after the     │      │
 //!          └────────── │ half-open │ ◀── cool-down ──────────┘      │
 //!   probes: rate below └───────────┘ ───────────────────────────────┘
-//!                            probes: rate at or above, or no answer in time
+//!                            probes: rate at or above, or timed out
 //! ```
 //!
-//! Sources: Nygard, "Release It!", 2007; the states, windows, rates and comparisons of resilience4j. Where it differs:
-//! `docs/protocols/circuit-breaker.md`.
+//! Sources: Nygard, "Release It!", 2007; resilience4j for the states, windows, rates and comparisons.
+//! `docs/protocols/circuit-breaker.md` lists the differences.
 
 mod breaker;
 mod config;

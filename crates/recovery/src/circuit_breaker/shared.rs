@@ -1,4 +1,4 @@
-//! A breaker that threads share, and that reads the clock itself.
+//! A thread-safe circuit breaker that reads the monotonic clock itself.
 
 use core::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,41 +8,44 @@ use super::breaker::{CircuitBreaker, Outcome, Permit, Rejected, State};
 use super::config::{Config, ConfigError};
 use crate::now::SECOND_NS;
 
-/// No call goes through without the lock.
-const ASK: u64 = u64::MAX;
-/// With more successes known, they are counted anew.
-const KNOWN_MAX: u32 = u32::MAX / 2;
+/// The value of `admitting` when no permit may be issued without the lock.
+const NEEDS_LOCK: u64 = u64::MAX;
+/// The batch counter restarts above this value, so that it cannot overflow.
+const BATCH_MAX: u32 = u32::MAX / 2;
 
-/// A circuit breaker behind a lock, which most calls do without: closed, with a window of calls and nobody looking at durations, a successful call
-/// takes one atomic addition, and only an error the lock; open, a rejected one takes an addition, too.
+/// A thread-safe [`CircuitBreaker`] that reads the monotonic clock itself.
 ///
-/// What is beside the lock is as the breaker said when it was last locked, and what was counted there goes into it when it is locked next. So it all
-/// happens in some order, one after the other.
+/// Most calls avoid its mutex. While it is closed, with a count window and no slow-call tracking, a success
+/// costs one atomic update and only errors take the lock. While it is open, a rejection also costs one atomic
+/// update.
+///
+/// The atomics publish the breaker's state as of the last unlock, and their counts are applied at the next
+/// lock. The behaviour is therefore that of some serial order of the calls.
 #[derive(Debug)]
 pub struct SharedBreaker {
     inner: Mutex<Inner>,
-    /// The generation whose calls go through unasked, or [`ASK`]. Written under the lock. Who reads an old one holds a permit of an earlier
-    /// state, whose outcome counts for nothing.
-    calm: AtomicU64,
-    /// In the upper half the generation, counted from 1, whose successes decide nothing, and in the lower one how many there were. 0: there is no
-    /// such generation, and each success is recorded under the lock.
-    aside: AtomicU64,
-    /// Before this nobody is let through; 0: to be asked.
+    /// The generation whose calls are admitted without the lock, or [`NEEDS_LOCK`]. Written under the lock. A
+    /// stale read yields a permit of an earlier generation, whose outcome is disregarded.
+    admitting: AtomicU64,
+    /// Successes counted without the lock: the steady generation plus 1 in the upper 32 bits, and the count
+    /// in the lower 32. If 0, no generation is steady and every success takes the lock.
+    batch: AtomicU64,
+    /// The end of the cool-down while the breaker is open, and otherwise 0.
     open_until_ns: AtomicU64,
-    /// Rejections that the breaker does not know yet.
+    /// Lock-free rejections not yet added to the breaker's counts.
     rejected: AtomicU64,
-    /// When it was made, as [`monotonic_ns`] has it.
+    /// The creation time according to [`monotonic_ns`].
     epoch_ns: u64,
 }
 
 #[derive(Debug)]
 struct Inner {
     breaker: CircuitBreaker,
-    /// So many of the successes in `aside` the breaker knows.
-    known: u32,
+    /// How many of the successes in `batch` the breaker has already recorded.
+    recorded: u32,
 }
 
-/// The breaker under its lock. What stands beside the lock is set right before that is given back, also by a panic of who looked at the breaker.
+/// A lock guard that publishes the breaker's state to the atomics just before unlocking, even during a panic.
 struct Locked<'a> {
     shared: &'a SharedBreaker,
     inner: MutexGuard<'a, Inner>,
@@ -53,20 +56,20 @@ impl Drop for Locked<'_> {
     fn drop(&mut self) {
         let (shared, inner) = (self.shared, &mut *self.inner);
         let steady = inner.breaker.steady_generation().map_or(0, |generation| generation + 1);
-        if steady != shared.aside.load(Ordering::Relaxed) >> 32 || inner.known > KNOWN_MAX {
-            shared.change_aside(inner);
+        if steady != shared.batch.load(Ordering::Relaxed) >> 32 || inner.recorded > BATCH_MAX {
+            shared.restart_batch(inner);
         }
         shared.open_until_ns.store(inner.breaker.open_until_ns().unwrap_or(0), Ordering::Release);
-        shared.calm.store(inner.breaker.calm_generation().unwrap_or(ASK), Ordering::Release);
+        shared.admitting.store(inner.breaker.admitting_generation().unwrap_or(NEEDS_LOCK), Ordering::Release);
     }
 }
 
-/// Why a call has no result.
+/// The error of a call made through a circuit breaker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Called<E> {
-    /// It was not made.
+    /// The breaker rejected the call, so it was not made.
     Rejected(Rejected),
-    /// It was made, and failed.
+    /// The call was made and returned this error.
     Failed(E),
 }
 
@@ -85,7 +88,8 @@ impl<E: fmt::Debug + fmt::Display> core::error::Error for Called<E> {
     }
 }
 
-/// A permit that gives itself back: dropped without an outcome, the call counts as ignored.
+/// Permission for one call through a [`SharedBreaker`]. Dropping it without [`record`](Self::record) counts
+/// the call as ignored.
 #[derive(Debug)]
 #[must_use = "the call's outcome has to be recorded"]
 pub struct SharedPermit<B: AsRef<SharedBreaker>> {
@@ -100,7 +104,7 @@ impl AsRef<SharedBreaker> for SharedBreaker {
 }
 
 impl<B: AsRef<SharedBreaker>> SharedPermit<B> {
-    /// The call has ended so.
+    /// Records the call's outcome with the breaker.
     #[inline]
     pub fn record(mut self, outcome: Outcome) {
         if let Some(permit) = self.permit.take() {
@@ -118,16 +122,16 @@ impl<B: AsRef<SharedBreaker>> Drop for SharedPermit<B> {
 }
 
 impl SharedBreaker {
-    /// A closed breaker.
+    /// Creates a closed breaker.
     ///
     /// # Errors
-    /// [`ConfigError`] if no breaker can have these settings.
+    /// [`ConfigError`] if `config` is invalid.
     pub fn new(config: Config) -> Result<SharedBreaker, ConfigError> {
         let breaker = CircuitBreaker::new(config)?;
         let shared = SharedBreaker {
-            inner: Mutex::new(Inner { breaker, known: 0 }),
-            calm: AtomicU64::new(ASK),
-            aside: AtomicU64::new(0),
+            inner: Mutex::new(Inner { breaker, recorded: 0 }),
+            admitting: AtomicU64::new(NEEDS_LOCK),
+            batch: AtomicU64::new(0),
             open_until_ns: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
             epoch_ns: monotonic_ns(),
@@ -136,10 +140,11 @@ impl SharedBreaker {
         Ok(shared)
     }
 
-    /// Makes a call if it may be made. Every `Err` counts as an error; to tell them apart use [`SharedBreaker::admit`].
+    /// Runs `operation` if the breaker admits it, and records the result. Every `Err` counts as an error; use
+    /// [`SharedBreaker::admit`] to classify results yourself.
     ///
     /// # Errors
-    /// [`Called`].
+    /// [`Called::Rejected`] if the operation was not run; [`Called::Failed`] with its error.
     #[inline]
     pub fn call<T, E>(&self, operation: impl FnOnce() -> Result<T, E>) -> Result<T, Called<E>> {
         let permit = self.begin().map_err(Called::Rejected)?;
@@ -156,10 +161,10 @@ impl SharedBreaker {
         }
     }
 
-    /// May a call be made now?
+    /// Requests permission to make a call, as [`CircuitBreaker::admit`] does.
     ///
     /// # Errors
-    /// [`Rejected`]: it must not be made.
+    /// [`Rejected`] if the call must not be made.
     pub fn admit(&self) -> Result<SharedPermit<&SharedBreaker>, Rejected> {
         Ok(SharedPermit { breaker: self, permit: Some(self.begin()?) })
     }
@@ -173,15 +178,15 @@ impl SharedBreaker {
 
     #[inline]
     fn begin(&self) -> Result<Permit, Rejected> {
-        let calm = self.calm.load(Ordering::Acquire);
-        if calm != ASK {
-            return Ok(Permit::closed(calm));
+        let admitting = self.admitting.load(Ordering::Acquire);
+        if admitting != NEEDS_LOCK {
+            return Ok(Permit::closed(admitting));
         }
-        self.begin_otherwise()
+        self.begin_slow()
     }
 
     #[inline]
-    fn begin_otherwise(&self) -> Result<Permit, Rejected> {
+    fn begin_slow(&self) -> Result<Permit, Rejected> {
         let until_ns = self.open_until_ns.load(Ordering::Acquire);
         if until_ns > 0 {
             let now_ns = self.now_ns();
@@ -190,100 +195,101 @@ impl SharedBreaker {
                 return Err(Rejected { state: State::Open, retry_after_ns: until_ns - now_ns });
             }
         }
-        self.ask()
+        self.admit_locked()
     }
 
-    /// Apart, so that the ways without the lock stay short.
+    /// Admits a call under the lock. Not inlined, to keep the lock-free paths short.
     #[inline(never)]
-    fn ask(&self) -> Result<Permit, Rejected> {
+    fn admit_locked(&self) -> Result<Permit, Rejected> {
         self.locked(|breaker| {
             let result = breaker.admit(|| self.now_ns());
-            assert!(result.is_err() || breaker.state() != State::Open, "an open breaker lets nobody through");
+            assert!(result.is_err() || breaker.state() != State::Open, "an open breaker admits no call");
             result
         })
     }
 
     #[inline]
     fn end(&self, permit: Permit, outcome: Outcome) {
-        if outcome != Outcome::Success || !self.set_aside(&permit) {
+        if outcome != Outcome::Success || !self.try_batch(&permit) {
             self.record(permit, outcome);
         }
     }
 
-    /// Apart, as [`SharedBreaker::ask`] is.
+    /// Records an outcome under the lock. Not inlined, to keep the lock-free paths short.
     #[inline(never)]
     fn record(&self, permit: Permit, outcome: Outcome) {
         let mut inner = self.lock();
-        let stays = inner.breaker.stays_after(permit, outcome, || self.now_ns());
-        if !stays || self.aside.load(Ordering::Relaxed) == 0 || inner.known > KNOWN_MAX {
+        let stays = inner.breaker.record_unchanged(permit, outcome, || self.now_ns());
+        if !stays || self.batch.load(Ordering::Relaxed) == 0 || inner.recorded > BATCH_MAX {
             drop(Locked { shared: self, inner });
         }
-        // Else all that stands beside the lock is right.
+        // Otherwise the published state is still current.
     }
 
-    /// Counts a success beside the lock, if successes of its generation decide nothing now.
+    /// Counts a success without the lock if its generation is steady. Returns whether it was counted.
     #[inline]
-    fn set_aside(&self, permit: &Permit) -> bool {
-        let mut aside = self.aside.load(Ordering::Relaxed);
-        while aside >> 32 == permit.generation() + 1 && aside as u32 != u32::MAX {
-            // Nothing else is handed over with it.
-            match self.aside.compare_exchange_weak(aside, aside + 1, Ordering::Relaxed, Ordering::Relaxed) {
+    fn try_batch(&self, permit: &Permit) -> bool {
+        let mut batch = self.batch.load(Ordering::Relaxed);
+        while batch >> 32 == permit.generation() + 1 && batch as u32 != u32::MAX {
+            // Relaxed ordering suffices, because the counter publishes no other data.
+            match self.batch.compare_exchange_weak(batch, batch + 1, Ordering::Relaxed, Ordering::Relaxed) {
                 Ok(_) => return true,
-                Err(newer) => aside = newer,
+                Err(newer) => batch = newer,
             }
         }
         false
     }
 
-    /// Does something with the breaker.
+    /// Runs `act` under the lock, then publishes the resulting state.
     #[inline]
     fn locked<R>(&self, act: impl FnOnce(&mut CircuitBreaker) -> R) -> R {
         let mut locked = Locked { shared: self, inner: self.lock() };
         act(&mut locked.inner.breaker)
     }
 
-    /// The breaker, which first gets what was counted beside it.
+    /// Takes the lock and applies the counts that accumulated in the atomics.
     #[inline]
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Holds also after a panic elsewhere: no method leaves the breaker half-changed.
+        // Poisoning is harmless: no method leaves the breaker partially updated.
         let mut inner = self.inner.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let Inner { breaker, known } = &mut *inner;
-        let successes = self.aside.load(Ordering::Relaxed) as u32;
-        breaker.add_successes(successes - *known);
-        *known = successes;
+        let Inner { breaker, recorded } = &mut *inner;
+        let successes = self.batch.load(Ordering::Relaxed) as u32;
+        breaker.add_successes(successes - *recorded);
+        *recorded = successes;
         if self.open_until_ns.load(Ordering::Relaxed) != 0 {
             breaker.add_rejected(self.rejected.swap(0, Ordering::Relaxed));
         }
         inner
     }
 
-    /// Successes decide something now, or do no more, or their number gets too large.
+    /// Starts a new batch, after the steady generation changed or the counter grew too large.
     #[inline(never)]
-    fn change_aside(&self, Inner { breaker, known }: &mut Inner) {
-        let aside = self.aside.swap(0, Ordering::Relaxed);
-        // These came while the lock was held: after what was done under it.
-        for _ in *known..aside as u32 {
-            breaker.record(Permit::closed((aside >> 32) - 1), Outcome::Success, || self.now_ns());
+    fn restart_batch(&self, Inner { breaker, recorded }: &mut Inner) {
+        let batch = self.batch.swap(0, Ordering::Relaxed);
+        // These successes arrived while the lock was held, so they are ordered after the locked operation.
+        for _ in *recorded..batch as u32 {
+            breaker.record(Permit::closed((batch >> 32) - 1), Outcome::Success, || self.now_ns());
         }
-        *known = 0;
+        *recorded = 0;
         let steady = breaker.steady_generation().filter(|generation| *generation < u64::from(u32::MAX));
-        self.aside.store(steady.map_or(0, |generation| (generation + 1) << 32), Ordering::Relaxed);
+        self.batch.store(steady.map_or(0, |generation| (generation + 1) << 32), Ordering::Relaxed);
     }
 
-    /// Nanoseconds since the breaker was made.
+    /// Returns the nanoseconds since the breaker was created.
     #[inline]
     fn now_ns(&self) -> u64 {
         monotonic_ns().saturating_sub(self.epoch_ns)
     }
 
-    /// Looks at it, takes its events, forces it.
+    /// Calls `look` under the lock with the inner breaker and the current time on its clock, in nanoseconds.
+    /// Use this to read statistics, take events, or force a state.
     pub fn with<R>(&self, look: impl FnOnce(&mut CircuitBreaker, u64) -> R) -> R {
         self.locked(|breaker| look(breaker, self.now_ns()))
     }
 }
 
-/// Nanoseconds since some moment in the past. Straight from the system: with an `Instant`, which has to be made a number, a rejection takes a third
-/// longer.
+/// Returns the monotonic clock in nanoseconds. It is read directly, because converting an `Instant` makes a
+/// rejection a third slower.
 #[cfg(unix)]
 #[inline]
 fn monotonic_ns() -> u64 {
@@ -299,10 +305,11 @@ fn monotonic_ns() -> u64 {
 }
 
 impl<B: AsRef<SharedBreaker> + Clone> SharedPermit<B> {
-    /// A permit that owns its way to the breaker, as futures need.
+    /// Requests a permit that owns a clone of the handle `breaker`, such as an `Arc`, so that it can move
+    /// into a future.
     ///
     /// # Errors
-    /// [`Rejected`]: the call must not be made.
+    /// [`Rejected`] if the call must not be made.
     pub fn of(breaker: &B) -> Result<SharedPermit<B>, Rejected> {
         let permit = breaker.as_ref().begin()?;
         Ok(SharedPermit { breaker: breaker.clone(), permit: Some(permit) })

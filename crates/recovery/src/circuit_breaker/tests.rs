@@ -1,4 +1,4 @@
-//! What the event tables in `interaction/circuit-breaker` do not say.
+//! Breaker behaviour that the scripts in `interaction/circuit-breaker` do not cover.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::*;
 
 fn breaker(config: Config) -> CircuitBreaker {
-    CircuitBreaker::new(config).expect("the settings hold")
+    CircuitBreaker::new(config).expect("a valid configuration")
 }
 
 fn small() -> Config {
@@ -27,7 +27,7 @@ fn call(breaker: &mut CircuitBreaker, outcome: Outcome, now_ns: u64) -> bool {
 }
 
 #[test]
-fn settings_that_no_breaker_can_have() {
+fn invalid_configurations_are_rejected() {
     let rows = [
         (Config { error_rate_percent: 0, ..small() }, ConfigError::Threshold),
         (Config { slow_rate_percent: 101, ..small() }, ConfigError::Threshold),
@@ -44,7 +44,7 @@ fn settings_that_no_breaker_can_have() {
 }
 
 #[test]
-fn closed_and_uninterested_in_durations_it_reads_no_clock() {
+fn the_fast_path_reads_no_clock() {
     let clock = || -> u64 { panic!("the clock was read") };
     let mut breaker = breaker(small());
     for _ in 0..10 {
@@ -58,7 +58,7 @@ fn closed_and_uninterested_in_durations_it_reads_no_clock() {
 
 /// An old call that fails while the breaker is half-open must not end the probing.
 #[test]
-fn results_of_an_earlier_state_count_for_nothing() {
+fn results_of_an_earlier_state_are_disregarded() {
     let mut breaker = breaker(small());
     let old = breaker.admit(0).expect("closed");
     let older = breaker.admit(0).expect("closed");
@@ -87,7 +87,7 @@ fn a_probe_that_never_answers_does_not_hold_it_half_open() {
 }
 
 #[test]
-fn events_tell_the_story_and_are_bounded() {
+fn events_report_transitions_and_are_bounded() {
     let mut breaker = breaker(Config { duration_ns: 10, events_max: 3, ..small() });
     for now_ns in [1, 2, 5, 12] {
         call(&mut breaker, Outcome::Error, now_ns);
@@ -108,12 +108,12 @@ fn events_tell_the_story_and_are_bounded() {
         (State::HalfOpen, State::Closed, Some(Why::ProbesSucceeded), 112),
     ];
     assert_eq!(told, expected);
-    assert_eq!(breaker.counts().events_lost, 1, "that the rate was reached");
+    assert_eq!(breaker.counts().events_lost, 1, "the AboveThreshold event was discarded");
 }
 
 #[test]
 fn keys_are_bounded_and_open_breakers_stay() {
-    let mut breakers = Breakers::new(small(), 2).expect("the settings hold");
+    let mut breakers = Breakers::new(small(), 2).expect("a valid configuration");
     let fail = |breakers: &mut Breakers<&'static str>, key, now_ns: u64| {
         let permit = breakers.admit(&key, now_ns).expect("let through");
         breakers.record(permit, Outcome::Error, now_ns);
@@ -123,7 +123,7 @@ fn keys_are_bounded_and_open_breakers_stay() {
     fail(&mut breakers, "b", 0);
     let late = breakers.admit(&"b", 0).expect("closed");
     fail(&mut breakers, "c", 0);
-    assert_eq!(breakers.keys().copied().collect::<Vec<_>>(), ["a", "c"], "b gave way, a is open");
+    assert_eq!(breakers.keys().copied().collect::<Vec<_>>(), ["a", "c"], "b was evicted, a is open");
     breakers.record(late, Outcome::Error, 0);
     assert_eq!(breakers.breaker_mut(&"c").map(|c| c.rates(0).calls), Some(1), "b's call is not c's");
     fail(&mut breakers, "c", 0);
@@ -132,14 +132,14 @@ fn keys_are_bounded_and_open_breakers_stay() {
     let cooled_ns = small().cool_down_ns;
     assert_eq!(breakers.admit(&"d", cooled_ns - 1).err(), Some(KeyRefused::Full));
     fail(&mut breakers, "d", cooled_ns);
-    assert_eq!(breakers.evicted(), 2, "whom nobody asks for again gives way once it has cooled down");
+    assert_eq!(breakers.evicted(), 2, "an idle breaker is evicted after its cool-down");
 }
 
-/// A key in use keeps its window; who gives way is one that nobody asked for since the last search.
+/// A key in use keeps its window. The victim is a key unused since the previous eviction.
 #[test]
 fn keys_in_use_stay() {
-    let mut breakers = Breakers::new(small(), 3).expect("the settings hold");
-    // The search for d's place finds all used alike, takes the first, and begins there next time.
+    let mut breakers = Breakers::new(small(), 3).expect("a valid configuration");
+    // The eviction for d finds all keys used, clears their marks and takes the first; the next resumes there.
     for key in ["a", "b", "c", "d", "b", "e"] {
         drop(breakers.admit(&key, 0).expect("closed"));
     }
@@ -151,34 +151,34 @@ fn no_calls_have_no_rate() {
     assert!(!Rates::default().errors_reach(1) && !Rates::default().slowness_reaches(1));
 }
 
-/// Guards against a breaker that walks through all the time in which nobody called.
+/// Guards against stepping through every bucket of a long idle period.
 #[test]
-fn a_long_silence_is_over_at_once() {
+fn a_long_idle_period_is_skipped() {
     let window = WindowKind::Time { buckets: 3, bucket_ns: 1 };
     let mut breaker = breaker(Config { window, ..small() });
     assert!(call(&mut breaker, Outcome::Error, 0));
     assert_eq!(breaker.rates(1 << 62), Rates::default());
 }
 
-/// Guards against a rejection beside the lock that does not look at the time.
+/// Guards against a lock-free rejection that ignores the end of the cool-down.
 #[cfg(feature = "std")]
 #[test]
-fn a_shared_one_lets_a_probe_through_after_the_cool_down() {
+fn a_shared_breaker_admits_a_probe_after_the_cool_down() {
     let config = Config { cool_down_ns: 1, probe_timeout_ns: 60_000_000_000, ..small() };
-    let breaker = SharedBreaker::new(config).expect("the settings hold");
+    let breaker = SharedBreaker::new(config).expect("a valid configuration");
     breaker.with(|breaker, now_ns| breaker.force_open(now_ns));
     let begun = std::time::Instant::now();
     while breaker.call(|| Ok::<_, ()>(1)).is_err() {
-        assert!(begun.elapsed().as_secs() < 10, "a nanosecond is over");
+        assert!(begun.elapsed().as_secs() < 10, "the 1 ns cool-down has ended");
     }
     assert_eq!(breaker.with(|breaker, _| breaker.state()), State::Closed);
 }
 
 #[cfg(feature = "std")]
 #[test]
-fn threads_share_one_and_a_lost_permit_is_ignored() {
+fn threads_share_a_breaker_and_a_dropped_permit_is_ignored() {
     let config = Config { cool_down_ns: 60_000_000_000, ..small() };
-    let breaker = SharedBreaker::new(config).expect("the settings hold");
+    let breaker = SharedBreaker::new(config).expect("a valid configuration");
     drop(breaker.admit().expect("closed"));
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -193,22 +193,22 @@ fn threads_share_one_and_a_lost_permit_is_ignored() {
     assert!(matches!(breaker.call(|| Ok::<_, ()>(1)), Err(Called::Rejected(_))));
 }
 
-/// Guards who looks at the last seconds and not at the last calls: there nothing is counted beside the lock.
+/// With a time window, no result is counted on the lock-free path.
 #[cfg(feature = "std")]
 #[test]
-fn threads_share_one_with_a_window_of_time() {
+fn a_shared_breaker_opens_with_a_time_window() {
     let window = WindowKind::Time { buckets: 10, bucket_ns: 60_000_000_000 };
     let config = Config { window, cool_down_ns: 60_000_000_000, ..small() };
-    let breaker = SharedBreaker::new(config).expect("the settings hold");
+    let breaker = SharedBreaker::new(config).expect("a valid configuration");
     for _ in 0..config.minimum_calls {
         assert_eq!(breaker.call(|| Err::<(), _>("no")), Err(Called::Failed("no")));
     }
     assert!(matches!(breaker.call(|| Ok::<_, ()>(1)), Err(Called::Rejected(_))));
 }
 
-/// What is counted beside the lock must come to the same as if each call had taken it.
+/// The lock-free paths must give the same results as locking for every call.
 #[test]
-fn a_shared_one_does_what_a_plain_one_does() {
+fn a_shared_breaker_matches_a_plain_one() {
     let mut bits = 0x2545_f491_4f6c_dd1d_u64;
     let mut random = move |below: u64| {
         bits ^= bits << 13;
@@ -226,8 +226,8 @@ fn a_shared_one_does_what_a_plain_one_does() {
             cool_down_ns: 3_600_000_000_000,
             ..Config::default()
         };
-        let shared = SharedBreaker::new(config).expect("the settings hold");
-        let mut plain = CircuitBreaker::new(config).expect("the settings hold");
+        let shared = SharedBreaker::new(config).expect("a valid configuration");
+        let mut plain = CircuitBreaker::new(config).expect("a valid configuration");
         for call in 0..random(400) {
             let outcome = match random(10) {
                 0..7 => Outcome::Success,
@@ -240,7 +240,7 @@ fn a_shared_one_does_what_a_plain_one_does() {
                     plain.record(other, outcome, 0);
                 }
                 (Err(one), Err(other)) => assert_eq!(one.state, other.state),
-                (one, other) => panic!("round {round}, call {call}: {one:?} beside {other:?}"),
+                (one, other) => panic!("round {round}, call {call}: {one:?} differs from {other:?}"),
             }
             if random(20) == 0 {
                 shared.with(|shared, now_ns| {
@@ -268,8 +268,8 @@ fn no_result_is_lost_between_threads() {
         error_rate_percent: 100,
         ..Config::default()
     };
-    let breaker = SharedBreaker::new(config).expect("the settings hold");
-    // Not only errors at the beginning, which would open it.
+    let breaker = SharedBreaker::new(config).expect("a valid configuration");
+    // Start with successes, because an initial run of errors would open the breaker.
     (0..100).for_each(|_| assert_eq!(breaker.call(|| Ok::<_, ()>(1)), Ok(1)));
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -284,11 +284,11 @@ fn no_result_is_lost_between_threads() {
     assert_eq!((counts.successes, counts.errors, counts.late), (100 + 32_000, 8_000, 0));
 }
 
-/// Guards calls to a service that is known to be away: they went through until somebody took the lock again.
+/// Guards against admitting calls after a forced open whose closure panicked before the state was published.
 #[test]
-fn who_opens_it_and_panics_has_opened_it() {
-    let breaker =
-        SharedBreaker::new(Config { cool_down_ns: 60_000_000_000, ..small() }).expect("the settings hold");
+fn a_forced_open_survives_a_panic() {
+    let breaker = SharedBreaker::new(Config { cool_down_ns: 60_000_000_000, ..small() })
+        .expect("a valid configuration");
     (0..10).for_each(|_| assert_eq!(breaker.call(|| Ok::<_, ()>(1)), Ok(1)));
     let permit = breaker.admit().expect("closed");
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {

@@ -1,4 +1,4 @@
-//! Rates over the last calls, or over the last seconds.
+//! Count-based and time-based sliding windows of call results.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -7,26 +7,27 @@ use core::fmt;
 use super::config::WindowKind;
 use crate::plant::{Plant, planted};
 
-/// Calls, and how many of them failed or were slow.
+/// The call counts from which a breaker computes its error rate and slow-call rate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Rates {
-    /// Calls in the window.
+    /// The total number of calls, successful or failed.
     pub calls: u32,
-    /// Of them with an error.
+    /// The number of failed calls.
     pub errors: u32,
-    /// Of them slow, successful or not.
+    /// The number of slow calls, successful or failed.
     pub slow: u32,
 }
 
 impl Rates {
-    /// Whether at least `percent` of the calls had an error. Exact: no rounding.
+    /// Returns whether at least `percent` percent of the calls failed, without rounding. `false` if there are
+    /// no calls.
     #[must_use]
     #[inline]
     pub fn errors_reach(&self, percent: u32) -> bool {
         self.calls > 0 && u64::from(self.errors) * 100 >= u64::from(percent) * u64::from(self.calls)
     }
 
-    /// Whether at least `percent` of the calls were slow.
+    /// Returns whether at least `percent` percent of the calls were slow. `false` if there are no calls.
     #[must_use]
     #[inline]
     pub fn slowness_reaches(&self, percent: u32) -> bool {
@@ -43,7 +44,7 @@ impl Rates {
     fn take(&mut self, other: Rates) {
         assert!(
             other.calls <= self.calls && other.errors <= self.errors && other.slow <= self.slow,
-            "what leaves a window was in it"
+            "expired calls were in the window"
         );
         self.calls -= other.calls;
         self.errors -= other.errors;
@@ -52,7 +53,7 @@ impl Rates {
 }
 
 impl fmt::Display for Rates {
-    /// As `errors 2/4 50.0%, slow 0/4 0.0%`.
+    /// Formats as `errors 2/4 50.0%, slow 0/4 0.0%`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let calls = self.calls;
         let percent = |of: u32| f64::from(of) * 100.0 / f64::from(calls.max(1));
@@ -67,7 +68,7 @@ impl fmt::Display for Rates {
     }
 }
 
-/// The calls that count.
+/// A sliding window of call results with running totals.
 #[derive(Clone, Debug)]
 pub(super) struct Window {
     totals: Rates,
@@ -76,14 +77,15 @@ pub(super) struct Window {
 
 #[derive(Clone, Debug)]
 enum Ring {
-    /// Two bits for each call, 32 calls in a word: error, slow.
+    /// A ring buffer of two bits per call (error, slow), 32 calls to a word. `next` is the position to
+    /// overwrite.
     Count { bits: Vec<u64>, size: u32, next: u32 },
-    /// A sum for each stretch of time; `head` is the stretch that `next` stands for, counted from time 0.
+    /// A ring buffer of per-bucket counts. `head` is the number of the current bucket, counted from time 0.
     Time { sums: Vec<Rates>, bucket_ns: u64, head: u64 },
 }
 
 const CALLS_PER_WORD: u32 = 32;
-/// The bits of a word that tell errors; the others tell slowness.
+/// The mask of a word's error bits. The other bits mark slow calls.
 #[cfg(feature = "std")]
 const ERRORS: u64 = 0x5555_5555_5555_5555;
 
@@ -103,7 +105,7 @@ impl Window {
         window
     }
 
-    /// Adds a call that ended at this time. Amortized O(1).
+    /// Adds a call that finished at `now_ns`. Amortized O(1).
     #[inline]
     pub(super) fn add(&mut self, now_ns: u64, error: bool, slow: bool) {
         self.advance(now_ns);
@@ -116,20 +118,20 @@ impl Window {
         }
     }
 
-    /// The same of a window of calls; returns how many there are.
+    /// Adds a call to a count window and returns the number of calls in it.
     #[inline]
     pub(super) fn add_call(&mut self, error: bool, slow: bool) -> u32 {
         let Ring::Count { bits, size, next } = &mut self.ring else {
-            unreachable!("a window of time is told the time")
+            unreachable!("only a count window takes calls without a time")
         };
         let word = &mut bits[(*next / CALLS_PER_WORD) as usize];
         let shift = *next % CALLS_PER_WORD * 2;
-        // Nothing, where no call has been yet.
+        // The bits of the call being evicted; zero if the position is unused.
         let old = if planted(Plant::WindowNeverEvicts) { 0 } else { (*word >> shift & 3) as u32 };
         *word = *word & !(3 << shift) | (u64::from(error) | u64::from(slow) << 1) << shift;
         *next = if *next + 1 == *size { 0 } else { *next + 1 };
         let before = self.totals;
-        assert!(old & 1 <= before.errors && old >> 1 <= before.slow, "what leaves a window was in it");
+        assert!(old & 1 <= before.errors && old >> 1 <= before.slow, "the evicted call was in the window");
         let full = before.calls == *size && !planted(Plant::WindowNeverEvicts);
         self.totals = Rates {
             calls: before.calls + u32::from(!full),
@@ -139,16 +141,16 @@ impl Window {
         self.totals.calls
     }
 
-    /// Adds as many successes to a window of calls, a word of them at a time.
+    /// Adds `successes` successful calls to a count window, one word at a time.
     #[cfg(feature = "std")]
     pub(super) fn add_successes(&mut self, successes: u32) {
         if planted(Plant::WindowNeverEvicts) {
             return (0..successes).for_each(|_| _ = self.add_call(false, false));
         }
         let Ring::Count { bits, size, next } = &mut self.ring else {
-            unreachable!("a window of time is told the time")
+            unreachable!("only a count window takes calls without a time")
         };
-        // A window full of successes is the same after one more.
+        // Successes beyond the window's size change nothing.
         let mut missing = successes.min(*size);
         while missing > 0 {
             let at = *next % CALLS_PER_WORD;
@@ -167,14 +169,15 @@ impl Window {
         }
     }
 
-    /// Time goes on: buckets that are too old leave.
+    /// Expires all buckets that are too old at `now_ns`.
     #[inline]
     fn advance(&mut self, now_ns: u64) {
         while self.step(now_ns) {}
     }
 
-    /// Time goes on by one bucket, or, if none of the old ones will be left, to the first new one. `false`: it is there already. Who has to
-    /// know what the rates were in between looks after each step; at most as many follow each other as there are buckets.
+    /// Advances a time window by one bucket towards `now_ns`, so that the caller can observe intermediate
+    /// rates. Returns `false` if it is up to date. A long gap is skipped, so catching up takes at most one
+    /// step per bucket.
     #[inline]
     pub(super) fn step(&mut self, now_ns: u64) -> bool {
         let Ring::Time { sums, bucket_ns, head } = &mut self.ring else { return false };
@@ -184,7 +187,7 @@ impl Window {
         }
         let len = sums.len() as u64;
         *head = (*head + 1).max((now + 1).saturating_sub(len));
-        assert!(*head <= now, "a window is not ahead of time");
+        assert!(*head <= now, "the window does not pass the current time");
         let left = core::mem::take(&mut sums[(*head % len) as usize]);
         if !planted(Plant::WindowNeverEvicts) {
             self.totals.take(left);
@@ -207,20 +210,26 @@ impl Window {
             }
             Ring::Time { sums, .. } => sums.fill(Rates::default()),
         }
-        assert!(self.totals.calls == 0, "nothing counts any more");
+        assert!(self.totals.calls == 0, "the window is empty");
     }
 
     pub(super) fn assert_invariants(&self) {
         let Rates { calls, errors, slow } = self.totals;
-        assert!(errors <= calls && slow <= calls, "an error is a call, and a slow call too");
+        assert!(errors <= calls && slow <= calls, "errors and slow calls are subsets of the calls");
         match &self.ring {
             Ring::Count { bits, size, next } => {
-                assert!(*next < *size, "the ring has a next place");
-                assert!(bits.len() * CALLS_PER_WORD as usize >= *size as usize, "and a place for each call");
-                assert!(calls <= *size || planted(Plant::WindowNeverEvicts), "the ring holds its window");
+                assert!(*next < *size, "the next position is inside the ring");
+                assert!(
+                    bits.len() * CALLS_PER_WORD as usize >= *size as usize,
+                    "the ring has bits for every call"
+                );
+                assert!(
+                    calls <= *size || planted(Plant::WindowNeverEvicts),
+                    "the window does not exceed its size"
+                );
             }
             Ring::Time { sums, bucket_ns, .. } => {
-                assert!(!sums.is_empty() && *bucket_ns > 0, "time is cut into stretches");
+                assert!(!sums.is_empty() && *bucket_ns > 0, "a time window has buckets of nonzero length");
             }
         }
     }

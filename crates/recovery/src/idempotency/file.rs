@@ -1,12 +1,16 @@
-//! A store in one file.
+//! A [`Store`] in a single append-only file.
 //!
-//! Frames follow each other: length (4 bytes), CRC-32C of the rest (4), how many bytes of the file are known to be synced to whoever reads
-//! the frame (8), record. Numbers are little-endian. A frame that was appended knows what was synced before its batch. A file that was put
-//! in another's place was synced as a whole before it got its name: each of its frames knows its whole length, and the first one is a seal
-//! without a record, so that no frame is the only one that knows, and a file cut off in its first record says so.
+//! Each frame consists of the record's length (4 bytes), a CRC-32C of the rest (4), a *sync watermark* (8),
+//! and the record. Integers are little-endian. The watermark is a length of the file that is durable whenever
+//! the frame is readable.
 //!
-//! Recovery takes frames until one is not whole. What follows is a torn tail, and is cut off; unless a frame, before or after, knows that the
-//! file was synced beyond the bad one. Then it is damage, and the store refuses to open.
+//! An appended frame carries the length that was synced before its batch. A compacted file is synced whole
+//! before it is renamed, so all its frames carry its full length. It starts with a *seal*, a frame without a
+//! record, so that the watermark exists in at least two frames and a truncation inside the first record is
+//! detected.
+//!
+//! Recovery reads up to the first invalid frame and discards the rest as a torn write. If the watermark of
+//! any frame, earlier or later, extends past that point, the file is corrupt and the store refuses to open.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -18,25 +22,25 @@ use std::path::{Path, PathBuf};
 use super::record::Record;
 use super::store::Store;
 
-const HEAD_BYTES: usize = 16;
-/// No record is longer, the state of a compaction included; a length beyond it is damage. 64 MiB.
+const HEADER_BYTES: usize = 16;
+/// The maximum encoded size of a record in a [`FileStore`], including a compaction's state: 64 MiB.
 pub const RECORD_BYTES_MAX: usize = 64 << 20;
-/// No file is that long: it is read into memory. 1 TiB.
+/// An upper bound on plausible watermarks (1 TiB), since the whole file is read into memory.
 const FILE_BYTES_MAX: u64 = 1 << 40;
 
-/// What can go wrong with a file.
+/// An error from a [`FileStore`].
 #[derive(Debug)]
 pub enum FileError {
-    /// The operating system says no. What was being written may be there or not.
+    /// An I/O operation failed. Data that was being written may or may not be stored.
     Io(io::Error),
-    /// Bytes that had been synced have changed, or are gone. Nothing was changed by opening it.
+    /// Previously synced bytes are corrupt or missing. The file was left unchanged.
     Damaged {
-        /// Where the first bad frame begins.
+        /// The byte offset of the first invalid frame.
         at: u64,
     },
-    /// Another store has the file open, here or in another process. Nothing was changed.
+    /// Another store, in this or another process, holds the file's lock. Nothing was changed.
     InUse,
-    /// A record is longer than [`RECORD_BYTES_MAX`]. Nothing has changed; the store may be used further.
+    /// A record exceeds [`RECORD_BYTES_MAX`]. Nothing was changed, and the store remains usable.
     TooLong,
 }
 
@@ -45,13 +49,10 @@ impl fmt::Display for FileError {
         match self {
             FileError::Io(error) => write!(f, "idempotency store: {error}"),
             FileError::Damaged { at } => {
-                write!(
-                    f,
-                    "idempotency store is damaged at byte {at}, in what had been synced; nothing was changed"
-                )
+                write!(f, "idempotency store has corrupt synced data at byte {at}; nothing was changed")
             }
             FileError::InUse => f.write_str(
-                "another idempotency store has this file open: end that first; nothing was changed",
+                "another idempotency store has this file open; close it first; nothing was changed",
             ),
             FileError::TooLong => f.write_str("a record is longer than 64 MiB; nothing has changed"),
         }
@@ -66,32 +67,35 @@ impl From<io::Error> for FileError {
     }
 }
 
-/// Records in a file. [`Store::append`] gathers in memory; [`Store::sync`] writes and syncs what has gathered, at once.
+/// A durable [`Store`] in one checksummed file. [`Store::append`] buffers records in memory, and
+/// [`Store::sync`] writes and syncs them as one batch.
 #[derive(Debug)]
 pub struct FileStore {
     path: PathBuf,
     file: File,
-    /// Beside the file, whose place others take: two that append would write over each other's answers.
+    /// An exclusive lock, without which two writers would overwrite each other's records. It is a separate
+    /// file, because compaction replaces the data file.
     _lock: File,
-    /// Encoded and not yet written.
-    gathered: Vec<u8>,
-    /// Bytes of the file; all are synced.
+    /// Encoded frames that await the next sync.
+    buffer: Vec<u8>,
+    /// The file's length, all of which is synced.
     synced: u64,
     position: u64,
 }
 
 impl FileStore {
-    /// Opens or creates it, and returns what it holds, in order. A torn tail is cut off. As long as the store lives it has `PATH.lock` locked.
+    /// Opens or creates the file, and returns the store and its records in order. A torn tail is discarded.
+    /// `PATH.lock` stays locked until the store is dropped.
     ///
     /// The records are copied to a new file that replaces the old one. After a failed sync the page cache can show records that the disk
     /// lacks, and syncing the same file again would not write them.
     ///
     /// # Errors
-    /// [`FileError`].
+    /// [`FileError::InUse`], [`FileError::Damaged`] or [`FileError::Io`].
     pub fn open(path: impl AsRef<Path>) -> Result<(FileStore, Vec<Record>), FileError> {
         let path = path.as_ref().to_path_buf();
         let lock =
-            OpenOptions::new().write(true).create(true).truncate(false).open(beside(&path, ".lock"))?;
+            OpenOptions::new().write(true).create(true).truncate(false).open(with_suffix(&path, ".lock"))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => FileError::InUse,
             TryLockError::Error(error) => FileError::Io(error),
@@ -100,15 +104,15 @@ impl FileStore {
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         let (records, whole) = scan(&bytes)?;
-        assert!(whole <= bytes.len(), "what is whole is in the file");
+        assert!(whole <= bytes.len(), "the valid prefix is within the file");
         let file = replace_file(&path, &bytes[..whole])?;
         let store =
-            FileStore { path, file, _lock: lock, gathered: Vec::new(), synced: whole as u64, position: 0 };
+            FileStore { path, file, _lock: lock, buffer: Vec::new(), synced: whole as u64, position: 0 };
         Ok((store, records))
     }
 }
 
-/// The records of all whole frames, and their bytes.
+/// Returns the records in the valid prefix of a file, and the prefix's length.
 fn scan(bytes: &[u8]) -> Result<(Vec<Record>, usize), FileError> {
     let mut records = Vec::new();
     let (mut at, mut synced) = (0, 0);
@@ -117,18 +121,19 @@ fn scan(bytes: &[u8]) -> Result<(Vec<Record>, usize), FileError> {
         synced = synced.max(frame.synced);
         at += frame.len;
     }
-    if synced > at as u64 || is_known_beyond(bytes, at) {
+    if synced > at as u64 || is_synced_beyond(bytes, at) {
         return Err(FileError::Damaged { at: at as u64 });
     }
     Ok((records, at))
 }
 
-/// Whether a frame behind the bad one at `at` knows that the file was synced beyond it.
-fn is_known_beyond(bytes: &[u8], at: usize) -> bool {
-    assert!(at <= bytes.len(), "a frame begins within the file, or would be its next");
+/// Returns whether a valid frame after the invalid one at `at` has a watermark beyond `at`.
+fn is_synced_beyond(bytes: &[u8], at: usize) -> bool {
+    assert!(at <= bytes.len(), "the offset is within the file or at its end");
     let mut later = at + 1;
-    while let Some(head) = bytes.get(later..later + HEAD_BYTES) {
-        // Most places are in the middle of something. What is taken for a length there may be megabytes, and their checksum takes long.
+    while let Some(head) = bytes.get(later..later + HEADER_BYTES) {
+        // Most offsets are inside a frame, where arbitrary bytes can look like a length of megabytes. Reject
+        // implausible watermarks first, to avoid checksumming that much.
         let synced = head.last_chunk::<8>().map_or(0, |synced| u64::from_le_bytes(*synced));
         let frame = if synced < FILE_BYTES_MAX { Frame::read(&bytes[later..]) } else { None };
         later += match frame {
@@ -140,18 +145,18 @@ fn is_known_beyond(bytes: &[u8], at: usize) -> bool {
     false
 }
 
-/// One frame as it is read.
+/// A decoded frame.
 struct Frame {
-    /// `None`: a seal.
+    /// The record, or `None` for a seal.
     record: Option<Record>,
-    /// So many bytes of the file were synced.
+    /// The sync watermark.
     synced: u64,
-    /// Its own bytes.
+    /// The frame's size in bytes, including the header.
     len: usize,
 }
 
 impl Frame {
-    /// The frame at the beginning of `bytes`, if one is there and whole.
+    /// Decodes the frame at the start of `bytes`, or returns `None` if it is incomplete or invalid.
     fn read(bytes: &[u8]) -> Option<Frame> {
         let (len, rest) = bytes.split_first_chunk::<4>()?;
         let len = u32::from_le_bytes(*len) as usize;
@@ -161,23 +166,24 @@ impl Frame {
         }
         let body = rest.get(..8 + len)?;
         let (synced, record) = body.split_first_chunk::<8>()?;
-        // Before the checksum: of what is no record most bytes need not be looked at.
+        // Decode before checksumming, because decoding rejects garbage after a few bytes.
         let record = if record.is_empty() { None } else { Some(Record::decode(record).ok()?) };
         if crc32c(body) != u32::from_le_bytes(*crc) {
             return None;
         }
-        Some(Frame { record, synced: u64::from_le_bytes(*synced), len: HEAD_BYTES + len })
+        Some(Frame { record, synced: u64::from_le_bytes(*synced), len: HEADER_BYTES + len })
     }
 }
 
-/// Appends a frame that knows of nothing synced, and has no checksum yet: see [`finish_frame`]. `None` is a seal.
+/// Appends a frame for `record`, or a seal for `None`. [`finish_frame`] must fill in its watermark and
+/// checksum.
 fn push_frame(record: Option<&Record>, out: &mut Vec<u8>) -> Result<(), FileError> {
     let start = out.len();
-    out.extend_from_slice(&[0; HEAD_BYTES]);
+    out.extend_from_slice(&[0; HEADER_BYTES]);
     if let Some(record) = record {
         record.encode(out);
     }
-    let len = out.len() - start - HEAD_BYTES;
+    let len = out.len() - start - HEADER_BYTES;
     if len > RECORD_BYTES_MAX {
         out.truncate(start);
         return Err(FileError::TooLong);
@@ -187,15 +193,15 @@ fn push_frame(record: Option<&Record>, out: &mut Vec<u8>) -> Result<(), FileErro
     Ok(())
 }
 
-/// Completes a whole frame: what is synced, and the checksum.
+/// Writes the watermark `synced` and the checksum into `frame`.
 fn finish_frame(frame: &mut [u8], synced: u64) {
-    assert!(frame.len() >= HEAD_BYTES, "a frame has a head");
-    frame[8..HEAD_BYTES].copy_from_slice(&synced.to_le_bytes());
+    assert!(frame.len() >= HEADER_BYTES, "a frame has a header");
+    frame[8..HEADER_BYTES].copy_from_slice(&synced.to_le_bytes());
     let crc = crc32c(&frame[8..]);
     frame[4..8].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The bytes of a whole file that is synced before anyone reads it.
+/// Encodes a compacted file: a seal and `records`, all with the file's full length as their watermark.
 fn sealed(records: &mut dyn Iterator<Item = Record>) -> Result<Vec<u8>, FileError> {
     let mut bytes = vec![];
     let mut starts = vec![0];
@@ -204,37 +210,37 @@ fn sealed(records: &mut dyn Iterator<Item = Record>) -> Result<Vec<u8>, FileErro
         starts.push(bytes.len());
         push_frame(Some(&record), &mut bytes)?;
     }
-    assert!(starts.len() > 1, "a log begins with what it is compacted to");
+    assert!(starts.len() > 1, "a compacted log has a base record");
     let synced = bytes.len() as u64;
     let mut end = bytes.len();
     for start in starts.into_iter().rev() {
         finish_frame(&mut bytes[start..end], synced);
         end = start;
     }
-    assert!(end == 0, "all frames know the file's length");
+    assert!(end == 0, "every frame was finished");
     Ok(bytes)
 }
 
 /// Durably replaces the file at `path`, keeping its permissions and any symbolic link to it. The result is positioned at its end.
 fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<File> {
     let path = path.canonicalize()?;
-    let newer = beside(&path, ".new");
+    let newer = with_suffix(&path, ".new");
     let mut file = File::create(&newer)?;
     file.set_permissions(path.metadata()?.permissions())?;
     file.write_all(bytes)?;
     file.sync_all()?;
     std::fs::rename(&newer, &path)?;
-    sync_folder(&path)?;
+    sync_directory(&path)?;
     Ok(file)
 }
 
-fn beside(path: &Path, suffix: &str) -> PathBuf {
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.to_path_buf().into_os_string();
     name.push(suffix);
     PathBuf::from(name)
 }
 
-fn sync_folder(path: &Path) -> io::Result<()> {
+fn sync_directory(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
@@ -243,20 +249,20 @@ impl Store for FileStore {
     type Error = FileError;
 
     fn append(&mut self, record: &Record) -> Result<u64, FileError> {
-        let start = self.gathered.len();
-        push_frame(Some(record), &mut self.gathered)?;
-        finish_frame(&mut self.gathered[start..], self.synced);
-        assert!(self.gathered.len() - start >= HEAD_BYTES, "a frame has a head");
+        let start = self.buffer.len();
+        push_frame(Some(record), &mut self.buffer)?;
+        finish_frame(&mut self.buffer[start..], self.synced);
+        assert!(self.buffer.len() - start >= HEADER_BYTES, "a frame has a header");
         self.position += 1;
         Ok(self.position)
     }
 
     fn sync(&mut self) -> Result<u64, FileError> {
-        if !self.gathered.is_empty() {
-            self.file.write_all(&self.gathered)?;
+        if !self.buffer.is_empty() {
+            self.file.write_all(&self.buffer)?;
             self.file.sync_data()?;
-            self.synced += self.gathered.len() as u64;
-            self.gathered.clear();
+            self.synced += self.buffer.len() as u64;
+            self.buffer.clear();
         }
         Ok(self.position)
     }
@@ -265,8 +271,8 @@ impl Store for FileStore {
         let bytes = sealed(records)?;
         self.file = replace_file(&self.path, &bytes)?;
         self.synced = bytes.len() as u64;
-        self.gathered.clear();
-        assert!(self.synced >= HEAD_BYTES as u64, "a compacted file has its seal");
+        self.buffer.clear();
+        assert!(self.synced >= HEADER_BYTES as u64, "a compacted file has its seal");
         Ok(())
     }
 
@@ -278,11 +284,11 @@ impl Store for FileStore {
     }
 
     fn bytes(&self) -> u64 {
-        self.synced + self.gathered.len() as u64
+        self.synced + self.buffer.len() as u64
     }
 }
 
-/// CRC-32C (Castagnoli), a table of 256.
+/// Computes CRC-32C (Castagnoli) with a 256-entry table.
 fn crc32c(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, |crc, byte| CRC[usize::from(crc as u8 ^ byte)] ^ (crc >> 8))
 }
@@ -323,12 +329,12 @@ mod tests {
         let after = path.metadata().unwrap();
         assert_ne!(after.ino(), before.ino());
         assert_eq!((after.mode(), std::fs::read(&path).unwrap()), (before.mode(), frame));
-        std::fs::remove_file(beside(&path, ".lock")).unwrap();
+        std::fs::remove_file(with_suffix(&path, ".lock")).unwrap();
         std::fs::remove_file(path).unwrap();
     }
 
     #[test]
-    fn the_checksum_is_castagnolis() {
+    fn crc32c_matches_the_reference_vectors() {
         // RFC 3720, appendix B.4.
         assert_eq!(crc32c(&[0; 32]), 0x8a91_36aa);
         assert_eq!(crc32c(b"123456789"), 0xe306_9283);

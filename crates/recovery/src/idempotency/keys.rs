@@ -1,6 +1,7 @@
 //! Tokens without a timestamp ([`Token::from_key`]).
 //!
-//! A forgotten key cannot be told from a new one, so keys leave only when their retention ends, never to make room.
+//! An evicted key would be indistinguishable from a new one, so keys are removed only when their retention
+//! ends, never to free capacity.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Which tickets are known, and what came of them. In memory; what makes it last is in [`super::Once`].
+//! The in-memory table of tickets and their answers. [`super::Once`] makes it durable.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -11,30 +11,35 @@ use super::slot::{Slot, State};
 use super::ticket::{Fingerprint, Ticket, Token};
 use crate::plant::{Plant, planted};
 
-/// Limits.
+/// The retention period and capacity limits of a [`Ledger`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// A token is remembered for so long after it was made, milliseconds; a session for so long after its last use.
+    /// How long entries are kept, in milliseconds: a token from its timestamp, a key from the end of its
+    /// operation, and a session from its last use.
     pub retention_ms: u64,
-    /// Answers of free tokens kept, at most; but none is dropped for want of room before its token's time has come, which can be as many more
-    /// as are in flight. Keys ([`Token::from_key`]) have a table of the same size, which refuses new ones when full.
+    /// The maximum number of stored answers for timestamped tokens; the oldest are evicted first. Tokens
+    /// whose timestamp is still in the future are never evicted, which can exceed the limit by
+    /// `in_flight_max`. Keys ([`Token::from_key`]) have a separate table of this size, which refuses new keys
+    /// when full.
     pub answers_max: usize,
-    /// Operations in flight, at most.
+    /// The maximum number of operations that have begun and not ended.
     pub in_flight_max: usize,
-    /// Duplicates that wait for one operation, at most.
+    /// The maximum number of duplicates waiting for one operation.
     pub waiters_max: usize,
-    /// How long a duplicate waits, milliseconds.
+    /// How long a duplicate may wait for the original, in milliseconds.
     pub wait_max_ms: u64,
-    /// How far a client's clock may be ahead, milliseconds.
+    /// How far a token's timestamp may be ahead of the ledger's time, in milliseconds.
     pub skew_max_ms: u64,
-    /// Sessions, at most.
+    /// The maximum number of sessions. Opening another evicts the least recently used idle one.
     pub sessions_max: usize,
-    /// How far a session's numbers may run ahead of what its client has acknowledged; so many answers are kept for each.
+    /// How far a session's sequence numbers may exceed the last acknowledged one. This also bounds the
+    /// answers kept per session.
     pub session_window: u64,
 }
 
 impl Default for Config {
-    /// A day, 100,000 answers; 1,024 in flight, 16 waiters for 5 s each; 1,000 sessions of 64.
+    /// One day of retention, 100,000 answers, 1,024 operations in flight, 16 waiters for 5 s each, one minute
+    /// of skew, and 1,000 sessions with a window of 64.
     fn default() -> Self {
         Config {
             retention_ms: 24 * 3_600 * 1_000,
@@ -49,39 +54,44 @@ impl Default for Config {
     }
 }
 
-/// What to do with a request.
+/// What the caller must do with a request that [`Ledger::begin`] accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Begun {
-    /// Run it, and end it: nobody else does.
+    /// The ticket is new and now in flight. Execute the operation, then end or abandon it.
     New,
-    /// Someone runs it. The waiter is told by [`Ledger::end`], [`Ledger::abandon`], [`Ledger::lose`] or [`Ledger::give_up`].
+    /// The operation is already in flight, and the request was queued as a waiter. [`Ledger::end`],
+    /// [`Ledger::abandon`], [`Ledger::lose`] or [`Ledger::give_up`] will return it.
     Waits,
-    /// It has run; answer this.
+    /// The operation has already finished. Reply with this stored answer.
     Done(Answer),
 }
 
-/// Why a request with a ticket is not served. Nothing has changed, and it was not run now.
+/// Why a ledger refused a request. This attempt was not executed, though an earlier one may have been.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Refused {
-    /// The ticket belongs to another operation.
+    /// The ticket was already used with a different fingerprint.
     Mismatch,
-    /// The ticket is older than what is remembered: it may have run or not, nobody here can tell.
+    /// The ticket's entry may have been evicted, so it is unknown whether the operation ran.
     Forgotten,
-    /// The token says that it is made in the future. Its time decides when it is forgotten, so it can't be taken.
+    /// The token's timestamp is too far ahead: by more than [`Config::skew_max_ms`], or by any amount while
+    /// the table is full of such tokens. The timestamp determines eviction, so the token cannot be accepted.
     FromTheFuture,
-    /// Enough duplicates wait for this operation already.
+    /// The operation is in flight and already has [`Config::waiters_max`] waiting duplicates.
     TooManyWait,
-    /// Too many operations are in flight, or the table of keys is full. Not applied.
+    /// A capacity limit was reached: too many operations are in flight, the key table is full, or every
+    /// session is busy. Not applied.
     TooManyInFlight,
-    /// Who ran it is gone: it may have run or not, nobody here can tell.
+    /// An earlier attempt was interrupted ([`Ledger::lose`]), so it is unknown whether the operation took
+    /// effect.
     Uncertain,
-    /// No session of this number was ever opened.
+    /// No session with this number was ever opened.
     NoSuchSession,
-    /// The session was not used for too long, or gave way to others: its operations may have run or not.
+    /// The session expired or was evicted, so it is unknown whether its operations ran.
     SessionForgotten,
-    /// The store has failed: not run now, and nothing can be until it is recovered.
+    /// The store has failed. No operation can begin until it is reopened and recovered.
     Stopped,
-    /// The number is 0, or too far ahead of what was acknowledged. Not applied.
+    /// The sequence number is 0, or more than [`Config::session_window`] above the last acknowledged one. Not
+    /// applied.
     OutOfWindow,
 }
 
@@ -98,7 +108,7 @@ impl fmt::Display for Refused {
             }
             Refused::TooManyInFlight => "too many operations are in flight or remembered: not applied; ask again later",
             Refused::Uncertain => {
-                "who ran this operation is gone: it may have been applied or not; not run again"
+                "an earlier attempt was interrupted: it may or may not have been applied; not run again"
             }
             Refused::Stopped => "the store has failed: not run now; recover it first",
             Refused::NoSuchSession => "there was never such a session: not applied; open one",
@@ -114,70 +124,74 @@ impl fmt::Display for Refused {
 
 impl core::error::Error for Refused {}
 
-/// A session was opened.
+/// The result of [`Ledger::open`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Opened {
-    /// Its number.
+    /// The new session's number.
     pub session: u64,
-    /// Those that were dropped since the one before was opened, the one that gave way to this one too: for [`Record::Opened`].
+    /// The sessions evicted since the previous open, including any evicted for this one. Persist them in
+    /// [`Record::Opened`].
     pub dropped: Vec<u64>,
 }
 
-/// What a ledger has seen in this life.
+/// A ledger's statistics since it was created. They are not persisted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
-    /// Begun anew.
+    /// Requests that began a new operation.
     pub new: u64,
-    /// Answered from memory.
+    /// Requests answered with a stored answer.
     pub repeated: u64,
-    /// Duplicates that waited.
+    /// Duplicates that were queued to wait for an operation in flight.
     pub waited: u64,
-    /// Of them, given up.
+    /// Waiters that timed out in [`Ledger::give_up`].
     pub waited_in_vain: u64,
-    /// Fingerprints that did not match.
+    /// Requests refused with [`Refused::Mismatch`].
     pub mismatched: u64,
-    /// Refused as forgotten.
+    /// Requests refused with [`Refused::Forgotten`] or [`Refused::SessionForgotten`].
     pub forgotten: u64,
-    /// Answers dropped, by time or number.
+    /// Answers of free tickets evicted by age or count.
     pub dropped: u64,
-    /// Sessions dropped.
+    /// Sessions that expired or were evicted.
     pub sessions_dropped: u64,
 }
 
-/// The tickets of one service or partition. `W` is what the caller knows a waiting request by.
+/// An in-memory deduplication table for one service or partition: the state and answer of each ticket. `W` is
+/// the caller's handle for a waiting request.
 ///
-/// Times are Unix milliseconds that never fall, like the stamps of a log; replicas that apply the same calls hold the same ledger.
+/// Times are Unix milliseconds, such as a log's timestamps; the ledger's time never decreases. It is
+/// deterministic, so replicas that make the same calls hold the same ledger.
 #[derive(Clone, Debug)]
 pub struct Ledger<W> {
     config: Config,
     tokens: BTreeMap<Token, Slot<W>>,
     keys: Keys<W>,
-    /// Every token up to here that is not in `tokens` may have been forgotten.
+    /// The eviction watermark: a token up to this one that is not in `tokens` may have been evicted.
     forgotten: Option<Token>,
-    /// Free tokens that have ended.
+    /// The number of entries in `tokens` that have ended.
     done: usize,
     in_flight: usize,
     sessions: BTreeMap<u64, Session<W>>,
     next_session: u64,
-    /// Sessions dropped since the last one was opened: no more than there were then.
+    /// The sessions evicted since the last open. Bounded by the number of sessions at that time.
     dropped: Vec<u64>,
     now_ms: u64,
     counts: Counts,
 }
 
-/// More sessions than a record may name.
+/// The maximum number of sessions, so that one record can list them all.
 const SESSIONS_MAX: usize = 1 << 20;
 
 impl<W> Ledger<W> {
-    /// An empty ledger.
+    /// Creates an empty ledger.
     ///
     /// # Panics
-    /// If a limit leaves no room for one operation, or there may be more than 2^20 sessions.
+    /// If `answers_max`, `in_flight_max`, `sessions_max` or `session_window` is 0, or `sessions_max` exceeds
+    /// 2^20.
     #[must_use]
     pub fn new(config: Config) -> Ledger<W> {
-        let room = config.answers_max.min(config.in_flight_max).min(config.sessions_max);
-        assert!(room > 0 && config.session_window > 0, "there is room for one operation");
-        assert!(config.sessions_max <= SESSIONS_MAX, "a record can name all sessions");
+        let capacity = config.answers_max.min(config.in_flight_max).min(config.sessions_max);
+        assert!(capacity > 0 && config.session_window > 0, "the ledger's capacity limits must be at least 1");
+        assert!(config.sessions_max <= SESSIONS_MAX, "sessions_max must be at most 2^20");
         Ledger {
             config,
             tokens: BTreeMap::new(),
@@ -193,10 +207,12 @@ impl<W> Ledger<W> {
         }
     }
 
-    /// A request with a ticket has come. O(log n).
+    /// Looks up a request's ticket and tells the caller whether to execute it, wait, or reply with a stored
+    /// answer. `waiter` is kept only if the result is [`Begun::Waits`]. Also advances the ledger's time to
+    /// `now_ms`, evicting expired answers. O(log n).
     ///
     /// # Errors
-    /// [`Refused`]; nothing has changed then.
+    /// [`Refused`] if the request must not be executed. The ticket's state is unchanged.
     pub fn begin(
         &mut self,
         ticket: Ticket,
@@ -230,9 +246,9 @@ impl<W> Ledger<W> {
     fn begin_key(&mut self, token: Token, fingerprint: Fingerprint, waiter: W) -> Result<Begun, Refused> {
         if let Some(slot) = self.keys.slots.get_mut(&token) {
             let until_ms = self.now_ms.saturating_add(self.config.wait_max_ms);
-            return slot.again(fingerprint, waiter, until_ms, self.config.waiters_max);
+            return slot.on_duplicate(fingerprint, waiter, until_ms, self.config.waiters_max);
         }
-        self.room_in_flight()?;
+        self.check_in_flight_limit()?;
         if self.keys.slots.len() >= self.config.answers_max {
             return Err(Refused::TooManyInFlight);
         }
@@ -244,8 +260,8 @@ impl<W> Ledger<W> {
         let until_ms = self.now_ms.saturating_add(self.config.wait_max_ms);
         if let Some(slot) = self.tokens.get_mut(&token) {
             let was_done = slot.has_ended();
-            let begun = slot.again(fingerprint, waiter, until_ms, self.config.waiters_max);
-            // Only a planted bug takes a done one back.
+            let begun = slot.on_duplicate(fingerprint, waiter, until_ms, self.config.waiters_max);
+            // Only an injected bug restarts a finished operation.
             self.done -= usize::from(was_done && begun == Ok(Begun::New));
             return begun;
         }
@@ -257,7 +273,7 @@ impl<W> Ledger<W> {
         if is_far || (is_ahead && self.is_full() && self.droppable().is_none()) {
             return Err(Refused::FromTheFuture);
         }
-        self.room_in_flight()?;
+        self.check_in_flight_limit()?;
         self.tokens.insert(token, Slot::in_flight(fingerprint));
         Ok(Begun::New)
     }
@@ -270,14 +286,14 @@ impl<W> Ledger<W> {
         waiter: W,
     ) -> Result<Begun, Refused> {
         let until_ms = self.now_ms.saturating_add(self.config.wait_max_ms);
-        let room = self.room_in_flight();
+        let capacity = self.check_in_flight_limit();
         let now_ms = self.now_ms;
         let Some(known) = self.sessions.get_mut(&session) else {
             let opened = session > 0 && session < self.next_session;
             return Err(if opened { Refused::SessionForgotten } else { Refused::NoSuchSession });
         };
         if let Some(slot) = known.slots.get_mut(&sequence) {
-            let begun = slot.again(fingerprint, waiter, until_ms, self.config.waiters_max)?;
+            let begun = slot.on_duplicate(fingerprint, waiter, until_ms, self.config.waiters_max)?;
             known.used_ms = now_ms;
             return Ok(begun);
         }
@@ -287,13 +303,13 @@ impl<W> Ledger<W> {
         if sequence == 0 || sequence - known.floor > self.config.session_window {
             return Err(Refused::OutOfWindow);
         }
-        room?;
+        capacity?;
         known.used_ms = now_ms;
         known.slots.insert(sequence, Slot::in_flight(fingerprint));
         Ok(Begun::New)
     }
 
-    fn room_in_flight(&self) -> Result<(), Refused> {
+    fn check_in_flight_limit(&self) -> Result<(), Refused> {
         if self.in_flight < self.config.in_flight_max { Ok(()) } else { Err(Refused::TooManyInFlight) }
     }
 
@@ -302,28 +318,31 @@ impl<W> Ledger<W> {
         expired || self.forgotten.is_some_and(|upto| token <= upto)
     }
 
-    /// An operation that was [`Begun::New`] has had its effect, and both are durable. Returns who waited.
+    /// Stores the `answer` of an operation in flight, and returns its waiters, which get the same answer.
+    /// Call this once the effect and the answer are durable.
     ///
     /// # Panics
-    /// If it is not in flight.
+    /// If the ticket is not in flight.
     pub fn end(&mut self, ticket: Ticket, answer: Answer) -> Vec<W> {
-        self.land(ticket, State::Done(answer))
+        self.finish(ticket, State::Done(answer))
     }
 
-    /// Who ran an operation that was [`Begun::New`] is gone, and nobody knows whether it had its effect. Its ticket is refused as
-    /// [`Refused::Uncertain`] for as long as an answer would have been kept: it must not run twice, and takes no place in flight. Returns
-    /// who waited; tell them the same. Not for a ticket of [`super::Once`], whose store knows.
+    /// Marks an operation in flight as having an unknown outcome, for example because its task was cancelled.
+    /// It stops counting as in flight, and its ticket gets [`Refused::Uncertain`] for as long as an answer
+    /// would be kept, so it cannot run twice. Returns its waiters, which get the same error.
+    ///
+    /// Do not use this with [`super::Once`], whose store determines the outcome.
     ///
     /// # Panics
-    /// If it is not in flight.
+    /// If the ticket is not in flight.
     pub fn lose(&mut self, ticket: Ticket) -> Vec<W> {
-        self.land(ticket, State::Lost)
+        self.finish(ticket, State::Lost)
     }
 
-    fn land(&mut self, ticket: Ticket, state: State<W>) -> Vec<W> {
-        let slot = self.slot_mut(ticket).expect("what ends was begun");
+    fn finish(&mut self, ticket: Ticket, state: State<W>) -> Vec<W> {
+        let slot = self.slot_mut(ticket).expect("the ticket was begun");
         let waiters = slot.end(state);
-        assert!(self.in_flight > 0, "what ends was in flight");
+        assert!(self.in_flight > 0, "a finished operation was in flight");
         self.in_flight -= 1;
         match ticket {
             Ticket::Free(token) if token.is_key() => self.keys.end(token, self.now_ms),
@@ -336,11 +355,11 @@ impl<W> Ledger<W> {
         waiters
     }
 
-    /// An operation that was [`Begun::New`] had no effect, and never will: its ticket is new again. Returns who waited; tell them that it
-    /// was not applied.
+    /// Removes an operation in flight that had no effect and never will, so that its ticket counts as new
+    /// again. Returns its waiters, which should be told that it was not applied.
     ///
     /// # Panics
-    /// If it is not in flight.
+    /// If the ticket is not in flight.
     pub fn abandon(&mut self, ticket: Ticket) -> Vec<W> {
         let slot = match ticket {
             Ticket::Free(token) if token.is_key() => self.keys.slots.remove(&token),
@@ -350,14 +369,16 @@ impl<W> Ledger<W> {
             }
         };
         let Some(Slot { state: State::InFlight { waiters }, .. }) = slot else {
-            panic!("what is abandoned was in flight");
+            panic!("an abandoned ticket must be in flight");
         };
-        assert!(self.in_flight > 0, "what is abandoned was counted");
+        assert!(self.in_flight > 0, "an abandoned operation was counted as in flight");
         self.in_flight -= 1;
         waiters.into_iter().map(|(waiter, _)| waiter).collect()
     }
 
-    /// Who has waited for too long; tell them that the operation is still in flight. Also drops what is too old. O(in flight + dropped).
+    /// Removes and returns the waiters that have waited for [`Config::wait_max_ms`]; tell them that the
+    /// operation is still in flight. Also evicts expired answers. Scans all tickets if any operation is in
+    /// flight.
     pub fn give_up(&mut self, now_ms: u64) -> Vec<W> {
         self.advance(now_ms);
         let mut given_up = Vec::new();
@@ -368,18 +389,19 @@ impl<W> Ledger<W> {
             }
         }
         self.counts.waited_in_vain += given_up.len() as u64;
-        assert!(self.now_ms >= now_ms, "time has gone on");
+        assert!(self.now_ms >= now_ms, "the ledger's time has advanced");
         given_up
     }
 
-    /// Frees the places of those who wait no more, as the caller can tell. O(who waits for this operation).
+    /// Removes the waiters of `ticket` for which `is_gone` returns `true`, such as disconnected clients.
+    /// O(waiters).
     pub fn forget_waiters(&mut self, ticket: Ticket, is_gone: impl FnMut(&W) -> bool) {
         if let Some(slot) = self.slot_mut(ticket) {
             slot.forget_waiters(is_gone);
         }
     }
 
-    /// Time goes on: tokens and sessions that are too old are dropped.
+    /// Advances the ledger's time, if `now_ms` is later, and evicts expired answers.
     fn advance(&mut self, now_ms: u64) {
         if now_ms > self.now_ms {
             self.now_ms = now_ms;
@@ -400,7 +422,7 @@ impl<W> Ledger<W> {
             self.forgotten = self.forgotten.max(Some(token));
         }
         let is_bounded = self.done <= self.config.answers_max || self.droppable().is_none();
-        assert!(is_bounded, "answers are bounded, but for those whose time has not come");
+        assert!(is_bounded, "answers are bounded, except for tokens from the future");
         assert!(self.done <= self.tokens.len(), "each answer has its token");
     }
 
@@ -408,13 +430,15 @@ impl<W> Ledger<W> {
         self.done >= self.config.answers_max
     }
 
-    /// The oldest answer, if its time has come. To forget one that is ahead is to refuse every client whose clock is right, until then.
+    /// Returns the oldest ended token, unless its timestamp is in the future. Evicting such a token would
+    /// move the watermark ahead of the clock and refuse every client whose clock is correct.
     fn droppable(&self) -> Option<Token> {
         if self.done == 0 {
             return None;
         }
-        // Those in flight are passed over: they are few, and never dropped.
-        let (token, _) = self.tokens.iter().find(|(_, slot)| slot.has_ended()).expect("some are done");
+        // Skip tokens in flight, which are few and never evicted.
+        let (token, _) =
+            self.tokens.iter().find(|(_, slot)| slot.has_ended()).expect("an ended token exists");
         (token.issued_ms() <= self.now_ms).then_some(*token)
     }
 
@@ -428,11 +452,12 @@ impl<W> Ledger<W> {
         }
     }
 
-    /// Opens a session. Its client may use it once [`Record::Opened`] is durable. If there are too many, the one unused for longest without
-    /// anything in flight gives way. O(sessions) then, else O(log sessions).
+    /// Opens a session, which its client may use once [`Record::Opened`] is durable. At the limit, evicts the
+    /// least recently used session that has nothing in flight. O(log sessions), or O(sessions) with an
+    /// eviction.
     ///
     /// # Errors
-    /// [`Refused::TooManyInFlight`] if all are busy.
+    /// [`Refused::TooManyInFlight`] if the limit is reached and every session has an operation in flight.
     pub fn open(&mut self, now_ms: u64) -> Result<Opened, Refused> {
         self.advance(now_ms);
         if self.sessions.len() >= self.config.sessions_max {
@@ -441,7 +466,7 @@ impl<W> Ledger<W> {
         let session = self.next_session;
         self.next_session += 1;
         let before = self.sessions.insert(session, Session::new(0, self.now_ms));
-        assert!(before.is_none(), "numbers of sessions are used once");
+        assert!(before.is_none(), "session numbers are never reused");
         assert!(self.sessions.len() <= self.config.sessions_max, "sessions are bounded");
         Ok(Opened { session, dropped: core::mem::take(&mut self.dropped) })
     }
@@ -453,20 +478,21 @@ impl<W> Ledger<W> {
         let dropped = self.sessions.remove(&number);
         assert!(
             dropped.is_some_and(|session| !session.has_in_flight()),
-            "what is in flight keeps its session"
+            "a session with an operation in flight is not evicted"
         );
         self.note_dropped(number);
         Ok(())
     }
 
     fn note_dropped(&mut self, session: u64) {
-        assert!(!self.sessions.contains_key(&session), "what is noted as dropped is gone");
+        assert!(!self.sessions.contains_key(&session), "an evicted session was removed");
         self.dropped.push(session);
-        assert!(self.dropped.len() <= SESSIONS_MAX, "no more are dropped than there were");
+        assert!(self.dropped.len() <= SESSIONS_MAX, "evicted sessions are bounded");
         self.counts.sessions_dropped += 1;
     }
 
-    /// Drops sessions that were not used for the retention. O(sessions).
+    /// Evicts sessions that have nothing in flight and were unused for longer than the retention period. Call
+    /// this periodically. O(sessions).
     pub fn drop_idle_sessions(&mut self, now_ms: u64) {
         self.advance(now_ms);
         let (now_ms, retention_ms) = (self.now_ms, self.config.retention_ms);
@@ -478,7 +504,9 @@ impl<W> Ledger<W> {
         idle.into_iter().for_each(|session| self.note_dropped(session));
     }
 
-    /// The client of a session has the answers of all its operations up to this one; they are dropped.
+    /// Records that the client has received the answers of `session` up to and including sequence number
+    /// `through`, and frees them. The acknowledgement stops short of the first operation in flight, and
+    /// advances by at most one window.
     ///
     /// # Errors
     /// [`Refused::NoSuchSession`] or [`Refused::SessionForgotten`].
@@ -487,19 +515,19 @@ impl<W> Ledger<W> {
         let refused = if opened { Refused::SessionForgotten } else { Refused::NoSuchSession };
         let window = self.config.session_window;
         let known = self.sessions.get_mut(&session).ok_or(refused)?;
-        // Nobody has answers to what could not have been asked.
+        // The client cannot have answers beyond the window.
         let floor = known.floor;
         known.acknowledge(through.min(known.floor + window));
-        assert!((floor..=floor + window).contains(&known.floor), "a floor rises, by a window at most");
+        assert!((floor..=floor + window).contains(&known.floor), "the floor rises by at most one window");
         Ok(())
     }
 
-    /// Takes a record in, at recovery; [`Ledger::recovered`] follows the last.
+    /// Applies a stored record during recovery. Call [`Ledger::recovered`] after the last one.
     ///
     /// # Panics
-    /// If something is in flight: then it is no recovery.
+    /// If an operation is in flight.
     pub fn replay(&mut self, record: &Record) {
-        assert!(self.in_flight == 0, "recovery comes first");
+        assert!(self.in_flight == 0, "recovery precedes new operations");
         match record {
             Record::Effect { ended: Some(ended), .. } => self.replay_ended(ended),
             Record::Effect { ended: None, .. } => {}
@@ -524,10 +552,13 @@ impl<W> Ledger<W> {
         self.sessions.insert(number, session);
     }
 
-    /// After the last record: who was dropped under the same limit stands in the records; if it was lowered, those unused for longest are
-    /// dropped now. O(sessions) for each.
+    /// Completes recovery. If `sessions_max` was lowered since the records were written, evicts the least
+    /// recently used sessions, at O(sessions) each; other evictions are already in the records.
+    ///
+    /// # Panics
+    /// If an operation is in flight.
     pub fn recovered(&mut self) {
-        assert!(self.in_flight == 0, "recovery comes first");
+        assert!(self.in_flight == 0, "recovery precedes new operations");
         while self.sessions.len() > self.config.sessions_max {
             self.drop_session().expect("nothing is in flight");
         }
@@ -547,7 +578,7 @@ impl<W> Ledger<W> {
                 self.drop_old();
             }
             Ticket::Sequenced { session, sequence } => {
-                // A session that had given way before the crash stays away.
+                // A session that was evicted before the crash is not restored.
                 if let Some(session) = self.sessions.get_mut(&session)
                     && sequence > session.floor
                 {
@@ -561,7 +592,8 @@ impl<W> Ledger<W> {
         }
     }
 
-    /// All that a new log has to begin with, for compaction: [`Record::Base`] with this state, sessions, answers.
+    /// Returns the records of a compacted log: a [`Record::Base`] with the caller's `state`, then all
+    /// sessions, then all stored answers. Operations in flight or of unknown outcome are omitted.
     pub fn records(&self, state: Vec<u8>) -> impl Iterator<Item = Record> {
         let (forgotten, next_session, now_ms) = (self.forgotten, self.next_session, self.now_ms);
         let base = Record::Base(Base { forgotten, next_session, now_ms, state });
@@ -591,7 +623,7 @@ impl<W> Ledger<W> {
         core::iter::once(base).chain(sessions).chain(ended)
     }
 
-    /// The fingerprint with which a ticket was begun, while it is known.
+    /// Returns the fingerprint with which `ticket` began, or `None` if the ledger has no entry for it.
     #[must_use]
     pub fn fingerprint(&self, ticket: Ticket) -> Option<Fingerprint> {
         match ticket {
@@ -603,34 +635,35 @@ impl<W> Ledger<W> {
         }
     }
 
-    /// The latest time seen, Unix milliseconds.
+    /// Returns the latest time that the ledger has seen, in Unix milliseconds.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// Answers of free tokens that are kept.
+    /// Returns the number of ended free tickets that are retained, both tokens and keys. Sessions' answers
+    /// are not counted.
     #[must_use]
     pub fn answers(&self) -> usize {
         self.done + self.keys.ended().len()
     }
 
-    /// Operations in flight.
+    /// Returns the number of operations that have begun and not ended.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// What it has seen in this life.
+    /// Returns the statistics since this ledger was created.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// What must hold after every call.
+    /// Checks the ledger's counters and limits. O(tickets).
     ///
     /// # Panics
-    /// If it does not.
+    /// If an invariant is violated, which indicates a bug.
     pub fn assert_invariants(&self) {
         let done = self.tokens.values().filter(|slot| slot.has_ended()).count();
         assert!(done == self.done, "answers are counted");
@@ -644,8 +677,8 @@ impl<W> Ledger<W> {
             .chain(sequenced)
             .filter(|slot| !slot.has_ended())
             .count();
-        assert!(in_flight == self.in_flight, "what is in flight is counted");
-        assert!(in_flight <= self.config.in_flight_max, "what is in flight is bounded");
+        assert!(in_flight == self.in_flight, "the count of operations in flight is exact");
+        assert!(in_flight <= self.config.in_flight_max, "operations in flight are bounded");
         assert!(self.sessions.len() <= self.config.sessions_max, "sessions are bounded");
         for (number, session) in &self.sessions {
             assert!(*number < self.next_session, "a session was opened");

@@ -1,28 +1,39 @@
-//! Idempotency: an operation with a token has its effect at most once, and every retry is told what came of it.
+//! At-most-once execution: a request with an idempotency token takes effect at most once, and every retry
+//! gets the original result.
 //!
-//! What it guarantees, of a [`Once`] over a [`Store`]:
-//! - *At most once.* Effect and result are one record: after a crash both are there or neither. A ticket whose record may have been
-//!   forgotten is refused, never run.
-//! - *The same answer.* Every later request with the ticket gets the first one's answer: nil, 0 and empty are answers like any other.
-//! - *One operation a ticket.* The same ticket with another fingerprint is an error.
-//! - *Bounded waiting.* A duplicate of an operation in flight waits for its end, at most so long, and at most so many wait.
-//! - *Bounded memory.* Answers are kept for a time and up to a number; what was forgotten is answered [`Refused::Forgotten`].
+//! A service calls [`Once`], which combines an in-memory [`Ledger`] with a durable [`Store`]. A [`Ticket`]
+//! identifies a request, a [`Fingerprint`] digests its contents, and its result is an [`Answer`].
+//!
+//! # Guarantees
+//!
+//! - *At most once.* An effect and its answer are stored in one record, so a crash keeps both or neither. A
+//!   ticket whose record may have been evicted is refused, not executed.
+//! - *Same answer.* Retries get the stored answer, even if it is nil, 0 or empty.
+//! - *One operation per ticket.* Reusing a ticket with a different fingerprint is an error.
+//! - *Bounded waiting.* Duplicates of an operation in flight wait for it, within limits on time and number.
+//! - *Bounded memory.* Answers are evicted by age and count, after which their tickets get
+//!   [`Refused::Forgotten`].
 //!
 //! ```text
-//!   new ──begin──▶ in flight ──durable──▶ done ──time or number──▶ forgotten
-//!    ▲                 │ abandon (no effect), or a crash before the record was durable
+//!   new ──begin──▶ in flight ──durable──▶ done ──age or count limit──▶ forgotten
+//!    ▲                 │ abandon (no effect), or a crash before the record is durable
 //!    └─────────────────┘
 //! ```
 //!
-//! Two kinds of [`Ticket`]. A *free* one is a [`Token`] that the client made: 128 bits that begin with the time, as in a UUID version 7, so
-//! that forgetting is a watermark and not a list. A *sequenced* one is a session, which was opened here, and a number counted up by the
-//! client: nothing is ever in doubt, and answers go as soon as the client says that it has them.
+//! # Tickets
 //!
-//! Any other idempotency key, such as `order-1234` or a UUID version 4, becomes a free ticket through [`Token::from_key`]. It has no
-//! timestamp, so its guarantees last for the retention, after which it counts as new.
+//! A *free* ticket is a client-generated [`Token`]: 128 bits that start with a timestamp, as in a version 7
+//! UUID. One watermark therefore summarizes all evicted tokens.
 //!
-//! Sources: Birrell & Nelson 1984 (at-most-once calls); Lee et al., RIFL, SOSP 2015 (results stored with the effect, acknowledged sequence
-//! numbers); Ongaro's dissertation, section 6.3 (sessions). Where it differs: `docs/protocols/idempotency.md`.
+//! A *sequenced* ticket is a session opened on the ledger plus the client's sequence number. The ledger can
+//! always tell a new request from an old one, and frees answers as soon as the client acknowledges them.
+//!
+//! [`Token::from_key`] turns any other key, such as `order-1234` or a version 4 UUID, into a free ticket. It has
+//! no timestamp, so the guarantees hold for the retention period, after which the key counts as new.
+//!
+//! Sources: Birrell & Nelson 1984 (at-most-once RPC); Lee et al., RIFL, SOSP 2015 (results stored with the
+//! effect, acknowledged sequence numbers); Ongaro's dissertation, section 6.3 (sessions).
+//! `docs/protocols/idempotency.md` lists the differences.
 
 #[cfg(feature = "std")]
 mod file;

@@ -1,4 +1,4 @@
-//! A ledger over a store: what a service calls.
+//! A ledger backed by a durable store.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -10,63 +10,67 @@ use super::store::Store;
 use super::ticket::{Fingerprint, Ticket};
 use crate::plant::{Plant, planted};
 
-/// Runs operations once. Effects are bytes here: the caller makes them, applies them when they are durable, and applies them again at
-/// recovery.
+/// Durable at-most-once execution: a [`Ledger`] whose answers are logged to a [`Store`] together with their
+/// effects. `W` is the caller's handle for a waiting request.
+///
+/// An *effect* is the caller's encoding of a state change. The caller applies it once it is durable, and
+/// again during recovery.
 ///
 /// ```text
-/// begin ─▶ New ─▶ (decide) ─▶ append(answer, effect) ─▶ sync ─▶ durable ─▶ apply, answer, tell the waiters
+/// begin ─▶ New ─▶ (compute) ─▶ append(answer, effect) ─▶ sync ─▶ apply, then reply to caller and waiters
 ///      └─▶ Done(answer), Waits, Refused
 /// ```
 #[derive(Debug)]
 pub struct Once<S, W> {
     ledger: Ledger<W>,
     store: S,
-    /// What is appended and not yet durable, by position.
+    /// The operations appended but not yet durable, in order of position.
     pending: VecDeque<(u64, Option<Ticket>, Answer)>,
-    /// The store has failed: nothing is begun or appended any more.
+    /// Set after a store failure, from which point nothing is begun or appended.
     stopped: bool,
 }
 
 /// An operation whose effect and answer are durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finished<W> {
-    /// Which, if it had a ticket.
+    /// The operation's ticket, if it had one.
     pub ticket: Option<Ticket>,
-    /// Its answer.
+    /// The answer to send to the client.
     pub answer: Answer,
-    /// Duplicates to be told the same.
+    /// The waiting duplicates, which get the same answer.
     pub waiters: Vec<W>,
 }
 
-/// What recovery finds, for the caller to apply, in order.
+/// State that [`Once::recover`] passes to the caller, to be applied in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Replayed<'a> {
-    /// The caller's state at the last compaction.
+    /// The caller's snapshot from the last [`Once::compact`].
     State(&'a [u8]),
-    /// An effect after it.
+    /// A non-empty effect that was logged after that snapshot, or since the start if there is none.
     Effect(&'a [u8]),
 }
 
-/// Why something was not stored.
+/// An error from a [`Once`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OnceError<E> {
-    /// The store failed: what was being stored may be there or not. Stop, and recover.
+    /// The store failed, and the data may or may not be stored. The `Once` has stopped; reopen the store and
+    /// recover.
     Store(E),
-    /// The store does not take it, and is as it was. Nothing was done: the ticket is in flight as before, to be ended by a shorter answer or
-    /// abandoned.
+    /// The store rejected the data, for example as too large, and is unchanged. A ticket stays in flight:
+    /// append a smaller record or abandon it.
     Rejected(E),
-    /// The store failed before. Nothing was done.
+    /// The store failed earlier. Nothing was done.
     Stopped,
-    /// The ledger refused. Nothing was done.
+    /// The ledger refused the request. Nothing was done.
     Refused(Refused),
 }
 
 impl<E: fmt::Display> fmt::Display for OnceError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            OnceError::Store(error) => write!(f, "may be stored or not: {error}"),
+            OnceError::Store(error) => write!(f, "the data may or may not be stored: {error}"),
             OnceError::Rejected(error) => write!(f, "not stored, and nothing has changed: {error}"),
-            OnceError::Stopped => f.write_str("nothing was done: the store has failed before"),
+            OnceError::Stopped => f.write_str("nothing was done: the store failed earlier"),
             OnceError::Refused(refused) => refused.fmt(f),
         }
     }
@@ -75,7 +79,11 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
 impl<E: fmt::Debug + fmt::Display> core::error::Error for OnceError<E> {}
 
 impl<S: Store, W> Once<S, W> {
-    /// Recovers from what the store holds; gives effects and state to `apply`.
+    /// Builds a `Once` from `store` and the `records` it contains, passing the snapshot and each effect to
+    /// `apply` in log order. For a new store, pass no records.
+    ///
+    /// # Panics
+    /// If `config` is invalid, as in [`Ledger::new`].
     pub fn recover(
         config: Config,
         store: S,
@@ -95,11 +103,12 @@ impl<S: Store, W> Once<S, W> {
         Once { ledger, store, pending: VecDeque::new(), stopped: false }
     }
 
-    /// A request with a ticket has come; see [`Ledger::begin`].
+    /// Tells the caller whether to execute a request, wait, or reply with a stored answer; see
+    /// [`Ledger::begin`].
     ///
     /// # Errors
-    /// [`Refused`]. With [`Refused::Stopped`] after the store has failed: what would be run could not be stored, and what is known may be
-    /// ahead of what is.
+    /// [`Refused`]. After a store failure always [`Refused::Stopped`], because a new result could not be
+    /// stored and the ledger may be ahead of the store.
     pub fn begin(
         &mut self,
         ticket: Ticket,
@@ -113,11 +122,12 @@ impl<S: Store, W> Once<S, W> {
         self.ledger.begin(ticket, fingerprint, waiter, now_ms)
     }
 
-    /// An operation has been decided: its effect, its answer and the end of its ticket become one record. Nothing may be answered before
-    /// [`Once::durable`] says so. Returns the record's position.
+    /// Appends an operation's `effect` and `answer` as one record, and returns the record's position.
+    /// `ticket` is `None` for an operation without deduplication. Do not reply before [`Once::sync`] or
+    /// [`Once::durable`] returns the operation.
     ///
     /// # Errors
-    /// [`OnceError`].
+    /// [`OnceError`] if the store rejects the record, fails, or failed earlier.
     ///
     /// # Panics
     /// If the ticket was not begun.
@@ -128,25 +138,22 @@ impl<S: Store, W> Once<S, W> {
         effect: Vec<u8>,
     ) -> Result<u64, OnceError<S::Error>> {
         let ended = ticket.map(|ticket| self.ended(ticket, answer.clone()));
-        assert!(
-            ended.is_some() == ticket.is_some(),
-            "who has a ticket is told the same again, and nobody else"
-        );
+        assert!(ended.is_some() == ticket.is_some(), "an answer is recorded exactly when there is a ticket");
         let ended = if planted(Plant::ResultAfterEffect) { None } else { ended };
         let position = self.store(&Record::Effect { ended, effect })?;
         let last = self.pending.back().map_or(0, |pending| pending.0);
         assert!(position > last, "positions grow");
         self.pending.push_back((position, ticket, answer));
-        assert!(!self.stopped, "a store that has failed takes nothing");
+        assert!(!self.stopped, "a failed store accepts no record");
         Ok(position)
     }
 
     fn ended(&self, ticket: Ticket, answer: Answer) -> Ended {
-        let fingerprint = self.ledger.fingerprint(ticket).expect("only what was begun is appended");
+        let fingerprint = self.ledger.fingerprint(ticket).expect("an appended ticket was begun");
         Ended { ticket, fingerprint, answer, at_ms: self.ledger.now_ms() }
     }
 
-    /// The store has failed so: it stops, unless nothing has changed.
+    /// Classifies a store error, and stops unless the store is intact.
     fn failed(&mut self, error: S::Error) -> OnceError<S::Error> {
         if S::is_intact(&error) {
             return OnceError::Rejected(error);
@@ -162,14 +169,15 @@ impl<S: Store, W> Once<S, W> {
         self.store.append(record).map_err(|error| self.failed(error))
     }
 
-    /// Everything up to this position is durable: returns what has ended by that, to be applied and answered, in order.
+    /// Reports that the store is durable through position `upto`, for stores that sync asynchronously. Ends
+    /// the operations up to there and returns them in log order, for the caller to apply and answer.
     ///
     /// # Errors
-    /// None but with a bug planted.
+    /// Never fails, except with an injected bug.
     pub fn durable(&mut self, upto: u64) -> Result<Vec<Finished<W>>, OnceError<S::Error>> {
         let mut finished = Vec::new();
         while self.pending.front().is_some_and(|pending| pending.0 <= upto) {
-            let (_, ticket, answer) = self.pending.pop_front().expect("there is one");
+            let (_, ticket, answer) = self.pending.pop_front().expect("the queue is not empty");
             if planted(Plant::ResultAfterEffect)
                 && let Some(ticket) = ticket
             {
@@ -184,14 +192,17 @@ impl<S: Store, W> Once<S, W> {
                 || self.pending.iter().any(|pending| pending.1.is_none()),
             "a ticket is in flight until its end is durable"
         );
-        assert!(self.pending.front().is_none_or(|pending| pending.0 > upto), "what is durable has ended");
+        assert!(
+            self.pending.front().is_none_or(|pending| pending.0 > upto),
+            "all durable operations have ended"
+        );
         Ok(finished)
     }
 
-    /// Asks the store to sync, and returns what has ended by that.
+    /// Syncs the store and returns the operations that became durable, as [`Once::durable`] does.
     ///
     /// # Errors
-    /// [`OnceError`].
+    /// [`OnceError`] if the store fails or failed earlier.
     pub fn sync(&mut self) -> Result<Vec<Finished<W>>, OnceError<S::Error>> {
         if self.stopped {
             return Err(OnceError::Stopped);
@@ -202,10 +213,10 @@ impl<S: Store, W> Once<S, W> {
         }
     }
 
-    /// [`Once::append`] and [`Once::sync`]: for a store that is durable when it returns.
+    /// Calls [`Once::append`] and then [`Once::sync`]. Intended for stores that sync synchronously.
     ///
     /// # Errors
-    /// [`OnceError`].
+    /// [`OnceError`] from either step.
     pub fn commit(
         &mut self,
         ticket: Option<Ticket>,
@@ -216,32 +227,33 @@ impl<S: Store, W> Once<S, W> {
         self.sync()
     }
 
-    /// Opens a session. Returns its number, which may be given out once its record is durable, and the record's position.
+    /// Opens a session and logs it. Returns `(session, position)`. Give the session number to the client only
+    /// once that position is durable.
     ///
     /// # Errors
-    /// [`OnceError`]; refused if no session can give way.
+    /// [`OnceError::Refused`] if no session can be evicted. Any store error stops the `Once`.
     pub fn open(&mut self, now_ms: u64) -> Result<(u64, u64), OnceError<S::Error>> {
         if self.stopped {
             return Err(OnceError::Stopped);
         }
         let Opened { session, dropped } = self.ledger.open(now_ms).map_err(OnceError::Refused)?;
         let stored = self.store(&Record::Opened { session, at_ms: self.ledger.now_ms(), dropped });
-        // The ledger has the session, and the log not who gave way.
+        // On failure the ledger has a session, and possibly evictions, that the log lacks.
         self.stopped |= stored.is_err();
         let position = stored?;
         Ok((session, position))
     }
 
-    /// Begins a new log with this state and all that is remembered.
+    /// Atomically replaces the log with the caller's snapshot `state` and the ledger's sessions and answers.
     ///
     /// # Errors
-    /// [`OnceError`]. A state that the store does not take ([`OnceError::Rejected`], for `FileStore` one of more than
-    /// `RECORD_BYTES_MAX`) leaves the old log, which serves on and grows.
+    /// [`OnceError`]. After [`OnceError::Rejected`], such as for a state above `RECORD_BYTES_MAX` in a
+    /// `FileStore`, the old log remains in use and keeps growing.
     ///
     /// # Panics
-    /// If something is appended and not yet durable: the state could not have it.
+    /// If an appended operation is not yet durable, since `state` cannot include its effect.
     pub fn compact(&mut self, state: Vec<u8>) -> Result<(), OnceError<S::Error>> {
-        assert!(self.pending.is_empty(), "everything appended is durable, and in the state");
+        assert!(self.pending.is_empty(), "all appended operations must be durable before compaction");
         if self.stopped {
             return Err(OnceError::Stopped);
         }
@@ -250,24 +262,24 @@ impl<S: Store, W> Once<S, W> {
         self.store.replace(&mut records.into_iter()).map_err(|error| self.failed(error))
     }
 
-    /// The tickets.
+    /// Returns the ledger.
     #[must_use]
     pub fn ledger(&self) -> &Ledger<W> {
         &self.ledger
     }
 
-    /// The tickets, to abandon, give up, or acknowledge.
+    /// Returns the ledger mutably, to abandon operations, time out waiters, or acknowledge answers.
     pub fn ledger_mut(&mut self) -> &mut Ledger<W> {
         &mut self.ledger
     }
 
-    /// The store.
+    /// Returns the store.
     #[must_use]
     pub fn store_ref(&self) -> &S {
         &self.store
     }
 
-    /// The store, for a driver that moves its bytes.
+    /// Returns the store mutably, for a driver that performs its I/O.
     pub fn store_mut(&mut self) -> &mut S {
         &mut self.store
     }

@@ -1,80 +1,83 @@
-//! What a store holds, and its bytes: little-endian, lengths before contents, one byte for the kind.
+//! The records of an idempotency log. Each is encoded as a kind byte followed by little-endian integers and
+//! length-prefixed bytes.
 
 use alloc::vec::Vec;
 use core::fmt;
 
 use super::ticket::{Fingerprint, Ticket, Token};
 
-/// What came of an operation: nil, or bytes (perhaps none). All are answers.
+/// The result of an operation: opaque bytes, or `None` for nil. Nil and empty results are stored and replayed
+/// like any other.
 pub type Answer = Option<Vec<u8>>;
 
-/// An operation's end.
+/// The completion record of an operation with a ticket.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ended {
-    /// Which.
+    /// The operation's ticket.
     pub ticket: Ticket,
-    /// Of what was asked.
+    /// The fingerprint of the original request.
     pub fingerprint: Fingerprint,
-    /// What every retry is told.
+    /// The answer that every retry receives.
     pub answer: Answer,
-    /// The latest time seen then, Unix milliseconds. Written by a compaction, for a session's: when the session was last used.
+    /// The ledger's time at completion, in Unix milliseconds. Compaction writes the session's last use for a
+    /// sequenced ticket, and the compaction time for a timestamped token.
     pub at_ms: u64,
 }
 
-/// What a log begins with after compaction.
+/// The first record of a compacted log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Base {
-    /// Free tokens up to here may have been forgotten.
+    /// The eviction watermark: timestamped tokens up to this one may have been evicted.
     pub forgotten: Option<Token>,
-    /// The number of the next session.
+    /// The number that the next session will get.
     pub next_session: u64,
-    /// The latest time seen, Unix milliseconds.
+    /// The ledger's time at compaction, in Unix milliseconds.
     pub now_ms: u64,
-    /// The caller's state, as it gave it.
+    /// The caller's opaque snapshot.
     pub state: Vec<u8>,
 }
 
-/// One record: all of it is durable, or none.
+/// An entry in an idempotency log. A store must persist each record atomically.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
-    /// An effect, and the end of the operation that had it. Without `ended`: an operation without a ticket. An empty effect: nothing changed,
-    /// but there is an answer.
+    /// An operation's effect together with its completion record.
     Effect {
-        /// The end.
+        /// The completion record, or `None` for an operation without a ticket.
         ended: Option<Ended>,
-        /// What the caller has to apply again at recovery.
+        /// The state change that the caller reapplies during recovery. Empty if the operation changed
+        /// nothing.
         effect: Vec<u8>,
     },
     /// A session was opened.
     Opened {
-        /// Its number.
+        /// The new session's number.
         session: u64,
-        /// When, Unix milliseconds.
+        /// The time of opening, in Unix milliseconds.
         at_ms: u64,
-        /// Sessions that were dropped since the record before of this kind. Recovery can't find out by itself who gave way: uses that left
-        /// no record decided it.
+        /// The sessions evicted since the previous `Opened` record. Recovery cannot recompute them, because
+        /// eviction depends on uses that are not logged.
         dropped: Vec<u64>,
     },
-    /// Only at the beginning.
+    /// The snapshot with which a compacted log starts.
     Base(Base),
-    /// A session as it was at compaction.
+    /// A session that existed at compaction.
     Session {
-        /// Its number.
+        /// The session's number.
         session: u64,
-        /// Its client has all answers up to here.
+        /// The highest acknowledged sequence number.
         floor: u64,
-        /// When it was last used, Unix milliseconds.
+        /// The time of the session's last use, in Unix milliseconds.
         used_ms: u64,
     },
 }
 
-/// Bytes that are no record.
+/// The error for bytes that are not a valid [`Record`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DecodeError;
 
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("these bytes are no record of an idempotency store")
+        f.write_str("invalid idempotency record")
     }
 }
 
@@ -117,14 +120,14 @@ impl Record {
                 put_numbers(&[*session, *floor, *used_ms], out);
             }
         }
-        // A store takes an empty frame for a seal.
+        // The file store uses an empty frame as its seal.
         assert!(out.len() > start, "a record has bytes");
     }
 
-    /// Reads back what [`Record::encode`] wrote.
+    /// Decodes one record, which must fill all of `bytes`.
     ///
     /// # Errors
-    /// [`DecodeError`] for anything else; never panics.
+    /// [`DecodeError`] for truncated, trailing or invalid bytes. Never panics.
     pub fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
         let mut reader = Reader(bytes);
         let record = match reader.byte()? {
@@ -222,10 +225,10 @@ impl<'a> Reader<'a> {
         Ok(u64::from_le_bytes(self.take()?))
     }
 
-    /// A count, and so many numbers.
+    /// Reads a count followed by that many integers.
     fn numbers(&mut self) -> Result<Vec<u64>, DecodeError> {
         let count = usize::try_from(self.number()?).map_err(|_| DecodeError)?;
-        // No allocation on the word of bytes that are not there.
+        // Check the count against the input before allocating.
         if count > self.0.len() / 8 {
             return Err(DecodeError);
         }

@@ -1,17 +1,17 @@
-//! Sequenced tickets: the operations of one session.
+//! The state of one client session.
 
 use alloc::collections::BTreeMap;
 
 use super::slot::Slot;
 
-/// One session.
+/// A session's unacknowledged operations.
 #[derive(Clone, Debug)]
 pub(super) struct Session<W> {
-    /// The client has the answers of all operations up to here; they are gone.
+    /// The highest acknowledged sequence number. Answers up to it have been freed.
     pub(super) floor: u64,
-    /// Operations above the floor.
+    /// The operations above the floor, by sequence number.
     pub(super) slots: BTreeMap<u64, Slot<W>>,
-    /// When it was last used, Unix milliseconds.
+    /// The time of the last use, in Unix milliseconds.
     pub(super) used_ms: u64,
 }
 
@@ -20,11 +20,11 @@ impl<W> Session<W> {
         Session { floor, slots: BTreeMap::new(), used_ms }
     }
 
-    /// The client has all answers up to `through`. What is still in flight stays.
+    /// Raises the floor to `through`, but keeps it below the first operation in flight.
     pub(super) fn acknowledge(&mut self, through: u64) {
         let first_in_flight = self.slots.iter().find(|(_, slot)| !slot.has_ended()).map(|(at, _)| *at);
         let through = through.min(first_in_flight.map_or(u64::MAX, |at| at - 1));
-        assert!(first_in_flight.is_none_or(|at| at > self.floor), "what is in flight is above the floor");
+        assert!(first_in_flight.is_none_or(|at| at > self.floor), "operations in flight are above the floor");
         if through > self.floor {
             self.slots = self.slots.split_off(&(through + 1));
             self.floor = through;

@@ -1,4 +1,4 @@
-//! One ticket: in flight, done, or lost.
+//! The ledger entry of one ticket.
 
 use alloc::vec::Vec;
 
@@ -7,7 +7,7 @@ use super::record::Answer;
 use super::ticket::Fingerprint;
 use crate::plant::{Plant, planted};
 
-/// What is known of a ticket.
+/// A ticket's fingerprint and execution state.
 #[derive(Clone, Debug)]
 pub(super) struct Slot<W> {
     pub(super) fingerprint: Fingerprint,
@@ -16,11 +16,11 @@ pub(super) struct Slot<W> {
 
 #[derive(Clone, Debug)]
 pub(super) enum State<W> {
-    /// Someone runs it; duplicates wait, each with the time at which it is given up, Unix milliseconds.
+    /// The operation is executing. Each waiting duplicate has a deadline in Unix milliseconds.
     InFlight { waiters: Vec<(W, u64)> },
-    /// It has run.
+    /// The operation finished with this answer.
     Done(Answer),
-    /// Who ran it is gone, and nobody knows how far it came.
+    /// The operation was interrupted, and its outcome is unknown.
     Lost,
 }
 
@@ -29,13 +29,13 @@ impl<W> Slot<W> {
         Slot { fingerprint, state: State::InFlight { waiters: Vec::new() } }
     }
 
-    /// Done or lost: nobody runs it any more.
+    /// Returns whether the operation is done or lost.
     pub(super) fn has_ended(&self) -> bool {
         !matches!(self.state, State::InFlight { .. })
     }
 
-    /// The ticket is shown again.
-    pub(super) fn again(
+    /// Handles a duplicate request. If the operation is in flight, queues `waiter` until `until_ms`.
+    pub(super) fn on_duplicate(
         &mut self,
         fingerprint: Fingerprint,
         waiter: W,
@@ -60,29 +60,29 @@ impl<W> Slot<W> {
                     return Err(Refused::TooManyWait);
                 }
                 waiters.push((waiter, until_ms));
-                assert!(waiters.len() <= waiters_max, "who waits is bounded");
+                assert!(waiters.len() <= waiters_max, "waiters are bounded");
                 Ok(Begun::Waits)
             }
         }
     }
 
-    /// It has ended; returns who waited for it.
+    /// Moves to the final `state` and returns the waiters.
     pub(super) fn end(&mut self, state: State<W>) -> Vec<W> {
-        assert!(!matches!(state, State::InFlight { .. }), "an end is no flight");
+        assert!(!matches!(state, State::InFlight { .. }), "the new state is final");
         match core::mem::replace(&mut self.state, state) {
             State::InFlight { waiters } => waiters.into_iter().map(|(waiter, _)| waiter).collect(),
             State::Done(_) | State::Lost => unreachable!("an operation ends once"),
         }
     }
 
-    /// Forgets those who wait no more.
+    /// Removes the waiters for which `is_gone` returns `true`.
     pub(super) fn forget_waiters(&mut self, mut is_gone: impl FnMut(&W) -> bool) {
         if let State::InFlight { waiters } = &mut self.state {
             waiters.retain(|(waiter, _)| !is_gone(waiter));
         }
     }
 
-    /// Takes those who have waited long enough.
+    /// Moves the waiters whose deadline has been reached to `given_up`.
     pub(super) fn give_up(&mut self, now_ms: u64, given_up: &mut Vec<W>) {
         if let State::InFlight { waiters } = &mut self.state {
             for (waiter, _) in waiters.extract_if(.., |(_, until_ms)| *until_ms <= now_ms) {

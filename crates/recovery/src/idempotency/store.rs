@@ -1,4 +1,4 @@
-//! Where records last.
+//! The storage interface of [`super::Once`], and an in-memory implementation.
 
 use alloc::vec::Vec;
 use core::convert::Infallible;
@@ -6,45 +6,50 @@ use core::fmt;
 
 use super::record::Record;
 
-/// A log of records. Positions count records from 1, over the store's whole life in memory.
+/// An append-only log of [`Record`]s. Positions count appends from 1 since the store was opened, and keep
+/// increasing across [`Store::replace`].
 ///
-/// After an error the store must not be used any more, unless [`Store::is_intact`]: nobody knows what it holds. Open it again.
+/// After an error the log's contents are unknown, unless [`Store::is_intact`] says otherwise. Reopen the
+/// store instead of using it further.
 pub trait Store {
-    /// What can go wrong.
+    /// The store's error type.
     type Error: fmt::Debug;
 
-    /// Appends one record, which need not be durable yet. Returns its position.
+    /// Appends `record` and returns its position. It need not be durable yet.
     ///
     /// # Errors
-    /// It may be there or not.
+    /// After an error, the record may or may not be stored.
     fn append(&mut self, record: &Record) -> Result<u64, Self::Error>;
 
-    /// Makes what was appended durable, as far as it can at once. Returns the position up to which it is.
+    /// Starts or completes making the appended records durable, and returns the highest durable position. An
+    /// asynchronous store may return a position below the last append.
     ///
     /// # Errors
-    /// What was appended since the last one may be there or not.
+    /// After an error, the records appended since the last sync may or may not be stored.
     fn sync(&mut self) -> Result<u64, Self::Error>;
 
-    /// Puts these records in place of all others: after a crash, all of the old ones are there or all of the new.
+    /// Atomically replaces the whole log with `records`: a crash leaves either the old log or the new one.
     ///
     /// # Errors
-    /// One of the two is there.
+    /// After an error, either of the two logs may be stored.
     fn replace(&mut self, records: &mut dyn Iterator<Item = Record>) -> Result<(), Self::Error>;
 
-    /// Whether the call that failed so has changed nothing, now or after a crash, and the store may be used further.
+    /// Returns whether the call that returned `error` changed nothing, even after a crash, so that the store
+    /// remains usable. The default is `false`.
     fn is_intact(error: &Self::Error) -> bool {
         let _ = error;
         false
     }
 
-    /// Bytes that it holds; grows until [`Store::replace`].
+    /// Returns the log's size in bytes, which grows until [`Store::replace`]. Use it to decide when to
+    /// compact.
     fn bytes(&self) -> u64;
 }
 
-/// The error of a store that has none.
+/// The error type of a store that cannot fail.
 pub type Never = Infallible;
 
-/// A store in memory: lasts as long as its value. For tests, caches, and services whose effects are in memory too.
+/// A volatile [`Store`], for tests and for services whose effects are also in memory.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
     records: Vec<Vec<u8>>,
@@ -53,12 +58,9 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// What it holds, in order, to recover from.
-    ///
-    /// # Panics
-    /// Never: only encoded records are in it.
+    /// Returns the stored records in order, as input for [`super::Once::recover`].
     pub fn records(&self) -> impl Iterator<Item = Record> {
-        self.records.iter().map(|bytes| Record::decode(bytes).expect("only encoded records are in it"))
+        self.records.iter().map(|bytes| Record::decode(bytes).expect("the store holds only encoded records"))
     }
 
     fn push(&mut self, record: &Record) {
@@ -76,7 +78,7 @@ impl Store for MemoryStore {
     fn append(&mut self, record: &Record) -> Result<u64, Never> {
         let before = self.bytes;
         self.push(record);
-        assert!(self.bytes > before, "it grows until it is replaced");
+        assert!(self.bytes > before, "an append increases the size");
         self.position += 1;
         Ok(self.position)
     }
@@ -91,7 +93,7 @@ impl Store for MemoryStore {
         for record in records {
             self.push(&record);
         }
-        assert!(!self.records.is_empty(), "a log begins with what it is compacted to");
+        assert!(!self.records.is_empty(), "a compacted log has a base record");
         Ok(())
     }
 

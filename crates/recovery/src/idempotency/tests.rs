@@ -1,4 +1,4 @@
-//! The ledger's rules one by one; crashes and files.
+//! Tests of the ledger's rules, recovery, compaction and store failures.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -20,7 +20,7 @@ fn ledger(config: Config) -> Ledger<u32> {
 }
 
 #[test]
-fn nil_nothing_and_zero_are_answers() {
+fn nil_empty_and_zero_are_answers() {
     let mut ledger = ledger(Config::default());
     for (number, answer) in [None, Some(vec![]), Some(b"0".to_vec())].into_iter().enumerate() {
         let ticket = token(0, number as u128);
@@ -47,7 +47,7 @@ fn duplicates_in_flight_wait_within_bounds() {
 }
 
 #[test]
-fn what_is_abandoned_is_new_again() {
+fn an_abandoned_ticket_is_new_again() {
     let mut ledger = ledger(Config { in_flight_max: 1, ..Config::default() });
     let ticket = token(0, 1);
     assert_eq!(ledger.begin(ticket, print("a"), 1, NOW_MS), Ok(Begun::New));
@@ -58,10 +58,10 @@ fn what_is_abandoned_is_new_again() {
 }
 
 #[test]
-fn what_is_lost_is_not_run_again_and_forgotten_like_an_answer() {
+fn a_lost_ticket_is_not_rerun_and_is_evicted_like_an_answer() {
     let config = Config { in_flight_max: 1, answers_max: 1, sessions_max: 1, ..Config::default() };
     let mut ledger = ledger(config);
-    let session = ledger.open(NOW_MS).expect("there is room").session;
+    let session = ledger.open(NOW_MS).expect("the ledger has capacity").session;
     let sequenced = Ticket::Sequenced { session, sequence: 1 };
     for ticket in [token(1, 0), sequenced] {
         assert_eq!(ledger.begin(ticket, print("a"), 1, NOW_MS + 1), Ok(Begun::New));
@@ -80,7 +80,7 @@ fn what_is_lost_is_not_run_again_and_forgotten_like_an_answer() {
 }
 
 #[test]
-fn what_was_forgotten_is_said_and_never_run() {
+fn evicted_tickets_are_refused() {
     let mut ledger = ledger(Config { answers_max: 2, retention_ms: 1_000, ..Config::default() });
     for number in 1..=3 {
         let ticket = token(number, 0);
@@ -91,7 +91,7 @@ fn what_was_forgotten_is_said_and_never_run() {
     assert_eq!(
         ledger.begin(token(0, 9), print("a"), 1, NOW_MS + 4),
         Err(Refused::Forgotten),
-        "nobody can tell"
+        "an unseen token is below the watermark"
     );
     assert_eq!(ledger.begin(token(2, 0), print("a"), 1, NOW_MS + 4), Ok(Begun::Done(None)));
     assert_eq!(ledger.begin(token(3, 0), print("a"), 1, NOW_MS + 1_004), Err(Refused::Forgotten), "by time");
@@ -101,9 +101,9 @@ fn what_was_forgotten_is_said_and_never_run() {
     ledger.assert_invariants();
 }
 
-/// A newer token can end and be dropped before an older one. Guards against running the newer one again.
+/// A newer token can be evicted before an older one ends. The watermark must not move back.
 #[test]
-fn what_is_forgotten_stays_so_though_an_older_one_ends_later() {
+fn the_watermark_holds_when_an_older_token_ends_later() {
     let mut ledger = ledger(Config { answers_max: 1, ..Config::default() });
     let [slow, dropped, kept] = [1, 2, 3].map(|number| token(number, 0));
     for ticket in [slow, dropped, kept] {
@@ -114,7 +114,7 @@ fn what_is_forgotten_stays_so_though_an_older_one_ends_later() {
     assert_eq!(
         ledger.begin(slow, print("a"), 2, NOW_MS + 3),
         Ok(Begun::Waits),
-        "what is in flight is not dropped"
+        "an operation in flight is not evicted"
     );
     assert_eq!(ledger.end(slow, None), [2]);
     for ticket in [slow, dropped] {
@@ -123,9 +123,9 @@ fn what_is_forgotten_stays_so_though_an_older_one_ends_later() {
     assert_eq!(ledger.begin(kept, print("a"), 1, NOW_MS + 3), Ok(Begun::Done(None)));
 }
 
-/// A ledger that lost its memory with its process still refuses what is too old: it may have run there.
+/// An empty ledger refuses expired tokens, which may have run in an earlier process.
 #[test]
-fn an_empty_ledger_runs_nothing_that_is_too_old() {
+fn an_empty_ledger_refuses_expired_tokens() {
     let mut ledger = ledger(Config { retention_ms: 1_000, ..Config::default() });
     assert_eq!(ledger.begin(token(0, 1), print("a"), 1, NOW_MS + 1_001), Err(Refused::Forgotten));
     // Time does not go back with the caller's clock.
@@ -134,7 +134,7 @@ fn an_empty_ledger_runs_nothing_that_is_too_old() {
 }
 
 #[test]
-fn a_ledger_without_room_is_none() {
+fn zero_limits_panic() {
     let no_room = [
         Config { answers_max: 0, ..Config::default() },
         Config { in_flight_max: 0, ..Config::default() },
@@ -146,9 +146,9 @@ fn a_ledger_without_room_is_none() {
     }
 }
 
-/// Guards clients whose clocks are right against those whose clocks are ahead.
+/// A client whose clock is ahead must not cause other clients' tokens to be refused.
 #[test]
-fn tokens_ahead_of_the_clock_make_nobody_elses_forgotten() {
+fn future_tokens_do_not_advance_the_watermark() {
     let mut ledger = ledger(Config { answers_max: 2, in_flight_max: 2, ..Config::default() });
     let [first, second, third, fourth] = [1, 2, 3, 4].map(|number| token(50_000 + number, 0));
     for ticket in [first, second, third] {
@@ -159,20 +159,20 @@ fn tokens_ahead_of_the_clock_make_nobody_elses_forgotten() {
     }
     ledger.end(second, None);
     ledger.assert_invariants();
-    assert_eq!(ledger.begin(fourth, print("a"), 1, NOW_MS), Err(Refused::FromTheFuture), "no room");
+    assert_eq!(ledger.begin(fourth, print("a"), 1, NOW_MS), Err(Refused::FromTheFuture), "the table is full");
     assert_eq!(ledger.begin(first, print("a"), 1, NOW_MS), Ok(Begun::Done(None)));
     assert_eq!(ledger.begin(token(0, 1), print("a"), 1, NOW_MS), Ok(Begun::New));
     ledger.end(token(0, 1), None);
     assert_eq!(ledger.begin(token(0, 2), print("a"), 1, NOW_MS), Ok(Begun::New));
     ledger.end(token(0, 2), None);
     assert_eq!(ledger.begin(token(50_010, 0), print("a"), 1, NOW_MS + 50_010), Ok(Begun::New));
-    assert_eq!(ledger.answers(), 2, "in time they are dropped like others");
+    assert_eq!(ledger.answers(), 2, "they are evicted once their timestamp has passed");
     ledger.assert_invariants();
 }
 
-/// Whatever record says that time has gone on, recovery drops what is too much by then.
+/// Any record that advances the time triggers eviction during recovery.
 #[test]
-fn recovery_drops_answers_whose_time_has_come() {
+fn recovery_evicts_future_tokens_once_their_timestamp_passes() {
     let mut ledger = ledger(Config { answers_max: 1, ..Config::default() });
     for number in [1, 2] {
         let (fingerprint, answer) = (print("a"), None);
@@ -186,10 +186,10 @@ fn recovery_drops_answers_whose_time_has_come() {
 }
 
 #[test]
-fn sessions_count_and_leave_nothing_in_doubt() {
+fn sessions_enforce_their_window_and_limit() {
     let config = Config { sessions_max: 2, session_window: 2, retention_ms: 1_000, ..Config::default() };
     let mut ledger = ledger(config);
-    let session = ledger.open(NOW_MS).expect("there is room").session;
+    let session = ledger.open(NOW_MS).expect("the ledger has capacity").session;
     let ticket = |sequence| Ticket::Sequenced { session, sequence };
     let begin = |ledger: &mut Ledger<u32>, sequence| ledger.begin(ticket(sequence), print("a"), 1, NOW_MS);
     assert_eq!(begin(&mut ledger, 0), Err(Refused::OutOfWindow));
@@ -198,14 +198,14 @@ fn sessions_count_and_leave_nothing_in_doubt() {
     assert_eq!(begin(&mut ledger, 2), Ok(Begun::New));
     ledger.end(ticket(2), Some(vec![7]));
     assert_eq!(ledger.acknowledge(session, u64::MAX), Ok(()));
-    assert_eq!(begin(&mut ledger, 1), Ok(Begun::Waits), "what is in flight stays");
+    assert_eq!(begin(&mut ledger, 1), Ok(Begun::Waits), "an operation in flight is kept");
     ledger.end(ticket(1), None);
     assert_eq!(ledger.acknowledge(session, 1), Ok(()));
     assert_eq!(begin(&mut ledger, 1), Err(Refused::Forgotten));
     assert_eq!(begin(&mut ledger, 2), Ok(Begun::Done(Some(vec![7]))));
     assert_eq!(begin(&mut ledger, 3), Ok(Begun::New));
-    let other = ledger.open(NOW_MS + 1).expect("there is room").session;
-    let after = ledger.open(NOW_MS + 2).expect("the idle one gives way, not the busy one");
+    let other = ledger.open(NOW_MS + 1).expect("the ledger has capacity").session;
+    let after = ledger.open(NOW_MS + 2).expect("the idle session is evicted, not the busy one");
     assert_eq!(after, Opened { session: other + 1, dropped: vec![other] });
     let lost = Ticket::Sequenced { session: other, sequence: 1 };
     assert_eq!(ledger.begin(lost, print("a"), 1, NOW_MS + 2), Err(Refused::SessionForgotten));
@@ -217,24 +217,24 @@ fn sessions_count_and_leave_nothing_in_doubt() {
     ledger.assert_invariants();
 }
 
-/// Who acknowledges more than there can have been gains nothing by it.
+/// An excessive acknowledgement advances the floor by only one window.
 #[test]
 fn an_acknowledgement_reaches_no_further_than_the_window() {
     let mut ledger = ledger(Config { session_window: 2, ..Config::default() });
-    let session = ledger.open(NOW_MS).expect("there is room").session;
+    let session = ledger.open(NOW_MS).expect("the ledger has capacity").session;
     assert_eq!(ledger.acknowledge(session, u64::MAX), Ok(()));
     let begun = [2, 3, 4, 5]
         .map(|sequence| ledger.begin(Ticket::Sequenced { session, sequence }, print("a"), 1, NOW_MS));
     let expected = [Err(Refused::Forgotten), Ok(Begun::New), Ok(Begun::New), Err(Refused::OutOfWindow)];
     assert_eq!(begun, expected);
-    assert_eq!(ledger.acknowledge(session, 1), Ok(()), "one that comes late");
+    assert_eq!(ledger.acknowledge(session, 1), Ok(()), "a delayed acknowledgement");
     let second = Ticket::Sequenced { session, sequence: 2 };
     assert_eq!(ledger.begin(second, print("a"), 1, NOW_MS), Err(Refused::Forgotten));
 }
 
-/// Guards against a new session that is told the answers of an old one, or whose client's retries run twice.
+/// A reused session number would return another session's answers, or rerun its retries.
 #[test]
-fn a_compaction_does_not_give_numbers_of_sessions_again() {
+fn session_numbers_are_not_reused_after_compaction() {
     let config = Config { retention_ms: 1_000, ..Config::default() };
     let mut once: Once<MemoryStore, u32> = Once::recover(config, MemoryStore::default(), [], |_| {});
     let (first, second) = (opened(&mut once, NOW_MS), opened(&mut once, NOW_MS));
@@ -246,7 +246,7 @@ fn a_compaction_does_not_give_numbers_of_sessions_again() {
     assert_eq!(opened(&mut once, NOW_MS + 1_500), second + 1);
 }
 
-/// With a smaller window than before the crash, a record may be of an operation that is below it by now.
+/// After the window shrinks, a replayed operation may already be below the floor.
 #[test]
 fn a_window_may_be_smaller_after_a_restart() {
     let config = Config { session_window: 4, ..Config::default() };
@@ -261,7 +261,7 @@ fn a_window_may_be_smaller_after_a_restart() {
 }
 
 #[test]
-fn fingerprints_know_where_a_part_ends() {
+fn fingerprints_include_part_boundaries() {
     assert_ne!(Fingerprint::of(&[b"a", b"bc"]), Fingerprint::of(&[b"ab", b"c"]));
     assert_ne!(Fingerprint::of(&[]), Fingerprint::of(&[b""]));
     assert_eq!(Fingerprint::of(&[b"a"]), Fingerprint::of(&[b"a"]));
@@ -286,12 +286,12 @@ fn a_token_is_a_uuid_of_version_7() {
     }
 }
 
-/// All of a store's life: effects, answers, forgotten tokens and sessions survive recovery and compaction alike.
+/// Effects, answers, the watermark and sessions survive both recovery and compaction.
 #[test]
 fn recovery_and_compaction_remember_the_same() {
     let config = Config { answers_max: 2, session_window: 4, ..Config::default() };
     let mut once: Once<MemoryStore, u32> = Once::recover(config, MemoryStore::default(), [], |_| {});
-    let (session, _) = once.open(NOW_MS).expect("there is room");
+    let (session, _) = once.open(NOW_MS).expect("the ledger has capacity");
     let sequenced = Ticket::Sequenced { session, sequence: 1 };
     for (ticket, effect) in [(token(1, 0), b"a"), (token(2, 0), b"b"), (token(3, 0), b"c"), (sequenced, b"d")]
     {
@@ -318,7 +318,7 @@ fn recovery_and_compaction_remember_the_same() {
 }
 
 #[test]
-fn bytes_that_are_no_record_are_refused() {
+fn invalid_records_are_refused() {
     let mut bytes = Vec::new();
     let ended = Ended { ticket: token(1, 2), fingerprint: print("a"), answer: Some(vec![1, 2, 3]), at_ms: 7 };
     Record::Effect { ended: Some(ended), effect: vec![9; 5] }.encode(&mut bytes);
@@ -328,11 +328,11 @@ fn bytes_that_are_no_record_are_refused() {
     bytes.push(0);
     assert_eq!(Record::decode(&bytes), Err(DecodeError), "one more");
     assert_eq!(Record::decode(&[1, 1, 255]), Err(DecodeError));
-    // An answer that is nil, and has a byte.
+    // A nil answer must not have bytes.
     let ended = Ended { ticket: token(1, 2), fingerprint: print("a"), answer: Some(vec![1]), at_ms: 7 };
     let mut bytes = Vec::new();
     Record::Effect { ended: Some(ended), effect: vec![] }.encode(&mut bytes);
-    // Behind the flag: two lengths, and the answer's byte.
+    // The flag is followed by two lengths and the answer's byte.
     let flag = bytes.len() - 8 - 8 - 1 - 1;
     assert_eq!(bytes[flag], 1);
     bytes[flag] = 0;
@@ -340,7 +340,7 @@ fn bytes_that_are_no_record_are_refused() {
 }
 
 fn opened(once: &mut Once<MemoryStore, u32>, now_ms: u64) -> u64 {
-    once.open(now_ms).expect("one can give way").0
+    once.open(now_ms).expect("a session can be evicted").0
 }
 
 fn used(once: &mut Once<MemoryStore, u32>, session: u64, sequence: u64, now_ms: u64) {
@@ -353,9 +353,9 @@ fn recovered(once: &Once<MemoryStore, u32>, config: Config) -> Once<MemoryStore,
     Once::recover(config, once.store_ref().clone(), once.store_ref().records(), |_| {})
 }
 
-/// Guards against a recovery that puts out who was opened first. What nobody logs (a retry that only got its answer) decides who gives way.
+/// Recovery must repeat the original evictions, which depend on unlogged uses such as a deduplicated retry.
 #[test]
-fn recovery_drops_the_sessions_that_gave_way() {
+fn recovery_repeats_the_logged_session_evictions() {
     let config = Config { sessions_max: 2, retention_ms: 1_000, ..Config::default() };
     let mut once: Once<MemoryStore, u32> = Once::recover(config, MemoryStore::default(), [], |_| {});
     let (first, second) = (opened(&mut once, NOW_MS), opened(&mut once, NOW_MS + 1));
@@ -373,7 +373,7 @@ fn recovery_drops_the_sessions_that_gave_way() {
         once.compact(Vec::new()).expect("memory does not fail");
     }
     used(&mut once, third, 1, NOW_MS + 900);
-    // Nobody used the first for the retention. That it was dropped is told by the next record.
+    // The first session expires, and the next record logs its eviction.
     once.ledger_mut().drop_idle_sessions(NOW_MS + 1_500);
     let fourth = opened(&mut once, NOW_MS + 1_600);
     once = recovered(&once, config);
@@ -384,7 +384,7 @@ fn recovery_drops_the_sessions_that_gave_way() {
     );
 }
 
-/// A session's last use is known after a crash: else the next that is opened puts out one in use.
+/// Recovery restores each session's last use, so that the next open does not evict an active one.
 #[test]
 fn recovery_knows_which_session_is_idle() {
     let config = Config { sessions_max: 3, ..Config::default() };
@@ -395,12 +395,12 @@ fn recovery_knows_which_session_is_idle() {
     for compacted in [false, true] {
         once = recovered(&once, config);
         assert_eq!(once.ledger().now_ms(), NOW_MS + 9);
-        once.ledger().clone().open(NOW_MS + 9).expect("one gives way");
+        once.ledger().clone().open(NOW_MS + 9).expect("a session can be evicted");
         if !compacted {
             once.compact(Vec::new()).expect("memory does not fail");
         }
     }
-    // Fewer fit than there were: the least used gives way.
+    // With a lower limit, the least recently used sessions are evicted.
     let lowered = recovered(&once, Config { sessions_max: 1, ..config });
     assert_eq!(
         lowered.ledger().fingerprint(Ticket::Sequenced { session: busy, sequence: 1 }),
@@ -414,9 +414,9 @@ fn recovery_knows_which_session_is_idle() {
     }
 }
 
-/// Guards against answers to what a crash can still undo.
+/// Guards against answering an operation that a crash could still undo.
 #[test]
-fn only_what_is_durable_has_ended() {
+fn only_durable_operations_end() {
     let mut once: Once<MemoryStore, u32> =
         Once::recover(Config::default(), MemoryStore::default(), [], |_| {});
     let positions = [1, 2, 3].map(|number| {
@@ -433,7 +433,7 @@ fn only_what_is_durable_has_ended() {
     }
 }
 
-/// Takes nothing above ten bytes of effect, and fails for good when it is told to.
+/// A store that rejects effects and states above ten bytes, and fails appends while `broken` is set.
 #[derive(Default)]
 struct Narrow {
     memory: MemoryStore,
@@ -480,7 +480,7 @@ impl Store for Narrow {
 }
 
 #[test]
-fn what_is_too_long_changes_nothing_and_a_failure_stops_all() {
+fn an_oversized_record_changes_nothing_and_a_failure_stops_everything() {
     let mut once: Once<Narrow, u32> = Once::recover(Config::default(), Narrow::default(), [], |_| {});
     let begin = |once: &mut Once<Narrow, u32>, ticket| once.begin(ticket, print("x"), 0, NOW_MS);
     assert_eq!(begin(&mut once, token(1, 0)), Ok(Begun::New));

@@ -1,20 +1,23 @@
-//! What names one operation.
+//! Request identifiers and fingerprints.
 
 use core::fmt;
 use core::str::FromStr;
 
-/// An idempotency key: chosen by the client, fixed for one operation. The upper 48 bits are the Unix milliseconds at which it was made, the
-/// rest is random: a UUID version 7 (or a ULID) is one. For any other key use [`Token::from_key`].
+/// A client-generated idempotency token, which stays the same across the retries of one operation.
+///
+/// The upper 48 bits are its creation time in Unix milliseconds and the rest are random, so a version 7 UUID
+/// or a ULID is a valid token. For any other key use [`Token::from_key`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Token(pub u128);
 
-/// Bits below the time.
+/// The number of bits below the timestamp.
 const RANDOM_BITS: u32 = 80;
 /// Marks a token made from a key. As a timestamp it would lie after the year 10,000.
 const KEY_PREFIX: u128 = 0xffff << 112;
 
 impl Token {
-    /// A token made now. `random`: bits drawn anew for each; the lower 80 are used.
+    /// Creates a token with the timestamp `issued_ms`, in Unix milliseconds, and the lower 80 bits of
+    /// `random`. Use fresh random bits for each operation.
     #[must_use]
     pub fn new(issued_ms: u64, random: u128) -> Token {
         let random = random & ((1 << RANDOM_BITS) - 1);
@@ -30,13 +33,14 @@ impl Token {
         Token(KEY_PREFIX | (hash ^ (hash >> 112)))
     }
 
-    /// Whether it was made from a key, and so has no timestamp.
+    /// Returns whether the token came from [`Token::from_key`], and so has no timestamp.
     #[must_use]
     pub fn is_key(self) -> bool {
         self.0 >= KEY_PREFIX
     }
 
-    /// When it was made, by the client's clock, Unix milliseconds.
+    /// Returns the creation time by the client's clock, in Unix milliseconds. Meaningless if
+    /// [`Token::is_key`].
     #[must_use]
     pub fn issued_ms(self) -> u64 {
         (self.0 >> RANDOM_BITS) as u64
@@ -44,13 +48,13 @@ impl Token {
 }
 
 impl fmt::Display for Token {
-    /// 32 hexadecimal digits.
+    /// Formats the token as 32 hexadecimal digits.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }
 }
 
-/// A text that is no token.
+/// The error for parsing an empty string as a [`Token`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TokenError;
 
@@ -90,16 +94,16 @@ fn hexadecimal(text: &str) -> Option<u128> {
     (digits == 32).then_some(value)
 }
 
-/// What identifies an operation.
+/// The identifier by which retries of an operation are deduplicated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Ticket {
-    /// By a token that the client made.
+    /// A standalone, client-generated token that needs no session.
     Free(Token),
-    /// By its place in a session.
+    /// A sequence number within a session.
     Sequenced {
-        /// As [`super::Ledger::open`] gave it.
+        /// The session number from [`super::Ledger::open`].
         session: u64,
-        /// Counted from 1 by the client, without gaps.
+        /// The operation's number, which the client assigns consecutively from 1.
         sequence: u64,
     },
 }
@@ -113,12 +117,13 @@ impl fmt::Display for Ticket {
     }
 }
 
-/// A digest of what is asked, to notice a ticket that is used for something else. It guards against mistakes, not against forgers.
+/// A digest of a request's contents, which detects a ticket reused for a different request. It is not
+/// cryptographic, so it catches mistakes but not forgery.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Fingerprint(pub u128);
 
 impl Fingerprint {
-    /// The fingerprint of these parts, in this order (FNV-1a, 128 bits, each part after its length). O(bytes).
+    /// Hashes `parts` in order with 128-bit FNV-1a, prefixing each with its length. O(bytes).
     #[must_use]
     pub fn of(parts: &[&[u8]]) -> Fingerprint {
         const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
@@ -129,7 +134,7 @@ impl Fingerprint {
             }
         };
         for part in parts {
-            // Else ("a", "bc") and ("ab", "c") would be one.
+            // The length distinguishes ("a", "bc") from ("ab", "c").
             take(&(part.len() as u64).to_le_bytes());
             take(part);
         }

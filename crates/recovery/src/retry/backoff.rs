@@ -1,26 +1,27 @@
-//! How long to wait.
+//! Backoff delays and jitter.
 
 use crate::plant::{Plant, planted};
 
-/// What chance does to a wait. `exponential` is `min(max, base * 2^attempt)`.
+/// How a backoff delay is randomized, so that clients that failed together do not retry together.
 ///
-/// Without chance, all clients that failed together come back together.
+/// Below, `exponential` is `min(max, base * 2^attempt)`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Jitter {
-    /// `exponential + random(0, jitter)`.
+    /// The delay is `exponential + random(0, jitter_ns)`, so it can exceed the cap.
     Added {
-        /// The most that chance adds, nanoseconds.
+        /// The largest random addition, in nanoseconds. 0 disables jitter.
         jitter_ns: u64,
     },
-    /// `random(0, exponential)`: spreads best, may come back at once.
+    /// The delay is `random(0, exponential)`. This spreads retries best, but one may follow immediately.
     Full,
-    /// `exponential / 2 + random(0, exponential / 2)`: keeps at least half.
+    /// The delay is `exponential / 2 + random(0, exponential / 2)`.
     Equal,
-    /// `min(max, random(base, 3 * previous))`: grows from the last wait and not from the number of attempts.
+    /// The delay is `min(max, random(base, 3 * previous))`: it grows from the previous delay, not the attempt
+    /// number.
     Decorrelated,
 }
 
-/// `min(max, base * 2^attempt)`, exactly, for every attempt.
+/// Returns `min(max_ns, base_ns * 2^attempt)`, without overflow for any `attempt`.
 #[must_use]
 #[inline]
 pub fn capped_exponential(base_ns: u64, max_ns: u64, attempt: u32) -> u64 {
@@ -30,31 +31,32 @@ pub fn capped_exponential(base_ns: u64, max_ns: u64, attempt: u32) -> u64 {
     if base_ns == 0 {
         return 0;
     }
-    // The shift keeps all bits exactly if there is so much room above them.
+    // A shift by more than the leading zeros would overflow.
     if attempt > base_ns.leading_zeros() {
         return max_ns;
     }
     let exponential_ns = base_ns << attempt;
     assert!(exponential_ns >> attempt == base_ns, "no bit was lost");
-    assert!(attempt == 0 || exponential_ns > base_ns, "it grows with each attempt");
+    assert!(attempt == 0 || exponential_ns > base_ns, "the delay grows with each attempt");
     exponential_ns.min(max_ns)
 }
 
-/// A number in `low..=high`, made of 64 random bits.
+/// Scales 64 uniformly random bits to a number in `low..=high`.
 ///
 /// # Panics
 /// If `high < low`.
 #[must_use]
 #[inline]
 pub fn draw(low: u64, high: u64, random: u64) -> u64 {
-    assert!(low <= high, "a range runs upwards");
+    assert!(low <= high, "low must not exceed high");
     let span = u128::from(high - low) + 1;
     let drawn = low + ((u128::from(random) * span) >> 64) as u64;
-    assert!((low..=high).contains(&drawn), "both ends may be drawn, and nothing else");
+    assert!((low..=high).contains(&drawn), "the result is within the inclusive range");
     drawn
 }
 
-/// The wait before the retry `attempt`, counted from 0; `previous_ns` is the wait before that, at first the base.
+/// Returns the delay before retry `attempt`, counted from 0. `previous_ns` is the preceding delay, initially
+/// the base.
 pub(super) fn wait_ns(
     jitter: Jitter,
     base_ns: u64,
@@ -64,14 +66,17 @@ pub(super) fn wait_ns(
     random: u64,
 ) -> u64 {
     let exponential_ns = capped_exponential(base_ns, max_ns, attempt);
-    assert!(exponential_ns <= max_ns, "the cap holds");
+    assert!(exponential_ns <= max_ns, "the delay is capped");
     match jitter {
         Jitter::Added { jitter_ns } => exponential_ns.saturating_add(draw(0, jitter_ns, random)),
         Jitter::Full => draw(0, exponential_ns, random),
         Jitter::Equal => {
             let half_ns = exponential_ns / 2;
             let wait_ns = exponential_ns - half_ns + draw(0, half_ns, random);
-            assert!((half_ns..=exponential_ns).contains(&wait_ns), "half of it is certain");
+            assert!(
+                (half_ns..=exponential_ns).contains(&wait_ns),
+                "equal jitter keeps at least half of the delay"
+            );
             wait_ns
         }
         Jitter::Decorrelated => {

@@ -1,62 +1,64 @@
-//! How many retries all operations together may make: a token bucket.
+//! A token bucket that limits the retries of many operations together.
 
 use crate::plant::{Plant, planted};
 use crate::{Now, SECOND_NS};
 
-/// One retry, in the units of the bucket.
+/// The cost of one retry. The bucket counts millionths of a retry.
 const RETRY: u64 = 1_000_000;
 
-/// What a budget allows.
+/// The refill rates and capacity of a [`Budget`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BudgetConfig {
-    /// Retries per million first tries.
+    /// The retries earned per million first attempts. For example, 200,000 allows one retry per five
+    /// operations.
     pub ratio_ppm: u32,
-    /// Retries per second beside that, so that a caller with little traffic may retry at all.
+    /// Additional retries earned per second, so that a caller with little traffic can still retry.
     pub minimum_per_s: u32,
-    /// Retries that may be saved up, at most.
+    /// The maximum number of retries that can accumulate. At least 1.
     pub capacity: u32,
 }
 
 impl Default for BudgetConfig {
-    /// One retry for five first tries, one per second beside that, at most 100 saved up.
+    /// One retry per five operations plus one per second, accumulating up to 100.
     fn default() -> Self {
         BudgetConfig { ratio_ppm: 200_000, minimum_per_s: 1, capacity: 100 }
     }
 }
 
-/// What a budget has seen.
+/// Cumulative statistics of a [`Budget`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BudgetCounts {
-    /// Operations that began.
+    /// First attempts reported through [`Budget::first_try`].
     pub first_tries: u64,
-    /// Retries that were paid for.
+    /// Retries granted.
     pub retries: u64,
-    /// Retries that were refused.
+    /// Retries refused because the budget was empty.
     pub refused: u64,
 }
 
-/// A retry budget, shared by the operations of one caller towards one service.
+/// A token bucket that limits the retries of all operations from one caller to one service.
 ///
-/// Invariant, at every moment: `retries <= ratio * first_tries + minimum_per_s * seconds since it was made`. It begins empty.
+/// Starting from [`Budget::new`], `retries <= ratio * first_tries + minimum_per_s * elapsed seconds` always
+/// holds.
 #[derive(Clone, Debug)]
 pub struct Budget {
     config: BudgetConfig,
-    /// Millionths of a retry.
+    /// The balance, in millionths of a retry.
     level: u64,
-    /// Up to here time has been paid out.
-    paid_ns: u64,
+    /// The time up to which `minimum_per_s` has been credited.
+    refilled_ns: u64,
     counts: BudgetCounts,
 }
 
 impl Budget {
-    /// An empty budget at this time.
+    /// Creates an empty budget that starts to refill at `now_ns`.
     ///
     /// # Panics
-    /// If it could never hold one retry.
+    /// If `config.capacity` is 0.
     #[must_use]
     pub fn new(config: BudgetConfig, now_ns: u64) -> Budget {
         assert!(config.capacity > 0, "a budget can hold at least one retry");
-        Budget { config, level: 0, paid_ns: now_ns, counts: BudgetCounts::default() }
+        Budget { config, level: 0, refilled_ns: now_ns, counts: BudgetCounts::default() }
     }
 
     /// A budget that starts with its whole capacity, which adds that many retries to the bound.
@@ -68,40 +70,45 @@ impl Budget {
         Budget { level: u64::from(config.capacity) * RETRY, ..Budget::new(config, now_ns) }
     }
 
-    /// An operation begins: its first try pays a part of a retry in.
+    /// Credits the budget with [`BudgetConfig::ratio_ppm`] millionths of a retry. Call this once per
+    /// operation, at its first attempt.
     #[inline]
     pub fn first_try(&mut self) {
         self.counts.first_tries += 1;
-        self.put(u64::from(self.config.ratio_ppm));
+        self.credit(u64::from(self.config.ratio_ppm));
     }
 
-    /// Takes one retry out, if there is one.
+    /// Credits the elapsed time, then spends one retry if the balance allows. Returns whether the retry is
+    /// granted.
     #[must_use = "a retry that was not granted may not be made"]
     pub fn withdraw(&mut self, now: impl Now) -> bool {
-        self.pay_out(now.now_ns());
+        self.refill(now.now_ns());
         if self.level < RETRY {
             self.counts.refused += 1;
             return false;
         }
         self.level -= RETRY;
         self.counts.retries += 1;
-        assert!(self.level <= u64::from(self.config.capacity - 1) * RETRY, "a retry takes its place out");
+        assert!(
+            self.level <= u64::from(self.config.capacity - 1) * RETRY,
+            "a withdrawal frees one retry of capacity"
+        );
         true
     }
 
-    /// What it has seen.
+    /// Returns the statistics since the budget was created.
     #[must_use]
     pub fn counts(&self) -> BudgetCounts {
         self.counts
     }
 
-    /// Whole retries that it holds.
+    /// Returns the balance in whole retries. Time since the last [`Budget::withdraw`] is not yet credited.
     #[must_use]
     pub fn level(&self) -> u64 {
         self.level / RETRY
     }
 
-    fn put(&mut self, amount: u64) {
+    fn credit(&mut self, amount: u64) {
         if planted(Plant::BudgetNeverRefilled) {
             return;
         }
@@ -109,17 +116,17 @@ impl Budget {
         assert!(self.level <= u64::from(self.config.capacity) * RETRY, "the bucket does not overflow");
     }
 
-    /// Pays in what the time since the last payment is worth, rounded down. A clock that went back pays nothing.
-    fn pay_out(&mut self, now_ns: u64) {
+    /// Credits the time since the last refill, rounded down. A clock that went backwards credits nothing.
+    fn refill(&mut self, now_ns: u64) {
         let rate = u128::from(self.config.minimum_per_s) * u128::from(RETRY);
-        let elapsed_ns = u128::from(now_ns.saturating_sub(self.paid_ns));
+        let elapsed_ns = u128::from(now_ns.saturating_sub(self.refilled_ns));
         let gained = elapsed_ns * rate / u128::from(SECOND_NS);
         if gained == 0 {
-            // What is less than a millionth is not thrown away but waits.
+            // Keep the old refill time, so that fractions of a unit accumulate.
             return;
         }
-        assert!(now_ns > self.paid_ns, "no time is paid for twice");
-        self.paid_ns = now_ns;
-        self.put(u64::try_from(gained).unwrap_or(u64::MAX / 2));
+        assert!(now_ns > self.refilled_ns, "no interval is credited twice");
+        self.refilled_ns = now_ns;
+        self.credit(u64::try_from(gained).unwrap_or(u64::MAX / 2));
     }
 }

@@ -1,24 +1,31 @@
-//! Retry with backoff: whether a failure may be tried again, and after how long.
+//! Retry with exponential backoff, jitter, deadlines and a shared retry budget.
 //!
-//! What it guarantees, of one operation ([`Retry`]):
-//! - The wait before retry number n, counted from 0 after the first try, is `min(max, base * 2^n) + random(0, jitter)`, for every n; or the
-//!   same with full, equal or decorrelated jitter ([`Jitter`]).
-//! - An *uncertain* failure is tried again only if the operation carries a token; a permanent one never ([`Failure`]).
-//! - Once any try was uncertain, the operation stays uncertain until one succeeds ([`Retry::is_uncertain`]).
-//! - No try begins after the deadline, and no wait begins that would end after it.
+//! [`Policy::begin`] starts an operation. After each failed attempt, [`Retry::failed`] returns the delay
+//! before the next one, or the reason to give up. Only the blocking loops of the `std` feature sleep or draw
+//! random numbers.
 //!
-//! And of all operations that share a [`Budget`]: at most `ratio * first tries + minimum * time` retries. If everything fails, the service
-//! gets 1.2 times the load at the default ratio, and no more; three retries each would make it 4 times.
+//! # Guarantees
+//!
+//! - The delay before retry n, counted from 0, is `min(max, base * 2^n) + random(0, jitter)` for every n.
+//!   Full, equal and decorrelated jitter are also available ([`Jitter`]).
+//! - An uncertain failure is retried only if the operation has an idempotency token, and a permanent failure
+//!   never ([`Failure`]).
+//! - Once an attempt's outcome is uncertain, the operation stays uncertain until an attempt succeeds
+//!   ([`Retry::is_uncertain`]).
+//! - No retry is scheduled to start after the deadline.
+//! - Operations that share a [`Budget`] make at most `ratio * first attempts + minimum * seconds` retries. If
+//!   every call fails, the default ratio limits the load to 1.2 times normal, where three retries each would
+//!   quadruple it.
 //!
 //! ```text
-//!            try ──ok──▶ done
-//!             ▲ │failed
-//!   after wait│ ▼
-//!           waiting ◀── class? retries left? before the deadline? budget? ──no──▶ given up
+//!            attempt ──success──▶ done
+//!             ▲ │failure
+//!  after delay│ ▼
+//!           waiting ◀──yes── retryable? retries left? before the deadline? budget? ──no──▶ give up
 //! ```
 //!
-//! Sources: Metcalfe & Boggs 1976 (binary exponential backoff); Brooker, "Exponential Backoff and Jitter", 2015 (full, equal,
-//! decorrelated); the retry budgets of Finagle. Only `Policy::retry` (feature `std`) sleeps and draws random numbers.
+//! Sources: Metcalfe & Boggs 1976 (binary exponential backoff); Brooker, "Exponential Backoff and Jitter", 2015
+//! (full, equal and decorrelated jitter); Finagle's retry budgets.
 
 mod backoff;
 mod budget;

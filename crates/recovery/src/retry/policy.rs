@@ -1,4 +1,4 @@
-//! Whether to try again.
+//! The retry policy and the per-operation decision.
 
 use core::fmt;
 
@@ -7,29 +7,31 @@ use super::budget::Budget;
 use crate::plant::{Plant, planted};
 use crate::{MILLISECOND_NS, Now};
 
-/// What a failure says about the operation's effect. Only the first is safe to repeat by itself.
+/// The class of a failed attempt, which determines whether a retry is safe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Failure {
-    /// It certainly had no effect: refused, not connected, overloaded.
+    /// The attempt certainly had no effect, as with a refused connection or an overload rejection. Always
+    /// safe to retry.
     NotApplied,
-    /// It may have had its effect: no answer in time, connection lost after sending. Repeated only with a token.
+    /// The attempt may have taken effect, as with a timeout or a connection lost after sending. Retried only
+    /// if the operation has an idempotency token.
     Uncertain,
-    /// It would fail again: wrong arguments, not allowed.
+    /// A retry would fail too, as with invalid arguments or missing permission. Never retried.
     Permanent,
 }
 
-/// Why an operation is not tried again.
+/// Why an operation will not be retried.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum GiveUp {
     /// The failure is permanent.
     Permanent,
-    /// It may have been applied, and without a token nobody could tell.
+    /// The attempt may have taken effect, and without an idempotency token a retry could apply it twice.
     UncertainWithoutToken,
-    /// All retries are used up.
+    /// [`Policy::retries_max`] retries have been made.
     Retries,
-    /// The next try would begin after the deadline.
+    /// The next attempt would start after the deadline.
     Deadline,
-    /// The budget is empty: the service has trouble enough.
+    /// The shared retry [`Budget`] is exhausted.
     Budget,
 }
 
@@ -47,23 +49,23 @@ impl fmt::Display for GiveUp {
 
 impl core::error::Error for GiveUp {}
 
-/// How one kind of operation is retried.
+/// The backoff schedule and limits for retrying an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// The first wait, nanoseconds.
+    /// The delay before the first retry, before jitter, in nanoseconds. It doubles with each retry.
     pub base_ns: u64,
-    /// The longest wait before jitter is added, nanoseconds.
+    /// The cap on the delay, in nanoseconds. Only [`Jitter::Added`] can exceed it.
     pub max_ns: u64,
-    /// What chance does to it.
+    /// How the delay is randomized.
     pub jitter: Jitter,
-    /// Tries after the first one, at most.
+    /// The maximum number of retries, not counting the first attempt.
     pub retries_max: u32,
-    /// No try begins later than this after the first one, nanoseconds.
+    /// The latest start of a retry, in nanoseconds after the first attempt began. `None` means no deadline.
     pub deadline_ns: Option<u64>,
 }
 
 impl Default for Policy {
-    /// 100 ms, doubled up to 10 s, up to 100 ms added; five retries, no deadline.
+    /// A delay of 100 ms that doubles up to 10 s, plus up to 100 ms of jitter; five retries; no deadline.
     fn default() -> Self {
         Policy {
             base_ns: 100 * MILLISECOND_NS,
@@ -75,10 +77,10 @@ impl Default for Policy {
     }
 }
 
-/// A policy that says nothing sensible.
+/// Why a [`Policy`] is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PolicyError {
-    /// The longest wait is shorter than the first.
+    /// `max_ns` is less than `base_ns`.
     MaxBelowBase,
 }
 
@@ -93,17 +95,18 @@ impl fmt::Display for PolicyError {
 impl core::error::Error for PolicyError {}
 
 impl Policy {
-    /// Whether it is sensible.
+    /// Validates a policy, such as one from user input. An unchecked policy is still safe to use.
     ///
     /// # Errors
-    /// [`PolicyError`]; for settings that people wrote.
+    /// [`PolicyError::MaxBelowBase`] if `max_ns` is less than `base_ns`.
     pub fn check(&self) -> Result<(), PolicyError> {
         if self.max_ns < self.base_ns { Err(PolicyError::MaxBelowBase) } else { Ok(()) }
     }
 
-    /// An operation whose first try begins now. `token`: whether it carries one.
+    /// Returns the retry state of an operation whose first attempt starts at `now`. `token` says whether the
+    /// operation has an idempotency token, or is otherwise safe to repeat.
     ///
-    /// The time is asked for only if there is a deadline.
+    /// `now` is evaluated only if the policy has a deadline.
     #[inline]
     pub fn begin(&self, token: bool, now: impl Now) -> Retry {
         let until_ns = match self.deadline_ns {
@@ -114,26 +117,27 @@ impl Policy {
     }
 }
 
-/// One operation under way.
+/// The retry state of one operation, from [`Policy::begin`].
 #[derive(Clone, Debug)]
 pub struct Retry {
     policy: Policy,
     token: bool,
     uncertain: bool,
     retries: u32,
-    /// The last wait, for decorrelated jitter.
+    /// The previous delay, for decorrelated jitter.
     previous_ns: u64,
-    /// The deadline's moment.
+    /// The absolute deadline, or `u64::MAX` if there is none.
     until_ns: u64,
 }
 
 impl Retry {
-    /// A try has failed. `random`: 64 bits, drawn anew for each call. Returns how long to wait before the next try, nanoseconds.
+    /// Reports a failed attempt, and returns the delay before the next one in nanoseconds. A granted retry is
+    /// withdrawn from `budget`, if given. Pass 64 fresh bits as `random` on each call.
     ///
-    /// The time is asked for at most once, and only if there is a deadline or a budget.
+    /// `now` is evaluated only if there is a deadline or a budget.
     ///
     /// # Errors
-    /// [`GiveUp`]; nothing was taken from the budget then, and no retry was counted.
+    /// [`GiveUp`] if the operation must not be retried. No retry is then counted or withdrawn.
     pub fn failed(
         &mut self,
         failure: Failure,
@@ -159,27 +163,28 @@ impl Retry {
             if now_ns.saturating_add(wait_ns) > self.until_ns {
                 return Err(GiveUp::Deadline);
             }
-            // Last, so that nothing is withdrawn for what is not done.
+            // Check the budget last, so that only a granted retry is withdrawn.
             if budget.is_some_and(|budget| !budget.withdraw(now_ns)) {
                 return Err(GiveUp::Budget);
             }
         }
         let jitter_ns = if let Jitter::Added { jitter_ns } = jitter { jitter_ns } else { 0 };
         assert!(wait_ns <= max_ns.saturating_add(jitter_ns), "the longest wait is max + jitter");
-        assert!(failure != Failure::Permanent, "what would fail again is not tried again");
+        assert!(failure != Failure::Permanent, "a permanent failure is not retried");
         self.retries += 1;
         self.previous_ns = wait_ns;
         assert!(self.retries <= retries_max, "never more retries than allowed");
         Ok(wait_ns)
     }
 
-    /// Whether any try may have been applied. A later refusal does not change that.
+    /// Returns whether any failed attempt was [`Failure::Uncertain`]. A later definite failure does not reset
+    /// this.
     #[must_use]
     pub fn is_uncertain(&self) -> bool {
         self.uncertain
     }
 
-    /// Retries granted so far.
+    /// Returns the number of retries granted so far.
     #[must_use]
     pub fn retries(&self) -> u32 {
         self.retries

@@ -1,4 +1,4 @@
-//! What the retry loops share, and the blocking loop.
+//! The blocking retry loop, and the error type that it shares with the async one.
 
 use core::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -9,11 +9,12 @@ use super::{Failure, GiveUp, Policy};
 /// An operation failed and will not be retried.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GaveUp<E> {
-    /// The last uncertain error if there was one, since that try may have been applied; otherwise the last error.
+    /// The last uncertain error if there was one, since that attempt may have been applied; otherwise the
+    /// last error.
     pub error: E,
-    /// Why there was no further try.
+    /// Why no further attempt was made.
     pub why: GiveUp,
-    /// Retries made.
+    /// The number of retries made, not counting the first attempt.
     pub retries: u32,
 }
 
@@ -48,10 +49,12 @@ impl Policy {
         self.retry_with(true, operation, |_| Failure::Uncertain)
     }
 
-    /// Like [`Policy::retry`] for any operation. Uncertain failures are retried only if it carries a `token`.
+    /// Like [`Policy::retry`], for an operation that may not be idempotent. `classify` maps each error to a
+    /// [`Failure`]. Uncertain failures are retried only if `token` says that the operation has an idempotency
+    /// token.
     ///
     /// # Errors
-    /// [`GaveUp`].
+    /// [`GaveUp`] if a failure is not retryable, or the retries or the deadline are used up.
     pub fn retry_with<T, E>(
         &self,
         token: bool,

@@ -1,9 +1,9 @@
-//! Laws of the formula, and the order of reasons to give up.
+//! Tests of the backoff formula, the budget, and the precedence of reasons to give up.
 
 use super::*;
 use crate::MILLISECOND_NS;
 
-/// The textbook's formula in 128 bits, by doubling.
+/// A reference implementation of the backoff formula, by repeated doubling in 128 bits.
 fn formula(base: u64, max: u64, attempt: u32) -> u64 {
     let mut exponential = u128::from(base);
     for _ in 0..attempt.min(200) {
@@ -32,9 +32,9 @@ fn draws_reach_both_ends_and_nothing_else() {
     assert_eq!(draw(0, u64::MAX, u64::MAX), u64::MAX);
 }
 
-/// (jitter, random, waits before the first four retries in milliseconds) with a base of 100 and at most 400.
+/// Rows are (jitter, random bits, the first four delays in ms), for a base of 100 ms and a cap of 400 ms.
 #[test]
-fn jitters_by_the_book() {
+fn jitter_strategies_match_their_formulas() {
     let rows: [(Jitter, u64, [u64; 4]); 7] = [
         (Jitter::Added { jitter_ns: 50 * MILLISECOND_NS }, 0, [100, 200, 400, 400]),
         (Jitter::Added { jitter_ns: 50 * MILLISECOND_NS }, u64::MAX, [150, 250, 450, 450]),
@@ -60,7 +60,7 @@ fn jitters_by_the_book() {
 }
 
 #[test]
-fn only_what_is_safe_is_tried_again() {
+fn only_safe_failures_are_retried() {
     let policy = Policy { retries_max: 1, ..Policy::default() };
     let first = |token, failure| policy.begin(token, 0).failed(failure, None, 0, 0);
     assert!(first(false, Failure::NotApplied).is_ok());
@@ -88,7 +88,7 @@ fn a_wait_past_the_deadline_is_not_begun_and_costs_nothing() {
 }
 
 #[test]
-fn without_deadline_and_budget_nobody_looks_at_the_clock() {
+fn no_clock_is_read_without_a_deadline_or_budget() {
     let clock = || -> u64 { panic!("the clock was read") };
     let mut retry = Policy::default().begin(false, clock);
     assert!(retry.failed(Failure::NotApplied, None, clock, 0).is_ok());
@@ -106,34 +106,34 @@ fn a_budget_at_total_failure_lets_through_a_fifth_and_the_minimum() {
         }
         now_ns += MILLISECOND_NS;
     }
-    // 100 s: one retry per second beside the fifth.
+    // Over 100 s, the minimum rate adds 100 retries to the 20%.
     assert!(sent <= 120_000 + 100, "{sent}");
     assert!(sent >= 120_000 + 98, "{sent}");
 }
 
 #[test]
-fn a_budget_saves_up_to_its_capacity_and_time_pays_to_the_millionth() {
+fn a_budget_accumulates_fractions_up_to_its_capacity() {
     let config = BudgetConfig { ratio_ppm: 0, minimum_per_s: 3, capacity: 2 };
     let mut budget = Budget::new(config, 5);
     assert!(!budget.withdraw(5));
-    // A third of a second a retry, however often it is asked meanwhile.
+    // One retry accrues per third of a second, regardless of how often withdrawals are attempted.
     let granted = (0..=1_000_000).step_by(7).filter(|us| budget.withdraw(5 + us * 1_000)).count();
     assert_eq!(granted, 2);
     assert!(budget.withdraw(5 + 1_000_001_000));
     let later_ns = 3_600_000_000_000;
     assert!(budget.withdraw(later_ns) && budget.withdraw(later_ns));
     assert!(!budget.withdraw(later_ns), "only two were saved up");
-    assert!(!budget.withdraw(0), "a clock that goes back pays nothing");
+    assert!(!budget.withdraw(0), "a clock that goes back credits nothing");
 }
 
 #[test]
-fn a_policy_that_can_not_be_is_named() {
+fn an_invalid_policy_is_reported() {
     let policy = Policy { base_ns: 2, max_ns: 1, ..Policy::default() };
     assert_eq!(policy.check(), Err(PolicyError::MaxBelowBase));
     assert_eq!(Policy::default().check(), Ok(()));
 }
 
-/// Nobody has to check a policy first: the cap holds, whatever the base is.
+/// An unchecked policy is safe: the cap holds for any base.
 #[test]
 fn a_cap_below_the_base_holds_all_the_same() {
     for jitter in [Jitter::Added { jitter_ns: 0 }, Jitter::Full, Jitter::Equal, Jitter::Decorrelated] {

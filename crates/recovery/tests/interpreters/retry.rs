@@ -1,12 +1,15 @@
-//! `policy base= max= jitter=added:MS|full|equal|decorrelated retries= deadline=`; `budget ratio=PPM minimum= capacity=`;
-//! `begin NAME [token]`; `fail NAME not-applied|uncertain|permanent [random=low|middle|high] [times=N]`; `first-tries N`;
-//! `withdraw N`; `waits FROM..TO [random=]`: what the formula gives.
+//! The interpreter of `interaction/retry`. Its commands are:
+//!
+//! - `policy base= max= jitter=added:MS|full|equal|decorrelated retries= deadline=`
+//! - `budget ratio=PPM minimum= capacity=`, `first-tries N`, `withdraw N`
+//! - `begin NAME [token]`, `fail NAME not-applied|uncertain|permanent [random=low|middle|high] [times=N]`
+//! - `waits FROM..TO`, which prints the delays of those attempts without jitter
 
 use std::collections::BTreeMap;
 
 use keypact_recovery::retry::{Budget, BudgetConfig, Failure, Jitter, Policy, Retry, capped_exponential};
 
-use super::{Story, number, number_or, setting};
+use super::{Interpreter, number, number_or, setting};
 
 const MS: u64 = 1_000_000;
 
@@ -24,7 +27,7 @@ fn jitter(words: &[&str]) -> Result<Jitter, String> {
         "equal" => Ok(Jitter::Equal),
         "decorrelated" => Ok(Jitter::Decorrelated),
         text => {
-            let ms = text.strip_prefix("added:").ok_or_else(|| format!("{text} is no jitter"))?;
+            let ms = text.strip_prefix("added:").ok_or_else(|| format!("unknown jitter {text}"))?;
             Ok(Jitter::Added { jitter_ns: number(ms)? * MS })
         }
     }
@@ -49,7 +52,7 @@ impl Retries {
             "not-applied" => Failure::NotApplied,
             "uncertain" => Failure::Uncertain,
             "permanent" => Failure::Permanent,
-            _ => return Err(format!("{class} is no class")),
+            _ => return Err(format!("unknown failure class {class}")),
         };
         for _ in 0..number_or(more, "times", 1)? {
             let retry = self.running.get_mut(name).ok_or("no such operation")?;
@@ -63,8 +66,8 @@ impl Retries {
     }
 }
 
-impl Story for Retries {
-    fn tell(&mut self, words: &[&str], out: &mut Vec<String>) -> Result<(), String> {
+impl Interpreter for Retries {
+    fn execute(&mut self, words: &[&str], out: &mut Vec<String>) -> Result<(), String> {
         match words {
             ["policy", more @ ..] => {
                 self.policy = Policy {
@@ -113,7 +116,7 @@ impl Story for Retries {
                     out.push(format!("attempt {attempt}: {}", shown(wait_ns)));
                 }
             }
-            _ => return Err(format!("not understood: {}", words.join(" "))),
+            _ => return Err(format!("unknown command: {}", words.join(" "))),
         }
         Ok(())
     }

@@ -1,11 +1,16 @@
-//! `breaker window=count:N|time:BUCKETSxMS minimum= errors= slow= slow-call= duration= cool-down= probes= probe-timeout= events=`;
-//! `call ok|error|ignored [took=T] [times=N]`; `begin NAME`, `end NAME ok|error|ignored`; `force-open`, `reset`; `state`.
+//! The interpreter of `interaction/circuit-breaker`. Its commands are:
+//!
+//! - `breaker window=count:N|time:BUCKETSxMS`, with the settings `minimum`, `errors`, `slow`, `slow-call`,
+//!   `duration`, `cool-down`, `probes`, `probe-timeout` and `events`
+//! - `call ok|error|ignored [took=T] [times=N]`
+//! - `begin NAME`, `end NAME ok|error|ignored`
+//! - `force-open`, `reset`, `state`
 
 use std::collections::BTreeMap;
 
 use keypact_recovery::circuit_breaker::{CircuitBreaker, Config, Event, Outcome, Permit, WindowKind};
 
-use super::{Story, number, number_or, setting};
+use super::{Interpreter, number, number_or, setting};
 
 const MS: u64 = 1_000_000;
 
@@ -44,7 +49,7 @@ fn outcome(word: &str) -> Result<Outcome, String> {
         "ok" => Ok(Outcome::Success),
         "error" => Ok(Outcome::Error),
         "ignored" => Ok(Outcome::Ignored),
-        _ => Err(format!("{word} is no outcome")),
+        _ => Err(format!("unknown outcome {word}")),
     }
 }
 
@@ -85,8 +90,8 @@ impl Breaker {
     }
 }
 
-impl Story for Breaker {
-    fn tell(&mut self, words: &[&str], out: &mut Vec<String>) -> Result<(), String> {
+impl Interpreter for Breaker {
+    fn execute(&mut self, words: &[&str], out: &mut Vec<String>) -> Result<(), String> {
         match words {
             ["breaker", settings @ ..] => match CircuitBreaker::new(config(settings)?) {
                 Ok(breaker) => self.breaker = Some(breaker),
@@ -125,7 +130,7 @@ impl Story for Breaker {
                 let counts = self.breaker.as_ref().ok_or("begin with `breaker`")?.counts();
                 out.push(format!("       {counts:?}"));
             }
-            _ => return Err(format!("not understood: {}", words.join(" "))),
+            _ => return Err(format!("unknown command: {}", words.join(" "))),
         }
         Ok(())
     }

@@ -1,16 +1,20 @@
-//! `ledger retention= answers= in-flight= waiters= wait= skew= sessions= window=`; `begin TICKET PRINT [as=N]`, a ticket being `t7` (a token
-//! made at 7 ms) or `s1.3`; `append TICKET nil|empty|TEXT [effect=TEXT]`, `durable`; `run TICKET PRINT nil|empty|TEXT`: all at once;
-//! `abandon TICKET`; `give-up`; `open`; `acknowledge SESSION SEQUENCE`; `crash [lose=N]`: begins anew from the store without its last N
-//! records; `compact`; `state`.
+//! The interpreter of `interaction/idempotency`. A ticket is `t7` (a token created at 7 ms) or `s1.3`
+//! (session 1, sequence number 3). The commands are:
+//!
+//! - `ledger retention= answers= in-flight= waiters= wait= skew= sessions= window=`
+//! - `begin TICKET FINGERPRINT [as=N]`, `append TICKET nil|empty|TEXT [effect=TEXT]`, `durable`
+//! - `run TICKET FINGERPRINT nil|empty|TEXT`, which does all three
+//! - `abandon TICKET`, `give-up`, `open`, `acknowledge SESSION SEQUENCE`, `compact`, `state`
+//! - `crash [lose=N]`, which recovers from the store without its last N records
 
 use keypact_recovery::idempotency::{
     Answer, Begun, Config, Fingerprint, MemoryStore, Once, Record, Replayed, Ticket, Token,
 };
 
-use super::{Story, number, number_or, setting};
+use super::{Interpreter, number, number_or, setting};
 
-/// Tokens need times above zero, and times need a day.
-const DAY_MS: u64 = 1_700_000_000_000;
+/// The Unix time that a script's time 0 stands for.
+const EPOCH_MS: u64 = 1_700_000_000_000;
 
 pub(crate) struct Ledgers {
     now_ms: u64,
@@ -45,8 +49,8 @@ fn ticket(word: &str) -> Result<Ticket, String> {
     if let Some((session, sequence)) = word.strip_prefix('s').and_then(|rest| rest.split_once('.')) {
         return Ok(Ticket::Sequenced { session: number(session)?, sequence: number(sequence)? });
     }
-    let made_ms = number(word.strip_prefix('t').ok_or_else(|| format!("{word} is no ticket"))?)?;
-    Ok(Ticket::Free(Token::new(DAY_MS + made_ms, 0)))
+    let made_ms = number(word.strip_prefix('t').ok_or_else(|| format!("invalid ticket {word}"))?)?;
+    Ok(Ticket::Free(Token::new(EPOCH_MS + made_ms, 0)))
 }
 
 fn answer(word: &str) -> Answer {
@@ -68,7 +72,7 @@ fn shown(answer: &Answer) -> String {
 impl Ledgers {
     fn begin(&mut self, word: &str, print: &str, waiter: u64, out: &mut Vec<String>) -> Result<bool, String> {
         let print = Fingerprint::of(&[print.as_bytes()]);
-        let begun = self.once.begin(ticket(word)?, print, waiter, DAY_MS + self.now_ms);
+        let begun = self.once.begin(ticket(word)?, print, waiter, EPOCH_MS + self.now_ms);
         out.push(match &begun {
             Ok(Begun::New) => format!("{word}: new"),
             Ok(Begun::Waits) => format!("{word}: {waiter} waits"),
@@ -92,7 +96,7 @@ impl Ledgers {
             let ticket = done.ticket.expect("all have one");
             let told = done.waiters.iter().map(|waiter| format!(", {waiter} is told")).collect::<String>();
             let ticket = match ticket {
-                Ticket::Free(token) => format!("t{}", token.issued_ms() - DAY_MS),
+                Ticket::Free(token) => format!("t{}", token.issued_ms() - EPOCH_MS),
                 Ticket::Sequenced { .. } => ticket.to_string(),
             };
             out.push(format!("{ticket}: has had its effect: {}{told}", shown(&done.answer)));
@@ -126,8 +130,8 @@ impl Ledgers {
     }
 }
 
-impl Story for Ledgers {
-    fn tell(&mut self, words: &[&str], out: &mut Vec<String>) -> Result<(), String> {
+impl Interpreter for Ledgers {
+    fn execute(&mut self, words: &[&str], out: &mut Vec<String>) -> Result<(), String> {
         match words {
             ["ledger", more @ ..] => {
                 self.config = config(more)?;
@@ -152,11 +156,11 @@ impl Story for Ledgers {
                 out.push(format!("{word}: had no effect; told: {waiters:?}"));
             }
             ["give-up"] => {
-                let waiters = self.once.ledger_mut().give_up(DAY_MS + self.now_ms);
+                let waiters = self.once.ledger_mut().give_up(EPOCH_MS + self.now_ms);
                 out.push(format!("have waited too long: {waiters:?}"));
             }
             ["open"] => {
-                out.push(match self.once.open(DAY_MS + self.now_ms) {
+                out.push(match self.once.open(EPOCH_MS + self.now_ms) {
                     Ok((session, _)) => format!("session {session}"),
                     Err(refused) => refused.to_string(),
                 });
@@ -171,7 +175,7 @@ impl Story for Ledgers {
                 self.once.compact(state).map_err(|error| format!("{error:?}"))?;
             }
             ["state"] => self.show(out),
-            _ => return Err(format!("not understood: {}", words.join(" "))),
+            _ => return Err(format!("unknown command: {}", words.join(" "))),
         }
         Ok(())
     }
