@@ -1,6 +1,7 @@
-//! What was acknowledged is there in the end: a check for workloads in which every write has a value of its own.
+//! Finds acknowledged writes that are missing from the final state, in workloads where every write has a
+//! unique value.
 //!
-//! Weaker than linearizability, but linear in time, and it says *which* writes were lost.
+//! This is weaker than linearizability, but it needs no search and names the lost writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,31 +11,30 @@ use crate::history::{Answer, Call, History, Operation, Outcome, Value};
 /// An acknowledged write that is not in the final state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostWrite {
-    /// The write.
+    /// The acknowledged write.
     pub operation: Operation,
-    /// What its key holds in the end.
+    /// The final value of its key.
     pub found: Value,
 }
 
-/// The acknowledged writes that are not in the final state `last`, by key (a key that is not there holds nothing).
+/// Returns the acknowledged writes that the final state `last` fails to reflect, ordered by key. A key absent
+/// from `last` is nil.
 ///
-/// - An append is lost if its text, which no other text may contain, is nowhere in the value.
-/// - A write, getset, or conditional write that took place is lost if its key does not hold its value, and neither that
-///   of any other write that may have come later: one that was not known to have returned before it was invoked. A
-///   removal counts as a write of nil.
-/// - Additions are not judged.
+/// - An append is lost if the final value does not contain its text, which must not occur in any other
+///   append. On a key with appends, only appends are checked.
+/// - A write, getset, delete or successful conditional write is lost unless the final value comes from it or
+///   from a write that may have followed it: one not known to have returned before it was invoked. A delete
+///   writes nil.
+/// - Writes to a key with increments are not checked.
 ///
-/// Reads don't matter. O(n log n + bytes of the appended values · appends of their key).
+/// Reads are ignored. O(n log n + the length of each appended value * the appends to its key).
 pub fn lost_writes(history: &History, last: &BTreeMap<Arc<str>, Value>) -> Vec<LostWrite> {
     let mut lost = Vec::new();
     for (key, operations) in history.by_key() {
         let found = last.get(&key).cloned().unwrap_or_default();
         let appends = operations.iter().any(|operation| matches!(operation.call, Call::Append(_)));
-        let missing: Vec<&Operation> = if appends {
-            lost_appends(&operations, &found)
-        } else {
-            overwritten_by_nobody(&operations, &found)
-        };
+        let missing: Vec<&Operation> =
+            if appends { lost_appends(&operations, &found) } else { lost_overwrites(&operations, &found) };
         let report = |operation: &Operation| LostWrite { operation: operation.clone(), found: found.clone() };
         lost.extend(missing.into_iter().map(report));
     }
@@ -50,7 +50,7 @@ fn lost_appends<'a>(operations: &[&'a Operation], found: &Value) -> Vec<&'a Oper
     operations.iter().filter(is_lost).copied().collect()
 }
 
-/// The value that an operation leaves if it takes place.
+/// Returns the value that `call` writes if it takes effect, unless that depends on the previous value.
 fn written(call: &Call) -> Option<Value> {
     match call {
         Call::Write(value) | Call::GetSet(value) | Call::SetIfAbsent(value) => Some(value.clone()),
@@ -60,9 +60,9 @@ fn written(call: &Call) -> Option<Value> {
     }
 }
 
-fn overwritten_by_nobody<'a>(operations: &[&'a Operation], found: &Value) -> Vec<&'a Operation> {
-    // Some write left what was found. All that it may follow are excused: those invoked before the last of such writes
-    // could have taken effect.
+fn lost_overwrites<'a>(operations: &[&'a Operation], found: &Value) -> Vec<&'a Operation> {
+    // Find the latest time at which a write of the final value could have taken effect. Writes invoked before
+    // then may have been overwritten by it.
     let took_place = |operation: &Operation| {
         !matches!(operation.outcome, Outcome::Ok(Answer::Applied(false)) | Outcome::Failed)
     };
@@ -75,7 +75,7 @@ fn overwritten_by_nobody<'a>(operations: &[&'a Operation], found: &Value) -> Vec
             _ => u64::MAX,
         })
         .max();
-    // Additions can leave anything: a key with one that was not refused is not judged.
+    // Increments can produce any value, so skip keys that have one.
     let adds = operations.iter().any(|operation| matches!(operation.call, Call::Add(_)));
     let is_lost = |operation: &&&Operation| {
         !adds
@@ -87,7 +87,8 @@ fn overwritten_by_nobody<'a>(operations: &[&'a Operation], found: &Value) -> Vec
     operations.iter().filter(is_lost).copied().collect()
 }
 
-/// The values of acknowledged writes that are not among `last`: for sets, queues, lists of unique values.
+/// Returns the `acknowledged` values that are missing from `last`, the final contents of a set, queue or list
+/// of unique values.
 pub fn lost_values<'a>(
     acknowledged: impl IntoIterator<Item = &'a Value>,
     last: impl IntoIterator<Item = &'a Value>,
@@ -124,7 +125,7 @@ mod tests {
     const OK: Option<Outcome> = Some(Outcome::Ok(Answer::Nothing));
 
     #[test]
-    fn an_append_has_to_be_somewhere() {
+    fn an_append_must_appear_in_the_final_value() {
         let [a, b, c] = ["<a>", "<b>", "<c>"].map(|suffix| Call::Append(suffix.into()));
         let events = [(0, a, OK), (1, b.clone(), OK), (2, c, None)];
         assert_eq!(lost(&events, text("<a><b>")), []);
@@ -133,13 +134,13 @@ mod tests {
     }
 
     #[test]
-    fn the_last_write_has_to_be_there() {
+    fn the_last_write_must_survive() {
         let [one, two] = ["1", "2"].map(|value| Call::Write(text(value)));
         let events = [(0, one.clone(), OK), (0, two.clone(), OK)];
         assert_eq!(lost(&events, text("2")), []);
         assert_eq!(lost(&events, Value::Nil), [one.clone(), two.clone()]);
         assert_eq!(lost(&[events[0].clone(), events[1].clone()], text("1")).len(), 1);
-        // An unknown write or removal may come at any time.
+        // A write or delete of unknown outcome may take effect at any time.
         let events = [(0, one.clone(), None), (1, two.clone(), OK), (2, Call::Delete, None)];
         assert_eq!(lost(&events, text("1")), []);
         assert_eq!(lost(&events, Value::Nil), []);

@@ -16,7 +16,8 @@ pub(crate) struct Expectation {
     pub(crate) options: Options,
 }
 
-/// The rows below the header, at least one. Titles above it, empty rows and other columns are ignored.
+/// Reads the rows below the header, of which there must be at least one. Ignores lines above the header,
+/// empty rows and extra columns.
 pub(crate) fn read(table: &Path, limits: &Limits) -> Result<Vec<Expectation>, CheckError> {
     let text = text::read(table)?;
     let error = |line: usize, column: usize, problem: String| CheckError::Expected {

@@ -1,8 +1,8 @@
-//! What clients asked and what they were told, in the order in which it happened.
+//! Histories of client operations, in real-time order.
 //!
-//! A history is a sequence of *events*: a process (one client, one request at a time) invokes a call, and later returns
-//! from it with one of three outcomes. [`Recorder`] pairs the events into [`Operation`]s and refuses sequences that no
-//! set of clients can produce.
+//! A history is a sequence of *events*. A *process*, which is a client with one request at a time, invokes a
+//! call and later returns from it with an [`Outcome`]. [`Recorder`] pairs the events into [`Operation`]s and
+//! rejects sequences that no set of clients could produce.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,20 +10,20 @@ use std::sync::Arc;
 
 use crate::error::Problem;
 
-/// What a key or a register holds.
+/// The value of a key or register.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Value {
-    /// Nothing: the key does not exist, the register was never written.
+    /// No value: the key does not exist, or the register was never written.
     #[default]
     Nil,
-    /// A whole number.
+    /// A 64-bit integer.
     Integer(i64),
     /// A string.
     Text(Arc<str>),
 }
 
 impl Value {
-    /// A string value.
+    /// Creates a [`Value::Text`] from `text`.
     pub fn text(text: &str) -> Value {
         Value::Text(Arc::from(text))
     }
@@ -39,40 +39,40 @@ impl fmt::Display for Value {
     }
 }
 
-/// What a client asks of one key (or of the one register, counter).
+/// A request on a single key, register or counter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Call {
-    /// Tell the value.
+    /// Returns the current value.
     Read,
-    /// Replace the value, whatever it was.
+    /// Replaces the value unconditionally.
     Write(Value),
-    /// Add to the end of the string; a missing key counts as empty.
+    /// Appends to the string. A missing key counts as empty.
     Append(Arc<str>),
-    /// Remove the key.
+    /// Removes the key.
     Delete,
-    /// Add to the number; a missing key counts as 0.
+    /// Adds this amount, which may be negative, to the number. A missing key counts as 0.
     Add(i64),
-    /// Replace the value and tell the old one.
+    /// Replaces the value and returns the old one.
     GetSet(Value),
-    /// Write if the key does not exist.
+    /// Writes the value only if the key does not exist.
     SetIfAbsent(Value),
-    /// Write `new` if the value is `expected`.
+    /// Writes `new` only if the current value equals `expected`.
     CompareAndSet {
-        /// What the value has to be.
+        /// The value required for the write to happen.
         expected: Value,
-        /// What it becomes.
+        /// The value to write.
         new: Value,
     },
 }
 
-/// What a client was told by an operation that took effect.
+/// The response to an operation that completed successfully.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
-    /// Only that it was done (or, for a read whose answer was lost, not even the value).
+    /// An acknowledgement without a result. For a read, the value is unknown and unconstrained.
     Nothing,
-    /// The value read, or the value replaced.
+    /// The value that was read, or that a getset replaced.
     Value(Value),
-    /// The length after an append, the number after an addition, the count of removed keys.
+    /// The length after an append, the result of an increment, or the number of deleted keys.
     Integer(i64),
     /// Whether the condition of a conditional write held.
     Applied(bool),
@@ -81,53 +81,55 @@ pub enum Answer {
 /// How an operation ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// It took effect between invocation and return, once, and this is the answer.
+    /// The operation took effect exactly once between its invocation and its return, with this answer.
     Ok(Answer),
-    /// It did not take effect and never will.
+    /// The operation did not take effect and never will.
     Failed,
-    /// It may take effect at any time after the invocation, once, or never.
+    /// The operation may take effect once at any time after its invocation, or never, as after a timeout.
     Unknown,
 }
 
-/// When an event happened.
+/// The position of an invocation or return in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
-    /// Place in the order of all events of the history, from 0; no two events share one.
+    /// The event's unique index among all events, from 0. It defines the real-time order.
     pub position: u64,
-    /// Nanoseconds on the recorder's clock, if it kept one. Shown to people only: `position` decides the order.
+    /// The recorder's timestamp in nanoseconds, if any. Checkers only display it; [`History::merge`] orders
+    /// by it.
     pub time_ns: Option<u64>,
-    /// Line of the file, from 1; 0 if the history was never in a file.
+    /// The source line from 1, or 0 if the event did not come from a file.
     pub line: u32,
 }
 
-/// One call with its outcome.
+/// An invocation paired with its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The client.
+    /// The client that issued the operation.
     pub process: u64,
-    /// The key; empty where the history has one register only.
+    /// The key operated on. Empty in a history of a single register.
     pub key: Arc<str>,
-    /// What was asked.
+    /// The request.
     pub call: Call,
-    /// What was told.
+    /// The result; [`Outcome::Unknown`] if the operation never returned.
     pub outcome: Outcome,
-    /// When it was asked.
+    /// The invocation event.
     pub invoked: Moment,
-    /// When the client was told; `None` if never. An operation of unknown outcome may have one: the moment it gave up.
+    /// The return event, if there was one. For an unknown outcome, it marks when the client gave up.
     pub returned: Option<Moment>,
 }
 
-/// A finished history: operations in the order of their invocations.
+/// A complete history of client operations, as input for the linearizability and durability checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
-    /// The operations, by `invoked.position`.
+    /// The operations, sorted by `invoked.position`.
     pub operations: Vec<Operation>,
-    /// A read that returned nothing is written as nil in this history, so that a nil says nothing (EDN without keys).
+    /// Whether the source format writes an unknown read result as nil, as EDN without `:key` does.
+    /// Informational: the parser has already turned such reads into [`Answer::Nothing`].
     pub nil_reads_say_nothing: bool,
 }
 
 impl History {
-    /// The operations of each key, in the order of invocation, without those that failed. O(n log n).
+    /// Groups the operations by key, in invocation order, omitting failed ones. O(n log n).
     pub fn by_key(&self) -> BTreeMap<Arc<str>, Vec<&Operation>> {
         let mut keys: BTreeMap<Arc<str>, Vec<&Operation>> = BTreeMap::new();
         for operation in &self.operations {
@@ -138,11 +140,12 @@ impl History {
         keys
     }
 
-    /// A history from operations recorded elsewhere (several clients, each with its list). Events are ordered by
-    /// `time_ns`; at one and the same time invocations come before returns, which is the weaker claim.
+    /// Builds a history from operations that clients recorded separately on a common clock. Events are
+    /// ordered by `time_ns`. At equal times invocations precede returns, so that the operations count as
+    /// concurrent.
     ///
     /// # Errors
-    /// [`Problem::MissingField`] if a moment has no time; otherwise what [`Recorder`] refuses.
+    /// [`Problem::MissingField`] if an event has no timestamp, or any error of [`Recorder`].
     pub fn merge(recorded: Vec<Operation>) -> Result<History, Problem> {
         let mut events = Vec::with_capacity(recorded.len() * 2);
         for (index, operation) in recorded.iter().enumerate() {
@@ -152,7 +155,8 @@ impl History {
                 events.push((told.time_ns.ok_or(Problem::MissingField("time_ns"))?, true, index));
             }
         }
-        // A process may return and invoke again within one tick: it keeps its own order by the recorder's queue below.
+        // A process may return and invoke again at the same timestamp. `waiting` defers that invocation until
+        // after the return.
         events.sort_unstable_by_key(|&(time, is_return, index)| (time, is_return, index));
         let mut recorder = Recorder::new();
         let mut waiting: BTreeMap<u64, Vec<(u64, usize)>> = BTreeMap::new();
@@ -180,13 +184,13 @@ impl History {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ProcessState {
     Idle,
-    /// Waiting for the operation with this index.
+    /// The operation with this index is pending.
     Waiting(usize),
-    /// Its last operation's outcome is unknown: it must not be used again.
+    /// The last operation's outcome is unknown, so the process must not be reused.
     Lost,
 }
 
-/// Builds a history from events, in the order in which they happened.
+/// Builds a [`History`] from invocations and returns, which must be recorded in real-time order.
 #[derive(Clone, Debug, Default)]
 pub struct Recorder {
     operations: Vec<Operation>,
@@ -196,22 +200,22 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// No events yet.
+    /// Creates an empty recorder.
     pub fn new() -> Recorder {
         Recorder::default()
     }
 
-    /// Events so far.
+    /// Returns the number of invocations and returns recorded so far.
     pub fn events(&self) -> u64 {
         self.events
     }
 
-    /// Whether this process has asked and not yet been told.
+    /// Returns whether `process` has an operation that has not returned.
     pub fn is_busy(&self, process: u64) -> bool {
         matches!(self.processes.get(&process), Some(ProcessState::Waiting(_)))
     }
 
-    /// The call that this process waits for.
+    /// Returns the operation of `process` that has not returned, if any.
     pub fn pending(&self, process: u64) -> Option<&Operation> {
         match self.processes.get(&process) {
             Some(&ProcessState::Waiting(index)) => self.operations.get(index),
@@ -219,10 +223,12 @@ impl Recorder {
         }
     }
 
-    /// A process asks.
+    /// Records that `process` invoked `call` on `key`. `time_ns` is an optional timestamp, and `line` a
+    /// source line for reports, or 0.
     ///
     /// # Errors
-    /// [`Problem::DoubleInvoke`], [`Problem::ProcessReused`], [`Problem::TimeBackwards`]; nothing is recorded then.
+    /// [`Problem::DoubleInvoke`], [`Problem::ProcessReused`] or [`Problem::TimeBackwards`]. Nothing is
+    /// recorded.
     pub fn invoke(
         &mut self,
         process: u64,
@@ -244,10 +250,11 @@ impl Recorder {
         Ok(())
     }
 
-    /// A process is told. After [`Outcome::Unknown`] it can't be used again.
+    /// Records that the pending operation of `process` returned with `outcome`. After [`Outcome::Unknown`],
+    /// the client must continue under a new process number.
     ///
     /// # Errors
-    /// [`Problem::ReturnWithoutInvoke`], [`Problem::TimeBackwards`]; nothing is recorded then.
+    /// [`Problem::ReturnWithoutInvoke`] or [`Problem::TimeBackwards`]. Nothing is recorded.
     pub fn finish(
         &mut self,
         process: u64,
@@ -263,13 +270,13 @@ impl Recorder {
         self.processes.insert(process, next);
         let operation = &mut self.operations[index];
         assert!(operation.returned.is_none(), "a waiting operation has not returned");
-        assert!(operation.invoked.position < returned.position, "events are numbered upwards");
+        assert!(operation.invoked.position < returned.position, "event positions increase");
         operation.outcome = outcome;
         operation.returned = Some(returned);
         Ok(())
     }
 
-    /// The history; what has not returned stays open.
+    /// Returns the history. Operations that have not returned have an unknown outcome.
     pub fn into_history(self) -> History {
         let in_order =
             self.operations.windows(2).all(|two| two[0].invoked.position < two[1].invoked.position);

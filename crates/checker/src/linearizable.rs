@@ -1,4 +1,5 @@
-//! Is a history linearizable? (Herlihy and Wing, 1990.) Each key by itself, which their locality theorem allows.
+//! The linearizability checker (Herlihy and Wing, 1990). By their locality theorem, each key is checked
+//! separately.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -11,26 +12,28 @@ use crate::prune;
 use crate::search::{Budget, Exhausted, Found, Shortcuts, Span, assert_linearization, search};
 use crate::witness::{self, Witness};
 
-/// What a check may spend.
+/// Resource limits for a linearizability check. Reaching one yields [`Verdict::Undecided`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Steps of the search. The same history with the same steps gives the same verdict on every machine.
+    /// The maximum number of search steps over all keys, or `None` for no limit. Unlike a time limit, it
+    /// gives the same verdict on every machine. Explaining a violation has a separate allowance.
     pub steps: Option<u64>,
-    /// Wall time.
+    /// The maximum wall-clock time for the search, or `None` for no limit.
     pub time: Option<Duration>,
-    /// Bytes that the search of one key may remember, by estimate.
+    /// The maximum estimated memory for the search of one key, in bytes.
     pub memory_bytes: usize,
 }
 
 impl Default for Limits {
-    /// A minute, 1 GiB, any number of steps.
+    /// One minute, 1 GiB, and no step limit.
     fn default() -> Limits {
         Limits { steps: None, time: Some(Duration::from_secs(60)), memory_bytes: 1 << 30 }
     }
 }
 
 impl Limits {
-    /// Only a number of steps: for simulations, where nothing may depend on the machine.
+    /// Returns a limit of `steps` with no time limit and the default memory limit, for deterministic
+    /// simulations.
     pub fn steps(steps: u64) -> Limits {
         Limits { steps: Some(steps), time: None, ..Limits::default() }
     }
@@ -45,73 +48,77 @@ impl Limits {
     }
 }
 
-/// Why a history remained undecided.
+/// The limit that ended a search before it reached a verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum LimitReached {
-    /// [`Limits::steps`].
+    /// The search used all of [`Limits::steps`].
     Steps,
-    /// [`Limits::time`].
+    /// The search exceeded [`Limits::time`].
     Time,
-    /// [`Limits::memory_bytes`].
+    /// The search of one key exceeded [`Limits::memory_bytes`].
     Memory,
 }
 
-/// The verdict on a history.
+/// The result of a linearizability check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order that explains all answers.
+    /// Every key has a sequential order that respects real time and explains all answers.
     Linearizable,
-    /// There is none.
+    /// Some key has no such order.
     NotLinearizable(Box<Violation>),
-    /// A limit was reached before either was shown for this key.
+    /// No violation was found, but the search of at least one key reached a limit.
     Undecided {
-        /// The first such key.
+        /// The first key that remained undecided.
         key: Arc<str>,
-        /// Which limit.
+        /// The limit that its search reached.
         why: LimitReached,
     },
 }
 
-/// What is wrong with a history.
+/// Evidence that the history of one key is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The key.
+    /// The key whose history is not linearizable.
     pub key: Arc<str>,
-    /// The first operation that can't be explained: up to its return there is no order that explains all answers, up
-    /// to any return before it there is one.
+    /// The first operation that cannot be explained: the shortest non-linearizable prefix of the history ends
+    /// with its return.
     pub operation: Operation,
-    /// Whether `operation` is known to be the first one. If not, the search for an earlier one was cut short.
+    /// Whether `operation` is known to be the first. If `false`, the search for an earlier one reached its
+    /// limit.
     pub exact: bool,
-    /// An order that explains everything told before that return. What was not told by then may be missing from it.
+    /// A linearization of the history just before that return, which may omit operations still pending then.
+    /// Empty if the search for it reached its limit.
     pub explained: Vec<Operation>,
-    /// The initial value, as people write it.
+    /// The key's initial value, formatted for display.
     pub initial: String,
-    /// A small part of the history that is wrong by itself.
+    /// A small non-linearizable subset of the history.
     pub witness: Witness,
 }
 
-/// A verdict and what it took.
+/// A linearizability verdict with statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checked {
-    /// The verdict.
+    /// Whether the history is linearizable, with evidence if not.
     pub verdict: Verdict,
-    /// Operations in the history, without those that failed.
+    /// The number of operations checked, which excludes failed ones.
     pub operations: usize,
-    /// Of those, how many have an unknown outcome.
+    /// How many of the checked operations have an unknown outcome.
     pub unknown: usize,
-    /// Keys.
+    /// The number of distinct keys checked.
     pub keys: usize,
-    /// Steps of all searches.
+    /// The total search steps, including those spent on explaining a violation.
     pub steps: u64,
 }
 
-/// Checks a history against a model that holds `initial` at first (under every key).
+/// Checks whether `history` is linearizable for the built-in model `kind`, where every key starts with
+/// `initial`.
 ///
-/// Keys that are hard are tried again after all others, with more steps. So an easy violation is found
-/// although another key can't be decided.
+/// Keys are searched in rounds with growing step allowances, so an easy violation is found even if another
+/// key is undecidable within `limits`.
 ///
 /// # Errors
-/// The first operation that the model does not have, or an initial value that it can't hold (line 0).
+/// An operation that the model does not support, or an initial value that it cannot hold (reported at line
+/// 0).
 pub fn check(
     history: &History,
     kind: &ModelKind,
@@ -152,10 +159,10 @@ pub(crate) fn check_with(
     }
 }
 
-/// Checks a history against any model. See [`check`].
+/// Like [`check`], for any implementation of [`Model`].
 ///
 /// # Errors
-/// The first operation that the model does not have.
+/// An operation that the model does not support.
 pub fn check_model<M: Model>(history: &History, model: &M, limits: &Limits) -> Result<Checked, HistoryError> {
     check_keys(history, model, limits, &mut |_| {})
 }
@@ -185,7 +192,7 @@ fn check_keys<M: Model>(
 /// Each round gives the remaining keys this many times the steps of the previous one.
 const ROUND_GROWTH: u64 = 128;
 
-/// What a key gets in the first round: more than any key needs that is not hard.
+/// Returns a key's step allowance in the first round, which suffices for all but hard keys.
 fn first_round_steps(operations: usize) -> u64 {
     20_000 + 200 * operations as u64
 }
@@ -228,9 +235,9 @@ fn check_partitions<M: Model>(
 /// The operations of one key.
 pub(crate) struct Partition<'a, M: Model> {
     pub(crate) operations: Vec<&'a Operation>,
-    /// Each with its answer.
+    /// Each operation with its answer and its real-time interval.
     spans: Vec<Span<M::Op>>,
-    /// Each as if its answer were not known.
+    /// Each operation with its answer removed, for prefixes in which it is still pending.
     unanswered: Vec<M::Op>,
 }
 
@@ -239,15 +246,16 @@ impl<'a, M: Model> Partition<'a, M> {
         let mut spans = Vec::with_capacity(operations.len());
         let mut unanswered = Vec::with_capacity(operations.len());
         for operation in &operations {
-            let told = told(operation);
+            let known_answer = known_answer(operation);
             let refused = |what: String| {
                 let line = operation.invoked.line;
                 let problem = Problem::NotInModel { model: model.name(), operation: what };
                 HistoryError::at(line, u32::from(line > 0), problem)
             };
-            let op = model.operation(&operation.call, told.map(|(answer, _)| answer)).map_err(refused)?;
+            let op =
+                model.operation(&operation.call, known_answer.map(|(answer, _)| answer)).map_err(refused)?;
             unanswered.push(model.operation(&operation.call, None).map_err(refused)?);
-            let returned = told.map(|(_, position)| position);
+            let returned = known_answer.map(|(_, position)| position);
             spans.push(Span { op, invoked: operation.invoked.position, returned });
         }
         Ok(Partition { operations, spans, unanswered })
@@ -257,7 +265,8 @@ impl<'a, M: Model> Partition<'a, M> {
         search_pruned(model, &self.spans, budget)
     }
 
-    /// What had been asked and told right after the event at `position`.
+    /// Returns the history's prefix through the event at `position`, with indexes into `operations`.
+    /// Operations that return later count as unknown.
     pub(crate) fn until(&self, position: u64) -> Vec<(usize, Span<M::Op>)> {
         let invoked = self.spans.iter().enumerate().filter(|(_, span)| span.invoked <= position);
         let cut = |(index, span): (usize, &Span<M::Op>)| match span.returned {
@@ -278,8 +287,8 @@ impl<'a, M: Model> Partition<'a, M> {
     fn violation(&self, model: &M, key: &Arc<str>, stuck_at: usize, spent: &mut Budget) -> Verdict {
         let mut budget = spent.to_explain(self.operations.len());
         let (first, exact) = self.first_unexplained(model, stuck_at, &mut budget);
-        let returned = self.spans[first].returned.expect("only what returned needs an explanation");
-        // Nothing happens at the return itself but that the answer is known: the position before will do.
+        let returned = self.spans[first].returned.expect("only a completed operation can be unexplained");
+        // The return event only reveals the answer, so the prefix before it is linearizable.
         let explained = match self.search_until(model, returned - 1, &mut budget) {
             Found::Linearization(order) => order,
             Found::Stuck { .. } | Found::Exhausted(_) => Vec::new(),
@@ -297,11 +306,12 @@ impl<'a, M: Model> Partition<'a, M> {
         }))
     }
 
-    /// The first operation, by return, up to which the history can't be explained.
+    /// Finds the operation whose return ends the shortest non-linearizable prefix, and whether that result is
+    /// exact.
     ///
-    /// The search was stuck at a return knowing all later answers, so every shorter history can be explained: it is a
-    /// lower bound. Any part of a linearizable history up to some point is linearizable, so from there we can bisect.
-    /// A part that can't be decided is taken for linearizable; then the second result is `false`.
+    /// The full search passed every return before `stuck_at` even under the constraints of later answers, so
+    /// `stuck_at` is a lower bound. Linearizability is prefix-closed, which allows bisection from there. An
+    /// undecided prefix is assumed linearizable, and makes the result inexact.
     fn first_unexplained(&self, model: &M, stuck_at: usize, budget: &mut Budget) -> (usize, bool) {
         let mut returns: Vec<(u64, usize)> =
             self.spans.iter().enumerate().filter_map(|(index, span)| Some((span.returned?, index))).collect();
@@ -310,7 +320,7 @@ impl<'a, M: Model> Partition<'a, M> {
         let mut low = returns.partition_point(|&(position, _)| position < stuck);
         let mut high = returns.len() - 1;
         let (mut stride, mut exact) = (0, true);
-        // Mostly it is the very return, or one soon after: gallop, then bisect.
+        // It is usually that return or one soon after, so gallop before bisecting.
         while low < high {
             let probe = (low + stride).min(low + (high - low) / 2);
             let position = returns[probe].0;
@@ -327,19 +337,20 @@ impl<'a, M: Model> Partition<'a, M> {
     }
 }
 
-/// The answer of an operation and the position of its return, if its outcome is known.
-fn told(operation: &Operation) -> Option<(&Answer, u64)> {
+/// Returns an operation's answer and the position of its return, or `None` if its outcome is unknown.
+fn known_answer(operation: &Operation) -> Option<(&Answer, u64)> {
     match (&operation.outcome, operation.returned) {
         (Outcome::Ok(answer), Some(returned)) => Some((answer, returned.position)),
-        (Outcome::Ok(_), None) => unreachable!("an outcome is known from the return on"),
+        (Outcome::Ok(_), None) => unreachable!("a successful operation has returned"),
         (Outcome::Unknown, _) => None,
         (Outcome::Failed, _) => unreachable!("failed operations are left out"),
     }
 }
 
-/// Searches among the operations that matter; a linearization found is checked. Indices are those of `spans`.
+/// Prunes irrelevant operations, searches the rest, and verifies any linearization found. The result's
+/// indexes refer to `spans`.
 pub(crate) fn search_pruned<M: Model>(model: &M, spans: &[Span<M::Op>], budget: &mut Budget) -> Found {
-    let kept = prune::that_matter(model, spans);
+    let kept = prune::relevant_operations(model, spans);
     let fewer: Vec<Span<M::Op>> = kept.iter().map(|&index| spans[index].clone()).collect();
     match search(model, &fewer, Shortcuts::ALL, budget) {
         Found::Linearization(order) => {

@@ -1,26 +1,31 @@
-//! Operations that can't matter, left out before the search.
+//! Removes operations that cannot affect the verdict, before the search.
 //!
-//! **Nothing asked, nothing told.** A completed operation that is possible in every state and writes nothing (a read whose
-//! answer says nothing) fits anywhere. An unknown read is never needed.
+//! **Vacuous operations.** A completed operation that is possible in every state and writes nothing, such as
+//! a read of unknown result, fits anywhere. A read-only operation of unknown outcome is never needed.
 //!
-//! **Invisible.** Let w be an operation of unknown outcome that, whenever it changes anything, leaves the one state v. If
-//! every other operation of the key either overwrites every state, or is completed and impossible in v, or is unknown
-//! and changes nothing in v, then w can be left out. Proof: take a linearization with w. What follows w, up to the next
-//! overwrite or the end, runs in v: no completed operation can be there, and the unknown ones there change nothing and can
-//! be left out. So w is followed by an overwrite or by nothing; without w every other operation sees the state it saw.
-//! Two that leave the same state are judged alike: each is an overwrite, or changes nothing, after the other.
-//! The converse holds because w may be left out of any linearization. Each removal can make others possible: repeat.
+//! **Invisible writes.** Let w be an operation of unknown outcome that produces the state v whenever it
+//! changes anything. It can be removed if every other operation on the key is a blind write, or is completed
+//! and impossible in v, or is unknown and has no effect in v.
 //!
-//! For a register: an unknown write of a value that nobody read, that no compare-and-set expects, where no
-//! compare-and-set failed (a failure is possible in v, so it may be w that explains it).
+//! Proof: take a linearization with w. The operations after w, up to the next blind write or the end, run in
+//! v. None of them can be completed, and the unknown ones have no effect and can be dropped. So w is followed
+//! by a blind write or by nothing, and removing it changes no other operation's input. Conversely, a
+//! linearization without w is also one of the full history, because unknown operations are optional.
+//!
+//! Two operations that produce the same state get the same decision, since after either one the other is a
+//! blind write or has no effect. One removal can enable others, so pruning repeats to a fixed point.
+//!
+//! For a register, this removes an unknown write whose value is never read or expected, provided that no
+//! compare-and-set failed: a failure is possible in v, so w might be what explains it.
 
 use std::collections::HashMap;
 
 use crate::model::{Footprint, Model};
 use crate::search::{FixedState, Span};
 
-/// Indices, in order, of the operations that can matter. O(n · u) for u different effects of unknown operations.
-pub(crate) fn that_matter<M: Model>(model: &M, spans: &[Span<M::Op>]) -> Vec<usize> {
+/// Returns the ascending indexes of the operations that can affect the verdict. Each pass takes O(n * u), for
+/// u distinct effects of unknown operations.
+pub(crate) fn relevant_operations<M: Model>(model: &M, spans: &[Span<M::Op>]) -> Vec<usize> {
     let mut kept: Vec<usize> = (0..spans.len()).filter(|&index| !is_idle(model, &spans[index])).collect();
     loop {
         let mut verdicts: HashMap<M::State, bool, FixedState> = HashMap::default();
@@ -33,7 +38,7 @@ pub(crate) fn that_matter<M: Model>(model: &M, spans: &[Span<M::Op>]) -> Vec<usi
                         .or_insert_with_key(|left| is_invisible(model, spans, &kept, index, left))
                 })
         };
-        // All at once: what one needs of all others stays true when some of them are gone.
+        // Removing them together is safe: a condition on all other operations still holds for a subset.
         let rest: Vec<usize> = kept.iter().copied().filter(|&index| !invisible(index)).collect();
         if rest.len() == kept.len() {
             return kept;

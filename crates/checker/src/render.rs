@@ -1,4 +1,4 @@
-//! Violations for people: a timeline of the witness, one operation a line.
+//! Formats violations as text, with a timeline of the counterexample.
 
 use std::fmt::Write as _;
 
@@ -6,14 +6,14 @@ use crate::history::{Answer, Call, Operation, Outcome};
 use crate::linearizable::Violation;
 use crate::witness::WitnessOperation;
 
-/// Columns of the timeline at most.
+/// The maximum width of the timeline, in columns.
 const TIMELINE_WIDTH: usize = 60;
-/// Operations shown at most: the last ones.
+/// The maximum number of operations shown. Earlier ones are omitted.
 const SHOWN: usize = 60;
-/// Characters of one operation at most.
+/// The maximum length of an operation's label, in characters.
 const LABEL_WIDTH: usize = 48;
 
-/// What was asked, in a few words.
+/// Formats a call briefly, such as `write 2` or `cas 1 -> 2`.
 pub fn call(call: &Call) -> String {
     match call {
         Call::Read => "read".to_owned(),
@@ -27,7 +27,8 @@ pub fn call(call: &Call) -> String {
     }
 }
 
-/// What was told, in a few words.
+/// Formats an operation's outcome: the returned value, `ok`, `done` or `not done` for a conditional write,
+/// `failed`, or `unknown`.
 pub fn answer(operation: &Operation) -> String {
     match &operation.outcome {
         Outcome::Ok(Answer::Nothing) => "ok".to_owned(),
@@ -40,7 +41,8 @@ pub fn answer(operation: &Operation) -> String {
     }
 }
 
-/// A violation as a paragraph and a timeline.
+/// Formats a violation as several lines: the offending operation, the end of the preceding linearization, and
+/// a timeline of the counterexample.
 pub fn violation(violation: &Violation) -> String {
     let mut text = String::new();
     let wrong = &violation.operation;
@@ -83,14 +85,14 @@ pub fn violation(violation: &Violation) -> String {
             if number == 1 { "" } else { "s" },
         )
     })
-    .expect("strings take all that is written");
+    .expect("writing to a String cannot fail");
     timeline(&mut text, &witness.operations, wrong);
     text
 }
 
 fn label(operation: &Operation, answered: bool) -> String {
-    let told = if answered { answer(operation) } else { "no answer yet".to_owned() };
-    shortened(&format!("{} => {told}", call(&operation.call)))
+    let outcome = if answered { answer(operation) } else { "no answer yet".to_owned() };
+    shortened(&format!("{} => {outcome}", call(&operation.call)))
 }
 
 fn shortened(text: &str) -> String {
@@ -98,7 +100,7 @@ fn shortened(text: &str) -> String {
     if length <= LABEL_WIDTH {
         return text.to_owned();
     }
-    // Both ends tell more than the beginning alone: values are often appended to.
+    // Keep both ends, because appends make values differ at the end.
     let half = (LABEL_WIDTH - 2) / 2;
     let head: String = text.chars().take(half).collect();
     let tail: String = text.chars().skip(length - half).collect();
@@ -108,7 +110,7 @@ fn shortened(text: &str) -> String {
 fn timeline(text: &mut String, operations: &[WitnessOperation], wrong: &Operation) {
     let from = operations.len().saturating_sub(SHOWN);
     if from > 0 {
-        writeln!(text, "  ({from} earlier ones are not shown)").expect("strings take all that is written");
+        writeln!(text, "  ({from} earlier ones are not shown)").expect("writing to a String cannot fail");
     }
     let shown = &operations[from..];
     let ends = shown.iter().filter(|entry| entry.answered).filter_map(|entry| entry.operation.returned);
@@ -133,6 +135,6 @@ fn timeline(text: &mut String, operations: &[WitnessOperation], wrong: &Operatio
         let line =
             if operation.invoked.line > 0 { operation.invoked.line.to_string() } else { String::new() };
         writeln!(text, "  {:>4}  {label:<widest$}  {line:>7}  {gap}{bar}{mark}", operation.process)
-            .expect("strings take all that is written");
+            .expect("writing to a String cannot fail");
     }
 }

@@ -1,4 +1,4 @@
-//! Files in, reports out: what `keypact check` prints.
+//! Linearizability checks of files, and the serializable reports that `keypact check` prints.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -13,18 +13,19 @@ use crate::linearizable::{Checked, LimitReached, Limits, Verdict, Violation, che
 use crate::model::ModelKind;
 use crate::render;
 
-/// What the objects of a history hold at first.
+/// The initial value of every key in a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Initial {
-    /// What is usual: 0 for a counter; the empty string for keys in EDN, if they are only read, written and appended to, and no read returned nil; else nil.
+    /// The conventional value: 0 for a counter, and otherwise nil. For the `kv` model in EDN it is the empty
+    /// string, if the history has only reads, writes and appends, and no read returned nil.
     #[default]
     Usual,
-    /// This.
+    /// An explicit value.
     Given(Value),
 }
 
 impl Initial {
-    /// From the command line: `nil`, a whole number, or a string with or without quotes.
+    /// Parses a command-line value: `nil`, an integer, or a string with optional double quotes.
     pub fn parse(text: &str) -> Initial {
         let text = text.trim();
         let quoted = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
@@ -42,7 +43,7 @@ impl Initial {
             Initial::Usual if *kind == ModelKind::Kv && format == Format::Edn => {
                 let nil = Outcome::Ok(Answer::Value(Value::Nil));
                 let absent = |operation: &Operation| operation.call == Call::Read && operation.outcome == nil;
-                // Others ask whether a key exists, or for a number.
+                // Other operations depend on whether the key exists or holds a number.
                 let of_strings = |operation: &Operation| {
                     matches!(operation.call, Call::Read | Call::Write(_) | Call::Append(_))
                 };
@@ -55,30 +56,31 @@ impl Initial {
     }
 }
 
-/// How to check a file.
+/// Options for [`check_file`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What the history is of.
+    /// The sequential specification to check against.
     pub model: ModelKind,
-    /// What it holds at first.
+    /// The initial value of every key.
     pub initial: Initial,
-    /// How to read it.
+    /// How to parse the file.
     pub read: ReadOptions,
-    /// What the check may spend.
+    /// The resource limits of the search.
     pub limits: Limits,
 }
 
 impl Options {
-    /// This model, and everything else as usual.
+    /// Returns options for `model` with the default initial value, format detection and limits.
     pub fn new(model: ModelKind) -> Options {
         Options { model, initial: Initial::Usual, read: ReadOptions::default(), limits: Limits::default() }
     }
 
-    /// From the `check` column of a table: `linearizable:cas-register(init 0)`. What stands in the brackets beside `init` is
-    /// for people. The model `etcd-cas-register` is a `cas-register` whose failed compare-and-sets found another value.
+    /// Parses the `check` column of a table of expected verdicts, such as
+    /// `linearizable:cas-register(init 0)`. Text in the parentheses before `init` is ignored. The model
+    /// `etcd-cas-register` is `cas-register` with [`FailedCas::Differed`].
     ///
     /// # Errors
-    /// [`CheckError::BadOption`].
+    /// [`CheckError::BadOption`] for invalid syntax or an unknown model.
     pub fn parse(check: &str, limits: Limits) -> Result<Options, CheckError> {
         let bad = |what, wanted| CheckError::BadOption { what, found: check.to_owned(), wanted };
         let model = check.strip_prefix("linearizable:").ok_or_else(|| bad("check", "linearizable:MODEL"))?;
@@ -101,36 +103,36 @@ impl Options {
     }
 }
 
-/// The verdict, in one word.
+/// A [`Verdict`] without its details, for serialization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Judgement {
-    /// There is an order that explains all answers.
+    /// The history is linearizable.
     Linearizable,
-    /// There is none.
+    /// The history is not linearizable.
     NotLinearizable,
-    /// A limit was reached.
+    /// The search reached a limit before it could decide.
     Undecided,
 }
 
-/// An operation, for people and other programs.
+/// The serializable form of an [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct OperationReport {
-    /// The client.
+    /// The client that issued the operation.
     pub process: u64,
-    /// The key; empty where there is only one register.
+    /// The key operated on. Empty in a history of a single register.
     pub key: String,
-    /// What was asked: `cas 1 -> 2`.
+    /// The formatted request, such as `cas 1 -> 2`.
     pub call: String,
-    /// What was told: `ok`, a value, `unknown`.
+    /// The formatted outcome, such as `ok`, a value, or `unknown`.
     pub answer: String,
-    /// Line of the invocation; 0 if there is no file.
+    /// The invocation's source line, or 0 if there is no file.
     pub line: u32,
-    /// Line of the return; `None` if there is none.
+    /// The return's source line, or `None` if the operation never returned.
     pub returned_line: Option<u32>,
-    /// Time of the invocation, nanoseconds.
+    /// The invocation's timestamp in nanoseconds, if recorded.
     pub invoked_ns: Option<u64>,
-    /// Time of the return, nanoseconds.
+    /// The return's timestamp in nanoseconds, if recorded.
     pub returned_ns: Option<u64>,
 }
 
@@ -149,32 +151,33 @@ impl OperationReport {
     }
 }
 
-/// What is wrong with a history.
+/// The serializable form of a [`Violation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ViolationReport {
-    /// The key.
+    /// The key whose history is not linearizable.
     pub key: String,
-    /// The first operation that can't be explained.
+    /// The operation whose return ends the shortest non-linearizable prefix.
     pub operation: OperationReport,
-    /// Whether it is known to be the first one.
+    /// Whether `operation` is known to be the first that cannot be explained.
     pub exact: bool,
-    /// How many operations can be explained before its return.
+    /// The length of a linearization of the history just before that return; 0 if none was found within the
+    /// limits.
     pub explained: usize,
-    /// The longest explanation before it: its last operations, in an order that explains them.
+    /// The last ten operations of that linearization, at most.
     pub explanation_end: Vec<OperationReport>,
-    /// A few operations that prove the history wrong.
+    /// A small non-linearizable subset of the history.
     pub witness: Vec<OperationReport>,
-    /// Whether nothing more can be left out of the witness.
+    /// Whether shrinking the witness finished within its limits.
     pub witness_minimal: bool,
-    /// All this as text.
+    /// The whole violation as readable text, with a timeline.
     pub text: String,
 }
 
-/// How many operations of an explanation are reported.
+/// The maximum length of `explanation_end`.
 const EXPLANATION_END: usize = 10;
 
 impl ViolationReport {
-    /// The report of a violation.
+    /// Converts `violation` to its serializable form.
     pub fn new(violation: &Violation) -> ViolationReport {
         let explained = &violation.explained;
         let end = explained.len().saturating_sub(EXPLANATION_END);
@@ -192,32 +195,32 @@ impl ViolationReport {
     }
 }
 
-/// The result of checking one file.
+/// The serializable result of a linearizability check.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Report {
-    /// The file, if there is one.
+    /// The file that was checked, or `None` for an in-memory history.
     pub path: Option<PathBuf>,
-    /// Its format.
+    /// The file's format, or `None` for an in-memory history.
     pub format: Option<Format>,
-    /// The model.
+    /// The model's name.
     pub model: &'static str,
-    /// What it held at first.
+    /// The initial value of every key, formatted for display.
     pub initial: String,
-    /// The verdict.
+    /// Whether the history is linearizable.
     pub verdict: Judgement,
-    /// Why there is no verdict.
+    /// For an undecided verdict, which limit was reached and at which key.
     pub reason: Option<String>,
-    /// Operations, without those that failed.
+    /// The number of operations checked, which excludes failed ones.
     pub operations: usize,
-    /// Of those, how many have an unknown outcome.
+    /// How many of the checked operations have an unknown outcome.
     pub unknown: usize,
-    /// Keys.
+    /// The number of distinct keys checked.
     pub keys: usize,
-    /// Steps of the search.
+    /// The total number of search steps.
     pub steps: u64,
-    /// Wall time, milliseconds, without reading.
+    /// The duration of the check in milliseconds, excluding parsing.
     pub elapsed_ms: f64,
-    /// What is wrong.
+    /// The evidence, if the history is not linearizable.
     pub violation: Option<ViolationReport>,
 }
 
@@ -254,10 +257,10 @@ impl Report {
     }
 }
 
-/// Checks a history that is in memory.
+/// Like [`check`], but returns a serializable [`Report`] that includes the elapsed time.
 ///
 /// # Errors
-/// The history uses operations that the model does not have.
+/// The model does not support an operation of the history, or the initial value.
 pub fn check_history(
     history: &History,
     model: &ModelKind,
@@ -270,10 +273,10 @@ pub fn check_history(
     Ok(Report::new(model, initial, &checked, elapsed_ms))
 }
 
-/// Checks a file.
+/// Reads a history from a file and checks it for linearizability. A violation is returned in the report.
 ///
 /// # Errors
-/// The file can't be read, is malformed, or uses operations that the model does not have.
+/// The file is unreadable, malformed or empty, or has an operation that the model does not support.
 pub fn check_file(path: &Path, options: &Options) -> Result<Report, CheckError> {
     check_file_with(path, options, &mut |_| {})
 }
@@ -301,28 +304,30 @@ pub fn check_file_with(
     Ok(report)
 }
 
-/// One line of a table of expected verdicts, checked.
+/// The result for one row of a table of expected verdicts, from [`check_expected`].
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
-    /// The file, as the table names it.
+    /// The history's path, as written in the table.
     pub path: String,
-    /// The check, as the table names it.
+    /// The row's `check` column, as in [`Options::parse`].
     pub check: String,
-    /// Whether it is to be linearizable.
+    /// Whether the table expects the history to be linearizable.
     pub valid: bool,
-    /// Whether the verdict is the expected one. Undecided counts as wrong, and so does a file that can't be checked.
+    /// Whether the verdict matches `valid`. `false` if it is undecided or the file could not be checked.
     pub right: bool,
-    /// What was found.
+    /// The check's report, or `None` if the file could not be checked.
     pub report: Option<Report>,
-    /// Why nothing was found.
+    /// The error message, if the file could not be checked.
     pub error: Option<String>,
 }
 
-/// Checks the files of a TSV or CSV table with the columns `path`, `check`, `valid`; paths relative to the table. `limits` hold
-/// for each file; `done` is told of each row when it is finished.
+/// Checks every history listed in a TSV or CSV `table`, and compares the verdicts with the expected ones.
+///
+/// The columns are `path` (relative to the table), `check` (see [`Options::parse`]) and `valid`. `limits`
+/// apply to each file separately, and `done` is called as each row finishes.
 ///
 /// # Errors
-/// The table can't be read or is malformed. What is wrong with a file is in its row.
+/// The table is unreadable or malformed. An error in a listed file is reported in its [`Row`].
 pub fn check_expected(
     table: &Path,
     limits: &Limits,

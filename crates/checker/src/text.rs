@@ -1,4 +1,4 @@
-//! Text files as editors and spreadsheets save them.
+//! Decodes text files in the encodings and line endings that editors and spreadsheets produce.
 
 use std::fs::File;
 use std::io::Read;
@@ -29,7 +29,7 @@ pub fn read(path: &Path) -> Result<String, CheckError> {
     Ok(if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text })
 }
 
-/// An error about a file as a whole.
+/// Builds an error that concerns a whole file, located at its start.
 pub(crate) fn whole_file_error(path: &Path, problem: Problem) -> CheckError {
     HistoryError::at(1, 1, problem).in_file(path).into()
 }

@@ -1,25 +1,26 @@
-//! From a history that is not linearizable to a few operations that show it.
+//! Shrinks a non-linearizable history to a small counterexample, the *witness*.
 //!
-//! Not every part of a wrong history that is wrong by itself is evidence: without its write, a correct read is wrong too.
-//! We only leave out what a linearizable history can always spare, so that the witness proves the whole history wrong:
+//! A non-linearizable subset is not always evidence: a correct read looks wrong once its write is removed.
+//! Shrinking therefore uses only removals that preserve linearizability, so that a non-linearizable result
+//! proves the whole history non-linearizable:
 //!
-//! - **What came later.** Everything after the first return that can't be explained; what was not yet answered by then
-//!   counts as unknown. The beginning of a linearization, up to the last operation answered, explains the beginning.
-//! - **Other keys** (locality).
-//! - **What can't matter**, as argued in `prune`.
-//! - **Reads**, failed compare-and-sets: they change nothing, so a linearization stays one without them.
-//! - **Values.** If every operation is possible in exactly one state, or in all, and leaves one state, or the one it
-//!   found: group the values, such that the values an operation needs and writes are in one group. All operations of a
-//!   group can be left out together. In a linearization each operation that needs v comes after one that wrote v (or
-//!   after none, for the initial value) with no other write between; that is still so without the others.
-//! - **The past.** Let w be a write that overwrites every state, such that each completed operation that overlaps it does
-//!   so too. All that returned before w was invoked can be left out together: of what is left, a linearization has before
-//!   w only operations that are possible in every state, and unknown ones, which may be left out because what they did is
-//!   overwritten unseen; and after w the state is that of before. From then on w stays, so that nobody has to wonder what
-//!   was there before.
+//! - **The suffix** after the first unexplained return. Operations still pending then become unknown. A
+//!   linearization, cut after the last operation that had returned, is a linearization of this prefix.
+//! - **Other keys**, by locality.
+//! - **Irrelevant operations**, as argued in the `prune` module.
+//! - **Reads** and failed compare-and-sets, which do not change the state.
+//! - **Value groups.** Suppose that every operation needs at most one value and writes at most one. Partition
+//!   the values so that those of each operation are in one group; all operations of a group can then be
+//!   removed together. In a linearization, an operation that needs v follows a write of v, or the start if v
+//!   is the initial value, with no other write in between. Removing other groups preserves that.
+//! - **The prefix** before a blind write w, if every completed operation that overlaps w is also a blind
+//!   write. Everything that returned before w was invoked can be removed together. What remains before w in a
+//!   linearization is blind writes, which are always possible, and unknown operations, which can be dropped
+//!   because w hides their effects. The states after w are unchanged. From then on w is kept, so that the
+//!   witness does not depend on the initial value.
 //!
-//! Writes are never left out for any other reason. A test takes linearizable histories and checks that each of these
-//! leaves them linearizable.
+//! No write is removed for any other reason. A test applies these rules to linearizable histories and checks
+//! that they stay linearizable.
 
 use std::collections::HashMap;
 
@@ -29,34 +30,34 @@ use crate::model::{Footprint, Model};
 use crate::prune;
 use crate::search::{Budget, Exhausted, FixedState, Found, Span};
 
-/// A small part of a history that is wrong by itself, and therefore proves the whole wrong.
+/// A small non-linearizable subset of a history, chosen so that it proves the whole history non-linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Witness {
-    /// Its operations, by invocation.
+    /// The witness's operations, in invocation order.
     pub operations: Vec<WitnessOperation>,
-    /// Whether no more can be left out (by the rules of this module); else the limits ended the shrinking.
+    /// Whether no rule of this module can remove more. `false` if a limit cut the shrinking short.
     pub minimal: bool,
-    /// Whether what came before was left out, so that the initial value says nothing.
+    /// Whether the history before a blind write was removed, which makes the initial value irrelevant.
     pub past_left_out: bool,
 }
 
-/// An operation of a witness.
+/// An operation in a [`Witness`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WitnessOperation {
-    /// The operation as recorded.
+    /// The operation as recorded in the full history.
     pub operation: Operation,
-    /// Whether its answer belongs to the witness. If not, it was not known yet, or never.
+    /// Whether its answer is part of the witness. If `false`, it was still pending or its outcome is unknown.
     pub answered: bool,
 }
 
-/// Steps for one part: one that is hard to judge must not keep us from trying others.
+/// Returns the step allowance for one candidate subset, so that a hard one does not starve the others.
 fn steps_for(operations: usize) -> u64 {
     5_000 + 200 * operations as u64
 }
 
 type Part<Op> = Vec<(usize, Span<Op>)>;
 
-/// The witness for what had been told up to the return at `position`, which is not linearizable.
+/// Shrinks the non-linearizable prefix that ends with the return at `position`.
 pub(crate) fn shrink<M: Model>(
     model: &M,
     partition: &Partition<'_, M>,
@@ -76,10 +77,10 @@ pub(crate) fn shrink<M: Model>(
 struct Shrinking<'a, M: Model> {
     model: &'a M,
     budget: &'a mut Budget,
-    /// Whether every part could be judged.
+    /// Whether every candidate subset was decided within its allowance.
     minimal: bool,
     exhausted: bool,
-    /// Invocation of the write before which everything was left out.
+    /// The invocation position of the blind write before which the history was removed.
     fresh_start: Option<u64>,
 }
 
@@ -102,16 +103,16 @@ impl<M: Model> Shrinking<'_, M> {
 
     fn without_idle(&self, part: Part<M::Op>) -> Part<M::Op> {
         let spans: Vec<Span<M::Op>> = part.iter().map(|(_, span)| span.clone()).collect();
-        let kept = prune::that_matter(self.model, &spans);
+        let kept = prune::relevant_operations(self.model, &spans);
         kept.into_iter().map(|place| part[place].clone()).collect()
     }
 
-    /// Leaves out what came before the last write that allows it.
+    /// Removes the history before the latest blind write for which the rest is still non-linearizable.
     fn without_past(&mut self, part: Part<M::Op>) -> Part<M::Op> {
         for start in fresh_starts(self.model, &part).into_iter().rev() {
             let suffix: Part<M::Op> =
                 part.iter().filter(|(_, span)| !is_past(span, start)).cloned().collect();
-            if suffix.len() < part.len() && self.is_wrong(&suffix) {
+            if suffix.len() < part.len() && self.is_violation(&suffix) {
                 self.fresh_start = Some(start);
                 return suffix;
             }
@@ -119,7 +120,7 @@ impl<M: Model> Shrinking<'_, M> {
         part
     }
 
-    /// Groups of values, but for the one of the write that everything starts with.
+    /// Returns each operation's value group, exempting the group of the write at `fresh_start`.
     fn spare_groups(&self, part: &Part<M::Op>) -> Vec<Option<usize>> {
         let groups = value_groups(self.model, part);
         let first = part.iter().position(|(_, span)| Some(span.invoked) == self.fresh_start);
@@ -127,8 +128,8 @@ impl<M: Model> Shrinking<'_, M> {
         groups.into_iter().map(|group| group.filter(|_| group != needed)).collect()
     }
 
-    /// Leaves out as many groups as it can, halves first, then quarters, down to single ones. `groups` gives the group of
-    /// each operation; those without one stay.
+    /// Removes as many groups as possible by delta debugging: all, then halves, then quarters, down to single
+    /// groups. `groups` gives each operation's group; operations without one are kept.
     fn without_groups(&mut self, mut part: Part<M::Op>, mut groups: Vec<Option<usize>>) -> Part<M::Op> {
         assert_eq!(part.len(), groups.len(), "every operation has a group or none");
         let mut chunk = distinct(&groups).len();
@@ -142,7 +143,7 @@ impl<M: Model> Shrinking<'_, M> {
                     .filter(|(_, group)| stays(group))
                     .map(|(entry, _)| entry.clone())
                     .collect();
-                if self.is_wrong(&smaller) {
+                if self.is_violation(&smaller) {
                     part = smaller;
                     groups.retain(stays);
                 }
@@ -152,7 +153,7 @@ impl<M: Model> Shrinking<'_, M> {
         part
     }
 
-    fn is_wrong(&mut self, part: &Part<M::Op>) -> bool {
+    fn is_violation(&mut self, part: &Part<M::Op>) -> bool {
         if self.exhausted {
             return false;
         }
@@ -177,19 +178,20 @@ fn distinct(groups: &[Option<usize>]) -> Vec<usize> {
     names
 }
 
-/// Each read, or what else changes nothing, is a group of its own.
+/// Puts each read-only operation in a group of its own.
 fn reads<M: Model>(model: &M, part: &Part<M::Op>) -> Vec<Option<usize>> {
     part.iter().enumerate().map(|(place, (_, span))| model.read_only(&span.op).then_some(place)).collect()
 }
 
-/// Whether this returned before the event at `start`.
+/// Returns whether `span` returned before the event at `start`.
 fn is_past<Op>(span: &Span<Op>, start: u64) -> bool {
     span.returned.is_some_and(|returned| returned < start)
 }
 
-/// The invocations before which everything can be left out, in order. O(n log n).
+/// Returns, in order, the invocation positions of the blind writes before which the history can be removed.
+/// O(n log n).
 fn fresh_starts<M: Model>(model: &M, part: &Part<M::Op>) -> Vec<u64> {
-    // Operations that may depend on what was there, as intervals whose union no fresh start may touch.
+    // The intervals of the operations that may depend on the state. A qualifying write overlaps none of them.
     let mut dependent: Vec<(u64, u64)> = Vec::new();
     let mut writes = Vec::new();
     for (_, span) in part {
@@ -200,8 +202,8 @@ fn fresh_starts<M: Model>(model: &M, part: &Part<M::Op>) -> Vec<u64> {
         }
     }
     dependent.sort_unstable();
-    // The latest return among the first so many of them: those invoked before a write returns overlap it unless all
-    // of them return before it is invoked.
+    // Prefix maxima of their returns. The intervals invoked before a write returns all miss it exactly if
+    // their latest return precedes its invocation.
     let mut latest = 0;
     let latest_return: Vec<u64> = (dependent.iter())
         .map(|&(_, returned)| {
@@ -217,7 +219,7 @@ fn fresh_starts<M: Model>(model: &M, part: &Part<M::Op>) -> Vec<u64> {
     writes.into_iter().filter(alone).map(|(invoked, _)| invoked).collect()
 }
 
-/// The group of values of each operation; no groups at all if one operation has to do with more than single values.
+/// Returns each operation's value group, by union-find. There are no groups if any footprint is opaque.
 fn value_groups<M: Model>(model: &M, part: &Part<M::Op>) -> Vec<Option<usize>> {
     let mut numbers: HashMap<M::State, usize, FixedState> = HashMap::default();
     let mut parent: Vec<usize> = Vec::new();
@@ -249,9 +251,9 @@ fn root(parent: &[usize], mut number: usize) -> usize {
     number
 }
 
-/// Every part of `part` that may be left out by one of the rules: for the test of their soundness.
+/// Returns what remains of `spans` after each removal that the rules allow, to test their soundness.
 #[cfg(test)]
-pub(crate) fn parts_that_can_go<M: Model>(model: &M, spans: &[Span<M::Op>]) -> Vec<Vec<Span<M::Op>>> {
+pub(crate) fn reductions<M: Model>(model: &M, spans: &[Span<M::Op>]) -> Vec<Vec<Span<M::Op>>> {
     let part: Part<M::Op> = spans.iter().cloned().enumerate().collect();
     let mut rests = Vec::new();
     for groups in [value_groups(model, &part), reads(model, &part)] {

@@ -1,19 +1,19 @@
-//! Causal order: what a message comes after, and who did not wait for it.
+//! The causal order check, using vector clocks.
 
 use std::collections::BTreeMap;
 
 use super::{DeliveryEvent, DeliveryHistory, DeliveryViolation, MessageId, Reached, at, violation};
 
-/// For each message, how many broadcasts of each sender it comes after, over any number of steps.
+/// Each message's vector clock: how many broadcasts of each sender causally precede it.
 struct Causes {
-    /// Places of processes in the clocks.
+    /// Each process's index in the vector clocks.
     places: BTreeMap<u64, usize>,
     clocks: Vec<Option<Vec<u64>>>,
 }
 
 impl Causes {
-    /// Follows all processes at once; a delivery waits until its message's broadcast was followed. `Err`: a message that can't be, since it
-    /// comes after itself.
+    /// Replays all processes together, delaying each delivery until its broadcast has been replayed. If the
+    /// history has a causal cycle, returns a message that is blocked by it.
     fn new(history: &DeliveryHistory) -> Result<Causes, MessageId> {
         let places: BTreeMap<u64, usize> =
             history.processes.keys().enumerate().map(|(place, process)| (*process, place)).collect();
@@ -24,8 +24,8 @@ impl Causes {
         loop {
             let mut changed = false;
             for (at, events) in history.processes.values().enumerate() {
-                while let Some(placed) = events.get(next[at]) {
-                    match placed.event {
+                while let Some(located) = events.get(next[at]) {
+                    match located.event {
                         DeliveryEvent::Broadcast(id) => {
                             clocks[id] = Some(now[at].clone());
                             now[at][at] += 1;
@@ -38,11 +38,12 @@ impl Causes {
                             for (mine, theirs) in now[at].iter_mut().zip(clock) {
                                 *mine = (*mine).max(*theirs);
                             }
-                            let origin = history.origins[id].expect("what is delivered was broadcast");
+                            let origin = history.origins[id].expect("a delivered message was broadcast");
                             let mine = &mut now[at][places[&origin.process]];
                             *mine = (*mine).max(origin.number);
                         }
-                        // It took over the state that they led to.
+                        // The process adopted the state that the skipped messages produced, so it depends on
+                        // them.
                         DeliveryEvent::Skip { of, upto } => {
                             if let Some(place) = places.get(&of) {
                                 now[at][*place] = now[at][*place].max(upto);
@@ -59,26 +60,26 @@ impl Causes {
                 return Ok(Causes { places, clocks });
             }
             if !changed {
-                return Err(waits.expect("who does not go on waits for a message"));
+                return Err(waits.expect("a blocked process waits for a message"));
             }
         }
     }
 
     fn of(&self, id: MessageId, sender: u64) -> u64 {
-        self.clocks[id].as_ref().expect("all were followed")[self.places[&sender]]
+        self.clocks[id].as_ref().expect("every broadcast was replayed")[self.places[&sender]]
     }
 }
 
 pub(super) fn check_causal(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
     let causes = Causes::new(history).map_err(|id| {
         let witness =
-            format!("{} comes after itself: it was delivered before its broadcast", history.told(id));
+            format!("{} comes after itself: it was delivered before its broadcast", history.describe(id));
         violation("causal", witness)
     })?;
     for (process, events) in &history.processes {
         let mut reached = Reached::default();
-        for placed in events {
-            match placed.event {
+        for located in events {
+            match located.event {
                 DeliveryEvent::Skip { of, upto } => reached.raise(of, upto),
                 DeliveryEvent::Deliver(id) => {
                     let lacks =
@@ -86,13 +87,13 @@ pub(super) fn check_causal(history: &DeliveryHistory) -> Result<(), DeliveryViol
                     if let Some(sender) = lacks {
                         let number = reached.of(*sender) + 1;
                         let what = explain(history, &causes, id, *sender, number);
-                        let (message, place) = (history.told(id), at(placed.line));
+                        let (message, place) = (history.describe(id), at(located.line));
                         let witness = format!(
                             "process {process} delivers {message}{place} before broadcast {number} of process {sender}: {what}"
                         );
                         return Err(violation("causal", witness));
                     }
-                    let origin = history.origins[id].expect("what is delivered was broadcast");
+                    let origin = history.origins[id].expect("a delivered message was broadcast");
                     reached.raise(origin.process, origin.number);
                 }
                 _ => {}
@@ -102,7 +103,7 @@ pub(super) fn check_causal(history: &DeliveryHistory) -> Result<(), DeliveryViol
     Ok(())
 }
 
-/// The steps from a message back to a broadcast that it comes after.
+/// Describes the causal chain from `message` back to broadcast `number` of `sender`.
 fn explain(
     history: &DeliveryHistory,
     causes: &Causes,
@@ -112,16 +113,17 @@ fn explain(
 ) -> String {
     let mut steps = Vec::new();
     let mut at_message = message;
-    // Each step goes to a message that comes before; there are only so many.
+    // Each step moves to a causally earlier message, which bounds the loop.
     for _ in 0..history.names.len() {
-        let origin = history.origins[at_message].expect("what is delivered was broadcast");
+        let origin = history.origins[at_message].expect("a delivered message was broadcast");
         if origin.process == sender {
             break;
         }
         let events = &history.processes[&origin.process];
-        let before = events.iter().take_while(|placed| placed.event != DeliveryEvent::Broadcast(at_message));
-        let cause = before.filter_map(|placed| match placed.event {
-            DeliveryEvent::Deliver(id) => Some((id, placed.line)),
+        let before =
+            events.iter().take_while(|located| located.event != DeliveryEvent::Broadcast(at_message));
+        let cause = before.filter_map(|located| match located.event {
+            DeliveryEvent::Deliver(id) => Some((id, located.line)),
             _ => None,
         });
         let found = cause.into_iter().find(|(id, _)| {

@@ -1,5 +1,5 @@
-//! Histories of broadcasts as text: one JSON object a line. Lines of one process stand in its own order; how lines of different processes are
-//! mixed means nothing.
+//! The JSON Lines format of broadcast histories. Each process's lines are in its own order; the interleaving
+//! of different processes is irrelevant.
 //!
 //! ```text
 //! {"process":1,"type":"broadcast","message":"a"}
@@ -11,10 +11,10 @@
 //! {"type":"rest"}
 //! ```
 //!
-//! - `broadcast`: of a message whose name no other has. `deliver`: of any.
-//! - `skip`: this process joined, and will not deliver the first `upto` broadcasts of process `of`.
-//! - `crash`, `start`: it went down, came back. Who is down at the end owes nothing.
-//! - `rest`: nothing is under way any more. Only then agreement is judged.
+//! - `broadcast` introduces a message with a unique name, and `deliver` refers to one.
+//! - `skip`: the process joined late and will not deliver the first `upto` broadcasts of process `of`.
+//! - `crash` and `start`: the process went down or restarted. One that is down at the end need not deliver.
+//! - `rest`: nothing is in flight any more. Agreement is checked only if this is present.
 
 use std::fmt::Write as _;
 
@@ -26,10 +26,13 @@ use crate::format::json_events::for_each_event;
 
 const FIELDS: [&str; 5] = ["process", "type", "message", "of", "upto"];
 
-/// Reads a history in the format that stands at the head of this module.
+/// Parses a broadcast history in JSON Lines, such as `{"process":1,"type":"deliver","message":"a"}`.
+///
+/// `type` is `broadcast` or `deliver` (with `message`), `skip` (with `of` and `upto`), `crash` or `start`.
+/// The line `{"type":"rest"}` marks the history as quiescent.
 ///
 /// # Errors
-/// The first line that is malformed or impossible.
+/// The first line that is malformed or repeats a broadcast.
 pub fn read_delivery(text: &str) -> Result<DeliveryHistory, HistoryError> {
     let mut history = DeliveryHistory::new();
     for_each_event(text, |event| {
@@ -72,21 +75,23 @@ fn record(history: &mut DeliveryHistory, event: &Map<String, Json>, line: u32) -
     Ok(())
 }
 
-/// Writes a history, process by process; reading gives an equal one.
+/// Serializes `history` in the format of [`read_delivery`], grouped by process. Processes without events are
+/// omitted.
 #[must_use]
 pub fn write_delivery(history: &DeliveryHistory) -> String {
     let mut out = String::new();
     for (process, events) in &history.processes {
-        for placed in events {
+        for located in events {
             let name = |id: usize| Json::from(history.names[id].as_str());
-            let rest = match placed.event {
+            let rest = match located.event {
                 DeliveryEvent::Broadcast(id) => format!("\"broadcast\",\"message\":{}", name(id)),
                 DeliveryEvent::Deliver(id) => format!("\"deliver\",\"message\":{}", name(id)),
                 DeliveryEvent::Skip { of, upto } => format!("\"skip\",\"of\":{of},\"upto\":{upto}"),
                 DeliveryEvent::Crash => "\"crash\"".to_owned(),
                 DeliveryEvent::Start => "\"start\"".to_owned(),
             };
-            writeln!(out, "{{\"process\":{process},\"type\":{rest}}}").expect("a string takes all");
+            writeln!(out, "{{\"process\":{process},\"type\":{rest}}}")
+                .expect("writing to a String cannot fail");
         }
     }
     if history.at_rest {

@@ -1,19 +1,20 @@
-//! Is a history of broadcasts in order?
+//! Checks broadcast histories for FIFO, causal or total order.
 //!
-//! A [`DeliveryHistory`] says of each process what it broadcast, delivered and skipped, in its own order; what processes did is compared by
-//! message, never by clock. Properties, as Hadzilacos & Toueg (1994) name them:
+//! A [`DeliveryHistory`] lists each process's broadcasts, deliveries and skips in that process's own order.
+//! Events of different processes are related only through messages, never by clocks. The properties follow
+//! Hadzilacos & Toueg (1994):
 //!
-//! | property | says |
+//! | Property | Requirement |
 //! |---|---|
-//! | `validity` | what is delivered was broadcast; in the end, what a correct process broadcast it delivers |
-//! | `no-duplication` | no process delivers a message twice |
-//! | `fifo` | nobody delivers a process's message before the ones it broadcast earlier |
-//! | `causal` | nobody delivers a message before what its sender had delivered or broadcast when it broadcast it |
-//! | `total` | no two processes deliver two messages in different orders, and all orders together fit into one |
-//! | `agreement` | in the end, what any process delivered every correct process delivered |
+//! | `validity` | Delivered messages were broadcast; a correct process eventually delivers its own. |
+//! | `no-duplication` | No process delivers a message twice. |
+//! | `fifo` | A message is delivered only after its sender's earlier messages. |
+//! | `causal` | A message is delivered only after all that its sender had delivered or broadcast before it. |
+//! | `total` | All processes' delivery orders are consistent with a single order. |
+//! | `agreement` | Every correct process eventually delivers what any process delivered. |
 //!
-//! "In the end" properties are judged only if the history says that everything has come to rest. A process that is down then is not correct.
-//! What a process skipped when it joined counts as delivered before.
+//! "Eventually" is checked only if the history is marked as quiescent ([`DeliveryHistory::comes_to_rest`]). A
+//! process is correct unless it is down at the end. Messages that it skipped on joining count as delivered.
 
 mod causes;
 mod jsonl;
@@ -26,22 +27,22 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use jsonl::{read_delivery, write_delivery};
 pub use report::{DeliveryReport, check_delivery_file};
 
-/// An order, each with all properties that it includes.
+/// The ordering guarantee to check. Each also includes validity, no duplication and agreement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeliveryOrder {
-    /// Each sender's messages in their order.
+    /// Each sender's messages are delivered in the order in which it broadcast them.
     Fifo,
-    /// FIFO, and nothing before its causes.
+    /// FIFO order, and no message is delivered before one that causally precedes it.
     Causal,
-    /// One order for all. Says nothing of FIFO.
+    /// All processes deliver messages in one common order. This does not imply FIFO order.
     Total,
 }
 
 impl DeliveryOrder {
-    /// All of them.
+    /// All orders that can be checked.
     pub const ALL: [DeliveryOrder; 3] = [DeliveryOrder::Fifo, DeliveryOrder::Causal, DeliveryOrder::Total];
 
-    /// The name people give it by.
+    /// Returns the command-line name: `fifo`, `causal` or `total`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -51,65 +52,69 @@ impl DeliveryOrder {
         }
     }
 
-    /// The order of this name.
+    /// Returns the order with this [`name`](Self::name), if any.
     #[must_use]
     pub fn from_name(name: &str) -> Option<DeliveryOrder> {
         DeliveryOrder::ALL.into_iter().find(|order| order.name() == name)
     }
 }
 
-/// A message, numbered in the order in which a history first names it.
+/// A message's index, assigned from 0 in the order in which the history first mentions it.
 pub type MessageId = usize;
 
-/// What a process did.
+/// An event in one process's local history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeliveryEvent {
-    /// It broadcast a message.
+    /// The process broadcast this message.
     Broadcast(MessageId),
-    /// It delivered a message.
+    /// The process delivered this message.
     Deliver(MessageId),
-    /// It will not deliver the first `upto` broadcasts of process `of`, as far as it has not yet.
+    /// The process will not deliver the remaining messages among the first `upto` broadcasts of process `of`,
+    /// for example because it joined with a snapshot that covers them.
     Skip {
-        /// Whose.
+        /// The sender of the skipped messages.
         of: u64,
-        /// How many.
+        /// The length of the skipped prefix of that sender's broadcasts.
         upto: u64,
     },
-    /// It went down.
+    /// The process crashed.
     Crash,
-    /// It came back.
+    /// The process restarted.
     Start,
 }
 
-/// An event with its line, 0 if there is no file.
+/// An event with its source line, or 0 if it did not come from a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Placed {
+pub(crate) struct Located {
     pub(crate) event: DeliveryEvent,
     pub(crate) line: u32,
 }
 
-/// A message's sender.
+/// Where a message was broadcast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) process: u64,
-    /// Which of its broadcasts, from 1.
+    /// The message's sequence number at its sender, from 1.
     pub(crate) number: u64,
     pub(crate) line: u32,
 }
 
-/// Who broadcast what, and who delivered what in which order.
+/// A history of broadcasts and deliveries, as input for [`check_delivery`].
+///
+/// Record each process's events in its own order. Every `line` argument is a source line for error messages;
+/// pass 0 if there is no file.
 #[derive(Clone, Debug, Default)]
 pub struct DeliveryHistory {
     pub(crate) names: Vec<String>,
     ids: BTreeMap<String, MessageId>,
     pub(crate) origins: Vec<Option<Origin>>,
-    pub(crate) processes: BTreeMap<u64, Vec<Placed>>,
+    pub(crate) processes: BTreeMap<u64, Vec<Located>>,
     broadcasts: BTreeMap<u64, u64>,
     pub(crate) at_rest: bool,
 }
 
 impl DeliveryHistory {
-    /// Nothing happened.
+    /// Creates an empty history.
     #[must_use]
     pub fn new() -> DeliveryHistory {
         DeliveryHistory::default()
@@ -127,18 +132,18 @@ impl DeliveryHistory {
     }
 
     fn push(&mut self, process: u64, event: DeliveryEvent, line: u32) {
-        self.processes.entry(process).or_default().push(Placed { event, line });
+        self.processes.entry(process).or_default().push(Located { event, line });
     }
 
-    /// A process takes part, though it may never do anything.
+    /// Registers `process` as a participant, so that agreement covers it even if it has no events.
     pub fn process(&mut self, process: u64) {
         self.processes.entry(process).or_default();
     }
 
-    /// A process broadcasts a message, whose name must be its own.
+    /// Records that `process` broadcast `message`, whose name must be unique.
     ///
     /// # Errors
-    /// The message was broadcast before; the history is unchanged.
+    /// A description if the name was already broadcast. The history is unchanged.
     pub fn broadcast(&mut self, process: u64, message: &str, line: u32) -> Result<(), String> {
         let id = self.id(message);
         if let Some(before) = self.origins[id] {
@@ -151,47 +156,49 @@ impl DeliveryHistory {
         Ok(())
     }
 
-    /// A process delivers a message.
+    /// Records that `process` delivered `message`.
     pub fn deliver(&mut self, process: u64, message: &str, line: u32) {
         let id = self.id(message);
         self.push(process, DeliveryEvent::Deliver(id), line);
     }
 
-    /// A process skips the first `upto` broadcasts of another.
+    /// Records that `process` skipped the first `upto` broadcasts of process `of`, which then count as
+    /// delivered.
     pub fn skip(&mut self, process: u64, of: u64, upto: u64, line: u32) {
         self.push(process, DeliveryEvent::Skip { of, upto }, line);
     }
 
-    /// A process goes down.
+    /// Records that `process` crashed. Unless it restarts, it is exempt from eventual delivery.
     pub fn crash(&mut self, process: u64, line: u32) {
         self.push(process, DeliveryEvent::Crash, line);
     }
 
-    /// A process comes back.
+    /// Records that `process` restarted, so that it counts as correct again.
     pub fn start(&mut self, process: u64, line: u32) {
         self.push(process, DeliveryEvent::Start, line);
     }
 
-    /// Nothing is under way any more: what is not delivered now never will be.
+    /// Marks the history as quiescent: nothing is in flight, so an undelivered message never will be
+    /// delivered. This enables the checks of eventual delivery.
     pub fn comes_to_rest(&mut self) {
         self.at_rest = true;
     }
 
-    /// Messages named.
+    /// Returns the number of distinct messages that were broadcast or delivered.
     #[must_use]
     pub fn messages(&self) -> usize {
         self.names.len()
     }
 
-    /// Deliveries of all processes.
+    /// Returns the total number of delivery events over all processes.
     #[must_use]
     pub fn deliveries(&self) -> usize {
-        let is_delivery = |placed: &&Placed| matches!(placed.event, DeliveryEvent::Deliver(_));
+        let is_delivery = |located: &&Located| matches!(located.event, DeliveryEvent::Deliver(_));
         self.processes.values().map(|events| events.iter().filter(is_delivery).count()).sum()
     }
 
     fn is_correct(&self, process: u64) -> bool {
-        let last = self.processes[&process].iter().rev().find_map(|placed| match placed.event {
+        let last = self.processes[&process].iter().rev().find_map(|located| match located.event {
             DeliveryEvent::Crash => Some(false),
             DeliveryEvent::Start => Some(true),
             _ => None,
@@ -199,7 +206,7 @@ impl DeliveryHistory {
         last.unwrap_or(true)
     }
 
-    fn told(&self, id: MessageId) -> String {
+    fn describe(&self, id: MessageId) -> String {
         match self.origins[id] {
             None => format!("{:?}", self.names[id]),
             Some(origin) => {
@@ -214,19 +221,20 @@ fn at(line: u32) -> String {
     if line == 0 { String::new() } else { format!(", line {line}") }
 }
 
-/// A property that does not hold, with the events that prove it.
+/// A violated broadcast property, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct DeliveryViolation {
-    /// Which: see the table above.
+    /// The property's name: `validity`, `no-duplication`, `fifo`, `causal`, `total` or `agreement`.
     pub property: &'static str,
-    /// For a person to read.
+    /// A readable description of the events that violate it.
     pub witness: String,
 }
 
-/// Decides whether a history keeps an order. O(events * processes) for fifo and causal, O(events * processes^2) for total.
+/// Checks that `history` satisfies `order`, validity and no duplication, and also agreement if it is
+/// quiescent. O(events * processes) for FIFO and causal order, and O(events * processes^2) for total order.
 ///
 /// # Errors
-/// The first property that does not hold.
+/// The first violation found.
 pub fn check_delivery(history: &DeliveryHistory, order: DeliveryOrder) -> Result<(), DeliveryViolation> {
     check_each(history)?;
     match order {
@@ -237,37 +245,37 @@ pub fn check_delivery(history: &DeliveryHistory, order: DeliveryOrder) -> Result
         }
         DeliveryOrder::Total => check_total(history)?,
     }
-    if history.at_rest { check_end(history) } else { Ok(()) }
+    if history.at_rest { check_eventual_delivery(history) } else { Ok(()) }
 }
 
 fn violation(property: &'static str, witness: String) -> DeliveryViolation {
     DeliveryViolation { property, witness }
 }
 
-/// Validity as far as it holds at all times, and no duplication.
+/// Checks the safety half of validity, and that nothing is delivered twice.
 fn check_each(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
     for (process, events) in &history.processes {
         let mut first: BTreeMap<MessageId, u32> = BTreeMap::new();
         let mut broadcasts = 0;
-        for placed in events {
-            broadcasts += u64::from(matches!(placed.event, DeliveryEvent::Broadcast(_)));
-            let DeliveryEvent::Deliver(id) = placed.event else { continue };
+        for located in events {
+            broadcasts += u64::from(matches!(located.event, DeliveryEvent::Broadcast(_)));
+            let DeliveryEvent::Deliver(id) = located.event else { continue };
             let Some(origin) = history.origins[id] else {
                 let witness = format!(
                     "process {process} delivers {:?}{}, which was never broadcast",
                     history.names[id],
-                    at(placed.line)
+                    at(located.line)
                 );
                 return Err(violation("validity", witness));
             };
             if origin.process == *process && origin.number > broadcasts {
-                let (message, place) = (history.told(id), at(placed.line));
+                let (message, place) = (history.describe(id), at(located.line));
                 let witness = format!("process {process} delivers {message}{place} before it broadcasts it");
                 return Err(violation("validity", witness));
             }
-            if let Some(before) = first.insert(id, placed.line) {
-                let (first, again) = (at(before), at(placed.line));
-                let message = history.told(id);
+            if let Some(before) = first.insert(id, located.line) {
+                let (first, again) = (at(before), at(located.line));
+                let message = history.describe(id);
                 let witness = format!("process {process} delivers {message} twice{first}{again}");
                 return Err(violation("no-duplication", witness));
             }
@@ -276,7 +284,7 @@ fn check_each(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
     Ok(())
 }
 
-/// How far a process is in each sender's broadcasts.
+/// For each sender, the highest sequence number that a process has delivered or skipped.
 #[derive(Clone, Debug, Default)]
 struct Reached(BTreeMap<u64, u64>);
 
@@ -294,14 +302,14 @@ impl Reached {
 fn check_fifo(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
     for (process, events) in &history.processes {
         let mut reached = Reached::default();
-        for placed in events {
-            match placed.event {
+        for located in events {
+            match located.event {
                 DeliveryEvent::Skip { of, upto } => reached.raise(of, upto),
                 DeliveryEvent::Deliver(id) => {
-                    let origin = history.origins[id].expect("what is delivered was broadcast");
+                    let origin = history.origins[id].expect("a delivered message was broadcast");
                     let before = reached.of(origin.process);
                     if origin.number != before + 1 {
-                        let (message, place) = (history.told(id), at(placed.line));
+                        let (message, place) = (history.describe(id), at(located.line));
                         let sender = origin.process;
                         let witness = format!(
                             "process {process} delivers {message}{place} when it has delivered {before} of process {sender}"
@@ -317,14 +325,14 @@ fn check_fifo(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
     Ok(())
 }
 
-fn deliveries(events: &[Placed]) -> impl Iterator<Item = (MessageId, u32)> {
-    events.iter().filter_map(|placed| match placed.event {
-        DeliveryEvent::Deliver(id) => Some((id, placed.line)),
+fn deliveries(events: &[Located]) -> impl Iterator<Item = (MessageId, u32)> {
+    events.iter().filter_map(|located| match located.event {
+        DeliveryEvent::Deliver(id) => Some((id, located.line)),
         _ => None,
     })
 }
 
-/// Of one process, each message's place and line.
+/// Maps each message that one process delivered to its index in that order and its source line.
 type Places = BTreeMap<MessageId, (usize, u32)>;
 
 fn check_total(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
@@ -344,7 +352,7 @@ fn check_total(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
                 if let Some((other, other_line, other_place, other_right)) = before
                     && other_place > place
                 {
-                    let (first, second) = (history.told(other), history.told(id));
+                    let (first, second) = (history.describe(other), history.describe(id));
                     let witness = format!(
                         "process {left} delivers {first}{} before {second}{}; process {right} the other way round{}{}",
                         at(other_line),
@@ -361,7 +369,8 @@ fn check_total(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
     check_one_order(history)
 }
 
-/// No two processes contradict each other, but three may: all deliveries must fit into one order. O(deliveries).
+/// Checks by topological sort that all delivery orders fit into one. Three processes can form a cycle even
+/// though no two disagree. O(deliveries).
 fn check_one_order(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
     let mut next: Vec<Vec<MessageId>> = vec![Vec::new(); history.names.len()];
     let mut waits_for = vec![0; history.names.len()];
@@ -382,14 +391,14 @@ fn check_one_order(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
         }
     }
     let Some(stuck) = waits_for.iter().position(|left| *left > 0) else { return Ok(()) };
-    // Each that is left comes after another that is left: going back, one comes again.
+    // Every remaining message has a remaining predecessor, so walking backwards must reach a cycle.
     let mut path = vec![stuck];
     loop {
         let last = path[path.len() - 1];
         let before = |id: &MessageId| waits_for[*id] > 0 && next[*id].contains(&last);
-        let before = (0..next.len()).find(before).expect("it waits for another that waits");
+        let before = (0..next.len()).find(before).expect("a remaining message has a remaining predecessor");
         if let Some(start) = path.iter().position(|id| *id == before) {
-            let names: Vec<String> = path[start..].iter().rev().map(|id| history.told(*id)).collect();
+            let names: Vec<String> = path[start..].iter().rev().map(|id| history.describe(*id)).collect();
             let witness = format!(
                 "in a cycle, each is delivered before the next by some process: {}",
                 names.join(", ")
@@ -400,8 +409,8 @@ fn check_one_order(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
     }
 }
 
-/// What has to hold once everything has come to rest.
-fn check_end(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
+/// Checks eventual delivery in a quiescent history: agreement, and the liveness half of validity.
+fn check_eventual_delivery(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
     let mut delivered_by: BTreeMap<MessageId, u64> = BTreeMap::new();
     for (process, events) in &history.processes {
         for (id, _) in deliveries(events) {
@@ -414,8 +423,8 @@ fn check_end(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
         }
         let has: BTreeSet<MessageId> = deliveries(events).map(|(id, _)| id).collect();
         let mut skipped = Reached::default();
-        for placed in events {
-            if let DeliveryEvent::Skip { of, upto } = placed.event {
+        for located in events {
+            if let DeliveryEvent::Skip { of, upto } = located.event {
                 skipped.raise(of, upto);
             }
         }
@@ -425,11 +434,11 @@ fn check_end(history: &DeliveryHistory) -> Result<(), DeliveryViolation> {
                 continue;
             }
             if origin.process == *process {
-                let witness = format!("process {process} never delivers its own {}", history.told(id));
+                let witness = format!("process {process} never delivers its own {}", history.describe(id));
                 return Err(violation("validity", witness));
             }
             if let Some(other) = delivered_by.get(&id) {
-                let message = history.told(id);
+                let message = history.describe(id);
                 let witness = format!("process {other} delivers {message}, process {process} never does");
                 return Err(violation("agreement", witness));
             }

@@ -1,4 +1,4 @@
-//! What `keypact check --model fifo | causal | total` prints.
+//! The report that `keypact check --model fifo | causal | total` prints.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -8,41 +8,42 @@ use serde::Serialize;
 use super::{DeliveryOrder, DeliveryViolation, check_delivery, read_delivery};
 use crate::error::CheckError;
 
-/// The result of checking one file.
+/// The result of [`check_delivery_file`].
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct DeliveryReport {
-    /// The file.
+    /// The file that was checked.
     pub path: PathBuf,
-    /// The order's name.
+    /// The name of the checked order: `fifo`, `causal` or `total`.
     pub model: &'static str,
     /// `in-order`, or `not-in-order`.
     pub verdict: &'static str,
-    /// Processes that took part.
+    /// The number of processes in the history.
     pub processes: usize,
-    /// Messages named.
+    /// The number of distinct messages.
     pub messages: usize,
-    /// Deliveries of all processes.
+    /// The total number of delivery events.
     pub deliveries: usize,
-    /// Whether the history says that nothing is under way any more. If not, agreement was not judged.
+    /// Whether the history is marked as quiescent. If not, eventual delivery was not checked.
     pub at_rest: bool,
-    /// Wall time, milliseconds, without reading.
+    /// The duration of the check in milliseconds, excluding parsing.
     pub elapsed_ms: f64,
-    /// The first property that does not hold, with the events that prove it.
+    /// The first violation found, if any.
     pub violation: Option<DeliveryViolation>,
 }
 
 impl DeliveryReport {
-    /// Whether the order and all that it includes hold.
+    /// Returns whether no property was violated.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.violation.is_none()
     }
 }
 
-/// Checks a file in the format of [`read_delivery`].
+/// Reads a file in the format of [`read_delivery`] and checks it for `order`. A violation is returned in the
+/// report.
 ///
 /// # Errors
-/// The file can't be read, or is malformed.
+/// The file is unreadable, malformed, or has no messages.
 pub fn check_delivery_file(path: &Path, order: DeliveryOrder) -> Result<DeliveryReport, CheckError> {
     let text = crate::text::read(path)?;
     let history = read_delivery(&text).map_err(|error| CheckError::History(error.in_file(path)))?;

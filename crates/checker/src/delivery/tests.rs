@@ -1,8 +1,9 @@
-//! Each property has a history that breaks it and nothing else, and its repaired twin.
+//! For each property, a history that violates only that property, and a corrected version.
 
 use super::{DeliveryOrder, check_delivery, read_delivery, write_delivery};
 
-/// `1+a` process 1 broadcasts a; `2a` process 2 delivers a; `2!` crash; `2^` start; `3-1:2` process 3 skips two of process 1; `.` rest.
+/// Parses a shorthand: `1+a` (process 1 broadcasts a), `2a` (2 delivers a), `2!` (crash), `2^` (restart),
+/// `3-1:2` (3 skips two broadcasts of 1) and `.` (quiescence).
 fn history(short: &str) -> super::DeliveryHistory {
     let mut lines = String::new();
     for word in short.split_whitespace() {
@@ -26,7 +27,7 @@ fn history(short: &str) -> super::DeliveryHistory {
     read_delivery(&lines).expect("a readable history")
 }
 
-/// The property that does not hold, or "".
+/// Returns the violated property, or an empty string.
 fn broken(short: &str, order: DeliveryOrder) -> &'static str {
     let history = history(short);
     let again = read_delivery(&write_delivery(&history)).expect("we read what we write");
@@ -55,24 +56,24 @@ fn each_property_is_broken_alone() {
         ("1+a 1+b 1a 1b 2b", Fifo, "fifo"),
         ("1+a 1+b 1a 1b 2-1:1 2b .", Fifo, ""),
         ("1+a 1+b 1a 1b 2-1:1 2a 2b", Fifo, "fifo"),
-        // The answer before its question.
+        // A reply is delivered before the message that caused it.
         ("1+a 1a 2a 2+b 2b 1b 3b 3a", Fifo, ""),
         ("1+a 1a 2a 2+b 2b 1b 3b 3a", Causal, "causal"),
         ("1+a 1a 2a 2+b 2b 1b 3a 3b .", Causal, ""),
-        // Over two steps: c comes after a only through b.
+        // Transitive causality: c follows a only through b.
         ("1+a 1a 2a 2+b 2b 3-1:1 3b 3+c 3c 4c", Causal, "causal"),
         ("1+a 1a 2+b 2b 2a 1b 3b 3a", Causal, ""),
-        // Who took over a state speaks of what led to it.
+        // A process that skipped messages still depends on them.
         ("1+a 1a 2-1:1 2+b 2b 1b 3b 3a", Causal, "causal"),
         ("1+a 1a 2-1:1 2+b 2b 1b 3a 3b .", Causal, ""),
         ("1b 1+a 1a 2a 2+b 2b", Causal, "causal"),
         // Concurrent messages in two orders.
         ("1+a 1a 1b 2+b 2b 2a", Total, "total"),
         ("1+a 1a 1b 2+b 2a 2b .", Total, ""),
-        // No two contradict each other, all three do.
+        // The orders agree pairwise, but form a cycle together.
         ("1+a 1+b 1+c 2a 2b 3b 3c 4c 4a", Total, "total"),
         ("1+a 1+b 1+c 2a 2b 3b 3c 4a 4c", Total, ""),
-        // Total order does not say FIFO.
+        // Total order does not imply FIFO order.
         ("1+a 1+b 1b 1a 2b 2a .", Total, ""),
         ("1+a 1a 2+b 2b 3a 3b 1b", Total, ""),
         ("1+a 1a 2+b 2b .", Total, "agreement"),
@@ -118,7 +119,7 @@ fn malformed_lines_are_named() {
     }
 }
 
-/// Against a brute force over pairs and triples, on small random histories.
+/// Compares the checker with a brute-force oracle on small random histories.
 #[test]
 fn agrees_with_the_definitions() {
     let mut state = 7_u64;
@@ -141,7 +142,7 @@ fn agrees_with_the_definitions() {
                 let name = sent[draw(sent.len() as u64) as usize].clone();
                 let events = history.processes[&process].clone();
                 let id = history.names.iter().position(|known| *known == name).expect("it was sent");
-                if !events.iter().any(|placed| placed.event == super::DeliveryEvent::Deliver(id)) {
+                if !events.iter().any(|located| located.event == super::DeliveryEvent::Deliver(id)) {
                     history.deliver(process, &name, 0);
                 }
             }
@@ -163,17 +164,17 @@ fn agrees_with_the_definitions() {
 }
 
 mod oracle {
-    //! The definitions, word by word.
+    //! A literal implementation of the definitions.
 
     use std::collections::BTreeSet;
 
     use super::super::{DeliveryEvent, DeliveryHistory, DeliveryOrder, MessageId};
 
     fn place(history: &DeliveryHistory, process: u64, event: DeliveryEvent) -> Option<usize> {
-        history.processes[&process].iter().position(|placed| placed.event == event)
+        history.processes[&process].iter().position(|located| located.event == event)
     }
 
-    /// Every pair of messages of which the first comes before the second.
+    /// Returns all pairs of messages in FIFO or causal precedence.
     fn before(history: &DeliveryHistory, causal: bool) -> BTreeSet<(MessageId, MessageId)> {
         let count = history.names.len();
         let mut pairs = BTreeSet::new();
@@ -215,7 +216,7 @@ mod oracle {
                     Some(last) => delivered(process, first).is_some_and(|first| first < last),
                 };
                 processes.iter().all(|process| pairs.iter().all(|(a, b)| waits(*process, *a, *b)))
-                    && no_circle(history, order)
+                    && no_early_self_delivery(history, order)
             }
             DeliveryOrder::Total => {
                 let ids = 0..history.names.len();
@@ -236,8 +237,8 @@ mod oracle {
         }
     }
 
-    /// A process that delivers its own message before it broadcasts it.
-    fn no_circle(history: &DeliveryHistory, order: DeliveryOrder) -> bool {
+    /// Returns whether no process delivers its own message before broadcasting it.
+    fn no_early_self_delivery(history: &DeliveryHistory, order: DeliveryOrder) -> bool {
         order == DeliveryOrder::Fifo
             || (0..history.names.len()).all(|id| {
                 history.processes.keys().all(|process| {

@@ -1,46 +1,47 @@
-//! A reader for the part of EDN (the data notation of Clojure) that histories use.
+//! A parser for the subset of EDN, Clojure's data notation, that histories use.
 //!
-//! Vectors, lists, sets, maps, keywords, symbols, strings, characters, 64-bit integers, floats, nil, booleans, comments,
-//! discarded forms (`#_`) and tags, whose values are taken without the tag. Nesting is limited, sizes are those of the text.
+//! It supports vectors, lists, sets, maps, keywords, symbols, strings, characters, 64-bit integers, floats,
+//! nil, booleans, comments, discarded forms (`#_`) and tags, which are dropped from their values. Nesting is
+//! limited to [`MAX_DEPTH`].
 
 use std::fmt;
 
 use crate::error::{EdnProblem, HistoryError, Problem};
 
-/// Forms nested deeper are refused.
+/// The maximum nesting depth of forms.
 pub const MAX_DEPTH: usize = 32;
 
-/// A form.
+/// An EDN value, or *form*.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Edn {
     /// `nil`
     Nil,
     /// `true`, `false`
     Boolean(bool),
-    /// A whole number.
+    /// A 64-bit integer.
     Integer(i64),
-    /// Any other number.
+    /// A floating-point or decimal number.
     Float(f64),
-    /// `"text"`, and characters.
+    /// A string or a character.
     Text(String),
-    /// `:name`
+    /// A keyword, `:name`, stored without its colon.
     Keyword(String),
-    /// `name`
+    /// A symbol, `name`.
     Symbol(String),
-    /// `[..]`, `(..)`, `#{..}`
+    /// A vector `[..]`, list `(..)` or set `#{..}`.
     Sequence(Vec<Located>),
-    /// `{..}`
+    /// A map `{..}`, as key-value pairs in source order.
     Map(Vec<(Located, Located)>),
 }
 
-/// A form and where it begins.
+/// A form with the position of its first character.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Located {
-    /// The form.
+    /// The parsed value.
     pub form: Edn,
-    /// Line, from 1.
+    /// The line number, from 1.
     pub line: u32,
-    /// Column in characters, from 1.
+    /// The column in characters, from 1.
     pub column: u32,
 }
 
@@ -60,7 +61,7 @@ impl fmt::Display for Edn {
     }
 }
 
-/// A string as EDN writes it.
+/// Returns `text` as a quoted and escaped EDN string literal.
 pub fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
@@ -79,10 +80,10 @@ pub fn quoted(text: &str) -> String {
     out
 }
 
-/// Reads all forms of a text. O(n).
+/// Parses all top-level forms of `text`. O(n).
 ///
 /// # Errors
-/// The first place where it is no EDN.
+/// The first syntax error, with its position.
 pub fn read_all(text: &str) -> Result<Vec<Located>, HistoryError> {
     let mut reader = Reader { rest: text.chars(), line: 1, column: 1 };
     let mut forms = Vec::new();
@@ -135,7 +136,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The next form; `None` at the end of the text or before a closing bracket.
+    /// Parses the next form, or returns `None` at the end of the text or before a closing bracket.
     fn form(&mut self, depth: usize) -> Result<Option<Located>, HistoryError> {
         if depth > MAX_DEPTH {
             return Err(self.problem(EdnProblem::TooDeep(MAX_DEPTH)));
@@ -188,7 +189,7 @@ impl Reader<'_> {
         Ok(Edn::Map(entries))
     }
 
-    /// What follows `#`: a set, a discarded form (`None`), or a tag, which we pass over.
+    /// Parses what follows `#`: a set, a discarded form (`None`), or a tagged form, whose tag is dropped.
     fn tagged(&mut self, depth: usize) -> Result<Option<Edn>, HistoryError> {
         self.take();
         match self.peek() {
@@ -287,7 +288,7 @@ impl Reader<'_> {
                 return Ok(Edn::Integer(number));
             }
             let number: f64 = word.strip_suffix('M').unwrap_or(&word).parse().map_err(|_| bad())?;
-            // A whole number beyond 64 bits would lose digits as a float.
+            // Reject an integer beyond 64 bits, which would lose digits as a float.
             return if word.contains(['.', 'e', 'E', 'M']) { Ok(Edn::Float(number)) } else { Err(bad()) };
         }
         match word.as_str() {

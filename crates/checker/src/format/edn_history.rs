@@ -1,4 +1,4 @@
-//! Histories in EDN, as Jepsen, Knossos and Porcupine's tests write them: maps in a vector, or one after the other.
+//! EDN histories as written by Jepsen, Knossos and Porcupine's tests: event maps, in a vector or in sequence.
 //!
 //! ```text
 //! {:process 4, :type :invoke, :f :cas, :value [1 0]}
@@ -6,14 +6,16 @@
 //! {:process 9, :type :invoke, :f :append, :key "k", :value "x"}
 //! ```
 //!
-//! - Processes that are not whole numbers are not clients (`:nemesis`): skipped. Other fields are skipped too.
-//! - `:info` and what never returns is of unknown outcome; `:fail` did not take effect (what a failed `:cas` says is an option).
-//! - The key is in `:key`, or beside the value, as in `:value [key value]` of Jepsen's independent tests.
-//! - The order of the events counts. A `:time` that runs back, as in histories of older versions of Jepsen, is taken for the latest before it.
-//! - A read of nil says nothing, unless the map has a `:key`: then the key did not exist.
-//! - `:result` is ours: the length after an append, the number after an addition, the old value of a getset, the count of
-//!   removed keys, and `false` for a condition that did not hold, whose `:type` is `:fail`, so that who does not know
-//!   `:result` takes it for something that did not happen, which is true.
+//! - Events whose process is not an integer, such as `:nemesis`, are skipped. Unknown fields are ignored.
+//! - `:info`, or no return at all, is an unknown outcome. `:fail` had no effect; for `:cas` see
+//!   [`FailedCas`].
+//! - The key is in `:key`, or in `:value [key value]` as in Jepsen's independent tests.
+//! - Events are ordered by their position in the file. A `:time` that decreases, as in older Jepsen
+//!   histories, is raised to the latest preceding one.
+//! - A read of nil has an unknown result, unless the map has a `:key`; then it means that the key was absent.
+//! - `:result` is a Keypact extension: the length after an append, the value after an increment, the old
+//!   value of a getset, or the number of deleted keys. A condition that did not hold is `:result false` with
+//!   `:type :fail`, so tools that ignore `:result` correctly see an operation without effect.
 
 use std::fmt::Write as _;
 
@@ -22,10 +24,10 @@ use super::{FailedCas, canonical, is_named, other_operation};
 use crate::error::{HistoryError, Problem};
 use crate::history::{Answer, Call, History, Operation, Outcome, Recorder, Value};
 
-/// Reads a history from EDN.
+/// Parses an EDN history. `failed_cas` determines the meaning of a `:cas` with `:type :fail`.
 ///
 /// # Errors
-/// The first place that is malformed, or the first event that is impossible.
+/// The first syntax error, or the first event that is invalid at its place in the history.
 pub fn read_edn(text: &str, failed_cas: FailedCas) -> Result<History, HistoryError> {
     let mut recorder = Recorder::new();
     let mut keyed = false;
@@ -71,7 +73,7 @@ impl Kind {
     }
 }
 
-/// An event before it is paired.
+/// An invocation or return, before the two are paired into an operation.
 #[derive(Clone, Debug)]
 pub(super) struct Event {
     pub(super) process: u64,
@@ -138,7 +140,8 @@ fn text(form: &Edn) -> String {
     }
 }
 
-/// The key and value of `[key value]`, where the value alone would be no pair, or a pair itself.
+/// Splits the `[key value]` of Jepsen's independent tests. A `cas` has a key only if the second element is
+/// itself a pair.
 fn independent(name: &str, value: &Edn) -> Option<(String, Edn)> {
     let Edn::Sequence(pair) = value else { return None };
     let [key, inner] = pair.as_slice() else { return None };
@@ -147,7 +150,7 @@ fn independent(name: &str, value: &Edn) -> Option<(String, Edn)> {
 }
 
 impl Event {
-    /// Hands the event on.
+    /// Passes the event to `recorder`.
     pub(super) fn record(
         self,
         recorder: &mut Recorder,
@@ -167,7 +170,7 @@ impl Event {
         let conditional = matches!(pending.call, Call::CompareAndSet { .. } | Call::SetIfAbsent(_));
         let differed = says_false || (failed_cas == FailedCas::Differed && name == "cas");
         let outcome = match kind {
-            Kind::Invoke => unreachable!("invocations are handed on above"),
+            Kind::Invoke => unreachable!("invocations are handled above"),
             Kind::Ok => Outcome::Ok(self.answer(&pending.call)?),
             Kind::Fail if conditional && differed => Outcome::Ok(Answer::Applied(false)),
             Kind::Fail => Outcome::Failed,
@@ -241,11 +244,12 @@ fn amount(form: &Edn) -> Result<i64, Problem> {
     }
 }
 
-/// Writes a history in EDN, one map a line: with `:key` if any operation has one, as Porcupine's key-value histories, else
-/// as Knossos's register histories. What never returned has no line for it. O(n log n).
+/// Serializes `history` as EDN, one event per line and without timestamps. An operation that never returned
+/// has no return event. O(n log n).
 ///
-/// Without a `:key` a read of nil says nothing: if one says that there was no value, all get an empty key. With one, a read that says nothing
-/// is written as one that failed.
+/// If any operation has a key, all events get a `:key`, as in Porcupine's key-value histories; otherwise the
+/// output resembles Knossos's register histories. A read that found no value also forces keys, because a
+/// keyless nil means an unknown result. With keys, a read of unknown result is written as failed.
 pub fn write_edn(history: &History) -> String {
     let needs_key = |operation: &Operation| {
         let found_nothing = operation.outcome == Outcome::Ok(Answer::Value(Value::Nil));
@@ -284,7 +288,7 @@ pub fn write_edn(history: &History) -> String {
     }
     events.sort_unstable_by_key(|(position, _)| *position);
     events.into_iter().fold(String::new(), |mut text, (_, line)| {
-        text.write_str(&line).expect("strings take all that is written");
+        text.write_str(&line).expect("writing to a String cannot fail");
         text
     })
 }

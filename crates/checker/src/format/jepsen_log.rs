@@ -1,12 +1,13 @@
-//! Histories in the log of a Jepsen test of one compare-and-set register:
+//! Histories in the log output of a Jepsen test of a single compare-and-set register:
 //!
 //! ```text
 //! INFO  jepsen.util - 3    :invoke :cas    [1 4]
 //! INFO  jepsen.util - 3    :fail   :cas    [1 4]
 //! ```
 //!
-//! A process, `:invoke | :ok | :fail | :info`, `:read | :write | :cas`, a value. Lines of other loggers are skipped, and those
-//! of processes that are not clients (`:nemesis`). A nil read means that nothing was there.
+//! Each line has a process, `:invoke | :ok | :fail | :info`, `:read | :write | :cas`, and a value. Lines of
+//! other loggers and of non-client processes (`:nemesis`) are skipped. A read of nil means that the register
+//! was empty.
 
 use super::edn::{self, Edn};
 use super::edn_history::{Event, Kind};
@@ -17,10 +18,10 @@ use crate::history::{History, Recorder};
 const LEVELS: [&str; 6] = ["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "FATAL"];
 const LOGGER: &str = "jepsen.util";
 
-/// Reads a history from a log.
+/// Parses a history from a Jepsen log. `failed_cas` determines the meaning of `:fail :cas`.
 ///
 /// # Errors
-/// The first line that is malformed or impossible.
+/// The first line that is malformed or invalid at its place in the history.
 pub fn read_jepsen_log(text: &str, failed_cas: FailedCas) -> Result<History, HistoryError> {
     let mut recorder = Recorder::new();
     for (number, line) in text.lines().enumerate() {
@@ -54,7 +55,8 @@ pub fn read_jepsen_log(text: &str, failed_cas: FailedCas) -> Result<History, His
     Ok(recorder.into_history())
 }
 
-/// The event of a line; `None` if it is not a client's. An error names the form that it is in.
+/// Parses one line's event, or returns `None` for a non-client process. An error carries the index of the
+/// offending form.
 fn event(forms: &[edn::Located]) -> Result<Option<Event>, (usize, Problem)> {
     let process = match forms.first().map(|form| &form.form) {
         None => return Err((0, Problem::MissingField("process"))),
@@ -80,7 +82,7 @@ fn event(forms: &[edn::Located]) -> Result<Option<Event>, (usize, Problem)> {
     {
         return Err((4, Problem::UnknownField(extra.form.to_string())));
     }
-    // Lines that end early are damage, not an operation without a value.
+    // A line without a value is truncated.
     if forms.len() < 4 {
         return Err((0, Problem::MissingField("value")));
     }

@@ -1,4 +1,4 @@
-//! Our own format: one JSON object a line, one event a line, in the order in which the events happened.
+//! Keypact's native history format: one JSON event per line, in real-time order.
 //!
 //! ```text
 //! {"process":3,"type":"invoke","time_ns":100,"op":"set","key":"cart:1","value":"a"}
@@ -7,19 +7,22 @@
 //! {"process":4,"type":"unknown","time_ns":900}
 //! ```
 //!
-//! - `process`: the client, a whole number from 0. It has one operation at a time, and none after `unknown`.
-//! - `type`: `invoke`; `ok` (it took effect, the answer follows); `fail` (it did not and will not); `unknown` (it may, at any
-//!   time, or never; `info` means the same). What never returns is unknown.
-//! - `time_ns`: nanoseconds on the recorder's clock; may be left out; never goes backwards. The order of the lines decides.
-//! - `op` (in `invoke`; may be repeated in the return): `get` (or `read`), `set` (`write`, `put`), `append`, `del`, `incr` and
-//!   `decr`, `getset`, `setnx`, `cas`.
-//! - `key`: may be left out where there is only one register.
-//! - `value`: in `invoke` what is written, appended, added (1 if left out); in `ok` the answer: what was read or replaced
-//!   (`null`: nothing was there), the length after an append, the number after an addition, the count of removed keys,
-//!   whether (`true`, `false`) a `cas` or `setnx` took place. All answers but the last may be left out: they say nothing then.
-//! - `expected`: what `cas` compares with.
+//! - `process`: the client, a non-negative integer. It runs one operation at a time, and none after
+//!   `unknown`.
+//! - `type`: `invoke`; `ok` (took effect); `fail` (did not and will not); or `unknown`, also spelled `info`
+//!   (may take effect at any time, or never). An operation that never returns is unknown.
+//! - `time_ns`: optional, non-decreasing nanoseconds on the recorder's clock. Only line order affects the
+//!   check.
+//! - `op`, required in `invoke` and optional in a return: `get` (or `read`), `set` (`write`, `put`),
+//!   `append`, `del`, `incr`, `decr`, `getset`, `setnx` or `cas`.
+//! - `key`: optional if there is only one register.
+//! - `value` in `invoke`: what is written, appended or added (1 by default for `incr` and `decr`).
+//! - `value` in `ok`: the value read or replaced (`null` if absent), the length after an append, the result
+//!   of an increment, the number of deleted keys, or whether a `cas` or `setnx` succeeded. Only the last is
+//!   required; any other missing answer is unconstrained.
+//! - `expected`: the value that `cas` compares with.
 //!
-//! Strings and whole numbers are values. Empty lines are skipped.
+//! Values are strings or integers. Empty lines are skipped.
 
 use std::fmt::Write as _;
 
@@ -32,10 +35,10 @@ use crate::history::{Answer, Call, History, Outcome, Recorder, Value};
 
 const FIELDS: [&str; 7] = ["process", "type", "time_ns", "op", "key", "value", "expected"];
 
-/// Reads a history in our own format, described at the head of this module.
+/// Parses a history in [the JSON Lines format](self).
 ///
 /// # Errors
-/// The first line that is malformed or impossible.
+/// The first line that is malformed or invalid at its place in the history.
 pub fn read_jsonl(text: &str) -> Result<History, HistoryError> {
     let mut recorder = Recorder::new();
     for_each_event(text, |event| {
@@ -46,7 +49,7 @@ pub fn read_jsonl(text: &str) -> Result<History, HistoryError> {
     Ok(recorder.into_history())
 }
 
-/// A problem, and the field that it is in.
+/// A problem and the field that caused it, if known.
 type FieldProblem = (Option<&'static str>, Problem);
 
 fn bad(field: &'static str, found: &Json, wanted: &'static str) -> FieldProblem {
@@ -168,7 +171,8 @@ fn answer(call: &Call, event: &Map<String, Json>) -> Result<Answer, FieldProblem
     }
 }
 
-/// Writes a history in our own format; reading gives the same history. O(n log n).
+/// Serializes `history` in [the JSON Lines format](self), from which [`read_jsonl`] restores the same
+/// operations. O(n log n).
 pub fn write_jsonl(history: &History) -> String {
     let mut events = Vec::with_capacity(history.operations.len() * 2);
     for operation in &history.operations {
@@ -198,13 +202,13 @@ pub fn write_jsonl(history: &History) -> String {
 
 fn write_time(line: &mut String, time_ns: Option<u64>) {
     if let Some(time) = time_ns {
-        write!(line, ",\"time_ns\":{time}").expect("strings take all that is written");
+        write!(line, ",\"time_ns\":{time}").expect("writing to a String cannot fail");
     }
 }
 
 fn write_field(line: &mut String, name: &str, value: Option<&Json>) {
     if let Some(value) = value {
-        write!(line, ",\"{name}\":{value}").expect("strings take all that is written");
+        write!(line, ",\"{name}\":{value}").expect("writing to a String cannot fail");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reading histories from text, in whatever format they come.
+//! Readers and writers for history files. [`read_file`] and [`read_text`] detect the format.
 
 pub mod edn;
 pub mod edn_history;
@@ -17,23 +17,23 @@ pub use edn_history::{read_edn, write_edn};
 pub use jepsen_log::read_jepsen_log;
 pub use jsonl::{read_jsonl, write_jsonl};
 
-/// The largest history that we read, bytes.
+/// The maximum size of a history, in bytes: 1 GiB.
 pub const MAX_HISTORY_BYTES: usize = 1 << 30;
 
-/// A format of histories.
+/// A file format for histories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Format {
-    /// Ours: one JSON object a line. See [`jsonl`].
+    /// Keypact's native format, with one JSON event per line. See [`jsonl`].
     Jsonl,
-    /// EDN maps, in a vector or one after the other, as Jepsen and Knossos write them. See [`edn_history`].
+    /// EDN maps, in a vector or in sequence, as written by Jepsen and Knossos. See [`edn_history`].
     Edn,
     /// Lines of a Jepsen log. See [`jepsen_log`].
     JepsenLog,
 }
 
 impl Format {
-    /// The name people give it by.
+    /// Returns the command-line name: `jsonl`, `edn` or `jepsen-log`.
     pub fn name(self) -> &'static str {
         match self {
             Format::Jsonl => "jsonl",
@@ -42,13 +42,13 @@ impl Format {
         }
     }
 
-    /// The format of this name.
+    /// Returns the format with this [`name`](Self::name), if any.
     pub fn from_name(name: &str) -> Option<Format> {
         [Format::Jsonl, Format::Edn, Format::JepsenLog].into_iter().find(|format| format.name() == name)
     }
 
-    /// The format that a text is in, by its first characters: a JSON object has a quoted name in its braces, EDN opens
-    /// a vector, list, map, tag or comment, and all else has to be a log.
+    /// Guesses the format from the first characters of `text`. An object with a quoted key is JSON Lines; a
+    /// vector, list, map, tag or comment is EDN; anything else is a Jepsen log.
     pub fn detect(text: &str) -> Format {
         let text = text.trim_start_matches(|c: char| c.is_whitespace() || c == ',' || c == '\u{feff}');
         match text.chars().next() {
@@ -60,28 +60,30 @@ impl Format {
     }
 }
 
-/// What a compare-and-set that failed says, where the format has one word for both.
+/// How to interpret a failed compare-and-set in formats that do not distinguish an error from a mismatch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FailedCas {
-    /// Nothing: it did not take effect. The custom of EDN histories.
+    /// The operation had no effect and reveals nothing about the value. The default for EDN.
     SaysNothing,
-    /// The register did not hold the value expected. The custom of the Jepsen logs of etcd.
+    /// The register held a value other than the expected one. The default for Jepsen logs, as in the etcd
+    /// tests.
     Differed,
 }
 
-/// How to read a history.
+/// Options for parsing a history. The default detects everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadOptions {
-    /// The format; from the content, if `None`.
+    /// The format, or `None` to detect it from the content.
     pub format: Option<Format>,
-    /// What a failed compare-and-set says; the custom of the format, if `None`. In our own format both can be said.
+    /// The meaning of a failed compare-and-set, or `None` for the format's default. JSON Lines distinguishes
+    /// the two cases and ignores this.
     pub failed_cas: Option<FailedCas>,
 }
 
-/// Reads a history from text.
+/// Parses a history from `text`, and returns it with the format that was used.
 ///
 /// # Errors
-/// The first place where it is malformed.
+/// The first defect in the text, or [`Problem::TooLarge`].
 pub fn read_text(text: &str, options: &ReadOptions) -> Result<(Format, History), HistoryError> {
     if text.len() > MAX_HISTORY_BYTES {
         return Err(HistoryError::at(1, 1, Problem::TooLarge { limit_bytes: MAX_HISTORY_BYTES }));
@@ -95,15 +97,15 @@ pub fn read_text(text: &str, options: &ReadOptions) -> Result<(Format, History),
     Ok((format, history))
 }
 
-/// Reads a history from a file.
+/// Reads a history from a file, as [`read_text`] does from a string.
 ///
 /// # Errors
-/// The file can't be read, or is malformed.
+/// The file is unreadable or malformed.
 pub fn read_file(path: &Path, options: &ReadOptions) -> Result<(Format, History), CheckError> {
     Ok(read_text(&crate::text::read(path)?, options).map_err(|error| error.in_file(path))?)
 }
 
-/// What operations are called in files, in all formats; the first of each line is what we write.
+/// Each operation's canonical name, and the aliases that all formats accept.
 const NAMES: [(&str, &[&str]); 9] = [
     ("read", &["read", "get"]),
     ("write", &["write", "set", "put"]),
@@ -116,18 +118,18 @@ const NAMES: [(&str, &[&str]); 9] = [
     ("cas", &["cas", "compare-and-set"]),
 ];
 
-/// The first name of an operation, given any of its names.
+/// Returns the canonical name for an operation's alias.
 fn canonical(name: &str) -> Option<&'static str> {
     NAMES.iter().find(|(_, names)| names.contains(&name)).map(|(first, _)| *first)
 }
 
-/// Whether a canonical name is one that this call can go by.
+/// Returns whether `canonical` is a valid name for `call`.
 fn is_named(call: &Call, canonical: &str) -> bool {
     let name = crate::model::call_name(call);
     name == canonical || (name == "incr" && canonical == "decr")
 }
 
-/// The refusal of an event that returns from another operation than was invoked.
+/// Builds the error for a return that does not match its invocation.
 fn other_operation(process: u64, invoked: &Call, returned: &str) -> Problem {
     let invoked = crate::model::call_name(invoked).to_owned();
     Problem::OtherOperation { process, invoked, returned: returned.to_owned() }

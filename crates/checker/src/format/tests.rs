@@ -1,4 +1,4 @@
-//! Malformed histories get the right error at the right place; what is well-formed survives being written and read.
+//! Malformed histories yield the right error and position, and well-formed ones round-trip.
 
 use super::edn::{self, Edn, MAX_DEPTH};
 use super::*;
@@ -11,7 +11,7 @@ fn refused(text: &str) -> (u32, u32, Problem) {
 }
 
 #[test]
-fn formats_are_told_by_their_first_characters() {
+fn formats_are_detected_by_their_first_characters() {
     for (text, format) in [
         ("{\"process\":1}", Format::Jsonl),
         ("\n { \"process\":1}", Format::Jsonl),
@@ -152,7 +152,7 @@ fn logs_are_refused_where_they_are_wrong() {
 }
 
 #[test]
-fn what_is_no_text_is_refused() {
+fn invalid_utf8_is_refused() {
     let path = std::env::temp_dir().join(format!("keypact-checker-bytes-{}", std::process::id()));
     std::fs::write(&path, b"{\"a\":\n\xff").unwrap();
     let error = read_file(&path, &ReadOptions::default());
@@ -197,7 +197,7 @@ fn everything() -> History {
 }
 
 #[test]
-fn written_and_read_again_it_is_the_same() {
+fn histories_round_trip() {
     let history = everything();
     for (format, text) in [(Format::Jsonl, write_jsonl(&history)), (Format::Edn, write_edn(&history))] {
         let (found, mut again) = read_text(&text, &ReadOptions::default()).unwrap();
@@ -225,7 +225,7 @@ fn lists_of_several_clients_are_merged_by_time() {
     assert_eq!(History::merge(timeless), Err(Problem::MissingField("time_ns")));
 }
 
-/// Cut and changed bytes of good files: an error or a history, never a panic.
+/// Truncated or corrupted files yield an error or a history, never a panic.
 #[test]
 fn damaged_texts_do_no_harm() {
     let history = everything();
@@ -244,9 +244,9 @@ fn damaged_texts_do_no_harm() {
     }
 }
 
-/// In EDN only a key tells a read that found nothing from one that says nothing.
+/// In EDN, only a `:key` distinguishes a read of an absent value from a read of unknown result.
 #[test]
-fn what_a_read_of_nothing_says_survives_edn() {
+fn nil_reads_keep_their_meaning_in_edn() {
     let read = |recorder: &mut Recorder, process, key, answer| {
         recorder.invoke(process, key, Call::Read, None, 0).unwrap();
         recorder.finish(process, Outcome::Ok(answer), None, 0).unwrap();
@@ -266,7 +266,7 @@ fn what_a_read_of_nothing_says_survives_edn() {
     }
 }
 
-/// Histories of older versions of Jepsen have such times; what counts is the order of the lines.
+/// Older Jepsen histories have decreasing timestamps. Line order is authoritative.
 #[test]
 fn times_of_edn_may_run_back() {
     let text = "{:process 0, :type :invoke, :f :read, :value nil, :time 9}\n\

@@ -1,87 +1,90 @@
-//! Cycles, named. In each knot of transactions (a strongly connected component) the worst name that fits is told, with the shortest cycle found.
+//! Finds and classifies dependency cycles. Each strongly connected component yields its most severe anomaly,
+//! with the shortest cycle found.
 
 use std::collections::VecDeque;
 
 use super::graph::{Edge, EdgeKind, Graph};
 use super::{Anomaly, ListTransaction, described};
 
-/// Which edges a cycle may be made of.
+/// The edges that a class of cycle may contain. `ww` is always allowed.
 #[derive(Clone, Copy)]
 struct Allowed {
     wr: bool,
-    rw: Reads,
+    rw: RwEdges,
     rt: bool,
 }
 
-/// How many `rw` there may be, and where.
+/// The constraint on a cycle's `rw` edges.
 #[derive(Clone, Copy, PartialEq)]
-enum Reads {
+enum RwEdges {
     None,
     One,
     Nonadjacent,
     Any,
 }
 
-/// From the worst to the mildest; realtime after all others.
+/// The cycle classes from most to least severe, with the real-time variants last.
 const NAMES: [(&str, Allowed); 10] = [
-    ("G0", Allowed { wr: false, rw: Reads::None, rt: false }),
-    ("G1c", Allowed { wr: true, rw: Reads::None, rt: false }),
-    ("G-single", Allowed { wr: true, rw: Reads::One, rt: false }),
-    ("G-nonadjacent", Allowed { wr: true, rw: Reads::Nonadjacent, rt: false }),
-    ("G2-item", Allowed { wr: true, rw: Reads::Any, rt: false }),
-    ("G0-realtime", Allowed { wr: false, rw: Reads::None, rt: true }),
-    ("G1c-realtime", Allowed { wr: true, rw: Reads::None, rt: true }),
-    ("G-single-realtime", Allowed { wr: true, rw: Reads::One, rt: true }),
-    ("G-nonadjacent-realtime", Allowed { wr: true, rw: Reads::Nonadjacent, rt: true }),
-    ("G2-item-realtime", Allowed { wr: true, rw: Reads::Any, rt: true }),
+    ("G0", Allowed { wr: false, rw: RwEdges::None, rt: false }),
+    ("G1c", Allowed { wr: true, rw: RwEdges::None, rt: false }),
+    ("G-single", Allowed { wr: true, rw: RwEdges::One, rt: false }),
+    ("G-nonadjacent", Allowed { wr: true, rw: RwEdges::Nonadjacent, rt: false }),
+    ("G2-item", Allowed { wr: true, rw: RwEdges::Any, rt: false }),
+    ("G0-realtime", Allowed { wr: false, rw: RwEdges::None, rt: true }),
+    ("G1c-realtime", Allowed { wr: true, rw: RwEdges::None, rt: true }),
+    ("G-single-realtime", Allowed { wr: true, rw: RwEdges::One, rt: true }),
+    ("G-nonadjacent-realtime", Allowed { wr: true, rw: RwEdges::Nonadjacent, rt: true }),
+    ("G2-item-realtime", Allowed { wr: true, rw: RwEdges::Any, rt: true }),
 ];
 
-/// Transactions looked at in one knot under one name, at most, about: knots can be large, and one cycle is proof enough.
+/// The approximate limit on transactions visited per component and class. Components can be large, and one
+/// cycle suffices as proof.
 const STEPS_MAX: usize = 10_000_000;
-/// Knots told at most.
-const TOLD_MAX: usize = 8;
+/// The maximum number of components reported.
+const COMPONENTS_MAX: usize = 8;
 
 impl Allowed {
     fn allows(self, kind: EdgeKind) -> bool {
         match kind {
             EdgeKind::Ww => true,
             EdgeKind::Wr => self.wr,
-            EdgeKind::Rw => self.rw != Reads::None,
+            EdgeKind::Rw => self.rw != RwEdges::None,
             EdgeKind::Rt => self.rt,
         }
     }
 
-    /// The kind of edge that every cycle of this name has: it is looked for from those.
+    /// Returns whether the search for this class starts from edges of `kind`. Every such cycle contains a
+    /// starting edge.
     fn starts(self, kind: EdgeKind) -> bool {
         match self.rw {
-            Reads::None if self.rt && !self.wr => kind == EdgeKind::Rt,
-            Reads::None => kind == EdgeKind::Ww || kind == EdgeKind::Wr && self.wr,
+            RwEdges::None if self.rt && !self.wr => kind == EdgeKind::Rt,
+            RwEdges::None => kind == EdgeKind::Ww || kind == EdgeKind::Wr && self.wr,
             _ => kind == EdgeKind::Rw,
         }
     }
 }
 
-/// The place of a transaction that is not in the knot.
+/// The local index of a transaction outside the current component.
 const ELSEWHERE: usize = usize::MAX;
 
 pub(super) fn find(transactions: &[ListTransaction], graph: &Graph, anomalies: &mut Vec<Anomaly>) {
     let mut places = vec![ELSEWHERE; graph.nodes()];
-    for knot in knots(graph).into_iter().take(TOLD_MAX) {
-        for (place, index) in knot.iter().enumerate() {
+    for component in components(graph).into_iter().take(COMPONENTS_MAX) {
+        for (place, index) in component.iter().enumerate() {
             places[*index] = place;
         }
-        let cycle_of = |allowed| shortest(graph, &knot, &places, allowed);
+        let cycle_of = |allowed| shortest(graph, &component, &places, allowed);
         let found = NAMES.iter().find_map(|(name, allowed)| Some((*name, cycle_of(*allowed)?)));
-        let (name, cycle) = found.expect("a knot has a cycle, and the last names allow all");
-        anomalies.push(tell(name, cycle, transactions));
-        for index in &knot {
+        let (name, cycle) = found.expect("a component has a cycle, and the last class allows every edge");
+        anomalies.push(to_anomaly(name, cycle, transactions));
+        for index in &component {
             places[*index] = ELSEWHERE;
         }
     }
 }
 
-/// Strongly connected components of more than one transaction (Tarjan 1972, without recursion).
-fn knots(graph: &Graph) -> Vec<Vec<usize>> {
+/// Returns the strongly connected components of more than one transaction (Tarjan 1972, iteratively).
+fn components(graph: &Graph) -> Vec<Vec<usize>> {
     const UNSEEN: usize = usize::MAX;
     let nodes = graph.nodes();
     let (mut number, mut low) = (vec![UNSEEN; nodes], vec![0; nodes]);
@@ -111,13 +114,13 @@ fn knots(graph: &Graph) -> Vec<Vec<usize>> {
                 low[node] = low[node].min(low[to]);
             }
             if low[node] == number[node] {
-                let at = open.iter().rposition(|each| *each == node).expect("it is open");
-                let knot = open.split_off(at);
-                for each in &knot {
+                let at = open.iter().rposition(|each| *each == node).expect("the root is on the stack");
+                let component = open.split_off(at);
+                for each in &component {
                     on_stack[*each] = false;
                 }
-                if knot.len() > 1 {
-                    found.push(knot);
+                if component.len() > 1 {
+                    found.push(component);
                 }
             }
         }
@@ -125,12 +128,17 @@ fn knots(graph: &Graph) -> Vec<Vec<usize>> {
     found
 }
 
-/// The shortest cycle of the allowed kind: from each possible first edge, the shortest way back.
-fn shortest(graph: &Graph, knot: &[usize], places: &[usize], allowed: Allowed) -> Option<Vec<(usize, Edge)>> {
+/// Returns the shortest allowed cycle found by a breadth-first search from each starting edge.
+fn shortest(
+    graph: &Graph,
+    component: &[usize],
+    places: &[usize],
+    allowed: Allowed,
+) -> Option<Vec<(usize, Edge)>> {
     let mut best: Option<Vec<(usize, Edge)>> = None;
     let mut starts = 0;
-    let starts_max = (STEPS_MAX / knot.len()).max(1);
-    for from in knot {
+    let starts_max = (STEPS_MAX / component.len()).max(1);
+    for from in component {
         for first in
             graph.from(*from).iter().filter(|edge| places[edge.to] != ELSEWHERE && allowed.starts(edge.kind))
         {
@@ -139,7 +147,8 @@ fn shortest(graph: &Graph, knot: &[usize], places: &[usize], allowed: Allowed) -
                 return best;
             }
             let most = best.as_ref().map_or(usize::MAX, Vec::len);
-            if let Some(cycle) = way_back(graph, *from, first, (knot.len(), places), allowed, most) {
+            if let Some(cycle) = cycle_through(graph, *from, first, (component.len(), places), allowed, most)
+            {
                 best = Some(cycle);
             }
             if best.as_ref().is_some_and(|cycle| cycle.len() == 2) {
@@ -150,11 +159,13 @@ fn shortest(graph: &Graph, knot: &[usize], places: &[usize], allowed: Allowed) -
     best
 }
 
-/// Where a state of the search was reached from: transaction, whether its last edge was `rw`, and the edge taken.
+/// The predecessor of a search state: its transaction, whether it was entered by `rw`, and the edge taken
+/// from it.
 type Step<'g> = (usize, bool, &'g Edge);
 
-/// The shortest cycle through one edge, if it is shorter than `most`. States are (transaction, whether the last edge was `rw`).
-fn way_back(
+/// Returns the shortest cycle through `first`, if it has fewer than `most` edges. Search states are
+/// (transaction, whether the last edge was `rw`).
+fn cycle_through(
     graph: &Graph,
     from: usize,
     first: &Edge,
@@ -162,7 +173,7 @@ fn way_back(
     allowed: Allowed,
     most: usize,
 ) -> Option<Vec<(usize, Edge)>> {
-    let mut came: Vec<[Option<Step<'_>>; 2]> = vec![[None; 2]; size];
+    let mut predecessors: Vec<[Option<Step<'_>>; 2]> = vec![[None; 2]; size];
     let start = (first.to, first.kind == EdgeKind::Rw);
     let mut queue = VecDeque::from([(start, 1)]);
     let mut seen = vec![[false; 2]; size];
@@ -177,10 +188,10 @@ fn way_back(
             let is_rw = edge.kind == EdgeKind::Rw;
             let closes = edge.to == from;
             let barred = match allowed.rw {
-                Reads::None | Reads::Any => false,
-                Reads::One => is_rw,
-                // The cycle begins with `rw`, so its last edge is next to one, too.
-                Reads::Nonadjacent => is_rw && (after_rw || closes),
+                RwEdges::None | RwEdges::Any => false,
+                RwEdges::One => is_rw,
+                // The cycle starts with `rw`, so a closing `rw` would be adjacent to it.
+                RwEdges::Nonadjacent => is_rw && (after_rw || closes),
             };
             if barred {
                 continue;
@@ -188,7 +199,9 @@ fn way_back(
             if closes {
                 let mut cycle = vec![(node, edge.clone())];
                 let mut state = (node, after_rw);
-                while let Some((before, before_rw, edge)) = came[places[state.0]][usize::from(state.1)] {
+                while let Some((before, before_rw, edge)) =
+                    predecessors[places[state.0]][usize::from(state.1)]
+                {
                     cycle.push((before, edge.clone()));
                     state = (before, before_rw);
                 }
@@ -199,7 +212,7 @@ fn way_back(
             let visited = &mut seen[places[edge.to]][usize::from(is_rw)];
             if !*visited {
                 *visited = true;
-                came[places[edge.to]][usize::from(is_rw)] = Some((node, after_rw, edge));
+                predecessors[places[edge.to]][usize::from(is_rw)] = Some((node, after_rw, edge));
                 queue.push_back(((edge.to, is_rw), length + 1));
             }
         }
@@ -207,7 +220,7 @@ fn way_back(
     None
 }
 
-fn tell(name: &'static str, cycle: Vec<(usize, Edge)>, transactions: &[ListTransaction]) -> Anomaly {
+fn to_anomaly(name: &'static str, cycle: Vec<(usize, Edge)>, transactions: &[ListTransaction]) -> Anomaly {
     assert!(cycle.len() >= 2, "a cycle has two transactions or more");
     let mut text = String::from("each comes before the next, and the last before the first:");
     for (index, _) in &cycle {

@@ -1,4 +1,4 @@
-//! Dependencies between applied transactions.
+//! The dependency graph of the transactions that took effect.
 
 use std::sync::Arc;
 
@@ -6,34 +6,35 @@ use super::versions::{Key, Versions};
 use super::{ListOutcome, ListTransaction};
 use crate::history::Value;
 
-/// Why one transaction comes before another.
+/// The kind of dependency that orders a source transaction before a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EdgeKind {
-    /// It appended before.
+    /// Write-write: the target appended to a key after the source did.
     Ww,
-    /// The other one read what it appended.
+    /// Write-read: the target read the source's append.
     Wr,
-    /// It did not read what the other one appended.
+    /// Read-write (anti-dependency): the source read a list without the target's append.
     Rw,
-    /// It had returned before the other one was invoked.
+    /// Real time: the source returned before the target was invoked.
     Rt,
 }
 
-/// A dependency.
+/// A dependency that orders one transaction before transaction `to`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edge {
-    /// The later transaction, by its place in the history.
+    /// The target transaction's index in the history.
     pub to: usize,
-    /// Why.
+    /// The kind of dependency.
     pub kind: EdgeKind,
-    /// The key, if it is about one.
+    /// The key on which the transactions conflict, or `None` for a real-time edge.
     pub key: Option<Arc<str>>,
-    /// The elements that it rests on, for people: `3 before 4`.
+    /// The elements that establish the edge: the last one that the source appended or read, and the one that
+    /// the target appended or read. `None` for an empty read or a real-time edge.
     pub elements: (Option<Value>, Option<Value>),
 }
 
-/// All of them, by the earlier transaction.
+/// Adjacency lists, indexed by the source transaction.
 #[derive(Debug)]
 pub(super) struct Graph {
     edges: Vec<Vec<Edge>>,
@@ -47,7 +48,7 @@ impl Graph {
         }
         graph.add_realtime(transactions, &versions.applied);
         for (from, edges) in graph.edges.iter_mut().enumerate() {
-            assert!(edges.iter().all(|edge| edge.to != from), "nothing comes before itself");
+            assert!(edges.iter().all(|edge| edge.to != from), "the graph has no self-loops");
             edges.sort_by_key(|edge| (edge.to, edge.kind));
             edges.dedup_by_key(|edge| (edge.to, edge.kind));
         }
@@ -82,14 +83,14 @@ impl Graph {
 
     fn add_key(&mut self, key: &Arc<str>, of_key: &Key<'_>, applied: &[bool]) {
         let order = of_key.order();
-        // An element without a writer, or of a transaction that was not applied, is an anomaly of its own and carries no edge.
+        // An unwritten or aborted element is reported as its own anomaly, and adds no edge.
         let writer = |element: &Value| of_key.writer(element).filter(|writer| applied[*writer]);
         for two in order.windows(2) {
             if let (Some(before), Some(after)) = (writer(&two[0]), writer(&two[1])) {
                 self.add(before, after, EdgeKind::Ww, key, (Some(&two[0]), Some(&two[1])));
             }
         }
-        // What an applied transaction appended and nobody read stands somewhere after all that was read.
+        // A committed element that was never read must follow every element that was.
         let unread: Vec<(&Value, usize)> =
             of_key.unread().into_iter().filter(|(_, writer)| applied[*writer]).collect();
         if let Some(last) = order.last()
@@ -124,7 +125,7 @@ impl Graph {
         }
     }
 
-    /// Only from those that returned last before an invocation: all others are before one of them.
+    /// Adds real-time edges, only from the frontier of latest returns. All others follow by transitivity.
     fn add_realtime(&mut self, transactions: &[ListTransaction], applied: &[bool]) {
         let mut events: Vec<(u64, bool, usize)> = Vec::new();
         for (index, transaction) in transactions.iter().enumerate().filter(|(index, _)| applied[*index]) {

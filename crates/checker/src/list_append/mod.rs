@@ -1,31 +1,32 @@
-//! Transactions over lists: is there one order of whole transactions, in keeping with real time, that explains all that was read?
+//! Checks list-append transactions for strict serializability: one serial order, consistent with real time,
+//! must explain every read.
 //!
-//! Every element is appended once, so a list tells its own history: who wrote what before whom. From that come dependencies between
-//! transactions, and a cycle of dependencies is a proof that no such order exists. The method is Elle's (Kingsbury and Alvaro 2020); the names are
-//! Adya's (1999) where he has them.
+//! Each element is appended only once, so a list that was read reveals the order of its writers. This yields
+//! a dependency graph, in which a cycle proves that no such order exists. The method is Elle's (Kingsbury and
+//! Alvaro 2020), and the anomaly names are Adya's (1999) where he has them.
 //!
-//! | edge | means |
+//! | Edge from A to B | Meaning |
 //! |---|---|
-//! | `ww` | the later one appended next after the earlier one |
-//! | `wr` | the later one read a list that ends with what the earlier one appended |
-//! | `rw` | the earlier one read a list that does not have what the later one appended next |
-//! | `rt` | the earlier one had returned before the later one was invoked |
+//! | `ww` | B appended after A's element |
+//! | `wr` | B read a list that ends with A's element |
+//! | `rw` | A read a list that B's append then extended |
+//! | `rt` | A returned before B was invoked |
 //!
-//! | anomaly | what it is |
+//! | Anomaly | Meaning |
 //! |---|---|
-//! | `unwritten-read` | an element that nobody appended |
-//! | `duplicate-elements` | an element twice in a list |
-//! | `incompatible-order` | two reads of a key of which neither begins the other |
-//! | `internal` | a transaction does not see what it did or saw itself |
-//! | `G1a` | an element of a transaction that was not applied |
-//! | `dirty-update` | the same, with an applied transaction's element after it |
-//! | `G1b` | a list that ends in the middle of what another transaction appended |
-//! | `G0` | a cycle of `ww` |
-//! | `G1c` | of `ww` and `wr` |
-//! | `G-single` | with one `rw` |
-//! | `G-nonadjacent` | with several `rw`, none next to another |
-//! | `G2-item` | with several `rw` |
-//! | `.. -realtime` | the same, only with `rt` |
+//! | `unwritten-read` | a read contains an element that was never appended |
+//! | `duplicate-elements` | a read contains an element twice |
+//! | `incompatible-order` | neither of two reads of a key is a prefix of the other |
+//! | `internal` | a read contradicts its transaction's own reads or appends |
+//! | `G1a` | a read contains an element of an aborted transaction |
+//! | `dirty-update` | such an element is followed by a committed one |
+//! | `G1b` | a read ends with an intermediate append of another transaction |
+//! | `G0` | a cycle of `ww` edges |
+//! | `G1c` | a cycle of `ww` and `wr` edges |
+//! | `G-single` | a cycle with exactly one `rw` edge |
+//! | `G-nonadjacent` | a cycle with several `rw` edges, no two adjacent |
+//! | `G2-item` | any other cycle with several `rw` edges |
+//! | suffix `-realtime` | the same cycle, but it needs `rt` edges |
 
 mod cycles;
 mod graph;
@@ -43,85 +44,88 @@ pub use graph::{Edge, EdgeKind};
 pub use parse::{read_list_file, read_list_text, write_list_jsonl};
 pub use report::{ListReport, check_list_file};
 
-/// One operation of a transaction.
+/// An append or a read within a list transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MicroOperation {
-    /// Adds an element to the end of a key's list.
+    /// Appends an element to a key's list.
     Append {
-        /// The key.
+        /// The key of the list.
         key: Arc<str>,
-        /// The element; each is appended to a key at most once in a history.
+        /// The element, which must be unique among all appends to this key.
         element: Value,
     },
-    /// Reads a key's list.
+    /// Reads a key's whole list.
     Read {
-        /// The key.
+        /// The key of the list.
         key: Arc<str>,
-        /// What was read; `None` if that is not known.
+        /// The list that was read, or `None` if the result is unknown.
         list: Option<Vec<Value>>,
     },
 }
 
-/// How a transaction ended.
+/// The outcome of a list transaction, as its client observed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListOutcome {
-    /// Applied.
+    /// The transaction took effect.
     Committed,
-    /// Not applied, and never will be.
+    /// The transaction did not take effect and never will.
     Aborted,
-    /// Not known.
+    /// The transaction may or may not have taken effect.
     Unknown,
 }
 
-/// One transaction: what was asked, or, if it committed, what was answered.
+/// A transaction of appends and reads on lists, with its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListTransaction {
-    /// The client.
+    /// The client that issued the transaction.
     pub process: u64,
-    /// What it did, in order.
+    /// The operations in program order. Read results are used only if the transaction committed.
     pub operations: Vec<MicroOperation>,
-    /// How it ended.
+    /// Whether the transaction committed.
     pub outcome: ListOutcome,
-    /// When it was asked.
+    /// The invocation event.
     pub invoked: Moment,
-    /// When the client was told, if it was.
+    /// The return event, if there was one.
     pub returned: Option<Moment>,
 }
 
-/// One thing that is wrong, with its proof.
+/// A violation of strict serializability, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
-    /// Its name; see the table at the head of this module.
+    /// The anomaly's name, such as `G1c`. See [`crate::list_append`] for all names.
     pub name: &'static str,
-    /// The transactions that prove it, by their place in the history; of a cycle, in its order.
+    /// The transactions involved, as indexes into the history. For a cycle, in the cycle's order.
     pub transactions: Vec<usize>,
-    /// The cycle: the edge from each of `transactions` to the next, the last one back to the first. Empty if it is no cycle.
+    /// The edge from each of `transactions` to the next, and from the last to the first. Empty if the anomaly
+    /// is not a cycle.
     pub cycle: Vec<Edge>,
-    /// The proof, for people.
+    /// A readable explanation.
     pub text: String,
 }
 
-/// What was found.
+/// The result of [`check_list`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListChecked {
-    /// Transactions that were certainly applied.
+    /// The number of committed transactions.
     pub committed: usize,
-    /// Of unknown outcome.
+    /// The number of transactions of unknown outcome.
     pub unknown: usize,
-    /// Not applied.
+    /// The number of aborted transactions.
     pub aborted: usize,
-    /// Keys.
+    /// The number of distinct keys.
     pub keys: usize,
-    /// Dependencies between transactions.
+    /// The number of edges in the dependency graph.
     pub edges: usize,
-    /// What is wrong; empty if the history is strictly serializable. At most one of each name and key, or cycle.
+    /// The anomalies found; empty if the history is strictly serializable. The list is not exhaustive: it has
+    /// at most eight cycles, and reports most other anomalies once per key.
     pub anomalies: Vec<Anomaly>,
 }
 
-/// Checks a history; O(n log n) in operations and elements read if nothing is wrong. `transactions` are in the order of their invocations.
+/// Checks `transactions`, given in invocation order, for strict serializability. For a valid history this
+/// takes O(n log n) in the operations and elements read.
 ///
 /// # Errors
-/// [`ListProblem`] if the history can't be judged: an element was appended to one key twice.
+/// [`ListProblem`] if an element was appended to the same key twice.
 pub fn check_list(transactions: &[ListTransaction]) -> Result<ListChecked, ListProblem> {
     let mut anomalies = Vec::new();
     let versions = versions::Versions::new(transactions, &mut anomalies)?;
@@ -138,19 +142,19 @@ pub fn check_list(transactions: &[ListTransaction]) -> Result<ListChecked, ListP
     })
 }
 
-/// A history that can't be judged.
+/// The error for a history that cannot be checked, because it appends the same element to a key twice.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{element} is appended to {key:?} twice (lines {} and {}): elements must be unique", lines.0, lines.1)]
 pub struct ListProblem {
-    /// The key.
+    /// The key with the duplicate append.
     pub key: String,
-    /// The element.
+    /// The duplicate element, formatted for display.
     pub element: String,
-    /// Lines of the two transactions; 0 if there is no file.
+    /// The source lines of the two transactions, or 0 if they did not come from a file.
     pub lines: (u32, u32),
 }
 
-/// A transaction in a line: `T3 (process 1, line 7): append x 3, r x [1 2]`.
+/// Formats a transaction on one line: `T3 (process 1, line 7): append x 3, r x [1 2]`.
 pub(crate) fn described(index: usize, transaction: &ListTransaction) -> String {
     let operations: Vec<String> = transaction
         .operations
@@ -168,7 +172,7 @@ pub(crate) fn described(index: usize, transaction: &ListTransaction) -> String {
     format!("T{index} (process {}{line}): {}", transaction.process, operations.join(", "))
 }
 
-/// A list, its middle left out if it is long.
+/// Formats a list, eliding the middle of a long one.
 fn shown(list: &[Value]) -> String {
     const ENDS: usize = 6;
     let text = |part: &[Value]| part.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");

@@ -1,6 +1,6 @@
-//! Reading and writing histories of list transactions.
+//! Reads and writes histories of list transactions.
 //!
-//! Ours, one JSON object a line, and EDN as Jepsen and Elle write it:
+//! Both JSON Lines and the EDN of Jepsen and Elle are supported:
 //!
 //! ```text
 //! {"process":3,"type":"invoke","time_ns":100,"op":"txn","value":[["append","x",1],["r","y",null]]}
@@ -10,8 +10,9 @@
 //! {:process 3, :type :ok, :time 180, :f :txn, :value [[:append :x 1] [:r :y [4 5]]]}
 //! ```
 //!
-//! `type` is `invoke`, `ok`, `fail` (not applied), or `info` or `unknown`. In `ok` the value has the lists read; without a value they are unknown.
-//! Processes that are not whole numbers (`:nemesis`) are skipped.
+//! `type` is `invoke`, `ok`, `fail` (aborted), or `info` or `unknown`. The value of an `ok` carries the lists
+//! that were read; without it they are unknown. Events whose process is not an integer, such as `:nemesis`,
+//! are skipped.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -27,19 +28,19 @@ use crate::format::edn::{self, Edn, Located};
 use crate::format::json_events::for_each_event;
 use crate::history::{Moment, Value};
 
-/// Reads a file, whose format is told by its first characters.
+/// Reads list transactions from a file, as [`read_list_text`] does from a string.
 ///
 /// # Errors
-/// The file can't be read, or the first place that is malformed or impossible.
+/// The file is unreadable or malformed.
 pub fn read_list_file(path: &Path) -> Result<(Format, Vec<ListTransaction>), CheckError> {
     let text = crate::text::read(path)?;
     read_list_text(&text).map_err(|error| CheckError::History(error.in_file(path)))
 }
 
-/// Reads a text, whose format is told by its first characters. O(n).
+/// Parses list transactions from JSON Lines or EDN, and returns them with the detected format. O(n).
 ///
 /// # Errors
-/// The first place that is malformed or impossible.
+/// The first event that is malformed or invalid at its place in the history.
 pub fn read_list_text(text: &str) -> Result<(Format, Vec<ListTransaction>), HistoryError> {
     let format = Format::detect(text);
     let events = match format {
@@ -50,7 +51,7 @@ pub fn read_list_text(text: &str) -> Result<(Format, Vec<ListTransaction>), Hist
     Ok((format, pair(events)?))
 }
 
-/// One line of a history.
+/// An invocation or return, before the two are paired into a transaction.
 struct Event {
     process: u64,
     kind: String,
@@ -276,7 +277,8 @@ fn edn_element(form: &Edn) -> Result<Value, Problem> {
     }
 }
 
-/// Writes a history in our own format; reading gives the same transactions. O(n log n).
+/// Serializes `transactions` as JSON Lines, which [`read_list_text`] can parse. Read results are written only
+/// for committed transactions. O(n log n).
 #[must_use]
 pub fn write_list_jsonl(transactions: &[ListTransaction]) -> String {
     let mut lines = Vec::with_capacity(transactions.len() * 2);
@@ -284,10 +286,10 @@ pub fn write_list_jsonl(transactions: &[ListTransaction]) -> String {
         let line = |kind: &str, moment: &Moment, value: Option<Json>| {
             let mut line = format!("{{\"process\":{},\"type\":\"{kind}\"", transaction.process);
             if let Some(time) = moment.time_ns {
-                write!(line, ",\"time_ns\":{time}").expect("strings take all that is written");
+                write!(line, ",\"time_ns\":{time}").expect("writing to a String cannot fail");
             }
             if let Some(value) = value {
-                write!(line, ",\"op\":\"txn\",\"value\":{value}").expect("strings take all that is written");
+                write!(line, ",\"op\":\"txn\",\"value\":{value}").expect("writing to a String cannot fail");
             }
             line + "}\n"
         };

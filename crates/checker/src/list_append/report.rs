@@ -1,4 +1,4 @@
-//! What `keypact check --model list-append` prints.
+//! The report that `keypact check --model list-append` prints.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -9,60 +9,61 @@ use super::{Edge, check_list, read_list_file};
 use crate::error::{CheckError, HistoryError, Problem};
 use crate::format::Format;
 
-/// The result of checking one file.
+/// The result of [`check_list_file`].
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ListReport {
-    /// The file.
+    /// The file that was checked.
     pub path: PathBuf,
-    /// Its format.
+    /// The file's detected format.
     pub format: Format,
-    /// `list-append`.
+    /// Always `list-append`.
     pub model: &'static str,
     /// `strictly-serializable`, or `not-strictly-serializable`.
     pub verdict: &'static str,
-    /// The names of what is wrong, each once.
+    /// The distinct names of the anomalies found, sorted.
     pub anomalies: Vec<&'static str>,
-    /// Transactions that were applied.
+    /// The number of committed transactions.
     pub committed: usize,
-    /// Of unknown outcome.
+    /// The number of transactions of unknown outcome.
     pub unknown: usize,
-    /// Not applied.
+    /// The number of aborted transactions.
     pub aborted: usize,
-    /// Keys.
+    /// The number of distinct keys.
     pub keys: usize,
-    /// Dependencies found.
+    /// The number of edges in the dependency graph.
     pub edges: usize,
-    /// Wall time, milliseconds, without reading.
+    /// The duration of the check in milliseconds, excluding parsing.
     pub elapsed_ms: f64,
-    /// What is wrong, each with its proof.
+    /// The anomalies found, each with its evidence.
     pub witnesses: Vec<ListWitness>,
 }
 
-/// One anomaly, for people and other programs.
+/// The serializable form of an [`Anomaly`](super::Anomaly).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ListWitness {
-    /// Its name.
+    /// The anomaly's name, such as `G1c`.
     pub name: &'static str,
-    /// Lines of the invocations of its transactions, in the cycle's order if it is one.
+    /// The invocation lines of the transactions involved. For a cycle, in the cycle's order.
     pub lines: Vec<u32>,
-    /// The kinds of the cycle's edges: `["wr", "rw"]`.
+    /// The kinds of the cycle's edges, such as `["wr", "rw"]`. Empty if the anomaly is not a cycle.
     pub edges: Vec<&'static str>,
-    /// The proof as text.
+    /// A readable explanation.
     pub text: String,
 }
 
 impl ListReport {
-    /// Whether nothing is wrong.
+    /// Returns whether no anomaly was found.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.witnesses.is_empty()
     }
 }
 
-/// Checks a file.
+/// Reads list transactions from a file and checks them for strict serializability. Anomalies are returned in
+/// the report.
 ///
 /// # Errors
-/// The file can't be read, is malformed, or appends an element twice.
+/// The file is unreadable, malformed or empty, or appends an element to a key twice.
 pub fn check_list_file(path: &Path) -> Result<ListReport, CheckError> {
     let (format, transactions) = read_list_file(path)?;
     if transactions.is_empty() {

@@ -1,4 +1,4 @@
-//! Each anomaly from a history written by hand, each next to one that is right; and random histories against a serial run.
+//! Fixed histories for each anomaly, their valid counterparts, and random serial executions.
 
 use proptest::prelude::*;
 
@@ -30,7 +30,7 @@ fn history(text: &str) -> Vec<ListTransaction> {
     read_list_text(&edn).unwrap().1
 }
 
-/// Transactions at the same time, each of its own process, that committed with these operations.
+/// Builds concurrent committed transactions with these operations, each in its own process.
 fn concurrent(transactions: &[&str]) -> Vec<ListTransaction> {
     let asked = |text: &str| {
         let operation = |operation: &str| {
@@ -89,7 +89,7 @@ fn a_read_of_ones_own_append_orders_the_writes() {
 }
 
 #[test]
-fn right_histories_have_none() {
+fn valid_histories_have_no_anomalies() {
     let cases: [&[&str]; 6] = [
         &["append x 1; append y 1", "r x 1; r y 1", "r x; r y"],
         &["append x 1", "append x 2; r x 1 2", "r x 1"],
@@ -104,7 +104,7 @@ fn right_histories_have_none() {
 }
 
 #[test]
-fn what_was_not_applied_may_not_be_seen() {
+fn aborted_appends_must_not_be_read() {
     let seen = history("0 invoke append x 1\n0 fail\n1 invoke r x ?\n1 ok r x 1");
     assert_eq!(names(&seen), ["G1a"]);
     let updated = history(
@@ -114,9 +114,9 @@ fn what_was_not_applied_may_not_be_seen() {
     let unknown = history("0 invoke append x 1\n0 info\n1 invoke r x ?\n1 ok r x 1");
     assert_eq!(names(&unknown), [""; 0]);
     let never = history("0 invoke append x 1\n0 info\n1 invoke r x ?\n1 ok r x");
-    assert_eq!(names(&never), [""; 0], "an unknown outcome owes nothing");
+    assert_eq!(names(&never), [""; 0], "an unknown transaction need not take effect");
     let torn = history("0 invoke append x 1; append y 1\n0 info\n1 invoke r x ?; r y ?\n1 ok r x 1; r y");
-    assert_eq!(names(&torn), ["G-single"], "but seen in part it must be there in whole");
+    assert_eq!(names(&torn), ["G-single"], "a partly visible transaction must be wholly visible");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn real_time_counts() {
 
 #[test]
 fn two_stale_readers_make_g2_with_real_time() {
-    // Each read misses the other's write, and between the two pairs lies real time only.
+    // Each read misses a concurrent write, which is legal.
     let text = "0 invoke r x ?; append a 1\n1 invoke r y ?; append b 1\n2 invoke append x 1\n3 invoke append y 1\n\
                 0 ok r x; append a 1\n1 ok r y; append b 1\n\
                 2 ok append x 1\n3 ok append y 1";
@@ -173,7 +173,7 @@ fn the_witness_is_a_cycle_that_can_be_followed() {
 }
 
 #[test]
-fn what_cant_be_judged_is_said() {
+fn invalid_histories_are_rejected() {
     let twice = concurrent(&["append x 1", "append x 1"]);
     assert_eq!(check_list(&twice).unwrap_err().element, "1");
     for text in [
@@ -190,13 +190,13 @@ fn what_cant_be_judged_is_said() {
 }
 
 #[test]
-fn both_formats_say_the_same() {
+fn edn_and_json_lines_agree() {
     let torn = concurrent(&["append x 1; append y 1", "r x 1; r y", "append x 5"]);
     let (_, again) = read_list_text(&write_list_jsonl(&torn)).unwrap();
     assert_eq!(again, torn);
 }
 
-/// Runs transactions one after the other; each is invoked before, and returns after, some of its neighbours.
+/// Executes transactions serially, and widens their intervals so that neighbours overlap.
 fn serial_run(choices: &[(u8, u8, u8)]) -> Vec<ListTransaction> {
     let mut lists: std::collections::BTreeMap<u8, Vec<Value>> = std::collections::BTreeMap::new();
     let mut next = 0;
@@ -217,7 +217,8 @@ fn serial_run(choices: &[(u8, u8, u8)]) -> Vec<ListTransaction> {
                 operations.push(MicroOperation::Read { key, list: Some(list.clone()) });
             }
         }
-        // The moment of transaction n is 100 n; it is invoked up to 3 neighbours earlier and returns as much later.
+        // Transaction n takes effect at time 100 n, and its interval covers up to three neighbours on each
+        // side.
         let middle = 1_000 + at as u64 * 100;
         let (before, after) = (u64::from(spread % 16) * 20, u64::from(spread / 16) * 20);
         let moment = |position| Moment { position, time_ns: None, line: 0 };
@@ -235,11 +236,11 @@ fn serial_run(choices: &[(u8, u8, u8)]) -> Vec<ListTransaction> {
 
 proptest! {
     #[test]
-    fn what_ran_serially_is_right(choices in prop::collection::vec(any::<(u8, u8, u8)>(), 0..60)) {
+    fn serial_executions_are_valid(choices in prop::collection::vec(any::<(u8, u8, u8)>(), 0..60)) {
         prop_assert_eq!(names(&serial_run(&choices)), [""; 0]);
     }
 
-    /// A read that loses its last element, of which the reader can't have been ahead in real time, is always found.
+    /// A final read that misses the last committed element is always detected.
     #[test]
     fn a_stale_read_is_found(choices in prop::collection::vec(any::<(u8, u8, u8)>(), 1..40)) {
         let mut transactions = serial_run(&choices);

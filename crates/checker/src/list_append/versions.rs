@@ -1,4 +1,4 @@
-//! What the lists themselves say: who wrote which element, in which order; and what is wrong with single reads.
+//! Infers each key's version order from the reads, and detects the anomalies that are not cycles.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -6,29 +6,29 @@ use std::sync::Arc;
 use super::{Anomaly, ListOutcome, ListProblem, ListTransaction, MicroOperation, described, shown};
 use crate::history::Value;
 
-/// The elements of one key.
+/// The writers, reads and version order of one key.
 #[derive(Debug, Default)]
 pub(super) struct Key<'a> {
-    /// Who appended each element, and whether it is the last one that this transaction appended to the key.
+    /// For each element, its writer, and whether it is that transaction's last append to the key.
     writers: HashMap<&'a Value, (usize, bool)>,
-    /// The longest list read, and by whom.
+    /// The longest list read, with its reader. It defines the version order.
     longest: Option<(usize, &'a [Value])>,
-    /// Where each element of the longest list stands in it.
+    /// Each element's index in the longest list.
     places: HashMap<&'a Value, usize>,
-    /// All external reads: the transaction, and the list without what the transaction itself had appended before.
+    /// The external reads: each reader, and its list without its own earlier appends.
     reads: Vec<(usize, &'a [Value])>,
-    /// Reads that end with the reader's own appends. They show the order of those too.
+    /// Reads that end with the reader's own appends, which can extend the version order.
     own_reads: Vec<(usize, &'a [Value])>,
 }
 
-/// What one transaction has seen of others in one key's list, if it has read it, and what it has appended itself.
+/// A transaction's view of one key: the external prefix that it read, if any, and its own appends.
 type Own<'a> = (Option<&'a [Value]>, Vec<&'a Value>);
 
-/// All keys, and which transactions were applied.
+/// The version orders of all keys, and the set of transactions that took effect.
 #[derive(Debug)]
 pub(super) struct Versions<'a> {
     keys: BTreeMap<&'a Arc<str>, Key<'a>>,
-    /// Told to be applied; or of unknown outcome, but seen.
+    /// For each transaction, whether it committed, or has an unknown outcome but was observed by a read.
     pub(super) applied: Vec<bool>,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Versions<'a> {
                 versions.take_reads(index, transaction, anomalies);
             }
         }
-        versions.judge(transactions, anomalies);
+        versions.check_reads(transactions, anomalies);
         Ok(versions)
     }
 
@@ -86,9 +86,9 @@ impl<'a> Versions<'a> {
         Ok(())
     }
 
-    /// Checks a transaction against itself, and keeps what it saw of others.
+    /// Checks a transaction's internal consistency, and records its external reads.
     fn take_reads(&mut self, index: usize, transaction: &'a ListTransaction, anomalies: &mut Vec<Anomaly>) {
-        // Per key: what it saw of others, if it has read, and what it appended since the beginning.
+        // The transaction's view of each key so far.
         let mut own: BTreeMap<&Arc<str>, Own<'a>> = BTreeMap::new();
         for operation in &transaction.operations {
             let (key, list) = match operation {
@@ -130,18 +130,18 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// What is wrong with lists by themselves; then, which elements stand where.
-    fn judge(&mut self, transactions: &[ListTransaction], anomalies: &mut Vec<Anomaly>) {
+    /// Reports the anomalies visible in the reads alone, then fixes each key's version order.
+    fn check_reads(&mut self, transactions: &[ListTransaction], anomalies: &mut Vec<Anomaly>) {
         let applied = &mut self.applied;
         for (key, of_key) in &mut self.keys {
-            let mut told = Told { key, transactions, anomalies, names: Vec::new() };
+            let mut reporter = Reporter { key, transactions, anomalies, names: Vec::new() };
             let Some((longest_by, longest)) = of_key.longest else { continue };
             for (index, list) in &of_key.reads {
                 if !longest.starts_with(list) {
                     let what = format!("{} and {}", shown(longest), shown(list));
-                    told.say("incompatible-order", &[longest_by, *index], &what);
+                    reporter.report("incompatible-order", &[longest_by, *index], &what);
                 }
-                told.elements(*index, list, of_key, applied);
+                reporter.elements(*index, list, of_key, applied);
             }
             let extensions = of_key.own_reads.iter().copied().filter(|(_, list)| list.starts_with(longest));
             of_key.longest = extensions.max_by_key(|(_, list)| list.len()).or(of_key.longest);
@@ -152,16 +152,16 @@ impl<'a> Versions<'a> {
     }
 }
 
-/// Tells each kind of anomaly once of a key.
-struct Told<'t> {
+/// Reports each kind of anomaly at most once for a key.
+struct Reporter<'t> {
     key: &'t Arc<str>,
     transactions: &'t [ListTransaction],
     anomalies: &'t mut Vec<Anomaly>,
     names: Vec<&'static str>,
 }
 
-impl Told<'_> {
-    fn say(&mut self, name: &'static str, indices: &[usize], what: &str) {
+impl Reporter<'_> {
+    fn report(&mut self, name: &'static str, indices: &[usize], what: &str) {
         if self.names.contains(&name) {
             return;
         }
@@ -179,30 +179,30 @@ impl Told<'_> {
         let mut dirty: Option<usize> = None;
         for element in list {
             if !seen.insert(element) {
-                self.say(
+                self.report(
                     "duplicate-elements",
                     &[index],
                     &format!("{element} occurs twice in {}", shown(list)),
                 );
             }
             let Some(&(writer, _)) = of_key.writers.get(element) else {
-                self.say("unwritten-read", &[index], &format!("{element} was never appended"));
+                self.report("unwritten-read", &[index], &format!("{element} was never appended"));
                 continue;
             };
             match self.transactions[writer].outcome {
                 ListOutcome::Aborted => {
-                    self.say("G1a", &[writer, index], &format!("{element} was not applied, but is read"));
+                    self.report("G1a", &[writer, index], &format!("{element} was not applied, but is read"));
                     dirty = Some(writer);
                 }
                 _ if writer == index => {
                     let what = format!("{element} was read before the transaction appended it itself");
-                    self.say("internal", &[index], &what);
+                    self.report("internal", &[index], &what);
                 }
                 _ => {
                     applied[writer] = true;
                     if let Some(aborted) = dirty {
                         let what = format!("{element} follows an element that was not applied");
-                        self.say("dirty-update", &[aborted, writer, index], &what);
+                        self.report("dirty-update", &[aborted, writer, index], &what);
                     }
                 }
             }
@@ -211,7 +211,7 @@ impl Told<'_> {
             && let Some(&(writer, false)) = of_key.writers.get(last)
             && writer != index
         {
-            self.say(
+            self.report(
                 "G1b",
                 &[writer, index],
                 &format!("the list ends with {last}, not the last of its transaction"),
@@ -221,7 +221,7 @@ impl Told<'_> {
 }
 
 impl<'a> Key<'a> {
-    /// The longest list read.
+    /// Returns the version order: the longest list read.
     pub(super) fn order(&self) -> &'a [Value] {
         self.longest.map_or(&[], |(_, list)| list)
     }
@@ -230,12 +230,12 @@ impl<'a> Key<'a> {
         self.writers.get(element).map(|(writer, _)| *writer)
     }
 
-    /// What others read: the transaction and the list.
+    /// Returns the external reads, as (reader, list).
     pub(super) fn reads(&self) -> &[(usize, &'a [Value])] {
         &self.reads
     }
 
-    /// Elements that nobody read, with their writers; in order of element, so that runs repeat.
+    /// Returns the elements outside the version order with their writers, sorted for determinism.
     pub(super) fn unread(&self) -> Vec<(&'a Value, usize)> {
         let mut unread: Vec<_> = self
             .writers

@@ -1,30 +1,31 @@
-//! A counter: add and read.
+//! The counter model.
 
-use super::{Footprint, Model, call_name, odd_answer};
+use super::{Footprint, Model, call_name, unexpected_answer};
 use crate::history::{Answer, Call, Value};
 
-/// The specification. Numbers are 64-bit; an addition that would overflow is impossible.
+/// The sequential specification of a 64-bit counter with additions and reads. An addition that would overflow
+/// is impossible.
 #[derive(Clone, Debug)]
 pub struct Counter {
-    /// What it holds at first.
+    /// The counter's initial value.
     pub initial: i64,
 }
 
 /// An operation on a counter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CounterOp {
-    /// A read, with what it returned; `None` says nothing.
+    /// A read with the value it returned, or `None` if that is unknown.
     Read(Option<i64>),
-    /// An addition, with the number after it; `None` if the answer does not tell.
+    /// An addition.
     Add {
-        /// What was added.
+        /// The amount added, which may be negative.
         by: i64,
-        /// The number after.
+        /// The counter's value after the addition, or `None` if that is unknown.
         after: Option<i64>,
     },
 }
 
-/// A number, however it was written down. A counter that was never touched reads as nil in Redis: that is 0.
+/// Interprets a value as a number. Nil is 0, because Redis returns nil for an untouched counter.
 fn number(value: &Value) -> Option<i64> {
     match value {
         Value::Nil => Some(0),
@@ -56,7 +57,7 @@ impl Model for Counter {
             },
             (&Call::Add(by), None) => Ok(CounterOp::Add { by, after: None }),
             (&Call::Add(by), Some(&Answer::Integer(after))) => Ok(CounterOp::Add { by, after: Some(after) }),
-            (Call::Read | Call::Add(_), Some(other)) => Err(odd_answer(call, other)),
+            (Call::Read | Call::Add(_), Some(other)) => Err(unexpected_answer(call, other)),
             _ => Err(call_name(call).to_owned()),
         }
     }

@@ -1,62 +1,64 @@
-//! One key that holds a string, with the commands of Redis that our clients use.
+//! The model of a Redis string key.
 
 use std::sync::Arc;
 
-use super::{Footprint, Model, call_name, odd_answer, value_bytes};
+use super::{Footprint, Model, call_name, unexpected_answer, value_bytes};
 use crate::history::{Answer, Call, Value};
 
-/// The specification. Numbers are the strings that print them; an addition to anything else is impossible (the server
-/// answers it with an error, which a history records as a failure).
+/// The sequential specification of one Redis string key.
+///
+/// Integers are stored as decimal strings. Adding to a non-numeric string cannot succeed: the server returns
+/// an error, which a history records as a failure.
 #[derive(Clone, Debug)]
 pub struct Kv {
-    /// What every key holds at first.
+    /// The initial value of every key.
     pub initial: Value,
 }
 
-/// An operation on one key.
+/// An operation of the [`Kv`] model. An answer of `None` is unknown and matches any state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum KvOp {
-    /// The value; `None` says nothing.
+    /// A read, with the value it returned.
     Get(Option<Value>),
     /// A blind write.
     Set(Value),
-    /// An append, with the length in bytes after it.
+    /// An append to the string.
     Append {
-        /// What is added.
+        /// The text appended.
         suffix: Arc<str>,
-        /// The length after.
+        /// The string's length in bytes after the append, if known.
         length: Option<i64>,
     },
-    /// A removal, with whether there was something.
+    /// A delete, with whether the key existed.
     Delete(Option<bool>),
-    /// An addition, with the number after it.
+    /// An increment of the number that the string holds.
     Add {
-        /// What is added.
+        /// The amount added, which may be negative.
         by: i64,
-        /// The number after.
+        /// The number after the increment, if known.
         after: Option<i64>,
     },
-    /// A write, with the old value.
+    /// A write that returns the previous value.
     GetSet {
-        /// What is written.
+        /// The value written.
         new: Value,
-        /// What was there.
+        /// The previous value, if known.
         old: Option<Value>,
     },
-    /// A write to a key that must not exist, with whether it took place.
+    /// A write that happens only if the key does not exist.
     SetIfAbsent {
-        /// What is written.
+        /// The value to write.
         new: Value,
-        /// Whether it was.
+        /// Whether the write happened, if known.
         applied: Option<bool>,
     },
-    /// A compare-and-set, with whether it took place.
+    /// A write that happens only if the key holds `expected`.
     CompareAndSet {
-        /// What must be there.
+        /// The value required for the write to happen.
         expected: Value,
-        /// What is written.
+        /// The value to write.
         new: Value,
-        /// Whether it was.
+        /// Whether the write happened, if known.
         applied: Option<bool>,
     },
 }
@@ -69,13 +71,13 @@ fn stored(value: &Value) -> Value {
     }
 }
 
-/// Whether a condition held: a client that was told anything was told that.
+/// Extracts whether a condition held, from a boolean or from the integer 0 or 1.
 fn applied(call: &Call, answer: Option<&Answer>) -> Result<Option<bool>, String> {
     match answer {
         None => Ok(None),
         Some(&Answer::Applied(applied)) => Ok(Some(applied)),
         Some(&Answer::Integer(count @ 0..=1)) => Ok(Some(count == 1)),
-        Some(other) => Err(odd_answer(call, other)),
+        Some(other) => Err(unexpected_answer(call, other)),
     }
 }
 
@@ -83,7 +85,7 @@ fn integer(call: &Call, answer: Option<&Answer>) -> Result<Option<i64>, String> 
     match answer {
         None => Ok(None),
         Some(&Answer::Integer(number)) => Ok(Some(number)),
-        Some(other) => Err(odd_answer(call, other)),
+        Some(other) => Err(unexpected_answer(call, other)),
     }
 }
 
@@ -91,11 +93,11 @@ fn value(call: &Call, answer: Option<&Answer>) -> Result<Option<Value>, String> 
     match answer {
         None => Ok(None),
         Some(Answer::Value(value)) => Ok(Some(stored(value))),
-        Some(other) => Err(odd_answer(call, other)),
+        Some(other) => Err(unexpected_answer(call, other)),
     }
 }
 
-/// A write that takes place if `condition` holds, and whose answer has to agree with that.
+/// Writes `new` if `condition` holds. Returns `None` if the known answer `applied` contradicts the condition.
 fn conditional(state: &Value, new: &Value, condition: bool, applied: Option<bool>) -> Option<Value> {
     if applied.is_some_and(|applied| applied != condition) {
         return None;
@@ -116,7 +118,8 @@ fn appended(state: &Value, suffix: &str, length: Option<i64>) -> Option<Value> {
     Some(Value::Text([before, suffix].concat().into()))
 }
 
-/// A string that Redis takes for a number: as it would print it, no sign of plus, no leading zero.
+/// Parses a value as Redis does for increments: only the canonical form, without a plus sign or leading
+/// zeros.
 fn number(state: &Value) -> Option<i64> {
     match state {
         Value::Nil => Some(0),
@@ -138,13 +141,13 @@ impl Model for Kv {
     }
 
     fn operation(&self, call: &Call, answer: Option<&Answer>) -> Result<KvOp, String> {
-        let told = answer;
+        let raw_answer = answer;
         let answer = answer.filter(|&answer| *answer != Answer::Nothing);
         Ok(match call {
             Call::Read => KvOp::Get(value(call, answer)?),
             Call::Write(new) => match (new, answer) {
                 (Value::Nil, _) => return Err(format!("{} of nil", call_name(call))),
-                (_, Some(other)) => return Err(odd_answer(call, other)),
+                (_, Some(other)) => return Err(unexpected_answer(call, other)),
                 (new, None) => KvOp::Set(stored(new)),
             },
             Call::Append(suffix) => {
@@ -153,11 +156,13 @@ impl Model for Kv {
             Call::Delete => KvOp::Delete(applied(call, answer)?),
             Call::Add(by) => KvOp::Add { by: *by, after: integer(call, answer)? },
             Call::GetSet(new) => KvOp::GetSet { new: stored(new), old: value(call, answer)? },
-            Call::SetIfAbsent(new) => KvOp::SetIfAbsent { new: stored(new), applied: applied(call, told)? },
+            Call::SetIfAbsent(new) => {
+                KvOp::SetIfAbsent { new: stored(new), applied: applied(call, raw_answer)? }
+            }
             Call::CompareAndSet { expected, new } => KvOp::CompareAndSet {
                 expected: stored(expected),
                 new: stored(new),
-                applied: applied(call, told)?,
+                applied: applied(call, raw_answer)?,
             },
         })
     }
@@ -170,7 +175,8 @@ impl Model for Kv {
             KvOp::Append { suffix, length } => appended(state, suffix, *length),
             KvOp::Delete(existed) => conditional(state, &Value::Nil, *state != Value::Nil, *existed),
             KvOp::Add { by, after } => {
-                // An addition of unknown outcome to what is no number was refused by the server: no effect.
+                // If the value is not a number, an increment of unknown outcome was rejected and had no
+                // effect.
                 let sum = number(state).and_then(|before| before.checked_add(*by));
                 match (sum, after) {
                     (None, None) => Some(same()),
@@ -233,7 +239,7 @@ impl Model for Kv {
             KvOp::CompareAndSet { expected, new, applied: Some(true) | None } => {
                 values(Some(expected), Some(new))
             }
-            // A number after that is the amount itself may have been added to 0 or to nothing.
+            // If the result equals the amount, the key may have been either 0 or absent.
             KvOp::Add { by, after: Some(after) } if after != by => match after.checked_sub(*by) {
                 None => Footprint::Opaque,
                 Some(before) => {

@@ -1,4 +1,4 @@
-//! Sequential specifications: what one client alone would see.
+//! Sequential specifications, against which histories are checked for linearizability.
 
 mod counter;
 mod kv;
@@ -15,90 +15,100 @@ pub use counter::{Counter, CounterOp};
 pub use kv::{Kv, KvOp};
 pub use register::{Register, RegisterOp};
 
-/// A sequential specification of one object. Histories are split by key before a model sees them.
+/// The sequential specification of one object. The checker splits a history by key, and applies the model to
+/// each key separately.
 ///
-/// The hints (`read_only`, `overwrites`, `leaves`, `footprint`) make the search and the witness smaller. The defaults are
-/// always right; a wrong hint gives wrong verdicts, so the tests compare every model with one that keeps the defaults.
+/// The hints [`read_only`](Self::read_only), [`overwrites`](Self::overwrites), [`leaves`](Self::leaves) and
+/// [`footprint`](Self::footprint) speed up the search and shrink counterexamples. Their defaults are always
+/// safe, but an incorrect override causes wrong verdicts. The tests therefore compare each built-in model
+/// with a copy that has no hints.
 pub trait Model {
-    /// What the object holds.
+    /// The object's state.
     type State: Clone + Eq + Hash + fmt::Debug + fmt::Display;
-    /// One call together with its answer, or with the fact that the answer is not known.
+    /// A call together with its answer, which may be unknown.
     type Op: Clone + Eq + Hash + fmt::Debug;
 
-    /// The name people give it by.
+    /// Returns the model's name, for reports and error messages.
     fn name(&self) -> &'static str;
 
-    /// What the object holds before the first operation.
+    /// Returns the state before the first operation.
     fn initial(&self) -> Self::State;
 
-    /// The operation of this model that a call with its answer is; `None` for an answer that is not known.
+    /// Converts a call and its answer to an operation of this model. `answer` is `None` if the outcome is
+    /// unknown.
     ///
     /// # Errors
-    /// The call or answer is not of this model: its description.
+    /// A description of the call or answer, if the model does not support it.
     fn operation(&self, call: &Call, answer: Option<&Answer>) -> Result<Self::Op, String>;
 
-    /// The state after the operation, or `None` if it can't have had its answer in this state.
+    /// Returns the state after applying `op` to `state`, or `None` if `op` could not have produced its answer
+    /// in that state.
     fn step(&self, state: &Self::State, op: &Self::Op) -> Option<Self::State>;
 
-    /// Bytes that a state takes, by estimate, for the limit on memory.
+    /// Returns the estimated size of a state in bytes, for the memory limit. Override this if states own heap
+    /// memory.
     fn state_bytes(&self, _state: &Self::State) -> usize {
         size_of::<Self::State>()
     }
 
-    /// Whether the operation leaves every state in which it is possible as it was.
+    /// Hint: returns `true` only if the operation never changes a state in which it is possible.
     fn read_only(&self, _op: &Self::Op) -> bool {
         false
     }
 
-    /// Whether the operation is possible in every state and always leaves one and the same.
+    /// Hint: returns `true` only if the operation is a blind write, which is possible in every state and
+    /// always produces the same one.
     fn overwrites(&self, _op: &Self::Op) -> bool {
         false
     }
 
-    /// The one state that the operation leaves whenever it changes anything, if there is one such state.
+    /// Hint: returns the state that the operation produces whenever it changes anything, or `None` if there
+    /// is no single such state.
     fn leaves(&self, _op: &Self::Op) -> Option<Self::State> {
         None
     }
 
-    /// Which values the operation depends on and writes, for the witness.
+    /// Hint: returns the single values that the operation requires and writes, or [`Footprint::Opaque`].
     fn footprint(&self, _op: &Self::Op) -> Footprint<Self::State> {
         Footprint::Opaque
     }
 }
 
-/// What an operation has to do with single values. See [`crate::witness`] for what it is used for.
+/// The values that an operation requires and writes. The search and [`crate::witness`] use it to group
+/// operations by value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Footprint<State> {
-    /// Possible exactly in the states `needs` (in all, if `None`); leaves `writes` (what was there, if `None`).
+    /// The operation depends on at most one value and writes at most one.
     Values {
-        /// The only state in which it is possible or, of an unknown operation, has any effect.
+        /// The only state in which the operation is possible or, if its outcome is unknown, has an effect.
+        /// `None` if it is possible in every state.
         needs: Option<State>,
-        /// The state that it leaves.
+        /// The resulting state, or `None` if the state is unchanged.
         writes: Option<State>,
     },
-    /// Anything else.
+    /// The operation's dependencies cannot be described by single values. Always safe.
     Opaque,
 }
 
-/// A model chosen at run time.
+/// A built-in model, selected at run time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ModelKind {
-    /// Read and write.
+    /// A register with reads and writes.
     Register,
-    /// Read, write, compare-and-set.
+    /// A register with reads, writes and compare-and-set.
     CasRegister,
-    /// Add and read.
+    /// An integer counter with additions and reads.
     Counter,
-    /// Strings by key: get, set, append, delete, add, getset, setnx, compare-and-set.
+    /// Redis-style strings, with get, set, append, delete, add, getset, setnx and compare-and-set.
     Kv,
 }
 
 impl ModelKind {
-    /// All of them.
+    /// All built-in models.
     pub const ALL: [ModelKind; 4] =
         [ModelKind::Register, ModelKind::CasRegister, ModelKind::Counter, ModelKind::Kv];
 
-    /// The name people give it by.
+    /// Returns the command-line name: `register`, `cas-register`, `counter` or `kv`.
     pub fn name(&self) -> &'static str {
         match self {
             ModelKind::Register => "register",
@@ -108,12 +118,12 @@ impl ModelKind {
         }
     }
 
-    /// The model of this name.
+    /// Returns the model with this [`name`](Self::name), if any.
     pub fn from_name(name: &str) -> Option<ModelKind> {
         ModelKind::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// What it holds at first unless told otherwise.
+    /// Returns the default initial value: 0 for a counter, and nil otherwise.
     pub fn default_initial(&self) -> Value {
         match self {
             ModelKind::Counter => Value::Integer(0),
@@ -122,7 +132,7 @@ impl ModelKind {
     }
 }
 
-/// What people call a call.
+/// Returns the canonical name of a call, as used in files and messages.
 pub(crate) fn call_name(call: &Call) -> &'static str {
     match call {
         Call::Read => "read",
@@ -136,12 +146,12 @@ pub(crate) fn call_name(call: &Call) -> &'static str {
     }
 }
 
-/// Bytes of a value, with what it points to.
+/// Returns a value's size in bytes, including its heap data.
 fn value_bytes(value: &Value) -> usize {
     size_of::<Value>() + if let Value::Text(text) = value { text.len() } else { 0 }
 }
 
-/// The message for an answer that a call can't have.
-fn odd_answer(call: &Call, answer: &Answer) -> String {
+/// Describes an answer of the wrong type for its call.
+fn unexpected_answer(call: &Call, answer: &Answer) -> String {
     format!("{} with the answer {answer:?}", call_name(call))
 }

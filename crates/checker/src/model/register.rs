@@ -1,31 +1,31 @@
-//! A register: read, write, and (if allowed) compare-and-set.
+//! The register and compare-and-set register models.
 
-use super::{Footprint, Model, call_name, odd_answer, value_bytes};
+use super::{Footprint, Model, call_name, unexpected_answer, value_bytes};
 use crate::history::{Answer, Call, Value};
 
-/// The specification; with `compare_and_set` it is the model `cas-register`, without it `register`.
+/// The sequential specification of a read-write register, optionally with compare-and-set.
 #[derive(Clone, Debug)]
 pub struct Register {
-    /// What it holds at first.
+    /// The register's initial value.
     pub initial: Value,
-    /// Whether it has compare-and-set.
+    /// Whether compare-and-set is supported, which makes this the model `cas-register` instead of `register`.
     pub compare_and_set: bool,
 }
 
 /// An operation on a register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RegisterOp {
-    /// A read, with what it returned; `None` says nothing.
+    /// A read with the value it returned, or `None` if that is unknown.
     Read(Option<Value>),
-    /// A write.
+    /// An unconditional write of this value.
     Write(Value),
-    /// A compare-and-set, with whether it took place; `None` if that is not known.
+    /// A write that happens only if the register holds `expected`.
     CompareAndSet {
-        /// What the register had to hold.
+        /// The value required for the write to happen.
         expected: Value,
-        /// What it holds then.
+        /// The value to write.
         new: Value,
-        /// Whether it did.
+        /// Whether the write happened, or `None` if that is unknown.
         applied: Option<bool>,
     },
 }
@@ -43,21 +43,21 @@ impl Model for Register {
     }
 
     fn operation(&self, call: &Call, answer: Option<&Answer>) -> Result<RegisterOp, String> {
-        let told = answer;
+        let raw_answer = answer;
         let answer = answer.filter(|&answer| *answer != Answer::Nothing);
         match (call, answer) {
             (Call::Read, None) => Ok(RegisterOp::Read(None)),
             (Call::Read, Some(Answer::Value(value))) => Ok(RegisterOp::Read(Some(value.clone()))),
             (Call::Write(value), None) => Ok(RegisterOp::Write(value.clone())),
             (Call::CompareAndSet { expected, new }, _) if self.compare_and_set => {
-                let applied = match told {
+                let applied = match raw_answer {
                     None => None,
                     Some(&Answer::Applied(applied)) => Some(applied),
-                    Some(other) => return Err(odd_answer(call, other)),
+                    Some(other) => return Err(unexpected_answer(call, other)),
                 };
                 Ok(RegisterOp::CompareAndSet { expected: expected.clone(), new: new.clone(), applied })
             }
-            (Call::Read | Call::Write(_), Some(other)) => Err(odd_answer(call, other)),
+            (Call::Read | Call::Write(_), Some(other)) => Err(unexpected_answer(call, other)),
             _ => Err(call_name(call).to_owned()),
         }
     }

@@ -1,4 +1,4 @@
-//! The models step by step, and their hints against their steps.
+//! Tests of the models' transitions, and of their hints against those transitions.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn ok(call: Call, answer: Answer) -> (Call, Option<Answer>) {
     (call, Some(answer))
 }
 
-/// All operations of a model over a few values, answered in every way and not at all.
+/// Returns all operations of a model over a few values, with every answer and with none.
 fn operations<M: Model>(model: &M) -> Vec<M::Op> {
     let values = [
         Value::Nil,
@@ -36,7 +36,7 @@ fn operations<M: Model>(model: &M) -> Vec<M::Op> {
     all.filter_map(|(call, answer)| model.operation(call, answer.as_ref()).ok()).collect()
 }
 
-/// Each hint says something about all states: here about all that a few operations reach.
+/// Checks each hint in every state that is reachable in two steps.
 fn hints_hold<M: Model>(model: &M) {
     let operations = operations(model);
     assert!(operations.len() > 10, "{} has operations", model.name());
@@ -76,7 +76,7 @@ fn hints_hold<M: Model>(model: &M) {
                 let expected = writes.as_ref().unwrap_or(before);
                 match after {
                     Some(after) if here => assert_eq!(after, expected, "{op:?} in {before}"),
-                    // Of an unknown operation: no effect elsewhere.
+                    // An unknown operation has no effect in other states.
                     Some(after) => assert_eq!(after, *before, "{op:?} in {before}"),
                     None => assert!(!here, "{op:?} is possible in {before}"),
                 }
@@ -142,7 +142,7 @@ fn a_model_refuses_what_it_does_not_have() {
     let with_cas = Register { initial: Value::Nil, compare_and_set: true };
     assert!(
         with_cas.operation(&cas, Some(&Answer::Nothing)).is_err(),
-        "whether it took place has to be told"
+        "a compare-and-set needs a boolean answer"
     );
     assert!(Counter { initial: 0 }.operation(&Call::Delete, None).is_err());
     assert!(Counter { initial: 0 }.operation(&Call::Read, Some(&Answer::Value(Value::text("x")))).is_err());

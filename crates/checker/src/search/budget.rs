@@ -1,4 +1,4 @@
-//! What a search may spend.
+//! Step, time and memory limits of a search.
 
 use std::time::{Duration, Instant};
 
@@ -10,17 +10,17 @@ pub(crate) enum Exhausted {
     Memory,
 }
 
-/// What a search may spend. Shared by all searches of one check.
+/// The remaining allowance, shared by all searches of one check.
 #[derive(Clone, Debug)]
 pub(crate) struct Budget {
     pub(crate) steps: u64,
     pub(crate) deadline: Option<Instant>,
-    /// For each search by itself, bytes, by estimate.
+    /// The estimated memory limit of each individual search, in bytes.
     pub(crate) memory_bytes: usize,
     pub(crate) steps_spent: u64,
 }
 
-/// Asking for the time costs more than a step.
+/// The clock is read only this often, because a read costs more than a step.
 const STEPS_PER_CLOCK_READ: u64 = 1024;
 
 impl Budget {
@@ -52,7 +52,7 @@ impl Budget {
         Budget { steps, deadline, memory_bytes: self.memory_bytes, steps_spent: self.steps_spent }
     }
 
-    /// Runs `search` with at most `steps`; the rest stays.
+    /// Runs `search` with at most `steps` of this budget, keeping the remainder.
     pub(crate) fn within<T>(&mut self, steps: u64, search: impl FnOnce(&mut Budget) -> T) -> T {
         let granted = steps.min(self.steps);
         let kept = self.steps - granted;

@@ -1,17 +1,17 @@
-//! What is known of an operation before the search, and of all that are still to come during it.
+//! Precomputed model hints for each operation, and running totals over the unlinearized ones.
 
 use crate::model::{Footprint, Model};
 
-/// The hints of the model about one operation; states by their numbers.
+/// The model's hints for one operation, with states as interned numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Facts {
-    /// The only state in which it is possible or, if its outcome is unknown, has any effect.
+    /// The only state in which the operation is possible or, if its outcome is unknown, has an effect.
     pub(super) needs: Option<u32>,
-    /// The only state that it leaves if it changes anything.
+    /// The state that the operation produces whenever it changes anything.
     pub(super) leaves: Option<u32>,
     pub(super) read_only: bool,
     pub(super) overwrites: bool,
-    /// It depends on, or writes, more than a single value.
+    /// Whether the footprint is not limited to single values.
     opaque: bool,
     /// Equal operations have equal classes.
     pub(super) class: u32,
@@ -30,11 +30,11 @@ impl Facts {
         };
         let leaves = model.leaves(op).map(number);
         let (read_only, overwrites) = (model.read_only(op), model.overwrites(op));
-        assert!(!(overwrites && needs.is_some()), "what overwrites every state needs none");
+        assert!(!(overwrites && needs.is_some()), "a blind write needs no particular state");
         Facts { needs, leaves, read_only, overwrites, opaque, class }
     }
 
-    /// Whether it may leave any state.
+    /// Returns whether the operation can produce states that are not known in advance.
     fn is_wild(&self) -> bool {
         !self.read_only && self.leaves.is_none()
     }
@@ -44,15 +44,15 @@ impl Facts {
     }
 }
 
-/// How many of the operations to come need or leave each state. States with a higher number than the last one that any
-/// operation needs or leaves by itself are counted nowhere.
+/// For each state, how many unlinearized operations need or produce it. States that are first interned during
+/// the search have counts of 0.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Left {
-    /// Completed operations that need it.
+pub(super) struct Remaining {
+    /// For each state, the completed operations that need it.
     needs: Vec<u32>,
-    /// Unknown operations that need it.
+    /// For each state, the unknown operations that need it.
     unknown_needs: Vec<u32>,
-    /// Operations that leave it.
+    /// For each state, the operations that produce it.
     writers: Vec<u32>,
     wild: u32,
     opaque: u32,
@@ -62,14 +62,14 @@ fn count(counts: &[u32], state: u32) -> u32 {
     counts.get(state as usize).copied().unwrap_or(0)
 }
 
-impl Left {
-    pub(super) fn of(states: usize, completed: impl Iterator<Item = bool>, facts: &[Facts]) -> Left {
+impl Remaining {
+    pub(super) fn of(states: usize, completed: impl Iterator<Item = bool>, facts: &[Facts]) -> Remaining {
         let (needs, unknown_needs, writers) = (vec![0; states], vec![0; states], vec![0; states]);
-        let mut left = Left { needs, unknown_needs, writers, wild: 0, opaque: 0 };
+        let mut remaining = Remaining { needs, unknown_needs, writers, wild: 0, opaque: 0 };
         for (facts, completed) in facts.iter().zip(completed) {
-            left.put_back(facts, completed);
+            remaining.put_back(facts, completed);
         }
-        left
+        remaining
     }
 
     pub(super) fn put_back(&mut self, facts: &Facts, completed: bool) {
@@ -78,7 +78,7 @@ impl Left {
 
     pub(super) fn take(&mut self, facts: &Facts, completed: bool) {
         self.change(facts, completed, |count| {
-            assert!(*count > 0, "what is taken was there");
+            assert!(*count > 0, "a removed operation was counted");
             *count -= 1;
         });
     }
@@ -98,32 +98,33 @@ impl Left {
         }
     }
 
-    /// Whether all operations to come depend on one value at most and write one at most.
+    /// Returns whether every remaining operation needs at most one value and writes at most one.
     pub(super) fn only_single_values(&self) -> bool {
         self.opaque == 0 && self.wild == 0
     }
 
-    /// Whether no operation to come needs this state.
-    pub(super) fn is_over(&self, state: u32) -> bool {
+    /// Returns whether no remaining operation, completed or unknown, needs `state`.
+    pub(super) fn is_unneeded(&self, state: u32) -> bool {
         !self.is_needed(state) && count(&self.unknown_needs, state) == 0
     }
 
-    /// Whether a completed operation needs this state.
+    /// Returns whether a remaining completed operation needs `state`.
     pub(super) fn is_needed(&self, state: u32) -> bool {
         count(&self.needs, state) > 0
     }
 
-    /// Whether exactly one completed operation needs this state, and no unknown one.
+    /// Returns whether exactly one completed operation needs `state`, and no unknown one.
     pub(super) fn is_needed_once(&self, state: u32) -> bool {
         count(&self.needs, state) == 1 && count(&self.unknown_needs, state) == 0
     }
 
-    /// Whether one operation only will leave this state, and no unknown one needs it.
-    pub(super) fn is_last_chance(&self, state: u32) -> bool {
+    /// Returns whether exactly one remaining operation produces `state`, and no unknown one needs it.
+    pub(super) fn has_one_writer(&self, state: u32) -> bool {
         count(&self.writers, state) == 1 && count(&self.unknown_needs, state) == 0
     }
 
-    /// Whether `state` is needed by others than this operation, which leaves it for good.
+    /// Returns whether, apart from `taken`, a completed operation needs `state` and no operation could
+    /// restore it.
     pub(super) fn needs_without(&self, state: u32, taken: &Facts, completed: bool) -> bool {
         let needs = count(&self.needs, state) - u32::from(completed && taken.needs == Some(state));
         let wild = self.wild - u32::from(taken.is_wild());

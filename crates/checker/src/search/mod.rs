@@ -1,41 +1,48 @@
-//! The search for a linearization: Wing and Gong's algorithm with Lowe's improvements ("Testing for linearizability",
-//! 2017), and what unknown outcomes need besides.
+//! The search for a linearization: Wing and Gong's algorithm with Lowe's improvements ("Testing for
+//! linearizability", 2017), extended for unknown outcomes.
 //!
-//! A *configuration* is (operations linearized so far, state). From it any operation may come next that was invoked
-//! before the first return of an operation not yet linearized: Wing and Gong try them all, depth first. Lowe keeps the
-//! pending events in a linked list, from which an operation is lifted in O(1), and remembers configurations seen.
+//! A *configuration* is the set of linearized operations and the resulting state. The candidates to come next
+//! are the operations invoked before the first return of any unlinearized operation. Wing and Gong try them
+//! all, depth first. Lowe keeps the pending events in a linked list, from which an operation is lifted in
+//! O(1), and memoizes configurations.
 //!
-//! **Configurations are small.** Let f be the first completed operation, by invocation, that is not linearized. Whatever is
-//! linearized was invoked before f returned, so a window of bits from f to the last such operation says it all, however
-//! long the history is.
+//! Each optimization below is justified by transforming an arbitrary linearization L into one that the search
+//! still finds.
 //!
-//! **Reads are taken at once.** If an operation that changes no state is possible now, it is linearized now, and nothing
-//! else is tried in its place: in any linearization that has it later, it can be moved here; it changes nothing for those
-//! that it overtakes, and none of them had to precede it.
+//! **Compact configurations.** Let f be the earliest-invoked completed operation that is not linearized.
+//! Every linearized operation was invoked before f returned, so a window of bits from f to the last such
+//! invocation identifies the set, however long the history is.
 //!
-//! **Unknown operations** never return, so they may come at any point after their invocation or never. Four arguments
-//! keep them from multiplying the search by 2^n. All take a linearization L and make another from it:
-//!  1. One that changes nothing where it stands can be left out of L. It is only taken where it changes the state.
-//!  2. One that is followed at once by an operation that overwrites every state can be left out. After an unknown
-//!     operation no such operation is tried. (A configuration reached first in this way is remembered as seen although
-//!     overwrites were not tried from it: they were, or will be, from the configuration before the unknown operation,
-//!     and lead to the same state with fewer unknown operations used, which argument 4 prefers.)
-//!  3. Equal ones are interchangeable but for their invocations; L can be made to use them in the order of invocation.
-//!  4. If everything is equal but that fewer unknown operations are used, whatever can follow the one can follow the
-//!     other. Of configurations with the same completed operations and state only the minimal sets are remembered.
+//! **Eager reads.** A read-only operation that is possible now is linearized now, with no alternative. If L
+//! has it later, it can be moved here: it does not affect the operations it overtakes, and none of them had
+//! to precede it.
 //!
-//! **Equal operations in the order of their returns.** If two equal operations may come next, the one that returns first
-//! does: exchanged in L, each still respects real time. One that returns goes before an unknown one.
+//! **Unknown operations** may take effect at any point after their invocation, or never. Four rules keep them
+//! from multiplying the search by 2^n:
 //!
-//! **No state is left that is still needed.** If a completed operation to come is possible in the present state only, and
-//! nothing to come can bring this state back, then nothing may change it yet.
+//! 1. One that has no effect at its position can be dropped from L, so it is tried only where it changes the
+//!    state.
+//! 2. One that is directly followed by a blind write can be dropped, so no blind write is tried after it. The
+//!    resulting configuration is still memoized. That is safe, because the blind writes are tried from the
+//!    preceding configuration, where they reach the same states with fewer unknown operations, as rule 4
+//!    prefers.
+//! 3. Equal ones differ only in their invocation times, so L can use them in invocation order.
+//! 4. A configuration that used a subset of another's unknown operations, and is otherwise equal, has all of
+//!    its continuations. A configuration is skipped if such a subset was already visited.
 //!
-//! **Clusters** (after Gibbons and Korach, "Testing shared memories", 1997) are a write with all operations that need its
-//! value, and if one of these is a compare-and-set, what needs its new value, and so on, where nothing else brings these
-//! values. If a whole cluster can come next, and the present state is not needed any more, it comes next and nothing else
-//! is tried: in L its operations stand together, for nothing can change the value between them, so they can be moved here
-//! together. This is true if every operation to come depends on one value at most, and writes one at most. Otherwise (a
-//! failed compare-and-set depends on all values but one) the cluster is only tried first.
+//! **Equal operations in return order.** Of two equal candidates, the one that returns first goes first, and
+//! a completed one precedes an unknown one. Swapping them in L preserves real-time order.
+//!
+//! **Needed states are kept.** If a remaining completed operation is possible only in the current state, and
+//! no remaining operation can restore that state, then the state must not change yet.
+//!
+//! **Clusters** (after Gibbons and Korach, "Testing shared memories", 1997). A cluster is a write, all
+//! operations that need its value, and transitively those that need the new value of a compare-and-set among
+//! them, provided that nothing else produces these values. If a whole cluster can come next and the current
+//! state is no longer needed, it is linearized with no alternative. Its operations are contiguous in L,
+//! because the value cannot change between them, so they can be moved here together. This requires that every
+//! remaining operation needs at most one value and writes at most one. Otherwise, as with a failed
+//! compare-and-set, which accepts all values but one, the cluster is merely tried first.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -45,15 +52,15 @@ mod facts;
 mod pending;
 
 use crate::model::Model;
-use facts::{Facts, Left};
+use facts::{Facts, Remaining};
 use pending::Pending;
 
 pub(crate) use budget::{Budget, Exhausted};
 
-/// A hasher without a seed of its own: the same search takes the same steps everywhere.
+/// An unseeded hasher, so that a search takes the same steps on every machine.
 pub(crate) type FixedState = foldhash::fast::FixedState;
 
-/// An operation of one key, as the search sees it.
+/// An operation of one key with its real-time interval.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Span<Op> {
     /// The call with its answer.
@@ -64,18 +71,18 @@ pub(crate) struct Span<Op> {
     pub(crate) returned: Option<u64>,
 }
 
-/// What a search found.
+/// The result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
-    /// A linearization: indices into the operations given.
+    /// A linearization, as indexes into the given spans.
     Linearization(Vec<usize>),
-    /// There is none; this is the operation whose return none of the orders tried got past.
+    /// No linearization exists. `at` is the operation with the earliest return that no attempt got past.
     Stuck { at: usize },
-    /// The budget is spent.
+    /// A limit was reached first.
     Exhausted(Exhausted),
 }
 
-/// Which of the arguments in the module's documentation are used: tests compare with and without.
+/// Switches for the optimizations in the module documentation, so that tests can compare every combination.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shortcuts {
     pub(crate) eager_reads: bool,
@@ -89,8 +96,8 @@ impl Shortcuts {
         Shortcuts { eager_reads: true, unknown: true, clusters: true, twins: true };
 }
 
-/// Searches for a linearization. Exponential at worst in the number of operations that overlap; linear in the length of
-/// a history whose operations hardly do.
+/// Searches for a linearization. The worst case is exponential in the number of concurrent operations; with
+/// little concurrency, the cost is linear in the history's length.
 pub(crate) fn search<M: Model>(
     model: &M,
     spans: &[Span<M::Op>],
@@ -103,32 +110,32 @@ pub(crate) fn search<M: Model>(
 type Words = Box<[u64]>;
 const NONE: u32 = u32::MAX;
 
-/// An operation, by its place among those of its kind.
+/// An operation, by its index in `Search::completed` or `Search::unknown`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Item {
     Completed(usize),
     Unknown(usize),
 }
 
-/// What is tried if nothing comes of a choice.
+/// The alternatives to try when backtracking over a choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Otherwise {
-    /// The candidates after it.
+enum Fallback {
+    /// The candidates after this one.
     Next,
-    /// All candidates: it was only preferred.
+    /// All candidates, because this choice was only a heuristic.
     All,
-    /// Nothing: there is no other choice in its place.
+    /// None, because the choice was forced.
     Nothing,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Frame {
     item: Item,
-    otherwise: Otherwise,
+    fallback: Fallback,
     state_before: u32,
 }
 
-/// Where the choices of a configuration go on: completed operations first, then unknown ones.
+/// The next candidate of a configuration to try. Completed operations come before unknown ones.
 #[derive(Clone, Copy, Debug)]
 enum Cursor {
     Completed(u32),
@@ -139,21 +146,21 @@ struct Search<'a, M: Model> {
     model: &'a M,
     spans: &'a [Span<M::Op>],
     shortcuts: Shortcuts,
-    /// Indices into `spans`, by invocation.
+    /// The completed operations, as indexes into `spans` in invocation order.
     completed: Vec<usize>,
     unknown: Vec<usize>,
-    /// Of each unknown operation: the equal one invoked before it.
+    /// For each unknown operation, the preceding equal one, if any.
     twin: Vec<Option<usize>>,
-    /// Of each completed operation: how many were invoked before it returned.
+    /// For each completed operation, the number of completed operations invoked before it returned.
     reach: Vec<usize>,
     facts: Vec<Facts>,
-    /// Of completed operations; by class of equal ones, in the order of their returns.
+    /// The completed operations, grouped into classes of equal ones, each in return order.
     classes: Vec<Vec<usize>>,
-    left: Left,
+    remaining: Remaining,
     pending: Pending,
     linearized: Vec<u64>,
     used: Vec<u64>,
-    to_come: usize,
+    unlinearized: usize,
     states: Vec<M::State>,
     state_numbers: HashMap<M::State, u32, FixedState>,
     state: u32,
@@ -204,10 +211,10 @@ impl<'a, M: Model> Search<'a, M> {
             pending: Pending::new(events),
             linearized: vec![0; completed.len().div_ceil(64)],
             used: vec![0; unknown.len().div_ceil(64)],
-            to_come: completed.len(),
+            unlinearized: completed.len(),
             facts: Vec::new(),
             classes: Vec::new(),
-            left: Left::default(),
+            remaining: Remaining::default(),
             states: vec![initial.clone()],
             state_numbers: HashMap::from_iter([(initial, 0)]),
             state: 0,
@@ -218,12 +225,12 @@ impl<'a, M: Model> Search<'a, M> {
             completed,
             unknown,
         };
-        search.learn();
+        search.precompute();
         search
     }
 
-    /// Facts of all operations, and what is left of them at first: everything.
-    fn learn(&mut self) {
+    /// Precomputes each operation's facts, the initial counts of remaining operations, and the classes.
+    fn precompute(&mut self) {
         let mut classes: HashMap<&M::Op, u32, FixedState> = HashMap::default();
         for span in self.spans {
             let class = classes.len() as u32;
@@ -231,8 +238,11 @@ impl<'a, M: Model> Search<'a, M> {
             let facts = Facts::of(self.model, &span.op, class, |state| self.number(state));
             self.facts.push(facts);
         }
-        self.left =
-            Left::of(self.states.len(), self.spans.iter().map(|span| span.returned.is_some()), &self.facts);
+        self.remaining = Remaining::of(
+            self.states.len(),
+            self.spans.iter().map(|span| span.returned.is_some()),
+            &self.facts,
+        );
         let mut by_class = vec![Vec::new(); classes.len()];
         for (number, &index) in self.completed.iter().enumerate() {
             by_class[self.facts[index].class as usize].push(number);
@@ -255,10 +265,10 @@ impl<'a, M: Model> Search<'a, M> {
             return Found::Exhausted(why);
         }
         loop {
-            // A configuration that was not tried before, or has to be left at once.
+            // Enter the configuration. If it was already visited, backtrack immediately.
             let mut cursor = match self.arrive(budget) {
                 Err(why) => return Found::Exhausted(why),
-                Ok(_) if self.to_come == 0 => return Found::Linearization(self.order()),
+                Ok(_) if self.unlinearized == 0 => return Found::Linearization(self.order()),
                 Ok(true) => match self.prefer_cluster(budget) {
                     Err(why) => return Found::Exhausted(why),
                     Ok(true) => continue,
@@ -274,7 +284,7 @@ impl<'a, M: Model> Search<'a, M> {
                         Ok(false) => self.remember_stuck(),
                     }
                 }
-                cursor = self.retreat();
+                cursor = self.backtrack();
                 if cursor.is_none() {
                     let at = self.stuck_at.expect("a search that fails was stuck somewhere");
                     return Found::Stuck { at: self.completed[at] };
@@ -283,16 +293,16 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// Takes what can be taken without a choice, then tells whether this configuration is new.
+    /// Makes all forced moves, then returns whether the resulting configuration is new.
     fn arrive(&mut self, budget: &mut Budget) -> Result<bool, Exhausted> {
         loop {
             self.take_reads(budget)?;
-            let cluster = self.shortcuts.clusters && self.left.only_single_values();
-            if !(cluster && self.to_come > 0 && self.close_cluster(Otherwise::Nothing, budget)?) {
+            let cluster = self.shortcuts.clusters && self.remaining.only_single_values();
+            if !(cluster && self.unlinearized > 0 && self.close_cluster(Fallback::Nothing, budget)?) {
                 break;
             }
         }
-        if self.to_come == 0 {
+        if self.unlinearized == 0 {
             return Ok(true);
         }
         let new = self.remember();
@@ -313,8 +323,8 @@ impl<'a, M: Model> Search<'a, M> {
                 let state = &self.states[self.state as usize];
                 if let Some(next) = self.model.step(state, &self.spans[index].op) {
                     assert!(next == *state, "a read-only operation changes nothing");
-                    self.push(Item::Completed(number), Otherwise::Nothing, self.state);
-                    // Its return was perhaps what ended the candidates: start again from the first.
+                    self.push(Item::Completed(number), Fallback::Nothing, self.state);
+                    // Its return may have bounded the candidates, so rescan from the start.
                     node = self.pending.first();
                     continue;
                 }
@@ -324,7 +334,7 @@ impl<'a, M: Model> Search<'a, M> {
         Ok(())
     }
 
-    /// Goes to the next configuration; `false` if there is none left from here.
+    /// Linearizes the next viable candidate from `cursor`. Returns `false` if none is left.
     fn choose(&mut self, mut cursor: Cursor, budget: &mut Budget) -> Result<bool, Exhausted> {
         let end = self.first_return();
         while let Cursor::Completed(node) = cursor {
@@ -334,7 +344,7 @@ impl<'a, M: Model> Search<'a, M> {
             }
             budget.step()?;
             let number = node as usize / 2;
-            if !self.has_twin_to_come(self.completed[number], end) && self.take(Item::Completed(number)) {
+            if !self.has_earlier_twin(self.completed[number], end) && self.take(Item::Completed(number)) {
                 return Ok(true);
             }
             cursor = Cursor::Completed(self.pending.next[node as usize]);
@@ -349,14 +359,14 @@ impl<'a, M: Model> Search<'a, M> {
                 continue;
             }
             budget.step()?;
-            if !self.has_twin_to_come(index, end) && self.take(Item::Unknown(number)) {
+            if !self.has_earlier_twin(index, end) && self.take(Item::Unknown(number)) {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// Linearizes an operation next, if that is possible and may lead anywhere.
+    /// Linearizes `item` next, unless the model or an optimization rules it out.
     fn take(&mut self, item: Item) -> bool {
         let index = self.index(item);
         let facts = self.facts[index];
@@ -370,11 +380,11 @@ impl<'a, M: Model> Search<'a, M> {
         if !changes && !completed {
             return false;
         }
-        if self.shortcuts.clusters && changes && self.left.needs_without(self.state, &facts, completed) {
+        if self.shortcuts.clusters && changes && self.remaining.needs_without(self.state, &facts, completed) {
             return false;
         }
         let next = self.number(next);
-        self.push(item, Otherwise::Next, next);
+        self.push(item, Fallback::Next, next);
         true
     }
 
@@ -383,14 +393,14 @@ impl<'a, M: Model> Search<'a, M> {
             && self.stack.last().is_some_and(|frame| matches!(frame.item, Item::Unknown(_)))
     }
 
-    /// Whether an equal completed operation may come next and returns earlier.
-    fn has_twin_to_come(&self, index: usize, end: u64) -> bool {
+    /// Returns whether an equal completed operation is also a candidate and returns earlier.
+    fn has_earlier_twin(&self, index: usize, end: u64) -> bool {
         if !self.shortcuts.twins {
             return false;
         }
         let class = &self.classes[self.facts[index].class as usize];
         let span = |number: &usize| &self.spans[self.completed[*number]];
-        // What returned before `end` is linearized.
+        // Every operation that returned before `end` is already linearized.
         let first = class.partition_point(|number| span(number).returned < Some(end));
         let earlier = class[first..].iter().take_while(|number| {
             self.spans[index].returned.is_none_or(|returned| span(number).returned < Some(returned))
@@ -399,18 +409,18 @@ impl<'a, M: Model> Search<'a, M> {
         earlier.any(|number| span(number).invoked < end)
     }
 
-    /// Tries a cluster first where other choices have to stay open. `false` if there is none.
+    /// Tries a cluster first when it cannot be forced. Returns `false` if there is none.
     fn prefer_cluster(&mut self, budget: &mut Budget) -> Result<bool, Exhausted> {
-        if !self.shortcuts.clusters || self.left.only_single_values() {
+        if !self.shortcuts.clusters || self.remaining.only_single_values() {
             return Ok(false);
         }
-        self.close_cluster(Otherwise::All, budget)
+        self.close_cluster(Fallback::All, budget)
     }
 
-    /// Linearizes a cluster next, if there is one. With other choices open only the write that begins it, for the rest of
-    /// it follows by itself.
-    fn close_cluster(&mut self, otherwise: Otherwise, budget: &mut Budget) -> Result<bool, Exhausted> {
-        if self.is_after_unknown() || !self.left.is_over(self.state) {
+    /// Linearizes a cluster next, if there is one. With `Fallback::All`, only its initial write is pushed,
+    /// and the normal search finds the rest.
+    fn close_cluster(&mut self, fallback: Fallback, budget: &mut Budget) -> Result<bool, Exhausted> {
+        if self.is_after_unknown() || !self.remaining.is_unneeded(self.state) {
             return Ok(false);
         }
         let end = self.first_return();
@@ -427,21 +437,21 @@ impl<'a, M: Model> Search<'a, M> {
             budget.step()?;
             let facts = self.facts[self.index(item)];
             let Some(leaves) = facts.leaves.filter(|_| facts.overwrites) else { continue };
-            let wanted = matches!(item, Item::Completed(_)) || self.left.is_needed(leaves);
-            if !wanted || !self.left.is_last_chance(leaves) {
+            let wanted = matches!(item, Item::Completed(_)) || self.remaining.is_needed(leaves);
+            if !wanted || !self.remaining.has_one_writer(leaves) {
                 continue;
             }
             let (mark, state) = (self.stack.len(), self.state);
-            self.push(item, Otherwise::Nothing, leaves);
+            self.push(item, Fallback::Nothing, leaves);
             let closed = self.close(budget)?;
-            if !closed || otherwise == Otherwise::All {
+            if !closed || fallback == Fallback::All {
                 while self.stack.len() > mark {
                     self.pop();
                 }
-                assert!(self.state == state, "what was undone is as before");
+                assert!(self.state == state, "undoing the cluster restores the state");
             }
-            if closed && otherwise == Otherwise::All {
-                self.push(item, Otherwise::All, leaves);
+            if closed && fallback == Fallback::All {
+                self.push(item, Fallback::All, leaves);
             }
             if closed {
                 return Ok(true);
@@ -450,11 +460,12 @@ impl<'a, M: Model> Search<'a, M> {
         Ok(false)
     }
 
-    /// Linearizes all that needs the present state, and what needs the state that the last of them leaves, and so on.
+    /// Linearizes the operations that need the current state, following chains of compare-and-sets. Returns
+    /// whether it reached a state that no remaining operation needs.
     fn close(&mut self, budget: &mut Budget) -> Result<bool, Exhausted> {
         loop {
             self.take_reads(budget)?;
-            if self.left.is_over(self.state) {
+            if self.remaining.is_unneeded(self.state) {
                 return Ok(true);
             }
             let mut node = self.pending.first();
@@ -470,9 +481,9 @@ impl<'a, M: Model> Search<'a, M> {
             }
             match only {
                 Some((number, leaves))
-                    if self.left.is_needed_once(self.state) && self.left.is_last_chance(leaves) =>
+                    if self.remaining.is_needed_once(self.state) && self.remaining.has_one_writer(leaves) =>
                 {
-                    self.push(Item::Completed(number), Otherwise::Nothing, leaves);
+                    self.push(Item::Completed(number), Fallback::Nothing, leaves);
                 }
                 _ => return Ok(false),
             }
@@ -483,7 +494,7 @@ impl<'a, M: Model> Search<'a, M> {
         self.shortcuts.unknown && self.twin[number].is_some_and(|twin| !bit(&self.used, twin))
     }
 
-    /// Position of the first return of what is not linearized.
+    /// Returns the position of the earliest return among the unlinearized operations.
     fn first_return(&self) -> u64 {
         let returning = self.first_returning();
         self.spans[self.completed[returning]].returned.expect("completed operations have returned")
@@ -494,25 +505,25 @@ impl<'a, M: Model> Search<'a, M> {
         while node.is_multiple_of(2) {
             node = self.pending.next[node as usize];
         }
-        assert!(node != NONE, "what is not linearized has a return");
+        assert!(node != NONE, "an unlinearized operation has a return");
         node as usize / 2
     }
 
-    fn push(&mut self, item: Item, otherwise: Otherwise, next_state: u32) {
-        self.left.take(&self.facts[self.index(item)], matches!(item, Item::Completed(_)));
+    fn push(&mut self, item: Item, fallback: Fallback, next_state: u32) {
+        self.remaining.take(&self.facts[self.index(item)], matches!(item, Item::Completed(_)));
         match item {
             Item::Completed(number) => {
                 assert!(!bit(&self.linearized, number), "an operation is linearized once");
                 flip(&mut self.linearized, number);
                 self.pending.lift(number);
-                self.to_come -= 1;
+                self.unlinearized -= 1;
             }
             Item::Unknown(number) => {
                 assert!(!bit(&self.used, number), "an operation is linearized once");
                 flip(&mut self.used, number);
             }
         }
-        self.stack.push(Frame { item, otherwise, state_before: self.state });
+        self.stack.push(Frame { item, fallback, state_before: self.state });
         self.state = next_state;
     }
 
@@ -523,29 +534,32 @@ impl<'a, M: Model> Search<'a, M> {
             Item::Completed(number) => {
                 flip(&mut self.linearized, number);
                 self.pending.unlift(number);
-                self.to_come += 1;
+                self.unlinearized += 1;
             }
             Item::Unknown(number) => flip(&mut self.used, number),
         }
-        self.left.put_back(&self.facts[self.index(frame.item)], matches!(frame.item, Item::Completed(_)));
+        self.remaining
+            .put_back(&self.facts[self.index(frame.item)], matches!(frame.item, Item::Completed(_)));
         Some(frame)
     }
 
-    /// Undoes choices up to one that had others beside it, and says where to go on; `None` if there is none.
-    fn retreat(&mut self) -> Option<Cursor> {
+    /// Backtracks to the latest choice that has alternatives, and returns where to resume. `None` means that
+    /// the search is exhausted.
+    fn backtrack(&mut self) -> Option<Cursor> {
         loop {
             let frame = self.pop()?;
-            match (frame.otherwise, frame.item) {
-                (Otherwise::Nothing, _) => {}
-                (Otherwise::All, _) => return Some(Cursor::Completed(self.pending.first())),
-                (Otherwise::Next, Item::Completed(number)) => {
+            match (frame.fallback, frame.item) {
+                (Fallback::Nothing, _) => {}
+                (Fallback::All, _) => return Some(Cursor::Completed(self.pending.first())),
+                (Fallback::Next, Item::Completed(number)) => {
                     return Some(Cursor::Completed(self.pending.next[2 * number]));
                 }
-                (Otherwise::Next, Item::Unknown(number)) => return Some(Cursor::Unknown(number + 1)),
+                (Fallback::Next, Item::Unknown(number)) => return Some(Cursor::Unknown(number + 1)),
             }
         }
     }
 
+    /// Interns `state` and returns its number.
     fn number(&mut self, state: M::State) -> u32 {
         let fresh = u32::try_from(self.states.len()).expect("memory ends before 2^32 states");
         match self.state_numbers.entry(state) {
@@ -558,13 +572,14 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// Remembers this configuration; `false` if it, or one that can do at least as much, was seen before.
+    /// Memoizes the current configuration. Returns `false` if it, or one that dominates it, was already
+    /// visited.
     fn remember(&mut self) -> bool {
         let first = self.pending.first() as usize / 2;
         let window = first / 64..self.reach[first].div_ceil(64);
         assert!(
             self.linearized.get(window.end).is_none_or(|&word| word == 0),
-            "the window covers what is linearized"
+            "the window covers all linearized operations"
         );
         let mut key = Vec::with_capacity(window.len() + 1);
         key.push(u64::from(self.state) << 32 | first as u64);
@@ -603,8 +618,8 @@ impl<'a, M: Model> Search<'a, M> {
     }
 }
 
-/// A linearization is checked before anyone is told: it respects the order of returns and invocations, contains all
-/// completed operations, and the model allows each step. O(n log n).
+/// Verifies a linearization independently of the search: it respects real time, contains every completed
+/// operation, and is legal in the model.
 pub(crate) fn assert_linearization<M: Model>(model: &M, spans: &[Span<M::Op>], order: &[usize]) {
     let mut state = model.initial();
     let mut taken = vec![false; spans.len()];
@@ -612,10 +627,10 @@ pub(crate) fn assert_linearization<M: Model>(model: &M, spans: &[Span<M::Op>], o
     for &index in order {
         let span = &spans[index];
         assert!(!std::mem::replace(&mut taken[index], true), "an operation takes effect once");
-        // Whatever returned before an earlier one in this order was invoked would be out of order here.
+        // An operation that returned before one of its predecessors was invoked would be out of order.
         assert!(span.returned.is_none_or(|returned| returned > latest_invoked), "real time is respected");
         latest_invoked = latest_invoked.max(span.invoked);
-        state = model.step(&state, &span.op).expect("each operation is possible where it stands");
+        state = model.step(&state, &span.op).expect("the model allows each step");
     }
     let all = spans.iter().zip(&taken).all(|(span, taken)| *taken || span.returned.is_none());
     assert!(all, "every completed operation takes effect");

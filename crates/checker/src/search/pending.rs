@@ -2,7 +2,8 @@
 
 use super::NONE;
 
-/// Events of completed operations: operation i invokes at node 2i and returns at node 2i + 1; the last node is the head.
+/// The events of the unlinearized completed operations, in real-time order. Operation i is invoked at node 2i
+/// and returns at node 2i + 1; the last node is the list's head.
 #[derive(Debug)]
 pub(super) struct Pending {
     pub(super) next: Vec<u32>,
@@ -47,7 +48,7 @@ impl Pending {
         self.unlink(2 * operation as u32 + 1);
     }
 
-    /// Undoes the last `lift` that is not undone.
+    /// Undoes a `lift`. Lifts must be undone in reverse order.
     pub(super) fn unlift(&mut self, operation: usize) {
         self.relink(2 * operation as u32 + 1);
         self.relink(2 * operation as u32);

@@ -1,9 +1,9 @@
-//! The definition of linearizability, tried out: every order of every choice of unknown operations.
+//! Linearizability by its definition: tries every order of every subset of the unknown operations.
 
 use crate::model::Model;
 use crate::search::Span;
 
-/// Whether some order explains the operations. Factorial: for a handful.
+/// Returns whether a linearization exists. Takes factorial time.
 pub(super) fn linearizable<M: Model>(model: &M, spans: &[Span<M::Op>]) -> bool {
     assert!(spans.len() <= 10, "brute force is for small histories");
     extend(model, spans, &mut vec![false; spans.len()], &model.initial())

@@ -1,4 +1,4 @@
-//! Histories of clients of one correct server, and what goes wrong with them.
+//! Generates histories of a correct server, and corrupts them.
 
 use std::sync::Arc;
 
@@ -27,23 +27,23 @@ impl Random {
     }
 }
 
-/// What histories to make.
+/// The parameters of a generated history.
 #[derive(Clone, Debug)]
 pub(super) struct Shape {
     pub(super) model: ModelKind,
     pub(super) operations: usize,
     pub(super) processes: u64,
     pub(super) keys: u64,
-    /// One write in so many is of unknown outcome; 0: none.
+    /// One in this many writes has an unknown outcome; 0 means none.
     pub(super) unknown_one_in: u64,
     pub(super) failed_one_in: u64,
-    /// Values are drawn from so many; 0: every value is new.
+    /// The number of distinct values; 0 makes every value unique.
     pub(super) values: u64,
-    /// One operation in so many is a read, at least.
+    /// One in this many operations is a read.
     pub(super) reads_one_in: u64,
 }
 
-/// A server of single values, written apart from the models.
+/// Executes `call` on `held`, independently of the models. `None` is an error reply.
 fn serve(held: &mut Value, call: &Call) -> Option<Answer> {
     let number = |held: &Value| match held {
         Value::Nil => Some(0),
@@ -173,8 +173,8 @@ pub(super) fn linearizable(shape: &Shape, initial: &Value, random: &mut Random) 
     recorder.into_history()
 }
 
-/// Changes one answer to one that another operation of the same kind was given, or to a wrong one.
-pub(super) fn spoil(history: &mut History, random: &mut Random) {
+/// Replaces a random operation's answer with another operation's, or with a wrong one.
+pub(super) fn corrupt(history: &mut History, random: &mut Random) {
     let length = history.operations.len() as u64;
     if length == 0 {
         return;

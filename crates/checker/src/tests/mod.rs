@@ -1,4 +1,4 @@
-//! Random histories, judged by the checker and by brute force.
+//! Compares the checker with brute force on random histories.
 
 mod brute_force;
 mod generate;

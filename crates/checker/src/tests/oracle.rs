@@ -1,12 +1,12 @@
 //! The verdict, the first unexplained operation and the witness, compared with brute force on small histories.
 
 use super::brute_force;
-use super::generate::{Random, Shape, linearizable, spoil};
+use super::generate::{Random, Shape, corrupt, linearizable};
 use crate::history::{Answer, History, Outcome, Value};
 use crate::linearizable::{Limits, Verdict, check_model, search_pruned};
 use crate::model::{Counter, Kv, Model, ModelKind, Register};
 use crate::search::{Budget, Found, Shortcuts, Span, assert_linearization, search};
-use crate::witness::parts_that_can_go;
+use crate::witness::reductions;
 
 /// A model without any hints.
 pub(super) struct Plain<'a, M>(pub(super) &'a M);
@@ -36,7 +36,7 @@ pub(super) fn unlimited() -> Budget {
     Budget { steps: u64::MAX, deadline: None, memory_bytes: usize::MAX, steps_spent: 0 }
 }
 
-/// The operations of the only key, as known right after the event at `position`.
+/// Returns the prefix of a single-key history through the event at `position`.
 pub(super) fn spans_until<M: Model>(model: &M, history: &History, position: u64) -> Vec<Span<M::Op>> {
     let mut spans = Vec::new();
     for operation in &history.operations {
@@ -65,7 +65,7 @@ fn decided(found: &Found) -> bool {
     }
 }
 
-/// Compares everything on one history; tells whether it is linearizable.
+/// Compares every search variant with brute force on one history, and returns whether it is linearizable.
 fn compare<M: Model>(model: &M, history: &History, name: &str) -> bool {
     let spans = spans_until(model, history, u64::MAX);
     let truth = brute_force::linearizable(model, &spans);
@@ -89,7 +89,7 @@ fn compare<M: Model>(model: &M, history: &History, name: &str) -> bool {
     match &checked.verdict {
         Verdict::Linearizable => {
             assert!(truth);
-            for rest in parts_that_can_go(model, &spans) {
+            for rest in reductions(model, &spans) {
                 assert!(
                     brute_force::linearizable(model, &rest),
                     "{name}: unsound witness rule: {rest:#?} of {spans:#?}"
@@ -130,7 +130,8 @@ fn compare<M: Model>(model: &M, history: &History, name: &str) -> bool {
     truth
 }
 
-/// Small histories of one key, of a correct server and with spoilt answers; returns how many were (not) linearizable.
+/// Compares small single-key histories, some corrupted. Returns the counts of (linearizable,
+/// non-linearizable).
 fn compare_many(kind: &ModelKind, rounds: u64) -> (u64, u64) {
     let (mut right, mut wrong) = (0, 0);
     for seed in 0..rounds {
@@ -147,9 +148,9 @@ fn compare_many(kind: &ModelKind, rounds: u64) -> (u64, u64) {
         };
         let initial = if *kind == ModelKind::Counter { Value::Integer(0) } else { Value::Nil };
         let mut history = linearizable(&shape, &initial, &mut random);
-        let spoilt = random.below(4);
-        for _ in 0..spoilt {
-            spoil(&mut history, &mut random);
+        let corruptions = random.below(4);
+        for _ in 0..corruptions {
+            corrupt(&mut history, &mut random);
         }
         let name = format!("{} seed {seed}", kind.name());
         let truth = match kind {
@@ -158,7 +159,7 @@ fn compare_many(kind: &ModelKind, rounds: u64) -> (u64, u64) {
             ModelKind::Counter => compare(&Counter { initial: 0 }, &history, &name),
             ModelKind::Kv => compare(&Kv { initial }, &history, &name),
         };
-        assert!(truth || spoilt > 0, "{name}: the history of a correct server is refused");
+        assert!(truth || corruptions > 0, "{name}: the history of a correct server is refused");
         *(if truth { &mut right } else { &mut wrong }) += 1;
     }
     (right, wrong)

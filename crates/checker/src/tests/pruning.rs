@@ -1,11 +1,11 @@
-//! Unknown operations that can't matter, left out and not, on histories larger than brute force can judge.
+//! Compares verdicts with and without pruning, on histories too large for brute force.
 
-use super::generate::{Random, Shape, linearizable, spoil};
+use super::generate::{Random, Shape, corrupt, linearizable};
 use super::oracle::{spans_until, unlimited};
 use crate::history::Value;
 use crate::linearizable::search_pruned;
 use crate::model::{Kv, ModelKind, Register};
-use crate::prune::that_matter;
+use crate::prune::relevant_operations;
 use crate::search::{Found, Shortcuts, search};
 
 fn shape(model: ModelKind, random: &mut Random) -> Shape {
@@ -29,13 +29,13 @@ fn the_verdict_is_the_same_with_and_without_pruning() {
         let kind = [ModelKind::CasRegister, ModelKind::Kv, ModelKind::Register][(seed % 3) as usize].clone();
         let mut history = linearizable(&shape(kind.clone(), &mut random), &Value::Nil, &mut random);
         for _ in 0..random.below(3) {
-            spoil(&mut history, &mut random);
+            corrupt(&mut history, &mut random);
         }
         macro_rules! compare {
             ($model:expr) => {{
                 let model = $model;
                 let spans = spans_until(&model, &history, u64::MAX);
-                pruned_any += u32::from(that_matter(&model, &spans).len() < spans.len());
+                pruned_any += u32::from(relevant_operations(&model, &spans).len() < spans.len());
                 let pruned = search_pruned(&model, &spans, &mut unlimited());
                 let whole = search(&model, &spans, Shortcuts::ALL, &mut unlimited());
                 let kind_of = |found: &Found| matches!(found, Found::Linearization(_));

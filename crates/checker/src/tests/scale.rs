@@ -1,4 +1,4 @@
-//! Histories as large as those of the demo and the simulator, within a number of steps.
+//! Checks that histories as large as the demo's and the simulator's are decided within a step budget.
 
 use super::generate::{Random, Shape, linearizable};
 use crate::history::{Answer, Call, Outcome, Value};
@@ -21,7 +21,7 @@ fn shape(operations: usize, keys: u64, unknown_one_in: u64) -> Shape {
 fn checked(shape: &Shape, seed: u64, stale_reads: usize) -> Checked {
     let mut history = linearizable(shape, &Value::Nil, &mut Random(seed));
     let mut left = stale_reads;
-    // The last reads are told that nothing was ever written.
+    // Make the last reads return nil.
     for operation in history.operations.iter_mut().rev() {
         if left > 0
             && operation.call == Call::Read
@@ -42,7 +42,7 @@ fn many_keys_many_clients() {
     assert!(checked.steps < 3_000_000, "{} steps", checked.steps);
 }
 
-/// All clients at one key: clusters of values make this easy, where trying all orders would never end.
+/// With all clients on one key, the search is feasible only through clusters.
 #[test]
 fn one_hot_key() {
     for model in [ModelKind::Register, ModelKind::CasRegister] {
@@ -60,7 +60,7 @@ fn one_hot_key() {
     }
 }
 
-/// A verdict that takes more than the steps given is none, and the same on every machine.
+/// Reaching a limit yields an undecided verdict, deterministically for a step limit.
 #[test]
 fn too_few_steps_are_undecided() {
     let shape = Shape { values: 3, ..shape(400, 1, 3) };

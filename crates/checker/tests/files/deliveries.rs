@@ -1,4 +1,4 @@
-//! Histories of broadcasts in files: which order finds what.
+//! Checks the broadcast histories in `histories/` against each order.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ fn file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("histories").join(name)
 }
 
-/// The property that each order finds violated, in the order fifo, causal, total.
+/// Each case lists the property violated under FIFO, causal and total order.
 #[test]
 fn each_order_finds_what_it_forbids() {
     let cases = [

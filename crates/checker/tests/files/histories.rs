@@ -1,4 +1,5 @@
-//! The histories beside this crate have the verdicts that their table says; each format and model has a right and a wrong one.
+//! Checks the files in `histories/` against `expected.tsv`, which has a valid and an invalid history for each
+//! model.
 
 use std::path::{Path, PathBuf};
 
@@ -84,7 +85,7 @@ fn operations_outside_the_model_are_refused_with_their_line() {
     }
 }
 
-/// Whatever we read we can write in both formats, and the verdict stays.
+/// Converting a history to either output format preserves its verdict.
 #[test]
 fn written_histories_have_the_same_verdict() {
     let rows = check_expected(&folder().join("expected.tsv"), &Limits::default(), |_| ()).unwrap();
@@ -94,7 +95,7 @@ fn written_histories_have_the_same_verdict() {
         let (_, history) = read_file(&folder().join(&row.path), &options.read).unwrap();
         let options = Options { read: ReadOptions::default(), ..options };
         for text in [format::write_jsonl(&history), format::write_edn(&history)] {
-            // A read of nil says nothing in EDN without keys: the one thing that it can't hold.
+            // EDN without keys cannot express a read of nil, so the writer adds keys where needed.
             std::fs::write(&copy, text).unwrap();
             let report = check_file(&copy, &options).unwrap();
             assert_eq!(report.verdict == Judgement::Linearizable, row.valid, "{}: {report:#?}", row.path);
