@@ -4,10 +4,11 @@ use keypact_protocol::{Delivery, NodeId, Protocol};
 
 use crate::{Counters, Observer, ProtocolProcess, RecordDisk, StateMachine, TraceHash, Violation};
 
-/// Compares every delivery of every [`ProtocolProcess`] with the first one at its index. O(1) each.
+/// An [`Observer`] of state machine safety: every [`ProtocolProcess`] must deliver the same command,
+/// timestamp and seed at each index, and no index may be skipped. It keeps one digest per index.
 #[derive(Debug, Default)]
 pub struct Agreement {
-    /// Digest of the delivery at index `i + 1`.
+    /// Element `i` is the digest of the first delivery at index `i + 1`.
     digests: Vec<u64>,
 }
 
@@ -50,14 +51,16 @@ impl Agreement {
             let place = usize::try_from(delivery.index).expect("few deliveries") - 1;
             match self.digests.get(place) {
                 Some(first) if *first != hash.value() => {
-                    let detail = format!("{node} applies another command at index {}", delivery.index);
+                    let detail = format!("{node} applies a different command at index {}", delivery.index);
                     return Err(Violation::new("state-machine-safety", detail));
                 }
                 Some(_) => {}
                 None if place == self.digests.len() => self.digests.push(hash.value()),
                 None => {
-                    let detail =
-                        format!("{node} applies index {} before anyone the one before", delivery.index);
+                    let detail = format!(
+                        "{node} applies index {} before any node has applied the preceding one",
+                        delivery.index
+                    );
                     return Err(Violation::new("state-machine-safety", detail));
                 }
             }

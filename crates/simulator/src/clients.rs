@@ -1,23 +1,27 @@
-//! The clients of a world: one value plays them all.
+//! The interface of a simulated workload.
 
 use keypact_protocol::NodeId;
 
 use crate::{ClientId, Counters, Process, Random, Violation};
 
-/// All clients of one world. Requests and replies travel with delays and may be lost; nothing is told when they are.
+/// A workload: one value that drives all clients of a world and checks their results.
+///
+/// Requests and replies are delayed and may be lost without notice, so clients need their own timeouts. Every
+/// `now_ns` is true time.
 pub trait Clients<P: Process> {
-    /// How many there are; client ids are below this.
+    /// Returns the number of clients. Their ids are `0..len()`.
     fn len(&self) -> u32;
 
-    /// Whether there are none.
+    /// Returns whether there are no clients.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The world begins, with these nodes. Set the first wake-ups.
+    /// Called once when the world starts with these `nodes`. Schedule the first wake-ups here.
     fn start(&mut self, nodes: &[NodeId], random: &mut Random, out: &mut ClientEffects<P>);
 
-    /// A wake-up that was set is due. Wake-ups are not replaced and not cancelled: late ones must be told by their `token`.
+    /// Called when a wake-up set with [`ClientEffects::wake_at`] is due. Wake-ups are never replaced or
+    /// cancelled, so use `token` to recognize stale ones.
     fn wake(
         &mut self,
         now_ns: u64,
@@ -27,7 +31,7 @@ pub trait Clients<P: Process> {
         out: &mut ClientEffects<P>,
     );
 
-    /// An answer has come.
+    /// Called when `reply` from node `from` reaches `client`.
     fn reply(
         &mut self,
         now_ns: u64,
@@ -38,7 +42,8 @@ pub trait Clients<P: Process> {
         out: &mut ClientEffects<P>,
     );
 
-    /// Nobody was there to take a request: it certainly has no effect.
+    /// Called when node `by` could not accept `request`, because it is down or its inbox is full. The request
+    /// had no effect.
     fn refused(
         &mut self,
         now_ns: u64,
@@ -49,58 +54,61 @@ pub trait Clients<P: Process> {
         out: &mut ClientEffects<P>,
     );
 
-    /// Faults are over: from now on every client must be served. Each makes at least one new write.
+    /// Called when the faults end. Each client must then complete at least one new write.
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut ClientEffects<P>);
 
-    /// Whether every client has been served since faults were over, and asks for nothing more.
+    /// Returns whether every client has completed its work for the liveness phase. The world polls this until
+    /// its deadline.
     fn satisfied(&self) -> bool;
 
-    /// For whom is still waited, for a person to read.
+    /// Describes the unfinished work, for the message of a liveness violation.
     fn waiting_for(&self) -> String;
 
-    /// Operations by outcome.
+    /// Returns the number of operations so far, by outcome.
     fn tally(&self) -> Tally;
 
-    /// Judges the end: `processes` are the live ones, converged. Checks at least that every acknowledged write is there.
+    /// Checks the final state of the live, converged `processes` against the clients' history. At a minimum,
+    /// every acknowledged write must be present.
     ///
     /// # Errors
-    /// The property that does not hold.
+    /// The violated property.
     fn judge(&self, processes: &[&P]) -> Result<(), Violation>;
 
-    /// Judges what was told alone: the seed went beyond what must be borne ([`crate::Limits::beyond`]), and not all are served in the end.
+    /// Checks the clients' history alone. Called instead of [`Clients::judge`] if the faults exceeded the
+    /// system's tolerance ([`crate::Limits::beyond`]) and some clients were never served.
     ///
     /// # Errors
-    /// The property that does not hold.
+    /// The violated property.
     fn judge_answers(&self) -> Result<(), Violation> {
         Ok(())
     }
 
-    /// Adds to the counters what the workload has reached. Called once, at the end.
+    /// Adds the workload's coverage counts to `counters`. Called once, at the end of a run.
     fn count_reached(&self, counters: &mut Counters) {
         let _ = counters;
     }
 }
 
-/// Operations by outcome.
+/// Counts of client operations by outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Tally {
-    /// Acknowledged.
+    /// Operations that were acknowledged.
     pub ok: u64,
-    /// Told that it was not applied.
+    /// Operations that definitely had no effect.
     pub failed: u64,
-    /// Not known.
+    /// Operations that timed out, are still pending, or otherwise have an unknown outcome.
     pub unknown: u64,
 }
 
 impl Tally {
-    /// All operations.
+    /// Returns the number of operations of all three outcomes.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.ok + self.failed + self.unknown
     }
 }
 
-/// What clients want done.
+/// Collects the requests and wake-ups of a [`Clients`] callback, which the world then schedules.
 #[derive(Debug)]
 pub struct ClientEffects<P: Process> {
     pub(crate) requests: Vec<(ClientId, NodeId, P::Request)>,
@@ -115,12 +123,13 @@ impl<P: Process> Default for ClientEffects<P> {
 }
 
 impl<P: Process> ClientEffects<P> {
-    /// Sends a request to a node.
+    /// Sends `request` from `client` to node `to`. It may be delayed or lost.
     pub fn request(&mut self, client: ClientId, to: NodeId, request: P::Request) {
         self.requests.push((client, to, request));
     }
 
-    /// Wakes the client at a true time.
+    /// Schedules [`Clients::wake`] with `token` at true time `at_ns`, or immediately if that has passed.
+    /// Earlier wake-ups stay in effect.
     pub fn wake_at(&mut self, at_ns: u64, client: ClientId, token: u64) {
         self.wakes.push((at_ns, client, token));
     }

@@ -1,31 +1,31 @@
-//! One node's two clocks, as functions of true (virtual) time.
+//! A node's monotonic and wall clocks, as functions of true time.
 
 use keypact_protocol::Context;
 
 const MILLION: i128 = 1_000_000;
 
-/// A monotonic clock that runs `drift_ppm` too fast (or slow), and a wall clock that may be off and may jump.
-///
-/// Invariant: the monotonic clock never goes back, whatever is done to the other.
+/// A node's simulated clocks: a monotonic clock that may drift, and a wall clock that may be skewed and may
+/// jump. The monotonic clock never goes backwards.
 #[derive(Clone, Debug)]
 pub struct Clock {
-    /// True time at which the present rate began, and what the clock showed then.
+    /// The true time at which the current drift began. `shown_ns` is the monotonic reading at that time.
     since_ns: u64,
     shown_ns: u64,
     drift_ppm: i64,
-    /// Unix milliseconds at true time 0.
+    /// The correct wall time at true time 0, in Unix milliseconds.
     wall_start_ms: u64,
     wall_skew_ms: i64,
 }
 
 impl Clock {
-    /// A clock that shows `shown_ns` at true time 0 and is right about the wall, which then shows `wall_start_ms`.
+    /// Creates clocks without drift or skew. At true time 0 the monotonic clock reads `shown_ns`, and the
+    /// wall clock `wall_start_ms` Unix milliseconds.
     #[must_use]
     pub fn new(shown_ns: u64, wall_start_ms: u64) -> Clock {
         Clock { since_ns: 0, shown_ns, drift_ppm: 0, wall_start_ms, wall_skew_ms: 0 }
     }
 
-    /// What a process sees at true time `now_ns`.
+    /// Returns both clocks' readings at true time `now_ns`, as a process sees them.
     #[must_use]
     #[inline]
     pub fn sample(&self, now_ns: u64) -> Context {
@@ -33,11 +33,14 @@ impl Clock {
         Context { now_ns: self.local_ns(now_ns), wall_ms: wall.saturating_add_signed(self.wall_skew_ms) }
     }
 
-    /// The monotonic clock at true time `now_ns`.
+    /// Returns the monotonic clock's reading at true time `now_ns`.
+    ///
+    /// # Panics
+    /// If `now_ns` is before [`Clock::since_ns`].
     #[must_use]
     #[inline]
     pub fn local_ns(&self, now_ns: u64) -> u64 {
-        assert!(now_ns >= self.since_ns, "no clock is read in the past of its last setting");
+        assert!(now_ns >= self.since_ns, "a clock is not read before its last change of rate");
         let passed = now_ns - self.since_ns;
         if self.drift_ppm == 0 {
             return self.shown_ns + passed;
@@ -46,13 +49,14 @@ impl Clock {
         self.shown_ns + passed.saturating_add_signed(gained as i64)
     }
 
-    /// The true time at which the present rate began; the clock can't be read before.
+    /// Returns the true time of the last [`Clock::drift`], or 0. The clock cannot be read at an earlier time.
     #[must_use]
     pub fn since_ns(&self) -> u64 {
         self.since_ns
     }
 
-    /// The first true time, at or after `now_ns`, at which the clock shows at least `local_ns`.
+    /// Returns the earliest true time, at or after `now_ns`, at which the monotonic clock reads at least
+    /// `local_ns`.
     #[must_use]
     pub fn true_ns(&self, local_ns: u64, now_ns: u64) -> u64 {
         if local_ns <= self.local_ns(now_ns) {
@@ -62,33 +66,34 @@ impl Clock {
         let rate = MILLION + i128::from(self.drift_ppm);
         let passed = (ahead * MILLION + rate - 1) / rate;
         let at_ns = self.since_ns.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX / 2)).max(now_ns);
-        assert!(self.local_ns(at_ns) >= local_ns, "nobody is woken too early");
+        assert!(self.local_ns(at_ns) >= local_ns, "a wake-up is never early");
         at_ns
     }
 
-    /// From `now_ns` on the monotonic clock gains this much, in parts per million; negative: loses.
+    /// Makes the monotonic clock run fast by `ppm` parts per million from true time `now_ns`, or slow if
+    /// `ppm` is negative.
     ///
     /// # Panics
-    /// If the clock would stand still or run at more than twice the right rate.
+    /// If the magnitude of `ppm` is 1,000,000 or more.
     pub fn drift(&mut self, now_ns: u64, ppm: i64) {
-        assert!(ppm.abs() < 1_000_000, "a clock that stands still is not a drifting one");
+        assert!(ppm.abs() < 1_000_000, "the drift must be below 1,000,000 ppm");
         self.shown_ns = self.local_ns(now_ns);
         self.since_ns = now_ns;
         self.drift_ppm = ppm;
     }
 
-    /// Sets how far the wall clock is off, in milliseconds.
+    /// Sets the wall clock's offset from the correct time, in milliseconds. The clock jumps immediately.
     pub fn skew_wall(&mut self, skew_ms: i64) {
         self.wall_skew_ms = skew_ms;
     }
 
-    /// How far the wall clock is off, in milliseconds.
+    /// Returns the wall clock's offset from the correct time, in milliseconds; positive is ahead.
     #[must_use]
     pub fn wall_skew_ms(&self) -> i64 {
         self.wall_skew_ms
     }
 
-    /// How fast the monotonic clock gains, in parts per million.
+    /// Returns the monotonic clock's rate error in parts per million; positive is fast.
     #[must_use]
     pub fn drift_ppm(&self) -> i64 {
         self.drift_ppm

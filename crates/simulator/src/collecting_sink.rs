@@ -1,31 +1,35 @@
-//! [`CollectingSink`]: what one protocol value did, for whoever drives it by hand.
+//! A sink that records a protocol's effects, for tests that drive the protocol directly.
 
 use bytes::Bytes;
 use keypact_protocol::{Delivery, Lsn, NodeId, Protocol, Reply, Sink, SnapshotChunk, SnapshotRead};
 
-/// Keeps what a protocol does, in order, until it is taken: for unit tests, benches and examples that give a value its inputs themselves. There is
-/// no gate: what waits for the disk stands beside what was said early, and whoever drives says when [`CollectingSink::lsn`] is durable.
-/// Records and timers are passed over. Nothing is bounded; a long run takes out or clears what it does not need.
+/// A [`Sink`] that collects a protocol's effects in order, for unit tests, benchmarks and examples that
+/// supply the inputs themselves.
+///
+/// There is no gate: normal and early effects are collected alike, and the caller decides when to report
+/// [`CollectingSink::lsn`] as durable. Record contents and timers are discarded. The vectors are unbounded,
+/// so drain them in long runs.
 #[derive(Debug)]
 pub struct CollectingSink<P: Protocol> {
-    /// The number of the last record.
+    /// The LSN assigned to the last appended record.
     pub lsn: Lsn,
-    /// Messages, early ones too.
+    /// The messages sent, with their destinations, including early ones.
     pub sent: Vec<(NodeId, P::Message)>,
-    /// Answers to the parent, early ones too.
+    /// The replies to the host's requests, including early ones.
     pub replies: Vec<Reply>,
-    /// Deliveries, early ones too.
+    /// The commands delivered, including early ones.
     pub delivered: Vec<Delivery>,
-    /// The metas of the checkpoints that were asked for.
+    /// The metadata of each requested checkpoint.
     pub checkpoints: Vec<Bytes>,
-    /// Chunks of the own checkpoint that were asked for.
+    /// The requests to read chunks of the local checkpoint for a peer.
     pub reads: Vec<SnapshotRead>,
-    /// Chunks of a peer's snapshot that the parent was given.
+    /// The chunks of a peer's snapshot that were passed to the host.
     pub chunks: Vec<SnapshotChunk>,
 }
 
 impl<P: Protocol> CollectingSink<P> {
-    /// Of a value that was given the records up to `lsn` at recovery; [`Lsn::ZERO`] if there were none.
+    /// Creates an empty sink whose next record follows `lsn`, the last one replayed during recovery. Pass
+    /// [`Lsn::ZERO`] for an empty log.
     #[must_use]
     pub fn after(lsn: Lsn) -> CollectingSink<P> {
         CollectingSink {

@@ -1,10 +1,10 @@
-//! What can go wrong, and how much of it in one seed.
+//! Fault kinds, and the parameters that each seed draws.
 
 use crate::Random;
 
 macro_rules! faults {
     ($($(#[$doc:meta])* $kind:ident = $name:literal,)*) => {
-        /// One kind of fault.
+        /// A kind of fault that the simulator can inject.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         #[repr(u8)]
         pub enum FaultKind {
@@ -12,10 +12,10 @@ macro_rules! faults {
         }
 
         impl FaultKind {
-            /// All of them.
+            /// All fault kinds, in declaration order.
             pub const ALL: &'static [FaultKind] = &[$(FaultKind::$kind,)*];
 
-            /// Its name in reports.
+            /// Returns the kind's name in reports and traces, such as `message-lost`.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -29,57 +29,58 @@ macro_rules! faults {
 faults! {
     /// A message between nodes is lost.
     Loss = "message-lost",
-    /// A message between nodes comes twice.
+    /// A message between nodes is delivered twice.
     Duplicate = "message-duplicated",
-    /// A message between nodes is overtaken by later ones.
+    /// A message between nodes is delayed, so that later ones can overtake it.
     Reorder = "message-delayed",
-    /// A client's request or its answer is lost.
+    /// A client's request or its reply is lost.
     ClientLoss = "client-message-lost",
-    /// Two sides can't talk.
+    /// The nodes are split into two groups that cannot communicate.
     Partition = "partition",
-    /// One direction of one link is cut.
+    /// One node cannot send to some others, or cannot receive from them. The opposite direction works.
     OneWay = "partition-one-way",
-    /// Some pairs can't talk, others can.
+    /// A partial partition: two nodes cannot reach each other, but both reach the rest.
     Partial = "partition-partial",
-    /// Each node can talk to its neighbours in a chain only.
+    /// The nodes form a line in which each can reach only its neighbours.
     Chained = "partition-chained",
-    /// "Peer unreachable" was said of a peer that is there.
+    /// A node receives an "unreachable" hint about a random peer, which may well be running.
     FalseHint = "hint-false",
-    /// Nothing was said of a peer that is gone.
+    /// A node receives no "unreachable" hint about a crashed peer.
     MissingHint = "hint-missing",
-    /// A process is killed, and started again later.
+    /// A process is killed and later restarted.
     Crash = "crash",
     /// All processes are killed at once.
     CrashAll = "crash-all",
-    /// A process stands still while inputs gather (SIGSTOP).
+    /// A process is paused while its inputs queue up, as with SIGSTOP.
     Pause = "pause",
-    /// A machine sleeps: the process stands still and what is sent to it is lost; its clocks go on.
+    /// A machine is suspended: its process is paused and messages to it are lost, while its clocks keep
+    /// running.
     Suspend = "suspend",
-    /// A process takes many times as long for each step.
+    /// A process's steps take 10 to 1,000 times as long.
     Slow = "slow",
-    /// A crash takes everything that was not synced.
+    /// A crash loses all unsynced writes.
     UnsyncedLost = "disk-unsynced-lost",
-    /// A crash takes a part of what was not synced.
+    /// A crash loses some of the unsynced writes.
     Torn = "disk-torn",
-    /// A disk takes many times as long.
+    /// A disk's jobs take 5 to 200 times as long.
     SlowDisk = "disk-slow",
-    /// A disk never answers, until it is healed or the process is started again.
+    /// A disk completes no job until the fault ends or the process restarts.
     HungDisk = "disk-hung",
-    /// An fsync fails: the process must stop.
+    /// An fsync fails, after which the process must stop.
     FailedSync = "disk-fsync-failed",
-    /// See [`crate::DiskDamage::BitRot`].
+    /// Durable data is corrupted; see [`crate::DiskDamage::BitRot`].
     BitRot = "disk-bit-rot",
-    /// See [`crate::DiskDamage::MisdirectedWrite`].
+    /// A write lands in the wrong place; see [`crate::DiskDamage::MisdirectedWrite`].
     MisdirectedWrite = "disk-misdirected-write",
-    /// See [`crate::DiskDamage::Full`].
+    /// A disk runs out of space; see [`crate::DiskDamage::Full`].
     DiskFull = "disk-full",
-    /// See [`crate::DiskDamage::Lost`].
+    /// A disk loses all its data; see [`crate::DiskDamage::Lost`].
     DiskLost = "disk-lost",
-    /// A wall clock is off.
+    /// A wall clock starts with an offset of up to one second.
     Skew = "clock-skew",
-    /// A wall clock jumps.
+    /// A wall clock jumps forwards or backwards.
     Jump = "clock-jump",
-    /// A monotonic clock runs too fast or too slow.
+    /// A monotonic clock runs fast or slow.
     Drift = "clock-drift",
 }
 
@@ -88,12 +89,12 @@ faults! {
 pub struct FaultSet(u64);
 
 impl FaultSet {
-    /// None.
+    /// The empty set.
     pub const NONE: FaultSet = FaultSet(0);
-    /// Every kind.
+    /// The set of all fault kinds.
     pub const ALL: FaultSet = FaultSet((1 << FaultKind::ALL.len()) - 1);
 
-    /// Of these.
+    /// Returns the set that contains exactly `kinds`.
     #[must_use]
     pub const fn of(kinds: &[FaultKind]) -> FaultSet {
         let mut bits = 0;
@@ -105,38 +106,38 @@ impl FaultSet {
         FaultSet(bits)
     }
 
-    /// Everything here that is not there.
+    /// Returns the set difference: the kinds in `self` that are not in `other`.
     #[must_use]
     pub const fn without(self, other: FaultSet) -> FaultSet {
         FaultSet(self.0 & !other.0)
     }
 
-    /// Everything here that is also there.
+    /// Returns the intersection of the two sets.
     #[must_use]
     pub const fn and(self, other: FaultSet) -> FaultSet {
         FaultSet(self.0 & other.0)
     }
 
-    /// Whether this kind is in it.
+    /// Returns whether the set contains `kind`.
     #[must_use]
     #[inline]
     pub fn has(self, kind: FaultKind) -> bool {
         self.0 & (1 << kind as u8) != 0
     }
 
-    /// Its kinds.
+    /// Iterates over the set's kinds in declaration order.
     pub fn iter(self) -> impl Iterator<Item = FaultKind> {
         FaultKind::ALL.iter().copied().filter(move |kind| self.has(*kind))
     }
 
-    /// About half of it.
+    /// Returns a random subset that keeps each kind with probability 1/2.
     #[must_use]
     pub fn half(self, random: &mut Random) -> FaultSet {
         FaultSet(self.0 & random.bits())
     }
 }
 
-/// How often each kind has struck.
+/// The number of injected faults of each kind.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FaultCounts([u64; FaultKind::ALL.len()]);
 
@@ -147,24 +148,24 @@ impl Default for FaultCounts {
 }
 
 impl FaultCounts {
-    /// One more of this kind.
+    /// Increments the count of `kind`.
     #[inline]
     pub fn add(&mut self, kind: FaultKind) {
         self.0[kind as usize] += 1;
     }
 
-    /// How many of this kind.
+    /// Returns the count of `kind`.
     #[must_use]
     pub fn of(&self, kind: FaultKind) -> u64 {
         self.0[kind as usize]
     }
 
-    /// Every kind with its count, zeros too.
+    /// Iterates over all kinds with their counts, including zeros.
     pub fn iter(&self) -> impl Iterator<Item = (FaultKind, u64)> {
         FaultKind::ALL.iter().map(|kind| (*kind, self.of(*kind)))
     }
 
-    /// Adds another run's counts.
+    /// Adds the counts of `other` to these.
     pub fn merge(&mut self, other: &FaultCounts) {
         for (mine, theirs) in self.0.iter_mut().zip(other.0) {
             *mine += theirs;
@@ -172,23 +173,24 @@ impl FaultCounts {
     }
 }
 
-/// What a scenario allows; from it [`Swarm::draw`] makes each seed's own mix.
+/// A scenario's bounds, within which [`Swarm::draw`] chooses each seed's parameters.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Cluster sizes to choose from.
+    /// The cluster sizes to choose from. Repeat a size to make it more likely.
     pub nodes: Vec<usize>,
-    /// Fault kinds to choose from.
+    /// The fault kinds that a seed may enable.
     pub faults: FaultSet,
-    /// How many parts per million a monotonic clock may be off, at most. Two clocks then part by up to twice as much.
+    /// The maximum drift of a monotonic clock, in parts per million. Two clocks can diverge at twice this
+    /// rate.
     pub drift_max_ppm: u32,
-    /// How long faults go on, in simulated nanoseconds: from, to.
+    /// The minimum and maximum length of the safety phase, in simulated nanoseconds.
     pub safety_ns: (u64, u64),
-    /// How long the cluster may take, after all faults are over, to serve every client and converge.
+    /// The time allowed after the faults end to serve every client and converge, in simulated nanoseconds.
     pub liveness_ns: u64,
-    /// How long one fault lasts at most.
+    /// The maximum duration of one fault, in simulated nanoseconds.
     pub fault_max_ns: u64,
-    /// Faults go beyond what the contract allows: any number of disks may be damaged. Then nobody has to be served in the end; what is
-    /// served must still be right.
+    /// Whether faults may exceed the system's tolerance by damaging any number of disks instead of a
+    /// minority. Clients then need not be served in the end, but all answers must still be correct.
     pub beyond: bool,
 }
 
@@ -206,92 +208,99 @@ impl Default for Limits {
     }
 }
 
-/// One simulated second.
+/// Nanoseconds in a second.
 pub const SECOND_NS: u64 = 1_000_000_000;
-/// One simulated millisecond.
+/// Nanoseconds in a millisecond.
 pub const MILLISECOND_NS: u64 = 1_000_000;
-/// One simulated microsecond.
+/// Nanoseconds in a microsecond.
 pub const MICROSECOND_NS: u64 = 1_000;
 
-/// One seed's mix of sizes, speeds and faults. Some faults are off, so that the others go deeper.
+/// One seed's cluster size, latencies and faults. As in swarm testing, each seed disables some fault kinds,
+/// so that the others are explored more deeply. Durations are in simulated nanoseconds.
 #[derive(Clone, Debug)]
 pub struct Swarm {
-    /// Cluster size.
+    /// The number of nodes.
     pub nodes: usize,
-    /// How long faults go on.
+    /// The length of the safety phase, during which faults are injected.
     pub safety_ns: u64,
-    /// How long recovery from them may take.
+    /// The time allowed after the faults end to serve every client and converge.
     pub liveness_ns: u64,
-    /// Fault kinds that are on.
+    /// The enabled fault kinds.
     pub faults: FaultSet,
-    /// Mean time between two faults (other than of single messages).
+    /// The mean interval between injected faults, apart from those on individual messages.
     pub fault_gap_ns: u64,
-    /// How long one lasts at most.
+    /// The maximum duration of one fault.
     pub fault_max_ns: u64,
-    /// How many go on at once, at most: a cluster that is always crippled does nothing that could go wrong.
+    /// The maximum number of lasting faults at once. A cluster that is always impaired makes too little
+    /// progress to expose bugs.
     pub active_max: usize,
-    /// Parts per million of messages lost, duplicated, delayed, and of client messages lost.
+    /// The probability that a peer message is lost, in parts per million.
     pub loss_ppm: u32,
-    /// See above.
+    /// The probability that a peer message is duplicated, in parts per million.
     pub duplicate_ppm: u32,
-    /// See above.
+    /// The probability that a peer message is delayed by up to `delay_tail_ns`, in parts per million.
     pub reorder_ppm: u32,
-    /// See above.
+    /// The probability that a client's request or reply is lost, in parts per million.
     pub client_loss_ppm: u32,
-    /// Parts per million of steps that sent something, after which the process is killed at once.
+    /// The probability that a process crashes right after a step that sent a message, in parts per million.
     pub crash_after_send_ppm: u32,
-    /// What a process takes at most from its start to its first input.
+    /// The maximum delay between a process's start and its first step.
     pub start_max_ns: u64,
-    /// The shortest way between two nodes.
+    /// The minimum one-way latency of a message.
     pub delay_min_ns: u64,
-    /// What chance adds at most, for all but delayed messages.
+    /// The maximum random latency added to every message.
     pub delay_spread_ns: u64,
-    /// What a delayed message waits at most.
+    /// The maximum extra latency of a delayed message or a duplicate.
     pub delay_tail_ns: u64,
-    /// Whether what is on its way when a link is cut still arrives, as from a buffer behind the cut. Else it is lost.
+    /// Whether messages in flight when a partition starts still arrive, as if from a downstream buffer.
+    /// Otherwise they are lost.
     pub outlives_cut: bool,
-    /// Whether messages of one connection keep their order (as over TCP), unless lost.
+    /// Whether each connection delivers in order, as TCP does. Injected delays and duplicates can still
+    /// arrive out of order.
     pub ordered: bool,
-    /// Whether messages go through their encoding.
+    /// Whether every peer message is encoded and decoded, to test its wire format.
     pub wire: bool,
-    /// What one log sync takes at least; chance adds up to as much again, and bytes their part.
+    /// The minimum duration of a disk sync. A random amount of up to as much again is added, plus a cost per
+    /// byte.
     pub sync_ns: u64,
-    /// What a process takes for each step.
+    /// The base processing time of each step.
     pub step_ns: u64,
-    /// Bound of monotonic drift, parts per million.
+    /// The maximum drift of a monotonic clock, in parts per million.
     pub drift_max_ppm: u32,
-    /// See [`Limits::beyond`].
+    /// Whether faults may exceed the system's tolerance; see [`Limits::beyond`].
     pub beyond: bool,
-    /// What work costs, for measurements; nothing, where a seed looks for bugs.
+    /// The CPU and bandwidth model for measurements. All zero when searching for bugs.
     pub costs: Costs,
 }
 
-/// What a process's work costs it. All zero: work takes [`Swarm::step_ns`] a step, and a link carries any number of bytes at once.
+/// A model of CPU time and bandwidth, for performance experiments. With the default of all zeros, a step
+/// takes only [`Swarm::step_ns`] and links have unlimited bandwidth.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Costs {
-    /// For each input of a batch.
+    /// The processing time per input in a batch, in nanoseconds.
     pub input_ns: u64,
-    /// For each command that is applied and each read that is answered.
+    /// The processing time per applied command or answered read, in nanoseconds.
     pub work_ns: u64,
-    /// For each message to a peer.
+    /// The processing time per message sent to a peer, in nanoseconds.
     pub send_ns: u64,
-    /// For each answer to a client.
+    /// The processing time per reply to a client, in nanoseconds.
     pub reply_ns: u64,
-    /// What a node's link carries in a second; 0: without limit.
+    /// A node's outgoing bandwidth in bytes per second, or 0 for unlimited.
     pub link_bytes_per_s: u64,
-    /// What an answer to a client takes on the link, and what each message takes beside its encoding.
+    /// The bytes added to each peer message's encoding, and the assumed size of a client reply.
     pub overhead_bytes: u64,
-    /// Whether bytes to peers are counted though the link has no limit: every message is then encoded.
+    /// Whether to count the bytes sent to peers even with unlimited bandwidth, which requires encoding every
+    /// message.
     pub count_bytes: bool,
 }
 
 impl Costs {
-    /// Whether messages must be encoded to know their length.
+    /// Returns whether messages must be encoded to measure their size.
     pub(crate) fn needs_bytes(&self) -> bool {
         self.count_bytes || self.link_bytes_per_s > 0
     }
 
-    /// How long so many bytes are on the link.
+    /// Returns the transmission time of `bytes`.
     pub(crate) fn link_ns(&self, bytes: u64) -> u64 {
         match self.link_bytes_per_s {
             0 => 0,
@@ -301,7 +310,8 @@ impl Costs {
 }
 
 impl Swarm {
-    /// A calm world: nothing goes wrong, only time passes.
+    /// Returns fault-free parameters for a cluster of `nodes`, with low latencies, a 2 s safety phase and a
+    /// 10 s liveness limit.
     #[must_use]
     pub fn calm(nodes: usize) -> Swarm {
         Swarm {
@@ -332,7 +342,8 @@ impl Swarm {
         }
     }
 
-    /// A mix within `limits`.
+    /// Draws random parameters within `limits`. About 15% of seeds enable all allowed fault kinds, and the
+    /// rest a random half.
     #[must_use]
     pub fn draw(limits: &Limits, random: &mut Random) -> Swarm {
         let nodes = random.pick(&limits.nodes);

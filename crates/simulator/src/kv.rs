@@ -1,4 +1,4 @@
-//! A machine whose histories can be judged: registers, counters and lists under small numbers.
+//! A test state machine of registers, counters and lists, whose histories are easy to check.
 
 mod clients;
 mod order;
@@ -13,44 +13,44 @@ use crate::{StateMachine, TraceHash};
 pub use clients::{KvClients, KvOperation, KvOutcome, KvWork, Workload};
 pub use order::{Placed, check_order};
 
-/// A key. Which kind of value it holds is up to who uses it: one kind for each key.
+/// A key of the [`Kv`] machine. The workload must use each key either as a number or as a list, never both.
 pub type Key = u16;
 
-/// A write.
+/// A write command of the [`Kv`] machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KvCommand {
     /// Sets a register.
     Set {
-        /// Which.
+        /// The register's key.
         key: Key,
-        /// To what.
+        /// The new value.
         value: i64,
     },
-    /// Sets a register if it holds `expected`; a register that was never set holds 0.
+    /// Sets a register if it holds `expected`. An unset register holds 0.
     CompareAndSet {
-        /// Which.
+        /// The register's key.
         key: Key,
-        /// What it must hold.
+        /// The value required for the write to happen.
         expected: i64,
-        /// What it then holds.
+        /// The new value.
         value: i64,
     },
-    /// Adds one to a counter, which begins at 0.
+    /// Adds one to a counter, which starts at 0.
     Increment {
-        /// Which.
+        /// The counter's key.
         key: Key,
     },
     /// Appends to a list.
     Append {
-        /// Which.
+        /// The list's key.
         key: Key,
-        /// What; unique in the whole run.
+        /// The element to append, which must be unique within the run.
         element: u64,
     },
 }
 
 impl KvCommand {
-    /// The key it writes.
+    /// Returns the key that the command writes.
     #[must_use]
     pub fn key(&self) -> Key {
         match self {
@@ -62,23 +62,23 @@ impl KvCommand {
     }
 }
 
-/// What a client is told of a key.
+/// The result of a command or read on the [`Kv`] machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KvAnswer {
-    /// A register or counter holds this.
+    /// The value of a register or counter after the operation. Reading any unset key returns 0.
     Number(i64),
-    /// A compare-and-set has set, or not.
+    /// Whether a compare-and-set wrote its value.
     Swapped(bool),
-    /// A list has so many elements, with this digest.
+    /// A summary of a list after the operation.
     List {
-        /// How many.
+        /// The number of elements.
         length: u64,
-        /// See [`digest_of`].
+        /// The [`digest_of`] the elements.
         digest: u64,
     },
 }
 
-/// The digest of a list's elements, in order.
+/// Returns the order-sensitive digest of a list, as reported in [`KvAnswer::List`].
 #[must_use]
 pub fn digest_of(elements: &[u64]) -> u64 {
     let mut hash = TraceHash::default();
@@ -118,17 +118,17 @@ impl Value {
     }
 }
 
-/// The machine.
-///
-/// Invariant: `digest` is the wrapping sum of all values' digests.
+/// A [`StateMachine`] of registers, counters and append-only lists under integer keys. [`KvClients`] is its
+/// workload.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Kv {
     values: BTreeMap<Key, Value>,
+    /// The wrapping sum of the digests of all non-default values.
     digest: u64,
 }
 
 impl Kv {
-    /// The elements of a list; none if it is not there.
+    /// Returns the list at `key`, which is empty if the key holds no list.
     #[must_use]
     pub fn list(&self, key: Key) -> &[u64] {
         match self.values.get(&key) {
@@ -137,7 +137,7 @@ impl Kv {
         }
     }
 
-    /// What a register or counter holds; 0 if it is not there.
+    /// Returns the value of the register or counter at `key`, or 0 if there is none.
     #[must_use]
     pub fn number(&self, key: Key) -> i64 {
         match self.values.get(&key) {
@@ -172,7 +172,7 @@ impl Kv {
                 hash.add(element);
                 KvAnswer::List { length: elements.len() as u64, digest: hash.value() }
             }
-            (held, command) => unreachable!("{command:?} on {held:?}: a key has one kind"),
+            (held, command) => unreachable!("{command:?} on {held:?}: a key holds one kind of value"),
         };
         let value = &self.values[&key];
         self.digest = self.digest.wrapping_add(if is_fresh(value) { 0 } else { value.digest(key) });
@@ -180,7 +180,7 @@ impl Kv {
     }
 }
 
-/// A value that is as if it were not there adds nothing to the digest.
+/// Returns whether `value` is indistinguishable from an unset key, and so is excluded from the digest.
 fn is_fresh(value: &Value) -> bool {
     match value {
         Value::Number(number) => *number == 0,
@@ -272,7 +272,8 @@ impl StateMachine for Kv {
     }
 }
 
-/// Which key an encoded [`KvCommand`] writes, as [`StateMachine::key_of`] names it: for protocols that look at keys.
+/// Calls `mark` with the key that an encoded [`KvCommand`] writes, in the form of [`StateMachine::key_of`],
+/// for protocols that track keys. Does nothing for an invalid encoding.
 pub fn key_of_command(command: &[u8], mark: &mut dyn FnMut(u64)) {
     if let Ok(command) = decode_command(command) {
         mark(u64::from(command.key()));

@@ -1,4 +1,4 @@
-//! What a protocol alone replicates in the simulator: a small deterministic state machine.
+//! The interface of the state machine that a simulated protocol replicates.
 
 use std::fmt::Debug;
 
@@ -7,53 +7,55 @@ use keypact_protocol::{DecodeError, Delivery};
 
 use crate::Applied;
 
-/// A state machine. Equal deliveries in equal order give equal states and answers.
+/// A deterministic state machine for [`crate::ProtocolProcess`] to replicate. The same deliveries in the same
+/// order must produce the same states and answers.
 pub trait StateMachine: Default + Clone + PartialEq + Debug {
-    /// What clients write.
+    /// A client's write.
     type Command: Clone + Debug;
-    /// What clients read.
+    /// A client's read.
     type Query: Clone + Debug;
-    /// What they are told.
+    /// The result of a command or query.
     type Answer: Clone + Debug + PartialEq;
 
-    /// Appends a command's encoding.
+    /// Appends the encoding of `command` to `out`, in the form that [`StateMachine::apply`] decodes.
     fn encode(command: &Self::Command, out: &mut BytesMut);
 
-    /// Applies a command in its order. The index is the caller's business.
+    /// Decodes and applies the next delivered command. The caller tracks the applied index.
     ///
     /// # Errors
-    /// [`DecodeError`] if the bytes are no command; the state is unchanged.
+    /// [`DecodeError`] if the bytes are not a valid command. The state is unchanged.
     fn apply(&mut self, delivery: &Delivery) -> Result<Self::Answer, DecodeError>;
 
-    /// What the last [`StateMachine::apply`] was worth, in commands: its price is so many times [`crate::Costs::work_ns`]. More than one where
-    /// one delivery does what several commands did.
+    /// Returns the cost of the last [`StateMachine::apply`], in units of [`crate::Costs::work_ns`]. The
+    /// default is 1; override it if one delivery can carry several commands.
     fn work(&self) -> u64 {
         1
     }
 
-    /// Answers from the present state.
+    /// Answers `query` from the current state.
     fn read(&self, query: &Self::Query) -> Self::Answer;
 
-    /// A digest of the one key that a query reads, if it reads one.
+    /// Returns a digest of the key that `query` reads, or `None` if it does not read exactly one key.
     fn key_of(query: &Self::Query) -> Option<u64> {
         let _ = query;
         None
     }
 
-    /// Appends the whole state. O(state).
+    /// Appends a snapshot of the whole state to `out`.
     fn save(&self, out: &mut Vec<u8>);
 
-    /// Reads back what [`StateMachine::save`] wrote.
+    /// Restores a state machine from the output of [`StateMachine::save`].
     ///
     /// # Errors
-    /// [`DecodeError`] if the bytes are no state.
+    /// [`DecodeError`] if the bytes are not a valid snapshot.
     fn load(bytes: Bytes) -> Result<Self, DecodeError>;
 
-    /// A digest of the state; equal states have equal digests. O(1): kept up by [`StateMachine::apply`].
+    /// Returns a digest that is equal for equal states. It is called after every step, so maintain it
+    /// incrementally in [`StateMachine::apply`].
     fn digest(&self) -> u64;
 
-    /// What must be equal on all processes in the end; `index` is that of the last command applied. Overridden where processes deliver in
-    /// different orders.
+    /// Returns the value that all processes must agree on to count as converged, given the applied `index`.
+    /// Override it if processes may deliver in different orders.
     fn compared(&self, index: u64) -> Applied {
         Applied { index, digest: self.digest() }
     }

@@ -1,4 +1,4 @@
-//! Links between nodes: who can talk to whom, and how long it takes.
+//! The simulated network: partitions, latency, loss and duplication.
 
 use crate::{FaultCounts, FaultKind, Random, Swarm, Traffic};
 
@@ -6,27 +6,27 @@ use crate::{FaultCounts, FaultKind, Random, Swarm, Traffic};
 #[derive(Debug)]
 pub(crate) struct Network {
     nodes: usize,
-    /// `cuts[from * nodes + to]`: how many faults that are going on cut this direction.
+    /// `cuts[from * nodes + to]` counts the active faults that block this direction.
     cuts: Vec<u16>,
-    /// The same for faults that cut one traffic class.
+    /// Like `cuts`, for faults that block only one traffic class.
     class_cuts: Vec<[u16; 2]>,
     /// Which classes the processes have used.
     classes_used: [bool; 2],
-    /// When the last message of each direction and traffic class arrives, if they keep their order.
+    /// The latest arrival time for each direction and traffic class, to keep ordered connections FIFO.
     last_arrival_ns: Vec<[u64; 2]>,
 }
 
-/// A cut that is going on: the directions that it took.
+/// A network partition, as the (from, to) directions that it blocks.
 pub(crate) type Cut = Vec<(usize, usize)>;
 
-/// When copies of one message arrive.
+/// The fate of one message, with the arrival time of each copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Route {
-    /// It is lost.
+    /// The message never arrives.
     Lost,
-    /// Once.
+    /// The message arrives once.
     Once(u64),
-    /// Twice.
+    /// The message is duplicated.
     Twice(u64, u64),
 }
 
@@ -41,13 +41,13 @@ impl Network {
         }
     }
 
-    /// Whether messages from here to there are cut off.
+    /// Returns whether all traffic from `from` to `to` is blocked.
     #[inline]
     pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cuts[from * self.nodes + to] > 0
     }
 
-    /// Decides what becomes of one message.
+    /// Decides whether and when a message sent at `now_ns` arrives.
     #[inline]
     pub(crate) fn route(
         &mut self,
@@ -62,7 +62,7 @@ impl Network {
         if self.is_cut(from, to) || self.class_cuts[from * self.nodes + to][traffic as usize] > 0 {
             return Route::Lost;
         }
-        // One draw decides all three, as all are rare.
+        // One draw decides loss, delay and duplication, since all three are rare.
         let dice = if swarm.loss_ppm | swarm.duplicate_ppm | swarm.reorder_ppm == 0 {
             u32::MAX
         } else {
@@ -90,45 +90,46 @@ impl Network {
         Route::Once(at_ns)
     }
 
-    /// Cuts these directions, until [`Network::mend`].
+    /// Blocks these directions until [`Network::mend`].
     pub(crate) fn cut(&mut self, cut: &Cut) {
         for (from, to) in cut {
             self.cuts[from * self.nodes + to] += 1;
         }
     }
 
-    /// Ends a cut.
+    /// Ends a partition. Directions that another partition blocks stay blocked.
     pub(crate) fn mend(&mut self, cut: &Cut) {
         for (from, to) in cut {
             let count = &mut self.cuts[from * self.nodes + to];
-            assert!(*count > 0, "only what is cut is mended");
+            assert!(*count > 0, "a healed link was blocked");
             *count -= 1;
         }
     }
 
-    /// Whether one traffic class can fail while another works.
+    /// Returns whether both traffic classes are in use, so that one can fail while the other works.
     pub(crate) fn has_two_classes(&self) -> bool {
         self.classes_used == [true; 2]
     }
 
-    /// Begins (`change` 1) or ends (-1) a cut of one traffic class, as when one of two connections is half-open.
+    /// Starts (`change` = 1) or ends (-1) a partition of one traffic class, as when one of two connections is
+    /// half-open.
     pub(crate) fn cut_class(&mut self, cut: &Cut, traffic: Traffic, change: i16) {
         for (from, to) in cut {
             let count = &mut self.class_cuts[from * self.nodes + to][traffic as usize];
-            *count = count.checked_add_signed(change).expect("only what is cut is mended");
+            *count = count.checked_add_signed(change).expect("a healed link was blocked");
         }
     }
 
-    /// Ends all cuts of whole links.
+    /// Ends all partitions, except those of a single traffic class.
     pub(crate) fn mend_all(&mut self) {
         self.cuts.fill(0);
     }
 
-    /// A cut of this kind around `node`; empty if the cluster is too small for it.
+    /// Draws a partition of this kind around `node`. It is empty if the cluster is too small.
     pub(crate) fn draw(&self, kind: FaultKind, node: usize, random: &mut Random) -> Cut {
         let mut order: Vec<usize> = (0..self.nodes).collect();
         random.shuffle(&mut order);
-        let at = order.iter().position(|each| *each == node).expect("it is one of them");
+        let at = order.iter().position(|each| *each == node).expect("the node is in the cluster");
         order.swap(0, at);
         let pairs = |blocked: &dyn Fn(usize, usize) -> bool| {
             let mut cut = Cut::new();
@@ -150,7 +151,7 @@ impl Network {
                 pairs(&|i, j| (i < left) != (j < left))
             }
             FaultKind::OneWay => {
-                // From one node to some others.
+                // Block one direction between the node and some others.
                 let some = 1 + random.index(self.nodes - 1);
                 if random.chance(500_000) {
                     pairs(&|i, j| i == 0 && j <= some)
@@ -160,7 +161,7 @@ impl Network {
             }
             FaultKind::Partial => pairs(&|i, j| i + j == 1),
             FaultKind::Chained => pairs(&|i, j| i.abs_diff(j) > 1),
-            _ => unreachable!("{} is no cut", kind.name()),
+            _ => unreachable!("{} is not a network partition", kind.name()),
         }
     }
 }

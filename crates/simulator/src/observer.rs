@@ -1,4 +1,4 @@
-//! Cluster-wide invariants: who watches every process at once.
+//! The interface for checking cluster-wide invariants.
 
 use std::fmt;
 
@@ -6,17 +6,17 @@ use keypact_protocol::NodeId;
 
 use crate::{ClientId, Counters, Process};
 
-/// A property that did not hold.
+/// A failed check, which ends the run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// The property's name, in kebab case.
+    /// The violated property's name, in kebab case.
     pub property: &'static str,
-    /// What was seen.
+    /// A description of the offending state or event.
     pub detail: String,
 }
 
 impl Violation {
-    /// This property did not hold.
+    /// Creates a violation of `property`, described by `detail`.
     #[must_use]
     pub fn new(property: &'static str, detail: impl Into<String>) -> Violation {
         Violation { property, detail: detail.into() }
@@ -29,29 +29,30 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Sees everything, changes nothing. Called in the hot path: keep it incremental.
+/// Read-only hooks that see every process, for checking cluster-wide invariants.
 ///
-/// Each method returns the first violation that it sees, which ends the run.
+/// Returning a [`Violation`] ends the run. The hooks are called for every event, so keep their work
+/// incremental. Every `now_ns` is true time.
 pub trait Observer<P: Process> {
-    /// A process has started, and has recovered from `disk`.
+    /// Called after `process` has started and recovered from `disk`, before its first effects are executed.
     fn started(&mut self, now_ns: u64, node: NodeId, process: &P, disk: &P::Disk) -> Result<(), Violation> {
         let _ = (now_ns, node, process, disk);
         Ok(())
     }
 
-    /// A process has taken a batch.
+    /// Called after `process` has handled a batch, before the batch's effects are executed.
     fn stepped(&mut self, now_ns: u64, node: NodeId, process: &P, disk: &P::Disk) -> Result<(), Violation> {
         let _ = (now_ns, node, process, disk);
         Ok(())
     }
 
-    /// A message has left a process.
+    /// Called when a process sends `message`, whether or not it will arrive.
     fn sent(&mut self, now_ns: u64, from: NodeId, to: NodeId, message: &P::Message) -> Result<(), Violation> {
         let _ = (now_ns, from, to, message);
         Ok(())
     }
 
-    /// A client has been answered (whether or not the answer arrives).
+    /// Called when `node` replies to `client`, whether or not the reply will arrive.
     fn replied(
         &mut self,
         now_ns: u64,
@@ -63,33 +64,35 @@ pub trait Observer<P: Process> {
         Ok(())
     }
 
-    /// A process is gone; `disk` is what survived.
+    /// Called after a process has crashed. `disk` holds what survived.
     fn crashed(&mut self, now_ns: u64, node: NodeId, disk: &P::Disk) -> Result<(), Violation> {
         let _ = (now_ns, node, disk);
         Ok(())
     }
 
-    /// A process is about to go, or the run to end: the last look at this life.
+    /// Called with the final state of each incarnation of a process, just before a crash or at the end of the
+    /// run.
     fn ended(&mut self, node: NodeId, process: &P) {
         let _ = (node, process);
     }
 
-    /// Whether the others have put this process out. It may never hear that, so its state is not compared with theirs in the end.
+    /// Returns whether `process` was removed from the cluster. It may never learn of that, so it is excluded
+    /// from the convergence check and from the clients' final check.
     fn is_dismissed(&self, now_ns: u64, node: NodeId, process: &P) -> bool {
         let _ = (now_ns, node, process);
         false
     }
 
-    /// Adds to the counters what the run has reached. Called once, at the end.
+    /// Adds the observer's coverage counts to `counters`. Called once, at the end of a run.
     fn count(&self, counters: &mut Counters) {
         let _ = counters;
     }
 }
 
-/// Watches nothing.
+/// An observer that checks nothing.
 impl<P: Process> Observer<P> for () {}
 
-/// Both watch.
+/// Runs both observers, in order.
 impl<P: Process, A: Observer<P>, B: Observer<P>> Observer<P> for (A, B) {
     fn started(&mut self, now_ns: u64, node: NodeId, process: &P, disk: &P::Disk) -> Result<(), Violation> {
         self.0.started(now_ns, node, process, disk)?;

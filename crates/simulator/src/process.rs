@@ -1,4 +1,4 @@
-//! One simulated operating-system process, and the world as it sees it.
+//! The interface between a simulated process and the world.
 
 use std::fmt::{self, Debug};
 
@@ -6,25 +6,28 @@ use keypact_protocol::{Context, GroupId, NodeId, Wire};
 
 use crate::{Counters, Random};
 
-/// A process: takes batches of inputs, writes effects. A whole node, or one protocol alone ([`crate::ProtocolProcess`]).
+/// The system under test on one node: a whole server, or a single protocol ([`crate::ProtocolProcess`]). It
+/// consumes batches of inputs and writes [`Effects`].
 ///
-/// It has no clock, randomness or thread but what is given to it, and keeps nothing over a crash but what is in its [`Disk`].
+/// It must use no clock, randomness or threads other than what it is given. Only its [`Disk`] survives a
+/// crash. Each start begins a new *incarnation*.
 pub trait Process: Sized {
-    /// What it is started with, in every life.
+    /// The configuration passed to every incarnation.
     type Config: Clone;
-    /// What survives a crash. Owned by the world.
+    /// The state that survives a crash. The world owns it.
     type Disk: Disk;
-    /// What processes say to each other.
+    /// A message between processes.
     type Message: Clone + Debug + Wire;
-    /// What clients ask. Carries whatever ties an answer to it.
+    /// A client's request. It must carry whatever identifier matches it with its reply.
     type Request: Clone + Debug;
-    /// What clients are told.
+    /// A reply to a client.
     type Reply: Clone + Debug;
 
-    /// Starts a life: recovers from `disk`. `seed` differs in every life.
+    /// Starts an incarnation by recovering from `disk`. Each incarnation gets a fresh `seed`.
     ///
     /// # Errors
-    /// [`StartRefused`] if the disk is not to be trusted. The world reports it as a violation unless it damaged the disk itself.
+    /// [`StartRefused`] if the disk cannot be trusted. The node then stays down, which is a violation unless
+    /// the world damaged that disk.
     fn start(
         config: &Self::Config,
         id: NodeId,
@@ -34,8 +37,9 @@ pub trait Process: Sized {
         out: &mut Effects<Self>,
     ) -> Result<Self, StartRefused>;
 
-    /// Takes everything that has come since the last step, in order of arrival. Leaves `batch` empty. The clocks were sampled after the
-    /// batch was collected.
+    /// Handles all inputs since the last step, and must leave `batch` empty. They are in arrival order,
+    /// except that client requests may come first after a pause. `context` was sampled after the batch was
+    /// collected.
     fn step(
         &mut self,
         batch: &mut Vec<ProcessInput<Self>>,
@@ -44,62 +48,67 @@ pub trait Process: Sized {
         out: &mut Effects<Self>,
     );
 
-    /// On which of the client's connections a request travels. What travels on one keeps its order, as over TCP; `None`: it is on its own.
+    /// Returns the client connection that carries `request`. Requests on one connection arrive in order, as
+    /// over TCP; with `None` they may be reordered. A client's connection numbers to a node must not
+    /// decrease.
     fn connection_of(request: &Self::Request) -> Option<u64> {
         let _ = request;
         None
     }
 
-    /// The applied index and a digest of the applied state, compared between processes when all faults are over.
-    /// `None`: this process takes no part in the comparison.
+    /// Returns the applied index and state digest, which must be equal on all processes after the faults end.
+    /// `None` excludes this process from that check.
     fn applied(&self) -> Option<Applied> {
         None
     }
 
-    /// The same by group, for a process that holds several groups' replicas: those of one group are compared with each other.
+    /// Like [`Process::applied`], for a process with replicas of several groups. Replicas are compared within
+    /// each group.
     fn applied_by_group(&self) -> Vec<(GroupId, Applied)> {
         self.applied().map(|applied| (GroupId(0), applied)).into_iter().collect()
     }
 
-    /// Whether it has applied all that it holds. Until all have, states can be equal and lack what was committed: who knew of it was restarted.
+    /// Returns whether the process has applied every entry that it stores. Convergence waits for this,
+    /// because after restarts all states can be equal and still lack a committed entry.
     fn is_at_rest(&self) -> bool {
         true
     }
 
-    /// Whether the process has again everything that its disk once lost.
+    /// Returns whether the process has recovered everything that its damaged disk lost. Until then, it counts
+    /// towards the minority of disks that may be damaged.
     fn caught_up(&self) -> bool {
         true
     }
 
-    /// Lines about its state, printed at the end of a trace.
+    /// Returns lines that describe the process's state, printed at the end of a trace.
     fn describe(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// A cheap digest of the state, for the trace hash. Called after every step.
+    /// Returns a cheap digest of the state, which is added to the trace hash after every step.
     fn fingerprint(&self) -> u64 {
         0
     }
 
-    /// Adds to the counters of what this life has reached. Called once, when the life ends.
+    /// Adds this incarnation's coverage counts to `counters`. Called once, when the incarnation ends.
     fn count(&self, counters: &mut Counters) {
         let _ = counters;
     }
 }
 
-/// How far a process has applied, and to what effect.
+/// A replica's progress and state digest, compared across processes to check convergence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Applied {
-    /// Index of the last command applied.
+    /// The index of the last applied command.
     pub index: u64,
-    /// Digest of the state after it; equal states have equal digests.
+    /// A digest of the state after that command. Equal states have equal digests.
     pub digest: u64,
 }
 
-/// A process that may not start, and why.
+/// The error of a process that refuses to start, typically because its disk is corrupt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StartRefused {
-    /// What a person would read.
+    /// A readable reason.
     pub why: String,
 }
 
@@ -111,37 +120,38 @@ impl fmt::Display for StartRefused {
 
 impl std::error::Error for StartRefused {}
 
-/// What happens to a process.
+/// An input to [`Process::step`].
 #[derive(Clone, Debug)]
 pub enum ProcessInput<P: Process> {
-    /// A peer said this.
+    /// A message from a peer.
     Peer {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The message received.
         message: P::Message,
     },
-    /// A client asks.
+    /// A request from a client.
     Client {
-        /// Who.
+        /// The client to reply to.
         client: ClientId,
-        /// What.
+        /// The request received.
         request: P::Request,
     },
-    /// The wake-up that was set is due.
+    /// The wake-up set with [`Effects::wake_at`] is due.
     WakeUp,
-    /// A disk job has ended.
+    /// A disk job has completed.
     DiskDone {
-        /// As given to [`Effects::disk`].
+        /// The token that was passed to [`Effects::disk`].
         token: u64,
-        /// Whether it worked. If not, the process must stop ([`Effects::stop`]): a failed fsync is never retried.
+        /// Whether the job succeeded. If not, the process must call [`Effects::stop`], because a failed fsync
+        /// must never be retried.
         ok: bool,
     },
-    /// A hint that the peer's process is gone. May be wrong.
+    /// A hint that this peer is down, like a reset connection. It may be wrong, late or missing.
     Unreachable(NodeId),
 }
 
-/// One client of the world, counted from 0.
+/// A simulated client's number, from 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ClientId(pub u32);
 
@@ -151,37 +161,38 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// Which of a peer's two connections carries a message.
+/// The traffic class of a message. Each class has its own connection between two nodes, with independent
+/// ordering and failures.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Traffic {
-    /// Votes, heartbeats, acknowledgements: small and urgent.
+    /// Small, urgent messages, such as votes, heartbeats and acknowledgements.
     Control,
-    /// Entries and snapshots.
+    /// Large messages, such as log entries and snapshots.
     Bulk,
 }
 
-/// What a disk job does, for how long it takes.
+/// The kind and size of a disk job, which determine how long it takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskWork {
-    /// Write so many bytes to the log and sync.
+    /// Appends to the log and syncs it.
     LogSync {
-        /// Bytes.
+        /// The number of bytes written.
         bytes: u64,
     },
-    /// Write a checkpoint of so many bytes and sync.
+    /// Writes a checkpoint and syncs it.
     Checkpoint {
-        /// Bytes.
+        /// The number of bytes written.
         bytes: u64,
     },
-    /// Read so many bytes.
+    /// Reads from the disk. A read never fails.
     Read {
-        /// Bytes.
+        /// The number of bytes read.
         bytes: u64,
     },
 }
 
 impl DiskWork {
-    /// Bytes moved.
+    /// Returns the number of bytes that the job reads or writes.
     #[must_use]
     pub fn bytes(self) -> u64 {
         match self {
@@ -190,7 +201,7 @@ impl DiskWork {
     }
 }
 
-/// What a process wants done. Filled by the process, emptied by the world.
+/// Collects a process's outputs during a start or a step. The world executes them afterwards.
 #[derive(Debug)]
 pub struct Effects<P: Process> {
     pub(crate) log_lines: Vec<String>,
@@ -199,7 +210,7 @@ pub struct Effects<P: Process> {
     pub(crate) jobs: Vec<(u64, DiskWork)>,
     pub(crate) wake_at_ns: Option<u64>,
     pub(crate) stop: Option<&'static str>,
-    /// Commands applied and reads answered; their price is [`crate::Costs::work_ns`].
+    /// The units of work done, each costing [`crate::Costs::work_ns`].
     pub(crate) worked: u64,
 }
 
@@ -218,79 +229,83 @@ impl<P: Process> Default for Effects<P> {
 }
 
 impl<P: Process> Effects<P> {
-    /// Adds a line to the trace, if one is printed.
+    /// Adds a line to the printed trace, if there is one. It does not affect the trace hash.
     pub fn log(&mut self, line: String) {
         self.log_lines.push(line);
     }
 
-    /// Sends to a peer.
+    /// Sends `message` to peer `to` on the connection for `traffic`. A process must not send to itself.
     #[inline]
     pub fn send(&mut self, to: NodeId, traffic: Traffic, message: P::Message) {
         self.sends.push((to, traffic, message));
     }
 
-    /// Answers a client.
+    /// Sends `reply` to `client`. It may be delayed or lost.
     #[inline]
     pub fn reply(&mut self, client: ClientId, reply: P::Reply) {
         self.replies.push((client, reply));
     }
 
-    /// Starts a disk job; `token` comes back with [`ProcessInput::DiskDone`], in this life only. Several may be under way.
+    /// Starts a disk job. [`ProcessInput::DiskDone`] returns `token` when it completes, unless the process
+    /// crashes first. Several jobs may be in flight, and may complete in any order.
     pub fn disk(&mut self, token: u64, work: DiskWork) {
         self.jobs.push((token, work));
     }
 
-    /// Sets the one wake-up, in the process's own monotonic time, replacing its earlier setting.
+    /// Sets the process's single wake-up to `local_ns` on its own monotonic clock, replacing any earlier one.
+    /// `u64::MAX` cancels it.
     pub fn wake_at(&mut self, local_ns: u64) {
         self.wake_at_ns = Some(local_ns);
     }
 
-    /// Has applied so many commands, or answered so many reads.
+    /// Charges the process for `units` applied commands or answered reads, at [`crate::Costs::work_ns`] each.
     pub fn worked(&mut self, units: u64) {
         self.worked += units;
     }
 
-    /// Ends the process by its own decision (a disk error). The world restarts it later.
+    /// Stops the process after this step, for example on a disk error. The world treats it as a crash and
+    /// restarts it later.
     pub fn stop(&mut self, why: &'static str) {
         self.stop = Some(why);
     }
 }
 
-/// How much of what was not synced a crash takes.
+/// How much unsynced data a crash loses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Loss {
-    /// None of it: the process was killed, the machine lives.
+    /// None, as when the process is killed but the machine keeps running.
     Nothing,
-    /// All of it: power loss.
+    /// All of it, as in a power failure.
     Unsynced,
-    /// Some: the disk had written a part of it, perhaps half a record.
+    /// A random part, which may leave a torn record.
     Part,
 }
 
-/// Damage that a disk may suffer beside lost writes.
+/// A disk failure other than the loss of unsynced writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskDamage {
-    /// A bit in what was durable has turned.
+    /// A bit of durable data is flipped.
     BitRot,
-    /// A write went elsewhere.
+    /// A write lands at the wrong location.
     MisdirectedWrite,
-    /// No space is left, until [`Disk::heal`].
+    /// The disk has no free space until [`Disk::heal`].
     Full,
-    /// All of it is gone; the process ends, and begins anew with an empty folder.
+    /// All data is lost. The process crashes and restarts with an empty data directory.
     Lost,
 }
 
-/// What survives a crash.
+/// A node's simulated storage, which survives crashes of its process.
 pub trait Disk {
-    /// The process has ended; decides what is left of what was not synced.
+    /// Applies a crash, discarding unsynced data according to `loss`.
     fn crash(&mut self, loss: Loss, random: &mut Random);
 
-    /// Damages the disk. Returns false if this disk can't be damaged so, and then nothing has changed.
+    /// Applies `damage` and returns `true`. Returns `false`, changing nothing, if this disk does not model
+    /// it, which is the default.
     fn damage(&mut self, damage: DiskDamage, random: &mut Random) -> bool {
         let _ = (damage, random);
         false
     }
 
-    /// Ends what can end: space is free again.
+    /// Ends temporary damage, that is, [`DiskDamage::Full`].
     fn heal(&mut self) {}
 }

@@ -1,6 +1,6 @@
-//! One protocol alone as a process: gate, typed log, state machine, clients.
+//! Runs a single protocol as a simulated process, with a gate, a typed log and a state machine.
 
-mod parent;
+mod host;
 
 use std::fmt;
 
@@ -13,105 +13,109 @@ use crate::{
     Applied, Checkpoint, ClientId, Counters, Effects, Process, ProcessInput, RecordDisk, Standing,
     StartRefused, StateMachine, TraceHash,
 };
-use parent::{Job, Parent, Pending, Wiring};
+use host::{Host, HostOutlet, Job, Pending};
 
-/// Content of one snapshot chunk, at most, in bytes; small, so that snapshots have several.
+/// The maximum size of a snapshot chunk in bytes. It is small, so that snapshots span several chunks.
 const CHUNK_BYTES: usize = 256;
 
-/// What a client asks of a process. `token` comes back with the answer.
+/// A client's request to a [`ProtocolProcess`].
 #[derive(Clone, Debug)]
 pub struct MachineRequest<M: StateMachine> {
-    /// The client's own number for it.
+    /// An identifier that the client chooses and the reply echoes.
     pub token: u64,
-    /// What it wants.
+    /// The write or read to perform.
     pub ask: Ask<M>,
 }
 
-/// A write or a read.
+/// The operation in a [`MachineRequest`].
 #[derive(Clone, Debug)]
 pub enum Ask<M: StateMachine> {
-    /// Put this into the group's order.
+    /// Proposes this command for replication.
     Write(M::Command),
-    /// Read this.
+    /// Runs this query at the given consistency level.
     Read(M::Query, ReadLevel),
 }
 
-/// What a client is told.
+/// The reply of a [`ProtocolProcess`] to a client.
 #[derive(Clone, PartialEq, Debug)]
 pub struct MachineReply<M: StateMachine> {
-    /// As in the request.
+    /// The token of the request being answered.
     pub token: u64,
-    /// One of three outcomes.
+    /// The request's result.
     pub outcome: MachineOutcome<M>,
 }
 
-/// Applied (or read), not applied, uncertain.
+/// The result of a [`MachineRequest`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum MachineOutcome<M: StateMachine> {
-    /// Done, with the machine's answer.
+    /// The command was applied or the query was run, with this answer.
     Done(M::Answer),
-    /// Not applied.
+    /// The request was refused for this reason, and had no effect.
     Refused(Refusal),
-    /// May or may not have been applied.
+    /// The command may or may not have been applied.
     Uncertain,
 }
 
-/// How to run a protocol alone.
+/// The configuration of a [`ProtocolProcess`].
 #[derive(Clone, Debug)]
 pub struct ProcessConfig<C> {
     /// The protocol's own configuration.
     pub protocol: C,
-    /// Requests under way at most; beyond that they are refused as overloaded.
+    /// The maximum number of client requests in flight. Further ones are refused as overloaded.
     pub pending_limit: usize,
 }
 
-/// A protocol alone with its state machine.
+/// A [`Process`] that hosts one instance of protocol `P` and applies its deliveries to state machine `M`.
+///
+/// It provides timers, checkpoints, snapshot transfer, and the [`Gate`] that holds output until the preceding
+/// records are durable.
 pub struct ProtocolProcess<P: Protocol, M: StateMachine> {
     protocol: P,
     gate: Gate<P>,
-    parent: Parent<P, M>,
+    host: Host<P, M>,
     standing: Option<Standing<P>>,
     now_ns: u64,
 }
 
 impl<P: Protocol, M: StateMachine> fmt::Debug for ProtocolProcess<P, M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ProtocolProcess({}, applied {})", self.parent.id, self.parent.applied)
+        write!(f, "ProtocolProcess({}, applied {})", self.host.id, self.host.applied)
     }
 }
 
 impl<P: Protocol, M: StateMachine> ProtocolProcess<P, M> {
-    /// The protocol.
+    /// Returns the protocol instance.
     #[must_use]
     pub fn protocol(&self) -> &P {
         &self.protocol
     }
 
-    /// The state machine.
+    /// Returns the state machine.
     #[must_use]
     pub fn machine(&self) -> &M {
-        &self.parent.machine
+        &self.host.machine
     }
 
-    /// What the last step delivered, in order.
+    /// Returns the deliveries of the latest step or start, in order, including any that had already been
+    /// applied.
     #[must_use]
     pub fn delivered(&self) -> &[Delivery] {
-        &self.parent.delivered
+        &self.host.delivered
     }
 
-    /// Index of the last command applied.
+    /// Returns the index of the last applied command.
     #[must_use]
     pub fn applied_index(&self) -> u64 {
-        self.parent.applied
+        self.host.applied
     }
 
-    /// Its monotonic clock at the last step.
+    /// Returns the process's monotonic clock at its latest step, in nanoseconds.
     #[must_use]
     pub fn now_ns(&self) -> u64 {
         self.now_ns
     }
 
-    /// The gate, for those who watch it.
+    /// Returns the gate, so that observers can inspect the output it holds.
     #[must_use]
     pub fn gate(&self) -> &Gate<P> {
         &self.gate
@@ -154,7 +158,7 @@ where
         let mut process = ProtocolProcess {
             protocol: recovery.finish(),
             gate: Gate::new(disk.durable()),
-            parent: Parent::new(id, machine, applied, config.pending_limit),
+            host: Host::new(id, machine, applied, config.pending_limit),
             standing: disk.standing(),
             now_ns: context.now_ns,
         };
@@ -170,7 +174,7 @@ where
         context: Context,
         out: &mut Effects<Self>,
     ) {
-        self.parent.delivered.clear();
+        self.host.delivered.clear();
         self.now_ns = context.now_ns;
         for input in batch.drain(..) {
             match input {
@@ -178,11 +182,11 @@ where
                     self.handle(Input::Message { from, message }, context, disk, out);
                 }
                 ProcessInput::Client { client, request } => self.ask(client, request, context, disk, out),
-                // Due timers are looked for after the batch in any case.
-                ProcessInput::WakeUp => self.parent.woken(),
+                // `end_batch` fires the due timers after every batch.
+                ProcessInput::WakeUp => self.host.woken(),
                 ProcessInput::DiskDone { token, ok } => {
                     if !ok {
-                        // A failed fsync is never retried: nobody knows what the disk has.
+                        // A failed fsync is never retried, because the disk's contents are unknown.
                         out.stop("a disk job failed");
                         return;
                     }
@@ -198,7 +202,7 @@ where
 
     fn applied(&self) -> Option<Applied> {
         let takes_part = self.standing.is_none_or(|standing| (standing.takes_part)(&self.protocol));
-        takes_part.then(|| self.parent.machine.compared(self.parent.applied))
+        takes_part.then(|| self.host.machine.compared(self.host.applied))
     }
 
     fn caught_up(&self) -> bool {
@@ -207,14 +211,14 @@ where
 
     fn fingerprint(&self) -> u64 {
         let mut hash = TraceHash::default();
-        hash.add(self.parent.applied);
-        hash.add(self.parent.machine.digest());
-        hash.add(self.gate.held_len() as u64 | (self.parent.appended.0 << 20));
+        hash.add(self.host.applied);
+        hash.add(self.host.machine.digest());
+        hash.add(self.gate.held_len() as u64 | (self.host.appended.0 << 20));
         hash.value()
     }
 
     fn count(&self, counters: &mut Counters) {
-        self.parent.count(counters);
+        self.host.count(counters);
     }
 }
 
@@ -229,24 +233,25 @@ where
         disk: &mut RecordDisk<P>,
         out: &mut Effects<Self>,
     ) {
-        let mut wiring = Wiring { parent: &mut self.parent, disk, out };
-        self.protocol.handle(input, context, &mut self.gate.sink(&mut wiring));
+        let mut outlet = HostOutlet { host: &mut self.host, disk, out };
+        self.protocol.handle(input, context, &mut self.gate.sink(&mut outlet));
     }
 
-    /// Due timers, flush, invariants; then the disk is put to work.
+    /// Fires due timers, flushes the protocol and checks its invariants, then starts disk jobs and answers
+    /// ready reads.
     fn end_batch(&mut self, context: Context, disk: &mut RecordDisk<P>, out: &mut Effects<Self>) {
-        while let Some(timer) = self.parent.take_due(context.now_ns) {
+        while let Some(timer) = self.host.take_due(context.now_ns) {
             self.handle(Input::Timer(timer), context, disk, out);
         }
-        self.parent.timers_looked_at();
-        let mut wiring = Wiring { parent: &mut self.parent, disk, out };
-        self.protocol.flush(context, &mut self.gate.sink(&mut wiring));
+        self.host.clear_fired_timers();
+        let mut outlet = HostOutlet { host: &mut self.host, disk, out };
+        self.protocol.flush(context, &mut self.gate.sink(&mut outlet));
         self.protocol.assert_invariants();
-        let mut wiring = Wiring { parent: &mut self.parent, disk, out };
-        wiring.begin_checkpoint(!self.gate.holds_delivery());
-        wiring.begin_sync();
-        wiring.answer_reads();
-        self.parent.set_wake(out);
+        let mut outlet = HostOutlet { host: &mut self.host, disk, out };
+        outlet.begin_checkpoint(!self.gate.holds_delivery());
+        outlet.begin_sync();
+        outlet.answer_reads();
+        self.host.set_wake(out);
     }
 
     fn ask(
@@ -258,18 +263,18 @@ where
         out: &mut Effects<Self>,
     ) {
         let MachineRequest { token, ask } = request;
-        if self.parent.is_full() {
+        if self.host.is_full() {
             let outcome = MachineOutcome::Refused(Refusal::Overloaded);
             return out.reply(client, MachineReply { token, outcome });
         }
         let request = match ask {
             Ask::Write(command) => {
-                let id = self.parent.admit(Pending { client, token, query: None });
-                Request::Propose { id, command: self.parent.draft(&command) }
+                let id = self.host.admit(Pending { client, token, query: None });
+                Request::Propose { id, command: self.host.draft(&command) }
             }
             Ask::Read(query, level) => {
                 let key = M::key_of(&query);
-                let id = self.parent.admit(Pending { client, token, query: Some(query) });
+                let id = self.host.admit(Pending { client, token, query: Some(query) });
                 match key {
                     Some(key) => Request::ReadKey { id, level, key },
                     None => Request::Read { id, level },
@@ -282,21 +287,21 @@ where
     fn disk_done(&mut self, token: u64, context: Context, disk: &mut RecordDisk<P>, out: &mut Effects<Self>) {
         let answer = match Job::from_token(token) {
             Job::LogSync => {
-                let lsn = self.parent.synced(disk);
-                let mut wiring = Wiring { parent: &mut self.parent, disk, out };
-                self.gate.release(lsn, &mut wiring);
+                let lsn = self.host.synced(disk);
+                let mut outlet = HostOutlet { host: &mut self.host, disk, out };
+                self.gate.release(lsn, &mut outlet);
                 return self.handle(Input::Durable(lsn), context, disk, out);
             }
-            Job::Checkpoint => self.parent.checkpoint_written(disk),
-            Job::Install => self.parent.installed(disk),
+            Job::Checkpoint => self.host.checkpoint_written(disk),
+            Job::Install => self.host.installed(disk),
             Job::Taken(chunk) => SnapshotInput::Taken { chunk },
-            Job::Read => self.parent.read_done(disk),
+            Job::Read => self.host.read_done(disk),
         };
         self.handle(Input::Snapshot(answer), context, disk, out);
     }
 }
 
-/// What a reply of a protocol says to the client, if it ends the request.
+/// Returns the client's outcome for a protocol reply, or `None` for a read that must still be run.
 fn outcome_of<M: StateMachine>(reply: Reply) -> Option<MachineOutcome<M>> {
     match reply {
         Reply::ReadFrom { .. } => None,

@@ -1,9 +1,10 @@
-//! Events by time, first come first served among equals.
+//! The event queue, ordered by time and then by insertion.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// A queue of events. Payloads stay where they are put; the heap moves only 16-byte keys: time, sequence number, slot.
+/// A priority queue of events. Payloads stay in their slots, and the heap moves only 16-byte keys of (time,
+/// sequence number, slot).
 #[derive(Debug)]
 pub(crate) struct Queue<E> {
     heap: BinaryHeap<Reverse<u128>>,
@@ -12,7 +13,7 @@ pub(crate) struct Queue<E> {
     sequence: u64,
 }
 
-/// Bits of a key that name the slot; above them stand 40 bits of sequence number, and 64 of time.
+/// A key's low bits hold the slot. Above them are 40 bits of sequence number and 64 bits of time.
 const SLOT_BITS: u32 = 24;
 const TIME_SHIFT: u32 = 64;
 
@@ -21,15 +22,15 @@ impl<E> Queue<E> {
         Queue { heap: BinaryHeap::new(), slots: Vec::new(), free: Vec::new(), sequence: 0 }
     }
 
-    /// Puts an event at `at_ns`. O(log n).
+    /// Schedules `event` at `at_ns`. O(log n).
     #[inline]
     pub(crate) fn push(&mut self, at_ns: u64, event: E) {
         let slot = match self.free.pop() {
             Some(slot) => slot,
             None => {
                 self.slots.push(None);
-                let slot = u32::try_from(self.slots.len() - 1).expect("few events are under way");
-                assert!(slot < 1 << SLOT_BITS, "fewer than 2^24 events are under way");
+                let slot = u32::try_from(self.slots.len() - 1).expect("the slot number fits in 32 bits");
+                assert!(slot < 1 << SLOT_BITS, "fewer than 2^24 events are queued");
                 slot
             }
         };
@@ -40,7 +41,7 @@ impl<E> Queue<E> {
         self.heap.push(Reverse(u128::from(at_ns) << TIME_SHIFT | u128::from(below)));
     }
 
-    /// The earliest event and its time. O(log n).
+    /// Removes and returns the earliest event with its time. O(log n).
     #[inline]
     pub(crate) fn pop(&mut self) -> Option<(u64, E)> {
         let Reverse(key) = self.heap.pop()?;
@@ -50,13 +51,13 @@ impl<E> Queue<E> {
         Some(((key >> TIME_SHIFT) as u64, event))
     }
 
-    /// When the earliest event is due.
+    /// Returns the time of the earliest event.
     #[inline]
     pub(crate) fn next_at(&self) -> Option<u64> {
         self.heap.peek().map(|Reverse(key)| (key >> TIME_SHIFT) as u64)
     }
 
-    /// How many events wait.
+    /// Returns the number of queued events.
     pub(crate) fn len(&self) -> usize {
         self.heap.len()
     }

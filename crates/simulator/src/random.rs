@@ -1,76 +1,79 @@
-//! The one source of chance: ChaCha8 from the seed, drawn in integers so that debug and release agree to the bit.
+//! The simulator's only source of randomness: seeded ChaCha8. All draws use integers, so that debug and
+//! release builds agree exactly.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-/// A seeded generator. Probabilities are in parts per million.
+/// A seeded, deterministic random number generator. Probabilities are in parts per million.
 #[derive(Clone, Debug)]
 pub struct Random {
     generator: ChaCha8Rng,
 }
 
 impl Random {
-    /// The generator of this seed.
+    /// Creates a generator. Equal seeds produce equal sequences.
     #[must_use]
     pub fn new(seed: u64) -> Random {
         Random { generator: ChaCha8Rng::seed_from_u64(seed) }
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     #[inline]
     pub fn bits(&mut self) -> u64 {
         self.generator.next_u64()
     }
 
-    /// A number in `0..bound`.
+    /// Returns a uniformly random number in `0..bound`.
     ///
     /// # Panics
     /// If `bound` is 0.
     #[inline]
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "nothing is below zero");
-        // Multiply-shift: the bias of at most bound / 2^64 finds no test that we could run.
+        assert!(bound > 0, "the bound must be positive");
+        // Multiply-shift has a bias of at most bound / 2^64, which is negligible here.
         ((u128::from(self.bits()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// A number in `low..=high`.
+    /// Returns a uniformly random number in `low..=high`.
     ///
     /// # Panics
     /// If `high < low`.
     #[inline]
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
-        assert!(low <= high, "a range runs upwards");
+        assert!(low <= high, "low must not exceed high");
         low + self.below(high - low + 1)
     }
 
-    /// True with this probability, in parts per million. Draws nothing if it is 0.
+    /// Returns `true` with a probability of `ppm` parts per million. If `ppm` is 0, the generator does not
+    /// advance.
     #[inline]
     pub fn chance(&mut self, ppm: u32) -> bool {
         ppm > 0 && self.below(1_000_000) < u64::from(ppm)
     }
 
-    /// An index of a slice of this length.
+    /// Returns a uniformly random index in `0..len`. Panics if `len` is 0.
     #[inline]
     pub fn index(&mut self, len: usize) -> usize {
         self.below(len as u64) as usize
     }
 
-    /// One of these.
+    /// Returns a uniformly random element of `from`.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `from` is empty.
     pub fn pick<T: Copy>(&mut self, from: &[T]) -> T {
         from[self.index(from.len())]
     }
 
-    /// Puts a slice into random order.
+    /// Shuffles `items` uniformly, in place.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.index(last + 1));
         }
     }
 
-    /// A generator of its own for a part of the world, so that a draw there shifts nothing here.
+    /// Returns an independent generator seeded from this one, so that later draws from either do not affect
+    /// the other.
     pub fn fork(&mut self) -> Random {
         Random::new(self.bits())
     }

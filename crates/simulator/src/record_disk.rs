@@ -1,4 +1,4 @@
-//! The disk of a protocol that runs alone: records as values, one checkpoint.
+//! The simulated disk of a single protocol: typed records and one checkpoint.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -10,33 +10,34 @@ use keypact_protocol::{Lsn, Protocol, Wire};
 
 use crate::{Disk, DiskDamage, Loss, Random};
 
-/// A state together with the protocol's words about it; written as one, so that neither is ever there without the other.
+/// A state machine snapshot with the protocol's metadata. The two are written atomically.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checkpoint {
-    /// As the protocol gave it.
+    /// The protocol's opaque metadata.
     pub meta: Bytes,
-    /// Index of the last command in `state`.
+    /// The index of the last command reflected in `state`.
     pub applied: u64,
     /// The encoded state machine.
     pub state: Bytes,
 }
 
-/// Where a checkpoint comes from.
+/// The source of a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Origin {
-    /// The process's own state.
+    /// The process checkpoints its own state.
     Own,
-    /// A peer's snapshot.
+    /// The process installs a snapshot received from a peer.
     Peer,
 }
 
-/// What to know of a protocol whose disk may be lost, and whose members may change.
+/// Protocol-specific hooks for simulating lost disks and membership changes.
 pub struct Standing<P: Protocol> {
-    /// What an empty folder begins with after so many losses: a record that is given before all others, under [`Lsn::ZERO`].
+    /// Builds the record that a replacement disk starts with, given the number of losses so far. It is
+    /// replayed first, under [`Lsn::ZERO`].
     pub first_record: fn(losses: u64) -> P::Record,
-    /// Whether it has again what its disk lost.
+    /// Returns whether the instance has recovered everything that its disk lost.
     pub caught_up: fn(&P) -> bool,
-    /// Whether it is one of those that must all have the same state in the end.
+    /// Returns whether the instance is included in the final convergence check.
     pub takes_part: fn(&P) -> bool,
 }
 
@@ -48,19 +49,20 @@ impl<P: Protocol> Clone for Standing<P> {
 
 impl<P: Protocol> Copy for Standing<P> {}
 
-/// A log of typed records and a checkpoint.
+/// An in-memory [`Disk`] with a log of the protocol's typed records and one checkpoint.
 ///
-/// Invariants: records have consecutive numbers, of which `last` is the newest; `durable` never passes `last`.
+/// Records have consecutive LSNs up to [`last`](Self::last), and those up to [`durable`](Self::durable)
+/// survive any crash. It can lose unsynced records or the whole disk, but does not model corruption.
 pub struct RecordDisk<P: Protocol> {
     records: VecDeque<P::Record>,
     last: Lsn,
     durable: Lsn,
     checkpoint: Option<Checkpoint>,
-    /// Checkpoints that are being written, by [`Origin`]: a crash leaves the old or the new one.
+    /// The checkpoints being written, indexed by [`Origin`]. A crash leaves either the old or the new one.
     writing: [Option<Checkpoint>; 2],
-    /// Records before `.0` may go once `.1` is durable.
+    /// A pending truncation: the records before `.0` are dropped once `.1` is durable.
     drop_before: Option<(Lsn, Lsn)>,
-    /// Whether the next start may find nothing, as who watches the whole cluster says.
+    /// A flag, set by a cluster-wide observer, that allows the next start to find the disk empty.
     losable: Option<Arc<AtomicBool>>,
     losses: u64,
     standing: Option<Standing<P>>,
@@ -95,24 +97,24 @@ impl<P: Protocol> Default for RecordDisk<P> {
     }
 }
 
-/// Of starts at which a disk may be lost, one in so many finds it lost.
+/// One in this many eligible starts finds its disk lost.
 const LOSS_ONE_IN: u64 = 3;
 
 impl<P: Protocol> RecordDisk<P> {
-    /// A disk that a start may find lost, with everything on it, while the flag is set. Whoever sets it keeps the loss within what the
-    /// protocol's contract bears.
+    /// Creates an empty disk that may lose all its data at a process start, with probability 1/3, while
+    /// `flag` is set. Whoever sets the flag must keep losses within the protocol's fault tolerance.
     #[must_use]
     pub fn losable(flag: Arc<AtomicBool>, standing: Option<Standing<P>>) -> RecordDisk<P> {
         RecordDisk { losable: Some(flag), standing, ..RecordDisk::default() }
     }
 
-    /// How many times it was lost.
+    /// Returns how many times the disk has lost all its data.
     #[must_use]
     pub fn losses(&self) -> u64 {
         self.losses
     }
 
-    /// A life begins; `seed` decides whether the disk is still there, if that is left open.
+    /// Opens the disk for a new incarnation. If a loss is allowed, `seed` decides whether it happens.
     pub(crate) fn open(&mut self, seed: u64) {
         let may_be_lost = self.losable.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed));
         if may_be_lost && seed.is_multiple_of(LOSS_ONE_IN) && self.last > Lsn::ZERO {
@@ -122,7 +124,7 @@ impl<P: Protocol> RecordDisk<P> {
         }
     }
 
-    /// An empty disk that may be lost as a whole.
+    /// Creates an empty disk that supports [`DiskDamage::Lost`], using the hooks in `standing`.
     #[must_use]
     pub fn with_standing(standing: Standing<P>) -> RecordDisk<P> {
         RecordDisk { standing: Some(standing), ..RecordDisk::default() }
@@ -132,17 +134,18 @@ impl<P: Protocol> RecordDisk<P> {
         self.standing
     }
 
-    /// Loses everything. The next life begins with [`Standing::first_record`], if there is one.
+    /// Erases the disk. The next incarnation starts with [`Standing::first_record`], if there is one.
     pub(crate) fn lose(&mut self) {
         let (standing, losses) = (self.standing, self.losses + 1);
         let first_record = standing.map(|standing| (standing.first_record)(losses));
         *self = RecordDisk { standing, losses, first_record, ..RecordDisk::default() };
     }
 
-    /// Appends a record, not yet durable. What is kept went through its bytes: a record that a real disk could not give back is found here.
+    /// Appends `record`, not yet durably, and returns its LSN. The record is encoded and decoded first, to
+    /// expose serialization bugs.
     ///
     /// # Panics
-    /// If the record can't be written, or not be read back.
+    /// If the record's encoding cannot be decoded.
     pub fn append(&mut self, record: P::Record) -> Lsn {
         let mut bytes = Vec::new();
         record.encode(&mut bytes);
@@ -152,31 +155,31 @@ impl<P: Protocol> RecordDisk<P> {
         self.last
     }
 
-    /// The newest record's number.
+    /// Returns the LSN of the last appended record, durable or not.
     #[must_use]
     pub fn last(&self) -> Lsn {
         self.last
     }
 
-    /// Everything up to here survives a crash.
+    /// Returns the highest LSN that is guaranteed to survive a crash.
     #[must_use]
     pub fn durable(&self) -> Lsn {
         self.durable
     }
 
-    /// The oldest record's number, or the next one's if there is none.
+    /// Returns the LSN of the oldest retained record, or the next LSN if the log is empty.
     #[must_use]
     pub fn first(&self) -> Lsn {
         Lsn(self.last.0 + 1 - self.records.len() as u64)
     }
 
-    /// A sync that covered everything up to `lsn` has ended.
+    /// Marks all records through `lsn` as durable, and performs a pending truncation that waited for them.
     ///
     /// # Panics
-    /// If `lsn` was never appended, or less than before.
+    /// If `lsn` is above [`RecordDisk::last`] or below [`RecordDisk::durable`].
     pub fn synced(&mut self, lsn: Lsn) {
-        assert!(lsn >= self.durable, "what is durable stays so");
-        assert!(lsn <= self.last, "only what was appended is synced");
+        assert!(lsn >= self.durable, "the durable LSN never decreases");
+        assert!(lsn <= self.last, "a synced record was appended");
         self.durable = lsn;
         if let Some((before, once)) = self.drop_before
             && once <= lsn
@@ -186,7 +189,8 @@ impl<P: Protocol> RecordDisk<P> {
         }
     }
 
-    /// Records before `lsn` are not needed, once everything that is appended by now is durable: what replaces them may be among it.
+    /// Drops the records before `lsn` once all records appended so far are durable, because those may include
+    /// their replacements.
     pub fn drop_before(&mut self, lsn: Lsn) {
         if self.last <= self.durable {
             self.drop_records(lsn);
@@ -196,17 +200,18 @@ impl<P: Protocol> RecordDisk<P> {
     }
 
     fn drop_records(&mut self, before: Lsn) {
-        assert!(before <= self.last.next(), "only what is there is dropped");
+        assert!(before <= self.last.next(), "a truncation stays within the log");
         while self.first() < before && !self.records.is_empty() {
             self.records.pop_front();
         }
     }
 
-    /// All records, oldest first, with their numbers.
+    /// Returns the retained records with their LSNs, oldest first. After a disk loss,
+    /// [`Standing::first_record`] precedes them.
     pub fn records(&self) -> impl Iterator<Item = (Lsn, &P::Record)> {
         let first = self.first();
-        let birth = self.first_record.iter().map(|record| (Lsn::ZERO, record));
-        birth.chain(
+        let initial = self.first_record.iter().map(|record| (Lsn::ZERO, record));
+        initial.chain(
             self.records
                 .iter()
                 .enumerate()
@@ -214,25 +219,26 @@ impl<P: Protocol> RecordDisk<P> {
         )
     }
 
-    /// How many records are kept.
+    /// Returns the number of retained log records.
     #[must_use]
     pub fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// Whether no record is kept.
+    /// Returns whether the log retains no records.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
-    /// The newest durable checkpoint.
+    /// Returns the current durable checkpoint, if any.
     #[must_use]
     pub fn checkpoint(&self) -> Option<&Checkpoint> {
         self.checkpoint.as_ref()
     }
 
-    /// Begins to write a checkpoint. Two may be under way: the process's own, and one that a peer sent.
+    /// Starts writing `checkpoint`; [`RecordDisk::checkpoint_written`] completes it. One checkpoint of each
+    /// [`Origin`] may be in flight.
     ///
     /// # Panics
     /// If another one of the same origin is being written.
@@ -242,35 +248,37 @@ impl<P: Protocol> RecordDisk<P> {
         *slot = Some(checkpoint);
     }
 
-    /// A checkpoint that was being written is durable, and replaces what is older. Returns it.
+    /// Completes the checkpoint write of `origin`, and returns that checkpoint. It becomes the durable one,
+    /// unless it is the process's own and a newer one exists.
     ///
     /// # Panics
-    /// If none was being written.
+    /// If no such write is in flight.
     pub fn checkpoint_written(&mut self, origin: Origin) -> Checkpoint {
         let written = self.writing[origin as usize].take().expect("a checkpoint was being written");
         self.keep(origin, &written);
         written
     }
 
-    /// The checkpoint that is being written.
+    /// Returns the checkpoint of `origin` that is being written, if any.
     #[must_use]
     pub fn writing(&self, origin: Origin) -> Option<&Checkpoint> {
         self.writing[origin as usize].as_ref()
     }
 
-    /// Gives up a checkpoint that is being written.
+    /// Abandons the checkpoint write of `origin`, if any. The durable checkpoint is unchanged.
     pub fn discard_checkpoint(&mut self, origin: Origin) {
         self.writing[origin as usize] = None;
     }
 
-    /// Puts other words into the checkpoint that is being written: only for a planted bug.
+    /// Replaces the state in a checkpoint that is being written. Used only by an injected bug.
     pub(crate) fn replace_state(&mut self, origin: Origin, state: Bytes) {
         if let Some(writing) = &mut self.writing[origin as usize] {
             writing.state = state;
         }
     }
 
-    /// A peer's snapshot takes the place of any state: a protocol may need to take the state back. Of its own the newer one counts.
+    /// Makes `written` the durable checkpoint. A peer's snapshot always wins, since a protocol may need to
+    /// roll back; the process's own wins unless it is older.
     fn keep(&mut self, origin: Origin, written: &Checkpoint) {
         let newer = self.checkpoint.as_ref().is_none_or(|kept| kept.applied <= written.applied);
         if newer || origin == Origin::Peer {
@@ -293,16 +301,16 @@ impl<P: Protocol> Disk for RecordDisk<P> {
         let kept = match loss {
             Loss::Nothing => unsynced,
             Loss::Unsynced => 0,
-            // A record that is torn in the middle counts as lost: its checksum is wrong.
+            // A torn record counts as lost, because its checksum would fail.
             Loss::Part => random.below(unsynced + 1),
         };
         for _ in kept..unsynced {
             self.records.pop_back().expect("unsynced records are never dropped before they are synced");
         }
-        // Recovery syncs what it found before it believes it.
+        // Recovery syncs the surviving records before relying on them.
         self.last = Lsn(self.durable.0 + kept);
         self.durable = self.last;
-        // A pending drop dies with the process; the next life asks again.
+        // A pending truncation is lost with the process. The next incarnation requests it again.
         self.drop_before = None;
         for origin in [Origin::Own, Origin::Peer] {
             let renamed = loss != Loss::Unsynced && random.chance(500_000);

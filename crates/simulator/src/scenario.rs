@@ -1,4 +1,4 @@
-//! Seeds in, one report out.
+//! Runs a scenario over many seeds and aggregates the results.
 
 use std::ops::ControlFlow;
 use std::sync::Mutex;
@@ -8,25 +8,26 @@ use crate::trace::catch;
 use crate::world::{Printer, Setup, World};
 use crate::{Clients, Counters, FaultCounts, Observer, Process, Random, Tally, TraceHash, Violation};
 
-/// What is run, and who judges it.
+/// A recipe for randomized simulations: the system under test, its workload and its checks.
 pub trait Scenario: Sync {
-    /// What runs.
+    /// The system under test.
     type Process: Process;
-    /// Who asks.
+    /// The workload.
     type Clients: Clients<Self::Process>;
-    /// Who watches.
+    /// The cluster-wide invariant checks.
     type Observer: Observer<Self::Process>;
 
-    /// Its name on the command line.
+    /// Returns the scenario's name for `keypact sim --scenario`.
     fn name(&self) -> &'static str;
 
-    /// One seed's world.
+    /// Builds the setup for one seed. All random choices must come from `random`.
     fn setup(&self, random: &mut Random) -> Setup<Self::Process, Self::Clients, Self::Observer>;
 
-    /// Judges a world that has run without a violation.
+    /// Runs additional checks, such as a linearizability checker, after `world` has finished without a
+    /// violation. Returns how many histories were checked. The default checks nothing.
     ///
     /// # Errors
-    /// The property that does not hold.
+    /// The violated property.
     fn judge(
         &self,
         world: &World<Self::Process, Self::Clients, Self::Observer>,
@@ -35,23 +36,23 @@ pub trait Scenario: Sync {
         Ok(Judged::default())
     }
 
-    /// Counters that must not be 0 after many seeds.
+    /// Returns the coverage counters that must be nonzero after many seeds. Reports list them even at 0.
     fn sometimes(&self) -> &'static [&'static str] {
         &[]
     }
 }
 
-/// Histories that were given to a checker.
+/// Counts of the histories that a scenario passed to a checker without finding a violation.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Judged {
-    /// It found them right.
+    /// The histories found valid.
     pub right: u64,
-    /// They were too hard for it: neither right nor wrong.
+    /// The histories on which the checker reached its limits without a verdict.
     pub undecided: u64,
 }
 
 impl Judged {
-    /// All are right.
+    /// Returns a count of `histories` valid histories and no undecided ones.
     #[must_use]
     pub const fn all_right(histories: u64) -> Judged {
         Judged { right: histories, undecided: 0 }
@@ -65,42 +66,42 @@ impl core::ops::AddAssign for Judged {
     }
 }
 
-/// A seed that failed.
+/// A seed whose run ended in a violation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// The seed.
+    /// The seed, which reproduces the failure with [`run_seed`] on the same code.
     pub seed: u64,
-    /// What did not hold.
+    /// The first violation in the run.
     pub violation: Violation,
 }
 
-/// What one seed, or many, have come to.
+/// The aggregated results of one or more seeds.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
-    /// How many seeds.
+    /// The number of seeds run.
     pub seeds: u64,
-    /// Simulated nanoseconds, of all seeds together.
+    /// The total simulated time, in nanoseconds.
     pub simulated_ns: u64,
-    /// Peer messages that reached a live process.
+    /// The number of peer messages that reached a running process.
     pub delivered: u64,
-    /// Batches that processes took.
+    /// The number of input batches that processes handled.
     pub steps: u64,
-    /// Client operations by outcome.
+    /// The client operations, by outcome.
     pub operations: Tally,
-    /// Faults by kind.
+    /// The injected faults, by kind.
     pub faults: FaultCounts,
-    /// Counters of what was reached.
+    /// The coverage counters.
     pub sometimes: Counters,
-    /// Histories that a checker was given.
+    /// The histories that [`Scenario::judge`] checked.
     pub histories: Judged,
-    /// What failed, by seed.
+    /// The failed seeds, in ascending order.
     pub failures: Vec<Failure>,
-    /// Hash of all traces; does not depend on the order in which seeds ran.
+    /// A hash of all the seeds' traces, independent of the order in which they ran.
     pub trace_hash: u64,
 }
 
 impl Report {
-    /// Adds another report to this one.
+    /// Adds the counts, failures and trace hash of `other` to this report.
     pub fn merge(&mut self, other: &Report) {
         self.seeds += other.seeds;
         self.simulated_ns += other.simulated_ns;
@@ -117,14 +118,15 @@ impl Report {
         self.trace_hash = self.trace_hash.wrapping_add(other.trace_hash);
     }
 
-    /// Those of `names` whose counter is 0: what the seeds never reached.
+    /// Returns those of `names` whose coverage counter is 0 or absent.
     #[must_use]
     pub fn never(&self, names: &[&'static str]) -> Vec<&'static str> {
         names.iter().copied().filter(|name| self.sometimes.of(name) == 0).collect()
     }
 }
 
-/// Runs one seed. With a printer, prints every event.
+/// Runs and checks `scenario` for one seed. If `printer` is given, it receives a line for every event. A
+/// violation or a panic in the run is returned as a [`Failure`] in the report.
 #[must_use]
 pub fn run_seed<S: Scenario>(scenario: &S, seed: u64, printer: Option<Printer>) -> Report {
     let setup = scenario.setup(&mut Random::new(seed ^ 0x5bd1_e995_7b93_15c7));
@@ -156,7 +158,10 @@ pub fn run_seed<S: Scenario>(scenario: &S, seed: u64, printer: Option<Printer>) 
     report
 }
 
-/// Runs the seeds `first..first + count` on this many threads. After each, `each` sees its report and may end the run.
+/// Runs the seeds `first..first + count` on `threads` threads, and returns the merged report.
+///
+/// `each` receives every seed's report as it finishes. If it returns `Break`, no further seeds start, but
+/// those already running are still included.
 pub fn run_seeds<S: Scenario>(
     scenario: &S,
     first: u64,
@@ -176,7 +181,7 @@ pub fn run_seeds<S: Scenario>(
                         return;
                     }
                     let report = run_seed(scenario, first.wrapping_add(offset), None);
-                    let mut shared = shared.lock().expect("nobody panics while holding it");
+                    let mut shared = shared.lock().expect("no thread panics while holding the lock");
                     let (total, each) = &mut *shared;
                     total.merge(&report);
                     if each(&report).is_break() {

@@ -1,7 +1,7 @@
-//! Interaction scripts: one story a file, commands in, effects out.
+//! Interaction scripts: golden tests that list commands and the effects a protocol produces for them.
 //!
 //! ```text
-//! # What the story is, and which bug it guards against.
+//! # The situation under test, and the bug that it guards against.
 //!
 //! nodes 3 election_ms=150
 //! ----
@@ -13,38 +13,40 @@
 //! n1 > n2 Append(1)          (held until l1)
 //! ```
 //!
-//! A file is blocks between blank lines: command lines, `----`, and the output they gave. A test runs the commands again and compares;
-//! with `UPDATE=1` in the environment it rewrites the output instead.
+//! A script consists of blocks separated by blank lines. Each block has command lines, `----`, and their
+//! expected output. [`run_scripts`] reruns the commands and compares the output, or rewrites it if `UPDATE=1`
+//! is set. Implement [`Story`] to script a protocol.
 //!
-//! | command | meaning |
+//! | Command | Effect |
 //! |---|---|
-//! | `nodes N [key=value ..]` | begins: N nodes on empty disks; the keys go to [`Story::config`], but for `chunk_bytes=` and `timers=on` (show timers being set) |
-//! | `request n1 propose TEXT`, `request n1 read linearizable\|lease\|stale [key=N]` | the parent asks |
-//! | `deliver [n1>n2 ..] [n1 ..] [count=N] [drop=n1>n2 ..] [all]` | delivers what is in flight on these links (from these nodes), dropping some; `all`: and what that gives rise to |
-//! | `drop n1>n2`, `duplicate n1>n2` | loses, doubles what is in flight there |
-//! | `delay n1>n2`, `arrive` | takes what is in flight there out of the way; all that was taken arrives now, after later messages |
-//! | `hold n1>n2`, `release n1>n2` | what is and will be in flight there waits; goes on |
-//! | `say n0>n1 TEXT` | n1 is told this by n0, who is not on the stage; see [`Story::said`] |
-//! | `messages` | shows what is in flight |
-//! | `durable n1 ..` | the disk has everything: log, checkpoint, snapshot |
-//! | `hang n1`, `unhang n1` | the disk does not answer; does again |
-//! | `timer n1 NAME` | the timer comes due now: time goes on to it if need be |
-//! | `tick 150ms` | time goes on; due timers fire, in order |
-//! | `run 2s` | the same; after each timer all is delivered and synced |
-//! | `crash n1 [lose=unsynced\|none\|disk]`, `restart n1` | the process ends; begins anew; `disk`: with an empty one, see [`Story::reborn`] |
-//! | `partition n1 \| n2 n3`, `cut n1>n2`, `heal` | links are cut; all whole again |
-//! | `stabilize` | delivers and syncs everything until all is quiet; no time goes by |
-//! | `state [n1]`, `log n1` | shows |
-//! | `unreachable n1 n2` | n1 is told that n2 is gone |
-//! | `checkpoint n1` | asks for a checkpoint ([`keypact_protocol::Input::Compact`]) |
-//! | `skew n1 -5s`, `drift n1 200ppm` | the wall clock is off; the monotonic clock runs fast |
-//! | `pause n1`, `resume n1`, `pause n1 100ms` | inputs gather; come as one batch; both, with so much time between |
-//! | `quiet COMMAND` | shows only deliveries and replies |
-//! | `expect-panic COMMAND` | an assertion of the protocol must fail; the process is then dead |
+//! | `nodes N [key=value ..]` | Starts N nodes on empty disks. The settings go to [`Story::config`]. `chunk_bytes=` sets the snapshot chunk size, and `timers=on` prints timer changes. |
+//! | `request n1 propose TEXT` | Proposes a command. |
+//! | `request n1 read linearizable\|lease\|stale\|INDEX@EPOCH [key=N]` | Requests a read. |
+//! | `deliver [n1>n2 ..] [n1 ..] [count=N] [drop=n1>n2 ..] [all]` | Delivers the messages in flight on these links or from these nodes. `all` includes the messages that result. |
+//! | `drop n1>n2`, `duplicate n1>n2` | Loses or duplicates the messages in flight on a link. |
+//! | `delay n1>n2`, `arrive` | Sets a link's messages aside; delivers all that were set aside. |
+//! | `hold n1>n2`, `release n1>n2` | Suspends or resumes delivery on a link. |
+//! | `say n0>n1 TEXT` | Delivers a message from an external node; see [`Story::said`]. |
+//! | `messages` | Prints the messages in flight. |
+//! | `durable n1 ..` | Completes all pending log, checkpoint and snapshot writes. |
+//! | `hang n1`, `unhang n1` | Stalls or resumes the disk. |
+//! | `timer n1 NAME` | Fires a timer, advancing time to it if necessary. |
+//! | `tick 150ms` | Advances time, firing due timers in order. |
+//! | `run 2s` | Like `tick`, with `stabilize` at the start and after each timer. |
+//! | `crash n1 [lose=unsynced\|none\|disk]`, `restart n1` | Kills or restarts a process. For `lose=disk` see [`Story::reborn`]. |
+//! | `partition n1 \| n2 n3`, `cut n1>n2`, `heal` | Blocks links between groups or in one direction; restores all links. |
+//! | `stabilize` | Delivers and syncs until nothing is pending, without advancing time. |
+//! | `state [n1]`, `log n1` | Prints the protocol's state or its log. |
+//! | `unreachable n1 n2` | Gives n1 a hint that n2 is down. |
+//! | `checkpoint n1` | Requests a checkpoint ([`keypact_protocol::Input::Compact`]). |
+//! | `skew n1 -5s`, `drift n1 200ppm` | Offsets the wall clock, or changes the monotonic clock's rate. |
+//! | `pause n1`, `resume n1`, `pause n1 100ms` | Queues a node's inputs; delivers them as one batch; does both with a `tick` between. |
+//! | `quiet COMMAND` | Runs a command, printing only deliveries, replies and panics. |
+//! | `expect-panic COMMAND` | Runs a command that must fail an assertion, which kills the process. |
 
+mod cluster;
 mod command;
 mod outlet;
-mod stage;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -52,17 +54,19 @@ use std::path::Path;
 
 use keypact_protocol::{NodeId, Protocol};
 
-use stage::Stage;
+use cluster::Cluster;
 
-/// What a protocol needs to be told in scripts.
+/// Adapts a protocol to interaction scripts, by building its configuration and formatting its state, messages
+/// and records.
 pub trait Story {
-    /// The protocol.
+    /// The protocol under test.
     type Protocol: Protocol;
 
-    /// One node's configuration.
+    /// Builds the configuration of node `id` from the `settings` of the `nodes` command. Called at every
+    /// start.
     ///
     /// # Errors
-    /// A setting that is not understood; shown to the author.
+    /// A message about an invalid setting, which fails the script.
     fn config(
         &self,
         id: NodeId,
@@ -70,75 +74,77 @@ pub trait Story {
         settings: &Settings,
     ) -> Result<<Self::Protocol as Protocol>::Config, String>;
 
-    /// The node's disk was lost so often: it begins anew with an empty one.
+    /// Adjusts `config` for a node that restarts after `losses` disk losses, for example to set its
+    /// incarnation. Called only if `losses` is at least 1.
     fn reborn(&self, config: &mut <Self::Protocol as Protocol>::Config, losses: u64) {
         let _ = (config, losses);
     }
 
-    /// The protocol's state, in a line.
+    /// Formats the protocol's state on one line, for the `state` command.
     fn state(&self, protocol: &Self::Protocol) -> String;
 
-    /// A message, in a line.
+    /// Formats a message on one line. The default uses `Debug`.
     fn message(&self, message: &<Self::Protocol as Protocol>::Message) -> String {
         format!("{message:?}")
     }
 
-    /// Reads a message that somebody outside the stage says, for `say`.
+    /// Parses the text of a `say` command into a message from an external node, such as a controller.
     ///
     /// # Errors
-    /// It is not understood; shown to the author.
+    /// A message about invalid text, which fails the script. The default rejects all text.
     fn said(&self, text: &str) -> Result<<Self::Protocol as Protocol>::Message, String> {
-        Err(format!("nobody outside says `{text}` to this protocol"))
+        Err(format!("this protocol accepts no external message `{text}`"))
     }
 
-    /// A record, in a line.
+    /// Formats a log record on one line. The default uses `Debug`.
     fn record(&self, record: &<Self::Protocol as Protocol>::Record) -> String {
         format!("{record:?}")
     }
 
-    /// A timer's name.
+    /// Returns a timer's name in the output and in the `timer` command. The default is its lowercase `Debug`
+    /// form.
     fn timer(&self, timer: <Self::Protocol as Protocol>::Timer) -> String {
         format!("{timer:?}").to_lowercase()
     }
 
-    /// A command's text; what is proposed in scripts is text.
+    /// Formats a delivered command. The default prints it as quoted text, which is what scripts propose.
     fn command(&self, command: &[u8]) -> String {
         format!("\"{}\"", String::from_utf8_lossy(command))
     }
 }
 
-/// The `key=value` settings of `nodes`.
+/// The `key=value` settings of a script's `nodes` command.
 #[derive(Clone, Debug, Default)]
 pub struct Settings(BTreeMap<String, String>);
 
 impl Settings {
-    /// A setting as it stands.
+    /// Returns the value of `key`, if it is set.
     #[must_use]
     pub fn text(&self, key: &str) -> Option<&str> {
         self.0.get(key).map(String::as_str)
     }
 
-    /// A setting as a number.
+    /// Returns the value of `key` as a number, or `None` if it is not set.
     ///
     /// # Errors
-    /// If it is there and no number.
+    /// A message if the value is not an unsigned integer.
     pub fn number(&self, key: &str) -> Result<Option<u64>, String> {
         let Some(text) = self.text(key) else { return Ok(None) };
-        text.parse().map(Some).map_err(|_| format!("{key}={text} is no number"))
+        text.parse().map(Some).map_err(|_| format!("{key}={text} is not a number"))
     }
 
-    /// The names of all settings.
+    /// Returns the keys of all settings, sorted.
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str)
     }
 }
 
-/// What is wrong with a script, and where.
+/// An invalid or failed command in a script.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScriptError {
-    /// The line, counted from 1.
+    /// The line number, from 1.
     pub line: usize,
-    /// What.
+    /// A description of the failure.
     pub what: String,
 }
 
@@ -150,34 +156,36 @@ impl fmt::Display for ScriptError {
 
 impl std::error::Error for ScriptError {}
 
-/// Runs a script's commands; returns the script with the output that they gave.
+/// Runs the script `text` against the protocol of `story`, and returns the script with its expected output
+/// replaced by the actual output.
 ///
 /// # Errors
-/// [`ScriptError`] if a line is not understood, or an assertion of the protocol failed unexpectedly.
+/// [`ScriptError`] if a command is invalid, or the protocol panics unexpectedly.
 pub fn replay<S: Story>(text: &str, story: S) -> Result<String, ScriptError> {
-    let mut stage = Stage::new(story);
+    let mut cluster = Cluster::new(story);
     replay_lines(text, |line, output| {
-        let what = command::run(&mut stage, line);
-        output.append(&mut stage.take_lines());
+        let what = command::run(&mut cluster, line);
+        output.append(&mut cluster.take_lines());
         what
     })
 }
 
-/// The same for what is no [`Protocol`]: `tell` runs one command line and adds what it gave to the output.
+/// Like [`replay`], with a custom command set for code that is not a [`Protocol`]. `tell` executes one
+/// command line and appends its output lines.
 ///
 /// # Errors
-/// [`ScriptError`] if `tell` does not understand a line.
+/// [`ScriptError`] if `tell` fails, or the last output has no `----` line.
 pub fn replay_lines(
     text: &str,
     mut tell: impl FnMut(&str, &mut Vec<String>) -> Result<(), String>,
 ) -> Result<String, ScriptError> {
     let mut replayed = String::new();
     let mut in_output = false;
-    let mut gathered: Vec<String> = Vec::new();
+    let mut pending_output: Vec<String> = Vec::new();
     for (number, line) in text.lines().enumerate() {
         let trimmed = line.trim_end();
         if in_output {
-            // The old output is passed over, up to the blank line that ends it.
+            // Skip the old output, up to the blank line that ends it.
             in_output = !trimmed.is_empty();
             if !in_output {
                 replayed.push('\n');
@@ -187,34 +195,37 @@ pub fn replay_lines(
         replayed.push_str(trimmed);
         replayed.push('\n');
         if trimmed == "----" {
-            for output in gathered.drain(..) {
+            for output in pending_output.drain(..) {
                 replayed.push_str(&output);
                 replayed.push('\n');
             }
             in_output = true;
         } else if !trimmed.is_empty() && !trimmed.starts_with('#') {
-            tell(trimmed, &mut gathered).map_err(|what| ScriptError { line: number + 1, what })?;
+            tell(trimmed, &mut pending_output).map_err(|what| ScriptError { line: number + 1, what })?;
         }
     }
-    if !gathered.is_empty() {
+    if !pending_output.is_empty() {
         let what = "the last commands have no `----` after them".into();
         return Err(ScriptError { line: text.lines().count(), what });
     }
     Ok(replayed)
 }
 
-/// Runs every `*.txt` in `folder` and compares; with `UPDATE=1` in the environment rewrites what differs.
+/// Replays every `*.txt` script in `folder` with a fresh `story()`, and compares its output with the expected
+/// one. With `UPDATE=1` in the environment, rewrites the files that differ instead.
 ///
 /// # Panics
-/// If the folder has no script, a script fails, or (without `UPDATE=1`) its output differs: the message shows the first line that does.
+/// If the directory has no scripts, a script fails, or an output differs without `UPDATE=1`. The message
+/// shows the first differing line.
 pub fn run_scripts<S: Story>(folder: impl AsRef<Path>, story: impl Fn() -> S) {
     run_files(folder, |text| replay(text, story()));
 }
 
-/// The same for scripts that `replay` runs, mostly by [`replay_lines`]: it takes a script and gives it back with its output.
+/// Like [`run_scripts`], with a custom `replay` function that maps a script's text to its text with actual
+/// output. It is usually built on [`replay_lines`].
 ///
 /// # Panics
-/// As [`run_scripts`].
+/// As [`run_scripts`] does.
 pub fn run_files(folder: impl AsRef<Path>, replay: impl Fn(&str) -> Result<String, ScriptError>) {
     let folder = folder.as_ref();
     let update = std::env::var_os("UPDATE").is_some_and(|value| value == "1");
@@ -257,6 +268,6 @@ fn first_difference(expected: &str, got: &str) -> String {
                 got.unwrap_or("(end)")
             )
         }
-        None => unreachable!("both end somewhere"),
+        None => unreachable!("both texts are finite"),
     }
 }

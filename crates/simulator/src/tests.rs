@@ -1,4 +1,4 @@
-//! The small parts: clock, queue, network, typed disk, order of one key's history.
+//! Unit tests of the clock, queue, network, record disk and key-value machine.
 
 use bytes::{Bytes, BytesMut};
 use keypact_protocol::{DecodeError, Delivery, Lsn, Wire};
@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[test]
-fn a_clock_drifts_by_what_it_is_told_and_back_again() {
+fn a_drifting_clock_converts_between_local_and_true_time() {
     let mut clock = Clock::new(1_000, 500);
     clock.drift(0, 500);
     assert_eq!(clock.local_ns(1_000_000), 1_000 + 1_000_500);
@@ -64,7 +64,7 @@ fn an_ordered_connection_keeps_its_order_and_another_does_not() {
 }
 
 #[test]
-fn every_cut_leaves_what_its_name_says() {
+fn each_partition_kind_blocks_the_expected_links() {
     let mut random = Random::new(2);
     let reached = |network: &Network, from: usize, to: usize| !network.is_cut(from, to);
     for seed in 0..50 {
@@ -102,7 +102,7 @@ mod disk {
     use crate::RecordDisk;
     use keypact_protocol::{Context, Input, Protocol, Recover, RecoveryError, Sink};
 
-    /// Nothing: the disk only needs a protocol's types.
+    /// A protocol that does nothing, since the disk needs only its types.
     struct Mute;
 
     #[derive(Clone, PartialEq, Debug)]
@@ -159,7 +159,7 @@ mod disk {
     }
 
     #[test]
-    fn a_crash_takes_nothing_durable_and_leaves_no_gap() {
+    fn a_crash_keeps_a_prefix_that_includes_all_durable_records() {
         let mut random = Random::new(3);
         let mut kept = [0; 6];
         for _ in 0..200 {
@@ -180,7 +180,7 @@ mod disk {
     }
 
     #[test]
-    fn records_go_only_once_what_replaces_them_is_durable() {
+    fn truncation_waits_until_the_log_is_durable() {
         let mut disk = disk_of(5, 4);
         disk.drop_before(Lsn(4));
         assert_eq!(disk.first(), Lsn(1));
@@ -191,7 +191,7 @@ mod disk {
     }
 
     #[test]
-    fn a_checkpoint_in_writing_is_there_whole_or_not_at_all_and_never_replaces_a_newer_one() {
+    fn checkpoint_writes_are_atomic_and_an_older_own_one_is_not_kept() {
         let at = |applied| Checkpoint { meta: Bytes::new(), applied, state: Bytes::new() };
         let mut random = Random::new(4);
         let mut seen = [false; 2];
@@ -238,7 +238,7 @@ fn the_kv_machine_answers_and_survives_saving() {
 }
 
 #[test]
-fn the_kv_digest_follows_the_state_and_not_the_way_there() {
+fn the_kv_digest_depends_only_on_the_state() {
     let (mut one, mut other) = (Kv::default(), Kv::default());
     apply(&mut one, KvCommand::Set { key: 1, value: 3 });
     assert_ne!(one.digest(), other.digest());

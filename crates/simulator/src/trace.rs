@@ -1,11 +1,12 @@
-//! The trace hash, counters, and panics caught.
+//! The trace hash, coverage counters, and panic capture.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
-/// A rolling hash of everything that happened. Equal seeds of equal code have equal hashes.
+/// An order-sensitive, non-cryptographic rolling hash. A world feeds it its events, so the same seed and code
+/// always give the same value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TraceHash(u64);
 
@@ -16,15 +17,15 @@ impl Default for TraceHash {
 }
 
 impl TraceHash {
-    /// Takes one number in.
+    /// Mixes `value` into the hash.
     #[inline]
     pub fn add(&mut self, value: u64) {
-        // Two different odd multipliers and a rotation: cheap, and order matters.
+        // Two odd multipliers and a rotation are cheap and make the hash order-sensitive.
         let mixed = (self.0 ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = mixed.rotate_left(29).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     }
 
-    /// Takes bytes in, eight at a time.
+    /// Mixes `bytes` and their length into the hash.
     pub fn add_bytes(&mut self, bytes: &[u8]) {
         let mut chunks = bytes.chunks_exact(8);
         for chunk in &mut chunks {
@@ -36,35 +37,36 @@ impl TraceHash {
         self.add(bytes.len() as u64);
     }
 
-    /// The hash so far.
+    /// Returns the hash of everything added so far.
     #[must_use]
     pub fn value(self) -> u64 {
         self.0 ^ (self.0 >> 32)
     }
 }
 
-/// How often each thing that ought to happen sometimes did. A zero after many seeds means that the test tests nothing.
+/// Named coverage counters of situations that a scenario should sometimes reach. A counter that is 0 after
+/// many seeds shows that its situation is untested.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Counters(BTreeMap<&'static str, u64>);
 
 impl Counters {
-    /// Adds to a counter, which then exists, even with 0.
+    /// Adds `count` to the counter `name`. Adding 0 creates the counter, so that it appears in reports.
     pub fn add(&mut self, name: &'static str, count: u64) {
         *self.0.entry(name).or_default() += count;
     }
 
-    /// A counter; 0 if it does not exist.
+    /// Returns the counter `name`, or 0 if it does not exist.
     #[must_use]
     pub fn of(&self, name: &str) -> u64 {
         self.0.get(name).copied().unwrap_or(0)
     }
 
-    /// All, by name.
+    /// Iterates over all counters, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.0.iter().map(|(name, count)| (*name, *count))
     }
 
-    /// Adds another run's counters.
+    /// Adds every counter of `other` to the one of the same name.
     pub fn merge(&mut self, other: &Counters) {
         for (name, count) in other.iter() {
             self.add(name, count);
@@ -79,10 +81,10 @@ thread_local! {
 
 static HOOK: Once = Once::new();
 
-/// Runs `body`; a panic in it becomes its message and place, and prints nothing.
+/// Runs `body`, catching a panic without printing it.
 ///
 /// # Errors
-/// The panic's message and place.
+/// The panic's message and source location.
 pub(crate) fn catch<T>(body: impl FnOnce() -> T) -> Result<T, String> {
     HOOK.call_once(|| {
         let previous = panic::take_hook();
@@ -97,7 +99,7 @@ pub(crate) fn catch<T>(body: impl FnOnce() -> T) -> Result<T, String> {
         }));
     });
     let outer = CATCHING.replace(true);
-    // The state that `body` left half-changed is thrown away or only printed by all callers.
+    // All callers discard or merely print the state that a panic left inconsistent.
     let result = panic::catch_unwind(AssertUnwindSafe(body));
     CATCHING.set(outer);
     result.map_err(|_| CAUGHT.take())

@@ -1,4 +1,4 @@
-//! The world: virtual time, one event queue, every process, every fault; all from one seed.
+//! The simulation's event loop, with its virtual time, processes and faults.
 
 mod experiment;
 mod faults;
@@ -21,48 +21,53 @@ pub use experiment::Work;
 use faults::Active;
 use nodes::Node;
 
-/// A message that waits in a stopped process's sockets is dropped once so many wait.
+/// The maximum number of queued inputs per process. Further peer messages are dropped, and client requests
+/// refused.
 const INBOX_LIMIT: usize = 4_096;
-/// More events than this under way mean that something feeds itself.
+/// The maximum number of queued events. Reaching it indicates a feedback loop.
 const QUEUE_LIMIT: usize = 1_000_000;
-/// How often the end of the liveness phase is looked for.
+/// The interval at which the liveness phase checks whether it is complete.
 const POLL_NS: u64 = 5 * MILLISECOND_NS;
 
-/// Everything that a world is made of. `configs` and `disks` have one element for each of `swarm.nodes`.
+/// The components of a [`World`]. `configs` and `disks` need one element per node; element `i` belongs to
+/// node `i + 1`.
 #[derive(Debug)]
 pub struct Setup<P: Process, C, O> {
-    /// Sizes, speeds, faults.
+    /// The cluster size, latencies and faults.
     pub swarm: Swarm,
     /// Each process's configuration.
     pub configs: Vec<P::Config>,
-    /// Each process's disk.
+    /// Each process's initial disk.
     pub disks: Vec<P::Disk>,
-    /// All clients.
+    /// The workload.
     pub clients: C,
-    /// The invariants.
+    /// The cluster-wide invariant checks.
     pub observer: O,
 }
 
-/// What is to happen.
+/// A scheduled event. Nodes are identified by index.
 #[derive(Debug)]
 enum Event<P: Process> {
     Deliver { from: u16, to: u16, message: P::Message },
     Request { client: ClientId, to: u16, request: P::Request },
     Reply { client: ClientId, from: u16, reply: P::Reply },
     ClientWake { client: ClientId, token: u64 },
-    Step { node: u16, life: u32 },
-    Wake { node: u16, life: u32 },
-    DiskDone { node: u16, life: u32, token: u64, ok: bool },
+    Step { node: u16, boot: u32 },
+    Wake { node: u16, boot: u32 },
+    DiskDone { node: u16, boot: u32, token: u64, ok: bool },
     Unreachable { node: u16, peer: u16 },
     Restart { node: u16 },
     Fault,
     FaultEnd { slot: u32 },
 }
 
-/// Where a trace for people goes.
+/// A callback that receives one readable line per simulated event.
 pub type Printer = Box<dyn FnMut(fmt::Arguments<'_>)>;
 
-/// A world; see the crate's documentation.
+/// One deterministic simulation of processes `P`, clients `C` and observer `O`.
+///
+/// [`World::run`] performs a complete test. For experiments, call [`World::begin`], and then alternate
+/// [`World::run_until`] with faults such as [`World::kill`].
 pub struct World<P: Process, C, O> {
     now_ns: u64,
     queue: Queue<Event<P>>,
@@ -73,38 +78,38 @@ pub struct World<P: Process, C, O> {
     nodes: Vec<Node<P>>,
     clients: C,
     observer: O,
-    /// For each client and node their latest connection, and when the last request on it arrives.
+    /// For each client and node, the latest connection and the arrival time of its last request.
     connections: BTreeMap<(ClientId, u16), (u64, u64)>,
-    /// Replaces the links' delay between clients and nodes.
+    /// If set, a constant latency between clients and nodes.
     client_delay_ns: Option<u64>,
     faulty: bool,
     active: Vec<Option<Active>>,
-    /// Scratch space, kept to spare allocations.
+    /// Buffers that are reused to avoid allocations.
     batch: Vec<ProcessInput<P>>,
     effects: Effects<P>,
     client_effects: ClientEffects<P>,
     encoded: Vec<u8>,
-    /// For the report.
+    /// Statistics for the report.
     faults: FaultCounts,
     counters: Counters,
     trace: TraceHash,
     delivered: u64,
     steps: u64,
     largest_batch: usize,
-    /// Who was stepping when a panic came.
+    /// The node that is currently running, to attribute a panic.
     stepping: Option<NodeId>,
     printer: Option<Printer>,
 }
 
 impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
-    /// A world at time 0. Equal setups and seeds live equal lives.
+    /// Creates a world at time 0, with no process started yet. Equal setups and seeds produce identical runs.
     ///
     /// # Panics
-    /// If `setup` has not one config and one disk for each node.
+    /// If there are no nodes, or `setup` does not have one configuration and one disk per node.
     #[must_use]
     pub fn new(setup: Setup<P, C, O>, seed: u64) -> Self {
         let count = setup.swarm.nodes;
-        assert!(count > 0 && count < usize::from(u16::MAX), "a cluster has members, and not too many");
+        assert!(count > 0 && count < usize::from(u16::MAX), "a cluster has 1 to 65,534 nodes");
         assert!(setup.configs.len() == count && setup.disks.len() == count, "one config and disk per node");
         let mut random = Random::new(seed);
         let client_random = random.fork();
@@ -142,16 +147,17 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         world
     }
 
-    /// Prints every event to `printer` from now on.
+    /// Sends a line to `printer` for every subsequent event.
     pub fn print_to(&mut self, printer: Printer) {
         self.printer = Some(printer);
     }
 
-    /// Runs the safety phase, then the liveness phase, then lets the clients judge.
+    /// Runs the safety phase, the liveness phase and the clients' final check, then shuts down all processes
+    /// and collects the counters.
     ///
     /// # Errors
-    /// The first violation: of an observer, a panic in a process (`no-panic`), a cluster that does not serve or converge in time once
-    /// faults are over (`liveness`, `convergence`), or the clients' verdict.
+    /// The first violation: one from the observer or the clients, a panic (`no-panic`), or a failure to serve
+    /// all clients (`liveness`) or to converge (`convergence`) in time.
     pub fn run(&mut self) -> Result<(), Violation> {
         let result = catch(|| self.run_phases());
         for node in &mut self.nodes {
@@ -207,16 +213,17 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             }
             self.run_until(self.now_ns + POLL_NS)?;
         }
-        // Who takes no part in the end may be behind: the others are looked at first.
+        // A process outside the convergence check may lag, so list those last.
         let mut live: Vec<&P> = self.compared().collect();
         live.sort_by_key(|process| process.applied().is_none());
         self.clients.judge(&live)
     }
 
-    /// Starts every process and the clients. [`World::run`] does it by itself; measurements call it once, and then [`World::run_until`].
+    /// Starts all processes, the clients and the fault injector. Call it once before [`World::run_until`];
+    /// [`World::run`] calls it itself.
     ///
     /// # Errors
-    /// The first violation.
+    /// The first violation during startup.
     pub fn begin(&mut self) -> Result<(), Violation> {
         for index in 0..self.nodes.len() {
             self.start_node(index)?;
@@ -228,7 +235,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
     }
 
     fn has_converged(&self) -> bool {
-        // Who is down and comes back may be the only one that knows all.
+        // A node that has yet to restart may be the only one with the latest state.
         let is_coming = |node: &Node<P>| node.process.is_none() && !node.refused;
         if self.nodes.iter().any(is_coming) {
             return false;
@@ -244,24 +251,24 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         })
     }
 
-    /// Who belongs to the others in the end.
+    /// Returns the running processes that were not removed from the cluster.
     fn compared(&self) -> impl Iterator<Item = &P> {
         let live = self.nodes.iter().filter_map(|node| Some((node.id, node.process.as_ref()?)));
         live.filter(|(id, process)| !self.observer.is_dismissed(self.now_ns, *id, process))
             .map(|(_, process)| process)
     }
 
-    /// Runs every event up to `end_ns`, at which the world then stands.
+    /// Runs all events up to and including true time `end_ns`, and advances the time to it.
     ///
     /// # Errors
     /// The first violation.
     pub fn run_until(&mut self, end_ns: u64) -> Result<(), Violation> {
         while self.queue.next_at().is_some_and(|at_ns| at_ns <= end_ns) {
-            let (at_ns, event) = self.queue.pop().expect("an event was there");
+            let (at_ns, event) = self.queue.pop().expect("the queue is not empty");
             assert!(at_ns >= self.now_ns, "time never goes back");
             self.now_ns = at_ns;
             self.dispatch(event)?;
-            assert!(self.queue.len() < QUEUE_LIMIT, "events feed themselves");
+            assert!(self.queue.len() < QUEUE_LIMIT, "the event queue grows without bound");
         }
         self.now_ns = self.now_ns.max(end_ns);
         Ok(())
@@ -286,9 +293,9 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
                 });
                 Ok(())
             }
-            Event::Step { node, life } => self.step_queued(node.into(), life),
-            Event::Wake { node, life } => self.wake(node.into(), life),
-            Event::DiskDone { node, life, token, ok } => self.disk_done(node.into(), life, token, ok),
+            Event::Step { node, boot } => self.step_queued(node.into(), boot),
+            Event::Wake { node, boot } => self.wake(node.into(), boot),
+            Event::DiskDone { node, boot, token, ok } => self.disk_done(node.into(), boot, token, ok),
             Event::Unreachable { node, peer } => {
                 let peer = self.nodes[usize::from(peer)].id;
                 self.input(node.into(), ProcessInput::Unreachable(peer))
@@ -301,7 +308,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
 
     fn deliver(&mut self, from: usize, to: usize, message: P::Message) -> Result<(), Violation> {
         let is_lost = self.network.is_cut(from, to) && !self.swarm.outlives_cut;
-        if is_lost || self.nodes[to].is_deaf() {
+        if is_lost || self.nodes[to].is_suspended() {
             return Ok(());
         }
         if self.nodes[to].process.is_none() {
@@ -330,18 +337,18 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             });
             return Ok(());
         }
-        if self.nodes[to].is_deaf() {
+        if self.nodes[to].is_suspended() {
             return Ok(());
         }
         self.input(to, ProcessInput::Client { client, request })
     }
 
-    /// Lets the clients act, and carries out what they want.
+    /// Runs a callback of the clients, and schedules the requests and wake-ups that it produced.
     fn with_clients(&mut self, act: impl FnOnce(&mut C, u64, &mut Random, &mut ClientEffects<P>)) {
         act(&mut self.clients, self.now_ns, &mut self.client_random, &mut self.client_effects);
         let mut wanted = std::mem::take(&mut self.client_effects);
         for (client, to, request) in wanted.requests.drain(..) {
-            if let Some(at_ns) = self.client_way() {
+            if let Some(at_ns) = self.client_arrival_ns() {
                 let to = u16::try_from(to.0 - 1).expect("clients know the nodes");
                 assert!(usize::from(to) < self.nodes.len(), "clients know the nodes");
                 let at_ns = match P::connection_of(&request) {
@@ -365,8 +372,9 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         self.client_effects = wanted;
     }
 
-    /// When a request arrives that would arrive at `at_ns` if it were alone: none overtakes another of its connection. Replies may do so, since
-    /// each names its request; who hears of one earlier can only notice more.
+    /// Delays an arrival at `at_ns` so that the request does not overtake an earlier one on its connection.
+    /// Replies may be reordered: each identifies its request, and seeing one early only makes the checks
+    /// stricter.
     fn in_order(&mut self, client: ClientId, to: u16, connection: u64, at_ns: u64) -> u64 {
         let last = self.connections.entry((client, to)).or_insert((connection, at_ns));
         assert!(last.0 <= connection, "a client does not go back to an earlier connection");
@@ -375,8 +383,8 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         at_ns
     }
 
-    /// When a message between a client and a node arrives, if it does.
-    fn client_way(&mut self) -> Option<u64> {
+    /// Returns the arrival time of a message between a client and a node, or `None` if it is lost.
+    fn client_arrival_ns(&mut self) -> Option<u64> {
         if self.faulty && self.random.chance(self.swarm.client_loss_ppm) {
             self.faults.add(FaultKind::ClientLoss);
             return None;
@@ -393,55 +401,55 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         }
     }
 
-    /// True time, nanoseconds.
+    /// Returns the current true time, in nanoseconds since the start.
     #[must_use]
     pub fn now_ns(&self) -> u64 {
         self.now_ns
     }
 
-    /// Peer messages that reached a live process.
+    /// Returns the number of peer messages that have reached a running process.
     #[must_use]
     pub fn delivered(&self) -> u64 {
         self.delivered
     }
 
-    /// Batches that processes took.
+    /// Returns the number of input batches that processes have handled.
     #[must_use]
     pub fn steps(&self) -> u64 {
         self.steps
     }
 
-    /// The trace hash so far.
+    /// Returns the hash of the events so far, which is equal for equal setups and seeds.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         self.trace.value()
     }
 
-    /// Faults so far.
+    /// Returns the number of faults injected so far, by kind.
     #[must_use]
     pub fn faults(&self) -> &FaultCounts {
         &self.faults
     }
 
-    /// Counters; complete after [`World::run`].
+    /// Returns the coverage counters, which are complete only after [`World::run`].
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// This seed's mix.
+    /// Returns this run's parameters. Its peer message fault rates are reset to 0 when the safety phase ends.
     #[must_use]
     pub fn swarm(&self) -> &Swarm {
         &self.swarm
     }
 
-    /// The clients, with what they recorded.
+    /// Returns the clients, for example to read their history.
     #[must_use]
     pub fn clients(&self) -> &C {
         &self.clients
     }
 
-    /// The observer.
+    /// Returns the observer.
     #[must_use]
     pub fn observer(&self) -> &O {
         &self.observer

@@ -1,4 +1,4 @@
-//! Interaction scripts, shown on the toy protocol; and what the runner says to a script that is wrong.
+//! Runs interaction scripts on the toy protocol, and tests the runner's error messages.
 
 use crate::primary::{Bug, Config, Entry, Message, Primary};
 use keypact_protocol::NodeId;
@@ -49,15 +49,15 @@ fn error_of(script: &str) -> String {
 }
 
 #[test]
-fn a_wrong_script_is_told_where_and_why() {
+fn script_errors_name_the_line_and_the_cause() {
     let cases = [
         ("deliver\n----\n", "line 1: a script begins with `nodes`"),
         ("nodes 0\n----\n", "line 1: between 1 and 9 nodes"),
-        ("nodes 3\njump n1\n----\n", "line 2: what is `jump`?"),
+        ("nodes 3\njump n1\n----\n", "line 2: unknown command `jump`"),
         ("nodes 3\ncrash n4\n----\n", "line 2: there is no n4"),
         ("nodes 3\ntimer n1 election\n----\n", "line 2: n1 has no timer election; set are: resend"),
         ("nodes 3\ndeliver\n----\n", "line 2: nothing to deliver"),
-        ("nodes 3\ntick 10\n----\n", "line 2: `10` is no duration; `150ms` is"),
+        ("nodes 3\ntick 10\n----\n", "line 2: `10` is not a duration such as `150ms`"),
         ("nodes 3\nrestart n1\n----\n", "line 2: n1 is alive"),
         ("nodes 3\nhang n1\ndurable n1\n----\n", "line 3: the disk of n1 hangs"),
         ("nodes 3 bug=big\n----\n", "line 1: no bug big"),
@@ -81,9 +81,9 @@ fn an_assertion_that_fails_fails_the_script() {
 
 #[test]
 fn old_output_is_replaced_and_comments_stay() {
-    let script = "# A story.\n\nnodes 1\n----\nnonsense\n\n# More.\nrequest n1 propose a\n----\nold\n";
+    let script = "# A script.\n\nnodes 1\n----\nnonsense\n\n# More.\nrequest n1 propose a\n----\nold\n";
     let replayed = replay(script, Toy).expect("the script is right");
     let expected =
-        "# A story.\n\nnodes 1\n----\n\n# More.\nrequest n1 propose a\n----\nn1 append l1 1 \"a\"\n";
+        "# A script.\n\nnodes 1\n----\n\n# More.\nrequest n1 propose a\n----\nn1 append l1 1 \"a\"\n";
     assert_eq!(replayed, expected);
 }

@@ -1,4 +1,5 @@
-//! What the simulator promises, shown on a toy protocol: bugs are found by seeds, runs repeat, every fault strikes.
+//! Tests on a toy protocol that seeds find bugs, that runs are reproducible, and that every fault is
+//! injected.
 
 use std::ops::ControlFlow;
 
@@ -56,7 +57,7 @@ fn run(toy: &Toy, seeds: u64) -> Report {
     run_seeds(toy, 1, seeds, 1, |_| ControlFlow::Continue(()))
 }
 
-/// Seeds until the first violation, at most `limit`.
+/// Runs up to `limit` seeds, and returns the property of the first violation.
 fn hunt(toy: &Toy, limit: u64) -> Option<&'static str> {
     let report = run_seeds(toy, 1, limit, 1, |report| {
         if report.failures.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -65,13 +66,13 @@ fn hunt(toy: &Toy, limit: u64) -> Option<&'static str> {
 }
 
 #[test]
-fn a_right_protocol_passes_and_every_fault_strikes() {
+fn a_correct_protocol_passes_and_every_fault_is_injected() {
     let report = run(&Toy::with(Bug::None), 200);
     assert_eq!(report.failures, [], "{report:#?}");
-    // Only a disk of bytes can be damaged; the toy's disk keeps values.
+    // The toy's `RecordDisk` does not model disk damage.
     let others = [FaultKind::BitRot, FaultKind::MisdirectedWrite, FaultKind::DiskFull, FaultKind::DiskLost];
     for (kind, count) in report.faults.iter().filter(|(kind, _)| !others.contains(kind)) {
-        assert!(count > 0, "{} never struck", kind.name());
+        assert!(count > 0, "{} was never injected", kind.name());
     }
     let reached = [
         "batch-of-several",
@@ -108,7 +109,7 @@ fn a_cluster_that_stalls_fails_the_liveness_phase() {
 }
 
 #[test]
-fn a_panic_is_a_violation_that_names_node_and_place() {
+fn a_panic_is_a_violation_that_names_the_node_and_location() {
     let report = run(&Toy::with(Bug::Panics), 20);
     let failure = &report.failures.first().expect("20 commands are soon reached").violation;
     assert_eq!(failure.property, "no-panic");
@@ -117,7 +118,7 @@ fn a_panic_is_a_violation_that_names_node_and_place() {
 }
 
 #[test]
-fn equal_seeds_have_equal_traces_and_others_have_not() {
+fn trace_hashes_are_reproducible_and_differ_between_seeds() {
     let toy = Toy::with(Bug::None);
     let (first, again) = (run(&toy, 30), run(&toy, 30));
     assert_eq!(first, again);

@@ -1,4 +1,4 @@
-//! Clients of the kv machine: closed loops that follow redirects and write down what they were told.
+//! Closed-loop clients for the [`Kv`] machine, which follow redirects and record a history.
 
 use std::collections::BTreeMap;
 
@@ -12,34 +12,34 @@ use crate::{
     Random, Tally, Violation,
 };
 
-/// What clients do in one seed.
+/// One seed's parameters for [`KvClients`].
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// How many clients.
+    /// The number of concurrent clients. At least 1.
     pub clients: u32,
-    /// Operations that each begins in the safety phase, at most.
+    /// The maximum number of operations that each client starts in the safety phase.
     pub operations: u32,
-    /// Between two operations, at most.
+    /// The maximum think time between a client's operations, in nanoseconds.
     pub think_max_ns: u64,
-    /// An operation without an answer for so long is given up; its outcome is unknown.
+    /// The time after which a client abandons an operation as unknown, in nanoseconds.
     pub timeout_ns: u64,
-    /// Operations that are begun at any node instead of the one that served the last, parts per million. Who wanders meets leaders that
-    /// do not know yet that they were deposed.
+    /// The probability that an operation starts at a random node instead of the last one that answered, in
+    /// parts per million. This exposes deposed leaders that still believe they lead.
     pub wander_ppm: u32,
-    /// Reads, parts per million of all operations.
+    /// The share of operations that are reads, in parts per million.
     pub reads_ppm: u32,
-    /// How fresh reads are; one is chosen for each.
+    /// The consistency levels from which each read picks one at random.
     pub levels: Vec<ReadLevel>,
-    /// Lists are keys `0..lists`, counters the next, registers the last.
+    /// The number of lists, which use keys `0..lists`. At least 1.
     pub lists: u16,
-    /// See above.
+    /// The number of counters, which use the keys after the lists.
     pub counters: u16,
-    /// See above.
+    /// The number of registers, which use the keys after the counters.
     pub registers: u16,
 }
 
 impl Workload {
-    /// A mix.
+    /// Draws a random workload with 1 to 8 clients and a few keys.
     #[must_use]
     pub fn draw(random: &mut Random) -> Workload {
         Workload {
@@ -67,57 +67,60 @@ impl Workload {
     }
 }
 
-/// What was asked.
+/// The request of a [`KvOperation`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KvWork {
-    /// A write.
+    /// A write with this command.
     Write(KvCommand),
-    /// A read of a key.
+    /// A read of this key at this consistency level.
     Read(Key, ReadLevel),
 }
 
-/// What was told.
+/// The outcome of a [`KvOperation`], as its client observed it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KvOutcome {
-    /// Done.
+    /// The operation succeeded with this answer.
     Ok(KvAnswer),
-    /// Not applied.
+    /// The operation definitely had no effect.
     Failed,
-    /// Not known, or not yet.
+    /// The operation is pending, timed out, or was reported as uncertain.
     Unknown,
 }
 
-/// One operation of the history.
+/// One operation in the history that [`KvClients`] records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KvOperation {
-    /// Who asked.
+    /// The client that issued the operation.
     pub client: u32,
-    /// What.
+    /// The read or write requested.
     pub work: KvWork,
-    /// When it was called, nanoseconds of true time.
+    /// The true time of the invocation, in nanoseconds.
     pub invoked_ns: u64,
-    /// When the outcome was known; `None` for unknown ones.
+    /// The true time of the return in nanoseconds, or `None` if the outcome is unknown.
     pub returned_ns: Option<u64>,
-    /// What came of it.
+    /// The result that the client observed.
     pub outcome: KvOutcome,
 }
 
 #[derive(Debug)]
 struct Client {
-    /// Index of whom it asks next.
+    /// The index of the node to contact next.
     target: usize,
-    /// The operation under way: its place in the history, and attempts so far.
+    /// The history index of the operation in flight.
     current: Option<usize>,
     attempts: u32,
     begun: u32,
-    /// Tells timeouts and answers of this operation from those of earlier ones.
+    /// Identifies the current operation, so that stale timeouts and replies are ignored.
     token: u64,
-    /// Liveness phase: what is left to do.
+    /// The final reads that remain in the liveness phase.
     reads_left: u16,
     served: bool,
 }
 
-/// All clients of the kv machine.
+/// The [`Clients`] of the [`Kv`] machine. Each runs one operation at a time and follows leader redirects.
+///
+/// At the end, lists and counters are checked for linearizability and for lost, duplicated or wrongly applied
+/// writes. Registers are not checked here; pass [`KvClients::history`] to a general checker.
 #[derive(Debug)]
 pub struct KvClients {
     workload: Workload,
@@ -126,23 +129,26 @@ pub struct KvClients {
     history: Vec<KvOperation>,
     next_element: u64,
     finishing: bool,
-    /// Operations begun before: whether the cluster serves again they don't tell.
+    /// The history's length when the liveness phase began. Earlier operations do not prove recovery.
     begun_before: usize,
 }
 
-/// Wake-up tokens: `0`: begin; otherwise an operation's token with one of these.
+/// Flags that are combined with an operation's token in a wake-up. Token 0 starts the next operation.
 const TIMEOUT: u64 = 1 << 62;
 const RETRY: u64 = 1 << 63;
-/// After so many refusals an operation has failed.
+/// The number of refused attempts after which an operation fails.
 const ATTEMPTS_LIMIT: u32 = 20;
 
 type Out<P> = ClientEffects<ProtocolProcess<P, Kv>>;
 
 impl KvClients {
-    /// Clients with this work before them.
+    /// Creates idle clients for `workload`.
+    ///
+    /// # Panics
+    /// If it has no clients or no lists.
     #[must_use]
     pub fn new(workload: Workload) -> KvClients {
-        assert!(workload.lists > 0 && workload.clients > 0, "someone has something to do");
+        assert!(workload.lists > 0 && workload.clients > 0, "a workload needs a client and a list");
         let clients = (0..workload.clients)
             .map(|_| Client {
                 target: 0,
@@ -165,13 +171,13 @@ impl KvClients {
         }
     }
 
-    /// Everything that was asked and told, in the order of the calls.
+    /// Returns all operations so far, in invocation order.
     #[must_use]
     pub fn history(&self) -> &[KvOperation] {
         &self.history
     }
 
-    /// What is done.
+    /// Returns the workload's parameters.
     #[must_use]
     pub fn workload(&self) -> &Workload {
         &self.workload
@@ -246,7 +252,7 @@ impl KvClients {
     {
         let client = &mut self.clients[id.0 as usize];
         client.attempts += 1;
-        let operation = &self.history[client.current.expect("an operation is under way")];
+        let operation = &self.history[client.current.expect("an operation is in flight")];
         let ask = match operation.work {
             KvWork::Write(command) => Ask::Write(command),
             KvWork::Read(key, level) => Ask::Read(key, level),
@@ -265,7 +271,7 @@ impl KvClients {
         P::Config: Clone,
     {
         let client = &mut self.clients[id.0 as usize];
-        let index = client.current.take().expect("an operation is under way");
+        let index = client.current.take().expect("an operation is in flight");
         let operation = &mut self.history[index];
         operation.outcome = outcome;
         operation.returned_ns = (outcome != KvOutcome::Unknown).then_some(now_ns);
@@ -279,11 +285,12 @@ impl KvClients {
             }
         }
         let think_ns = random.below(self.workload.think_max_ns + 1);
-        // Later than the answer, or the two would count as concurrent.
+        // Start strictly after the reply, or the two operations would count as concurrent.
         out.wake_at(now_ns + think_ns.max(1), id, 0);
     }
 
-    /// It was not applied: the same operation is tried elsewhere, or has failed.
+    /// Handles an attempt that had no effect: retries at `leader` or a random node, or fails after too many
+    /// attempts.
     fn not_applied<P: Protocol>(
         &mut self,
         now_ns: u64,
@@ -310,7 +317,7 @@ impl KvClients {
         client.current.is_some() && client.token == token
     }
 
-    /// Places of all operations on one list or counter whose place is known.
+    /// Returns the operations on one list or counter whose position in its order is known.
     fn place(&self, key: Key, list: Option<&[u64]>) -> Result<Vec<Placed>, Violation> {
         let positions: BTreeMap<u64, u64> =
             list.into_iter().flatten().enumerate().map(|(at, element)| (*element, at as u64 + 1)).collect();
@@ -326,7 +333,7 @@ impl KvClients {
                 },
                 KvWork::Read(of, level) if of == key => {
                     let seen = place_read(op, list)?;
-                    // A stale read may be of any moment before; only its content was checked.
+                    // A stale read may reflect any earlier time, so only its content is checked.
                     if level == ReadLevel::Stale { None } else { seen }
                 }
                 _ => None,
@@ -344,7 +351,7 @@ impl KvClients {
         Ok(placed)
     }
 
-    fn judge_counter(&self, key: Key, held: i64) -> Result<(), Violation> {
+    fn check_counter(&self, key: Key, held: i64) -> Result<(), Violation> {
         let increments =
             self.history.iter().filter(|op| op.work == KvWork::Write(KvCommand::Increment { key }));
         let (mut least, mut most) = (0, 0);
@@ -360,7 +367,8 @@ impl KvClients {
     }
 }
 
-/// Where an append ended up; all that is acknowledged must be somewhere, and nothing that was refused.
+/// Returns an append's position in the final list. An acknowledged append must be present, and a failed one
+/// absent.
 fn place_append(
     op: &KvOperation,
     positions: &BTreeMap<u64, u64>,
@@ -372,7 +380,7 @@ fn place_append(
             Err(Violation::new("acknowledged-is-kept", format!("{op:?} was acknowledged and is lost")))
         }
         (KvOutcome::Failed, Some(_)) => {
-            Err(Violation::new("refused-is-not-applied", format!("{op:?} was refused and is there")))
+            Err(Violation::new("refused-is-not-applied", format!("{op:?} was refused but applied")))
         }
         (KvOutcome::Ok(KvAnswer::List { length, .. }), Some(position)) if length != position => {
             let detail = format!("{op:?} is at {position}");
@@ -382,14 +390,14 @@ fn place_append(
     }
 }
 
-/// What a read has seen; of a list, it must be the beginning of the final one.
+/// Returns the position that a read observed. A list that was read must be a prefix of the final list.
 fn place_read(op: &KvOperation, list: Option<&[u64]>) -> Result<Option<u64>, Violation> {
     match (op.outcome, list) {
         (KvOutcome::Ok(KvAnswer::Number(number)), _) => Ok(Some(number as u64)),
         (KvOutcome::Ok(KvAnswer::List { length, digest }), Some(elements)) => {
             let seen = elements.get(..length as usize);
             if seen.is_none_or(|seen| digest_of(seen) != digest) {
-                let detail = format!("{op:?} saw what is no beginning of the final list");
+                let detail = format!("{op:?} read a list that is not a prefix of the final one");
                 return Err(Violation::new("linearizable", detail));
             }
             Ok(Some(length))
@@ -463,7 +471,7 @@ where
         random: &mut Random,
         out: &mut Out<P>,
     ) {
-        assert!(self.nodes.contains(&by), "clients ask nodes");
+        assert!(self.nodes.contains(&by), "requests go to known nodes");
         if self.is_current(client, request.token) {
             self.not_applied(now_ns, client, None, random, out);
         }
@@ -472,7 +480,8 @@ where
     fn liveness_begins(&mut self, now_ns: u64, _random: &mut Random, out: &mut Out<P>) {
         self.finishing = true;
         self.begun_before = self.history.len();
-        // Impatient clients can keep a slow cluster overloaded for ever; what is asked now is whether it serves those who wait.
+        // Short timeouts could keep a slow cluster overloaded forever. Liveness only requires serving patient
+        // clients.
         self.workload.timeout_ns = self.workload.timeout_ns.max(3_000 * MILLISECOND_NS);
         let keys = self.workload.keys();
         for id in 0..self.workload.clients {
@@ -521,7 +530,7 @@ where
             check_order(key, &mut self.place(key, Some(list))?)?;
         }
         for key in self.workload.lists..self.workload.lists + self.workload.counters {
-            self.judge_counter(key, machine.number(key))?;
+            self.check_counter(key, machine.number(key))?;
             check_order(key, &mut self.place(key, None)?)?;
         }
         Ok(())

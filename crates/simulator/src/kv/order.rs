@@ -1,35 +1,39 @@
-//! Lists and counters tell their own order: an operation's answer says its place. So whether a history of one key is linearizable is
-//! decided by one sweep.
+//! A linearizability check for lists and counters. Each answer reveals the operation's position in the order,
+//! so one sweep suffices.
 
 use std::fmt::Display;
 
 use crate::Violation;
 
-/// An operation on one key: a write that made the key this long, or a read that saw it so long.
+/// An operation on a list or counter whose position in the linearization is known, as input for
+/// [`check_order`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Placed {
-    /// How long.
+    /// The list length or counter value that the write produced or the read observed.
     pub position: u64,
-    /// Whether it is a write.
+    /// Whether the operation is a write rather than a read.
     pub is_write: bool,
-    /// When it was called, nanoseconds.
+    /// The invocation time, in nanoseconds.
     pub invoked_ns: u64,
-    /// When it was answered; `u64::MAX` if it never was.
+    /// The return time in nanoseconds, or `u64::MAX` if the operation never returned.
     pub returned_ns: u64,
-    /// Who asked.
+    /// The client that issued the operation.
     pub client: u32,
 }
 
-/// Whether there is a moment for each operation between its call and its return, such that all happen in the order of their places.
-/// O(n log n). Greedy: each takes the earliest moment that it can; that is right, because taking a later one helps nobody.
+/// Checks that each operation can take effect between its invocation and its return, in the order of the
+/// positions. Sorts `placed`; `key` only labels the error. O(n log n).
+///
+/// Each operation greedily takes its earliest possible time, which is optimal because a later time can only
+/// constrain its successors.
 ///
 /// # Errors
-/// Property `linearizable`, if there is not.
+/// `linearizable` if two writes share a position, or the order contradicts real time.
 pub fn check_order(key: impl Display, placed: &mut [Placed]) -> Result<(), Violation> {
     placed.sort_by_key(|op| (op.position, !op.is_write, op.invoked_ns));
     for pair in placed.windows(2) {
         if pair[0].is_write && pair[1].is_write && pair[0].position == pair[1].position {
-            let detail = format!("key {key}: two writes have place {}: {pair:?}", pair[0].position);
+            let detail = format!("key {key}: two writes have position {}: {pair:?}", pair[0].position);
             return Err(Violation::new("linearizable", detail));
         }
     }
@@ -64,8 +68,8 @@ mod tests {
             ("writes against their order", vec![op(2, true, 0, 1), op(1, true, 2, 3)], false),
             ("the same, but at once", vec![op(2, true, 0, 3), op(1, true, 2, 3)], true),
             ("a read that misses a finished write", vec![op(1, true, 0, 1), op(0, false, 2, 3)], false),
-            ("a read that misses one under way", vec![op(1, true, 0, 3), op(0, false, 2, 3)], true),
-            ("a read of what is not yet asked", vec![op(1, false, 0, 1), op(1, true, 2, 3)], false),
+            ("a read that misses a concurrent write", vec![op(1, true, 0, 3), op(0, false, 2, 3)], true),
+            ("a read of a future write", vec![op(1, false, 0, 1), op(1, true, 2, 3)], false),
             ("reads that go back", vec![op(1, true, 0, 9), op(1, false, 1, 2), op(0, false, 3, 4)], false),
             ("a write that never returned", vec![op(1, true, 0, forever), op(2, true, 1, 2)], true),
             ("two writes at one place", vec![op(1, true, 0, 9), op(1, true, 0, 9)], false),

@@ -1,115 +1,116 @@
-//! The command set.
+//! Parses and executes the commands of interaction scripts.
 
 use keypact_protocol::{Input, NodeId, ReadLevel};
 
-use super::stage::Stage;
+use super::cluster::Cluster;
 use super::{Settings, Story};
 use crate::Loss;
 
 /// Runs one command line.
-pub(super) fn run<S: Story>(stage: &mut Stage<S>, line: &str) -> Result<(), String> {
+pub(super) fn run<S: Story>(cluster: &mut Cluster<S>, line: &str) -> Result<(), String> {
     let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
     let rest = rest.trim();
     match word {
         "quiet" => {
-            let from = stage.lines_len();
-            let result = run(stage, rest);
-            stage.hush(from);
+            let from = cluster.lines_len();
+            let result = run(cluster, rest);
+            cluster.retain_results(from);
             result
         }
-        "expect-panic" => expect_panic(stage, rest),
-        _ if stage.actors.is_empty() && word != "nodes" => Err("a script begins with `nodes`".into()),
-        "nodes" => nodes(stage, rest),
-        "request" => request(stage, rest),
-        "deliver" => deliver(stage, rest),
-        "drop" => take_links(stage, rest).map(|_| ()),
-        "duplicate" => duplicate(stage, rest),
-        "delay" => take_links(stage, rest).map(|taken| stage.delayed.extend(taken)),
+        "expect-panic" => expect_panic(cluster, rest),
+        _ if cluster.nodes.is_empty() && word != "nodes" => Err("a script begins with `nodes`".into()),
+        "nodes" => nodes(cluster, rest),
+        "request" => request(cluster, rest),
+        "deliver" => deliver(cluster, rest),
+        "drop" => take_links(cluster, rest).map(|_| ()),
+        "duplicate" => duplicate(cluster, rest),
+        "delay" => take_links(cluster, rest).map(|taken| cluster.delayed.extend(taken)),
         "arrive" => {
-            let delayed = std::mem::take(&mut stage.delayed);
-            delayed.into_iter().try_for_each(|message| stage.deliver(message))
+            let delayed = std::mem::take(&mut cluster.delayed);
+            delayed.into_iter().try_for_each(|message| cluster.deliver(message))
         }
-        "hold" => links(rest).map(|links| stage.held_links.extend(links)),
-        "release" => links(rest).map(|links| stage.held_links.retain(|held| !links.contains(held))),
-        "say" => say(stage, rest),
-        "messages" => messages(stage),
-        "durable" => each_node(stage, rest, |stage, index| stage.durable(index).map(|_| ())),
-        "hang" => each_node(stage, rest, |stage, index| set_hung(stage, index, true)),
-        "unhang" => each_node(stage, rest, |stage, index| set_hung(stage, index, false)),
+        "hold" => links(rest).map(|links| cluster.held_links.extend(links)),
+        "release" => links(rest).map(|links| cluster.held_links.retain(|held| !links.contains(held))),
+        "say" => say(cluster, rest),
+        "messages" => messages(cluster),
+        "durable" => each_node(cluster, rest, |cluster, index| cluster.durable(index).map(|_| ())),
+        "hang" => each_node(cluster, rest, |cluster, index| set_hung(cluster, index, true)),
+        "unhang" => each_node(cluster, rest, |cluster, index| set_hung(cluster, index, false)),
         "timer" => {
-            let (index, name) = node_and_rest(stage, rest)?;
-            stage.fire(index, name)
+            let (index, name) = node_and_rest(cluster, rest)?;
+            cluster.fire(index, name)
         }
-        "tick" => stage.tick(duration_ns(rest)?, false),
-        "run" => stage.tick(duration_ns(rest)?, true),
-        "crash" => crash(stage, rest),
-        "restart" => each_node(stage, rest, Stage::start),
-        "partition" => partition(stage, rest),
-        "cut" => links(rest).map(|links| stage.cuts.extend(links)),
+        "tick" => cluster.tick(duration_ns(rest)?, false),
+        "run" => cluster.tick(duration_ns(rest)?, true),
+        "crash" => crash(cluster, rest),
+        "restart" => each_node(cluster, rest, Cluster::start),
+        "partition" => partition(cluster, rest),
+        "cut" => links(rest).map(|links| cluster.cuts.extend(links)),
         "heal" => {
-            stage.cuts.clear();
+            cluster.cuts.clear();
             Ok(())
         }
-        "stabilize" => stage.stabilize(),
-        "state" => each_node(stage, rest, |stage, index| {
-            stage.show_state(index);
+        "stabilize" => cluster.stabilize(),
+        "state" => each_node(cluster, rest, |cluster, index| {
+            cluster.show_state(index);
             Ok(())
         }),
-        "log" => each_node(stage, rest, |stage, index| {
-            stage.show_log(index);
+        "log" => each_node(cluster, rest, |cluster, index| {
+            cluster.show_log(index);
             Ok(())
         }),
         "unreachable" => {
-            let (index, peer) = node_and_rest(stage, rest)?;
-            stage.input(index, Input::Unreachable(node(peer)?))
+            let (index, peer) = node_and_rest(cluster, rest)?;
+            cluster.input(index, Input::Unreachable(node(peer)?))
         }
-        "checkpoint" => each_node(stage, rest, |stage, index| stage.input(index, Input::Compact)),
-        "skew" => skew(stage, rest),
+        "checkpoint" => each_node(cluster, rest, |cluster, index| cluster.input(index, Input::Compact)),
+        "skew" => skew(cluster, rest),
         "drift" => {
-            let (index, amount) = node_and_rest(stage, rest)?;
+            let (index, amount) = node_and_rest(cluster, rest)?;
             let ppm = amount.strip_suffix("ppm").and_then(|ppm| ppm.parse().ok());
-            stage.drift(index, ppm.ok_or("how much? `200ppm`")?);
+            cluster.drift(index, ppm.ok_or("expected a drift such as `200ppm`")?);
             Ok(())
         }
-        "pause" => pause(stage, rest),
-        "resume" => each_node(stage, rest, Stage::resume),
-        _ => Err(format!("what is `{word}`?")),
+        "pause" => pause(cluster, rest),
+        "resume" => each_node(cluster, rest, Cluster::resume),
+        _ => Err(format!("unknown command `{word}`")),
     }
 }
 
-fn expect_panic<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
-    let from = stage.lines_len();
-    stage.panics_expected = true;
-    let result = run(stage, rest);
-    stage.panics_expected = false;
+fn expect_panic<S: Story>(cluster: &mut Cluster<S>, rest: &str) -> Result<(), String> {
+    let from = cluster.lines_len();
+    cluster.panics_expected = true;
+    let result = run(cluster, rest);
+    cluster.panics_expected = false;
     result?;
-    if stage.has_panicked_since(from) { Ok(()) } else { Err("no assertion failed".into()) }
+    if cluster.has_panicked_since(from) { Ok(()) } else { Err("no assertion failed".into()) }
 }
 
-fn nodes<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
+fn nodes<S: Story>(cluster: &mut Cluster<S>, rest: &str) -> Result<(), String> {
     let mut words = rest.split_whitespace();
-    let count = words.next().and_then(|count| count.parse().ok()).ok_or("how many nodes?")?;
+    let count = words.next().and_then(|count| count.parse().ok()).ok_or("expected a node count")?;
     let mut settings = Settings::default();
     for word in words {
-        let (key, value) = word.split_once('=').ok_or_else(|| format!("`{word}` is no key=value"))?;
+        let (key, value) =
+            word.split_once('=').ok_or_else(|| format!("expected key=value, found `{word}`"))?;
         settings.0.insert(key.into(), value.into());
     }
-    stage.begin(count, settings)
+    cluster.begin(count, settings)
 }
 
-fn request<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
-    let (index, what) = node_and_rest(stage, rest)?;
+fn request<S: Story>(cluster: &mut Cluster<S>, rest: &str) -> Result<(), String> {
+    let (index, what) = node_and_rest(cluster, rest)?;
     let (verb, argument) = what.split_once(' ').unwrap_or((what, ""));
     match (verb, argument) {
-        ("propose", text) if !text.is_empty() => stage.propose(index, text),
+        ("propose", text) if !text.is_empty() => cluster.propose(index, text),
         ("read", argument) => {
             let (level, key) = match argument.split_once(" key=") {
                 Some((level, key)) => {
-                    (level, Some(key.parse().map_err(|_| format!("`{key}` is no number"))?))
+                    (level, Some(key.parse().map_err(|_| format!("`{key}` is not a number"))?))
                 }
                 None => (argument, None),
             };
-            stage.read(index, read_level(level)?, key)
+            cluster.read(index, read_level(level)?, key)
         }
         _ => Err("`propose TEXT`, or `read linearizable|lease|stale|INDEX@EPOCH [key=N]`".into()),
     }
@@ -126,55 +127,55 @@ fn read_level(text: &str) -> Result<ReadLevel, String> {
     }
 }
 
-/// `7@2`: a read that sees entry 7 of epoch 2.
+/// Parses `INDEX@EPOCH`: `7@2` is a session read that must see entry 7 of epoch 2.
 fn session_level(text: &str) -> Option<ReadLevel> {
     let (index, epoch) = text.split_once('@')?;
     Some(ReadLevel::Session { epoch: epoch.parse().ok()?, index: index.parse().ok()? })
 }
 
-/// Takes what is in flight on these links; of held ones too, since they are named.
+/// Removes and returns the messages in flight on the named links, even if those links are held.
 fn take_links<S: Story>(
-    stage: &mut Stage<S>,
+    cluster: &mut Cluster<S>,
     rest: &str,
 ) -> Result<Vec<super::outlet::InFlight<S::Protocol>>, String> {
     let wanted = links(rest)?;
     let taken: Vec<_> =
-        stage.in_flight.extract_if(.., |message| wanted.contains(&(message.from, message.to))).collect();
+        cluster.in_flight.extract_if(.., |message| wanted.contains(&(message.from, message.to))).collect();
     if taken.is_empty() { Err(format!("nothing is in flight on {rest}")) } else { Ok(taken) }
 }
 
-fn duplicate<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
-    for message in take_links(stage, rest)? {
+fn duplicate<S: Story>(cluster: &mut Cluster<S>, rest: &str) -> Result<(), String> {
+    for message in take_links(cluster, rest)? {
         let again = super::outlet::InFlight { message: message.message.clone(), ..message };
-        stage.in_flight.push(message);
-        stage.in_flight.push(again);
+        cluster.in_flight.push(message);
+        cluster.in_flight.push(again);
     }
     Ok(())
 }
 
-fn say<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
-    let (who, text) = rest.split_once(' ').ok_or("who says what? `n0>n1 TEXT`")?;
+fn say<S: Story>(cluster: &mut Cluster<S>, rest: &str) -> Result<(), String> {
+    let (who, text) = rest.split_once(' ').ok_or("expected `say n0>n1 TEXT`")?;
     let (from, to) = link(who)?;
-    if stage.index_of(from).is_ok() {
-        return Err(format!("{from} is on the stage and speaks for itself"));
+    if cluster.index_of(from).is_ok() {
+        return Err(format!("{from} is a simulated node; `say` needs an external sender"));
     }
-    stage.say(from, to, text.trim())
+    cluster.say(from, to, text.trim())
 }
 
-fn messages<S: Story>(stage: &mut Stage<S>) -> Result<(), String> {
-    let texts: Vec<String> = stage
+fn messages<S: Story>(cluster: &mut Cluster<S>) -> Result<(), String> {
+    let texts: Vec<String> = cluster
         .in_flight
         .iter()
         .map(|message| {
-            let held = stage.held_links.contains(&(message.from, message.to));
-            format!("{}{}", stage.message_text(message), if held { " (held back)" } else { "" })
+            let held = cluster.held_links.contains(&(message.from, message.to));
+            format!("{}{}", cluster.message_text(message), if held { " (held back)" } else { "" })
         })
         .collect();
-    texts.into_iter().for_each(|text| stage.line(text));
+    texts.into_iter().for_each(|text| cluster.line(text));
     Ok(())
 }
 
-/// What `deliver` was told.
+/// The arguments of `deliver`.
 #[derive(Default)]
 struct Choice {
     links: Vec<(NodeId, NodeId)>,
@@ -192,7 +193,7 @@ impl Choice {
             if word == "all" {
                 choice.all = true;
             } else if let Some(count) = word.strip_prefix("count=") {
-                choice.count = Some(count.parse().map_err(|_| format!("`{word}`: how many?"))?);
+                choice.count = Some(count.parse().map_err(|_| format!("invalid count in `{word}`"))?);
             } else if let Some(dropped) = word.strip_prefix("drop=") {
                 match link(dropped) {
                     Ok(link) => choice.drop_links.push(link),
@@ -218,40 +219,40 @@ impl Choice {
     }
 }
 
-fn deliver<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
+fn deliver<S: Story>(cluster: &mut Cluster<S>, rest: &str) -> Result<(), String> {
     let choice = Choice::parse(rest)?;
     let mut delivered = 0;
     for _ in 0..1_000 {
-        let mut news = false;
-        for message in std::mem::take(&mut stage.in_flight) {
+        let mut progressed = false;
+        for message in std::mem::take(&mut cluster.in_flight) {
             let link = (message.from, message.to);
             let enough = choice.count.is_some_and(|count| delivered >= count);
             if choice.drops(link) {
-                news = true;
-            } else if choice.takes(link) && !stage.held_links.contains(&link) && !enough {
-                news = true;
+                progressed = true;
+            } else if choice.takes(link) && !cluster.held_links.contains(&link) && !enough {
+                progressed = true;
                 delivered += 1;
-                stage.deliver(message)?;
+                cluster.deliver(message)?;
             } else {
-                stage.in_flight.push(message);
+                cluster.in_flight.push(message);
             }
         }
-        if !news && delivered == 0 {
+        if !progressed && delivered == 0 {
             return Err("nothing to deliver".into());
         }
-        if !choice.all || !news {
+        if !choice.all || !progressed {
             return Ok(());
         }
     }
-    Err("messages give rise to messages without end".into())
+    Err("messages keep causing further messages".into())
 }
 
-fn set_hung<S: Story>(stage: &mut Stage<S>, index: usize, hung: bool) -> Result<(), String> {
-    stage.actors[index].hung = hung;
+fn set_hung<S: Story>(cluster: &mut Cluster<S>, index: usize, hung: bool) -> Result<(), String> {
+    cluster.nodes[index].hung = hung;
     Ok(())
 }
 
-fn crash<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
+fn crash<S: Story>(cluster: &mut Cluster<S>, rest: &str) -> Result<(), String> {
     let mut loss = Loss::Unsynced;
     let mut disk = false;
     let mut ids = Vec::new();
@@ -260,19 +261,19 @@ fn crash<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
             "lose=unsynced" => loss = Loss::Unsynced,
             "lose=none" => loss = Loss::Nothing,
             "lose=disk" => disk = true,
-            _ => ids.push(stage.index_of(node(word)?)?),
+            _ => ids.push(cluster.index_of(node(word)?)?),
         }
     }
     ids.into_iter().try_for_each(|index| {
-        stage.crash(index, loss)?;
+        cluster.crash(index, loss)?;
         if disk {
-            stage.lose_disk(index);
+            cluster.lose_disk(index);
         }
         Ok(())
     })
 }
 
-fn partition<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
+fn partition<S: Story>(cluster: &mut Cluster<S>, rest: &str) -> Result<(), String> {
     let sides: Vec<Vec<NodeId>> = rest
         .split('|')
         .map(|side| side.split_whitespace().map(node).collect())
@@ -284,7 +285,7 @@ fn partition<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
         for (j, other) in sides.iter().enumerate() {
             if i != j {
                 for from in side {
-                    stage.cuts.extend(other.iter().map(|to| (*from, *to)));
+                    cluster.cuts.extend(other.iter().map(|to| (*from, *to)));
                 }
             }
         }
@@ -292,72 +293,72 @@ fn partition<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn skew<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
-    let (index, amount) = node_and_rest(stage, rest)?;
+fn skew<S: Story>(cluster: &mut Cluster<S>, rest: &str) -> Result<(), String> {
+    let (index, amount) = node_and_rest(cluster, rest)?;
     let (sign, amount) = match amount.strip_prefix('-') {
         Some(amount) => (-1, amount),
         None => (1, amount),
     };
-    let ms = i64::try_from(duration_ns(amount)? / 1_000_000).map_err(|_| "too far")?;
-    stage.actors[index].clock.skew_wall(sign * ms);
-    let wall_ms = stage.context(index).wall_ms;
-    stage.line(format!("n{} wall clock shows {wall_ms} ms", index + 1));
+    let ms = i64::try_from(duration_ns(amount)? / 1_000_000).map_err(|_| "the skew is too large")?;
+    cluster.nodes[index].clock.skew_wall(sign * ms);
+    let wall_ms = cluster.context(index).wall_ms;
+    cluster.line(format!("n{} wall clock shows {wall_ms} ms", index + 1));
     Ok(())
 }
 
-fn pause<S: Story>(stage: &mut Stage<S>, rest: &str) -> Result<(), String> {
+fn pause<S: Story>(cluster: &mut Cluster<S>, rest: &str) -> Result<(), String> {
     let (id, length) = rest.split_once(' ').unwrap_or((rest, ""));
-    let index = stage.index_of(node(id)?)?;
-    stage.pause(index);
+    let index = cluster.index_of(node(id)?)?;
+    cluster.pause(index);
     if !length.is_empty() {
-        stage.tick(duration_ns(length)?, false)?;
-        stage.resume(index)?;
+        cluster.tick(duration_ns(length)?, false)?;
+        cluster.resume(index)?;
     }
     Ok(())
 }
 
-/// `n1 n2`, or nothing or `all` for all.
+/// Runs `act` for each listed node, or for every node if the list is empty or `all`.
 fn each_node<S: Story>(
-    stage: &mut Stage<S>,
+    cluster: &mut Cluster<S>,
     rest: &str,
-    mut act: impl FnMut(&mut Stage<S>, usize) -> Result<(), String>,
+    mut act: impl FnMut(&mut Cluster<S>, usize) -> Result<(), String>,
 ) -> Result<(), String> {
     if rest.is_empty() || rest == "all" {
-        return (0..stage.actors.len()).try_for_each(|index| act(stage, index));
+        return (0..cluster.nodes.len()).try_for_each(|index| act(cluster, index));
     }
     for word in rest.split_whitespace() {
-        let index = stage.index_of(node(word)?)?;
-        act(stage, index)?;
+        let index = cluster.index_of(node(word)?)?;
+        act(cluster, index)?;
     }
     Ok(())
 }
 
-fn node_and_rest<'a, S: Story>(stage: &Stage<S>, rest: &'a str) -> Result<(usize, &'a str), String> {
-    let (id, rest) = rest.split_once(' ').ok_or("a node, and more")?;
-    Ok((stage.index_of(node(id)?)?, rest.trim()))
+fn node_and_rest<'a, S: Story>(cluster: &Cluster<S>, rest: &'a str) -> Result<(usize, &'a str), String> {
+    let (id, rest) = rest.split_once(' ').ok_or("expected a node and an argument")?;
+    Ok((cluster.index_of(node(id)?)?, rest.trim()))
 }
 
 fn node(word: &str) -> Result<NodeId, String> {
     let number = word.strip_prefix('n').and_then(|number| number.parse().ok());
-    number.map(NodeId).ok_or_else(|| format!("`{word}` is no node"))
+    number.map(NodeId).ok_or_else(|| format!("`{word}` is not a node name such as `n1`"))
 }
 
 fn link(word: &str) -> Result<(NodeId, NodeId), String> {
-    let (from, to) = word.split_once('>').ok_or_else(|| format!("`{word}` is no link; `n1>n2` is"))?;
+    let (from, to) = word.split_once('>').ok_or_else(|| format!("`{word}` is not a link such as `n1>n2`"))?;
     Ok((node(from)?, node(to)?))
 }
 
 fn links(rest: &str) -> Result<Vec<(NodeId, NodeId)>, String> {
     let links: Vec<_> = rest.split_whitespace().map(link).collect::<Result<_, _>>()?;
-    if links.is_empty() { Err("which links? `n1>n2`".into()) } else { Ok(links) }
+    if links.is_empty() { Err("expected links such as `n1>n2`".into()) } else { Ok(links) }
 }
 
-/// `150ms`, `2s`, `500us`.
+/// Parses a duration such as `150ms`, `2s` or `500us`.
 fn duration_ns(text: &str) -> Result<u64, String> {
     for (unit, factor) in [("ms", 1_000_000), ("us", 1_000), ("ns", 1), ("s", 1_000_000_000)] {
         if let Some(number) = text.strip_suffix(unit).and_then(|number| number.parse::<u64>().ok()) {
-            return number.checked_mul(factor).ok_or_else(|| "too long".into());
+            return number.checked_mul(factor).ok_or_else(|| "the duration is too long".into());
         }
     }
-    Err(format!("`{text}` is no duration; `150ms` is"))
+    Err(format!("`{text}` is not a duration such as `150ms`"))
 }

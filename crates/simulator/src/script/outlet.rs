@@ -1,4 +1,4 @@
-//! Effects on their way out, written down.
+//! Executes a scripted protocol's effects and prints each one.
 
 use bytes::Bytes;
 use keypact_protocol::{
@@ -15,30 +15,30 @@ pub(super) struct InFlight<P: Protocol> {
     pub(super) message: P::Message,
 }
 
-/// What a process asked of its parent and disk.
-pub(super) enum Wish {
+/// A checkpoint or snapshot request, which is handled after the current batch.
+pub(super) enum DiskRequest {
     Checkpoint(Bytes),
     Read(SnapshotRead),
     Chunk(SnapshotChunk),
 }
 
-/// The outlet of one process on the stage.
-pub(super) struct StageOutlet<'a, S: Story> {
+/// The [`Outlet`] of one scripted node.
+pub(super) struct ScriptOutlet<'a, S: Story> {
     pub(super) story: &'a S,
     pub(super) id: NodeId,
     pub(super) show_timers: bool,
-    /// How many are on the stage: n1 and on.
-    pub(super) actors: u64,
+    /// The number of simulated nodes, which are named from n1.
+    pub(super) nodes: u64,
     pub(super) lines: &'a mut Vec<String>,
     pub(super) sent: &'a mut Vec<InFlight<S::Protocol>>,
     pub(super) cuts: &'a [(NodeId, NodeId)],
     pub(super) disk: &'a mut RecordDisk<S::Protocol>,
     pub(super) timers: &'a mut Vec<(<S::Protocol as Protocol>::Timer, u64)>,
     pub(super) applied: &'a mut Vec<(u64, Bytes)>,
-    pub(super) wishes: &'a mut Vec<Wish>,
+    pub(super) disk_requests: &'a mut Vec<DiskRequest>,
 }
 
-impl<S: Story> StageOutlet<'_, S> {
+impl<S: Story> ScriptOutlet<'_, S> {
     fn line(&mut self, what: impl std::fmt::Display) {
         self.lines.push(format!("{} {what}", self.id));
     }
@@ -62,7 +62,7 @@ fn delivery_text<S: Story>(story: &S, delivery: &Delivery) -> String {
     format!("deliver {} {what}{request}", delivery.index)
 }
 
-impl<S: Story> Outlet<S::Protocol> for StageOutlet<'_, S> {
+impl<S: Story> Outlet<S::Protocol> for ScriptOutlet<'_, S> {
     fn append(&mut self, record: <S::Protocol as Protocol>::Record) -> Lsn {
         let text = self.story.record(&record);
         let lsn = self.disk.append(record);
@@ -74,8 +74,8 @@ impl<S: Story> Outlet<S::Protocol> for StageOutlet<'_, S> {
         let cut = self.cuts.contains(&(self.id, to));
         let text = self.story.message(&message);
         self.line(format_args!("{} {to} {text}", if cut { 'x' } else { '>' }));
-        // Who is not on the stage hears, and says what the script says.
-        if !cut && (1..=self.actors).contains(&to.0) {
+        // A message to an external node is only printed. The script supplies any response with `say`.
+        if !cut && (1..=self.nodes).contains(&to.0) {
             self.sent.push(InFlight { from: self.id, to, message });
         }
     }
@@ -115,7 +115,7 @@ impl<S: Story> Outlet<S::Protocol> for StageOutlet<'_, S> {
     fn checkpoint(&mut self, meta: Bytes) {
         let applied = self.applied.last().map_or(0, |(index, _)| *index);
         self.line(format_args!("checkpoint up to {applied}"));
-        self.wishes.push(Wish::Checkpoint(meta));
+        self.disk_requests.push(DiskRequest::Checkpoint(meta));
     }
 
     fn drop_log_before(&mut self, lsn: Lsn) {
@@ -125,23 +125,23 @@ impl<S: Story> Outlet<S::Protocol> for StageOutlet<'_, S> {
 
     fn snapshot_out(&mut self, read: SnapshotRead) {
         self.line(format_args!("read chunk {} for {}", read.chunk, read.to));
-        self.wishes.push(Wish::Read(read));
+        self.disk_requests.push(DiskRequest::Read(read));
     }
 
     fn snapshot_in(&mut self, chunk: SnapshotChunk) {
         let last = if chunk.last { ", the last" } else { "" };
         self.line(format_args!("take chunk {}{last}", chunk.chunk));
-        self.wishes.push(Wish::Chunk(chunk));
+        self.disk_requests.push(DiskRequest::Chunk(chunk));
     }
 }
 
-/// The sink that a process is given: the gate's, which also writes down what the gate holds.
-pub(super) struct Scribe<'a, 'b, S: Story> {
+/// The protocol's [`Sink`], which forwards to the gate and prints the effects that the gate holds.
+pub(super) struct TracingSink<'a, 'b, S: Story> {
     pub(super) gate: &'a mut Gate<S::Protocol>,
-    pub(super) outlet: &'a mut StageOutlet<'b, S>,
+    pub(super) outlet: &'a mut ScriptOutlet<'b, S>,
 }
 
-impl<S: Story> Scribe<'_, '_, S> {
+impl<S: Story> TracingSink<'_, '_, S> {
     fn note_if_held(&mut self, held_before: usize, text: impl FnOnce(&S) -> String) {
         if self.gate.held_len() > held_before {
             let text = text(self.outlet.story);
@@ -151,7 +151,7 @@ impl<S: Story> Scribe<'_, '_, S> {
     }
 }
 
-impl<S: Story> Sink<S::Protocol> for Scribe<'_, '_, S> {
+impl<S: Story> Sink<S::Protocol> for TracingSink<'_, '_, S> {
     fn append(&mut self, record: <S::Protocol as Protocol>::Record) -> Lsn {
         self.gate.sink(self.outlet).append(record)
     }

@@ -1,42 +1,43 @@
-//! What measurements need beside a seed's faults: faults at will, costs, and what was done by whom.
+//! Manual fault injection and per-node statistics, for experiments.
 
 use keypact_protocol::{NodeId, Wire};
 
 use super::{Event, World};
 use crate::{ClientId, Clients, Loss, Observer, Process, Violation};
 
-/// What a node has done since the beginning, over all its lives.
+/// A node's cumulative work, over all its incarnations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Work {
-    /// Messages that it sent to peers, lost ones too.
+    /// The number of messages sent to peers, including lost ones.
     pub messages: u64,
-    /// Their bytes, if they are counted ([`crate::Costs`]).
+    /// The total size of those messages, or 0 unless [`crate::Costs`] enables counting.
     pub bytes: u64,
-    /// Answers to clients.
+    /// The number of replies sent to clients.
     pub replies: u64,
-    /// How long it was busy.
+    /// The total simulated processing time, in nanoseconds.
     pub busy_ns: u64,
 }
 
 impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
     fn index_of(&self, node: NodeId) -> usize {
         let index = self.nodes.iter().position(|each| each.id == node);
-        index.expect("an experiment names its own nodes")
+        index.expect("the node is in this world")
     }
 
-    /// What a node has done so far.
+    /// Returns the work that `node` has done so far.
     #[must_use]
     pub fn work(&self, node: NodeId) -> Work {
         self.nodes[self.index_of(node)].work
     }
 
-    /// A node's process, if it lives.
+    /// Returns the process of `node`, or `None` while it is down.
     #[must_use]
     pub fn process(&self, node: NodeId) -> Option<&P> {
         self.nodes[self.index_of(node)].process.as_ref()
     }
 
-    /// The clients, to be told what comes next. What they want from it they say at their next wake-up.
+    /// Returns the clients mutably, for example to change the workload. They can act on a change only in
+    /// their next callback; see [`World::wake_client`].
     pub fn clients_mut(&mut self) -> &mut C {
         &mut self.clients
     }
@@ -51,71 +52,78 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         self.client_delay_ns = Some(delay_ns);
     }
 
-    /// Cuts both directions between each node of one side and each of the other, until [`World::mend`].
+    /// Partitions the network in both directions between every node in `one` and every node in `other`, until
+    /// [`World::mend`]. The two groups must be disjoint.
     pub fn cut_between(&mut self, one: &[NodeId], other: &[NodeId]) {
         for from in one {
             for to in other {
                 let (from, to) = (self.index_of(*from), self.index_of(*to));
-                assert!(from != to, "a node is on one side");
+                assert!(from != to, "the two sides are disjoint");
                 self.network.cut(&vec![(from, to), (to, from)]);
             }
         }
     }
 
-    /// Ends all cuts.
+    /// Heals all network partitions, except injected ones that block a single traffic class.
     pub fn mend(&mut self) {
         self.network.mend_all();
     }
 
-    /// Kills a process, which stays dead until [`World::revive`]. Its peers are told, perhaps late, that it is gone.
+    /// Crashes the process of `node`, whose disk suffers `loss`. It stays down until [`World::revive`]. Its
+    /// peers get delayed "unreachable" hints.
     ///
     /// # Errors
-    /// A violation that an observer sees.
+    /// A violation from the observer.
     pub fn kill(&mut self, node: NodeId, loss: Loss) -> Result<(), Violation> {
         let index = self.index_of(node);
         self.end_process(index, loss)
     }
 
-    /// Starts a process that was killed.
+    /// Restarts the process of `node` from its disk. Does nothing if it is running, or has refused to start
+    /// before.
     ///
     /// # Errors
-    /// A violation: it refuses to start.
+    /// A violation from the observer, or a refusal to start on an undamaged disk.
     pub fn revive(&mut self, node: NodeId) -> Result<(), Violation> {
         let index = self.index_of(node);
         self.start_node(index)
     }
 
-    /// Stops a process, as SIGSTOP does; [`World::resume`] lets it go on.
+    /// Pauses the process of `node`, as SIGSTOP does. Its inputs queue up until [`World::resume`].
     ///
     /// # Errors
-    /// A violation that an observer sees.
+    /// A violation from the observer.
     pub fn pause(&mut self, node: NodeId) -> Result<(), Violation> {
         let index = self.index_of(node);
         self.change_stopped(index, 1, false)
     }
 
-    /// Lets a paused process go on.
+    /// Undoes one [`World::pause`]. The process then handles its queued inputs as one batch.
     ///
     /// # Errors
-    /// A violation that an observer sees.
+    /// A violation in that step.
+    ///
+    /// # Panics
+    /// If the node is not paused.
     pub fn resume(&mut self, node: NodeId) -> Result<(), Violation> {
         let index = self.index_of(node);
         self.change_stopped(index, -1, false)
     }
 
-    /// From now on a node works so many times slower than the others; 1: as they do.
+    /// Multiplies the processing time of `node` by `factor` from now on; 1 restores normal speed. Panics if
+    /// `factor` is 0.
     pub fn slow(&mut self, node: NodeId, factor: u64) {
-        assert!(factor > 0, "work takes time");
+        assert!(factor > 0, "the slowdown factor must be at least 1");
         let index = self.index_of(node);
         self.nodes[index].slow = factor;
     }
 
-    /// Restarts a process that ended by itself or by a fault at this true time.
+    /// Schedules the restart of a crashed process at true time `at_ns`.
     pub(super) fn restart_at(&mut self, index: usize, at_ns: u64) {
         self.queue.push(at_ns, Event::Restart { node: index as u16 });
     }
 
-    /// What a message takes on the link, in bytes.
+    /// Returns a message's size on the link in bytes, including overhead.
     pub(super) fn length_of(&mut self, message: &P::Message) -> u64 {
         self.encoded.clear();
         message.encode(&mut self.encoded);

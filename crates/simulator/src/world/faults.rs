@@ -1,4 +1,4 @@
-//! The injector: one fault after another, each with its end.
+//! The fault injector, which starts random faults and schedules their ends.
 
 use super::{Event, World};
 use crate::fault::{MILLISECOND_NS, SECOND_NS};
@@ -8,7 +8,7 @@ use crate::{
     Violation,
 };
 
-/// A fault that is going on.
+/// A lasting fault that is in effect, with what is needed to undo it.
 #[derive(Debug)]
 pub(super) enum Active {
     Cut(Cut),
@@ -16,11 +16,12 @@ pub(super) enum Active {
     Stopped { node: usize, asleep: bool },
     Slow { node: usize },
     SlowDisk { node: usize },
-    HungDisk { node: usize, life: u32 },
+    HungDisk { node: usize, boot: u32 },
     FullDisk { node: usize },
 }
 
-/// Faults that the injector strikes with; the others go with single messages, crashes or clocks.
+/// The faults that the injector schedules. The others accompany individual messages, crashes or a clock's
+/// creation.
 const STRIKING: FaultSet = FaultSet::of(&[
     FaultKind::Partition,
     FaultKind::OneWay,
@@ -44,7 +45,7 @@ const STRIKING: FaultSet = FaultSet::of(&[
 ]);
 
 impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
-    /// Puts the next fault into the queue.
+    /// Schedules the next fault.
     pub(super) fn plan_fault(&mut self) {
         if self.swarm.faults.and(STRIKING) != FaultSet::NONE {
             let gap_ns = self.random.below(2 * self.swarm.fault_gap_ns) + MICROSECOND_NS;
@@ -71,17 +72,20 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         self.strike_with(kind, node)
     }
 
-    /// Half of all faults strike whoever has said the most since the last one: mostly a leader, who has the most to lose.
+    /// Picks the next fault's target. Half the time it is the node that sent the most messages since the last
+    /// fault, which is usually a leader.
     fn draw_victim(&mut self) -> usize {
-        let by_chance = self.random.index(self.nodes.len());
-        let busiest = (0..self.nodes.len()).max_by_key(|index| self.nodes[*index].said).unwrap_or(by_chance);
+        let random_node = self.random.index(self.nodes.len());
+        let busiest = (0..self.nodes.len())
+            .max_by_key(|index| self.nodes[*index].sent_since_fault)
+            .unwrap_or(random_node);
         for node in &mut self.nodes {
-            node.said = 0;
+            node.sent_since_fault = 0;
         }
-        if self.random.chance(500_000) { busiest } else { by_chance }
+        if self.random.chance(500_000) { busiest } else { random_node }
     }
 
-    /// Strikes one node (where the kind concerns one) with one fault.
+    /// Injects one fault of `kind`, at `node` if the kind has a target.
     fn strike_with(&mut self, kind: FaultKind, node: usize) -> Result<(), Violation> {
         match kind {
             FaultKind::Partition | FaultKind::OneWay | FaultKind::Partial | FaultKind::Chained => {
@@ -93,7 +97,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
                 self.crash_node(node)?;
             }
             FaultKind::CrashAll => {
-                // Rare, or nothing else ever gets anywhere.
+                // Keep this rare, or the cluster would make too little progress.
                 if self.random.chance(300_000) {
                     self.note(kind, node);
                     for each in 0..self.nodes.len() {
@@ -113,7 +117,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             FaultKind::HungDisk => {
                 if self.nodes[node].process.is_some() && !self.nodes[node].disk_hangs {
                     self.nodes[node].disk_hangs = true;
-                    self.go_on(kind, node, Active::HungDisk { node, life: self.nodes[node].life });
+                    self.go_on(kind, node, Active::HungDisk { node, boot: self.nodes[node].boot });
                 }
             }
             // Counted when it takes effect.
@@ -148,7 +152,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             | FaultKind::MissingHint
             | FaultKind::UnsyncedLost
             | FaultKind::Torn
-            | FaultKind::Skew => unreachable!("{} does not strike by itself", kind.name()),
+            | FaultKind::Skew => unreachable!("{} is not scheduled by the injector", kind.name()),
         }
         Ok(())
     }
@@ -185,7 +189,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         Ok(())
     }
 
-    /// Damages a disk, if no more than a minority then is damaged (rule 10 of the design), or the seed goes beyond that.
+    /// Damages a disk, provided that the damaged disks remain a minority or the swarm allows more.
     fn damage(&mut self, kind: FaultKind, damage: DiskDamage, node: usize) {
         let bad = self.nodes.iter().filter(|other| other.damaged).count();
         let minority = (self.nodes.len() - 1) / 2;
@@ -211,7 +215,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         self.print(format_args!("{} at {id}", kind.name()));
     }
 
-    /// Counts a fault that lasts, and plans its end.
+    /// Records a lasting fault and schedules its end.
     fn go_on(&mut self, kind: FaultKind, node: usize, active: Active) {
         self.note(kind, node);
         let length_ns = draw_length_ns(self.swarm.fault_max_ns, &mut self.random);
@@ -237,8 +241,8 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             Active::Stopped { node, asleep } => self.change_stopped(node, -1, asleep)?,
             Active::Slow { node } => self.nodes[node].slow = 1,
             Active::SlowDisk { node } => self.nodes[node].disk_slow = 1,
-            Active::HungDisk { node, life } => {
-                if self.nodes[node].life == life {
+            Active::HungDisk { node, boot } => {
+                if self.nodes[node].boot == boot {
                     self.release_hung_jobs(node);
                 }
             }
@@ -247,7 +251,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         Ok(())
     }
 
-    /// The safety phase is over: everything heals, everyone restarts.
+    /// Ends the safety phase: undoes all active faults and restarts the crashed processes.
     pub(super) fn end_faults(&mut self) -> Result<(), Violation> {
         self.print(format_args!("faults are over"));
         self.faulty = false;
@@ -269,7 +273,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
     }
 }
 
-/// Mostly short, sometimes as long as allowed.
+/// Draws a fault's duration, which is usually short and occasionally up to `max_ns`.
 fn draw_length_ns(max_ns: u64, random: &mut Random) -> u64 {
     let max_ns = max_ns.max(2 * MILLISECOND_NS);
     match random.below(4) {

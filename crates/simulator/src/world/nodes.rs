@@ -1,4 +1,4 @@
-//! One simulated machine: its process, disk and clocks; starting, stepping, crashing.
+//! A simulated machine, and how the world starts, steps and crashes its process.
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId, Plant, Wire, planted};
@@ -12,33 +12,33 @@ use crate::{
     Traffic, Violation,
 };
 
-/// What one more byte costs a disk.
+/// The disk's transfer time per byte.
 const DISK_NS_PER_BYTE: u64 = 2;
-/// Unix milliseconds at the beginning of every world: 2024-01-01.
+/// The wall time at which every world starts: 2024-01-01, in Unix milliseconds.
 const WALL_START_MS: u64 = 1_704_067_200_000;
 
-/// One machine.
+/// One simulated machine: its process, disk, clocks and active faults.
 pub(super) struct Node<P: Process> {
     pub(super) id: NodeId,
     config: P::Config,
     pub(super) disk: P::Disk,
     pub(super) clock: Clock,
     pub(super) process: Option<P>,
-    /// Which life this is; events of earlier lives are passed over.
-    pub(super) life: u32,
-    /// Messages sent since the last fault.
-    pub(super) said: u64,
+    /// The number of starts so far. Events of earlier incarnations are ignored.
+    pub(super) boot: u32,
+    /// The number of messages sent since the last fault.
+    pub(super) sent_since_fault: u64,
     pub(super) inbox: Vec<ProcessInput<P>>,
-    /// Still busy with its last step.
+    /// The true time until which the last step keeps the process busy.
     busy_until_ns: u64,
-    /// When its link has sent all that it was given.
+    /// The true time at which the outgoing link finishes its queued transmissions.
     link_free_ns: u64,
     pub(super) work: Work,
     step_is_queued: bool,
-    /// When the process wants to be woken, and for when the queue has an event.
+    /// The true time of the requested wake-up. `wake_queued_ns` is that of the event in the queue.
     wake_at_ns: u64,
     wake_queued_ns: u64,
-    /// Faults that are going on. `stopped`: pauses and suspends; `asleep`: suspends alone.
+    /// The number of active pauses and suspends. `asleep` counts only the suspends.
     pub(super) stopped: u32,
     pub(super) asleep: u32,
     stopped_since_ns: Option<u64>,
@@ -48,7 +48,7 @@ pub(super) struct Node<P: Process> {
     hung_jobs: Vec<u64>,
     pub(super) fail_next_sync: bool,
     a_sync_failed: bool,
-    /// The world damaged its disk, and it has not caught up since.
+    /// Whether the world damaged the disk and the process has not caught up since.
     pub(super) damaged: bool,
     pub(super) refused: bool,
 }
@@ -61,8 +61,8 @@ impl<P: Process> Node<P> {
             disk,
             clock,
             process: None,
-            life: 0,
-            said: 0,
+            boot: 0,
+            sent_since_fault: 0,
             inbox: Vec::new(),
             busy_until_ns: 0,
             link_free_ns: 0,
@@ -84,8 +84,8 @@ impl<P: Process> Node<P> {
         }
     }
 
-    /// Whether what is sent to it now is lost.
-    pub(super) fn is_deaf(&self) -> bool {
+    /// Returns whether the machine is suspended, so that messages to it are lost.
+    pub(super) fn is_suspended(&self) -> bool {
         self.asleep > 0
     }
 
@@ -110,7 +110,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
 
     pub(super) fn draw_drift(&mut self) -> i64 {
         let bound = u64::from(self.swarm.drift_max_ppm);
-        // The ends of the range are where bounds are wrong by one.
+        // Favour the extremes, where off-by-one errors in drift bounds appear.
         match self.random.below(3) {
             0 => bound as i64,
             1 => -(bound as i64),
@@ -118,7 +118,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         }
     }
 
-    /// Starts a process, unless one is there.
+    /// Starts a node's process, unless it is running or has refused to start.
     pub(super) fn start_node(&mut self, index: usize) -> Result<(), Violation> {
         let seed = self.random.bits();
         let start_ns = self.random.below(self.swarm.start_max_ns + 1);
@@ -126,8 +126,8 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         if node.process.is_some() || node.refused {
             return Ok(());
         }
-        assert!(node.inbox.is_empty(), "nobody hears before the start");
-        node.life += 1;
+        assert!(node.inbox.is_empty(), "a node that is down has no queued inputs");
+        node.boot += 1;
         node.disk_hangs = false;
         node.wake_at_ns = u64::MAX;
         node.wake_queued_ns = u64::MAX;
@@ -139,17 +139,18 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         let context = node.clock.sample(self.now_ns);
         let started = P::start(&node.config, node.id, &mut node.disk, seed, context, &mut self.effects);
         self.stepping = None;
-        let (id, life) = (node.id, node.life);
+        let (id, boot) = (node.id, node.boot);
         self.trace.add(self.now_ns);
-        self.trace.add(id.0 | u64::from(life) << 32);
+        self.trace.add(id.0 | u64::from(boot) << 32);
         match started {
             Ok(process) => {
-                self.print(format_args!("{id} starts, boot {life}"));
+                self.print(format_args!("{id} starts, boot {boot}"));
                 let node = &mut self.nodes[index];
                 let process = node.process.insert(process);
-                // Before it speaks: it may be killed with its first words.
+                // Observe before executing the effects, because the process may crash right after its first
+                // send.
                 self.observer.started(self.now_ns, id, process, &node.disk)?;
-                self.carry_out(index)
+                self.execute_effects(index)
             }
             Err(refused) => {
                 self.print(format_args!("{id} {refused}"));
@@ -165,7 +166,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         }
     }
 
-    /// Gives a process an input: at once if it is idle, otherwise with the next batch.
+    /// Passes an input to a process: immediately if it is idle, and otherwise in its next batch.
     #[inline]
     pub(super) fn input(&mut self, index: usize, input: ProcessInput<P>) -> Result<(), Violation> {
         let node = &mut self.nodes[index];
@@ -180,14 +181,14 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             return self.step(index);
         }
         node.step_is_queued = true;
-        let event = Event::Step { node: index as u16, life: node.life };
+        let event = Event::Step { node: index as u16, boot: node.boot };
         self.queue.push(node.busy_until_ns, event);
         Ok(())
     }
 
-    pub(super) fn step_queued(&mut self, index: usize, life: u32) -> Result<(), Violation> {
+    pub(super) fn step_queued(&mut self, index: usize, boot: u32) -> Result<(), Violation> {
         let node = &mut self.nodes[index];
-        if node.life != life || node.process.is_none() {
+        if node.boot != boot || node.process.is_none() {
             return Ok(());
         }
         node.step_is_queued = false;
@@ -205,7 +206,8 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         if let Some(stopped_ns) = node.stopped_since_ns.take()
             && planted(Plant::ClocksBeforeInputs)
         {
-            // As if the process had been stopped between sampling and collecting.
+            // The injected bug acts as if the pause came between sampling the clocks and collecting the
+            // inputs.
             sampled_ns = stopped_ns.max(node.clock.since_ns());
         }
         let context = node.clock.sample(sampled_ns);
@@ -234,20 +236,20 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         if node.damaged && process.caught_up() {
             node.damaged = false;
         }
-        self.carry_out(index)
+        self.execute_effects(index)
     }
 
-    /// Carries out what the process wants.
-    fn carry_out(&mut self, index: usize) -> Result<(), Violation> {
+    /// Executes the effects of a process's start or step.
+    fn execute_effects(&mut self, index: usize) -> Result<(), Violation> {
         for line in std::mem::take(&mut self.effects.log_lines) {
             let id = self.nodes[index].id;
             self.print(format_args!("{id} logs {line}"));
         }
         let mut effects = std::mem::take(&mut self.effects);
-        let speaks = !effects.sends.is_empty();
+        let has_sent = !effects.sends.is_empty();
         let worked = std::mem::take(&mut effects.worked);
         if worked > 0 {
-            self.leaves(index, self.swarm.costs.work_ns * worked, 0);
+            self.charge(index, self.swarm.costs.work_ns * worked, 0);
         }
         for (to, traffic, message) in effects.sends.drain(..) {
             self.send(index, to, traffic, message)?;
@@ -256,9 +258,9 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         for (client, reply) in effects.replies.drain(..) {
             self.observer.replied(self.now_ns, id, client, &reply)?;
             let costs = self.swarm.costs;
-            let left_ns = self.leaves(index, costs.reply_ns, costs.overhead_bytes);
+            let left_ns = self.charge(index, costs.reply_ns, costs.overhead_bytes);
             self.nodes[index].work.replies += 1;
-            if let Some(at_ns) = self.client_way() {
+            if let Some(at_ns) = self.client_arrival_ns() {
                 let at_ns = at_ns + (left_ns - self.now_ns);
                 self.queue.push(at_ns, Event::Reply { client, from: index as u16, reply });
             }
@@ -270,24 +272,24 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             self.set_wake(index, local_ns);
         }
         let stop = effects.stop.take();
-        // Hand the buffers back.
+        // Keep the buffers for reuse.
         self.effects = effects;
         if let Some(why) = stop {
             self.print(format_args!("{id} stops: {why}"));
             self.counters.add("fail-stop", 1);
             return self.crash_node(index);
         }
-        if speaks && self.faulty && self.random.chance(self.swarm.crash_after_send_ppm) {
-            // The moment that "persist, then speak" is about.
+        if has_sent && self.faulty && self.random.chance(self.swarm.crash_after_send_ppm) {
+            // A crash right after a send exposes messages that were sent before their state was durable.
             self.faults.add(FaultKind::Crash);
             return self.crash_node(index);
         }
         Ok(())
     }
 
-    /// When what costs `work_ns` and takes `bytes` on the link has left; the process is busy, and its link taken, until then.
+    /// Charges `work_ns` of CPU time and `bytes` of link time, and returns when the output leaves the node.
     #[inline]
-    fn leaves(&mut self, index: usize, work_ns: u64, bytes: u64) -> u64 {
+    fn charge(&mut self, index: usize, work_ns: u64, bytes: u64) -> u64 {
         let costs = self.swarm.costs;
         if costs == Costs::default() {
             return self.now_ns;
@@ -308,7 +310,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         traffic: Traffic,
         mut message: P::Message,
     ) -> Result<(), Violation> {
-        self.nodes[from].said += 1;
+        self.nodes[from].sent_since_fault += 1;
         let id = self.nodes[from].id;
         self.observer.sent(self.now_ns, id, to, &message)?;
         let target = usize::try_from(to.0).expect("few nodes").wrapping_sub(1);
@@ -318,7 +320,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             message = self.through_the_wire(&message)?;
         }
         let bytes = if self.swarm.costs.needs_bytes() { self.length_of(&message) } else { 0 };
-        let left_ns = self.leaves(from, self.swarm.costs.send_ns, bytes);
+        let left_ns = self.charge(from, self.swarm.costs.send_ns, bytes);
         let work = &mut self.nodes[from].work;
         work.messages += 1;
         work.bytes += bytes;
@@ -359,22 +361,22 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             if local_ns == u64::MAX { u64::MAX } else { node.clock.true_ns(local_ns, self.now_ns) };
         if node.wake_at_ns < node.wake_queued_ns {
             node.wake_queued_ns = node.wake_at_ns;
-            let event = Event::Wake { node: index as u16, life: node.life };
+            let event = Event::Wake { node: index as u16, boot: node.boot };
             self.queue.push(node.wake_at_ns, event);
         }
     }
 
-    pub(super) fn wake(&mut self, index: usize, life: u32) -> Result<(), Violation> {
+    pub(super) fn wake(&mut self, index: usize, boot: u32) -> Result<(), Violation> {
         let node = &mut self.nodes[index];
-        if node.life != life || node.process.is_none() || self.now_ns != node.wake_queued_ns {
+        if node.boot != boot || node.process.is_none() || self.now_ns != node.wake_queued_ns {
             return Ok(());
         }
         node.wake_queued_ns = u64::MAX;
         if node.wake_at_ns > self.now_ns {
-            // It was put off meanwhile.
+            // The wake-up was postponed after this event was queued.
             if node.wake_at_ns < u64::MAX {
                 node.wake_queued_ns = node.wake_at_ns;
-                self.queue.push(node.wake_at_ns, Event::Wake { node: index as u16, life });
+                self.queue.push(node.wake_at_ns, Event::Wake { node: index as u16, boot });
             }
             return Ok(());
         }
@@ -396,19 +398,19 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             return;
         }
         let takes_ns = (base_ns + spread_ns + work.bytes() * DISK_NS_PER_BYTE) * node.disk_slow;
-        let event = Event::DiskDone { node: index as u16, life: node.life, token, ok };
+        let event = Event::DiskDone { node: index as u16, boot: node.boot, token, ok };
         self.queue.push(self.now_ns + takes_ns, event);
     }
 
     pub(super) fn disk_done(
         &mut self,
         index: usize,
-        life: u32,
+        boot: u32,
         token: u64,
         ok: bool,
     ) -> Result<(), Violation> {
         let node = &mut self.nodes[index];
-        if node.life != life || node.process.is_none() {
+        if node.boot != boot || node.process.is_none() {
             return Ok(());
         }
         if node.disk_hangs {
@@ -428,23 +430,24 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         let node = &mut self.nodes[index];
         node.disk_hangs = false;
         for token in node.hung_jobs.drain(..) {
-            let event = Event::DiskDone { node: index as u16, life: node.life, token, ok: true };
+            let event = Event::DiskDone { node: index as u16, boot: node.boot, token, ok: true };
             self.queue.push(self.now_ns, event);
         }
     }
 
-    /// Stops or lets go on: `by` is 1 or -1.
+    /// Pauses (`by` = 1) or resumes (-1) a process. `asleep` marks a suspend, which also loses messages.
     pub(super) fn change_stopped(&mut self, index: usize, by: i32, asleep: bool) -> Result<(), Violation> {
         let node = &mut self.nodes[index];
         if by > 0 && node.stopped == 0 {
             node.stopped_since_ns = Some(self.now_ns);
         }
-        node.stopped = node.stopped.checked_add_signed(by).expect("stops and continues pair up");
+        node.stopped = node.stopped.checked_add_signed(by).expect("pauses and resumes pair up");
         if asleep {
             node.asleep = node.asleep.checked_add_signed(by).expect("suspends and resumes pair up");
         }
         if node.stopped == 0 && node.process.is_some() && !node.step_is_queued && !node.inbox.is_empty() {
-            // What gathered in several sockets is collected socket by socket, in any order; here, clients' first or not.
+            // A real process reads its sockets in arbitrary order, so sometimes handle the clients' requests
+            // first.
             if self.random.chance(500_000) {
                 node.inbox.sort_by_key(|input| !matches!(input, ProcessInput::Client { .. }));
             }
@@ -453,7 +456,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         Ok(())
     }
 
-    /// Kills a process; plans its restart.
+    /// Crashes a process and schedules its restart.
     pub(super) fn crash_node(&mut self, index: usize) -> Result<(), Violation> {
         let loss = self.draw_loss();
         let longest_ms = self.random.pick(&[1, 20, 200, 3_000]);
@@ -466,7 +469,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         Ok(())
     }
 
-    /// A process is gone, and with it what `loss` takes of its disk.
+    /// Terminates a process, applies `loss` to its disk, and notifies its peers.
     pub(super) fn end_process(&mut self, index: usize, loss: Loss) -> Result<(), Violation> {
         let node = &mut self.nodes[index];
         let Some(process) = node.process.take() else { return Ok(()) };
@@ -508,7 +511,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         loss
     }
 
-    /// Tells `node`, perhaps, that `peer` is gone.
+    /// Schedules a hint to `node` that `peer` is down, unless a fault suppresses it.
     pub(super) fn hint(&mut self, node: usize, peer: usize) {
         if self.swarm.faults.has(FaultKind::MissingHint) && self.random.chance(500_000) {
             self.faults.add(FaultKind::MissingHint);
@@ -519,7 +522,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
     }
 }
 
-/// What kind of input, from whom.
+/// Encodes an input's kind and source for the trace hash.
 fn input_code<P: Process>(input: &ProcessInput<P>) -> u64 {
     match input {
         ProcessInput::Peer { from, .. } => 1 | from.0 << 8,

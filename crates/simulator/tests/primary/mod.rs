@@ -1,5 +1,6 @@
-//! A toy protocol for the simulator's own tests: a fixed primary (n1) orders commands, a majority must have them on disk. No election, so
-//! the primary must come back; that is enough to show what the simulator does. Its bugs are switched on by [`Bug`].
+//! A toy protocol for the simulator's own tests. A fixed primary (n1) orders commands, and commits each once
+//! a majority has stored it. There is no election, so progress needs the primary to restart. [`Bug`] selects
+//! a deliberate defect.
 #![allow(dead_code, reason = "each test file uses a part")]
 
 mod wire;
@@ -17,7 +18,7 @@ pub(crate) const RESEND_NS: u64 = 30_000_000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Bug {
     None,
-    /// The primary counts its own copy before it is on disk, and alone.
+    /// The primary commits a command immediately, before any disk has it.
     AcknowledgesAtOnce,
     /// A lost append is never sent again.
     NeverResends,
@@ -59,7 +60,7 @@ pub(crate) enum Timer {
 #[derive(Debug)]
 pub(crate) struct Primary {
     config: Config,
-    /// Entries `base + 1 ..`.
+    /// The entries from index `base + 1`.
     entries: Vec<Entry>,
     base: u64,
     lsns: Vec<Lsn>,
@@ -74,9 +75,9 @@ pub(crate) struct Primary {
     reading_for: Option<NodeId>,
     resends: u64,
     installing: bool,
-    /// The chunk that comes next: of which snapshot, which.
+    /// The next expected snapshot chunk, as (snapshot metadata, chunk number).
     expected: Option<(Bytes, u32)>,
-    /// Appends since the last chunk.
+    /// The number of appends received since the last chunk.
     waited: u32,
     seed: u64,
 }
@@ -92,7 +93,7 @@ impl Recover<Primary> for Recovery {
             return Ok(());
         }
         if entry.index != primary.last() + 1 {
-            // What came before a peer's snapshot that was installed later.
+            // A later entry is a gap. An earlier one was superseded by a snapshot.
             if entry.index > primary.last() + 1 {
                 return Err(RecoveryError { what: "a gap between entries", lsn });
             }
@@ -159,7 +160,7 @@ impl Primary {
     }
 
     fn on_append(&mut self, from: NodeId, entries: Vec<Entry>, out: &mut impl Sink<Self>) {
-        // No chunk for long: it was lost, and entries, or the next chunk 0, are as good.
+        // After many appends without a chunk, assume that it was lost and abandon the transfer.
         self.waited += 1;
         if self.waited > 10 && self.expected.take().is_some() {
             self.installing = false;
@@ -234,7 +235,7 @@ impl Primary {
             SnapshotInput::Installed { meta } => {
                 self.installing = false;
                 let index = index_of(&meta);
-                // Entries after the snapshot were acknowledged: they stay.
+                // Keep the entries after the snapshot, because they were acknowledged.
                 self.compact(index);
                 self.base = index;
                 self.own_durable = self.own_durable.max(index);
@@ -269,7 +270,7 @@ impl Primary {
     }
 
     fn resend(&mut self, out: &mut impl Sink<Self>) {
-        // A chunk may be lost: begin again, after a while.
+        // A chunk may have been lost, so periodically allow the transfer to restart.
         self.resends += 1;
         if self.resends.is_multiple_of(16) {
             self.reading_for = None;
@@ -362,7 +363,7 @@ impl Protocol for Primary {
     }
 
     fn assert_invariants(&self) {
-        assert!(self.entries.len() == self.lsns.len(), "each entry has its number");
-        assert!(self.delivered >= self.base, "what is compacted was delivered");
+        assert!(self.entries.len() == self.lsns.len(), "each entry has an LSN");
+        assert!(self.delivered >= self.base, "compacted entries were delivered");
     }
 }

@@ -1,4 +1,4 @@
-//! The toy's bytes.
+//! The toy protocol's wire format.
 
 use bytes::{Buf, BufMut, Bytes};
 use keypact_protocol::{DecodeError, SnapshotChunk, Wire};

@@ -1,4 +1,4 @@
-//! The stage: processes, links and disks that do nothing unless told.
+//! The scripted cluster: processes, links and disks that advance only on command.
 
 use std::collections::VecDeque;
 
@@ -8,22 +8,22 @@ use keypact_protocol::{
     SnapshotInput, SnapshotRead,
 };
 
-use super::outlet::{InFlight, Scribe, StageOutlet, Wish};
+use super::outlet::{DiskRequest, InFlight, ScriptOutlet, TracingSink};
 use super::{Settings, Story};
 use crate::clock::Clock;
 use crate::trace::catch;
 use crate::{Checkpoint, Disk, Loss, Origin, Random, RecordDisk};
 
-/// `stabilize`, `deliver all` and `tick` give up after so many steps: something feeds itself.
+/// The step limit of `stabilize`, `tick` and a node's local inputs. Reaching it indicates a livelock.
 const STEPS_LIMIT: usize = 10_000;
-/// Wall clock at the beginning: small, so that stamps are easily read.
+/// The initial wall time, chosen small so that timestamps are easy to read.
 const WALL_START_MS: u64 = 1_000_000;
 
-/// One process and its machine.
-pub(super) struct Actor<P: Protocol> {
+/// One scripted node: its protocol instance while it runs, and its disk, clock and host state.
+pub(super) struct Node<P: Protocol> {
     pub(super) id: NodeId,
-    life: Option<(P, Gate<P>)>,
-    lives: u64,
+    instance: Option<(P, Gate<P>)>,
+    incarnation: u64,
     losses: u64,
     pub(super) disk: RecordDisk<P>,
     pub(super) clock: Clock,
@@ -35,29 +35,29 @@ pub(super) struct Actor<P: Protocol> {
     incoming: Vec<u8>,
 }
 
-/// Everything.
-pub(super) struct Stage<S: Story> {
+/// All state of a running script.
+pub(super) struct Cluster<S: Story> {
     story: S,
     settings: Settings,
-    pub(super) actors: Vec<Actor<S::Protocol>>,
+    pub(super) nodes: Vec<Node<S::Protocol>>,
     now_ns: u64,
     pub(super) in_flight: Vec<InFlight<S::Protocol>>,
-    /// Links whose messages wait, and those messages.
+    /// The links on which delivery is suspended.
     pub(super) held_links: Vec<(NodeId, NodeId)>,
     pub(super) cuts: Vec<(NodeId, NodeId)>,
-    /// What was taken out of the way, to arrive after later messages.
+    /// The messages that `delay` set aside, until `arrive`.
     pub(super) delayed: Vec<InFlight<S::Protocol>>,
     requests: u64,
     lines: Vec<String>,
     pub(super) panics_expected: bool,
 }
 
-impl<S: Story> Stage<S> {
-    pub(super) fn new(story: S) -> Stage<S> {
-        Stage {
+impl<S: Story> Cluster<S> {
+    pub(super) fn new(story: S) -> Cluster<S> {
+        Cluster {
             story,
             settings: Settings::default(),
-            actors: Vec::new(),
+            nodes: Vec::new(),
             now_ns: 0,
             in_flight: Vec::new(),
             held_links: Vec::new(),
@@ -69,7 +69,7 @@ impl<S: Story> Stage<S> {
         }
     }
 
-    /// What was written down since the last call.
+    /// Returns the output since the last call.
     pub(super) fn take_lines(&mut self) -> Vec<String> {
         std::mem::take(&mut self.lines)
     }
@@ -78,16 +78,16 @@ impl<S: Story> Stage<S> {
         self.lines.push(line);
     }
 
-    /// Drops all lines since the first `from` but deliveries, replies and panics.
-    pub(super) fn hush(&mut self, from: usize) {
-        let loud = |line: &String| {
+    /// Removes the output from line `from` on, except deliveries, replies and panics.
+    pub(super) fn retain_results(&mut self, from: usize) {
+        let is_result = |line: &String| {
             let what = line.split(' ').nth(1).unwrap_or("");
             matches!(what, "deliver" | "reply" | "panics:") && !line.contains("(held until ")
         };
         let mut at = 0;
         self.lines.retain(|line| {
             at += 1;
-            at <= from || loud(line)
+            at <= from || is_result(line)
         });
     }
 
@@ -104,11 +104,11 @@ impl<S: Story> Stage<S> {
             return Err("between 1 and 9 nodes".into());
         }
         self.settings = settings;
-        self.actors = (1..=count)
-            .map(|id| Actor {
+        self.nodes = (1..=count)
+            .map(|id| Node {
                 id: NodeId(id),
-                life: None,
-                lives: 0,
+                instance: None,
+                incarnation: 0,
                 losses: 0,
                 disk: RecordDisk::default(),
                 clock: Clock::new(0, WALL_START_MS),
@@ -125,85 +125,85 @@ impl<S: Story> Stage<S> {
         self.cuts.clear();
         self.delayed.clear();
         self.now_ns = 0;
-        for index in 0..self.actors.len() {
+        for index in 0..self.nodes.len() {
             self.start(index)?;
         }
         Ok(())
     }
 
     pub(super) fn index_of(&self, id: NodeId) -> Result<usize, String> {
-        self.actors.iter().position(|actor| actor.id == id).ok_or_else(|| format!("there is no {id}"))
+        self.nodes.iter().position(|node| node.id == id).ok_or_else(|| format!("there is no {id}"))
     }
 
-    /// Begins a life: recovers from the disk.
+    /// Starts a new incarnation of a node by recovering from its disk.
     pub(super) fn start(&mut self, index: usize) -> Result<(), String> {
-        let members: Vec<NodeId> = self.actors.iter().map(|actor| actor.id).collect();
-        let actor = &mut self.actors[index];
-        if actor.life.is_some() {
-            return Err(format!("{} is alive", actor.id));
+        let members: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
+        let node = &mut self.nodes[index];
+        if node.instance.is_some() {
+            return Err(format!("{} is alive", node.id));
         }
-        actor.lives += 1;
-        actor.timers.clear();
-        actor.inbox.clear();
-        actor.incoming.clear();
-        actor.hung = false;
-        actor.paused = false;
-        let mut config = self.story.config(actor.id, &members, &self.settings)?;
-        if actor.losses > 0 {
-            self.story.reborn(&mut config, actor.losses);
+        node.incarnation += 1;
+        node.timers.clear();
+        node.inbox.clear();
+        node.incoming.clear();
+        node.hung = false;
+        node.paused = false;
+        let mut config = self.story.config(node.id, &members, &self.settings)?;
+        if node.losses > 0 {
+            self.story.reborn(&mut config, node.losses);
         }
-        let checkpoint = actor.disk.checkpoint();
-        actor.applied = checkpoint.map_or_else(Vec::new, |kept| decode_applied(kept.state.clone()));
+        let checkpoint = node.disk.checkpoint();
+        node.applied = checkpoint.map_or_else(Vec::new, |kept| decode_applied(kept.state.clone()));
         let meta = checkpoint.map(|kept| kept.meta.clone());
-        let seed = actor.id.0 * 1_000 + actor.lives;
+        let seed = node.id.0 * 1_000 + node.incarnation;
         let mut recovery =
             <S::Protocol as Protocol>::begin(config, meta, seed).map_err(|error| error.to_string())?;
-        for (lsn, record) in actor.disk.records() {
+        for (lsn, record) in node.disk.records() {
             recovery.replay(lsn, record.clone()).map_err(|error| error.to_string())?;
         }
-        actor.life = Some((recovery.finish(), Gate::new(actor.disk.durable())));
+        node.instance = Some((recovery.finish(), Gate::new(node.disk.durable())));
         self.input(index, Input::Start)
     }
 
     pub(super) fn lose_disk(&mut self, index: usize) {
-        let actor = &mut self.actors[index];
-        actor.losses += 1;
-        actor.disk = RecordDisk::default();
+        let node = &mut self.nodes[index];
+        node.losses += 1;
+        node.disk = RecordDisk::default();
     }
 
     pub(super) fn crash(&mut self, index: usize, loss: Loss) -> Result<(), String> {
-        let actor = &mut self.actors[index];
-        if actor.life.take().is_none() {
-            return Err(format!("{} is not alive", actor.id));
+        let node = &mut self.nodes[index];
+        if node.instance.take().is_none() {
+            return Err(format!("{} is not alive", node.id));
         }
-        // No chance is needed: scripts lose all or nothing.
-        actor.disk.crash(loss, &mut Random::new(0));
-        actor.timers.clear();
-        actor.inbox.clear();
+        // A fixed seed keeps scripts deterministic. They lose either all unsynced records or none.
+        node.disk.crash(loss, &mut Random::new(0));
+        node.timers.clear();
+        node.inbox.clear();
         Ok(())
     }
 
-    /// Gives one input, as a batch of its own; or lets it wait if the process is paused. Passed over if it is dead.
+    /// Handles `input` as its own batch. It is queued if the node is paused, and dropped if the node is down.
     pub(super) fn input(&mut self, index: usize, input: Input<S::Protocol>) -> Result<(), String> {
-        let actor = &mut self.actors[index];
-        if actor.life.is_none() {
+        let node = &mut self.nodes[index];
+        if node.instance.is_none() {
             return Ok(());
         }
-        actor.inbox.push_back(input);
-        if actor.paused { Ok(()) } else { self.take_batch(index) }
+        node.inbox.push_back(input);
+        if node.paused { Ok(()) } else { self.take_batch(index) }
     }
 
-    /// Gives everything that waits, as one batch; then what that gave rise to on this machine, until nothing is left.
+    /// Handles the queued inputs as one batch, then any local inputs that result, until none is left.
     fn take_batch(&mut self, index: usize) -> Result<(), String> {
         for _ in 0..STEPS_LIMIT {
-            let actor = &mut self.actors[index];
-            if actor.inbox.is_empty() || actor.life.is_none() {
+            let node = &mut self.nodes[index];
+            if node.inbox.is_empty() || node.instance.is_none() {
                 return Ok(());
             }
-            let batch = std::mem::take(&mut actor.inbox);
-            let context = actor.clock.sample(self.now_ns);
-            let mut wishes = Vec::new();
-            let result = self.with_actor(index, &mut wishes, |protocol, out| {
+            let batch = std::mem::take(&mut node.inbox);
+            let context = node.clock.sample(self.now_ns);
+            let mut disk_requests = Vec::new();
+            let result = self.with_node(index, &mut disk_requests, |protocol, out| {
                 for input in batch {
                     protocol.handle(input, context, out);
                 }
@@ -213,121 +213,121 @@ impl<S: Story> Stage<S> {
             if let Err(panic) = result {
                 return self.died(index, &panic);
             }
-            for wish in wishes {
-                self.grant(index, wish);
+            for request in disk_requests {
+                self.execute_disk_request(index, request);
             }
         }
-        Err("a process feeds itself without end".into())
+        Err("a process keeps producing inputs for itself".into())
     }
 
     fn died(&mut self, index: usize, panic: &str) -> Result<(), String> {
-        let actor = &mut self.actors[index];
-        actor.life = None;
-        actor.inbox.clear();
-        // The place in the source changes with every edit.
+        let node = &mut self.nodes[index];
+        node.instance = None;
+        node.inbox.clear();
+        // Omit the source location, which changes with every edit.
         let what = panic.rsplit_once(", ").map_or(panic, |(what, _)| what);
-        let line = format!("{} panics: {what}", actor.id);
+        let line = format!("{} panics: {what}", node.id);
         self.lines.push(line);
-        if self.panics_expected { Ok(()) } else { Err(format!("{} panics: {panic}", self.actors[index].id)) }
+        if self.panics_expected { Ok(()) } else { Err(format!("{} panics: {panic}", self.nodes[index].id)) }
     }
 
-    fn with_actor<T>(
+    fn with_node<T>(
         &mut self,
         index: usize,
-        wishes: &mut Vec<Wish>,
-        body: impl FnOnce(&mut S::Protocol, &mut Scribe<'_, '_, S>) -> T,
+        disk_requests: &mut Vec<DiskRequest>,
+        body: impl FnOnce(&mut S::Protocol, &mut TracingSink<'_, '_, S>) -> T,
     ) -> Result<T, String> {
-        let actors = self.actors.len() as u64;
-        let actor = &mut self.actors[index];
-        let (protocol, gate) = actor.life.as_mut().expect("only the living are given inputs");
-        let mut outlet = StageOutlet {
+        let nodes = self.nodes.len() as u64;
+        let node = &mut self.nodes[index];
+        let (protocol, gate) = node.instance.as_mut().expect("only running nodes receive inputs");
+        let mut outlet = ScriptOutlet {
             story: &self.story,
-            id: actor.id,
-            actors,
+            id: node.id,
+            nodes,
             show_timers: self.settings.text("timers") == Some("on"),
             lines: &mut self.lines,
             sent: &mut self.in_flight,
             cuts: &self.cuts,
-            disk: &mut actor.disk,
-            timers: &mut actor.timers,
-            applied: &mut actor.applied,
-            wishes,
+            disk: &mut node.disk,
+            timers: &mut node.timers,
+            applied: &mut node.applied,
+            disk_requests,
         };
-        catch(|| body(protocol, &mut Scribe { gate, outlet: &mut outlet }))
+        catch(|| body(protocol, &mut TracingSink { gate, outlet: &mut outlet }))
     }
 
-    fn grant(&mut self, index: usize, wish: Wish) {
+    fn execute_disk_request(&mut self, index: usize, request: DiskRequest) {
         let chunk_bytes = self.settings.number("chunk_bytes").ok().flatten().unwrap_or(64).max(1) as usize;
-        let actor = &mut self.actors[index];
-        match wish {
-            Wish::Checkpoint(meta) => {
-                let applied = actor.applied.last().map_or(0, |(index, _)| *index);
-                let state = encode_applied(&actor.applied);
-                actor.disk.write_checkpoint(Origin::Own, Checkpoint { meta, applied, state });
+        let node = &mut self.nodes[index];
+        match request {
+            DiskRequest::Checkpoint(meta) => {
+                let applied = node.applied.last().map_or(0, |(index, _)| *index);
+                let state = encode_applied(&node.applied);
+                node.disk.write_checkpoint(Origin::Own, Checkpoint { meta, applied, state });
             }
-            Wish::Read(SnapshotRead { to, chunk }) => {
-                let found = actor.disk.checkpoint().and_then(|kept| chunk_of(kept, chunk, chunk_bytes));
+            DiskRequest::Read(SnapshotRead { to, chunk }) => {
+                let found = node.disk.checkpoint().and_then(|kept| chunk_of(kept, chunk, chunk_bytes));
                 let answer = match found {
                     Some(chunk) => SnapshotInput::Read { to, chunk },
                     None => SnapshotInput::ReadFailed { to },
                 };
-                actor.inbox.push_back(Input::Snapshot(answer));
+                node.inbox.push_back(Input::Snapshot(answer));
             }
-            Wish::Chunk(chunk) => {
+            DiskRequest::Chunk(chunk) => {
                 if chunk.chunk == 0 {
-                    actor.incoming.clear();
+                    node.incoming.clear();
                 }
-                actor.incoming.extend_from_slice(&chunk.bytes);
+                node.incoming.extend_from_slice(&chunk.bytes);
                 if chunk.last {
-                    let state = Bytes::from(std::mem::take(&mut actor.incoming));
+                    let state = Bytes::from(std::mem::take(&mut node.incoming));
                     let applied = decode_applied(state.clone()).last().map_or(0, |(index, _)| *index);
                     let checkpoint = Checkpoint { meta: chunk.meta, applied, state };
-                    actor.disk.write_checkpoint(Origin::Peer, checkpoint);
+                    node.disk.write_checkpoint(Origin::Peer, checkpoint);
                 } else {
-                    actor.inbox.push_back(Input::Snapshot(SnapshotInput::Taken { chunk: chunk.chunk }));
+                    node.inbox.push_back(Input::Snapshot(SnapshotInput::Taken { chunk: chunk.chunk }));
                 }
             }
         }
     }
 
-    /// The disk has everything. Returns whether that is news.
+    /// Completes all pending disk writes of a node. Returns whether there were any.
     pub(super) fn durable(&mut self, index: usize) -> Result<bool, String> {
-        let actor = &mut self.actors[index];
-        if actor.life.is_none() {
+        let node = &mut self.nodes[index];
+        if node.instance.is_none() {
             return Ok(false);
         }
-        if actor.hung {
-            return Err(format!("the disk of {} hangs", actor.id));
+        if node.hung {
+            return Err(format!("the disk of {} hangs", node.id));
         }
-        let mut news = false;
-        if actor.disk.durable() < actor.disk.last() {
-            news = true;
-            let lsn = actor.disk.last();
-            actor.disk.synced(lsn);
-            let mut wishes = Vec::new();
+        let mut progressed = false;
+        if node.disk.durable() < node.disk.last() {
+            progressed = true;
+            let lsn = node.disk.last();
+            node.disk.synced(lsn);
+            let mut disk_requests = Vec::new();
             let release =
-                |_: &mut S::Protocol, out: &mut Scribe<'_, '_, S>| out.gate.release(lsn, out.outlet);
-            if let Err(panic) = self.with_actor(index, &mut wishes, release) {
+                |_: &mut S::Protocol, out: &mut TracingSink<'_, '_, S>| out.gate.release(lsn, out.outlet);
+            if let Err(panic) = self.with_node(index, &mut disk_requests, release) {
                 return self.died(index, &panic).map(|()| true);
             }
-            assert!(wishes.is_empty(), "the gate holds no wishes");
+            assert!(disk_requests.is_empty(), "the gate holds no disk requests");
             self.input(index, Input::Durable(lsn))?;
         }
-        if self.actors[index].disk.writing(Origin::Own).is_some() {
-            news = true;
-            let meta = self.actors[index].disk.checkpoint_written(Origin::Own).meta;
+        if self.nodes[index].disk.writing(Origin::Own).is_some() {
+            progressed = true;
+            let meta = self.nodes[index].disk.checkpoint_written(Origin::Own).meta;
             self.input(index, Input::Snapshot(SnapshotInput::Checkpointed { meta }))?;
         }
-        if self.actors[index].disk.writing(Origin::Peer).is_some() {
-            news = true;
-            let actor = &mut self.actors[index];
-            let written = actor.disk.checkpoint_written(Origin::Peer);
-            actor.applied = decode_applied(written.state);
-            let line = format!("{} has the state up to {}", actor.id, written.applied);
+        if self.nodes[index].disk.writing(Origin::Peer).is_some() {
+            progressed = true;
+            let node = &mut self.nodes[index];
+            let written = node.disk.checkpoint_written(Origin::Peer);
+            node.applied = decode_applied(written.state);
+            let line = format!("{} has the state up to {}", node.id, written.applied);
             self.lines.push(line);
             self.input(index, Input::Snapshot(SnapshotInput::Installed { meta: written.meta }))?;
         }
-        Ok(news)
+        Ok(progressed)
     }
 
     pub(super) fn propose(&mut self, index: usize, text: &str) -> Result<(), String> {
@@ -347,7 +347,7 @@ impl<S: Story> Stage<S> {
         self.input(index, Input::Request(request))
     }
 
-    /// Delivers a message; it is lost if its link is cut.
+    /// Delivers a message, or drops it if its link is blocked.
     pub(super) fn deliver(&mut self, message: InFlight<S::Protocol>) -> Result<(), String> {
         let InFlight { from, to, message } = message;
         if self.cuts.contains(&(from, to)) {
@@ -359,7 +359,7 @@ impl<S: Story> Stage<S> {
         self.input(index, Input::Message { from, message })
     }
 
-    /// Somebody who is not on the stage says this.
+    /// Delivers a message from an external node.
     pub(super) fn say(&mut self, from: NodeId, to: NodeId, text: &str) -> Result<(), String> {
         let message = self.story.said(text)?;
         let index = self.index_of(to)?;
@@ -370,45 +370,46 @@ impl<S: Story> Stage<S> {
         format!("{} > {} {}", message.from, message.to, self.story.message(&message.message))
     }
 
-    /// Delivers and syncs until all is quiet.
+    /// Delivers messages and completes disk writes until nothing is pending.
     pub(super) fn stabilize(&mut self) -> Result<(), String> {
         for _ in 0..STEPS_LIMIT {
-            let mut news = false;
+            let mut progressed = false;
             let waiting = std::mem::take(&mut self.in_flight);
             for message in waiting {
                 if self.held_links.contains(&(message.from, message.to)) {
                     self.in_flight.push(message);
                 } else {
-                    news = true;
+                    progressed = true;
                     self.deliver(message)?;
                 }
             }
-            for index in 0..self.actors.len() {
-                if !self.actors[index].hung {
-                    news |= self.durable(index)?;
+            for index in 0..self.nodes.len() {
+                if !self.nodes[index].hung {
+                    progressed |= self.durable(index)?;
                 }
             }
-            if !news {
+            if !progressed {
                 return Ok(());
             }
         }
-        Err("it does not become quiet".into())
+        Err("the cluster does not become quiescent".into())
     }
 
-    /// Fires a timer by name; time goes on to it if it is later.
+    /// Fires the named timer, first advancing time to its deadline if that is later.
     pub(super) fn fire(&mut self, index: usize, name: &str) -> Result<(), String> {
-        let actor = &mut self.actors[index];
-        let found = actor.timers.iter().position(|(timer, _)| self.story.timer(*timer) == name);
+        let node = &mut self.nodes[index];
+        let found = node.timers.iter().position(|(timer, _)| self.story.timer(*timer) == name);
         let Some(found) = found else {
-            let set: Vec<String> = actor.timers.iter().map(|(timer, _)| self.story.timer(*timer)).collect();
-            return Err(format!("{} has no timer {name}; set are: {}", actor.id, set.join(", ")));
+            let set: Vec<String> = node.timers.iter().map(|(timer, _)| self.story.timer(*timer)).collect();
+            return Err(format!("{} has no timer {name}; set are: {}", node.id, set.join(", ")));
         };
-        let (timer, at_ns) = actor.timers.remove(found);
-        self.now_ns = actor.clock.true_ns(at_ns, self.now_ns);
+        let (timer, at_ns) = node.timers.remove(found);
+        self.now_ns = node.clock.true_ns(at_ns, self.now_ns);
         self.input(index, Input::Timer(timer))
     }
 
-    /// Time goes on; timers fire as they come due. If it `settles`, all is delivered and synced after each.
+    /// Advances time by `by_ns`, firing timers as they come due. With `settles`, stabilizes first and after
+    /// each timer.
     pub(super) fn tick(&mut self, by_ns: u64, settles: bool) -> Result<(), String> {
         if settles {
             self.stabilize()?;
@@ -416,13 +417,13 @@ impl<S: Story> Stage<S> {
         let end_ns = self.now_ns + by_ns;
         for _ in 0..STEPS_LIMIT {
             let mut next: Option<(u64, usize)> = None;
-            for (index, actor) in self.actors.iter().enumerate() {
-                if actor.life.is_none() || actor.paused {
+            for (index, node) in self.nodes.iter().enumerate() {
+                if node.instance.is_none() || node.paused {
                     continue;
                 }
-                let earliest = actor.timers.iter().map(|(_, at_ns)| *at_ns).min();
+                let earliest = node.timers.iter().map(|(_, at_ns)| *at_ns).min();
                 let Some(local_ns) = earliest else { continue };
-                let at_ns = actor.clock.true_ns(local_ns, self.now_ns);
+                let at_ns = node.clock.true_ns(local_ns, self.now_ns);
                 if at_ns <= end_ns && next.is_none_or(|(earlier, _)| at_ns < earlier) {
                     next = Some((at_ns, index));
                 }
@@ -437,65 +438,67 @@ impl<S: Story> Stage<S> {
                 self.stabilize()?;
             }
         }
-        Err("timers fire without end".into())
+        Err("timers keep firing without end".into())
     }
 
     fn fire_earliest(&mut self, index: usize) -> Result<(), String> {
-        let timers = &mut self.actors[index].timers;
+        let timers = &mut self.nodes[index].timers;
         let least = timers.iter().map(|(timer, at_ns)| (*at_ns, *timer)).min();
         let (_, timer) = least.expect("a timer is due");
         timers.retain(|(set, _)| *set != timer);
         let name = self.story.timer(timer);
-        let line = format!("{} timer {name} fires at {} ms", self.actors[index].id, self.now_ns / 1_000_000);
+        let line = format!("{} timer {name} fires at {} ms", self.nodes[index].id, self.now_ns / 1_000_000);
         self.lines.push(line);
         self.input(index, Input::Timer(timer))
     }
 
     pub(super) fn pause(&mut self, index: usize) {
-        self.actors[index].paused = true;
+        self.nodes[index].paused = true;
     }
 
-    /// What gathered comes as one batch; what came due meanwhile is in it.
+    /// Resumes a paused node. Its queued inputs and overdue timers form one batch.
     pub(super) fn resume(&mut self, index: usize) -> Result<(), String> {
-        let actor = &mut self.actors[index];
-        actor.paused = false;
-        let local_ns = actor.clock.local_ns(self.now_ns);
-        let mut due: Vec<_> = actor.timers.extract_if(.., |(_, at_ns)| *at_ns <= local_ns).collect();
+        let node = &mut self.nodes[index];
+        node.paused = false;
+        let local_ns = node.clock.local_ns(self.now_ns);
+        let mut due: Vec<_> = node.timers.extract_if(.., |(_, at_ns)| *at_ns <= local_ns).collect();
         due.sort_by_key(|(timer, at_ns)| (*at_ns, *timer));
-        actor.inbox.extend(due.into_iter().map(|(timer, _)| Input::Timer(timer)));
+        node.inbox.extend(due.into_iter().map(|(timer, _)| Input::Timer(timer)));
         self.take_batch(index)
     }
 
     pub(super) fn drift(&mut self, index: usize, ppm: i64) {
-        self.actors[index].clock.drift(self.now_ns, ppm);
+        self.nodes[index].clock.drift(self.now_ns, ppm);
     }
 
     pub(super) fn show_state(&mut self, index: usize) {
-        let actor = &self.actors[index];
-        let text =
-            actor.life.as_ref().map_or_else(|| "is dead".into(), |(protocol, _)| self.story.state(protocol));
-        let line = format!("{} {text}", actor.id);
+        let node = &self.nodes[index];
+        let text = node
+            .instance
+            .as_ref()
+            .map_or_else(|| "is dead".into(), |(protocol, _)| self.story.state(protocol));
+        let line = format!("{} {text}", node.id);
         self.lines.push(line);
     }
 
     pub(super) fn show_log(&mut self, index: usize) {
-        let actor = &self.actors[index];
-        if let Some(kept) = actor.disk.checkpoint() {
-            self.lines.push(format!("{} checkpoint up to {}", actor.id, kept.applied));
+        let node = &self.nodes[index];
+        if let Some(kept) = node.disk.checkpoint() {
+            self.lines.push(format!("{} checkpoint up to {}", node.id, kept.applied));
         }
-        for (lsn, record) in actor.disk.records() {
-            let mark = if lsn <= actor.disk.durable() { "" } else { " (not durable)" };
+        for (lsn, record) in node.disk.records() {
+            let mark = if lsn <= node.disk.durable() { "" } else { " (not durable)" };
             let text = self.story.record(record);
-            self.lines.push(format!("{} {lsn} {text}{mark}", actor.id));
+            self.lines.push(format!("{} {lsn} {text}{mark}", node.id));
         }
     }
 
     pub(super) fn context(&self, index: usize) -> Context {
-        self.actors[index].clock.sample(self.now_ns)
+        self.nodes[index].clock.sample(self.now_ns)
     }
 }
 
-/// The parent's state on the stage: every command with its index.
+/// Encodes a scripted node's state machine, which is the list of applied commands with their indexes.
 fn encode_applied(applied: &[(u64, Bytes)]) -> Bytes {
     let mut out = Vec::new();
     for (index, command) in applied {

@@ -1,4 +1,5 @@
-//! The protocol's parent: applies deliveries, answers clients, keeps timers, puts the disk to work.
+//! The host of a simulated protocol: it applies deliveries, answers clients, keeps timers and starts disk
+//! jobs.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,21 +12,21 @@ use keypact_protocol::{
 use super::{CHUNK_BYTES, MachineOutcome, MachineReply, ProtocolProcess, outcome_of};
 use crate::{Checkpoint, ClientId, Counters, DiskWork, Effects, Origin, RecordDisk, StateMachine, Traffic};
 
-/// Taken for the length of a record on disk, for how long a sync takes.
+/// The assumed size of a record, which determines how long a sync takes.
 const RECORD_BYTES: u64 = 100;
-/// Snapshot reads under way, at most.
+/// The maximum number of snapshot reads in flight.
 const READS_LIMIT: usize = 64;
 
-/// A client's request that a protocol has.
+/// A client request that was passed to the protocol and is not yet answered.
 #[derive(Debug)]
 pub(super) struct Pending<M: StateMachine> {
     pub(super) client: ClientId,
     pub(super) token: u64,
-    /// What to read; `None` for writes.
+    /// The query of a read, or `None` for a write.
     pub(super) query: Option<M::Query>,
 }
 
-/// A disk job, as its token says.
+/// The kind of a disk job, encoded in its token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Job {
     LogSync,
@@ -58,7 +59,7 @@ impl Job {
     }
 }
 
-/// A snapshot on its way in.
+/// A partially received snapshot.
 #[derive(Debug)]
 struct Incoming {
     meta: Bytes,
@@ -66,16 +67,16 @@ struct Incoming {
     bytes: Vec<u8>,
 }
 
-/// See the module's documentation.
-pub(super) struct Parent<P: Protocol, M: StateMachine> {
+/// The state of a [`ProtocolProcess`] outside its protocol and gate.
+pub(super) struct Host<P: Protocol, M: StateMachine> {
     pub(super) id: NodeId,
     pub(super) machine: M,
     pub(super) applied: u64,
     pub(super) delivered: Vec<Delivery>,
-    /// The last record's number.
+    /// The LSN of the last appended record.
     pub(super) appended: Lsn,
     timers: Vec<(P::Timer, u64)>,
-    /// Timers that fired in this batch: one that is set again for now waits for the next.
+    /// The timers that fired in this batch. One that is immediately due again waits for the next batch.
     fired: Vec<P::Timer>,
     wake_ns: Option<u64>,
     pending: BTreeMap<RequestId, Pending<M>>,
@@ -84,7 +85,7 @@ pub(super) struct Parent<P: Protocol, M: StateMachine> {
     next_request: u64,
     arena: DraftArena,
     syncing: Option<Lsn>,
-    /// Wanted by the protocol; to be taken once everything up to the number is durable.
+    /// The metadata of a requested checkpoint, and the last LSN at the time of the request.
     checkpoint_wanted: Option<(Bytes, Lsn)>,
     reads: VecDeque<SnapshotRead>,
     incoming: Option<Incoming>,
@@ -103,9 +104,9 @@ struct Counts {
     reads_waited: u64,
 }
 
-impl<P: Protocol, M: StateMachine> Parent<P, M> {
-    pub(super) fn new(id: NodeId, machine: M, applied: u64, pending_limit: usize) -> Parent<P, M> {
-        Parent {
+impl<P: Protocol, M: StateMachine> Host<P, M> {
+    pub(super) fn new(id: NodeId, machine: M, applied: u64, pending_limit: usize) -> Host<P, M> {
+        Host {
             id,
             machine,
             applied,
@@ -158,7 +159,7 @@ impl<P: Protocol, M: StateMachine> Parent<P, M> {
         self.wake_ns = None;
     }
 
-    /// Takes the timer that has been due for longest; among equals the least.
+    /// Removes and returns the due timer with the earliest deadline, breaking ties by timer order.
     pub(super) fn take_due(&mut self, now_ns: u64) -> Option<P::Timer> {
         let due = self
             .timers
@@ -172,11 +173,11 @@ impl<P: Protocol, M: StateMachine> Parent<P, M> {
         Some(timer)
     }
 
-    pub(super) fn timers_looked_at(&mut self) {
+    pub(super) fn clear_fired_timers(&mut self) {
         self.fired.clear();
     }
 
-    /// Asks to be woken for the earliest timer, if that is not arranged already.
+    /// Schedules a wake-up for the earliest timer, unless it is already scheduled.
     pub(super) fn set_wake<W>(&mut self, out: &mut Effects<W>)
     where
         W: crate::Process,
@@ -188,16 +189,16 @@ impl<P: Protocol, M: StateMachine> Parent<P, M> {
         }
     }
 
-    /// The log sync that was under way has ended.
+    /// Completes the log sync in flight, and returns the LSN that is now durable.
     pub(super) fn synced(&mut self, disk: &mut RecordDisk<P>) -> Lsn {
-        let lsn = self.syncing.take().expect("a sync was under way");
+        let lsn = self.syncing.take().expect("a sync was in flight");
         disk.synced(lsn);
         lsn
     }
 
     pub(super) fn checkpoint_written(&mut self, disk: &mut RecordDisk<P>) -> SnapshotInput {
         if planted(Plant::AppliedIndexNotStored) {
-            // The data of now under the index of then.
+            // The injected bug stores the current state under the earlier applied index.
             let mut state = Vec::new();
             self.machine.save(&mut state);
             disk.replace_state(Origin::Own, Bytes::from(state));
@@ -207,9 +208,10 @@ impl<P: Protocol, M: StateMachine> Parent<P, M> {
         SnapshotInput::Checkpointed { meta: written.meta }
     }
 
-    /// A peer's snapshot is on disk: it becomes the state, even if that is newer. Whether that may be is the protocol's business.
+    /// Installs a peer's snapshot once it is on disk. It replaces even a newer state; the protocol decides
+    /// whether that is safe.
     pub(super) fn installed(&mut self, disk: &mut RecordDisk<P>) -> SnapshotInput {
-        let written = disk.writing(Origin::Peer).expect("an install was under way");
+        let written = disk.writing(Origin::Peer).expect("an install was in flight");
         let machine = M::load(written.state.clone());
         match machine {
             Ok(machine) => {
@@ -227,9 +229,9 @@ impl<P: Protocol, M: StateMachine> Parent<P, M> {
         }
     }
 
-    /// The chunk that was asked for, of the checkpoint as it is now.
+    /// Completes the oldest snapshot read, using the current checkpoint.
     pub(super) fn read_done(&mut self, disk: &RecordDisk<P>) -> SnapshotInput {
-        let read = self.reads.pop_front().expect("a read was under way");
+        let read = self.reads.pop_front().expect("a read was in flight");
         match disk.checkpoint().and_then(|kept| chunk_of(kept, read.chunk)) {
             Some(chunk) => {
                 self.counts.chunks_read += 1;
@@ -240,7 +242,7 @@ impl<P: Protocol, M: StateMachine> Parent<P, M> {
     }
 }
 
-/// A checkpoint as it travels: applied index, then state.
+/// Returns one chunk of a checkpoint's transfer encoding, which is the applied index followed by the state.
 fn chunk_of(checkpoint: &Checkpoint, chunk: u32) -> Option<SnapshotChunk> {
     let index = checkpoint.applied.to_le_bytes();
     let (from, length) = (chunk as usize * CHUNK_BYTES, index.len() + checkpoint.state.len());
@@ -255,53 +257,55 @@ fn chunk_of(checkpoint: &Checkpoint, chunk: u32) -> Option<SnapshotChunk> {
     Some(SnapshotChunk { meta: checkpoint.meta.clone(), chunk, bytes, last: to == length })
 }
 
-/// The outlet behind the gate.
-pub(super) struct Wiring<'a, P: Protocol, M: StateMachine>
+/// The [`Outlet`] that executes the effects which the gate lets through.
+pub(super) struct HostOutlet<'a, P: Protocol, M: StateMachine>
 where
     P::Config: Clone,
 {
-    pub(super) parent: &'a mut Parent<P, M>,
+    pub(super) host: &'a mut Host<P, M>,
     pub(super) disk: &'a mut RecordDisk<P>,
     pub(super) out: &'a mut Effects<ProtocolProcess<P, M>>,
 }
 
-impl<P: Protocol, M: StateMachine> Wiring<'_, P, M>
+impl<P: Protocol, M: StateMachine> HostOutlet<'_, P, M>
 where
     P::Config: Clone,
 {
-    /// Starts the next log sync, of everything that gathered meanwhile.
+    /// Starts a sync of all unsynced records, unless one is in flight.
     pub(super) fn begin_sync(&mut self) {
-        if self.parent.syncing.is_none() && self.disk.last() > self.disk.durable() {
+        if self.host.syncing.is_none() && self.disk.last() > self.disk.durable() {
             let bytes = (self.disk.last().0 - self.disk.durable().0) * RECORD_BYTES;
-            self.parent.syncing = Some(self.disk.last());
+            self.host.syncing = Some(self.disk.last());
             self.out.disk(Job::LogSync.token(), DiskWork::LogSync { bytes });
         }
     }
 
-    /// Takes the checkpoint that is wanted. What was delivered before it was wanted may still be held by the gate: then it waits. That the
-    /// state may then be newer than `meta` says is right, because the applied index is stored with it. It does not wait for anything else: a
-    /// protocol whose state may be taken back relies on a checkpoint that holds no more than its meta says.
+    /// Starts the requested checkpoint, unless the gate may still hold deliveries from before the request.
+    ///
+    /// After such a wait the state may be newer than `meta`, which is safe because the applied index is
+    /// stored with it. There must be no other delay: a protocol that can roll back its state relies on a
+    /// checkpoint containing no more than its metadata describes.
     pub(super) fn begin_checkpoint(&mut self, all_delivered: bool) {
-        let Some((_, until)) = &self.parent.checkpoint_wanted else { return };
+        let Some((_, until)) = &self.host.checkpoint_wanted else { return };
         if !all_delivered && *until > self.disk.durable() {
             return;
         }
-        let (meta, _) = self.parent.checkpoint_wanted.take().expect("it was there");
+        let (meta, _) = self.host.checkpoint_wanted.take().expect("a checkpoint was requested");
         let mut state = Vec::new();
-        self.parent.machine.save(&mut state);
+        self.host.machine.save(&mut state);
         let bytes = state.len() as u64;
-        let applied = self.parent.applied;
+        let applied = self.host.applied;
         self.disk.write_checkpoint(Origin::Own, Checkpoint { meta, applied, state: Bytes::from(state) });
         self.out.disk(Job::Checkpoint.token(), DiskWork::Checkpoint { bytes });
     }
 
     /// Answers the reads whose index has been applied.
     pub(super) fn answer_reads(&mut self) {
-        let applied = self.parent.applied;
+        let applied = self.host.applied;
         let mut at = 0;
-        while at < self.parent.waiting_reads.len() {
-            if self.parent.waiting_reads[at].0 <= applied {
-                let (_, read) = self.parent.waiting_reads.remove(at);
+        while at < self.host.waiting_reads.len() {
+            if self.host.waiting_reads[at].0 <= applied {
+                let (_, read) = self.host.waiting_reads.remove(at);
                 self.answer_read(&read);
             } else {
                 at += 1;
@@ -311,42 +315,42 @@ where
 
     fn answer_read(&mut self, read: &Pending<M>) {
         let query = read.query.as_ref().expect("only reads are answered from the state");
-        let outcome = MachineOutcome::Done(self.parent.machine.read(query));
+        let outcome = MachineOutcome::Done(self.host.machine.read(query));
         self.out.worked(1);
         self.out.reply(read.client, MachineReply { token: read.token, outcome });
     }
 
     fn apply(&mut self, delivery: &Delivery) {
-        let parent = &mut *self.parent;
-        assert!(delivery.index <= parent.applied + 1, "deliveries leave no gap");
-        if delivery.index <= parent.applied {
-            parent.counts.skipped += 1;
+        let host = &mut *self.host;
+        assert!(delivery.index <= host.applied + 1, "deliveries leave no gap");
+        if delivery.index <= host.applied {
+            host.counts.skipped += 1;
             return;
         }
-        parent.applied = delivery.index;
-        // Entries that a group makes for itself are empty.
+        host.applied = delivery.index;
+        // A protocol's internal entries have no command.
         if delivery.command.is_empty() {
             self.out.worked(1);
-            assert!(delivery.request.is_none(), "an empty entry answers nobody");
+            assert!(delivery.request.is_none(), "an empty entry has no request");
             return;
         }
-        let answer = parent.machine.apply(delivery).expect("the group keeps commands as they were proposed");
-        self.out.worked(parent.machine.work());
+        let answer = host.machine.apply(delivery).expect("the group keeps commands as they were proposed");
+        self.out.worked(host.machine.work());
         if let Some(id) = delivery.request {
-            let pending = parent.pending.remove(&id).expect("a request is answered once");
+            let pending = host.pending.remove(&id).expect("a request is answered once");
             let outcome = MachineOutcome::Done(answer);
             self.out.reply(pending.client, MachineReply { token: pending.token, outcome });
         }
     }
 }
 
-impl<P: Protocol, M: StateMachine> Outlet<P> for Wiring<'_, P, M>
+impl<P: Protocol, M: StateMachine> Outlet<P> for HostOutlet<'_, P, M>
 where
     P::Config: Clone,
 {
     fn append(&mut self, record: P::Record) -> Lsn {
-        self.parent.appended = self.disk.append(record);
-        self.parent.appended
+        self.host.appended = self.disk.append(record);
+        self.host.appended
     }
 
     #[inline]
@@ -356,22 +360,24 @@ where
 
     fn reply(&mut self, reply: Reply) {
         let (Reply::ReadFrom { id, .. } | Reply::Refused { id, .. } | Reply::Uncertain { id }) = reply;
-        let pending = self.parent.pending.remove(&id).expect("a request is answered once");
+        let pending = self.host.pending.remove(&id).expect("a request is answered once");
         match outcome_of(reply) {
             Some(outcome) => {
                 match outcome {
-                    MachineOutcome::Uncertain => self.parent.counts.uncertain += 1,
-                    _ => self.parent.counts.redirected += 1,
+                    MachineOutcome::Uncertain => self.host.counts.uncertain += 1,
+                    _ => self.host.counts.redirected += 1,
                 }
                 self.out.reply(pending.client, MachineReply { token: pending.token, outcome });
             }
             None => {
-                let Reply::ReadFrom { index, .. } = reply else { unreachable!("all else has an outcome") };
-                if index <= self.parent.applied {
+                let Reply::ReadFrom { index, .. } = reply else {
+                    unreachable!("only ReadFrom has no outcome")
+                };
+                if index <= self.host.applied {
                     self.answer_read(&pending);
                 } else {
-                    self.parent.counts.reads_waited += 1;
-                    self.parent.waiting_reads.push((index, pending));
+                    self.host.counts.reads_waited += 1;
+                    self.host.waiting_reads.push((index, pending));
                 }
             }
         }
@@ -379,24 +385,24 @@ where
 
     fn deliver(&mut self, delivery: Delivery) {
         self.apply(&delivery);
-        self.parent.delivered.push(delivery);
+        self.host.delivered.push(delivery);
     }
 
     fn set_timer(&mut self, timer: P::Timer, at_ns: u64) {
-        match self.parent.timers.iter_mut().find(|(set, _)| *set == timer) {
+        match self.host.timers.iter_mut().find(|(set, _)| *set == timer) {
             Some((_, at)) => *at = at_ns,
-            None => self.parent.timers.push((timer, at_ns)),
+            None => self.host.timers.push((timer, at_ns)),
         }
     }
 
     fn cancel_timer(&mut self, timer: P::Timer) {
-        self.parent.timers.retain(|(set, _)| *set != timer);
+        self.host.timers.retain(|(set, _)| *set != timer);
     }
 
     fn checkpoint(&mut self, meta: Bytes) {
-        let under_way = self.parent.checkpoint_wanted.is_some() || self.disk.writing(Origin::Own).is_some();
-        assert!(!under_way, "a protocol wants one checkpoint at a time");
-        self.parent.checkpoint_wanted = Some((meta, self.disk.last()));
+        let in_flight = self.host.checkpoint_wanted.is_some() || self.disk.writing(Origin::Own).is_some();
+        assert!(!in_flight, "a protocol requests one checkpoint at a time");
+        self.host.checkpoint_wanted = Some((meta, self.disk.last()));
     }
 
     fn drop_log_before(&mut self, lsn: Lsn) {
@@ -404,19 +410,19 @@ where
     }
 
     fn snapshot_out(&mut self, read: SnapshotRead) {
-        assert!(self.parent.reads.len() < READS_LIMIT, "a protocol reads a small window of chunks");
-        self.parent.reads.push_back(read);
+        assert!(self.host.reads.len() < READS_LIMIT, "a protocol reads a small window of chunks");
+        self.host.reads.push_back(read);
         self.out.disk(Job::Read.token(), DiskWork::Read { bytes: CHUNK_BYTES as u64 });
     }
 
     fn snapshot_in(&mut self, chunk: SnapshotChunk) {
-        let parent = &mut *self.parent;
+        let host = &mut *self.host;
         if chunk.chunk == 0 {
             let meta = chunk.meta.clone();
-            parent.incoming = Some(Incoming { meta, next_chunk: 0, bytes: Vec::new() });
+            host.incoming = Some(Incoming { meta, next_chunk: 0, bytes: Vec::new() });
         }
         let busy = self.disk.writing(Origin::Peer).is_some();
-        let fits = parent
+        let fits = host
             .incoming
             .as_ref()
             .is_some_and(|incoming| incoming.next_chunk == chunk.chunk && incoming.meta == chunk.meta);
@@ -424,14 +430,14 @@ where
             fits && !busy,
             "a protocol gives the chunks of one snapshot in order, one snapshot at a time"
         );
-        let incoming = parent.incoming.as_mut().expect("it fits");
+        let incoming = host.incoming.as_mut().expect("a snapshot is being received");
         incoming.bytes.extend_from_slice(&chunk.bytes);
         incoming.next_chunk += 1;
         if !chunk.last {
             let work = DiskWork::Read { bytes: chunk.bytes.len() as u64 };
             return self.out.disk(Job::Taken(chunk.chunk).token(), work);
         }
-        let incoming = parent.incoming.take().expect("it fits");
+        let incoming = host.incoming.take().expect("a snapshot is being received");
         let bytes = Bytes::from(incoming.bytes);
         assert!(bytes.len() >= 8, "a snapshot begins with its applied index");
         let applied = u64::from_le_bytes(bytes[..8].try_into().expect("eight bytes"));
