@@ -6,67 +6,72 @@ use bytes::Bytes;
 
 use crate::{Draft, Lsn, NodeId, RequestId, Wire};
 
-/// The two clocks, sampled by the driver after it collected its inputs.
+/// The current time, sampled by the host after it has collected a batch of inputs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Context {
-    /// Monotonic nanoseconds since some start; goes on in suspend. For timers and leases.
+    /// Monotonic time in nanoseconds from an arbitrary origin, for timers and leases. It must keep advancing
+    /// while the machine is suspended.
     pub now_ns: u64,
-    /// Unix milliseconds; may jump. Only for stamping entries.
+    /// Wall-clock time in Unix milliseconds. It may jump, and is used only to timestamp entries.
     pub wall_ms: u64,
 }
 
-/// A protocol: takes inputs, writes effects.
+/// A deterministic state machine that consumes [`Input`]s and writes effects to a [`Sink`].
 pub trait Protocol: Sized {
-    /// Members, limits, time-outs. Fixed for the life of the value.
+    /// Members, limits and timeouts, fixed for the lifetime of the instance.
     type Config;
-    /// What peers say to each other.
+    /// The messages exchanged between peers.
     type Message: Clone + Debug + Wire;
-    /// What is written to the log.
+    /// The records written to the write-ahead log.
     type Record: Clone + Debug + Wire;
-    /// One slot per value: setting a timer replaces its earlier setting.
+    /// Identifies a timer. Each value has one deadline, so setting a timer replaces its earlier deadline.
     type Timer: Copy + Ord + Debug;
-    /// The builder that recovery is.
+    /// The builder that reconstructs an instance from stored records.
     type Recovery: Recover<Self>;
 
-    /// Begins recovery. `checkpoint` is the `meta` of the newest durable checkpoint ([`Sink::checkpoint`]), whose state the driver has
-    /// loaded already; `None` if there is none. All randomness of the protocol comes from `seed`, which must differ in every life.
+    /// Starts recovery. `checkpoint` is the `meta` of the newest durable checkpoint ([`Sink::checkpoint`]),
+    /// if there is one; the host has already loaded its state. `seed` is the protocol's only source of
+    /// randomness and must differ at every restart.
     ///
     /// # Errors
-    /// [`RecoveryError`] if the checkpoint's meta can't be understood.
+    /// [`RecoveryError`] if the configuration is invalid or the checkpoint metadata cannot be decoded.
     fn begin(
         config: Self::Config,
         checkpoint: Option<Bytes>,
         seed: u64,
     ) -> Result<Self::Recovery, RecoveryError>;
 
-    /// Takes one input. May leave work for [`Protocol::flush`].
+    /// Processes one input. It may defer work to [`Protocol::flush`].
     fn handle(&mut self, input: Input<Self>, context: Context, out: &mut impl Sink<Self>);
 
-    /// Writes out what [`Protocol::handle`] gathered. Called once per batch of inputs.
+    /// Emits the effects that [`Protocol::handle`] deferred. Called once per batch of inputs.
     fn flush(&mut self, context: Context, out: &mut impl Sink<Self>);
 
-    /// Panics if the value contradicts itself. O(1): called after every batch, in release builds too.
+    /// Panics if an internal invariant is violated. Called after every batch, in release builds too, so it
+    /// must be O(1).
     fn assert_invariants(&self);
 }
 
-/// Recovery, the only way to a [`Protocol`] value.
+/// Rebuilds a [`Protocol`] instance from its log records. A new instance is recovered from an empty log.
 pub trait Recover<P: Protocol> {
-    /// Takes one record that the disk kept, in log order. Records before the checkpoint are given too, and passed over.
+    /// Replays one stored record. Records arrive in log order, and include those that the checkpoint already
+    /// covers, which the protocol skips.
     ///
     /// # Errors
-    /// [`RecoveryError`] if the record can't follow what came before.
+    /// [`RecoveryError`] if the record is inconsistent with the checkpoint or with earlier records.
     fn replay(&mut self, lsn: Lsn, record: P::Record) -> Result<(), RecoveryError>;
 
-    /// Ends recovery. Every record given is durable.
+    /// Completes recovery and returns the instance, which treats every replayed record as durable.
     fn finish(self) -> P;
 }
 
-/// What the disk kept makes no sense: a bug, or damage that checksums did not find. The node must not start.
+/// Recovery failed, and the node must not start. The configuration is invalid, or the stored state is
+/// inconsistent because of a bug or corruption that checksums did not detect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecoveryError {
-    /// What contradicts what.
+    /// A description of the inconsistency.
     pub what: &'static str,
-    /// The record's position, [`Lsn::ZERO`] for a checkpoint.
+    /// The position of the offending record; [`Lsn::ZERO`] if the checkpoint or configuration is at fault.
     pub lsn: Lsn,
 }
 
@@ -78,102 +83,113 @@ impl core::fmt::Display for RecoveryError {
 
 impl core::error::Error for RecoveryError {}
 
-/// What happens to a protocol.
+/// An event that the host passes to [`Protocol::handle`].
 #[derive(Clone, Debug)]
 pub enum Input<P: Protocol> {
-    /// Recovery is over; set the first timers. Given once, before all else.
+    /// Recovery is complete, and the protocol may set its first timers. Delivered once, before any other
+    /// input.
     Start,
-    /// A peer said this. May come late, twice, out of order or never.
+    /// A message from a peer. Messages may be delayed, duplicated, reordered or lost.
     Message {
-        /// Who said it.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The received message.
         message: P::Message,
     },
-    /// The parent wants this.
+    /// A proposal or read submitted by the host.
     Request(Request),
-    /// A timer that was set has come due. May be late; a protocol checks the clock.
+    /// A timer has expired. It may fire late, so the protocol checks the clock.
     Timer(P::Timer),
-    /// Every record up to here is on disk. Of the whole node's log, so it may pass over this child's own.
+    /// Every record up to this LSN is durable. LSNs are node-wide, so it may exceed this instance's last
+    /// append.
     Durable(Lsn),
-    /// A hint that a peer's process is gone (its connection closed). May be wrong.
+    /// A hint that the peer is down, for example because its connection closed. It may be wrong.
     Unreachable(NodeId),
-    /// The answer to an earlier effect about checkpoints and snapshots.
+    /// The result of an earlier checkpoint or snapshot effect.
     Snapshot(SnapshotInput),
-    /// The node's log is kept long by what this child still needs of it. The child asks for a checkpoint ([`Sink::checkpoint`]) however
-    /// short its own tail is, unless one is under way or nothing was delivered since the last; then it just appends anew what it needs
-    /// (its hard state) and calls [`Sink::drop_log_before`]. A group that hardly writes would else pin the log for ever. It may wait while it
-    /// sends a snapshot to a peer that is there, since that would begin again.
+    /// Asks the instance to release old records, because it prevents truncation of the node's shared log.
+    /// Without this input, a group that rarely writes would pin the log forever.
+    ///
+    /// The instance requests a checkpoint ([`Sink::checkpoint`]) however short its own log is, unless one is
+    /// in progress. If it has delivered nothing since the last checkpoint, it only re-appends its hard state
+    /// and calls [`Sink::drop_log_before`]. It may postpone the checkpoint while it sends a snapshot to a
+    /// live peer, because a new checkpoint would restart that transfer.
     Compact,
 }
 
-/// What a parent asks of a group.
+/// A client operation that the host submits to a replication group.
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Make this command part of the group's order. Answered by a [`Delivery`] that carries the id, or a [`Reply`].
+    /// Appends a command to the group's log. The result is a [`Delivery`] that carries `id`, or a [`Reply`]
+    /// on failure.
     Propose {
-        /// The parent's name for it.
+        /// The id that the host chose for this request.
         id: RequestId,
         /// The encoded command.
         command: Draft,
     },
-    /// Ask from which index on a local read is as fresh as `level`. Answered by a [`Reply`].
+    /// Asks for the index that the host must have applied before a local read satisfies `level`. The result
+    /// is a [`Reply`].
     Read {
-        /// The parent's name for it.
+        /// The id that the host chose for this request.
         id: RequestId,
-        /// How fresh.
+        /// The required consistency.
         level: ReadLevel,
     },
-    /// The same for a read of one key. A protocol that knows which keys have entries under way may answer sooner; all others take it for a
-    /// [`Request::Read`].
+    /// Like [`Request::Read`], for a single key. A protocol that tracks which keys have uncommitted writes
+    /// may answer sooner; the others treat it as a `Read`.
     ReadKey {
-        /// The parent's name for it.
+        /// The id that the host chose for this request.
         id: RequestId,
-        /// How fresh.
+        /// The required consistency.
         level: ReadLevel,
-        /// A digest of the key, as the parent's commands name it.
+        /// A hash of the key, computed in the same way as for the keys of the host's commands.
         key: u64,
     },
 }
 
-/// How fresh a read must be.
+/// The consistency that a read requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadLevel {
-    /// Sees every write that was acknowledged before the read began. Confirmed with a majority for each batch of reads.
+    /// Observes every write acknowledged before the read began. Raft confirms leadership with a majority for
+    /// each batch of such reads.
     Linearizable,
-    /// The same, by the leader's lease where the clocks' drift bound allows it; otherwise confirmed with a majority.
+    /// Linearizable as long as clock drift stays within its bound. Served locally while the leader holds a
+    /// lease, and otherwise like [`ReadLevel::Linearizable`].
     Lease,
-    /// Sees at least the write that this token names, and so a session its own writes, at any replica.
+    /// Observes at least the write at the given log position. This gives a session read-your-writes
+    /// consistency at any replica.
     Session {
-        /// The term or epoch in which the write was made.
+        /// The term or epoch of the write.
         epoch: u64,
-        /// Its index.
+        /// The log index of the write.
         index: u64,
     },
-    /// Whatever this replica has applied.
+    /// Observes whatever this replica has applied, however old.
     Stale,
 }
 
-/// A group's answer to its parent, other than a delivery.
+/// The result of a read or of a failed proposal. A successful proposal produces a [`Delivery`] instead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// A read is right at any state that has applied at least `index`.
+    /// The host may execute the read once its state machine has applied `index`.
     ReadFrom {
-        /// The request.
+        /// The id of the read.
         id: RequestId,
-        /// Applied index to wait for.
+        /// The index that must be applied first.
         index: u64,
     },
-    /// Not applied: the command never entered a log, and the read was not answered.
+    /// The request was rejected and had no effect, so it is safe to retry.
     Refused {
-        /// The request.
+        /// The id of the rejected request.
         id: RequestId,
-        /// Why.
+        /// The reason for the rejection.
         why: Refusal,
     },
-    /// The command entered a log, and this node can no longer tell what becomes of it.
+    /// The command was appended to a log, but this node can no longer report its outcome. It may or may not
+    /// commit.
     Uncertain {
-        /// The request.
+        /// The id of the proposal.
         id: RequestId,
     },
 }
@@ -181,133 +197,143 @@ pub enum Reply {
 /// Why a request was refused. In every case nothing was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// This node does not lead the group; `leader` does, as far as known.
+    /// This node is not the group's leader.
     NotLeader {
-        /// Whom to ask.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// Too much is under way; try again later.
+    /// A queue or the log is full, or the group temporarily accepts no requests. Retry later.
     Overloaded,
-    /// The leader lost touch with its quorum while the read was waiting.
+    /// The leader lost contact with its quorum while the read was waiting.
     NoQuorum,
     /// The command is larger than the group's limit.
     TooLarge,
-    /// This replica has not applied the write that a session's token names. Another one may have, or this one later.
+    /// This replica has not yet reached the write that [`ReadLevel::Session`] requires. Retry later or at
+    /// another replica.
     NotYet,
-    /// The write that a session's token names was lost; no replica will ever have it.
+    /// The write that [`ReadLevel::Session`] requires was lost, and no replica will ever have it.
     Lost,
 }
 
-/// A command that has its place in the group's order, given to the parent to apply.
+/// A committed command for the host to apply to its state machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delivery {
-    /// Its index: one more than the delivery before it, except after a snapshot.
+    /// The log index. Deliveries have consecutive indices, except after a snapshot is installed.
     pub index: u64,
-    /// The entry's stamp, Unix milliseconds; never smaller than the one before.
+    /// The entry's timestamp in Unix milliseconds. It never decreases along the log.
     pub stamp_ms: u64,
-    /// The entry's seed, for commands that choose at random.
+    /// A random seed stored in the entry, so that randomized commands give the same result on every replica.
     pub seed: u64,
-    /// The command as it was proposed; empty for entries that the group makes for itself.
+    /// The proposed command; empty for the protocol's internal entries, such as no-ops.
     pub command: Bytes,
-    /// The request of this node that it answers, if it was proposed here in the present term or epoch.
+    /// The id of the local request that proposed the command, if it was proposed on this node in the current
+    /// term or epoch.
     pub request: Option<RequestId>,
 }
 
-/// One piece of a snapshot on its way between two nodes, or from and to the disk. Chunks are counted from 0.
+/// One chunk of a snapshot, as it is transferred between nodes or between a protocol and its host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotChunk {
-    /// The protocol's own words about the snapshot, as it gave them to [`Sink::checkpoint`].
+    /// The protocol's metadata for the snapshot, as passed to [`Sink::checkpoint`].
     pub meta: Bytes,
-    /// Which chunk.
+    /// The chunk number, starting at 0.
     pub chunk: u32,
-    /// Its content, at most 256 KiB; the parent's business.
+    /// The chunk's data, at most 256 KiB. It is opaque to the protocol.
     pub bytes: Bytes,
-    /// Whether it is the last.
+    /// Whether this is the snapshot's final chunk.
     pub last: bool,
 }
 
 /// A request for a chunk of the newest durable checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotRead {
-    /// For whom; comes back with the answer.
+    /// The peer that will receive the chunk. The host echoes it in the result.
     pub to: NodeId,
-    /// Which chunk. If the checkpoint was replaced since chunk 0 was read, the answer's meta shows it.
+    /// The chunk number. If the checkpoint has been replaced since chunk 0 was read, the result carries
+    /// different metadata.
     pub chunk: u32,
 }
 
-/// What became of checkpoints and snapshots.
+/// The host's response to [`Sink::checkpoint`], [`Sink::snapshot_out`] or [`Sink::snapshot_in`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SnapshotInput {
-    /// The checkpoint asked for is durable.
+    /// The requested checkpoint is durable.
     Checkpointed {
-        /// As given to [`Sink::checkpoint`].
+        /// The metadata that was passed to [`Sink::checkpoint`].
         meta: Bytes,
     },
-    /// A chunk that was asked for.
+    /// The host has read the chunk requested by [`Sink::snapshot_out`].
     Read {
-        /// For whom it was asked.
+        /// The peer for which the chunk was requested.
         to: NodeId,
-        /// The chunk.
+        /// The chunk that was read.
         chunk: SnapshotChunk,
     },
-    /// The chunk that was asked for can't be had: no checkpoint is there, or it changed. Ask again from chunk 0.
+    /// The requested chunk is unavailable, because there is no checkpoint or it was replaced. The transfer
+    /// must restart at chunk 0.
     ReadFailed {
-        /// For whom it was asked.
+        /// The peer for which the chunk was requested.
         to: NodeId,
     },
-    /// The chunk given to [`Sink::snapshot_in`] was taken; the next may come.
+    /// The host has accepted the chunk passed to [`Sink::snapshot_in`] and is ready for the next.
     Taken {
-        /// Which.
+        /// The number of the accepted chunk.
         chunk: u32,
     },
-    /// The last chunk was taken, the snapshot is durable and now is the parent's state.
+    /// The received snapshot is complete and durable, and has replaced the host's state.
     Installed {
-        /// As given to [`Sink::snapshot_in`].
+        /// The metadata of the chunks passed to [`Sink::snapshot_in`].
         meta: Bytes,
     },
-    /// The snapshot was not understood or could not be kept; the parent's state is as before.
+    /// The received snapshot could not be decoded or stored. The host's state is unchanged.
     InstallFailed,
 }
 
-/// Where a protocol writes its effects.
+/// Receives a protocol's effects. Hosts obtain one from [`Gate::sink`](crate::Gate::sink).
 pub trait Sink<P: Protocol> {
-    /// Appends a record to the node's log, without waiting. It is durable once [`Input::Durable`] reaches the returned number.
+    /// Appends a record to the node's log without waiting. It is durable once [`Input::Durable`] reaches the
+    /// returned LSN.
     fn append(&mut self, record: P::Record) -> Lsn;
 
-    /// Sends once this child's last append is durable.
+    /// Sends a message once this instance's last append is durable.
     fn send(&mut self, to: NodeId, message: P::Message);
 
-    /// Sends now. The call site argues why a crash before the last append is durable is harmless.
+    /// Sends a message immediately. The call site must explain why this is safe if a crash loses the unsynced
+    /// records.
     fn send_early(&mut self, to: NodeId, message: P::Message);
 
-    /// Answers the parent once this child's last append is durable.
+    /// Returns a request's result to the host once this instance's last append is durable.
     fn reply(&mut self, reply: Reply);
 
-    /// Answers the parent now, with the same argument as [`Sink::send_early`].
+    /// Returns a request's result immediately. It must be crash-safe, like [`Sink::send_early`].
     fn reply_early(&mut self, reply: Reply);
 
-    /// Gives the parent a command to apply, once this child's last append is durable.
+    /// Passes a committed command to the host once this instance's last append is durable.
     fn deliver(&mut self, delivery: Delivery);
 
-    /// Gives the parent a command to apply now, with the same argument as [`Sink::send_early`].
+    /// Passes a committed command to the host immediately. It must be crash-safe, like [`Sink::send_early`].
     fn deliver_early(&mut self, delivery: Delivery);
 
-    /// Sets a timer, replacing its earlier setting. A time that has passed fires with the next batch.
+    /// Sets a timer to fire at monotonic time `at_ns`, replacing its earlier deadline. A deadline in the past
+    /// fires in the next batch.
     fn set_timer(&mut self, timer: P::Timer, at_ns: u64);
 
     /// Cancels a timer; nothing happens if it is not set.
     fn cancel_timer(&mut self, timer: P::Timer);
 
-    /// Asks the parent to write a checkpoint of its state after all deliveries so far, with `meta` in the same write.
-    /// Answered by [`SnapshotInput::Checkpointed`]. One at a time.
+    /// Asks the host to checkpoint its state, including all deliveries so far, and to store `meta` atomically
+    /// with it. The host responds with [`SnapshotInput::Checkpointed`]. At most one checkpoint may be in
+    /// progress.
     fn checkpoint(&mut self, meta: Bytes);
 
-    /// This child needs no record before `lsn` any more.
+    /// Tells the host that this instance no longer needs its records before `lsn`.
     fn drop_log_before(&mut self, lsn: Lsn);
 
-    /// Asks for a chunk of the newest durable checkpoint, to be sent to a peer.
+    /// Asks the host to read a chunk of the newest durable checkpoint for a peer. The host responds with
+    /// [`SnapshotInput::Read`] or [`SnapshotInput::ReadFailed`].
     fn snapshot_out(&mut self, read: SnapshotRead);
 
-    /// Gives the parent a chunk of a peer's snapshot, chunk 0 first. Once the last is taken it replaces the parent's state.
+    /// Passes the host the next chunk of a received snapshot, starting at chunk 0. After the final chunk, the
+    /// snapshot replaces the host's state.
     fn snapshot_in(&mut self, chunk: SnapshotChunk);
 }

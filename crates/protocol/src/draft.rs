@@ -1,20 +1,22 @@
-//! Commands on their way into a log: encoded once, with room in front for the header that the protocol adds.
+//! Command buffers that reserve space for a log entry header, so that a command is encoded once and never
+//! copied.
 
 use core::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Room left in front of a command, in bytes. A log entry's header fills exactly this.
+/// The bytes reserved in front of a command in a [`Draft`]: exactly the size of a log entry header.
 pub const HEADROOM_BYTES: usize = 45;
 
-/// An encoded command with [`HEADROOM_BYTES`] of room in front.
+/// An encoded command that is not yet a log entry, preceded by [`HEADROOM_BYTES`] reserved for the entry
+/// header.
 #[derive(Clone)]
 pub struct Draft {
     bytes: BytesMut,
 }
 
 impl Draft {
-    /// A draft of its own, for tests and small internal commands. Hot paths use a [`DraftArena`].
+    /// Copies `command` into a newly allocated draft. Hot paths avoid the allocation with a [`DraftArena`].
     #[must_use]
     pub fn copy_of(command: &[u8]) -> Draft {
         let mut bytes = BytesMut::with_capacity(HEADROOM_BYTES + command.len());
@@ -23,19 +25,20 @@ impl Draft {
         Draft { bytes }
     }
 
-    /// Length of the command alone, in bytes.
+    /// The length of the command in bytes, excluding the reserved header.
     #[must_use]
     pub fn command_len(&self) -> usize {
         self.bytes.len() - HEADROOM_BYTES
     }
 
-    /// The command alone.
+    /// The command's bytes, excluding the reserved header.
     #[must_use]
     pub fn command(&self) -> &[u8] {
         &self.bytes[HEADROOM_BYTES..]
     }
 
-    /// Fills the room in front and seals the whole. `header` sees header and command.
+    /// Calls `header` to fill in the reserved bytes, then freezes the buffer. The closure receives the whole
+    /// buffer, header and command, so that it can compute a checksum.
     #[must_use]
     pub fn seal(mut self, header: impl FnOnce(&mut [u8])) -> Bytes {
         header(&mut self.bytes);
@@ -49,19 +52,20 @@ impl fmt::Debug for Draft {
     }
 }
 
-/// One growing buffer from which drafts are split off, so that a command costs no allocation of its own.
+/// Allocates [`Draft`]s from a shared buffer, which avoids one allocation per command.
 #[derive(Debug, Default)]
 pub struct DraftArena {
     buffer: BytesMut,
 }
 
-/// How much is taken from the allocator at a time.
+/// The minimum size of each allocation.
 const ARENA_BYTES: usize = 64 * 1024;
 
 impl DraftArena {
-    /// Encodes a command. `len_hint` is its expected length in bytes; `encode` may write more or less.
+    /// Creates a draft whose command is whatever `encode` appends to the buffer. `len_hint` is the expected
+    /// length in bytes; `encode` may write more or less.
     pub fn draft(&mut self, len_hint: usize, encode: impl FnOnce(&mut BytesMut)) -> Draft {
-        assert!(self.buffer.is_empty(), "the draft before this one was split off");
+        assert!(self.buffer.is_empty(), "the previous draft was split off");
         let need = HEADROOM_BYTES + len_hint;
         if self.buffer.capacity() < need {
             self.buffer.reserve(need.max(ARENA_BYTES));

@@ -1,7 +1,7 @@
-//! The gate: holds what a child says until the disk has what the child wrote before saying it.
+//! The gate, which holds a protocol's output until the records that it appended earlier are durable.
 //!
-//! One gate per child, all keyed by the node-wide log sequence number, so a child waits for its own last append and for nobody else's.
-//! Simulator and server use this same code.
+//! Each protocol instance has its own gate. Although LSNs are node-wide, an instance waits only for its own
+//! last append. The simulator and the server use the same code.
 
 use alloc::collections::VecDeque;
 
@@ -9,108 +9,121 @@ use bytes::Bytes;
 
 use crate::{Delivery, Lsn, NodeId, Plant, Protocol, Reply, Sink, SnapshotChunk, SnapshotRead, planted};
 
-/// What is behind the gate: effects that reach it happen at once.
+/// The host's implementation of a protocol's effects. A [`Gate`] calls each method once the effect is safe to
+/// execute.
 pub trait Outlet<P: Protocol> {
-    /// Appends to the node's log; returns the record's number.
+    /// Appends a record to the node's log without syncing it, and returns its LSN. LSNs must increase.
     fn append(&mut self, record: P::Record) -> Lsn;
-    /// Sends to a peer.
+    /// Sends a message to a peer. Delivery need not be reliable or ordered.
     fn send(&mut self, to: NodeId, message: P::Message);
-    /// Answers the parent.
+    /// Receives the result of a read or of a failed proposal.
     fn reply(&mut self, reply: Reply);
-    /// Gives the parent a command to apply.
+    /// Applies a committed command to the host's state machine.
     fn deliver(&mut self, delivery: Delivery);
-    /// See [`Sink::set_timer`].
+    /// Schedules `timer` for monotonic time `at_ns`, replacing its earlier deadline. See [`Sink::set_timer`].
     fn set_timer(&mut self, timer: P::Timer, at_ns: u64);
-    /// See [`Sink::cancel_timer`].
+    /// Cancels `timer` if it is set.
     fn cancel_timer(&mut self, timer: P::Timer);
-    /// See [`Sink::checkpoint`].
+    /// Starts a checkpoint of the host's state, stored with `meta`. See [`Sink::checkpoint`].
     fn checkpoint(&mut self, meta: Bytes);
-    /// See [`Sink::drop_log_before`].
+    /// Allows the host to discard this instance's records before `lsn`.
     fn drop_log_before(&mut self, lsn: Lsn);
-    /// See [`Sink::snapshot_out`].
+    /// Reads a chunk of the newest checkpoint for a peer. See [`Sink::snapshot_out`].
     fn snapshot_out(&mut self, read: SnapshotRead);
-    /// See [`Sink::snapshot_in`].
+    /// Stores a chunk of a snapshot received from a peer. See [`Sink::snapshot_in`].
     fn snapshot_in(&mut self, chunk: SnapshotChunk);
 }
 
-/// An effect that waits for the disk.
+/// An effect that a [`Gate`] buffers until the preceding records are durable.
 #[derive(Clone, Debug)]
 pub enum Held<P: Protocol> {
     /// A message to a peer.
     Send(NodeId, P::Message),
-    /// An answer to the parent.
+    /// A request's result for the host.
     Reply(Reply),
-    /// A command for the parent to apply.
+    /// A committed command for the host to apply.
     Deliver(Delivery),
 }
 
-/// One child's gate.
+/// Buffers one protocol instance's messages, replies and deliveries until the records appended before them
+/// are durable.
 ///
-/// Invariant: held effects are in the order in which the child spoke, and their numbers never fall.
+/// Invariant: held effects stay in the order in which they were emitted, and the LSNs that they wait for
+/// never decrease.
 #[derive(Debug)]
 pub struct Gate<P: Protocol> {
-    /// Everything up to here is on disk.
+    /// The highest LSN known to be durable.
     durable: Lsn,
-    /// The child's last append.
+    /// The LSN of the instance's last append.
     last_append: Lsn,
+    /// The buffered effects, each with the LSN that it waits for.
     held: VecDeque<(Lsn, Held<P>)>,
 }
 
 impl<P: Protocol> Gate<P> {
-    /// A gate for a child whose records up to `durable` are on disk, and which has appended nothing since.
+    /// Creates a gate for an instance whose records all have LSNs up to `durable` and are on disk.
     #[must_use]
     pub fn new(durable: Lsn) -> Gate<P> {
         Gate { durable, last_append: durable, held: VecDeque::new() }
     }
 
-    /// Whether what the child says now may leave at once.
+    /// Whether all of the instance's appends are durable, so that new effects execute immediately.
     #[must_use]
     #[inline]
     pub fn is_open(&self) -> bool {
         self.last_append <= self.durable || planted(Plant::GateAlwaysOpen)
     }
 
-    /// How many effects are held.
+    /// The number of buffered effects.
     #[must_use]
     pub fn held_len(&self) -> usize {
         self.held.len()
     }
 
-    /// Whether a command for the parent is among them: then the parent's state is not yet what the child takes it for. O(held effects).
+    /// Whether a delivery is buffered. If so, the host's state machine lags behind what the protocol
+    /// considers delivered. O(held effects).
     #[must_use]
     pub fn holds_delivery(&self) -> bool {
         self.held.iter().any(|(_, held)| matches!(held, Held::Deliver(_)))
     }
 
-    /// The disk has everything up to `durable`: what waited for that leaves, in order.
+    /// Records that the log is durable up to `durable`, and passes the effects that waited for it to
+    /// `outlet`, in order.
+    ///
+    /// # Panics
+    /// If `durable` is lower than in an earlier call.
     pub fn release(&mut self, durable: Lsn, outlet: &mut impl Outlet<P>) {
-        assert!(durable >= self.durable, "the durable number never falls");
+        assert!(durable >= self.durable, "the durable LSN never decreases");
         self.durable = durable;
         while self.held.front().is_some_and(|(lsn, _)| *lsn <= durable) {
-            let (_, held) = self.held.pop_front().expect("front was there");
-            pass(held, outlet);
+            let (_, held) = self.held.pop_front().expect("the queue is not empty");
+            execute(held, outlet);
         }
-        assert!(self.held.front().is_none_or(|(lsn, _)| *lsn > durable), "what is durable is not held back");
+        assert!(self.held.front().is_none_or(|(lsn, _)| *lsn > durable), "no durable effect is held");
     }
 
-    /// The sink to hand to the child.
+    /// Returns the [`Sink`] to execute to [`Protocol::handle`] and [`Protocol::flush`]. It forwards effects
+    /// through this gate to `outlet`.
     pub fn sink<'a, O: Outlet<P>>(&'a mut self, outlet: &'a mut O) -> Gated<'a, P, O> {
         Gated { gate: self, outlet }
     }
 
+    /// Records an append, which closes the gate until `lsn` is durable.
     fn appended(&mut self, lsn: Lsn) {
-        assert!(lsn > self.last_append, "log sequence numbers rise");
+        assert!(lsn > self.last_append, "LSNs increase");
         self.last_append = lsn;
     }
 
+    /// Buffers an effect until the last append is durable.
     fn hold(&mut self, held: Held<P>) {
-        assert!(self.last_append > self.durable, "only what waits for the disk is held");
+        assert!(self.last_append > self.durable, "effects are held only for unsynced records");
         debug_assert!(self.held.back().is_none_or(|(lsn, _)| *lsn <= self.last_append));
         self.held.push_back((self.last_append, held));
     }
 }
 
-fn pass<P: Protocol>(held: Held<P>, outlet: &mut impl Outlet<P>) {
+/// Passes a released effect to the outlet.
+fn execute<P: Protocol>(held: Held<P>, outlet: &mut impl Outlet<P>) {
     match held {
         Held::Send(to, message) => outlet.send(to, message),
         Held::Reply(reply) => outlet.reply(reply),
@@ -118,7 +131,8 @@ fn pass<P: Protocol>(held: Held<P>, outlet: &mut impl Outlet<P>) {
     }
 }
 
-/// A [`Sink`] that holds what must wait and passes on the rest.
+/// The [`Sink`] returned by [`Gate::sink`]. It buffers `send`, `reply` and `deliver` while records are
+/// unsynced, and forwards all other effects immediately.
 #[derive(Debug)]
 pub struct Gated<'a, P: Protocol, O> {
     gate: &'a mut Gate<P>,

@@ -1,5 +1,4 @@
-//! Names of things: nodes, groups, log sequence numbers, requests. All are plain integers, so that they are cheap to copy,
-//! order, and put on the wire.
+//! Identifiers. Each wraps an integer, so it is cheap to copy, compare and encode.
 
 use core::fmt;
 
@@ -24,34 +23,35 @@ macro_rules! id {
 }
 
 id!(
-    /// One member of the cluster: one process.
+    /// Identifies a node of the cluster.
     NodeId, u64, "n"
 );
 id!(
-    /// The replicas of one partition, or of the catalog.
+    /// Identifies a replication group: the replicas of one partition, or of the catalog.
     GroupId, u64, "g"
 );
 id!(
-    /// A position in one node's write-ahead log. Each appended record takes the next number, whichever group it belongs to.
-    /// `Lsn(0)` stands before the first record, so it is always durable.
+    /// A log sequence number: a position in one node's write-ahead log, which all of its groups share. Each
+    /// appended record takes the next number. `Lsn(0)` precedes the first record and is always durable.
     Lsn, u64, "l"
 );
 id!(
-    /// A request as the node that accepted it numbers it; unique on that node until it restarts.
+    /// Identifies a request on the node that accepted it. It is unique until that node restarts.
     RequestId, u64, "r"
 );
 id!(
-    /// Which life of a node's folder this is. A node that lost its disk comes back under the next one.
+    /// Distinguishes the successive data directories of a node. A node that lost its disk rejoins with the
+    /// next incarnation; a restart does not change it.
     Incarnation, u64, "i"
 );
 
 impl Lsn {
-    /// Before every record.
+    /// The position before the first record.
     pub const ZERO: Lsn = Lsn(0);
 
-    /// The number after this one.
+    /// The next LSN.
     #[must_use]
     pub fn next(self) -> Lsn {
-        Lsn(self.0.checked_add(1).expect("2^64 records outlast any disk"))
+        Lsn(self.0.checked_add(1).expect("the LSN does not overflow"))
     }
 }

@@ -1,6 +1,7 @@
-//! Planted bugs: known mistakes that a build with feature `plant` can switch on, one at a time, to show that the checkers find them.
+//! Injected bugs ("plants"). A build with the `plant` feature can enable one at a time, to show that the
+//! simulator detects it.
 //!
-//! Without the feature [`planted`] is `false` at compile time, and the mistakes are not in the binary.
+//! Without the feature, [`planted`] is `false` at compile time and the bugs are not in the binary.
 
 macro_rules! plants {
     ($(#[$attribute:meta])* enum $table:ident; $(($plant:ident, $name:literal, $scenario:literal, $about:literal),)*) => {
@@ -12,10 +13,10 @@ macro_rules! plants {
         }
 
         impl $table {
-            /// All of them, in a fixed order.
+            /// Every bug in this table, in declaration order.
             pub const ALL: &[$table] = &[$($table::$plant),*];
 
-            /// Its name on the command line.
+            /// The bug's name on the command line.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -23,7 +24,7 @@ macro_rules! plants {
                 }
             }
 
-            /// The scenario whose random seeds must catch it.
+            /// The simulator scenario that must detect the bug.
             #[must_use]
             pub const fn scenario(self) -> &'static str {
                 match self {
@@ -31,7 +32,7 @@ macro_rules! plants {
                 }
             }
 
-            /// What is wrong with it, one line.
+            /// A one-line description of the faulty behaviour.
             #[must_use]
             pub const fn about(self) -> &'static str {
                 match self {
@@ -43,9 +44,10 @@ macro_rules! plants {
 }
 
 plants! {
-    /// The mistakes that can be planted inside our own code. The enum is exhaustive, so new ones go into [`Bug`].
+    /// A bug that can be injected to test the simulator. This enum is exhaustive, so new bugs are added to
+    /// [`Bug`].
     enum Plant;
-    // Raft, and what drives it.
+    // Raft and its host.
     (GateAlwaysOpen, "gate-always-open", "raft", "messages and replies are sent before their log records are durable"),
     (QuorumOffByOne, "quorum-off-by-one", "raft", "a majority is one vote too small"),
     (VoteNotPersisted, "vote-not-persisted", "raft", "a vote is granted but not persisted"),
@@ -64,7 +66,7 @@ plants! {
     // Storage.
     (TornTailAccepted, "torn-tail-accepted", "node", "a torn record at the end of the log is accepted as complete"),
     (DamageTakenForTornTail, "damage-taken-for-torn-tail", "node", "corruption in the middle of the log is truncated like a torn tail"),
-    // Members of the whole cluster.
+    // Cluster membership.
     (LostFolderFounds, "lost-folder-founds", "node", "a node that lost its data directory bootstraps again under its first incarnation"),
     // Time.
     (StampsUnbounded, "stamps-unbounded", "node", "a leader timestamps entries by its own wall clock, however wrong it is"),
@@ -121,7 +123,7 @@ plants! {
     (ReplicaIdReused, "replica-id-reused", "crdt", "a replica that lost its disk reuses its identity"),
     (ClockGoesBackwards, "clock-goes-backwards", "crdt", "a register's timestamps follow the wall clock backwards"),
     (CounterMergeAdds, "counter-merge-adds", "crdt", "merging counters adds up what each replica has counted"),
-    // Message orders.
+    // Broadcast ordering.
     (GapSkipped, "gap-skipped", "fifo", "a message is delivered though an earlier one of its stream is missing"),
     (DuplicateDelivered, "duplicate-delivered", "fifo", "a duplicated message is delivered twice"),
     (SequenceRestarts, "sequence-restarts", "fifo", "after a crash a sender counts its messages from 1 again"),
@@ -140,7 +142,7 @@ plants! {
 }
 
 plants! {
-    /// More planted bugs. Unlike [`Plant`], this table may grow.
+    /// A bug that can be injected to test the simulator. Unlike [`Plant`], this enum may gain variants.
     #[non_exhaustive]
     enum Bug;
     (VotesWhileLeaderHeard, "votes-while-leader-heard", "raft", "a member grants a vote despite recent contact with a leader"),
@@ -160,7 +162,7 @@ plants! {
 }
 
 impl Bug {
-    /// Whether this bug is switched on. Always `false` without feature `plant`.
+    /// Whether this bug is enabled. Always `false` without the `plant` feature.
     #[must_use]
     #[inline]
     pub fn is_planted(self) -> bool {
@@ -170,24 +172,24 @@ impl Bug {
         false
     }
 
-    /// Switches this bug on for the whole process, until the next [`switch_on`].
+    /// Enables this bug for the whole process, in place of any other, until the next [`switch_on`].
     #[cfg(feature = "plant")]
     pub fn plant(self) {
         ACTIVE.store(self.number(), core::sync::atomic::Ordering::Relaxed);
     }
 
-    /// Counts down from the top, so that it never equals the number of a [`Plant`].
+    /// The bug's value in `ACTIVE`. It counts down from `u32::MAX`, so it never collides with a [`Plant`].
     #[cfg(feature = "plant")]
     const fn number(self) -> u32 {
         u32::MAX - self as u32
     }
 }
 
-/// 0: none; else the plant's place in the list, counted from 1.
+/// The enabled bug: 0 for none, a [`Plant`]'s discriminant plus 1, or `Bug::number`.
 #[cfg(feature = "plant")]
 static ACTIVE: core::sync::atomic::AtomicU32 = core::sync::atomic::AtomicU32::new(0);
 
-/// Whether this bug is switched on. Always `false` without feature `plant`.
+/// Whether `plant` is enabled. Always `false` without the `plant` feature.
 #[must_use]
 #[inline]
 pub fn planted(plant: Plant) -> bool {
@@ -200,7 +202,7 @@ pub fn planted(plant: Plant) -> bool {
     }
 }
 
-/// Switches one bug on, for the whole process; `None` switches all off.
+/// Enables one bug for the whole process, in place of any other. `None` disables all bugs.
 #[cfg(feature = "plant")]
 pub fn switch_on(plant: Option<Plant>) {
     ACTIVE.store(plant.map_or(0, |p| p as u32 + 1), core::sync::atomic::Ordering::Relaxed);

@@ -1,36 +1,39 @@
-//! How messages and records become bytes.
+//! Binary encoding of messages and records.
 
 use alloc::vec::Vec;
 use core::fmt;
 
 use bytes::Bytes;
 
-/// Something that travels between nodes or to the disk.
+/// A value with a binary encoding for the network or the disk.
 pub trait Wire: Sized {
-    /// Appends the encoding to `out`. Nothing before its present end is touched.
+    /// Appends the encoding to `out`, leaving its existing contents unchanged.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Reads back what [`Wire::encode`] wrote; `bytes` is exactly that. Payloads share `bytes`, they are not copied.
+    /// Decodes a value from exactly the bytes that [`Wire::encode`] wrote. Payloads share the buffer instead
+    /// of being copied.
     ///
     /// # Errors
     /// [`DecodeError`] for anything that [`Wire::encode`] could not have written; never panics.
     fn decode(bytes: Bytes) -> Result<Self, DecodeError>;
 
-    /// The encoding behind its length, four bytes: what follows another in a file or a stream. It has no checksum.
+    /// Returns the encoding prefixed with its length as a little-endian `u32`, for use in a file or stream.
+    /// The frame has no checksum.
     ///
     /// # Panics
-    /// From 4 GiB on.
+    /// If the encoding is 4 GiB or longer.
     fn framed(&self) -> Vec<u8> {
         let mut out = Vec::from([0; 4]);
         self.encode(&mut out);
-        assert!(out[..4] == [0; 4], "an encoding is appended, and leaves alone what stands before it");
-        let length = u32::try_from(out.len() - 4).expect("what is framed is below 4 GiB");
+        assert!(out[..4] == [0; 4], "encode only appends");
+        let length = u32::try_from(out.len() - 4).expect("a frame is smaller than 4 GiB");
         out[..4].copy_from_slice(&length.to_le_bytes());
         out
     }
 
-    /// Takes the first off `rest`, where what [`Wire::framed`] made stands in a row. `None`, and `rest` stays as it is, if no whole one is there:
-    /// that was all, or a crash has cut the last one short.
+    /// Removes the first frame written by [`Wire::framed`] from `rest` and decodes it. Returns `None` and
+    /// leaves `rest` unchanged if it holds no complete frame, as at the end of the input or after a torn
+    /// write.
     ///
     /// ```
     /// use keypact_protocol::{Wire, bytes::Bytes};
@@ -53,7 +56,7 @@ pub trait Wire: Sized {
     /// ```
     ///
     /// # Errors
-    /// As [`Wire::decode`].
+    /// [`DecodeError`] if the frame's contents are invalid. The frame is still removed from `rest`.
     fn take_framed(rest: &mut Bytes) -> Result<Option<Self>, DecodeError> {
         let Some(length) = rest.first_chunk().map(|length| u32::from_le_bytes(*length) as usize) else {
             return Ok(None);
@@ -66,15 +69,15 @@ pub trait Wire: Sized {
     }
 }
 
-/// Bytes that no encoder of ours wrote.
+/// The input is not a valid encoding: it is truncated, corrupt or in an unknown format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DecodeError {
-    /// What was expected.
+    /// A description of what the decoder expected.
     pub what: &'static str,
 }
 
 impl DecodeError {
-    /// An error that names what was expected.
+    /// Creates an error from a description of what the decoder expected.
     #[must_use]
     pub const fn new(what: &'static str) -> DecodeError {
         DecodeError { what }
