@@ -1,8 +1,8 @@
-//! One log entry, and its bytes.
+//! A log entry and its encoding.
 //!
 //! ```text
-//! offset  0  length   u32   of all that follows this field, bytes
-//!         4  checksum u64   XXH3-64 of all that follows this field
+//! offset  0  length   u32   bytes after this field
+//!         4  checksum u64   XXH3-64 of the bytes after this field
 //!        12  term     u64   or epoch
 //!        20  index    u64
 //!        28  stamp    u64   Unix milliseconds
@@ -25,15 +25,15 @@ const STAMP_AT: usize = 28;
 const SEED_AT: usize = 36;
 const KIND_AT: usize = 44;
 
-/// What an entry is for.
+/// The type of a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Kind {
-    /// A command of the parent.
+    /// A command for the host's state machine.
     Command = 0,
-    /// Nothing: a new leader's first entry, which lets it commit what came before.
+    /// An empty entry. A new leader appends one in order to commit the entries of earlier terms.
     Noop = 1,
-    /// The group's membership from here on.
+    /// A group configuration, which takes effect from this entry on.
     Membership = 2,
 }
 
@@ -48,22 +48,22 @@ impl Kind {
     }
 }
 
-/// What stands in front of an entry's command.
+/// The metadata that precedes an entry's command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntryHeader {
-    /// Term (Raft) or epoch (leader-follower, chain) in which it was made.
+    /// The term (Raft) or epoch (leader-follower, chain) in which the entry was created.
     pub term: u64,
-    /// Its place in the group's log, counted from 1.
+    /// The entry's index in the group's log, starting at 1.
     pub index: u64,
-    /// Unix milliseconds, never smaller than the entry before.
+    /// The entry's timestamp in Unix milliseconds. It never decreases along the log.
     pub stamp_ms: u64,
-    /// For commands that choose at random.
+    /// A random seed, so that randomized commands give the same result on every replica.
     pub seed: u64,
-    /// What it is for.
+    /// The type of the entry.
     pub kind: Kind,
 }
 
-/// One entry: its header, decoded, and all its bytes, shared.
+/// An immutable log entry: its encoded bytes and decoded header. Clones share the bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Entry {
     header: EntryHeader,
@@ -71,7 +71,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Makes an entry of a draft: fills the room in front of the command. O(command length), for the checksum.
+    /// Creates an entry by writing `header` and a checksum into the draft's reserved bytes. O(command
+    /// length).
     #[must_use]
     pub fn seal(draft: Draft, header: EntryHeader) -> Entry {
         let bytes = draft.seal(|all| {
@@ -88,20 +89,20 @@ impl Entry {
         Entry { header, bytes }
     }
 
-    /// Takes the first entry off `bytes` and verifies its checksum. O(its length).
+    /// Removes the first entry from `bytes` and verifies its checksum. O(entry length).
     ///
     /// # Errors
-    /// [`DecodeError`] if it is cut off, damaged or of an unknown kind; `bytes` is then unchanged.
+    /// [`DecodeError`] if the entry is truncated, corrupt or of an unknown kind. `bytes` is then unchanged.
     pub fn take(bytes: &mut Bytes) -> Result<Entry, DecodeError> {
         if bytes.len() < HEADROOM_BYTES {
-            return Err(DecodeError::new("a whole entry header"));
+            return Err(DecodeError::new("a complete entry header"));
         }
         let length = u32_at(bytes, 0) as usize;
         if length < HEADROOM_BYTES - 4 || bytes.len() - 4 < length {
-            return Err(DecodeError::new("a whole entry"));
+            return Err(DecodeError::new("a complete entry"));
         }
         if xxh3_64(&bytes[TERM_AT..4 + length]) != u64_at(bytes, CHECKSUM_AT) {
-            return Err(DecodeError::new("an entry with a right checksum"));
+            return Err(DecodeError::new("an entry with a valid checksum"));
         }
         let header = EntryHeader {
             term: u64_at(bytes, TERM_AT),
@@ -113,36 +114,37 @@ impl Entry {
         Ok(Entry { header, bytes: bytes.split_to(4 + length) })
     }
 
-    /// Its header.
+    /// The decoded header.
     #[must_use]
     #[inline]
     pub fn header(&self) -> &EntryHeader {
         &self.header
     }
 
-    /// Its term.
+    /// The term or epoch in which the entry was created.
     #[must_use]
     #[inline]
     pub fn term(&self) -> u64 {
         self.header.term
     }
 
-    /// Its index.
+    /// The entry's index in the group's log.
     #[must_use]
     #[inline]
     pub fn index(&self) -> u64 {
         self.header.index
     }
 
-    /// All its bytes, as they stand on the wire and in the log.
+    /// The encoded entry, header included, as it is sent and stored.
     #[must_use]
     #[inline]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// All its bytes in two parts, and the checksum that is known of the second (XXH3, 64 bits, no seed): whoever stores or sends the entry
-    /// with a checksum of that kind need not hash it again. O(1).
+    /// Splits the encoded entry into `(prefix, payload, checksum)`, where `checksum` is the unseeded XXH3-64
+    /// of `payload`. A log or transport that uses the same hash can reuse it instead of hashing the payload
+    /// again. O(1).
     #[must_use]
     #[inline]
     pub fn hashed(&self) -> (&[u8], &[u8], u64) {
@@ -157,7 +159,7 @@ impl Entry {
         self.bytes.slice(HEADROOM_BYTES..)
     }
 
-    /// Length in bytes, header and all.
+    /// The encoded length in bytes, including the header.
     #[must_use]
     #[inline]
     pub fn len_bytes(&self) -> usize {

@@ -1,5 +1,6 @@
-//! What log-based protocols share about snapshots: what a checkpoint says of itself, and how its chunks travel to a peer: one at a time, or in
-//! runs of which only the end is answered ([`Outgoing::goes_on`]).
+//! Checkpoint metadata, and the sender's state in a snapshot transfer.
+//!
+//! The receiver acknowledges either every chunk or only the last of each batch ([`Outgoing::goes_on`]).
 
 use bytes::Bytes;
 use keypact_protocol::SnapshotChunk;
@@ -7,22 +8,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::Position;
 
-/// The first byte of an encoded meta without members.
+/// The version byte of metadata without a group configuration.
 const META_VERSION: u8 = 1;
-/// The first byte of one with members.
+/// The version byte of metadata with a group configuration.
 const META_VERSION_MEMBERS: u8 = 2;
-/// No index or term is larger; what says so was not written by us.
+/// The largest valid index or term. Decoding rejects anything larger.
 const COUNT_MAX: u64 = 1 << 62;
 
-/// What a checkpoint says of itself.
+/// The log position and time that a checkpoint represents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CheckpointMeta {
-    /// The last entry in it.
+    /// The position of the last entry that the checkpoint includes.
     pub position: Position,
-    /// That entry's stamp, Unix milliseconds.
+    /// That entry's timestamp in Unix milliseconds.
     pub stamp_ms: u64,
 }
 
+/// The encoded form of [`CheckpointMeta`].
 #[derive(Serialize, Deserialize)]
 struct MetaFields {
     version: u8,
@@ -31,6 +33,7 @@ struct MetaFields {
     stamp_ms: u64,
 }
 
+/// The encoded form of [`CheckpointMeta`] with a group configuration.
 #[derive(Serialize, Deserialize)]
 struct MemberFields<'a> {
     fields: MetaFields,
@@ -38,31 +41,40 @@ struct MemberFields<'a> {
 }
 
 impl CheckpointMeta {
-    /// Its bytes.
+    /// Encodes the metadata without a group configuration.
+    ///
+    /// # Panics
+    /// If the index or term exceeds 2^62.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let Position { index, term } = self.position;
-        assert!(index.max(term) <= COUNT_MAX, "what is written can be read back");
+        assert!(index.max(term) <= COUNT_MAX, "index and term are at most 2^62");
         let fields = MetaFields { version: META_VERSION, index, term, stamp_ms: self.stamp_ms };
-        postcard::to_allocvec(&fields).expect("a vector takes any meta").into()
+        postcard::to_allocvec(&fields).expect("encoding into a Vec cannot fail").into()
     }
 
-    /// Its bytes, with who the group's members were at that entry, in the protocol's own encoding.
+    /// Encodes the metadata with `members`, the group's configuration at that position in the protocol's own
+    /// encoding.
+    ///
+    /// # Panics
+    /// If the index or term exceeds 2^62.
     #[must_use]
     pub fn encode_with(self, members: &[u8]) -> Bytes {
         let Position { index, term } = self.position;
-        assert!(index.max(term) <= COUNT_MAX, "what is written can be read back");
+        assert!(index.max(term) <= COUNT_MAX, "index and term are at most 2^62");
         let fields = MetaFields { version: META_VERSION_MEMBERS, index, term, stamp_ms: self.stamp_ms };
-        postcard::to_allocvec(&MemberFields { fields, members }).expect("a vector takes any meta").into()
+        postcard::to_allocvec(&MemberFields { fields, members }).expect("a Vec can grow").into()
     }
 
-    /// Reads back what [`CheckpointMeta::encode`] or [`CheckpointMeta::encode_with`] wrote; `None` for anything else.
+    /// Decodes the output of [`CheckpointMeta::encode`] or [`CheckpointMeta::encode_with`], ignoring any
+    /// configuration. Returns `None` if it is invalid.
     #[must_use]
     pub fn decode(meta: &[u8]) -> Option<CheckpointMeta> {
         CheckpointMeta::decode_with(meta).map(|(meta, _)| meta)
     }
 
-    /// The same, with the members; empty if it was written without.
+    /// Like [`CheckpointMeta::decode`], but also returns the encoded configuration, which is empty if none
+    /// was stored.
     #[must_use]
     pub fn decode_with(meta: &[u8]) -> Option<(CheckpointMeta, Bytes)> {
         let (fields, members): (MetaFields, &[u8]) = match meta.first() {
@@ -82,33 +94,34 @@ impl CheckpointMeta {
     }
 }
 
-/// What to do with a chunk that the parent has read.
+/// What the sender must do with a chunk that the host has read; the result of [`Outgoing::read`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChunkRead {
-    /// Send it.
+    /// Send the chunk to the peer.
     Send,
-    /// A newer checkpoint took the place of the one that was begun: read chunk 0.
+    /// The checkpoint was replaced during the transfer. Discard the chunk and read chunk 0.
     Restart,
-    /// The checkpoint ends too early; a newer one must be made. Chunk 0 comes up again after a while.
+    /// The checkpoint ends before the required index, so a newer one must be written. [`Outgoing::overdue`]
+    /// later retries chunk 0.
     TooOld,
-    /// Not asked for, or no longer.
+    /// The chunk is not the one being waited for. Discard it.
     Ignored,
 }
 
-/// A snapshot on its way to a peer.
+/// The sender's state in a snapshot transfer to one peer. It tracks which chunk to read, send or retransmit.
 ///
 /// ```text
-///  reading ── read ──▶ unanswered ── answer: another chunk ──▶ reading ...
-///     ▲                    │
-///     └──── waited long ───┘
+///  reading ── read ──▶ awaiting reply ── wanted, goes_on ──▶ reading the next chunk ...
+///     ▲                      │
+///     └────── overdue ───────┘
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outgoing {
-    /// Meta and index; known once chunk 0 was read.
+    /// The snapshot's metadata and last index, known once chunk 0 has been read.
     begun: Option<(Bytes, u64)>,
-    /// The chunk that is being read or is unanswered.
+    /// The chunk that is being read or awaits a reply.
     chunk: u32,
-    /// Since when it is unanswered, or could not be had; `None` while the parent reads it.
+    /// When the chunk was sent or its read failed; `None` while the host is reading it.
     waiting_since_ns: Option<u64>,
 }
 
@@ -119,25 +132,29 @@ impl Default for Outgoing {
 }
 
 impl Outgoing {
-    /// The parent is asked for chunk 0.
+    /// Starts a transfer. The caller must ask the host to read chunk 0.
     #[must_use]
     pub fn new() -> Outgoing {
         Outgoing { begun: None, chunk: 0, waiting_since_ns: None }
     }
 
-    /// Whether a chunk was sent.
+    /// Whether chunk 0 has been sent since the transfer last started or restarted.
     #[must_use]
     pub fn has_begun(&self) -> bool {
         self.begun.is_some()
     }
 
-    /// Index of the snapshot that is being sent.
+    /// The last log index in the snapshot being sent; `None` until chunk 0 has been sent.
     #[must_use]
     pub fn index(&self) -> Option<u64> {
         self.begun.as_ref().map(|(_, index)| *index)
     }
 
-    /// The parent has read a chunk. Only a checkpoint of at least `needed_index` is sent.
+    /// Handles a chunk that the host has read, and returns what to do with it. A checkpoint that ends before
+    /// `needed_index` is not sent.
+    ///
+    /// # Panics
+    /// If the expected chunk's metadata is not an encoded [`CheckpointMeta`].
     pub fn read(&mut self, chunk: &SnapshotChunk, needed_index: u64, now_ns: u64) -> ChunkRead {
         if self.waiting_since_ns.is_some() || chunk.chunk != self.chunk {
             return ChunkRead::Ignored;
@@ -146,7 +163,7 @@ impl Outgoing {
             *self = Outgoing::new();
             return ChunkRead::Restart;
         }
-        let meta = CheckpointMeta::decode(&chunk.meta).expect("the parent gives back our own meta");
+        let meta = CheckpointMeta::decode(&chunk.meta).expect("the host returns valid metadata");
         if meta.position.index < needed_index {
             self.failed(now_ns);
             return ChunkRead::TooOld;
@@ -157,7 +174,11 @@ impl Outgoing {
         ChunkRead::Send
     }
 
-    /// The chunk just sent is one that the peer will not answer. Returns the next, to be read at once.
+    /// Advances to the next chunk without waiting for a reply, and returns its number for the caller to read.
+    /// Call it after sending a chunk that the peer does not acknowledge.
+    ///
+    /// # Panics
+    /// If no chunk has been sent, or the host is still reading one.
     pub fn goes_on(&mut self) -> u32 {
         assert!(self.has_begun() && self.waiting_since_ns.is_some(), "a chunk was just sent");
         self.chunk += 1;
@@ -166,15 +187,19 @@ impl Outgoing {
         self.chunk
     }
 
-    /// The parent has no such chunk (any more). Chunk 0 comes up again after a while.
+    /// Records that the host could not read the chunk. The transfer restarts at chunk 0 once it is
+    /// [overdue](Outgoing::overdue).
     pub fn failed(&mut self, now_ns: u64) {
         *self = Outgoing { waiting_since_ns: Some(now_ns), ..Outgoing::new() };
     }
 
-    /// The peer wants this chunk of the snapshot with this index next. Returns the chunk to read, if that is news.
+    /// Handles the peer's request for `chunk` of the snapshot that ends at `index`. Returns the chunk to
+    /// read, or `None` if the request is for another snapshot, repeats the current chunk (other than 0), or
+    /// arrives during a read.
     ///
-    /// It may be an earlier one than was sent: a peer that was started anew, and to which the network then brought copies of the first
-    /// chunks, is in the middle. A late answer that looks the same costs one chunk sent twice.
+    /// The peer may ask for an earlier chunk than the last one sent, for example if it restarted and then
+    /// received duplicates of the first chunks. A delayed reply looks the same, and only causes a
+    /// retransmission.
     pub fn wanted(&mut self, index: u64, chunk: u32) -> Option<u32> {
         if self.index() != Some(index) || self.waiting_since_ns.is_none() || chunk == self.chunk && chunk > 0
         {
@@ -189,7 +214,8 @@ impl Outgoing {
         Some(chunk)
     }
 
-    /// The chunk to read again, if it was unanswered for longer than `resend_ns`.
+    /// Returns the chunk to read again if more than `resend_ns` have passed since it was sent or its read
+    /// failed. The caller must then request that read.
     pub fn overdue(&mut self, now_ns: u64, resend_ns: u64) -> Option<u32> {
         let since_ns = self.waiting_since_ns?;
         if now_ns.saturating_sub(since_ns) <= resend_ns {
@@ -201,10 +227,10 @@ impl Outgoing {
     }
 
     fn assert_invariants(&self) {
-        assert!(self.chunk == 0 || self.begun.is_some(), "only a snapshot that was begun has a middle");
+        assert!(self.chunk == 0 || self.begun.is_some(), "a transfer starts with chunk 0");
         if let Some((meta, index)) = &self.begun {
-            assert!(!meta.is_empty(), "a begun snapshot has a name");
-            assert!(*index <= COUNT_MAX, "a begun snapshot ends at an index that we wrote");
+            assert!(!meta.is_empty(), "a started transfer has metadata");
+            assert!(*index <= COUNT_MAX, "the snapshot's index is valid");
         }
     }
 }
@@ -222,11 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn metas_survive_and_other_bytes_do_not() {
+    fn metadata_round_trips_and_invalid_bytes_are_rejected() {
         let position = Position { index: 9, term: 2 };
         assert_eq!(CheckpointMeta::decode(&meta(9)), Some(CheckpointMeta { position, stamp_ms: 7 }));
         let huge = MetaFields { version: META_VERSION, index: COUNT_MAX + 1, term: 2, stamp_ms: 7 };
-        assert_eq!(CheckpointMeta::decode(&postcard::to_allocvec(&huge).expect("a vector takes any")), None);
+        assert_eq!(CheckpointMeta::decode(&postcard::to_allocvec(&huge).expect("a Vec can grow")), None);
         let with = CheckpointMeta { position, stamp_ms: 7 }.encode_with(b"who");
         let known = Some((CheckpointMeta { position, stamp_ms: 7 }, Bytes::from_static(b"who")));
         assert_eq!(CheckpointMeta::decode_with(&with), known);
@@ -239,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_follow_each_other_and_are_sent_again() {
+    fn chunks_are_sent_in_order_and_retransmitted() {
         let mut outgoing = Outgoing::new();
         assert_eq!(outgoing.read(&chunk(9, 1), 0, 5), ChunkRead::Ignored);
         assert_eq!(outgoing.read(&chunk(9, 0), 0, 5), ChunkRead::Send);
@@ -253,12 +279,12 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_answered_once_and_goes_on_where_the_peer_is() {
+    fn a_batch_is_acknowledged_once_and_resumes_at_the_requested_chunk() {
         let mut outgoing = Outgoing::new();
         for at in 0..3 {
             assert_eq!(outgoing.read(&chunk(9, at), 0, 1), ChunkRead::Send);
             assert_eq!(outgoing.goes_on(), at + 1);
-            assert_eq!(outgoing.wanted(9, at + 1), None, "that one is being read");
+            assert_eq!(outgoing.wanted(9, at + 1), None, "that chunk is being read");
         }
         assert_eq!(outgoing.read(&chunk(9, 3), 0, 1), ChunkRead::Send);
         assert_eq!(outgoing.overdue(20, 10), Some(3));
@@ -266,10 +292,10 @@ mod tests {
         assert_eq!(outgoing.wanted(9, 2), Some(2), "chunk 2 was lost");
     }
 
-    /// The sender is at chunk 3; the receiver, started anew, took late copies of chunks 0 and 1 (seed 3446648919 of scenario
-    /// `leader-follower`: it asked for chunk 2 and was sent chunk 3, for ever).
+    /// The sender is at chunk 3, while the restarted receiver has accepted delayed duplicates of chunks 0
+    /// and 1. Guards against a livelock in which the receiver asks for chunk 2 and always gets chunk 3.
     #[test]
-    fn a_receiver_that_fell_back_is_served_from_there() {
+    fn the_transfer_rewinds_for_a_restarted_receiver() {
         let mut outgoing = Outgoing::new();
         for at in 0..3 {
             assert_eq!(outgoing.read(&chunk(9, at), 0, 1), ChunkRead::Send);

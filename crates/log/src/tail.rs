@@ -1,4 +1,4 @@
-//! The part of a group's log that is in memory: at most everything since the last checkpoint.
+//! The in-memory suffix of a group's log.
 
 use alloc::collections::VecDeque;
 use core::fmt;
@@ -7,53 +7,59 @@ use keypact_protocol::{Lsn, RequestId};
 
 use crate::Entry;
 
-/// A place in a log.
+/// Identifies a log entry by its index and term. The default is the position before the first entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Position {
-    /// Index, 0 before the first entry.
+    /// The entry's index; 0 before the first entry.
     pub index: u64,
-    /// The term of the entry there, 0 before the first.
+    /// The entry's term or epoch; 0 before the first entry.
     pub term: u64,
 }
 
-/// An entry and what this node knows of it.
+/// An entry in a [`Tail`], with its node-local metadata.
 #[derive(Clone, Debug)]
 pub struct Slot {
-    /// The entry.
+    /// The replicated entry.
     pub entry: Entry,
-    /// Its place in this node's write-ahead log.
+    /// The entry's position in this node's write-ahead log.
     pub lsn: Lsn,
-    /// The local request that it answers.
+    /// The local request that proposed the entry, if it still awaits a result.
     pub request: Option<RequestId>,
 }
 
-/// The tail holds as many bytes as it may. Nothing was appended.
+/// The entry would exceed the tail's size limit. Returned by [`Tail::has_room`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TailFull;
 
 impl fmt::Display for TailFull {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the log since the last checkpoint is as large as it may get")
+        f.write_str("the log since the last checkpoint has reached its size limit")
     }
 }
 
 impl core::error::Error for TailFull {}
 
-/// Entries `base.index + 1 ..= last`, without gaps; appending at an index cuts off everything from there on.
+/// The in-memory suffix of a replicated log: the entries from `base.index + 1` to `last`. Entries up to the
+/// *base* have been compacted.
 ///
-/// Invariants: indices are contiguous; terms never fall; stamps never fall; `durable_index` never passes `last`.
+/// Invariants: indices are contiguous, terms and timestamps never decrease, and
+/// `base.index <= durable_index <= last.index`.
 #[derive(Clone, Debug)]
 pub struct Tail {
+    /// The position of the last compacted entry.
     base: Position,
     base_stamp_ms: u64,
     slots: VecDeque<Slot>,
     len_bytes: usize,
+    /// The size limit that [`Tail::has_room`] checks.
     limit_bytes: usize,
+    /// The highest index up to which all entries are on disk.
     durable_index: u64,
 }
 
 impl Tail {
-    /// An empty tail after `base`, whose entry had `stamp_ms`. It refuses to grow past `limit_bytes` (see [`Tail::has_room`]).
+    /// Creates an empty tail that follows the entry at `base`, whose timestamp is `stamp_ms`. `limit_bytes`
+    /// applies to [`Tail::has_room`]; [`Tail::append`] does not enforce it.
     #[must_use]
     pub fn new(base: Position, stamp_ms: u64, limit_bytes: usize) -> Tail {
         Tail {
@@ -66,19 +72,19 @@ impl Tail {
         }
     }
 
-    /// The place before the first entry held.
+    /// The position of the last compacted entry, just before the first entry in memory.
     #[must_use]
     pub fn base(&self) -> Position {
         self.base
     }
 
-    /// The stamp of the entry at the base.
+    /// The timestamp of the entry at [`Tail::base`], in Unix milliseconds.
     #[must_use]
     pub fn base_stamp_ms(&self) -> u64 {
         self.base_stamp_ms
     }
 
-    /// The place of the last entry; the base if none is held.
+    /// The position of the last entry, or the base if the tail is empty.
     #[must_use]
     #[inline]
     pub fn last(&self) -> Position {
@@ -87,41 +93,42 @@ impl Tail {
             .map_or(self.base, |slot| Position { index: slot.entry.index(), term: slot.entry.term() })
     }
 
-    /// Bytes held.
+    /// The total encoded size of the entries in memory.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         self.len_bytes
     }
 
-    /// Entries held.
+    /// The number of entries in memory.
     #[must_use]
     pub fn len(&self) -> usize {
         self.slots.len()
     }
 
-    /// Whether no entry is held.
+    /// Whether there are no entries after the base.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
-    /// Whether an entry of this many bytes fits. An empty tail takes any entry.
+    /// Checks that an entry of `bytes` bytes fits within the size limit. An empty tail accepts an entry of
+    /// any size.
     ///
     /// # Errors
-    /// [`TailFull`] if not.
+    /// [`TailFull`] if the entry does not fit.
     pub fn has_room(&self, bytes: usize) -> Result<(), TailFull> {
         let fits = self.slots.is_empty() || self.len_bytes.saturating_add(bytes) <= self.limit_bytes;
         if fits { Ok(()) } else { Err(TailFull) }
     }
 
-    /// The stamp for the next entry: wall time, but never before the last entry's.
+    /// The timestamp for the next entry: the later of `wall_ms` and the last entry's timestamp.
     #[must_use]
     pub fn next_stamp_ms(&self, wall_ms: u64) -> u64 {
         let last = self.slots.back().map_or(self.base_stamp_ms, |slot| slot.entry.header().stamp_ms);
         last.max(wall_ms)
     }
 
-    /// The term of the entry at `index`, if it is the base or held. O(1).
+    /// The term of the entry at `index`; `None` if `index` is before the base or after the last entry. O(1).
     #[must_use]
     #[inline]
     pub fn term_at(&self, index: u64) -> Option<u64> {
@@ -132,7 +139,7 @@ impl Tail {
         }
     }
 
-    /// The slot at `index`. O(1).
+    /// The slot at `index`; `None` if that entry is not in memory. O(1).
     #[must_use]
     #[inline]
     pub fn slot(&self, index: u64) -> Option<&Slot> {
@@ -140,37 +147,42 @@ impl Tail {
         self.slots.get(usize::try_from(offset).ok()?)
     }
 
-    /// Takes the request off the slot at `index`.
+    /// Removes and returns the id of the local request that proposed the entry at `index`, if there is one.
     pub fn take_request(&mut self, index: u64) -> Option<RequestId> {
         let offset = index.checked_sub(self.base.index + 1)?;
         self.slots.get_mut(usize::try_from(offset).ok()?)?.request.take()
     }
 
-    /// Appends `entry` at its index; everything from there on is cut off first.
+    /// Stores `entry` at its index, first removing any entries at or after that index. `lsn` is its position
+    /// in the write-ahead log, and `request` the local request that proposed it.
     ///
     /// # Panics
-    /// If that would leave a gap, lower a term, or replace the base.
+    /// If the entry would leave a gap, is at or before the base, or has a lower term than its predecessor.
     pub fn append(&mut self, entry: Entry, lsn: Lsn, request: Option<RequestId>) {
         let index = entry.index();
         assert!(index > self.base.index, "an entry at or before the base is never replaced");
-        assert!(index <= self.last().index + 1, "no gaps");
+        assert!(index <= self.last().index + 1, "the log has no gaps");
         self.truncate_from(index);
-        assert!(entry.term() >= self.last().term, "terms never fall along a log");
+        assert!(entry.term() >= self.last().term, "terms never decrease along the log");
         self.len_bytes += entry.len_bytes();
         self.slots.push_back(Slot { entry, lsn, request });
     }
 
-    /// Cuts off everything from `index` on. O(entries cut).
+    /// Removes the entries at and after `index`. O(entries removed).
+    ///
+    /// # Panics
+    /// If `index` is at or before the base.
     pub fn truncate_from(&mut self, index: u64) {
-        assert!(index > self.base.index, "the base is never cut off");
+        assert!(index > self.base.index, "the base is never truncated");
         while self.last().index >= index {
-            let slot = self.slots.pop_back().expect("last is past the base, so a slot is there");
+            let slot = self.slots.pop_back().expect("an entry follows the base");
             self.len_bytes -= slot.entry.len_bytes();
         }
         self.durable_index = self.durable_index.min(index - 1);
     }
 
-    /// The disk has everything up to `lsn`. Returns the index up to which this log is durable. O(newly durable entries).
+    /// Records that the write-ahead log is synced up to `lsn`, and returns the new [`Tail::durable_index`].
+    /// O(newly durable entries).
     pub fn durable(&mut self, lsn: Lsn) -> u64 {
         while self.slot(self.durable_index + 1).is_some_and(|slot| slot.lsn <= lsn) {
             self.durable_index += 1;
@@ -178,26 +190,28 @@ impl Tail {
         self.durable_index
     }
 
-    /// The index up to which this log is durable.
+    /// The highest index up to which all entries are on this node's disk.
     #[must_use]
     #[inline]
     pub fn durable_index(&self) -> u64 {
         self.durable_index
     }
 
-    /// Slots from `index` on, in order. Empty if `index` is past the end; `None` if it is at or before the base.
+    /// Slots from `index` on, in order. Empty if `index` is past the end; `None` if it is at or before the
+    /// base.
     #[must_use]
     pub fn slots_from(&self, index: u64) -> Option<impl Iterator<Item = &Slot>> {
         let offset = usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?;
         Some(self.slots.range(offset.min(self.slots.len())..))
     }
 
-    /// Forgets entries up to `index`, which becomes the base. O(entries forgotten).
+    /// Discards the entries up to and including `index`, which becomes the base. Does nothing if `index` is
+    /// at or before the base. O(entries discarded).
     ///
     /// # Panics
     /// If `index` is past the last entry.
     pub fn compact(&mut self, index: u64) {
-        assert!(index <= self.last().index, "only what is held can be forgotten");
+        assert!(index <= self.last().index, "compaction stays within the log");
         while self.base.index < index {
             let slot = self.slots.pop_front().expect("index is at most the last");
             self.len_bytes -= slot.entry.len_bytes();
@@ -205,20 +219,21 @@ impl Tail {
             self.base_stamp_ms = slot.entry.header().stamp_ms;
         }
         self.durable_index = self.durable_index.max(index);
-        assert!(self.slots.is_empty() == (self.len_bytes == 0), "bytes are counted right");
+        assert!(self.slots.is_empty() == (self.len_bytes == 0), "the byte count matches the entries");
     }
 
-    /// Forgets everything; the log now begins after `base`.
+    /// Discards all entries and restarts the log after `base`, whose timestamp is `stamp_ms`. Used when a
+    /// snapshot is installed.
     pub fn reset(&mut self, base: Position, stamp_ms: u64) {
         *self = Tail::new(base, stamp_ms, self.limit_bytes);
     }
 
-    /// Panics if the tail contradicts itself. O(1).
+    /// Panics if the indices, terms or durable index are inconsistent. O(1).
     pub fn assert_invariants(&self) {
         let last = self.last();
         assert!(last.index == self.base.index + self.slots.len() as u64, "indices are contiguous");
-        assert!(last.term >= self.base.term, "terms never fall");
+        assert!(last.term >= self.base.term, "terms never decrease");
         assert!(self.durable_index >= self.base.index, "the base is durable");
-        assert!(self.durable_index <= last.index, "only what is held can be durable");
+        assert!(self.durable_index <= last.index, "the durable index is within the log");
     }
 }
