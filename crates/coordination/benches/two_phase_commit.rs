@@ -1,4 +1,6 @@
-//! Time per transaction in the machines alone, without network and disk; and of the lock table. `cargo bench -p keypact-coordination --bench two_phase_commit`
+//! Measures the CPU time per transaction, without network or disk, and the lock table.
+//!
+//! `cargo bench -p keypact-coordination --bench two_phase_commit`
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -57,7 +59,7 @@ impl<R> Outlet<R> for Effects<R> {
 
 const C: GroupId = GroupId(1);
 
-/// One coordinator and two participants over logs that take everything at once.
+/// One coordinator and two participants, whose logs commit immediately.
 struct System {
     coordinator: Coordinator,
     participants: Vec<Participant>,

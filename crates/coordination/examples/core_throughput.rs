@@ -1,9 +1,10 @@
-//! How fast the core orders commands in process: three members on one thread, a network and disks that take no time, closed-loop clients.
+//! Measures Raft's in-process throughput: three members on one thread, with an instantaneous network and
+//! disks, and closed-loop clients.
 //!
 //! ```sh
 //! cargo run --release -p keypact-coordination --example core_throughput [seconds]
 //! ```
-//! Prints proposals per second for 64 and 4,096 clients, each with one 64-byte command under way.
+//! Prints proposals per second for 64 and 4,096 clients, each with one 64-byte command in flight.
 
 use std::error::Error;
 use std::time::Instant;
@@ -66,7 +67,7 @@ struct Node {
 }
 
 impl Node {
-    /// One batch, then all that it wrote becomes durable, and the batch that follows from that.
+    /// Handles one batch, makes its records durable, and handles the resulting batch.
     fn batch(&mut self, inputs: &mut Vec<Input<Raft>>, context: Context) {
         self.handle(inputs, context);
         while self.effects.lsn > self.durable || self.effects.checkpoint.is_some() {
@@ -109,7 +110,7 @@ impl Cluster {
         Ok(Cluster { nodes, inboxes, start: Instant::now() })
     }
 
-    /// Lets every member handle what came for it, and carries what they say.
+    /// Lets every member handle its inputs, and routes the messages that they send.
     fn round(&mut self) {
         let now_ns = u64::try_from(self.start.elapsed().as_nanos()).expect("less than 500 years");
         let context = Context { now_ns, wall_ms: 1_700_000_000_000 + now_ns / 1_000_000 };

@@ -1,5 +1,9 @@
-//! A coordinator and two participants over UDP, each with its log in a file: `cargo run -p keypact-coordination --example
-//! two_phase_commit_udp`. Both take a note, or neither: g3 has the second one already, and takes none twice. Run it again: the notes are kept.
+//! A coordinator and two participants over UDP, each with its log in a file.
+//!
+//! `cargo run -p keypact-coordination --example two_phase_commit_udp`
+//!
+//! Each transaction stores a note at both participants or at neither. The second aborts, because g3 already
+//! has that note and rejects duplicates. The notes persist across runs.
 
 use keypact_coordination::protocol::{GroupId, RequestId, Wire, bytes::Bytes};
 use keypact_coordination::two_phase_commit::*;
@@ -7,10 +11,11 @@ use std::{error::Error, fs::File, io::Write, net::UdpSocket, time::Duration, tim
 
 const PORT: u16 = 47_310; // plus the group's number
 type Ended = Result<(), Box<dyn Error>>;
-/// What is around a group. It has one member here; more would share a log, Raft's for example, in the place of the file.
+/// The host of a single-member group. A replicated group would use a shared log, such as Raft's, instead of
+/// the file.
 struct Host<R> {
     socket: UdpSocket,
-    records: Vec<R>, // To be written.
+    records: Vec<R>, // Not yet written.
     answered: u64,
 }
 impl<R: Wire> Outlet<R> for Host<R> {
@@ -18,15 +23,16 @@ impl<R: Wire> Outlet<R> for Host<R> {
         self.records.push(record);
     }
     fn send(&mut self, to: GroupId, message: Message) {
-        let _ = self.socket.send_to(&message.framed(), ("127.0.0.1", PORT + to.0 as u16)); // What is lost is said again.
+        let _ = self.socket.send_to(&message.framed(), ("127.0.0.1", PORT + to.0 as u16)); // Lost messages are retransmitted.
     }
-    fn prove(&mut self, _: u64, _: u64) {} // Nobody only reads here.
+    fn prove(&mut self, _: u64, _: u64) {} // This example has no read-only participants.
     fn answer(&mut self, request: RequestId, outcome: Outcome) {
         println!("{request}: {outcome:?}");
         self.answered += 1;
     }
 }
-/// Drives a machine until it has given two answers, which participants never do; `step` hands it an input.
+/// Runs a state machine until it has reported two outcomes, which participants never do. `step` passes it an
+/// input.
 fn drive<R: Wire>(group: u64, mut step: impl FnMut(Input<R>, u64, &mut Host<R>)) -> Ended {
     let path = std::env::temp_dir().join(format!("two-phase-commit-udp-{group}.log"));
     let mut log = File::options().append(true).create(true).open(&path)?;
@@ -34,9 +40,9 @@ fn drive<R: Wire>(group: u64, mut step: impl FnMut(Input<R>, u64, &mut Host<R>))
     while let Some(record) = R::take_framed(&mut rest)? {
         inputs.push(Input::Applied(record));
     }
-    log.set_len(log.metadata()?.len() - rest.len() as u64)?; // A record cut short by a crash: nobody heard of it.
+    log.set_len(log.metadata()?.len() - rest.len() as u64)?; // Drop a torn record; nothing depended on it.
     let now_ns = || SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_nanos() as u64);
-    inputs.push(Input::Lead { epoch: now_ns() }); // Greater than at any start before.
+    inputs.push(Input::Lead { epoch: now_ns() }); // Greater than every earlier epoch.
     let socket = UdpSocket::bind(("127.0.0.1", PORT + group as u16))?;
     socket.set_read_timeout(Some(Duration::from_millis(20)))?;
     let mut host = Host { socket, records: vec![], answered: 0 };
@@ -57,7 +63,7 @@ fn drive<R: Wire>(group: u64, mut step: impl FnMut(Input<R>, u64, &mut Host<R>))
     Ok(())
 }
 
-struct Notes(Vec<Bytes>); // Each once.
+struct Notes(Vec<Bytes>); // Without duplicates.
 impl Store for Notes {
     fn admits(&self, note: &[u8]) -> bool {
         !self.0.iter().any(|known| known == note)
@@ -89,7 +95,7 @@ fn main() -> Ended {
         while machine.leads()
             && let Some((note, request)) = notes.next()
         {
-            println!("r{request}: g2 and g3 are to take the note {note}");
+            println!("r{request}: storing the note {note}at g2 and g3");
             let locks = vec![Lock { key: note.clone().into(), mode: Mode::Exclusive }];
             let work = Work { locks, operations: note.into() };
             let parts = [2, 3].map(|to| Part { participant: GroupId(to), work: work.clone() });

@@ -11,14 +11,14 @@ use keypact_protocol::{Incarnation, NodeId};
 use keypact_simulator::script::{Settings, Story, run_scripts};
 
 #[derive(Default)]
-struct RaftStory {
-    /// Whether states show the term of each entry (`show=terms`), a dot for one that is no longer in memory.
+struct RaftScript {
+    /// Whether states show each entry's term (`show=terms`), with a dot for an evicted entry.
     shows_terms: Cell<bool>,
-    /// Or the members (`show=members`).
+    /// Whether states show the membership (`show=members`).
     shows_members: Cell<bool>,
 }
 
-fn place(position: Position) -> String {
+fn position_text(position: Position) -> String {
     format!("{}@{}", position.index, position.term)
 }
 
@@ -43,11 +43,11 @@ fn members(membership: &Membership) -> String {
     if each.is_empty() { "unknown".into() } else { each.join(", ") }
 }
 
-impl Story for RaftStory {
+impl Story for RaftScript {
     type Protocol = Raft;
 
     fn config(&self, id: NodeId, members: &[NodeId], settings: &Settings) -> Result<Config, String> {
-        // The first so many found the group; the others join.
+        // The first `voters` nodes are the initial members, and the others join later.
         let voters = settings.number("voters")?.unwrap_or(members.len() as u64);
         let founding = members.iter().filter(|id| id.0 <= voters).map(|id| (*id, Incarnation(1)));
         let mut config = Config::new(id, founding.collect());
@@ -81,7 +81,7 @@ impl Story for RaftStory {
         joins(config, losses + 1);
     }
 
-    /// `learn n4`, `learn n3@2 promote n4 remove n1`, `transfer n2`.
+    /// Parses an operator's request: `learn n4`, `learn n3@2 promote n4 remove n1` or `transfer n2`.
     fn said(&self, text: &str) -> Result<Message, String> {
         let mut change = Change::default();
         let mut words = text.split_whitespace();
@@ -89,14 +89,14 @@ impl Story for RaftStory {
         while let Some(verb) = words.next() {
             let who = words.next().and_then(|who| who.strip_prefix('n')).ok_or("whom?")?;
             let (id, incarnation) = who.split_once('@').unwrap_or((who, "1"));
-            let number = |text: &str| text.parse().map_err(|_| format!("`{text}` is no number"));
+            let number = |text: &str| text.parse().map_err(|_| format!("`{text}` is not a number"));
             let (id, incarnation) = (NodeId(number(id)?), Incarnation(number(incarnation)?));
             match verb {
                 "learn" => change = change.learn(id, incarnation),
                 "promote" => change = change.promote(id),
                 "remove" => change = change.remove(id),
                 "transfer" => transfer = Some(id),
-                _ => return Err(format!("what is `{verb}`?")),
+                _ => return Err(format!("unknown command `{verb}`")),
             }
         }
         let body = transfer.map_or(Body::Change(change), |to| Body::Transfer { to });
@@ -110,7 +110,7 @@ impl Story for RaftStory {
             return format!(
                 "term {} {role}, last {}, commit {}, members {members}",
                 raft.term(),
-                place(raft.last()),
+                position_text(raft.last()),
                 raft.commit_index()
             );
         }
@@ -142,7 +142,7 @@ impl Story for RaftStory {
         format!(
             "term {} {role}, last {}, commit {}{}",
             raft.term(),
-            place(raft.last()),
+            position_text(raft.last()),
             raft.commit_index(),
             peers.concat()
         )
@@ -151,7 +151,7 @@ impl Story for RaftStory {
     fn message(&self, message: &Message) -> String {
         let what = match &message.body {
             Body::PreVote { next_term, last } => {
-                format!("pre-vote? for term {next_term}, last {}", place(*last))
+                format!("pre-vote? for term {next_term}, last {}", position_text(*last))
             }
             Body::PreVoteReply { next_term, granted } => {
                 format!("pre-vote for term {next_term}: {}", if *granted { "yes" } else { "no" })
@@ -159,13 +159,13 @@ impl Story for RaftStory {
             Body::Vote { last, transfer } => {
                 format!(
                     "vote? last {}{}",
-                    place(*last),
+                    position_text(*last),
                     if *transfer { ", wanted by the leader" } else { "" }
                 )
             }
             Body::VoteReply { granted, .. } => format!("vote: {}", if *granted { "yes" } else { "no" }),
             Body::Append { prev, entries, commit, round, .. } => {
-                format!("append after {} {entries:?} commit {commit} round {round}", place(*prev))
+                format!("append after {} {entries:?} commit {commit} round {round}", position_text(*prev))
             }
             Body::AppendReply { outcome: AppendOutcome::Match { index }, round } => {
                 format!("match {index} round {round}")
@@ -205,7 +205,7 @@ impl Story for RaftStory {
                 let vote = hard.voted_for.map_or_else(String::new, |voted| format!(", vote for {voted}"));
                 format!("term {}{vote}", hard.term)
             }
-            Record::Reset { position, .. } => format!("reset to {}", place(*position)),
+            Record::Reset { position, .. } => format!("reset to {}", position_text(*position)),
             Record::Commit { index } => format!("committed up to {index}"),
         }
     }
@@ -222,5 +222,5 @@ impl Story for RaftStory {
 #[test]
 fn scripts() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/raft");
-    run_scripts(folder, RaftStory::default);
+    run_scripts(folder, RaftScript::default);
 }

@@ -1,19 +1,21 @@
-//! Interaction scripts of two-phase commit: `interaction/two-phase-commit/*.txt`. One coordinator, `c1`, and participants `p2`, `p3` .., each one replica
-//! at a time over a log that takes what was appended when it is told `durable`.
+//! Interaction scripts of two-phase commit: `interaction/two-phase-commit/*.txt`.
+//!
+//! There is one coordinator, `c1`, and the participants `p2`, `p3` and so on. Each has one replica at a time,
+//! and a log that commits on `durable`.
 //!
 //! | command | meaning |
 //! |---|---|
-//! | `participants N` | begins: the coordinator and N participants lead epoch 1 |
-//! | `begin r1 p2:x+5 p2:y p3:x` | a client's transaction: appends 5 to x, reads y .. |
-//! | `deliver [c1>p2 ..]` | delivers what is in flight (on these links), not what that gives rise to |
-//! | `drop c1>p2`, `copy c1>p2`, `late` | loses; keeps a copy; delivers the copies |
-//! | `durable c1 ..` | the log has what was appended |
-//! | `prove p3` | the log says that p3 still leads |
-//! | `settle` | delivers, logs and proves until all is quiet |
-//! | `tick 200ms [p2 ..]` | time goes on by steps of 10 ms; nothing else does; only these notice |
-//! | `crash c1`, `lead c1` | the replica is gone, with what was not durable; a new one leads the next epoch |
-//! | `resolve p2 commit\|abort` | a person decides what is in doubt there |
-//! | `state` | who is in doubt, what is locked, what the lists are |
+//! | `participants N` | starts the coordinator and N participants as leaders of epoch 1 |
+//! | `begin r1 p2:x+5 p2:y p3:x` | starts a transaction that appends 5 to x, reads y, and so on |
+//! | `deliver [c1>p2 ..]` | delivers the messages in flight (on these links), but not the replies |
+//! | `drop c1>p2`, `copy c1>p2`, `late` | drops messages; duplicates them; delivers the duplicates |
+//! | `durable c1 ..` | commits and applies the appended records |
+//! | `prove p3` | confirms that p3 is still the leader |
+//! | `settle` | delivers, commits and proves until nothing is pending |
+//! | `tick 200ms [p2 ..]` | advances time in 10 ms steps without delivering, and ticks only these groups |
+//! | `crash c1`, `lead c1` | crashes the replica, losing pending records; starts a leader in the next epoch |
+//! | `resolve p2 commit\|abort` | manually resolves the in-doubt transaction |
+//! | `state` | prints the in-doubt transactions, locks and data |
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,7 +24,7 @@ use keypact_coordination::two_phase_commit::*;
 use keypact_protocol::{GroupId, RequestId};
 use keypact_simulator::script::{replay_lines, run_files};
 
-/// Lists of numbers by a letter; an operation is (key, number), 0 reads.
+/// Lists of numbers, keyed by a letter. An operation is `(key, number)`, and number 0 is a read.
 #[derive(Clone, Default)]
 struct Lists(BTreeMap<u8, Vec<u8>>);
 
@@ -87,7 +89,7 @@ impl<R> Default for Log<R> {
     }
 }
 
-struct Seat {
+struct Replica {
     participant: Participant,
     lists: Lists,
     log: Log<ParticipantRecord>,
@@ -97,11 +99,11 @@ struct Seat {
 const C1: GroupId = GroupId(1);
 
 #[derive(Default)]
-struct Stage {
+struct Harness {
     now_ns: u64,
     coordinator: Option<Coordinator>,
     coordinator_log: Log<CoordinatorRecord>,
-    seats: BTreeMap<GroupId, Seat>,
+    replicas: BTreeMap<GroupId, Replica>,
     dead: Vec<GroupId>,
     flight: VecDeque<(GroupId, GroupId, Message)>,
     copies: Vec<(GroupId, GroupId, Message)>,
@@ -116,7 +118,7 @@ fn attempt_name(attempt: Attempt) -> String {
     format!("T{}.{}#{}", attempt.transaction.epoch, attempt.transaction.number, attempt.number)
 }
 
-fn say(message: &Message) -> String {
+fn describe(message: &Message) -> String {
     let what = match &message.body {
         Body::Prepare { .. } => "Prepare".into(),
         Body::Once { .. } => "Once".into(),
@@ -134,8 +136,8 @@ fn say(message: &Message) -> String {
     format!("{} {what}", attempt_name(message.attempt))
 }
 
-impl Stage {
-    fn coordinator_did(&mut self, out: Effects<CoordinatorRecord>) {
+impl Harness {
+    fn coordinator_effects(&mut self, out: Effects<CoordinatorRecord>) {
         for record in out.appends {
             let what = match &record.body {
                 CoordinatorBody::Lead => format!("Lead epoch {}", record.epoch),
@@ -171,7 +173,7 @@ impl Stage {
         }
     }
 
-    fn participant_did(&mut self, group: GroupId, out: Effects<ParticipantRecord>) {
+    fn participant_effects(&mut self, group: GroupId, out: Effects<ParticipantRecord>) {
         for record in out.appends {
             let what = match &record.body {
                 ParticipantBody::Lead => format!("Lead epoch {}", record.epoch),
@@ -186,42 +188,42 @@ impl Stage {
                 ParticipantBody::Refuse { attempt } => format!("Refuse {}", attempt_name(*attempt)),
             };
             self.lines.push(format!("{} append {what}", name(group)));
-            self.seats.get_mut(&group).expect("it is there").log.pending.push_back(record);
+            self.replicas.get_mut(&group).expect("it exists").log.pending.push_back(record);
         }
         self.sent(group, out.sends);
-        self.seats.get_mut(&group).expect("it is there").proofs.extend(out.proofs);
+        self.replicas.get_mut(&group).expect("it exists").proofs.extend(out.proofs);
     }
 
     fn sent(&mut self, from: GroupId, sends: Vec<(GroupId, Message)>) {
         for (to, message) in sends {
-            self.lines.push(format!("{} > {}  {}", name(from), name(to), say(&message)));
+            self.lines.push(format!("{} > {}  {}", name(from), name(to), describe(&message)));
             self.flight.push_back((from, to, message));
         }
     }
 
-    fn coordinate(&mut self, input: Input<CoordinatorRecord>) {
+    fn step_coordinator(&mut self, input: Input<CoordinatorRecord>) {
         let mut out = Effects::default();
         let Some(coordinator) = &mut self.coordinator else { return };
         let _: Decision = coordinator.handle(input, self.now_ns, &mut out);
         coordinator.assert_invariants();
-        self.coordinator_did(out);
+        self.coordinator_effects(out);
     }
 
-    fn take_part(&mut self, group: GroupId, input: Input<ParticipantRecord>) {
+    fn step_participant(&mut self, group: GroupId, input: Input<ParticipantRecord>) {
         let mut out = Effects::default();
-        let seat = self.seats.get_mut(&group).expect("it is there");
-        let _: Effect = seat.participant.handle(input, self.now_ns, &mut seat.lists, &mut out);
-        seat.participant.assert_invariants();
-        self.participant_did(group, out);
+        let replica = self.replicas.get_mut(&group).expect("it exists");
+        let _: Effect = replica.participant.handle(input, self.now_ns, &mut replica.lists, &mut out);
+        replica.participant.assert_invariants();
+        self.participant_effects(group, out);
     }
 
     fn deliver(&mut self, from: GroupId, to: GroupId, message: Message) {
         if self.dead.contains(&to) {
-            self.lines.push(format!("{} is gone: {}", name(to), say(&message)));
+            self.lines.push(format!("{} is gone: {}", name(to), describe(&message)));
         } else if to == C1 {
-            self.coordinate(Input::Message { from, message });
+            self.step_coordinator(Input::Message { from, message });
         } else {
-            self.take_part(to, Input::Message { from, message });
+            self.step_participant(to, Input::Message { from, message });
         }
     }
 
@@ -229,19 +231,19 @@ impl Stage {
         if group == C1 {
             while let Some(record) = self.coordinator_log.pending.pop_front() {
                 self.coordinator_log.durable.push(record.clone());
-                self.coordinate(Input::Applied(record));
+                self.step_coordinator(Input::Applied(record));
             }
             return;
         }
-        while let Some(record) = self.seats.get_mut(&group).expect("it is there").log.pending.pop_front() {
-            self.seats.get_mut(&group).expect("it is there").log.durable.push(record.clone());
-            self.take_part(group, Input::Applied(record));
+        while let Some(record) = self.replicas.get_mut(&group).expect("it exists").log.pending.pop_front() {
+            self.replicas.get_mut(&group).expect("it exists").log.durable.push(record.clone());
+            self.step_participant(group, Input::Applied(record));
         }
     }
 
     fn prove(&mut self, group: GroupId) {
-        for (epoch, token) in std::mem::take(&mut self.seats.get_mut(&group).expect("it is there").proofs) {
-            self.take_part(group, Input::Proven { epoch, token });
+        for (epoch, token) in std::mem::take(&mut self.replicas.get_mut(&group).expect("it exists").proofs) {
+            self.step_participant(group, Input::Proven { epoch, token });
         }
     }
 
@@ -254,28 +256,29 @@ impl Stage {
             self.coordinator_log.epoch = epoch;
             self.coordinator = Some(Coordinator::new(config, CoordinatorTable::default(), epoch));
             for record in self.coordinator_log.durable.clone() {
-                self.coordinate(Input::Applied(record));
+                self.step_coordinator(Input::Applied(record));
             }
-            self.coordinate(Input::Lead { epoch });
+            self.step_coordinator(Input::Lead { epoch });
         } else {
-            let mut log = self.seats.remove(&group).map_or_else(Log::default, |seat| seat.log);
+            let mut log = self.replicas.remove(&group).map_or_else(Log::default, |replica| replica.log);
             log.epoch += 1;
             let (epoch, durable) = (log.epoch, log.durable.clone());
             let config = ParticipantConfig { max_finished: 16, ..ParticipantConfig::new(group) };
             let table = ParticipantTable::new(config.table_limits());
             let participant = Participant::new(config, table);
-            self.seats.insert(group, Seat { participant, lists: Lists::default(), log, proofs: Vec::new() });
+            self.replicas
+                .insert(group, Replica { participant, lists: Lists::default(), log, proofs: Vec::new() });
             for record in durable {
-                self.take_part(group, Input::Applied(record));
+                self.step_participant(group, Input::Applied(record));
             }
-            self.take_part(group, Input::Lead { epoch });
+            self.step_participant(group, Input::Lead { epoch });
         }
         self.durable(group);
     }
 
     fn groups(&self) -> Vec<GroupId> {
-        let seats = self.seats.keys().copied();
-        std::iter::once(C1).chain(seats).filter(|group| !self.dead.contains(group)).collect()
+        let replicas = self.replicas.keys().copied();
+        std::iter::once(C1).chain(replicas).filter(|group| !self.dead.contains(group)).collect()
     }
 
     fn settle(&mut self) {
@@ -294,11 +297,11 @@ impl Stage {
                 return;
             }
         }
-        panic!("it never gets quiet");
+        panic!("the system never becomes idle");
     }
 
     fn take(&mut self, link: &str) -> Result<Vec<(GroupId, GroupId, Message)>, String> {
-        let (from, to) = link.split_once('>').ok_or_else(|| format!("`{link}` is no link"))?;
+        let (from, to) = link.split_once('>').ok_or_else(|| format!("`{link}` is not a link"))?;
         let (from, to) = (group(from)?, group(to)?);
         let on_link = |(f, t, _): &(GroupId, GroupId, Message)| *f == from && *t == to;
         let (taken, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.flight).into_iter().partition(on_link);
@@ -307,12 +310,12 @@ impl Stage {
     }
 
     fn state(&mut self) {
-        for (group, seat) in &self.seats {
+        for (group, replica) in &self.replicas {
             if self.dead.contains(group) {
                 self.lines.push(format!("{}: gone", name(*group)));
                 continue;
             }
-            let doubts: Vec<String> = seat
+            let doubts: Vec<String> = replica
                 .participant
                 .in_doubt(self.now_ns)
                 .map(|doubt| {
@@ -322,8 +325,8 @@ impl Stage {
             let doubt =
                 if doubts.is_empty() { String::new() } else { format!(", in doubt {}", doubts.join(", ")) };
             let lists: Vec<String> =
-                seat.lists.0.iter().map(|(key, list)| format!("{}={list:?}", char::from(*key))).collect();
-            let locked = seat.participant.locked_keys();
+                replica.lists.0.iter().map(|(key, list)| format!("{}={list:?}", char::from(*key))).collect();
+            let locked = replica.participant.locked_keys();
             self.lines.push(format!("{}: {locked} locked{doubt}; {}", name(*group), lists.join(" ")));
         }
     }
@@ -352,9 +355,9 @@ impl Stage {
             }
         }
         let mut out = Effects::default();
-        let coordinator = self.coordinator.as_mut().ok_or("nobody coordinates")?;
+        let coordinator = self.coordinator.as_mut().ok_or("the coordinator is down")?;
         coordinator.begin(RequestId(id), parts, self.now_ns, &mut out);
-        self.coordinator_did(out);
+        self.coordinator_effects(out);
         Ok(())
     }
 
@@ -408,9 +411,9 @@ impl Stage {
                             continue;
                         }
                         if group == C1 {
-                            self.coordinate(Input::Tick)
+                            self.step_coordinator(Input::Tick)
                         } else {
-                            self.take_part(group, Input::Tick)
+                            self.step_participant(group, Input::Tick)
                         }
                     }
                 }
@@ -422,23 +425,24 @@ impl Stage {
                     self.coordinator = None;
                     self.coordinator_log.pending.clear();
                 } else {
-                    self.seats.get_mut(&group).expect("it is there").log.pending.clear();
+                    self.replicas.get_mut(&group).expect("it exists").log.pending.clear();
                 }
             }
             ("lead", [each]) => self.lead(group(each)?),
             ("resolve", [each, how @ ("commit" | "abort")]) => {
                 let group = group(each)?;
-                let seat = self.seats.get_mut(&group).ok_or("no such participant")?;
-                let doubt = seat.participant.in_doubt(self.now_ns).next().ok_or("nothing is in doubt")?;
+                let replica = self.replicas.get_mut(&group).ok_or("no such participant")?;
+                let doubt = replica.participant.in_doubt(self.now_ns).next().ok_or("nothing is in doubt")?;
                 let mut out = Effects::default();
                 let transaction = doubt.attempt.transaction;
-                seat.participant
+                replica
+                    .participant
                     .resolve(transaction, *how == "commit", &mut out)
                     .map_err(|e| e.to_string())?;
-                self.participant_did(group, out);
+                self.participant_effects(group, out);
             }
             ("state", []) => self.state(),
-            _ => return Err(format!("what is `{line}`?")),
+            _ => return Err(format!("unknown command `{line}`")),
         }
         Ok(())
     }
@@ -446,17 +450,17 @@ impl Stage {
 
 fn group(text: &str) -> Result<GroupId, String> {
     let number = text.strip_prefix(['c', 'p']).and_then(|number| number.parse().ok());
-    number.map(GroupId).ok_or_else(|| format!("`{text}` is no group; c1 and p2 are"))
+    number.map(GroupId).ok_or_else(|| format!("`{text}` is not a group such as c1 or p2"))
 }
 
 #[test]
 fn scripts() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/two-phase-commit");
     run_files(folder, |text| {
-        let mut stage = Stage::default();
+        let mut harness = Harness::default();
         replay_lines(text, |line, output| {
-            let what = stage.run(line);
-            output.append(&mut stage.lines);
+            let what = harness.run(line);
+            output.append(&mut harness.lines);
             what
         })
     });

@@ -1,4 +1,5 @@
-//! Elections: pre-votes and votes, asked and given (paper, 5.2 and 5.4.1; thesis, 4.2.3 and 9.6).
+//! Leader election: requesting and granting pre-votes and votes (paper, 5.2 and 5.4.1; thesis, 4.2.3 and
+//! 9.6).
 
 use keypact_log::Position;
 use keypact_protocol::{Bug, Context, Incarnation, NodeId, Plant, Sink, planted};
@@ -8,15 +9,15 @@ use super::membership::{Active, Votes};
 use super::stall::Allowance;
 use super::{Body, Raft, State, Timer};
 
-/// After a hint that the leader is gone, members wait this much longer at random than the election time-out, milliseconds. Far shorter than
-/// the usual jitter: a split vote costs less than waiting, since pre-votes raise no term.
+/// The election jitter after a hint that the leader is unreachable, in milliseconds. It is much shorter than
+/// the usual jitter because pre-votes do not raise the term, so a split vote costs less than waiting.
 const HINT_JITTER_MS: u64 = 30;
 
-/// Who said yes, and since when they are asked.
+/// The votes or pre-votes granted in one campaign.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ballot {
     granted: Votes,
-    /// When the asking began.
+    /// When the campaign began.
     since_ns: u64,
 }
 
@@ -29,6 +30,7 @@ impl Ballot {
         self.granted.add(place);
     }
 
+    /// Whether the granted votes form a quorum.
     fn decides(self, active: &Active) -> bool {
         self.granted.decide(active)
     }
@@ -39,36 +41,42 @@ impl Ballot {
 }
 
 impl Raft {
+    /// Handles `Input::Start`: arms the election timer, or campaigns at once if this member is the only
+    /// voter.
     pub(super) fn start(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        assert!(matches!(self.state, State::Follower), "every life begins as a follower");
-        if core::mem::take(&mut self.reset_owed) {
+        assert!(matches!(self.state, State::Follower), "a member starts as a follower");
+        if core::mem::take(&mut self.needs_reset_record) {
             self.append_reset(now_ns, out);
         }
-        // A start counts as having just heard a leader: the life before may have heard one up to now, and that leader's lease relies on
-        // this member's silence for a whole election time-out.
+        // A start counts as contact with a leader. The previous process may have acknowledged a leader just
+        // now, and that leader's lease assumes that this member does not vote for a full election timeout.
         self.last_contact_ns = now_ns;
         self.timeout_ns = self.draw_timeout_ns();
         self.election_due_ns = now_ns + self.timeout_ns;
         out.set_timer(Timer::Election, self.election_due_ns);
-        if self.waits_for_nobody() {
+        if self.is_sole_voter() {
             self.campaign(now_ns, out);
         }
     }
 
-    /// Whether this member decides alone and is known to: no leader of before can still hold a lease then. A configuration that makes it the
-    /// sole voter and is not known to be committed may come from a leader that it takes out, which goes on until it learns of the commit,
-    /// and answers reads by a lease that relies on this member's silence.
-    fn waits_for_nobody(&self) -> bool {
+    /// Whether this member is the only voter of a committed configuration. No earlier leader can then hold a
+    /// lease, so it may campaign immediately.
+    ///
+    /// An uncommitted configuration is not enough. It may come from a leader that is removing itself, which
+    /// serves lease reads until it learns of the commit and relies on this member not to campaign.
+    fn is_sole_voter(&self) -> bool {
         self.active.is_alone() && self.active.index <= self.commit
     }
 
+    /// Returns a new randomized election timeout.
     pub(super) fn draw_timeout_ns(&mut self) -> u64 {
-        let jitter_ns = self.chance.up_to(ns(self.config.election_jitter_ms));
+        let jitter_ns = self.rng.up_to(ns(self.config.election_jitter_ms));
         self.config.election_timeout_ns() + jitter_ns
     }
 
-    /// Whether a leader was heard so lately that its lease may still hold. Then this member neither campaigns nor votes.
-    pub(super) fn hears_leader(&self, now_ns: u64) -> bool {
+    /// Whether the last contact with a leader (on a leader: with a quorum) was less than an election timeout
+    /// ago. A lease may then still be valid, so this member neither campaigns nor votes.
+    pub(super) fn has_recent_leader(&self, now_ns: u64) -> bool {
         match &self.state {
             State::Leader(leader) => {
                 leader.heard_quorum_ns(now_ns, &self.active) + self.config.election_timeout_ns() > now_ns
@@ -77,6 +85,8 @@ impl Raft {
         }
     }
 
+    /// Campaigns if the election timeout has expired since the last leader contact, and otherwise re-arms the
+    /// timer.
     pub(super) fn on_election_timer(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         if self.is_leader() {
             return;
@@ -84,9 +94,10 @@ impl Raft {
         if !self.may_campaign() {
             return self.wait_for_leader(now_ns, out);
         }
-        // The timer is looked after only when it fires; a message from the leader just notes the time.
+        // Messages from the leader only record their time, so the deadline is recomputed when the timer
+        // fires.
         let mut due_ns = self.election_due_ns;
-        if !self.waits_for_nobody() {
+        if !self.is_sole_voter() {
             due_ns = due_ns.max(self.last_contact_ns + self.config.election_timeout_ns());
         }
         let waits_from_ns = self.last_contact_ns + self.allowance.at(now_ns);
@@ -101,8 +112,11 @@ impl Raft {
         self.campaign(now_ns, out);
     }
 
-    /// Who has a vote; and who had one before the last configuration of its log, while that is not known to be committed. It may be the only
-    /// one that has it, and then the others, who go by the one before, can't decide without it. Its own vote does not count (thesis, 4.2.2).
+    /// Whether this member may campaign: it is a voter, or it was one before the latest configuration and
+    /// that configuration is not known to be committed.
+    ///
+    /// In the second case it may be the only member with the new configuration. The others still use the old
+    /// one and may be unable to elect anyone else. Its own vote does not count (thesis, 4.2.2).
     pub(super) fn may_campaign(&self) -> bool {
         let before = self.memberships.len().checked_sub(2).map(|at| &self.memberships[at].1);
         let own = before.and_then(|before| before.member(self.config.id));
@@ -111,9 +125,10 @@ impl Raft {
         self.active.has_vote() || self.active.index > self.commit && voted
     }
 
-    /// Who may not campaign only notes that the leader is silent.
+    /// Handles the election timer on a member that may not campaign. It only forgets a leader that has timed
+    /// out.
     fn wait_for_leader(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        assert!(!self.may_campaign(), "who may campaign does");
+        assert!(!self.may_campaign(), "this member may not campaign");
         if now_ns >= self.last_contact_ns + self.timeout_ns {
             self.leader = None;
             self.state = State::Follower;
@@ -121,33 +136,34 @@ impl Raft {
         self.rearm_election(now_ns, out);
     }
 
-    /// Asks who would vote; nothing changes until a majority would. Without pre-votes it asks for the votes at once.
+    /// Starts or retries a pre-vote, which changes no persistent state. If pre-vote is disabled or this
+    /// member alone is a quorum, starts the election directly.
     fn campaign(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         if self.disk_hangs(now_ns) || self.is_installing() {
-            return self.hold_campaign_back(now_ns, out);
+            return self.defer_campaign(now_ns, out);
         }
         assert!(!self.is_leader(), "a leader does not campaign");
         assert!(
-            self.waits_for_nobody() || now_ns >= self.last_contact_ns + self.config.election_timeout_ns(),
-            "nobody campaigns while a lease may hold"
+            self.is_sole_voter() || now_ns >= self.last_contact_ns + self.config.election_timeout_ns(),
+            "no campaign starts while a lease may be valid"
         );
         self.counters.pre_votes += u64::from(self.config.pre_vote);
         self.incoming = None;
         self.leader = None;
         let mut ballot = match self.state {
-            // A yes does not count for ever: who gave it may have found a leader since.
+            // Granted pre-votes expire, because their senders may have found a leader since.
             State::PreCandidate(ballot) if now_ns < ballot.since_ns + self.config.election_timeout_ns() => {
                 ballot
             }
             _ => Ballot::new(now_ns),
         };
-        if let Some(place) = self.own_place() {
+        if let Some(place) = self.own_position() {
             ballot.grant(place);
         }
         self.state = State::PreCandidate(ballot);
-        // Tries again soon: the others may have heard the leader a little later than this member.
+        // Retry soon: the peers' election timeouts may expire slightly later than this member's.
         let heartbeat_ns = self.config.heartbeat_ns();
-        let retry_ns = heartbeat_ns / 2 + self.chance.up_to(heartbeat_ns);
+        let retry_ns = heartbeat_ns / 2 + self.rng.up_to(heartbeat_ns);
         self.election_due_ns = now_ns + retry_ns;
         out.set_timer(Timer::Election, self.election_due_ns);
         if ballot.decides(&self.active) || !self.config.pre_vote {
@@ -155,26 +171,28 @@ impl Raft {
         }
         let body = Body::PreVote { next_term: self.hard.term + 1, last: self.tail.last() };
         let message = self.message(body);
-        // Early: a pre-vote binds nobody, whatever this member forgets.
+        // Early: a pre-vote is not a commitment, so it does not matter what a crash loses.
         self.broadcast(&message, |peer, message| out.send_early(peer, message));
     }
 
-    /// Its vote could not become durable, or its state is being replaced: others shall lead.
-    fn hold_campaign_back(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        assert!(!self.is_leader(), "a leader has nothing to hold back");
+    /// Postpones the campaign for an election timeout, because the disk is hung or a snapshot is being
+    /// installed. Another member should lead.
+    fn defer_campaign(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
+        assert!(!self.is_leader(), "a leader does not campaign");
         self.counters.campaigns_held_back += 1;
         self.state = State::Follower;
         self.leader = None;
         self.rearm_election(now_ns, out);
     }
 
-    /// Asks for votes. `transfer` says that the leader wants it so.
+    /// Increments the term, votes for itself and requests votes. `transfer` marks an election that the leader
+    /// asked for with `TimeoutNow`.
     pub(super) fn become_candidate(&mut self, transfer: bool, now_ns: u64, out: &mut impl Sink<Raft>) {
-        assert!(self.may_campaign(), "only who may decide campaigns");
-        assert!(!self.is_installing(), "a member whose state is being replaced does not campaign");
+        assert!(self.may_campaign(), "only an eligible member campaigns");
+        assert!(!self.is_installing(), "a member installing a snapshot does not campaign");
         if self.disk_hangs(now_ns) {
-            // The disk stopped answering while the others were asked.
-            return self.hold_campaign_back(now_ns, out);
+            // The disk hung during the pre-vote.
+            return self.defer_campaign(now_ns, out);
         }
         self.counters.elections += 1;
         let id = self.config.id;
@@ -183,28 +201,33 @@ impl Raft {
         self.election_due_ns = now_ns + self.draw_timeout_ns();
         out.set_timer(Timer::Election, self.election_due_ns);
         let message = self.message(Body::Vote { last: self.tail.last(), transfer });
-        // Held until the vote for itself is durable; it counts from then on, too.
+        // The gate holds the requests until this member's own vote is durable. Only then is that vote
+        // counted.
         self.broadcast(&message, |peer, message| out.send(peer, message));
     }
 
+    /// Counts the candidate's own vote if it is durable.
     pub(super) fn count_own_vote(&mut self, context: Context, out: &mut impl Sink<Raft>) {
         if !self.disk.hard_is_durable() {
             return;
         }
-        self.count_vote(self.own_place(), context, out);
+        self.count_vote(self.own_position(), context, out);
     }
 
+    /// Records the vote of the member at `place`, if any, and becomes leader once the votes form a quorum.
     fn count_vote(&mut self, place: Option<usize>, context: Context, out: &mut impl Sink<Raft>) {
         let State::Candidate(ballot) = &mut self.state else { return };
         if let Some(place) = place {
             ballot.grant(place);
         }
-        // The own vote is among them only once it is durable.
+        // A candidate cannot win before its own vote is durable.
         if ballot.decides(&self.active) && self.disk.hard_is_durable() {
             self.become_leader(context, out);
         }
     }
 
+    /// Grants a pre-vote if the requested term is higher, the sender's log is up to date, and there is no
+    /// recent leader contact.
     pub(super) fn on_pre_vote(
         &mut self,
         from: NodeId,
@@ -214,12 +237,14 @@ impl Raft {
         out: &mut impl Sink<Raft>,
     ) {
         let free = self.may_vote() && next_term > self.hard.term;
-        let granted = free && self.is_up_to_date(last) && !self.hears_leader(now_ns);
+        let granted = free && self.is_up_to_date(last) && !self.has_recent_leader(now_ns);
         let reply = self.message(Body::PreVoteReply { next_term, granted });
-        // Early: as the question, the answer binds nobody. The term in it may be forgotten, which makes it only too high.
+        // Early: a pre-vote reply is not a commitment either. If a crash loses the term in it, the receiver
+        // has merely seen a term that is too high.
         out.send_early(from, reply);
     }
 
+    /// Counts a granted pre-vote, and starts the election once they form a quorum.
     pub(super) fn on_pre_vote_reply(
         &mut self,
         from: NodeId,
@@ -228,7 +253,7 @@ impl Raft {
         now_ns: u64,
         out: &mut impl Sink<Raft>,
     ) {
-        let place = self.place_of(from);
+        let place = self.position_of(from);
         let State::PreCandidate(ballot) = &mut self.state else { return };
         if !granted || next_term != self.hard.term + 1 {
             return;
@@ -239,6 +264,9 @@ impl Raft {
         }
     }
 
+    /// Handles RequestVote. Unless it is a leadership transfer, the request is ignored during recent leader
+    /// contact. Otherwise the vote is granted if this member has not voted for another candidate in the term
+    /// and the candidate's log is up to date.
     pub(super) fn on_vote(
         &mut self,
         (from, candidate): (NodeId, Incarnation),
@@ -254,7 +282,7 @@ impl Raft {
             out.send(from, reply);
             return;
         }
-        if !transfer && self.hears_leader(now_ns) && !Bug::VotesWhileLeaderHeard.is_planted() {
+        if !transfer && self.has_recent_leader(now_ns) && !Bug::VotesWhileLeaderHeard.is_planted() {
             self.counters.votes_withheld += 1;
             return;
         }
@@ -263,7 +291,7 @@ impl Raft {
         let is_up_to_date = self.is_up_to_date(last) || planted(Plant::VotesForOlderLog);
         let granted = free && self.may_vote() && is_up_to_date;
         if newer {
-            self.follow_nobody(now_ns, out);
+            self.become_follower(now_ns, out);
         }
         let voted_for = if granted {
             Some(from)
@@ -283,13 +311,14 @@ impl Raft {
             }
         }
         if granted {
-            assert!(self.hard.term == term && self.hard.voted_for == Some(from), "the vote is noted");
+            assert!(self.hard.term == term && self.hard.voted_for == Some(from), "the vote is recorded");
             self.rearm_election(now_ns, out);
         }
         let reply = self.message(Body::VoteReply { granted, candidate });
         out.send(from, reply);
     }
 
+    /// Counts a vote that was granted to this incarnation.
     pub(super) fn on_vote_reply(
         &mut self,
         from: NodeId,
@@ -298,12 +327,14 @@ impl Raft {
         context: Context,
         out: &mut impl Sink<Raft>,
     ) {
-        // A life before this one may have asked; its log was another.
+        // The vote may be for an earlier incarnation of this node, which had a different log.
         if granted && candidate == self.config.incarnation {
-            self.count_vote(Some(self.place_of(from)), context, out);
+            self.count_vote(Some(self.position_of(from)), context, out);
         }
     }
 
+    /// Handles a hint that `peer` is down. A leader goes back to probing it; a follower of `peer` shortens
+    /// its election timeout.
     pub(super) fn on_unreachable(&mut self, peer: NodeId, now_ns: u64, out: &mut impl Sink<Raft>) {
         if let State::Leader(leader) = &mut self.state {
             leader.lost_connection(peer);
@@ -312,39 +343,44 @@ impl Raft {
         if self.leader != Some(peer) {
             return;
         }
-        // A busy leader keeps its connections.
+        // A leader that is merely busy keeps its connections open, so cancel the extra time for large
+        // entries.
         self.allowance = Allowance::default();
-        // Only a hint: never before a whole election time-out since the leader was heard, or its lease might still hold.
-        let jitter_ns = self.chance.up_to(ns(HINT_JITTER_MS));
+        // The hint may be wrong and the leader's lease still valid, so wait a full election timeout after the
+        // last contact.
+        let jitter_ns = self.rng.up_to(ns(HINT_JITTER_MS));
         self.timeout_ns = self.config.election_timeout_ns() + jitter_ns;
         self.election_due_ns = now_ns.max(self.last_contact_ns + self.timeout_ns);
         out.set_timer(Timer::Election, self.election_due_ns);
     }
 
-    /// Gives others a whole time-out before this member campaigns.
+    /// Restarts the election timer with a new randomized timeout.
     pub(super) fn rearm_election(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         self.timeout_ns = self.draw_timeout_ns();
         self.election_due_ns = now_ns + self.timeout_ns;
         out.set_timer(Timer::Election, self.election_due_ns);
     }
 
-    /// A node that lost its log has forgotten what it acknowledged and for whom it voted. Who founded the group may vote with an empty log;
-    /// who came later was made a voter only once its log was not empty.
+    /// Whether this member may grant votes. A node that lost its disk has forgotten its acknowledgements and
+    /// votes, so only initial members may vote with an empty log. Later members become voters only once their
+    /// log is not empty.
     fn may_vote(&self) -> bool {
         !self.config.members.is_empty() || self.tail.last().index > 0 || planted(Plant::LostDiskVotes)
     }
 
-    /// Its own place in the configuration, if it has one.
-    fn own_place(&self) -> Option<usize> {
+    /// This member's position in the configuration's member list, if it is a member.
+    fn own_position(&self) -> Option<usize> {
         self.active.own?;
         self.active.membership.position(self.config.id)
     }
 
-    fn place_of(&self, member: NodeId) -> usize {
-        assert!(member != super::OPERATOR, "an operator has no vote");
-        self.active.membership.position(member).expect("it was looked up")
+    /// The position of `member` in the active configuration's member list.
+    fn position_of(&self, member: NodeId) -> usize {
+        assert!(member != super::OPERATOR, "the operator has no vote");
+        self.active.membership.position(member).expect("replies come only from members")
     }
 
+    /// Sends `message` to every other voter of the old and the new configuration.
     fn broadcast(&self, message: &super::Message, mut send: impl FnMut(NodeId, super::Message)) {
         for member in self.active.membership.members() {
             let votes = member.seat.votes() || member.seat.voted();

@@ -1,12 +1,14 @@
-//! Changing the members, and handing leadership over (paper, section 6; thesis, 3.10 and chapter 4).
+//! Membership changes by joint consensus, and leadership transfer (paper, section 6; thesis, 3.10 and chapter
+//! 4).
 //!
 //! ```text
-//!  stable, committed ── Change ──▶ joint, in the log ── committed ──▶ settled, in the log ── committed ──▶ stable
-//!         │                                                                                  a leader without a seat steps down
-//!         └─ Change of learners only ──▶ settled, in the log ── committed ──▶ stable
+//!  C_old ── Change of voters ──▶ C_old,new appended ── committed ──▶ C_new appended ── committed ──▶ C_new
+//!    │                                                                      ▲       (a removed leader steps down)
+//!    └───── Change of learners only ────────────────────────────────────────┘
 //! ```
-//! Every member uses the last configuration of its log. The leader begins a change only when the one before is committed, and an entry of
-//! its own term is: before that it does not know what its predecessors began.
+//! Every member uses the latest configuration in its log. The leader starts a change only after both the
+//! previous change and an entry of its own term are committed. Until then it cannot know which changes
+//! earlier leaders started.
 
 use bytes::Bytes;
 use keypact_log::Kind;
@@ -16,17 +18,18 @@ use super::membership::Active;
 use super::replication::Progress;
 use super::{Body, Change, ChangeRefusal, Membership, OPERATOR, Raft, Seat, State, StepDown};
 
-/// Leadership that is being handed over.
+/// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transfer {
     to: NodeId,
-    /// Then it is given up.
+    /// The deadline at which the transfer is abandoned.
     until_ns: u64,
-    /// It was told, since the last heartbeat.
-    told: bool,
+    /// Whether `TimeoutNow` has been sent since the last heartbeat.
+    notified: bool,
 }
 
 impl Raft {
+    /// Handles a membership change or transfer request, and sends the answer to [`OPERATOR`].
     pub(super) fn on_operator(&mut self, body: Body, context: Context, out: &mut impl Sink<Raft>) {
         let outcome = match body {
             Body::Change(change) => self.on_change(&change, context, out),
@@ -38,29 +41,32 @@ impl Raft {
         };
         self.counters.changes_refused += u64::from(outcome.is_err());
         let answer = self.message(Body::Answer(outcome));
-        // Early: it says that a change has begun, not that it will come about.
+        // Early: the answer says only that the change has started, not that it will commit.
         out.send_early(OPERATOR, answer);
     }
 
+    /// Validates a membership change and appends its first configuration.
     fn on_change(
         &mut self,
         change: &Change,
         context: Context,
         out: &mut impl Sink<Raft>,
     ) -> Result<(), ChangeRefusal> {
-        self.may_begin()?;
+        self.check_can_change()?;
         let next = self.active.membership.changed(change)?;
-        self.may_follow(change, &next, context.now_ns)?;
+        self.check_peers_ready(change, &next, context.now_ns)?;
         self.append_membership(next, context, out);
         Ok(())
     }
 
-    fn may_begin(&self) -> Result<(), ChangeRefusal> {
+    /// Checks that this member is the leader and that no other change or transfer can be in progress.
+    fn check_can_change(&self) -> Result<(), ChangeRefusal> {
         let State::Leader(leader) = &self.state else {
             let leader = self.leader.map_or(0, |leader| leader.0);
             return Err(ChangeRefusal::NotLeader { leader });
         };
-        // A leader without a seat is about to go, with the change that took it out. It could not follow its own node's next life as a peer.
+        // A removed leader is about to step down. It also could not track a new incarnation of its own node
+        // as a peer.
         if leader.transfer.is_some() || self.active.joint || self.active.own.is_none() {
             return Err(ChangeRefusal::UnderWay);
         }
@@ -73,12 +79,17 @@ impl Raft {
         if self.active.index > self.commit { Err(ChangeRefusal::UnderWay) } else { Ok(()) }
     }
 
-    /// Whether the nodes are in a state to follow: who shall vote has the entries, and enough of the new voters are there to decide.
-    fn may_follow(&self, change: &Change, next: &Membership, now_ns: u64) -> Result<(), ChangeRefusal> {
-        let State::Leader(leader) = &self.state else { unreachable!("looked at before") };
+    /// Checks that the learners to be promoted have caught up, and that a quorum of the new voters is alive.
+    fn check_peers_ready(
+        &self,
+        change: &Change,
+        next: &Membership,
+        now_ns: u64,
+    ) -> Result<(), ChangeRefusal> {
+        let State::Leader(leader) = &self.state else { unreachable!("checked by the caller") };
         let peer = |node: NodeId| leader.peers.iter().find(|peer| peer.id() == node);
-        let patience_ns = self.config.election_timeout_ns() * 2;
-        let alive = |peer: &Progress| peer.heard_ns() + patience_ns > now_ns;
+        let window_ns = self.config.election_timeout_ns() * 2;
+        let alive = |peer: &Progress| peer.heard_ns() + window_ns > now_ns;
         for node in change.promoted() {
             let peer = peer(node).expect("a learner is a peer");
             if peer.missing() > 0 || peer.matched() == 0 || !alive(peer) {
@@ -87,7 +98,8 @@ impl Raft {
         }
         if next.is_joint() {
             let settled = next.settled();
-            // Whoever has acknowledged nothing to this leader was not heard yet: it only counts as heard at the election, so that it gets time.
+            // `heard_ns` starts at the election as a grace period, so also require an acknowledgement to this
+            // leader.
             let follows = |peer: &Progress| alive(peer) && peer.matched() > 0;
             let lives = |node| node == self.config.id || peer(node).is_some_and(follows);
             let voters = settled.members().iter().filter(|member| member.seat == Seat::Voter);
@@ -100,9 +112,9 @@ impl Raft {
         Ok(())
     }
 
-    /// Puts a configuration into the log, and uses it from now on.
+    /// Appends a configuration entry, which takes effect immediately.
     fn append_membership(&mut self, next: Membership, context: Context, out: &mut impl Sink<Raft>) {
-        assert!(self.is_leader(), "only a leader begins a change");
+        assert!(self.is_leader(), "only a leader starts a change");
         if next.is_joint() {
             self.counters.joint_configurations += 1;
         } else {
@@ -110,17 +122,17 @@ impl Raft {
         }
         assert!(
             self.active.joint != next.is_joint() || !self.active.joint,
-            "a joint configuration is followed by its end"
+            "a joint configuration is followed by the final one"
         );
         self.append_own(Draft::copy_of(&next.encode()), Kind::Membership, None, context, out);
         self.memberships.push((self.tail.last().index, next));
         self.use_last_membership();
-        self.seat_peers(context.now_ns);
+        self.update_peers(context.now_ns);
     }
 
-    /// Uses the last configuration of the log.
+    /// Makes the latest configuration in the log the active one.
     pub(super) fn use_last_membership(&mut self) {
-        let (index, membership) = self.memberships.last().expect("there is always one");
+        let (index, membership) = self.memberships.last().expect("a configuration exists");
         if self.active.index == *index && self.active.membership == *membership {
             return;
         }
@@ -129,45 +141,47 @@ impl Raft {
         }
         let plant = planted(Plant::ConfigurationBeforeLogged);
         let membership = if plant { membership.settled() } else { membership.clone() };
-        assert!(*index <= self.tail.last().index, "a configuration in use is in the log");
+        assert!(*index <= self.tail.last().index, "the active configuration is in the log");
         self.active = Active::new(membership, *index, self.config.id, self.config.incarnation);
     }
 
-    /// Gives every member of the configuration in use a progress, and keeps those of who stays.
-    fn seat_peers(&mut self, now_ns: u64) {
-        // The entry that brings a member is the first to be sent to it: what it lacks is found by its answer.
+    /// Updates the leader's `Progress` list to match the active configuration, preserving the state of
+    /// remaining peers.
+    fn update_peers(&mut self, now_ns: u64) {
+        // A new member is first sent the entry that adds it. Its reply reveals what it is missing.
         let next = self.tail.last().index;
         let State::Leader(leader) = &mut self.state else { return };
         let membership = &self.active.membership;
         leader.peers.retain(|peer| membership.member(peer.id()).is_some());
-        assert!(next >= 1, "an entry brought the configuration");
+        assert!(next >= 1, "the configuration came from an entry");
         for member in membership.members() {
             if member.id == self.config.id {
                 continue;
             }
             match leader.peer_mut(member.id) {
-                Some(peer) => peer.sit(member.seat),
+                Some(peer) => peer.set_seat(member.seat),
                 None => leader.peers.push(Progress::new(member, next, now_ns)),
             }
         }
     }
 
-    /// The configuration that was in use up to `index`.
+    /// The configuration in effect at `index`, which must not be before the tail's base.
     pub(super) fn membership_at(&self, index: u64) -> &Membership {
         let before = self.memberships.iter().rev().find(|(at, _)| *at <= index);
-        &before.expect("the base's is kept").1
+        &before.expect("the configuration at the base is retained").1
     }
 
-    /// A checkpoint holds all up to `base`.
+    /// Discards the configurations that were superseded at or before `base`.
     pub(super) fn forget_memberships_before(&mut self, base: u64) {
         let kept = self.memberships.iter().rposition(|(at, _)| *at <= base);
-        self.memberships.drain(..kept.expect("the base's is kept"));
-        assert!(!self.memberships.is_empty(), "one configuration is always in use");
+        self.memberships.drain(..kept.expect("the configuration at the base is retained"));
+        assert!(!self.memberships.is_empty(), "a configuration is always active");
     }
 
-    /// A snapshot took the place of all up to `base`; `members` is its configuration. If that is empty no entry up to `base` holds one, so the
-    /// first that this member knows still stands; what its own log held since then is not the group's.
-    pub(super) fn take_memberships(&mut self, base: u64, members: &Bytes) {
+    /// Updates the configurations after installing a snapshot that ends at `base`. `members` is its encoded
+    /// configuration. If that is empty, no entry up to `base` changed the membership, so this member's oldest
+    /// configuration still applies. Later ones in its own log were never committed.
+    pub(super) fn install_memberships(&mut self, base: u64, members: &Bytes) {
         assert!(self.tail.base().index == base, "the tail begins with the snapshot");
         let last = self.tail.last().index;
         let membership = match Membership::decode(members) {
@@ -177,11 +191,15 @@ impl Raft {
         self.counters.configurations_by_snapshot += u64::from(membership != *self.membership_at(base));
         self.memberships.retain(|(at, _)| *at > base && *at <= last);
         self.memberships.insert(0, (base, membership));
-        assert!(self.memberships.windows(2).all(|pair| pair[0].0 < pair[1].0), "in the order of the log");
+        assert!(
+            self.memberships.windows(2).all(|pair| pair[0].0 < pair[1].0),
+            "configurations are in log order"
+        );
         self.use_last_membership();
     }
 
-    /// What a commit lets happen: a joint configuration comes to its end; a leader without a seat goes. And a transfer goes on.
+    /// Advances reconfiguration after a commit: appends `C_new` once `C_old,new` is committed, steps down
+    /// once this leader's removal is committed, and continues a leadership transfer.
     pub(super) fn flush_change(&mut self, context: Context, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = &self.state else { return };
         let stays = self.active.own == Some(Seat::Voter) && !self.active.joint;
@@ -194,26 +212,29 @@ impl Raft {
             self.counters.changes_inherited += u64::from(self.active.index < leader.term_start);
             self.append_membership(self.active.membership.settled(), context, out);
         } else if !stays && !joint && committed {
-            return self.leave(context.now_ns, out);
+            return self.step_down_removed(context.now_ns, out);
         }
-        self.hand_over(context.now_ns, out);
+        self.advance_transfer(context.now_ns, out);
     }
 
-    /// The configuration without this leader is committed: it stops, and the voter that has the most campaigns at once.
-    fn leave(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &self.state else { unreachable!("looked at before") };
-        assert!(!self.active.has_vote(), "who has a vote stays");
-        assert!(self.active.index <= self.commit, "only a committed configuration takes a leader out");
+    /// Steps down after this leader's removal has committed, and asks the most up-to-date voter to campaign
+    /// immediately.
+    fn step_down_removed(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
+        let State::Leader(leader) = &self.state else { unreachable!("checked by the caller") };
+        assert!(!self.active.has_vote(), "only a removed leader leaves");
+        assert!(self.active.index <= self.commit, "the leader's removal is committed");
         let voters = leader.peers.iter().filter(|peer| peer.seat() == Seat::Voter);
-        let heir = voters.max_by_key(|peer| (peer.matched(), peer.heard_ns())).map(Progress::id);
-        if let Some(heir) = heir {
-            self.tell(heir, out);
+        let target = voters.max_by_key(|peer| (peer.matched(), peer.heard_ns())).map(Progress::id);
+        if let Some(target) = target {
+            self.send_timeout_now(target, out);
         }
         self.step_down(StepDown::Removed, now_ns, out);
     }
 
+    /// Starts transferring leadership to `to`, which must be a live, caught-up voter. The transfer is
+    /// abandoned after an election timeout.
     fn on_transfer(&mut self, to: NodeId, now_ns: u64) -> Result<(), ChangeRefusal> {
-        let patience_ns = self.config.election_timeout_ns();
+        let window_ns = self.config.election_timeout_ns();
         let own = self.config.id;
         let follows = self.leader.map_or(0, |leader| leader.0);
         let seat = self.active.membership.member(to).map(|member| member.seat);
@@ -232,61 +253,63 @@ impl Raft {
             Some(_) => {}
         }
         let peer = leader.peer_mut(to).expect("a voter is a peer");
-        if peer.missing() > 0 || peer.heard_ns() + patience_ns <= now_ns {
+        if peer.missing() > 0 || peer.heard_ns() + window_ns <= now_ns {
             return Err(ChangeRefusal::NotCaughtUp { node: to.0, missing: peer.missing() });
         }
-        assert!(to != OPERATOR && to != own, "another voter takes over");
-        leader.transfer = Some(Transfer { to, until_ns: now_ns + patience_ns, told: false });
+        assert!(to != OPERATOR && to != own, "the target is another voter");
+        leader.transfer = Some(Transfer { to, until_ns: now_ns + window_ns, notified: false });
         Ok(())
     }
 
-    /// Tells the heir to campaign, once it has all entries.
-    fn hand_over(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
+    /// Sends `TimeoutNow` to the transfer target once its log is complete.
+    fn advance_transfer(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         let last = self.tail.last().index;
         let State::Leader(leader) = &mut self.state else { return };
-        let Some(Transfer { to, until_ns, told }) = leader.transfer else { return };
+        let Some(Transfer { to, until_ns, notified }) = leader.transfer else { return };
         let has_all = leader.peer_mut(to).is_some_and(|peer| peer.matched() == last);
-        if has_all && !told && now_ns < until_ns {
-            leader.transfer = Some(Transfer { to, until_ns, told: true });
-            self.tell(to, out);
+        if has_all && !notified && now_ns < until_ns {
+            leader.transfer = Some(Transfer { to, until_ns, notified: true });
+            self.send_timeout_now(to, out);
         }
     }
 
-    fn tell(&mut self, to: NodeId, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &mut self.state else { unreachable!("only a leader hands over") };
+    /// Asks `to` to campaign immediately, and gives up the lease for the rest of the term.
+    fn send_timeout_now(&mut self, to: NodeId, out: &mut impl Sink<Raft>) {
+        let State::Leader(leader) = &mut self.state else { unreachable!("only a leader transfers") };
         leader.lease_void = true;
         self.counters.transfers_told += 1;
         let message = self.message(Body::TimeoutNow);
-        // Early: it asks for a campaign, which needs votes like any other.
+        // Early: it only triggers an election, which needs a quorum like any other.
         out.send_early(to, message);
     }
 
-    /// Whether it leads and is about to give that up: until then it refuses writes.
+    /// Whether this member is a leader that is transferring leadership. It refuses proposals during the
+    /// transfer.
     #[must_use]
     pub fn is_handing_over(&self) -> bool {
         matches!(&self.state, State::Leader(leader) if leader.transfer.is_some())
     }
 
-    /// A heartbeat has passed.
-    pub(super) fn look_at_transfer(&mut self, now_ns: u64) {
+    /// Called at each heartbeat. Schedules another `TimeoutNow`, or abandons an expired transfer.
+    pub(super) fn tick_transfer(&mut self, now_ns: u64) {
         let State::Leader(leader) = &mut self.state else { return };
         let Some(transfer) = &mut leader.transfer else { return };
-        // What was said may be lost.
-        transfer.told = false;
+        // The previous `TimeoutNow` may have been lost.
+        transfer.notified = false;
         if now_ns >= transfer.until_ns {
             leader.transfer = None;
             self.counters.transfers_given_up += 1;
         }
     }
 
-    /// A heartbeat has passed: who has all that was in the log at the one before has caught up.
-    pub(super) fn look_at_learners(&mut self) {
+    /// Called at each heartbeat. Advances the index that each peer must reach to count as caught up.
+    pub(super) fn tick_catch_up(&mut self) {
         let last = self.tail.last().index;
         let State::Leader(leader) = &mut self.state else { return };
-        leader.peers.iter_mut().for_each(|peer| peer.aim(last));
+        leader.peers.iter_mut().for_each(|peer| peer.advance_goal(last));
     }
 
-    /// The leader wants this member to lead.
+    /// Handles the leader's `TimeoutNow` by starting an election immediately, without a pre-vote.
     pub(super) fn on_timeout_now(&mut self, from: NodeId, now_ns: u64, out: &mut impl Sink<Raft>) {
         if self.is_leader() || self.leader != Some(from) {
             return;
@@ -301,11 +324,12 @@ impl Raft {
         self.become_candidate(true, now_ns, out);
     }
 
+    /// Panics unless the active configuration is the latest in the log.
     pub(super) fn assert_membership(&self) {
-        let (index, _) = self.memberships.last().expect("one configuration is always in use");
-        assert!(self.active.index == *index, "the last configuration of the log is in use");
+        let (index, _) = self.memberships.last().expect("a configuration is always active");
+        assert!(self.active.index == *index, "the latest configuration is active");
         assert!(self.memberships[0].0 <= self.tail.base().index, "the base's configuration is kept");
-        assert!(*index <= self.tail.last().index, "a configuration in use is in the log");
-        assert!(self.memberships.len() <= self.tail.len() + 1, "one configuration an entry, and the base's");
+        assert!(*index <= self.tail.last().index, "the active configuration is in the log");
+        assert!(self.memberships.len() <= self.tail.len() + 1, "at most one configuration per entry");
     }
 }

@@ -1,14 +1,15 @@
-//! Which part of the log is kept, and where.
+//! Log compaction: when to checkpoint, and which entries stay in memory.
 //!
 //! ```text
-//!   in the checkpoint      forgotten          in memory (the tail)
+//!   in the checkpoint       evicted           in memory (the tail)
 //!  ├──────────────────┼───────────────────┼────────────────────────────┤
 //!  1            checkpoint.index       tail base      delivered       last
 //!                     ├────────────── on disk, for recovery ───────────┤
 //! ```
-//! What all members have on disk nobody asks for any more. Forgotten at once, it leaves its memory to the next entries while that is still in the
-//! processor's caches: with entries of 1 KiB the nodes' work for each is a sixth less than if it held them until the next checkpoint. A node that
-//! joins, or lost its disk, asks for all; for it a checkpoint is made first.
+//! No peer will request an entry that every member has on disk, so it is evicted from memory at once. New
+//! entries then reuse that memory while it is still in the CPU cache. With 1 KiB entries, this costs a sixth
+//! less CPU time per entry than keeping them until the next checkpoint. A node that joins or has lost its
+//! disk needs the evicted entries too, so the leader first writes a checkpoint for it.
 
 use bytes::Bytes;
 use keypact_log::{CheckpointMeta, Outgoing, Position, TailFull};
@@ -17,31 +18,32 @@ use keypact_protocol::{Lsn, Plant, Sink, planted};
 use super::replication::Progress;
 use super::{Raft, Record, State};
 
-/// The log says how far it is committed so many times, at least, before a checkpoint is due.
-const NOTES_PER_CHECKPOINT: usize = 16;
-/// To apply an entry takes about as long as to copy so many bytes more.
+/// The minimum number of commit records written between two size-triggered checkpoints.
+const COMMIT_RECORDS_MIN: usize = 16;
+/// The fixed cost of applying an entry, expressed as an equivalent number of bytes copied.
 const ENTRY_WORK_BYTES: usize = 256;
 
-/// The newest checkpoint, and the log since.
+/// The state of the newest checkpoint and of the log that follows it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Checkpoint {
-    /// The last entry in it.
+    /// The index of the last entry in the checkpoint.
     pub(super) index: u64,
-    /// That entry's number in the node's log; `ZERO` for one that was found at the start or installed.
+    /// That entry's LSN; `ZERO` if the checkpoint was loaded at startup or installed from a snapshot.
     lsn: Lsn,
-    /// Bytes of the entries after it that are no longer in memory.
-    forgotten_bytes: usize,
-    /// Up to which index the next batch forgets, and the time of this batch, nanoseconds: it may flush more than once. So what a batch delivered is
-    /// in memory when it ends, for whoever watches.
-    spent: (u64, u64),
-    /// One that is being written.
+    /// The total size of the entries after the checkpoint that have been evicted from memory.
+    evicted_bytes: usize,
+    /// The index up to which the next batch evicts, and the current batch's time, which identifies repeated
+    /// flushes. The delay keeps a batch's deliveries in memory until it ends, so that observers can inspect
+    /// them.
+    next_eviction: (u64, u64),
+    /// The checkpoint being written, if any.
     next: Option<Next>,
-    /// The node asked for a shorter log, or a peer needs a newer checkpoint.
+    /// A checkpoint is needed regardless of the log's size, because of `Input::Compact` or for a peer.
     pub(super) wanted: bool,
-    /// What the next one will be worth, see [`Raft::weigh_state`].
+    /// The size of the host's state; see [`Raft::weigh_state`].
     state_bytes: u64,
-    /// What was delivered since the log last said how far it is committed, see [`Raft::note_commit`].
-    unnoted_bytes: usize,
+    /// The work delivered since the last commit record, in bytes; see [`Raft::record_commit`].
+    unrecorded_bytes: usize,
 }
 
 /// A checkpoint that is being written.
@@ -49,94 +51,102 @@ pub(super) struct Checkpoint {
 struct Next {
     index: u64,
     lsn: Lsn,
-    /// Of the forgotten bytes those that will be in it.
+    /// The part of `evicted_bytes` that this checkpoint covers.
     covered_bytes: usize,
 }
 
 impl Checkpoint {
-    /// One that is durable and ends with `index`. The tail begins after it.
+    /// The state for a durable checkpoint that ends at `index`, which is also the tail's base.
     pub(super) fn of(index: u64) -> Checkpoint {
         Checkpoint {
             index,
             lsn: Lsn::ZERO,
-            forgotten_bytes: 0,
-            spent: (0, 0),
+            evicted_bytes: 0,
+            next_eviction: (0, 0),
             next: None,
             wanted: false,
             state_bytes: 0,
-            unnoted_bytes: 0,
+            unrecorded_bytes: 0,
         }
     }
 
+    /// Whether a checkpoint is being written.
     pub(super) fn is_pending(&self) -> bool {
         self.next.is_some()
     }
 }
 
 impl Raft {
-    /// Bytes of the log since the last checkpoint, in memory or only on disk. O(1).
+    /// The size of the log since the last checkpoint in bytes, including entries that are only on disk. O(1).
     #[must_use]
     pub fn log_bytes(&self) -> usize {
-        self.tail.len_bytes() + self.checkpoint.forgotten_bytes
+        self.tail.len_bytes() + self.checkpoint.evicted_bytes
     }
 
-    /// Says how much state the parent has, bytes: a checkpoint writes all of it, so none is asked for before the log is as long, or a quarter of
-    /// `tail_limit_bytes`. Then all checkpoints together write about as much as the log does, and recovery reads at most about as much log as state.
-    /// 0, as long as nothing is said: `checkpoint_after_bytes` alone decides.
+    /// Reports the size of the host's state in bytes, which scales the checkpoint threshold
+    /// ([`Raft::checkpoint_due_bytes`]).
+    ///
+    /// A checkpoint writes the whole state, so none is due until the log is equally large or reaches a
+    /// quarter of `tail_limit_bytes`. Checkpoints then write about as many bytes as the log does, and
+    /// recovery reads no more log than state. With the default of 0, only `checkpoint_after_bytes` applies.
     pub fn weigh_state(&mut self, bytes: u64) {
         self.checkpoint.state_bytes = bytes;
     }
 
-    /// From which length of the log on a checkpoint is due, bytes. At most half of `tail_limit_bytes`.
+    /// The log size in bytes above which a checkpoint is due. It is at least `checkpoint_after_bytes`, grows
+    /// with [`Raft::weigh_state`], and is at most half of `tail_limit_bytes`.
     #[must_use]
     pub fn checkpoint_due_bytes(&self) -> usize {
         let state_bytes = usize::try_from(self.checkpoint.state_bytes).unwrap_or(usize::MAX);
         self.config.checkpoint_after_bytes.max(state_bytes.min(self.config.tail_limit_bytes / 4))
     }
 
-    /// Whether an entry of this many bytes fits in the log, which recovery reads into memory whole.
+    /// Checks that an entry of `bytes` bytes fits in the log. Evicted entries count, because recovery loads
+    /// them too.
     pub(super) fn has_room(&self, bytes: usize) -> Result<(), TailFull> {
-        self.tail.has_room(bytes.saturating_add(self.checkpoint.forgotten_bytes))
+        self.tail.has_room(bytes.saturating_add(self.checkpoint.evicted_bytes))
     }
 
-    /// One more entry of this many bytes was delivered.
+    /// Accounts for a delivered entry of `bytes` bytes towards the next commit record.
     pub(super) fn count_delivered(&mut self, bytes: usize) {
-        self.checkpoint.unnoted_bytes += bytes + ENTRY_WORK_BYTES;
+        self.checkpoint.unrecorded_bytes += bytes + ENTRY_WORK_BYTES;
     }
 
-    /// Now and then writes down how far the log is committed. After a restart the parent then gets all up to there before this member takes
-    /// part; else it would get the whole log at once when it hears of a commit, and one that leads by then would be deposed meanwhile.
-    pub(super) fn note_commit(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        if self.checkpoint.unnoted_bytes >= self.config.checkpoint_after_bytes / NOTES_PER_CHECKPOINT {
-            self.checkpoint.unnoted_bytes = 0;
+    /// Periodically persists the commit index, so that a restarted member applies its log up to there before
+    /// it rejoins. Otherwise it would apply the whole log at the first commit it learns of, and if it were
+    /// the leader by then, that pause would depose it.
+    pub(super) fn record_commit(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
+        if self.checkpoint.unrecorded_bytes >= self.config.checkpoint_after_bytes / COMMIT_RECORDS_MIN {
+            self.checkpoint.unrecorded_bytes = 0;
             self.append(Record::Commit { index: self.delivered }, now_ns, out);
         }
     }
 
-    /// Forgets entries that all members have on disk, this one too. The last one delivered stays: the next checkpoint ends with it.
+    /// Evicts delivered entries that all members, including this one, have on disk. The last delivered entry
+    /// stays, because the next checkpoint needs its header.
     pub(super) fn flush_tail(&mut self, now_ns: u64) {
         let shared = self.shared_index.min(self.tail.durable_index()).min(self.delivered.saturating_sub(1));
-        let (index, since_ns) = self.checkpoint.spent;
+        let (index, since_ns) = self.checkpoint.next_eviction;
         if since_ns == now_ns {
             return;
         }
-        self.checkpoint.spent = (shared, now_ns);
+        self.checkpoint.next_eviction = (shared, now_ns);
         if index <= self.tail.base().index {
             return;
         }
-        assert!(index < self.delivered, "only what was delivered is forgotten");
-        assert!(index <= self.tail.durable_index(), "and only what recovery finds on this disk");
+        assert!(index < self.delivered, "only delivered entries are evicted");
+        assert!(index <= self.tail.durable_index(), "only durable entries are evicted");
         let before_bytes = self.tail.len_bytes();
         if let Some(next) = &mut self.checkpoint.next {
             self.tail.compact(index.min(next.index));
             next.covered_bytes += before_bytes - self.tail.len_bytes();
         }
         self.tail.compact(index);
-        self.checkpoint.forgotten_bytes += before_bytes - self.tail.len_bytes();
+        self.checkpoint.evicted_bytes += before_bytes - self.tail.len_bytes();
         self.forget_memberships_before(index);
     }
 
-    /// Asks for a checkpoint if the log has grown or the node needs it shorter.
+    /// Requests a checkpoint if the log has passed its threshold or one is `wanted`.
     pub(super) fn flush_checkpoint(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         let grown = self.log_bytes() > self.checkpoint_due_bytes();
         if !grown && !self.checkpoint.wanted {
@@ -152,45 +162,48 @@ impl Raft {
             }
             return;
         }
-        // A new checkpoint makes a peer that receives the old one begin again; so it waits while there is room.
+        // A new checkpoint would restart a snapshot transfer in progress, so postpone it while the log has
+        // capacity.
         let room = self.log_bytes() < self.config.tail_limit_bytes / 4 * 3;
         if self.sends_snapshot(now_ns) && room {
             return;
         }
-        let slot = self.tail.slot(self.delivered).expect("the last one delivered is not forgotten");
+        let slot = self.tail.slot(self.delivered).expect("the last delivered entry is in memory");
         let header = slot.entry.header();
         let term = if planted(Plant::SnapshotWithoutLastTerm) { 0 } else { header.term };
         let meta =
             CheckpointMeta { position: Position { index: header.index, term }, stamp_ms: header.stamp_ms };
-        assert!(meta.position.index == self.delivered, "a checkpoint holds exactly what was delivered");
-        let covered_bytes = self.checkpoint.forgotten_bytes;
+        assert!(meta.position.index == self.delivered, "a checkpoint ends at the delivered index");
+        let covered_bytes = self.checkpoint.evicted_bytes;
         self.checkpoint.next = Some(Next { index: self.delivered, lsn: slot.lsn, covered_bytes });
         self.checkpoint.wanted = false;
         self.counters.checkpoints += 1;
         let members = self.membership_at(self.delivered);
-        // A node that joined, and has not come to the first configuration of the log, knows none: as before a first change, the founders'.
+        // A node that joined later knows no configuration until it reaches the first one in the log. Metadata
+        // without a configuration stands for the initial membership.
         let meta = if members.voters() == 0 { meta.encode() } else { meta.encode_with(&members.encode()) };
         out.checkpoint(meta);
     }
 
-    /// Whether a peer that is there receives a snapshot. One that has died in the middle may be gone for good, and would let this member's
-    /// log grow until then.
+    /// Whether a snapshot is being sent to a responsive peer. An unresponsive one may never return, and must
+    /// not block compaction.
     fn sends_snapshot(&self, now_ns: u64) -> bool {
         let State::Leader(leader) = &self.state else { return false };
-        let patience_ns = self.config.election_timeout_ns() * 2;
+        let window_ns = self.config.election_timeout_ns() * 2;
         let receives = |peer: &Progress| peer.outgoing.as_ref().is_some_and(Outgoing::has_begun);
-        leader.peers.iter().any(|peer| receives(peer) && peer.heard_ns() + patience_ns > now_ns)
+        leader.peers.iter().any(|peer| receives(peer) && peer.heard_ns() + window_ns > now_ns)
     }
 
+    /// Compacts the log up to a checkpoint that has become durable.
     pub(super) fn on_checkpointed(&mut self, meta: &Bytes, now_ns: u64, out: &mut impl Sink<Raft>) {
-        let meta = CheckpointMeta::decode(meta).expect("the parent gives back our own meta");
+        let meta = CheckpointMeta::decode(meta).expect("the host returns valid metadata");
         let Next { index, lsn, covered_bytes } =
-            self.checkpoint.next.take().expect("a checkpoint was asked for");
-        assert!(meta.position.index == index, "a checkpoint holds what was delivered when it was asked for");
+            self.checkpoint.next.take().expect("a checkpoint was requested");
+        assert!(meta.position.index == index, "the checkpoint ends at the requested index");
         self.checkpoint.index = index;
         self.checkpoint.lsn = lsn;
-        self.checkpoint.forgotten_bytes -= covered_bytes;
-        // Also what a node asked for while this one was being written.
+        self.checkpoint.evicted_bytes -= covered_bytes;
+        // This also satisfies requests that arrived while the checkpoint was being written.
         self.checkpoint.wanted = false;
         if index > self.tail.base().index {
             self.tail.compact(index);
@@ -199,7 +212,8 @@ impl Raft {
         self.shorten_log(now_ns, out);
     }
 
-    /// From which number on recovery needs the log, as far as entries tell. It may be that of the checkpoint's last entry.
+    /// The LSN from which recovery needs the log's entries; `None` if none follows the checkpoint. If entries
+    /// were evicted, this is conservatively the LSN of the checkpoint's last entry.
     pub(super) fn needed_from(&self) -> Option<Lsn> {
         if self.tail.base().index > self.checkpoint.index {
             return Some(self.checkpoint.lsn);
@@ -207,12 +221,13 @@ impl Raft {
         self.tail.slot(self.checkpoint.index + 1).map(|slot| slot.lsn)
     }
 
+    /// Panics if the checkpoint, the tail's base and the delivered index are inconsistent.
     pub(super) fn assert_log(&self) {
-        let Checkpoint { index, forgotten_bytes, .. } = self.checkpoint;
+        let Checkpoint { index, evicted_bytes, .. } = self.checkpoint;
         let base = self.tail.base().index;
-        assert!(index <= base, "what follows the checkpoint is in memory or was forgotten");
-        assert!(base <= self.delivered, "only what was delivered is forgotten");
-        assert!((base > index) == (forgotten_bytes > 0), "what was forgotten is counted");
+        assert!(index <= base, "the tail does not overlap the checkpoint");
+        assert!(base <= self.delivered, "only delivered entries are evicted");
+        assert!((base > index) == (evicted_bytes > 0), "evicted bytes are counted");
         assert!(base < self.delivered || base == index, "the next checkpoint's last entry is in memory");
     }
 }

@@ -1,104 +1,123 @@
-//! Members, times and limits of one group.
+//! A member's static configuration: initial membership, timeouts and limits.
 
 use alloc::vec::Vec;
 use core::fmt;
 
 use keypact_protocol::{Incarnation, NodeId};
 
-/// The most voters a group may have. More would make every commit wait for more disks, for no gain that the field has found.
+/// The maximum number of voters in a group. Every additional pair makes each commit wait for one more disk.
 pub const MEMBERS_MAX: usize = 7;
 
-/// Members, times and limits. Equal on all founding members, except `id` and `incarnation`.
+/// A member's static configuration. It must be the same on all initial members, except for `id` and
+/// `incarnation`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// This member.
+    /// This member's node id.
     pub id: NodeId,
-    /// The life of this member's folder.
+    /// The incarnation of this member's data directory.
     pub incarnation: Incarnation,
-    /// The founding members, this one too, all of them voters: whoever was there when the cluster was formed. Empty for who joins later,
-    /// or again under a new incarnation: it learns from a leader who the members are, and never votes with an empty log.
+    /// The voters with which the group was bootstrapped, including this member. Leave it empty on a node that
+    /// joins later or returns with a new incarnation. Such a node learns the membership from the leader, and
+    /// never votes while its log is empty.
     pub members: Vec<(NodeId, Incarnation)>,
-    /// How often a leader speaks to each peer when nothing else is to be said, milliseconds. At least a round trip.
+    /// The interval between the leader's heartbeats, in milliseconds. It should be at least one round trip.
     pub heartbeat_ms: u64,
-    /// How long a member that heard from a leader neither campaigns nor helps another to, milliseconds. A leader's lease counts on the others
-    /// having the same: to change it member by member, switch [`Config::lease`] off at all of them first.
+    /// The minimum election timeout, in milliseconds. For this long after contact with a leader, a member
+    /// neither campaigns nor grants votes. Leases assume that all members use the same value, so disable
+    /// [`Config::lease`] on all of them before a rolling change.
     pub election_timeout_ms: u64,
-    /// A member waits a random time up to this longer before it campaigns, milliseconds.
+    /// The maximum random delay added to the election timeout, in milliseconds.
     pub election_jitter_ms: u64,
-    /// Whether a member asks who would vote before it campaigns (thesis, 9.6). Votes are given by the same rules either way. But without, one
-    /// that was cut off may depose a healthy leader when it is back, and two that campaign at once stand in each other's way: then
-    /// [`Config::election_jitter_ms`] has to be several times what a vote takes, with a round trip and a sync.
+    /// Whether a member runs a pre-vote before it increments its term (thesis, 9.6). The rules for granting
+    /// votes are the same either way. Without pre-vote, a member that returns from a network partition may
+    /// depose a healthy leader, and split votes are more likely. [`Config::election_jitter_ms`] must then be
+    /// several times the duration of a vote: a round trip plus a sync.
     pub pre_vote: bool,
-    /// How much faster one member's clock may run than another's, parts per million. Leases are shorter by that much; a pair of clocks
-    /// that differs by more can break lease reads, and nothing else.
+    /// The maximum difference between two members' clock rates, in parts per million. Leases are shortened by
+    /// this fraction. Exceeding it can make lease reads stale, but affects nothing else.
     pub drift_bound_ppm: u64,
-    /// Whether lease reads are answered by the lease. If not they are confirmed with a majority.
+    /// Whether the leader serves `ReadLevel::Lease` reads locally under its lease. If `false`, it confirms
+    /// them with a majority like linearizable reads.
     pub lease: bool,
-    /// The most entry bytes in one message. A larger entry travels alone.
+    /// The maximum total size of the entries in one append message, in bytes. A larger entry is sent alone.
     pub max_append_bytes: usize,
-    /// The most unanswered appends to one peer.
+    /// The maximum number of unacknowledged appends to one peer.
     pub max_inflight: usize,
-    /// The most entry bytes in unanswered appends to one peer.
+    /// The leader stops sending to a peer once this many entry bytes are unacknowledged.
     pub max_inflight_bytes: usize,
-    /// New entries wait for company while an append to the peer is unanswered, for at most this long, microseconds: Nagle's algorithm with
-    /// a limit. More entries per message and per sync of the peer's disk, for a later start; 0 sends at once. On a far network, where
-    /// an answer takes longer than this, appends follow each other as if there were no waiting. After a commit they also wait, no longer
-    /// than this and 20 us for each, until as many have come as were committed: clients that were answered together mostly ask again together.
+    /// The maximum batching delay for new entries, in microseconds; 0 disables it. It trades latency for
+    /// fewer messages and fewer syncs on the followers.
+    ///
+    /// While an append to a peer is unacknowledged, new entries wait up to this long, like Nagle's algorithm
+    /// with a deadline. Appends are still pipelined if the round trip is longer than the delay.
+    ///
+    /// After a commit, new entries also wait until as many have arrived as were committed, because clients
+    /// that were answered together tend to send their next requests together. That wait lasts at most this
+    /// delay plus 20 microseconds per expected entry.
     pub gather_us: u64,
-    /// The same for a peer of which no commit needs the answer, since the leader and others that are further are a majority: new entries wait
-    /// so long after each append to it, whether it was answered or not, microseconds. A third copy then costs little; but if one of the others fails
-    /// to answer, a commit waits so much longer. After three quarters of it they go with the first flush that has nothing for the others.
-    /// 0: no peer is treated so.
+    /// The batching delay for a *spare* peer, in microseconds; 0 disables it. A peer is spare if the leader
+    /// and the peers ahead of it already form a majority.
+    ///
+    /// New entries wait this long after each append to a spare peer, whether or not it was acknowledged. This
+    /// makes the extra replica cheap, but delays a commit by up to this long if another peer stops
+    /// responding. After three quarters of the delay, the entries are sent by the first flush that has
+    /// nothing for the other peers.
     pub spare_us: u64,
-    /// After how long an unanswered append or snapshot chunk is sent again, milliseconds. More than a round trip and a sync take.
+    /// The retransmission timeout for appends and snapshot chunks, in milliseconds. It should exceed a round
+    /// trip plus a sync.
     pub resend_ms: u64,
-    /// The most reads that wait for a confirmation.
+    /// The maximum number of reads that await quorum confirmation. Further reads are refused as overloaded.
     pub max_pending_reads: usize,
-    /// The longest log since the last checkpoint, bytes: recovery reads it into memory. Proposals beyond are refused.
+    /// The maximum size of the log since the last checkpoint, in bytes. Proposals that exceed it are refused.
+    /// Recovery reads this much into memory.
     pub tail_limit_bytes: usize,
-    /// A checkpoint is asked for when the log since the last one is longer than this, bytes.
+    /// The minimum size of the log since the last checkpoint, in bytes, that triggers a new checkpoint. See
+    /// also [`Raft::weigh_state`](super::Raft::weigh_state).
     pub checkpoint_after_bytes: usize,
-    /// A leader whose oldest write is not on disk after this time steps down, milliseconds.
+    /// A leader steps down, and other members do not campaign, if a write is still not durable after this
+    /// many milliseconds.
     pub disk_hang_ms: u64,
-    /// The longest command, bytes.
+    /// The maximum size of a command, in bytes.
     pub max_command_bytes: usize,
 }
 
-/// A configuration that can't work.
+/// The reason why [`Config::validate`] rejected a configuration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigError {
     /// More members than [`MEMBERS_MAX`].
     MemberCount,
-    /// Node 0 is nobody: by that number an operator speaks ([`super::OPERATOR`]).
+    /// A node has id 0, which is reserved for [`super::OPERATOR`].
     ReservedId,
-    /// A member is named twice.
+    /// A node is listed twice in [`Config::members`].
     DuplicateMember,
-    /// There are founding members, and this node is not one under its incarnation.
+    /// [`Config::members`] is not empty, but does not list this node with its incarnation.
     NotAMember,
-    /// A time or limit is zero.
+    /// A timeout or limit that must be positive is zero.
     Zero,
-    /// The election time-out is less than two heartbeats, so one lost heartbeat would depose a leader.
+    /// The election timeout is shorter than two heartbeat intervals, so one lost heartbeat would depose a
+    /// leader.
     ElectionTimeoutTooShort,
-    /// The drift bound leaves no lease.
+    /// [`Config::drift_bound_ppm`] is 50% or more.
     DriftBoundTooLarge,
-    /// The largest command does not fit in half of the tail, or the tail can't hold two times what starts a checkpoint.
+    /// [`Config::tail_limit_bytes`] is less than twice [`Config::max_command_bytes`] or twice
+    /// [`Config::checkpoint_after_bytes`].
     TailTooSmall,
 }
 
 impl ConfigError {
-    /// What is wrong.
+    /// A description of the error, as printed by `Display`.
     #[must_use]
     pub fn what(self) -> &'static str {
         match self {
             ConfigError::MemberCount => "a group has at most 7 members",
             ConfigError::ReservedId => "node 0 is reserved",
-            ConfigError::DuplicateMember => "a member is named twice",
-            ConfigError::NotAMember => "this node is not a member under its incarnation",
-            ConfigError::Zero => "a time or limit is zero",
-            ConfigError::ElectionTimeoutTooShort => "the election time-out is shorter than two heartbeats",
-            ConfigError::DriftBoundTooLarge => "the drift bound is half or more",
+            ConfigError::DuplicateMember => "a member is listed twice",
+            ConfigError::NotAMember => "this node and incarnation are not among the members",
+            ConfigError::Zero => "a timeout or limit is zero",
+            ConfigError::ElectionTimeoutTooShort => "the election timeout is shorter than two heartbeats",
+            ConfigError::DriftBoundTooLarge => "the clock drift bound must be less than 50%",
             ConfigError::TailTooSmall => {
-                "the tail must hold twice the largest command and twice what starts a checkpoint"
+                "the log limit must be at least twice the largest command and twice the checkpoint threshold"
             }
         }
     }
@@ -113,12 +132,17 @@ impl fmt::Display for ConfigError {
 impl core::error::Error for ConfigError {}
 
 impl Config {
-    /// Defaults for member `id` of `members`, for nodes in one site: heartbeat 50 ms, election time-out 300 to 500 ms, drift bound
-    /// 2 %, leases on, frames of 256 KiB, sent at once, 64 of them or 8 MiB in flight, 64 MiB of log of which 16 MiB start a checkpoint,
-    /// commands up to 17 MiB (a value of 16 MiB and its key).
+    /// The default configuration for node `id` in a group bootstrapped with `members`, suited to a single
+    /// data centre:
     ///
-    /// # Panics
-    /// Never; [`Config::validate`] tells whether `id` is among `members`.
+    /// - heartbeats every 50 ms, an election timeout of 300 to 500 ms, and pre-vote;
+    /// - lease reads with a drift bound of 2%;
+    /// - appends of up to 256 KiB without a batching delay, and 64 appends or 8 MiB in flight per peer;
+    /// - a log of up to 64 MiB, with a checkpoint after 16 MiB;
+    /// - commands of up to 17 MiB, enough for a 16 MiB value and its key.
+    ///
+    /// The incarnation is taken from `members`, or is 0 if `id` is not listed. Nothing is checked until
+    /// [`Config::validate`].
     #[must_use]
     pub fn new(id: NodeId, members: Vec<(NodeId, Incarnation)>) -> Config {
         let incarnation = members
@@ -149,10 +173,10 @@ impl Config {
         }
     }
 
-    /// Checks that the values can work together.
+    /// Checks that the settings are consistent. Recovery calls it too.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first that can't.
+    /// [`ConfigError`] for the first problem found.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.members.len() > MEMBERS_MAX {
             return Err(ConfigError::MemberCount);
@@ -218,6 +242,7 @@ impl Config {
     }
 }
 
+/// Converts milliseconds to nanoseconds, saturating on overflow.
 pub(super) const fn ns(ms: u64) -> u64 {
     ms.saturating_mul(1_000_000)
 }

@@ -1,41 +1,44 @@
-//! What this member wrote, how much of it is durable, and whether the disk still answers.
+//! Persistence: appending records, tracking which are durable, and detecting a hung disk.
 
 use keypact_protocol::{Lsn, NodeId, Sink};
 
 use super::{HardState, Raft, Record};
 
-/// A member's view of its disk.
+/// Tracks the durability of this member's records in the node's log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
-    /// Everything up to here is on disk.
+    /// The highest durable LSN.
     durable: Lsn,
-    /// The last record of this member.
+    /// The LSN of this member's last record.
     last_append: Lsn,
-    /// The newest hard state.
+    /// The LSN of the latest hard state record.
     hard: Lsn,
-    /// A record that is not yet durable, and when it, or an earlier one, was written. Two numbers instead of a time per record: it
-    /// finds a hang at most one write later.
+    /// An unsynced record and the time since which it has been watched. Watching one record instead of all
+    /// delays the detection of a hang by at most one write.
     waiting: Option<(Lsn, u64)>,
-    /// Once the first, a hard state, is durable, everything before the second can go.
+    /// A pending truncation `(hard, before)`: once the hard state record at `hard` is durable, the records
+    /// before `before` may be dropped.
     drop_after: Option<(Lsn, Lsn)>,
 }
 
 impl Disk {
-    /// All that recovery gave is durable; the newest record has number `last`.
+    /// The state after recovery, in which all records up to `last` are durable.
     pub(super) fn recovered(last: Lsn) -> Disk {
         Disk { durable: last, last_append: last, hard: last, waiting: None, drop_after: None }
     }
 
+    /// Records an append, and starts timing it unless another write is being watched.
     fn appended(&mut self, lsn: Lsn, now_ns: u64) {
-        assert!(lsn > self.last_append, "log sequence numbers rise");
+        assert!(lsn > self.last_append, "LSNs increase");
         self.last_append = lsn;
         if self.waiting.is_none() {
             self.waiting = Some((lsn, now_ns));
         }
     }
 
+    /// Records a sync up to `lsn`, and watches the latest append if it is still unsynced.
     pub(super) fn durable(&mut self, lsn: Lsn, now_ns: u64) {
-        assert!(lsn >= self.durable, "what is durable stays so");
+        assert!(lsn >= self.durable, "the durable LSN never decreases");
         self.durable = lsn;
         if self.waiting.is_some_and(|(waiting, _)| waiting <= lsn) {
             self.waiting = if self.last_append > lsn { Some((self.last_append, now_ns)) } else { None };
@@ -47,19 +50,20 @@ impl Disk {
         self.waiting.is_some_and(|(_, since_ns)| now_ns.saturating_sub(since_ns) > limit_ns)
     }
 
+    /// Whether the current term and vote are on disk.
     pub(super) fn hard_is_durable(&self) -> bool {
         self.hard <= self.durable
     }
 
     pub(super) fn assert_invariants(&self) {
-        assert!(self.hard <= self.last_append, "the hard state is one of our records");
+        assert!(self.hard <= self.last_append, "the hard state record was appended");
         let waits = self.waiting.is_some();
-        assert!(waits == (self.last_append > self.durable), "we wait exactly for what is not durable");
+        assert!(waits == (self.last_append > self.durable), "a write is watched iff one is unsynced");
     }
 }
 
 impl Raft {
-    /// Writes one record.
+    /// Appends a record to the node's log and tracks its durability.
     pub(super) fn append(&mut self, record: Record, now_ns: u64, out: &mut impl Sink<Raft>) -> Lsn {
         if let Record::Entry(entry) = &record {
             self.allow_for_bytes(entry.len_bytes(), now_ns);
@@ -69,7 +73,7 @@ impl Raft {
         lsn
     }
 
-    /// Takes a new term or vote and writes it down.
+    /// Sets the current term and vote, and appends them to the log.
     pub(super) fn set_hard(
         &mut self,
         term: u64,
@@ -77,39 +81,43 @@ impl Raft {
         now_ns: u64,
         out: &mut impl Sink<Raft>,
     ) {
-        assert!(term >= self.hard.term, "terms never fall");
+        assert!(term >= self.hard.term, "the term never decreases");
         assert!(
             term > self.hard.term || self.hard.voted_for.is_none() || self.hard.voted_for == voted_for,
-            "a vote is never taken back"
+            "a vote is never changed within a term"
         );
         self.hard = HardState { term, voted_for };
         self.write_hard(now_ns, out);
     }
 
+    /// Appends the current term and vote to the log.
     pub(super) fn write_hard(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         self.disk.hard = self.append(Record::HardState(self.hard), now_ns, out);
     }
 
-    /// Says that the log up to here is void, and that the checkpoint took its place. A checkpoint may be durable whose log is not: entries
-    /// are delivered before the own copy is, and a snapshot is before the record that says so.
+    /// Appends a record stating that the checkpoint replaces all earlier entries. A checkpoint can be durable
+    /// while the log leading to it is not: entries are delivered before the local copy is synced, and a
+    /// snapshot is installed before its reset record is written.
     pub(super) fn append_reset(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        assert!(self.tail.is_empty(), "a log that does not lead up to the checkpoint has no tail");
+        assert!(self.tail.is_empty(), "the tail is empty after a reset");
         let record = Record::Reset { position: self.tail.base(), stamp_ms: self.tail.base_stamp_ms() };
         self.append(record, now_ns, out);
     }
 
+    /// Whether a write has been unsynced for longer than `disk_hang_ms` plus the allowance for large entries.
     pub(super) fn disk_hangs(&self, now_ns: u64) -> bool {
         self.disk.hangs(now_ns, self.config.disk_hang_ns().saturating_add(2 * self.allowance.at(now_ns)))
     }
 
-    /// Writes the hard state anew, so that the log up to the checkpoint is needed no more; says so once that is durable, since until then the
-    /// old record may be the only one that holds this member's vote.
+    /// Starts releasing the log before the checkpoint by re-appending the hard state. The old records are
+    /// dropped only once the new one is durable, because they may hold the only copy of this member's vote.
     pub(super) fn shorten_log(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         self.write_hard(now_ns, out);
         let hard = self.disk.hard;
         self.disk.drop_after = Some((hard, self.needed_from().map_or(hard, |first| first.min(hard))));
     }
 
+    /// Completes [`Raft::shorten_log`] if its hard state record is durable.
     pub(super) fn drop_log_if_safe(&mut self, out: &mut impl Sink<Raft>) {
         let Some((hard, before)) = self.disk.drop_after else { return };
         if hard > self.disk.durable {
@@ -119,7 +127,7 @@ impl Raft {
         out.drop_log_before(before);
     }
 
-    /// The vote and term that would survive a crash now.
+    /// The current term and vote, if they are durable.
     pub(super) fn durable_hard(&self) -> Option<HardState> {
         self.disk.hard_is_durable().then_some(self.hard)
     }

@@ -1,7 +1,8 @@
 //! Stopping when committed entries contradict the leader.
 //!
-//! Leader completeness (paper, 5.4.3) rules this out as long as disks keep what they synced. If it happens anyway, a leader was elected
-//! with the vote of a member that lost data, and this member may hold the only copy of acknowledged writes.
+//! Leader completeness (paper, 5.4.3) rules this out as long as disks keep what they synced. If it happens
+//! anyway, a leader was elected with the vote of a member that lost data, and this member may hold the only
+//! copy of acknowledged writes.
 
 use core::fmt;
 
@@ -35,21 +36,23 @@ impl fmt::Display for Divergence {
 }
 
 impl Raft {
-    /// Set once the leader has contradicted a committed entry. The member then ignores every input, and its parent should stop.
+    /// Set once the leader has contradicted a committed entry. The member then ignores every input, and its
+    /// host should stop.
     #[must_use]
     pub fn divergence(&self) -> Option<Divergence> {
         self.divergence
     }
 
-    /// Compares an entry of the leader's log with the committed part of this one. Returns whether they have diverged.
+    /// Compares an entry of the leader's log with the committed part of this one. Returns whether they have
+    /// diverged.
     pub(super) fn diverges_at(&mut self, leader: NodeId, entry: Position) -> bool {
-        // A leader gives term 0 for an entry that it no longer holds.
+        // A leader sends term 0 for an entry that it has compacted.
         if entry.index > self.commit || entry.term == 0 {
             return false;
         }
         let differs = match self.tail.term_at(entry.index) {
             Some(term) => term != entry.term,
-            // Compacted away, but terms never fall along a log.
+            // The entry is compacted, but terms never decrease along a log.
             None => entry.term > self.tail.base().term,
         };
         if differs {

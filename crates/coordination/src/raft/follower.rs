@@ -1,4 +1,4 @@
-//! Following a leader: its entries, its heartbeats, and the terms that others have (paper, 5.3).
+//! The follower's side of log replication: appends, heartbeats and term changes (paper, 5.3).
 
 use alloc::vec::Vec;
 
@@ -9,15 +9,15 @@ use super::quiesce::QUIESCE_ROUND;
 use super::{AppendOutcome, Body, Membership, Raft, Record, State, StepDown};
 
 impl Raft {
-    /// A newer term is about: whatever this member was, it now follows, and does not yet know whom.
+    /// Moves to a higher term as a follower, without a vote or a known leader.
     pub(super) fn adopt_term(&mut self, term: u64, now_ns: u64, out: &mut impl Sink<Raft>) {
         assert!(term > self.hard.term, "only a newer term is adopted");
-        self.follow_nobody(now_ns, out);
+        self.become_follower(now_ns, out);
         self.set_hard(term, None, now_ns, out);
     }
 
-    /// Becomes a follower without a leader. The caller takes the new term.
-    pub(super) fn follow_nobody(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
+    /// Becomes a follower with no known leader. The caller updates the term.
+    pub(super) fn become_follower(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         if self.is_leader() {
             return self.step_down(StepDown::NewerTerm, now_ns, out);
         }
@@ -26,7 +26,8 @@ impl Raft {
         self.forget_incoming();
     }
 
-    /// Takes `from` for the leader of the present term. `false` if this member leads itself, which two leaders in one term would need.
+    /// Accepts `from` as the leader of the current term and records the contact. Returns `false` if this
+    /// member is itself the leader, which would mean two leaders in one term.
     pub(super) fn follow(&mut self, from: NodeId, now_ns: u64, out: &mut impl Sink<Raft>) -> bool {
         if self.is_leader() {
             self.counters.refused_contradictions += 1;
@@ -40,11 +41,12 @@ impl Raft {
             self.last_contact_ns = now_ns;
             self.rearm_election(now_ns, out);
         }
-        assert!(matches!(self.state, State::Follower), "who has a leader follows it");
+        assert!(matches!(self.state, State::Follower), "a member with a leader is a follower");
         self.last_contact_ns = now_ns;
         true
     }
 
+    /// Advances the commit index from a heartbeat, then acknowledges its round or quiesces.
     pub(super) fn on_heartbeat(
         &mut self,
         from: NodeId,
@@ -56,11 +58,11 @@ impl Raft {
         if self.diverges_at(from, commit) {
             return;
         }
-        // What the leader knows of this log may be of a life before this one, whose disk was lost.
+        // Check the term: the leader's match index may refer to an earlier incarnation, whose disk was lost.
         if self.tail.term_at(commit.index) == Some(commit.term) {
             self.commit_to(commit.index);
         }
-        self.hear_of_commit(commit.index, now_ns);
+        self.observe_commit(commit.index, now_ns);
         if round == QUIESCE_ROUND && self.follow_into_quiescence(commit, now_ns, out) {
             return;
         }
@@ -68,17 +70,21 @@ impl Raft {
         self.reply_to_heartbeat(from, reply, out);
     }
 
+    /// Sends a heartbeat reply. It waits for the disk only if the current term is not yet durable.
     fn reply_to_heartbeat(&self, to: NodeId, reply: super::Message, out: &mut impl Sink<Raft>) {
         if self.disk.hard_is_durable() {
-            // Early: the reply says that this member was in this term and heard the leader. The term survives a crash, and a restarted
-            // member keeps silent for an election time-out as if it had just heard the leader. It says nothing about entries.
+            // Early: the reply states only that this member acknowledged the leader in this term, and nothing
+            // about entries. The term is durable, and a restarted member does not vote for an election
+            // timeout, as if it had just had contact with the leader.
             out.send_early(to, reply);
         } else {
             out.send(to, reply);
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "the message's parts, taken apart by the one caller")]
+    /// Handles AppendEntries: checks `prev`, appends the entries, advances the commit index, and replies once
+    /// the entries are durable.
+    #[expect(clippy::too_many_arguments, reason = "the fields of one message")]
     pub(super) fn on_append(
         &mut self,
         from: NodeId,
@@ -90,11 +96,12 @@ impl Raft {
         out: &mut impl Sink<Raft>,
     ) {
         if self.is_installing() {
-            // The log is about to be replaced; what arrives now would be thrown away. The leader goes on once the snapshot is in.
+            // A snapshot is about to replace the log, so these entries would be discarded. The leader resumes
+            // after the installation.
             let reply = self.message(Body::HeartbeatReply { round });
             return self.reply_to_heartbeat(from, reply, out);
         }
-        // By log matching, the last entry that is committed here stands for all before it.
+        // By log matching, comparing the last locally committed entry covers all earlier ones.
         let committed = entries.iter().take_while(|entry| entry.index() <= self.commit).last();
         if self.diverges_at(
             from,
@@ -102,7 +109,7 @@ impl Raft {
         ) {
             return;
         }
-        self.hear_of_commit(commit, now_ns);
+        self.observe_commit(commit, now_ns);
         let outcome = match self.conflict_with(prev) {
             Some(conflict) => {
                 self.counters.conflicts_reported += 1;
@@ -110,7 +117,7 @@ impl Raft {
             }
             None => {
                 let index = self.take_entries(prev, entries, now_ns, out);
-                assert!(index <= self.tail.last().index, "only what is held can match");
+                assert!(index <= self.tail.last().index, "the match index is within the log");
                 let matched = if Bug::CommitsPastMatch.is_planted() { self.tail.last().index } else { index };
                 self.commit_to(commit.min(matched));
                 AppendOutcome::Match { index }
@@ -120,7 +127,8 @@ impl Raft {
         out.send(from, reply);
     }
 
-    /// Whether the log contradicts, or does not reach, the place before an append's entries. The caller has compared what is committed.
+    /// The consistency check of AppendEntries. Returns a conflict with a backtracking hint if the log has no
+    /// entry matching `prev`. The caller has already compared the committed prefix.
     fn conflict_with(&self, prev: Position) -> Option<AppendOutcome> {
         let last = self.tail.last();
         if prev.index > last.index {
@@ -133,16 +141,17 @@ impl Raft {
         if prev.index <= self.commit {
             return None;
         }
-        let term = self.tail.term_at(prev.index).expect("past the commit index and not past the end");
+        let term = self.tail.term_at(prev.index).expect("the index is between commit and last");
         if term == prev.term {
             return None;
         }
         let hint_index = self.first_index_of_term(term, prev.index);
-        assert!(hint_index > self.commit, "what is committed is not given up");
+        assert!(hint_index > self.commit, "committed entries never conflict");
         Some(AppendOutcome::Conflict { prev_index: prev.index, hint_term: term, hint_index })
     }
 
-    /// The first index after the commit index whose entry has `term`, given that the one at `index` has. O(log n): terms never fall.
+    /// The first uncommitted index whose entry has `term`, given that the entry at `index` does. A binary
+    /// search, since terms never decrease.
     fn first_index_of_term(&self, term: u64, index: u64) -> u64 {
         let (mut low, mut high) = (self.commit + 1, index);
         while low < high {
@@ -153,11 +162,12 @@ impl Raft {
                 high = middle;
             }
         }
-        assert!(self.tail.term_at(low) == Some(term), "the search ends on the term");
+        assert!(self.tail.term_at(low) == Some(term), "the search finds the term");
         low
     }
 
-    /// Takes entries that follow `prev`, which matches. Returns the index up to which the log now is as the leader's.
+    /// Appends the entries that follow the matching position `prev`, truncating any conflicting suffix.
+    /// Returns the index up to which the log now matches the leader's. It may stop early if the log is full.
     fn take_entries(
         &mut self,
         prev: Position,
@@ -169,13 +179,14 @@ impl Raft {
         let mut appending = false;
         for entry in entries {
             let index = entry.index();
-            assert!(index == matched + 1, "decoding and our own code keep entries contiguous");
+            assert!(index == matched + 1, "entries are contiguous");
             if !appending {
                 if index <= self.commit {
                     matched = index;
                     continue;
                 }
-                // Entries that are there already stay: what follows them may be newer than this message, and acknowledged.
+                // Never truncate at a matching entry: this message may be stale, and later entries already
+                // acknowledged.
                 let held = self.tail.term_at(index);
                 if held == Some(entry.term()) && !planted(Plant::TruncatesMatchingEntries) {
                     matched = index;
@@ -189,8 +200,8 @@ impl Raft {
                 }
                 appending = true;
             }
-            // A tail is kept full either by entries that a checkpoint will free: then the rest waits for that. Or by entries that are not
-            // yet committed: then a leader's first entry, which would commit them, must not wait for room.
+            // If a checkpoint can free space in a full log, wait for it. If the log is full of uncommitted
+            // entries, exceed the limit: a new leader's no-op is needed to commit them.
             let can_shrink = self.delivered > self.checkpoint.index;
             if can_shrink && self.has_room(entry.len_bytes()).is_err() {
                 self.counters.appends_without_room += 1;
@@ -198,7 +209,7 @@ impl Raft {
             }
             let lsn = self.append(Record::Entry(entry.clone()), now_ns, out);
             if entry.header().kind == Kind::Membership {
-                self.memberships.push((index, Membership::known(&entry.command())));
+                self.memberships.push((index, Membership::validated(&entry.command())));
                 self.tail.append(entry, lsn, None);
                 self.use_last_membership();
             } else {
@@ -209,11 +220,12 @@ impl Raft {
         matched
     }
 
+    /// Raises the commit index to `index`, if that is higher.
     pub(super) fn commit_to(&mut self, index: u64) {
         if index <= self.commit {
             return;
         }
-        assert!(index <= self.tail.last().index, "what is committed is in the log");
+        assert!(index <= self.tail.last().index, "the commit index is within the log");
         self.commit = index;
         self.lag.progressed();
         self.drop_incoming_if_passed();

@@ -1,4 +1,4 @@
-//! Leading: proposals, commitment, and giving up (paper, 5.3 and 5.4.2; thesis, 6.2 and 10.2.1).
+//! The leader: proposals, commitment and stepping down (paper, 5.3 and 5.4.2; thesis, 6.2 and 10.2.1).
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -7,40 +7,43 @@ use keypact_log::{Entry, EntryHeader, Kind};
 use keypact_protocol::{Context, Draft, NodeId, Plant, Refusal, Reply, RequestId, Sink, planted};
 
 use super::change::Transfer;
-use super::company::Company;
+use super::group_commit::GroupCommit;
 use super::lease::Rounds;
-use super::membership::{Active, SEATS_MAX};
+use super::membership::{Active, GROUP_MAX};
 use super::read::PendingRead;
 use super::replication::Progress;
 use super::{Raft, Record, State, StepDown, Timer};
 
-/// What only a leader knows.
+/// The volatile state of a leader, created at each election.
 #[derive(Debug)]
 pub(super) struct Leader {
-    /// The index of the entry with which the term began. Once it is committed, the commit index is at least every earlier leader's.
+    /// The index of this term's no-op entry. Once it is committed, the commit index is at least that of every
+    /// earlier leader.
     pub(super) term_start: u64,
-    /// One for each other member.
+    /// The replication progress of every other member.
     pub(super) peers: Vec<Progress>,
-    /// Bytes of all entries of this term so far.
+    /// The total size of the entries appended in this term, in bytes.
     pub(super) appended_bytes: u64,
-    /// Whether new entries wait for others.
-    pub(super) company: Company,
-    /// For when the timer for entries that wait is set; `u64::MAX`: it is not.
+    /// Decides whether new entries wait to be batched.
+    pub(super) group_commit: GroupCommit,
+    /// The deadline of [`Timer::Gather`]; `u64::MAX` if it is not set.
     pub(super) gather_due_ns: u64,
     /// See [`Raft::log_may_wait`].
     pub(super) log_may_wait: bool,
     pub(super) rounds: Rounds,
-    /// In order of arrival, so the rounds that they wait for never fall.
+    /// Reads that await quorum confirmation, in arrival order and therefore in round order.
     pub(super) reads: VecDeque<PendingRead>,
-    /// Leadership that is being handed over.
+    /// The leadership transfer in progress, if any.
     pub(super) transfer: Option<Transfer>,
-    /// Somebody was told to campaign without waiting for the lease to end. It may be told late, so the lease stays void for this term.
+    /// `TimeoutNow` was sent, which lets its receiver campaign during the lease. The message may be delayed
+    /// arbitrarily, so the lease stays invalid for the rest of the term.
     pub(super) lease_void: bool,
     /// When the heartbeat timer was last set.
     pub(super) heartbeat_ns: u64,
-    /// The commit index at the last heartbeat, and for how many heartbeats later entries have waited.
+    /// The commit index at the last heartbeat, and the number of heartbeats for which it has not advanced
+    /// although entries were pending.
     pub(super) commit_wait: (u64, u64),
-    /// When a heartbeat last came late, and by how much.
+    /// The longest heartbeat delay since the last quorum contact: when it occurred, and its duration.
     pause: (u64, u64),
 }
 
@@ -55,12 +58,14 @@ impl Leader {
         }
     }
 
-    /// When a majority was last heard: the latest time at or after which enough voters, the leader one of them, have spoken.
+    /// The time of the last quorum contact: the latest time since which a quorum has responded. The leader
+    /// counts as responding now.
     pub(super) fn heard_quorum_ns(&self, now_ns: u64, active: &Active) -> u64 {
         active.reached(now_ns, self.peers.iter().map(|peer| (peer.seat(), peer.heard_ns())))
     }
 
-    /// At a heartbeat: for how long a majority has been silent, less this leader's own longest pause since, in which it asked nothing.
+    /// Called at each heartbeat. Returns the time since the last quorum contact, minus this leader's longest
+    /// pause since then, during which it sent nothing to respond to.
     fn silence_ns(&mut self, now_ns: u64, interval_ns: u64, active: &Active) -> u64 {
         let heard_ns = self.heard_quorum_ns(now_ns, active);
         let late_ns = now_ns.saturating_sub(self.heartbeat_ns + interval_ns);
@@ -72,8 +77,8 @@ impl Leader {
     }
 
     pub(super) fn assert_invariants(&self, last_index: u64) {
-        assert!(self.term_start <= last_index, "a leader never cuts its log");
-        assert!(self.peers.len() <= SEATS_MAX, "one progress for each other member");
+        assert!(self.term_start <= last_index, "a leader never truncates its log");
+        assert!(self.peers.len() <= GROUP_MAX, "the number of peers is bounded");
         self.rounds.assert_invariants();
         for peer in &self.peers {
             peer.assert_invariants(last_index);
@@ -82,10 +87,12 @@ impl Leader {
 }
 
 impl Raft {
+    /// Takes office after winning an election: starts probing every peer, appends a no-op and schedules
+    /// heartbeats.
     pub(super) fn become_leader(&mut self, context: Context, out: &mut impl Sink<Raft>) {
         assert!(self.hard.voted_for == Some(self.config.id), "a leader voted for itself");
-        assert!(self.disk.hard_is_durable(), "and that vote is durable");
-        assert!(self.incoming.is_none(), "who campaigns receives no snapshot");
+        assert!(self.disk.hard_is_durable(), "a leader's vote is durable");
+        assert!(self.incoming.is_none(), "a candidate receives no snapshot");
         let now_ns = context.now_ns;
         let term_start = self.tail.last().index + 1;
         let peers = self.active.membership.members().iter().filter(|member| member.id != self.config.id);
@@ -96,7 +103,7 @@ impl Raft {
             term_start,
             peers,
             appended_bytes: 0,
-            company: Company::default(),
+            group_commit: GroupCommit::default(),
             gather_due_ns: u64::MAX,
             log_may_wait: false,
             rounds: Rounds::new(),
@@ -109,11 +116,14 @@ impl Raft {
         }));
         out.cancel_timer(Timer::Election);
         out.set_timer(Timer::Heartbeat, now_ns + self.config.heartbeat_ns());
-        // An entry of its own term lets it commit what came before (5.4.2). It is let past the tail's bound, which only proposals obey.
+        // A no-op in the new term lets the leader commit earlier entries (paper, 5.4.2). Only proposals are
+        // subject to the log's size limit.
         self.append_own(Draft::copy_of(&[]), Kind::Noop, None, context, out);
         self.want_round();
     }
 
+    /// Appends a client's command. It is refused on a non-leader, during a leadership transfer, or if it
+    /// exceeds a size limit.
     pub(super) fn propose(
         &mut self,
         id: RequestId,
@@ -127,7 +137,7 @@ impl Raft {
         }
         let length = command.command_len();
         if self.is_handing_over() {
-            // Who takes over must have all entries, so no new one may come (thesis, 3.10).
+            // The transfer target needs the complete log, so accept no new entries (thesis, 3.10).
             self.counters.refused_overload += 1;
             return self.refuse(id, Refusal::Overloaded, out);
         }
@@ -141,6 +151,7 @@ impl Raft {
         self.append_own(command, Kind::Command, Some(id), context, out);
     }
 
+    /// Creates an entry in the current term and appends it to the leader's log. The next flush replicates it.
     pub(super) fn append_own(
         &mut self,
         command: Draft,
@@ -149,13 +160,13 @@ impl Raft {
         context: Context,
         out: &mut impl Sink<Raft>,
     ) {
-        assert!(self.is_leader(), "only a leader makes entries");
+        assert!(self.is_leader(), "only a leader creates entries");
         self.quiescence.note_request();
         let header = EntryHeader {
             term: self.hard.term,
             index: self.tail.last().index + 1,
             stamp_ms: self.tail.next_stamp_ms(context.wall_ms),
-            seed: self.chance.bits(),
+            seed: self.rng.bits(),
             kind,
         };
         let entry = Entry::seal(command, header);
@@ -166,7 +177,8 @@ impl Raft {
         self.tail.append(entry, lsn, request);
     }
 
-    /// Commits what a majority has on disk. The leader's own copy counts, like any other, once it is durable (thesis, 10.2.1).
+    /// Advances the commit index to the highest index that is durable on a quorum. The leader's own copy also
+    /// counts only once it is durable (thesis, 10.2.1).
     pub(super) fn advance_commit(&mut self, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = &mut self.state else { return };
         let matches = leader.peers.iter().map(|peer| (peer.seat(), peer.matched()));
@@ -174,14 +186,15 @@ impl Raft {
         if index <= self.commit {
             return;
         }
-        let term = self.tail.term_at(index).expect("past the commit index and not past the end");
-        // Only an entry of its own term is committed by counting; those before it are committed with it (5.4.2, figure 8).
+        let term = self.tail.term_at(index).expect("the index is between commit and last");
+        // Only entries of the current term are committed by counting replicas. Earlier entries commit with
+        // them (paper, 5.4.2 and figure 8).
         if term != self.hard.term && !planted(Plant::OlderTermCommittedByCounting) {
             return;
         }
-        assert!(term <= self.hard.term, "no entry is of a later term than its leader");
+        assert!(term <= self.hard.term, "no entry is ahead of the current term");
         let began = self.commit < leader.term_start && index >= leader.term_start;
-        leader.company.committed(index - self.commit, self.tail.last().index);
+        leader.group_commit.committed(index - self.commit, self.tail.last().index);
         self.commit = index;
         self.deliver(out);
         if began {
@@ -189,6 +202,8 @@ impl Raft {
         }
     }
 
+    /// Steps down if the quorum is lost, the disk is hung or commits have stalled. Otherwise quiesces or
+    /// schedules a heartbeat round.
     pub(super) fn on_heartbeat_timer(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = &mut self.state else { return };
         let silent_ns = leader.silence_ns(now_ns, self.config.heartbeat_ns(), &self.active);
@@ -200,7 +215,7 @@ impl Raft {
         }
         if self.commit_has_stalled(now_ns) {
             self.step_down(StepDown::CommitStalled, now_ns, out);
-            // Its log is the longest, so it would win again. The others get the first attempts.
+            // This member has the longest log and would win again, so let the others campaign first.
             self.election_due_ns += 3 * self.timeout_ns;
             return;
         }
@@ -209,13 +224,13 @@ impl Raft {
         }
         out.set_timer(Timer::Heartbeat, now_ns + self.config.heartbeat_ns());
         self.want_round();
-        self.look_at_learners();
-        self.look_at_transfer(now_ns);
+        self.tick_catch_up();
+        self.tick_transfer(now_ns);
         self.resend_snapshots(now_ns, out);
     }
 
-    /// Stops leading, in the same term or because of a newer one. What waits is answered now: the proposals are in the log and may yet be
-    /// committed by others, the reads were not answered.
+    /// Becomes a follower and fails all pending requests. Reads are refused. Proposals are reported as
+    /// uncertain, because another leader may still commit them.
     pub(super) fn step_down(&mut self, why: StepDown, now_ns: u64, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = core::mem::replace(&mut self.state, State::Follower) else {
             unreachable!("only a leader steps down");
@@ -241,12 +256,13 @@ impl Raft {
         }
         for index in self.delivered + 1..=self.tail.last().index {
             if let Some(id) = self.tail.take_request(index) {
-                // Early: "uncertain" is true whatever the disk does.
+                // Early: an uncertain outcome is correct whether or not the entry survives a crash.
                 out.reply_early(Reply::Uncertain { id });
             }
         }
     }
 
+    /// On a leader, sends the pending heartbeats and appends.
     pub(super) fn flush_leader(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         if !self.is_leader() {
             return;

@@ -1,9 +1,12 @@
-//! Confirmation rounds, and the lease that they give (thesis, 6.4 and 6.4.1).
+//! Leadership confirmation rounds and leader leases (thesis, 6.4 and 6.4.1).
 //!
-//! A round is a number that the leader raises when it wants to know whether it still leads. It travels in heartbeats and appends and comes
-//! back in their replies. A majority that answered round *r* took this leader for the leader at some time after *r* began; so every read
-//! that came before *r* began may be answered. And since none of that majority helps another to lead within an election time-out by its own
-//! clock, the leader leads alone for that long, less what the clocks may differ, counted from when the round *began*.
+//! The leader increments a round number whenever it needs to confirm its leadership. Heartbeats and appends
+//! carry the number, and replies echo it. A quorum that acknowledged round *r* recognized this leader at some
+//! time after *r* began, so every read that arrived before *r* began may be served.
+//!
+//! No member of that quorum votes for another candidate within an election timeout on its own clock. The
+//! leader therefore holds a lease for one election timeout, minus the clock drift bound, measured from when
+//! the round *began*.
 
 use alloc::collections::VecDeque;
 
@@ -12,23 +15,23 @@ use keypact_protocol::{NodeId, Plant, Sink, planted};
 
 use super::{Body, Raft, State};
 
-/// How many unanswered rounds a leader remembers. While this many are out, reads wait for the next heartbeat's.
+/// The maximum number of unconfirmed rounds tracked. At the limit, reads wait for the next heartbeat's round.
 const ROUNDS_MAX: usize = 64;
 
-/// The rounds of one leadership.
+/// The confirmation rounds of one leader's term.
 #[derive(Debug)]
 pub(super) struct Rounds {
-    /// The newest round that began; they count from 1.
+    /// The latest round started. Rounds are numbered from 1.
     newest: u64,
-    /// Rounds not yet confirmed, and when they began.
+    /// The unconfirmed rounds with their start times, oldest first.
     open: VecDeque<(u64, u64)>,
-    /// The newest round that a majority answered.
+    /// The latest round that a quorum has acknowledged.
     confirmed: u64,
-    /// When the newest confirmed round began.
+    /// The start time of the latest confirmed round, from which the lease is measured.
     confirmed_since_ns: Option<u64>,
-    /// A round shall begin with the next flush.
+    /// A read is waiting for the next flush to start a round.
     wanted: bool,
-    /// And must, even if too many are open: a heartbeat is due.
+    /// A heartbeat is due, so the next flush starts a round even at `ROUNDS_MAX`.
     due: bool,
 }
 
@@ -52,18 +55,19 @@ impl Rounds {
         self.confirmed
     }
 
-    /// The round that serves a read which arrives now: the next to begin.
+    /// Requests a new round for a read that arrives now, and returns its number.
     pub(super) fn for_new_read(&mut self) -> u64 {
         self.wanted = true;
         self.newest + 1
     }
 
+    /// Starts a round if one is needed and allowed. Returns whether it did.
     fn begin(&mut self, now_ns: u64) -> bool {
         if !self.due && (!self.wanted || self.open.len() >= ROUNDS_MAX) {
             return false;
         }
         if self.open.len() >= ROUNDS_MAX {
-            // Forgetting one only gives away the lease that it might have brought.
+            // Dropping a round only forfeits the lease extension that it might have given.
             self.open.pop_front();
         }
         self.newest += 1;
@@ -73,9 +77,9 @@ impl Rounds {
         true
     }
 
-    /// A majority answered `round`. Whether that is news.
+    /// Records that a quorum acknowledged `round`. Returns whether the confirmed round advanced.
     fn confirm(&mut self, round: u64) -> bool {
-        assert!(round <= self.newest, "only rounds that began are answered");
+        assert!(round <= self.newest, "only started rounds are acknowledged");
         if round <= self.confirmed {
             return false;
         }
@@ -91,20 +95,24 @@ impl Rounds {
     }
 
     pub(super) fn assert_invariants(&self) {
-        assert!(self.confirmed <= self.newest, "only rounds that began are confirmed");
-        assert!(self.open.len() <= ROUNDS_MAX, "few rounds are open");
-        assert!(self.open.front().is_none_or(|(round, _)| *round > self.confirmed), "open: not confirmed");
+        assert!(self.confirmed <= self.newest, "only started rounds are confirmed");
+        assert!(self.open.len() <= ROUNDS_MAX, "open rounds are bounded");
+        assert!(
+            self.open.front().is_none_or(|(round, _)| *round > self.confirmed),
+            "open rounds are pending"
+        );
     }
 }
 
 impl Raft {
-    /// Begins a round with the next flush, however many are open.
+    /// Makes the next flush start a round, even if `ROUNDS_MAX` are unconfirmed.
     pub(super) fn want_round(&mut self) {
         if let State::Leader(leader) = &mut self.state {
             leader.rounds.due = true;
         }
     }
 
+    /// Starts a round if one is needed, by sending a heartbeat to every peer.
     pub(super) fn flush_round(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         let (term, incarnation) = (self.hard.term, self.config.incarnation);
         let State::Leader(leader) = &mut self.state else { return };
@@ -113,17 +121,21 @@ impl Raft {
         }
         let round = leader.rounds.newest;
         for peer in &leader.peers {
-            // A stalled peer gets no appends, and learns here that it is behind.
+            // A stalled peer receives no appends, so the heartbeat tells it that it is behind.
             let index = if peer.is_stalled() { self.commit } else { self.commit.min(peer.matched()) };
-            // Without a term the entry is older than the log, and the peer gets a snapshot, which says it, too.
+            // Term 0 means that the entry is compacted. The peer then gets a snapshot, which also implies the
+            // commit.
             let commit = Position { index, term: self.tail.term_at(index).unwrap_or_default() };
             let body = Body::Heartbeat { commit, round };
-            // Early: the term is durable since before the election, and what is committed is durable on a majority.
+            // Early: the term was durable before the election, and committed entries are durable on a
+            // majority.
             out.send_early(peer.id(), super::Message { term, incarnation, body });
         }
         self.confirm_rounds(out);
     }
 
+    /// Records a peer's acknowledgement of a round, retransmits overdue appends, and serves newly confirmed
+    /// reads.
     pub(super) fn on_heartbeat_reply(
         &mut self,
         from: NodeId,
@@ -140,7 +152,7 @@ impl Raft {
         self.confirm_rounds(out);
     }
 
-    /// Looks how far a majority has answered, and serves the reads that this confirms.
+    /// Computes the latest round that a quorum has acknowledged, and serves the reads that it confirms.
     pub(super) fn confirm_rounds(&mut self, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = &mut self.state else { return };
         let answered = leader.peers.iter().map(|peer| (peer.seat(), peer.round()));
@@ -150,7 +162,8 @@ impl Raft {
         }
     }
 
-    /// Until when this member leads alone, if it leads and a majority answered.
+    /// When the lease expires. `None` if this member is not the leader, has no confirmed round, or has sent
+    /// `TimeoutNow`.
     pub(super) fn lease_until_ns(&self) -> Option<u64> {
         let State::Leader(leader) = &self.state else { return None };
         if leader.lease_void {
@@ -163,6 +176,7 @@ impl Raft {
         Some(since_ns + (timeout_ns - margin_ns))
     }
 
+    /// Whether this member is the leader and its lease has not expired at `now_ns`.
     pub(super) fn holds_lease(&self, now_ns: u64) -> bool {
         match self.lease_until_ns() {
             Some(_) if planted(Plant::LeaseIgnoresPause) => true,

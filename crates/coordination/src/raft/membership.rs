@@ -1,12 +1,13 @@
-//! Who votes and who only listens, and the ways from one such set to the next (paper, section 6; thesis, chapter 4).
+//! Group configurations, their transitions and their quorums (paper, section 6; thesis, chapter 4).
 //!
 //! ```text
-//!              learn            promote           C_old,new committed            remove        C_old,new committed
-//!  (nobody) ──────────▶ learner ───────▶ joining ────────────────────▶ voter ──────────▶ leaving ─────────▶ (nobody)
-//!                          └──────────────────────── remove ──────────────────────────────────────────────────▲
+//!            learn            promote           C_old,new committed           remove            C_old,new committed
+//!  (absent) ───────▶ learner ────────▶ joining ────────────────────▶ voter ───────▶ leaving ────────────────────▶ (absent)
+//!                       └─────────────────────────────── remove ─────────────────────────────────────────────────────▲
 //! ```
-//! While somebody joins or leaves the configuration is *joint*: decisions take a majority of the old voters (voters and leaving) and one
-//! of the new (voters and joining). A change of learners alone changes no majority, and is made in one step.
+//! A configuration with a joining or leaving member is *joint*. Its quorum is a majority of the old voters
+//! (voters and leaving) together with a majority of the new ones (voters and joining). A change that affects
+//! only learners alters no quorum and takes one step.
 
 use alloc::vec::Vec;
 
@@ -16,35 +17,36 @@ use serde::{Deserialize, Serialize};
 
 use super::config::MEMBERS_MAX;
 
-/// The most learners a group may have: each costs its leader as much as a voter.
+/// The maximum number of learners in a group. Each costs the leader as much as a voter.
 pub const LEARNERS_MAX: usize = 4;
-/// All voters of both configurations, and all learners. Who joins was a learner.
-pub(super) const SEATS_MAX: usize = MEMBERS_MAX + LEARNERS_MAX;
-/// The first byte of an encoded membership.
+/// The maximum number of members, even in a joint configuration, because every joining voter was a learner
+/// before.
+pub(super) const GROUP_MAX: usize = MEMBERS_MAX + LEARNERS_MAX;
+/// The version byte of an encoded membership.
 const VERSION: u8 = 1;
 
-/// What a member may do.
+/// A member's role in a configuration, which determines the quorums that it counts towards.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Seat {
-    /// It votes; while the configuration is joint, among the old voters and the new.
+    /// A voter. In a joint configuration it belongs to both `C_old` and `C_new`.
     Voter,
-    /// It gets everything, and has no vote.
+    /// A non-voting member that receives the log.
     Learner,
-    /// It votes among the new voters only; a joint configuration brings it in.
+    /// A learner being promoted: in a joint configuration, it votes only in `C_new`.
     Joining,
-    /// It votes among the old voters only; a joint configuration takes it out.
+    /// A voter being removed: in a joint configuration, it votes only in `C_old`.
     Leaving,
 }
 
 impl Seat {
-    /// Whether it votes among the new voters, who are all voters unless the configuration is joint.
+    /// Whether this role votes in `C_new`: `Voter` or `Joining`.
     #[must_use]
     #[inline]
     pub fn votes(self) -> bool {
         matches!(self, Seat::Voter | Seat::Joining)
     }
 
-    /// Whether it votes among the old voters.
+    /// Whether this role votes in `C_old`: `Voter` or `Leaving`.
     #[must_use]
     #[inline]
     pub fn voted(self) -> bool {
@@ -65,25 +67,27 @@ impl Seat {
     }
 }
 
-/// One member: a node in one life of its folder.
+/// A member of a configuration: one incarnation of a node, with its role.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Member {
-    /// The node.
+    /// The member's node id.
     pub id: NodeId,
-    /// The only incarnation of it that counts.
+    /// The member's incarnation. Votes and acknowledgements from other incarnations of the node do not count.
     pub incarnation: Incarnation,
-    /// What it may do.
+    /// The member's role.
     pub seat: Seat,
 }
 
-/// A group's configuration: C_old, C_old,new or C_new of the papers. A node stands in it at most once, so under one incarnation.
+/// A group's configuration: the paper's `C_old`, `C_old,new` or `C_new`. Each node appears at most once, with
+/// one incarnation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Membership {
-    /// In order of their ids.
+    /// Sorted by node id.
     members: Vec<Member>,
 }
 
-/// What an operator wants changed, all at once: learners come, learners become voters, members go.
+/// A membership change that adds learners, promotes learners and removes members atomically. Build it from
+/// `Change::default()` and submit it as [`Body::Change`](super::Body::Change).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Change {
     learn: Vec<(u64, u64)>,
@@ -91,50 +95,52 @@ pub struct Change {
     remove: Vec<u64>,
 }
 
-/// Why a change or a transfer of leadership is refused. In every case nothing has changed.
+/// The reason why a membership change or leadership transfer was refused. Nothing has changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ChangeRefusal {
-    /// This member does not lead; `leader`, if it is not 0, does.
+    /// This member is not the leader.
     NotLeader {
-        /// Its id.
+        /// The current leader's node id; 0 if unknown.
         leader: u64,
     },
-    /// The leader has not yet committed an entry of its own term: it can't know whether an earlier change is still under way.
+    /// The leader has not yet committed an entry of its own term, so it cannot know whether an earlier change
+    /// is still in progress.
     NotReady,
-    /// Another change, or a transfer, is under way.
+    /// Another membership change or leadership transfer is in progress.
     UnderWay,
-    /// Nothing is to be changed, or a node is named twice.
+    /// The change is malformed: it is empty or too long, lists a node twice, or lists node 0.
     Nothing,
-    /// It is a member already; of a transfer: it leads already.
+    /// The node to add is already a member, or the transfer target is already the leader.
     AlreadyMember {
-        /// Which node.
+        /// The id of that node.
         node: u64,
     },
-    /// It is no member.
+    /// The node to promote, remove or transfer leadership to is not a member.
     NotMember {
-        /// Which node.
+        /// The id of that node.
         node: u64,
     },
-    /// Only a learner becomes a voter, and only a voter leads.
+    /// The node to promote is not a learner, or the transfer target is not a voter.
     WrongSeat {
-        /// Which node.
+        /// The id of that node.
         node: u64,
     },
-    /// It lacks entries that the leader had one heartbeat ago, or is not heard.
+    /// The node to promote or transfer leadership to is unresponsive, or lacks entries that the leader had
+    /// one heartbeat ago.
     NotCaughtUp {
-        /// Which node.
+        /// The id of that node.
         node: u64,
-        /// How many entries it lacks.
+        /// The number of those entries that it lacks.
         missing: u64,
     },
-    /// Of the voters that the group would have, fewer than a majority are alive.
+    /// Fewer than a majority of the new configuration's voters are responsive, or it would have no voters.
     WouldLoseQuorum {
-        /// Voters that were heard of lately.
+        /// The number of new voters that responded recently.
         alive: u64,
-        /// How many it takes.
+        /// The number of voters needed for a majority.
         quorum: u64,
     },
-    /// More members than a group may have.
+    /// The group would exceed [`MEMBERS_MAX`] voters or [`LEARNERS_MAX`] learners.
     TooMany,
 }
 
@@ -168,28 +174,28 @@ impl core::fmt::Display for ChangeRefusal {
 impl core::error::Error for ChangeRefusal {}
 
 impl Change {
-    /// A node comes as a learner.
+    /// Adds `node`, with this incarnation, as a learner.
     #[must_use]
     pub fn learn(mut self, node: NodeId, incarnation: Incarnation) -> Change {
         self.learn.push((node.0, incarnation.0));
         self
     }
 
-    /// A learner becomes a voter.
+    /// Promotes the learner `node` to a voter.
     #[must_use]
     pub fn promote(mut self, node: NodeId) -> Change {
         self.promote.push(node.0);
         self
     }
 
-    /// A member, voter or learner, goes.
+    /// Removes the voter or learner `node`.
     #[must_use]
     pub fn remove(mut self, node: NodeId) -> Change {
         self.remove.push(node.0);
         self
     }
 
-    /// The learners that shall vote.
+    /// The learners that this change promotes.
     pub fn promoted(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.promote.iter().map(|id| NodeId(*id))
     }
@@ -198,9 +204,10 @@ impl Change {
         self.learn.len() + self.promote.len() + self.remove.len()
     }
 
-    /// Whether it names at least one node, none twice, and not more than a group has seats for, twice. Too long a list is not looked at.
-    fn is_sound(&self) -> bool {
-        if !(1..=2 * SEATS_MAX).contains(&self.len()) {
+    /// Whether the change lists between 1 and `2 * GROUP_MAX` distinct nodes, none of them node 0. The length
+    /// is checked first, to bound the quadratic search.
+    fn is_valid(&self) -> bool {
+        if !(1..=2 * GROUP_MAX).contains(&self.len()) {
             return false;
         }
         let ids = || self.learn.iter().map(|(id, _)| id).chain(&self.promote).chain(&self.remove);
@@ -209,13 +216,16 @@ impl Change {
     }
 }
 
-/// How many of `count` are a majority.
+/// The size of a majority of `count` voters.
 fn majority(count: usize) -> usize {
     if planted(Plant::QuorumOffByOne) { (count / 2).max(1) } else { count / 2 + 1 }
 }
 
 impl Membership {
-    /// All of these vote.
+    /// The initial configuration of a group, in which all of `members` are voters.
+    ///
+    /// # Panics
+    /// If a node is listed twice, or there are more than [`MEMBERS_MAX`].
     #[must_use]
     pub fn founding(members: &[(NodeId, Incarnation)]) -> Membership {
         let seat = Seat::Voter;
@@ -223,54 +233,56 @@ impl Membership {
             members.iter().map(|(id, incarnation)| Member { id: *id, incarnation: *incarnation, seat });
         let mut members: Vec<Member> = members.collect();
         members.sort_unstable();
-        assert!(members.windows(2).all(|pair| pair[0].id < pair[1].id), "a node stands once");
-        assert!(members.len() <= MEMBERS_MAX, "founders are few");
+        assert!(members.windows(2).all(|pair| pair[0].id < pair[1].id), "node ids are unique");
+        assert!(members.len() <= MEMBERS_MAX, "the number of voters is bounded");
         Membership { members }
     }
 
-    /// All members, in order of their ids.
+    /// All voters and learners, sorted by node id.
     #[must_use]
     #[inline]
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// This node's place.
+    /// The member with this node id, if any.
     #[must_use]
     #[inline]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == node)
     }
 
+    /// The position of `node` in the sorted member list.
     #[inline]
     pub(super) fn position(&self, node: NodeId) -> Option<usize> {
         self.members.iter().position(|member| member.id == node)
     }
 
-    /// Whether it takes two majorities to decide.
+    /// Whether this is a joint configuration (`C_old,new`), which needs two majorities.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         self.members.iter().any(|member| matches!(member.seat, Seat::Joining | Seat::Leaving))
     }
 
-    /// How many vote among the new voters.
+    /// The number of voters; in a joint configuration, those of `C_new`.
     #[must_use]
     pub fn voters(&self) -> usize {
         self.members.iter().filter(|member| member.seat.votes()).count()
     }
 
-    /// How many vote among the old voters; as many as among the new unless it is joint.
+    /// The number of voters in `C_old`. It equals `voters()` unless the configuration is joint.
     fn old_voters(&self) -> usize {
         self.members.iter().filter(|member| member.seat.voted()).count()
     }
 
-    /// How many are a majority of the new voters.
+    /// The size of a majority of [`Membership::voters`].
     #[must_use]
     pub fn quorum(&self) -> usize {
         majority(self.voters())
     }
 
-    /// Whether those for whom `agrees` holds decide: a majority of the voters, and while joint one of the old and one of the new.
+    /// Whether the members for which `agrees` returns `true` form a quorum: a majority of the voters or, in a
+    /// joint configuration, of both `C_old` and `C_new`.
     pub fn decides(&self, mut agrees: impl FnMut(&Member) -> bool) -> bool {
         let (mut new, mut old, mut new_yes, mut old_yes) = (0, 0, 0, 0);
         for member in &self.members {
@@ -289,8 +301,9 @@ impl Membership {
         new_yes >= majority(new) && old_decides
     }
 
-    /// Whether every set that decides here shares a node with every set that decides there. May say no of configurations that do, never
-    /// yes of such that do not: it is enough that some set of voters here and one there can't have majorities apart.
+    /// Whether every quorum of this configuration intersects every quorum of `other`. The test is
+    /// conservative and may return a false `false`: it looks for one voter set on each side whose majorities
+    /// always overlap.
     #[must_use]
     pub fn always_meets(&self, other: &Membership) -> bool {
         let sets = |membership: &Membership| {
@@ -304,7 +317,7 @@ impl Membership {
         here.iter().any(|a| {
             there.iter().any(|b| {
                 let shared = a.iter().filter(|voter| b.contains(voter)).count();
-                // As few as possible of each majority from among those who vote in both.
+                // The fewest shared voters that each majority must include.
                 let from_a = (a.len() / 2 + 1).saturating_sub(a.len() - shared);
                 let from_b = (b.len() / 2 + 1).saturating_sub(b.len() - shared);
                 !a.is_empty() && !b.is_empty() && from_a + from_b > shared
@@ -312,27 +325,32 @@ impl Membership {
         })
     }
 
-    /// What follows a joint configuration: who joins has joined, who leaves is gone.
+    /// The final configuration `C_new` of a joint one: joining members become voters, and leaving members are
+    /// removed. A configuration that is not joint is returned unchanged.
     #[must_use]
     pub fn settled(&self) -> Membership {
         let stay = self.members.iter().filter(|member| member.seat != Seat::Leaving);
         let seat = |seat| if seat == Seat::Joining { Seat::Voter } else { seat };
         let settled = Membership { members: stay.map(|m| Member { seat: seat(m.seat), ..*m }).collect() };
-        assert!(!settled.is_joint(), "nobody joins or leaves any more");
+        assert!(!settled.is_joint(), "the final configuration is not joint");
         assert!(
             settled.voters() == self.voters(),
-            "the new voters are those that the joint configuration named"
+            "the final configuration has exactly the joint configuration's new voters"
         );
         settled
     }
 
-    /// The configuration with which this change begins: joint if it changes voters.
+    /// The first configuration of `change`: a joint one if the voters change, and otherwise the final one.
     ///
     /// # Errors
-    /// [`ChangeRefusal`] if the nodes named do not have the seats that the change takes for granted, or there would be too many or no voters.
+    /// [`ChangeRefusal`] if the change is malformed, a listed node does not have the required role, or the
+    /// result has no voters or too many members.
+    ///
+    /// # Panics
+    /// If this configuration is joint.
     pub fn changed(&self, change: &Change) -> Result<Membership, ChangeRefusal> {
         assert!(!self.is_joint(), "one change at a time");
-        if !change.is_sound() {
+        if !change.is_valid() {
             return Err(ChangeRefusal::Nothing);
         }
         let mut members = self.members.clone();
@@ -354,29 +372,30 @@ impl Membership {
         for node in &change.remove {
             members[at(*node)?].seat = Seat::Leaving;
         }
-        // A learner had no vote that it could still use.
+        // A learner belongs to no quorum, so it is removed immediately.
         let learner = |id| self.member(id).is_some_and(|member| member.seat == Seat::Learner);
         members.retain(|member| member.seat != Seat::Leaving || !learner(member.id));
         members.sort_unstable();
         let next = Membership { members };
         let learners = next.members.iter().filter(|member| member.seat == Seat::Learner).count();
-        if next.voters() > MEMBERS_MAX || learners > LEARNERS_MAX || next.members.len() > SEATS_MAX {
+        if next.voters() > MEMBERS_MAX || learners > LEARNERS_MAX || next.members.len() > GROUP_MAX {
             return Err(ChangeRefusal::TooMany);
         }
         if next.voters() == 0 {
             return Err(ChangeRefusal::WouldLoseQuorum { alive: 0, quorum: 1 });
         }
-        assert!(next.members.windows(2).all(|pair| pair[0].id < pair[1].id), "a node stands once");
+        assert!(next.members.windows(2).all(|pair| pair[0].id < pair[1].id), "node ids are unique");
         assert!(
             next.is_joint() || next.voters() == self.voters(),
             "voters change by a joint configuration only"
         );
-        assert!(next.always_meets(self), "the first step of a change can't decide apart from what was");
+        assert!(next.always_meets(self), "consecutive configurations have intersecting quorums");
         Ok(next)
     }
 
-    /// The next step towards this node as a voter under this incarnation: an earlier one is removed, then it learns, then it votes. `None`
-    /// if it does, or is under a later one. Whether it is time for the step the leader says.
+    /// The next change needed to make this incarnation of `node` a voter: remove an older incarnation, add it
+    /// as a learner, then promote it. Returns `None` if it already votes or a later incarnation is a member.
+    /// The leader may still refuse the change until the node has caught up.
     #[must_use]
     pub fn step_towards(&self, node: NodeId, incarnation: Incarnation) -> Option<Change> {
         match self.member(node) {
@@ -389,28 +408,28 @@ impl Membership {
         }
     }
 
-    /// Its bytes.
+    /// Encodes the configuration for a log entry or checkpoint.
     ///
     /// # Panics
-    /// If nobody votes in it: that is what a node knows that has just joined, and no configuration.
+    /// If it has no voters, like the empty placeholder on a node that has just joined.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let rows = self.members.iter().map(|m| (m.id.0, m.incarnation.0, m.seat.byte()));
         let rows: Vec<(u64, u64, u8)> = rows.collect();
-        assert!(rows.len() <= SEATS_MAX && self.voters() > 0, "what is written can be read back");
-        postcard::to_allocvec(&(VERSION, rows)).expect("a vector takes any membership")
+        assert!(rows.len() <= GROUP_MAX && self.voters() > 0, "the configuration is valid");
+        postcard::to_allocvec(&(VERSION, rows)).expect("a Vec can grow")
     }
 
-    /// Reads back what [`Membership::encode`] wrote.
+    /// Decodes the output of [`Membership::encode`].
     ///
     /// # Errors
-    /// [`DecodeError`] for anything else: another version; no voters or too many, old or new; more members than a group may have; a node
-    /// that stands twice, or has the operator's number.
+    /// [`DecodeError`] if the bytes are malformed or of an unknown version, `C_old` or `C_new` has no voters
+    /// or too many, there are too many members, or node ids are unsorted, repeated or 0.
     pub fn decode(bytes: &[u8]) -> Result<Membership, DecodeError> {
         let error = DecodeError::new("a group's membership");
         let (version, rows): (u8, Vec<(u64, u64, u8)>) =
             postcard::from_bytes(bytes).map_err(|_| DecodeError::new("a group's membership"))?;
-        let mut members = Vec::with_capacity(rows.len().min(SEATS_MAX));
+        let mut members = Vec::with_capacity(rows.len().min(GROUP_MAX));
         for (id, incarnation, seat) in rows {
             let Some(seat) = Seat::from_byte(seat) else { return Err(error) };
             members.push(Member { id: NodeId(id), incarnation: Incarnation(incarnation), seat });
@@ -418,26 +437,26 @@ impl Membership {
         let membership = Membership { members };
         let rising = membership.members.windows(2).all(|pair| pair[0].id < pair[1].id);
         let named = membership.members.iter().all(|member| member.id.0 != 0);
-        let few = membership.members.len() <= SEATS_MAX;
-        // Each majority is one of somebody.
+        let few = membership.members.len() <= GROUP_MAX;
+        // Both voter sets must be non-empty for their majorities to exist.
         let counted = [membership.voters(), membership.old_voters()];
         let decided = counted.iter().all(|voters| (1..=MEMBERS_MAX).contains(voters));
         if version == VERSION && rising && named && few && decided { Ok(membership) } else { Err(error) }
     }
 
-    /// The same, of bytes that were looked at where they came in.
-    pub(super) fn known(bytes: &Bytes) -> Membership {
-        Membership::decode(bytes).expect("memberships are looked at where entries come in")
+    /// Decodes a configuration that was already validated on receipt or during recovery.
+    pub(super) fn validated(bytes: &Bytes) -> Membership {
+        Membership::decode(bytes).expect("configuration entries are validated on receipt")
     }
 }
 
-/// The configuration in use, prepared for counting.
+/// The configuration in effect, with precomputed quorum sizes.
 #[derive(Clone, Debug)]
 pub(super) struct Active {
     pub(super) membership: Membership,
-    /// The index of its entry, or the checkpoint's; 0 for the founding one.
+    /// The index of its entry or of the checkpoint that holds it; 0 for the initial configuration.
     pub(super) index: u64,
-    /// This member's seat.
+    /// This member's role; `None` if this incarnation is not a member.
     pub(super) own: Option<Seat>,
     pub(super) joint: bool,
     need_new: usize,
@@ -448,8 +467,8 @@ impl Active {
     pub(super) fn new(membership: Membership, index: u64, id: NodeId, incarnation: Incarnation) -> Active {
         let own = membership.member(id).filter(|member| member.incarnation == incarnation);
         let old = membership.old_voters();
-        assert!(membership.voters() <= MEMBERS_MAX && old <= MEMBERS_MAX, "voters are few");
-        assert!(membership.is_joint() || membership.voters() == old, "one set of voters unless joint");
+        assert!(membership.voters() <= MEMBERS_MAX && old <= MEMBERS_MAX, "voters are bounded");
+        assert!(membership.is_joint() || membership.voters() == old, "only a joint one has two voter sets");
         Active {
             index,
             own: own.map(|member| member.seat),
@@ -460,19 +479,20 @@ impl Active {
         }
     }
 
-    /// Whether this member may lead.
+    /// Whether this member votes in `C_old` or `C_new`.
     #[inline]
     pub(super) fn has_vote(&self) -> bool {
         self.own.is_some_and(|seat| seat.votes() || seat.voted())
     }
 
-    /// Whether this member decides alone.
+    /// Whether this member is the only voter.
     pub(super) fn is_alone(&self) -> bool {
         let votes = |member: &&Member| member.seat.votes() || member.seat.voted();
         self.own == Some(Seat::Voter) && self.membership.members.iter().filter(votes).count() == 1
     }
 
-    /// The largest value that enough voters reach to decide, given this member's own and its peers'. O(members).
+    /// The largest value that a quorum has reached, given this member's value and its peers'. Applied to
+    /// match indices, it gives the commit index. O(members).
     #[inline]
     pub(super) fn reached(&self, own: u64, others: impl Iterator<Item = (Seat, u64)>) -> u64 {
         if self.joint {
@@ -490,9 +510,11 @@ impl Active {
         voters.reached(self.need_new)
     }
 
+    /// [`Active::reached`] for a joint configuration: the lower of the values that its two majorities have
+    /// reached.
     #[cold]
     fn reached_jointly(&self, own: u64, others: impl Iterator<Item = (Seat, u64)>) -> u64 {
-        assert!(self.joint, "else one set of voters decides");
+        assert!(self.joint, "the configuration is joint");
         let (mut new, mut old) = (Values::default(), Values::default());
         let own = self.own.map(|seat| (seat, own));
         for (seat, value) in own.into_iter().chain(others) {
@@ -508,7 +530,7 @@ impl Active {
     }
 }
 
-/// The values of some voters.
+/// One value per voter, in a fixed-size array.
 #[derive(Default)]
 struct Values {
     values: [u64; MEMBERS_MAX],
@@ -518,30 +540,31 @@ struct Values {
 impl Values {
     #[inline]
     fn push(&mut self, value: u64) {
-        assert!(self.len < MEMBERS_MAX, "voters are few");
+        assert!(self.len < MEMBERS_MAX, "voters are bounded");
         self.values[self.len] = value;
         self.len += 1;
     }
 
-    /// The largest value that at least `quorum` of them reach.
+    /// The `quorum`-th largest value.
     #[inline]
     fn reached(&mut self, quorum: usize) -> u64 {
-        assert!(quorum >= 1 && quorum <= self.len, "a quorum is some of the voters");
+        assert!(quorum >= 1 && quorum <= self.len, "the quorum size is valid");
         self.values[..self.len].sort_unstable_by(|a, b| b.cmp(a));
         self.values[quorum - 1]
     }
 }
 
-/// Who said yes, one bit for each place in the membership.
+/// The set of members that granted a vote, as one bit per position in the member list.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Votes(u16);
 
 impl Votes {
     pub(super) fn add(&mut self, place: usize) {
-        assert!(place < SEATS_MAX, "a group has few seats");
+        assert!(place < GROUP_MAX, "the position is in range");
         self.0 |= 1 << place;
     }
 
+    /// Whether the votes form a quorum.
     pub(super) fn decide(self, active: &Active) -> bool {
         let mut place = 0;
         active.membership.decides(|_| {

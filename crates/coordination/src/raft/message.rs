@@ -1,6 +1,7 @@
-//! What members say to each other.
+//! The messages between Raft members.
 //!
-//! On the wire: a header in postcard, then the entries as their own bytes, or the snapshot's meta and chunk raw.
+//! A message is encoded as a postcard header, followed by the already encoded entries or by a snapshot's
+//! metadata and chunk data.
 
 use alloc::vec::Vec;
 
@@ -11,179 +12,192 @@ use serde::{Deserialize, Serialize};
 
 use super::{Change, ChangeRefusal, Membership};
 
-/// The longest content of a snapshot chunk, bytes.
+/// The maximum size of a snapshot chunk's data, in bytes.
 pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
-/// The longest meta of a snapshot, bytes.
+/// The maximum size of a snapshot's metadata, in bytes.
 pub const META_BYTES_MAX: usize = 1024;
-/// No group lives to see a term or an index this large; bounding them where bytes come in keeps all later sums from overflowing.
+/// The largest term or index that decoding accepts. No real group reaches it, and it keeps later arithmetic
+/// from overflowing.
 pub(super) const COUNT_MAX: u64 = 1 << 62;
 
-/// A message: who speaks, in which term, and what.
+/// A Raft message: a [`Body`] with the sender's term and incarnation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
     /// The sender's term.
     pub term: u64,
     /// The sender's incarnation.
     pub incarnation: Incarnation,
-    /// What it says.
+    /// The request or reply.
     pub body: Body,
 }
 
-/// What a message says.
+/// The requests and replies of the Raft protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
-    /// Would you vote for me? Changes nothing at the receiver.
+    /// Asks whether the receiver would vote for the sender (thesis, 9.6). It changes neither the receiver's
+    /// term nor its vote.
     PreVote {
         /// The term in which the sender would campaign.
         next_term: u64,
-        /// The sender's last entry.
+        /// The position of the sender's last log entry.
         last: Position,
     },
-    /// The answer.
+    /// The reply to [`Body::PreVote`].
     PreVoteReply {
-        /// As asked.
+        /// The `next_term` of the request.
         next_term: u64,
-        /// Yes or no.
+        /// Whether the sender would grant its vote.
         granted: bool,
     },
-    /// Vote for me in this term.
+    /// The paper's RequestVote: asks for a vote in the message's term.
     Vote {
-        /// The sender's last entry.
+        /// The position of the candidate's last log entry.
         last: Position,
-        /// The leader wants it so ([`Body::TimeoutNow`]): that it was just heard is no reason to say no.
+        /// The leader requested this election with [`Body::TimeoutNow`], so the receiver may vote despite
+        /// recent contact with that leader.
         transfer: bool,
     },
-    /// The answer.
+    /// The reply to [`Body::Vote`].
     VoteReply {
-        /// Yes or no.
+        /// Whether the vote was granted.
         granted: bool,
-        /// To whom, of those who had the candidate's id: a vote for a life that is over is no vote for the next.
+        /// The incarnation of the candidate that asked. A later incarnation of the same node must not count
+        /// the vote.
         candidate: Incarnation,
     },
-    /// Entries from the leader.
+    /// The paper's AppendEntries: replicates entries from the leader.
     Append {
-        /// The place before the first entry.
+        /// The position of the entry that precedes `entries`, which the receiver's log must contain.
         prev: Position,
-        /// The entries, contiguous.
+        /// The entries to append, with consecutive indices.
         entries: Vec<Entry>,
         /// The leader's commit index.
         commit: u64,
-        /// Every member has the log on disk up to here: nobody will ask for it.
+        /// The index up to which every member has the log on disk. The receiver may evict those entries from
+        /// memory.
         shared: u64,
         /// The leader's newest confirmation round.
         round: u64,
     },
-    /// The answer.
+    /// The reply to [`Body::Append`].
     AppendReply {
-        /// As in the append.
+        /// The `round` of the request.
         round: u64,
-        /// What became of it.
+        /// Whether the entries were accepted.
         outcome: AppendOutcome,
     },
-    /// The leader is there. Apart from appends, so that a node can merge the heartbeats of many groups.
+    /// Asserts leadership and advances the commit index. It is separate from [`Body::Append`] so that a node
+    /// can coalesce the heartbeats of many groups.
     Heartbeat {
-        /// The last entry known to be committed of those that the receiver is known to have. With its term: a receiver that lost its disk since
-        /// may have another there. A receiver whose replication has stalled gets the leader's last committed entry.
+        /// The last committed entry that the receiver is known to have. The term is included because a
+        /// receiver that has since lost its disk may have another entry at that index. A receiver whose
+        /// replication has stalled gets the leader's last committed entry.
         commit: Position,
-        /// The leader's newest confirmation round; 0 if it sends no more heartbeats (see [`super::Raft::quiesce_after`]).
+        /// The leader's newest confirmation round; 0 announces that heartbeats stop (see
+        /// [`super::Raft::quiesce_after`]).
         round: u64,
     },
-    /// The answer. With round 0 it only tells an outdated leader the sender's term.
+    /// The reply to [`Body::Heartbeat`]. With round 0, it only informs a stale leader of the sender's term.
     HeartbeatReply {
-        /// As in the heartbeat.
+        /// The `round` of the request.
         round: u64,
     },
-    /// One chunk of a snapshot.
+    /// The paper's InstallSnapshot: one chunk of the leader's checkpoint.
     Snapshot {
-        /// The chunk.
+        /// The chunk, with the snapshot's metadata.
         chunk: SnapshotChunk,
     },
-    /// The answer.
+    /// The reply to a batch of [`Body::Snapshot`] chunks.
     SnapshotReply {
         /// The index of the snapshot's last entry.
         index: u64,
-        /// What became of it.
+        /// The progress of the transfer.
         outcome: SnapshotOutcome,
     },
-    /// Leader to voter: campaign now, I stop (thesis, 3.10).
+    /// Tells the target of a leadership transfer to start an election immediately (thesis, 3.10).
     TimeoutNow,
-    /// Operator to leader: change the members.
+    /// Asks the leader to change the membership. The sender must be [`super::OPERATOR`].
     Change(Change),
-    /// Operator to leader: let this voter lead.
+    /// Asks the leader to transfer leadership. The sender must be [`super::OPERATOR`].
     Transfer {
-        /// Which.
+        /// The voter that should become leader.
         to: NodeId,
     },
-    /// The answer to the operator: it has begun, or why not.
+    /// The reply to [`Body::Change`] or [`Body::Transfer`]. `Ok` means that the operation has started, not
+    /// that it has completed.
     Answer(Result<(), ChangeRefusal>),
 }
 
-/// What became of an append.
+/// A follower's result for a [`Body::Append`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AppendOutcome {
-    /// The sender's log is durable, and equal to the leader's, up to here.
+    /// The follower's log matches the leader's up to `index`, and is durable up to there.
     Match {
-        /// Up to and including this index.
+        /// The last matching index.
         index: u64,
     },
-    /// The sender does not have the entry at `prev_index` as the leader has it.
+    /// The consistency check failed: the follower lacks the leader's entry at `prev_index`. The hints let the
+    /// leader skip a whole term when it backtracks.
     Conflict {
-        /// As in the append.
+        /// The `prev.index` of the rejected append.
         prev_index: u64,
-        /// The term that the sender has there; 0 if its log ends before.
+        /// The term of the follower's entry at `prev_index`; 0 if its log is shorter.
         hint_term: u64,
-        /// The first index of that term; the index after the last entry if the log ends before.
+        /// The follower's first uncommitted index with `hint_term`; if its log is shorter, the index after
+        /// its last entry.
         hint_index: u64,
     },
 }
 
-/// What became of a snapshot's chunk.
+/// A follower's progress in receiving a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SnapshotOutcome {
-    /// This chunk is the next one wanted; 0 asks to start again.
+    /// The follower needs more chunks.
     Next {
-        /// Which.
+        /// The next chunk that it expects; 0 restarts the transfer.
         chunk: u32,
     },
-    /// The sender's log and state reach the snapshot's index, durably.
+    /// The follower durably has everything up to the snapshot's index, from the snapshot or from its own log.
     Installed,
 }
 
+/// The serializable form of [`Position`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
-struct Place {
+struct WirePosition {
     index: u64,
     term: u64,
 }
 
-impl From<Position> for Place {
-    fn from(position: Position) -> Place {
-        Place { index: position.index, term: position.term }
+impl From<Position> for WirePosition {
+    fn from(position: Position) -> WirePosition {
+        WirePosition { index: position.index, term: position.term }
     }
 }
 
-impl From<Place> for Position {
-    fn from(place: Place) -> Position {
-        Position { index: place.index, term: place.term }
+impl From<WirePosition> for Position {
+    fn from(wire: WirePosition) -> Position {
+        Position { index: wire.index, term: wire.term }
     }
 }
 
+/// The postcard-encoded prefix of a [`Message`].
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct Header {
     term: u64,
     incarnation: u64,
-    body: HeadBody,
+    body: WireBody,
 }
 
-/// A body without its payload.
+/// A [`Body`] without its entries or snapshot data.
 #[derive(Serialize, Deserialize)]
-enum HeadBody {
-    PreVote { next_term: u64, last: Place },
+enum WireBody {
+    PreVote { next_term: u64, last: WirePosition },
     PreVoteReply { next_term: u64, granted: bool },
-    Vote { last: Place, transfer: bool },
+    Vote { last: WirePosition, transfer: bool },
     VoteReply { granted: bool, candidate: u64 },
-    Append { prev: Place, commit: u64, shared: u64, round: u64 },
+    Append { prev: WirePosition, commit: u64, shared: u64, round: u64 },
     AppendReply { round: u64, outcome: AppendOutcome },
-    Heartbeat { commit: Place, round: u64 },
+    Heartbeat { commit: WirePosition, round: u64 },
     HeartbeatReply { round: u64 },
     Snapshot { meta_len: u32, chunk: u32, last: bool },
     SnapshotReply { index: u64, outcome: SnapshotOutcome },
@@ -193,76 +207,78 @@ enum HeadBody {
     Answer(Result<(), ChangeRefusal>),
 }
 
-impl HeadBody {
+impl WireBody {
+    /// The largest term or index in the body, for the check against [`COUNT_MAX`].
     fn largest_count(&self) -> u64 {
         match *self {
-            HeadBody::PreVote { next_term, last } => next_term.max(last.index).max(last.term),
-            HeadBody::PreVoteReply { next_term, .. } => next_term,
-            HeadBody::Vote { last, .. } => last.index.max(last.term),
-            HeadBody::Append { prev, commit, shared, .. } => {
+            WireBody::PreVote { next_term, last } => next_term.max(last.index).max(last.term),
+            WireBody::PreVoteReply { next_term, .. } => next_term,
+            WireBody::Vote { last, .. } => last.index.max(last.term),
+            WireBody::Append { prev, commit, shared, .. } => {
                 prev.index.max(prev.term).max(commit).max(shared)
             }
-            HeadBody::AppendReply { outcome: AppendOutcome::Match { index }, .. } => index,
-            HeadBody::AppendReply {
+            WireBody::AppendReply { outcome: AppendOutcome::Match { index }, .. } => index,
+            WireBody::AppendReply {
                 outcome: AppendOutcome::Conflict { prev_index, hint_term, hint_index },
                 ..
             } => prev_index.max(hint_term).max(hint_index),
-            HeadBody::Heartbeat { commit, .. } => commit.index.max(commit.term),
-            HeadBody::SnapshotReply { index, .. } => index,
-            HeadBody::VoteReply { .. }
-            | HeadBody::HeartbeatReply { .. }
-            | HeadBody::Snapshot { .. }
-            | HeadBody::TimeoutNow
-            | HeadBody::Change(_)
-            | HeadBody::Transfer { .. }
-            | HeadBody::Answer(_) => 0,
+            WireBody::Heartbeat { commit, .. } => commit.index.max(commit.term),
+            WireBody::SnapshotReply { index, .. } => index,
+            WireBody::VoteReply { .. }
+            | WireBody::HeartbeatReply { .. }
+            | WireBody::Snapshot { .. }
+            | WireBody::TimeoutNow
+            | WireBody::Change(_)
+            | WireBody::Transfer { .. }
+            | WireBody::Answer(_) => 0,
         }
     }
 }
 
 impl Message {
-    fn head(&self) -> Head {
+    fn header(&self) -> Header {
         let body = match &self.body {
             Body::PreVote { next_term, last } => {
-                HeadBody::PreVote { next_term: *next_term, last: (*last).into() }
+                WireBody::PreVote { next_term: *next_term, last: (*last).into() }
             }
             Body::PreVoteReply { next_term, granted } => {
-                HeadBody::PreVoteReply { next_term: *next_term, granted: *granted }
+                WireBody::PreVoteReply { next_term: *next_term, granted: *granted }
             }
-            Body::Vote { last, transfer } => HeadBody::Vote { last: (*last).into(), transfer: *transfer },
+            Body::Vote { last, transfer } => WireBody::Vote { last: (*last).into(), transfer: *transfer },
             Body::VoteReply { granted, candidate } => {
-                HeadBody::VoteReply { granted: *granted, candidate: candidate.0 }
+                WireBody::VoteReply { granted: *granted, candidate: candidate.0 }
             }
             Body::Append { prev, commit, shared, round, .. } => {
-                HeadBody::Append { prev: (*prev).into(), commit: *commit, shared: *shared, round: *round }
+                WireBody::Append { prev: (*prev).into(), commit: *commit, shared: *shared, round: *round }
             }
             Body::AppendReply { round, outcome } => {
-                HeadBody::AppendReply { round: *round, outcome: *outcome }
+                WireBody::AppendReply { round: *round, outcome: *outcome }
             }
             Body::Heartbeat { commit, round } => {
-                HeadBody::Heartbeat { commit: (*commit).into(), round: *round }
+                WireBody::Heartbeat { commit: (*commit).into(), round: *round }
             }
-            Body::HeartbeatReply { round } => HeadBody::HeartbeatReply { round: *round },
-            Body::Snapshot { chunk } => HeadBody::Snapshot {
-                meta_len: u32::try_from(chunk.meta.len()).expect("metas are bounded far below 4 GiB"),
+            Body::HeartbeatReply { round } => WireBody::HeartbeatReply { round: *round },
+            Body::Snapshot { chunk } => WireBody::Snapshot {
+                meta_len: u32::try_from(chunk.meta.len()).expect("metadata is smaller than 4 GiB"),
                 chunk: chunk.chunk,
                 last: chunk.last,
             },
             Body::SnapshotReply { index, outcome } => {
-                HeadBody::SnapshotReply { index: *index, outcome: *outcome }
+                WireBody::SnapshotReply { index: *index, outcome: *outcome }
             }
-            Body::TimeoutNow => HeadBody::TimeoutNow,
-            Body::Change(change) => HeadBody::Change(change.clone()),
-            Body::Transfer { to } => HeadBody::Transfer { to: to.0 },
-            Body::Answer(outcome) => HeadBody::Answer(*outcome),
+            Body::TimeoutNow => WireBody::TimeoutNow,
+            Body::Change(change) => WireBody::Change(change.clone()),
+            Body::Transfer { to } => WireBody::Transfer { to: to.0 },
+            Body::Answer(outcome) => WireBody::Answer(*outcome),
         };
-        Head { term: self.term, incarnation: self.incarnation.0, body }
+        Header { term: self.term, incarnation: self.incarnation.0, body }
     }
 }
 
 impl Body {
-    /// Whether it asks or tells, and does not answer: that is heard of anybody, since a member may not yet know that its leader is one.
-    pub(super) fn asks(&self) -> bool {
+    /// Whether this is a request from a leader or candidate. Requests are accepted from non-members, because
+    /// the receiver's configuration may be out of date.
+    pub(super) fn is_request(&self) -> bool {
         match self {
             Body::PreVote { .. }
             | Body::Vote { .. }
@@ -285,7 +301,7 @@ impl Body {
 impl Wire for Message {
     fn encode(&self, out: &mut Vec<u8>) {
         let buffer = core::mem::take(out);
-        *out = postcard::to_extend(&self.head(), buffer).expect("a vector takes any header");
+        *out = postcard::to_extend(&self.header(), buffer).expect("a Vec can grow");
         match &self.body {
             Body::Append { entries, .. } => {
                 for entry in entries {
@@ -293,8 +309,8 @@ impl Wire for Message {
                 }
             }
             Body::Snapshot { chunk } => {
-                assert!(chunk.meta.len() <= META_BYTES_MAX, "our own metas are short");
-                assert!(chunk.bytes.len() <= CHUNK_BYTES_MAX, "the parent cuts chunks to size");
+                assert!(chunk.meta.len() <= META_BYTES_MAX, "metadata is within its size limit");
+                assert!(chunk.bytes.len() <= CHUNK_BYTES_MAX, "the chunk is within its size limit");
                 out.extend_from_slice(&chunk.meta);
                 out.extend_from_slice(&chunk.bytes);
             }
@@ -303,30 +319,30 @@ impl Wire for Message {
     }
 
     fn decode(bytes: Bytes) -> Result<Message, DecodeError> {
-        let (head, rest) = postcard::take_from_bytes::<Head>(&bytes)
+        let (header, rest) = postcard::take_from_bytes::<Header>(&bytes)
             .map_err(|_| DecodeError::new("a Raft message header"))?;
         let mut rest = bytes.slice(bytes.len() - rest.len()..);
-        if head.term > COUNT_MAX || head.body.largest_count() > COUNT_MAX {
+        if header.term > COUNT_MAX || header.body.largest_count() > COUNT_MAX {
             return Err(DecodeError::new("a term or index below 2^62"));
         }
-        let body = match head.body {
-            HeadBody::PreVote { next_term, last } => Body::PreVote { next_term, last: last.into() },
-            HeadBody::PreVoteReply { next_term, granted } => Body::PreVoteReply { next_term, granted },
-            HeadBody::Vote { last, transfer } => Body::Vote { last: last.into(), transfer },
-            HeadBody::VoteReply { granted, candidate } => {
+        let body = match header.body {
+            WireBody::PreVote { next_term, last } => Body::PreVote { next_term, last: last.into() },
+            WireBody::PreVoteReply { next_term, granted } => Body::PreVoteReply { next_term, granted },
+            WireBody::Vote { last, transfer } => Body::Vote { last: last.into(), transfer },
+            WireBody::VoteReply { granted, candidate } => {
                 Body::VoteReply { granted, candidate: Incarnation(candidate) }
             }
-            HeadBody::Append { prev, commit, shared, round } => {
-                let entries = take_entries(prev.into(), head.term, &mut rest)?;
+            WireBody::Append { prev, commit, shared, round } => {
+                let entries = take_entries(prev.into(), header.term, &mut rest)?;
                 Body::Append { prev: prev.into(), entries, commit, shared, round }
             }
-            HeadBody::AppendReply { round, outcome } => Body::AppendReply { round, outcome },
-            HeadBody::Heartbeat { commit, round } => Body::Heartbeat { commit: commit.into(), round },
-            HeadBody::HeartbeatReply { round } => Body::HeartbeatReply { round },
-            HeadBody::Snapshot { meta_len, chunk, last } => {
+            WireBody::AppendReply { round, outcome } => Body::AppendReply { round, outcome },
+            WireBody::Heartbeat { commit, round } => Body::Heartbeat { commit: commit.into(), round },
+            WireBody::HeartbeatReply { round } => Body::HeartbeatReply { round },
+            WireBody::Snapshot { meta_len, chunk, last } => {
                 let meta_len = meta_len as usize;
                 if meta_len > META_BYTES_MAX || meta_len > rest.len() {
-                    return Err(DecodeError::new("a snapshot's meta"));
+                    return Err(DecodeError::new("a snapshot's metadata"));
                 }
                 let meta = rest.split_to(meta_len);
                 if rest.len() > CHUNK_BYTES_MAX {
@@ -335,21 +351,21 @@ impl Wire for Message {
                 let bytes = core::mem::take(&mut rest);
                 Body::Snapshot { chunk: SnapshotChunk { meta, chunk, bytes, last } }
             }
-            HeadBody::SnapshotReply { index, outcome } => Body::SnapshotReply { index, outcome },
-            HeadBody::TimeoutNow => Body::TimeoutNow,
-            HeadBody::Change(change) => Body::Change(change),
-            HeadBody::Transfer { to } => Body::Transfer { to: NodeId(to) },
-            HeadBody::Answer(outcome) => Body::Answer(outcome),
+            WireBody::SnapshotReply { index, outcome } => Body::SnapshotReply { index, outcome },
+            WireBody::TimeoutNow => Body::TimeoutNow,
+            WireBody::Change(change) => Body::Change(change),
+            WireBody::Transfer { to } => Body::Transfer { to: NodeId(to) },
+            WireBody::Answer(outcome) => Body::Answer(outcome),
         };
         if !rest.is_empty() {
             return Err(DecodeError::new("the end of a Raft message"));
         }
-        Ok(Message { term: head.term, incarnation: Incarnation(head.incarnation), body })
+        Ok(Message { term: header.term, incarnation: Incarnation(header.incarnation), body })
     }
 }
 
-/// Reads entries to the end. What follows relies on their order, so it is checked here: no gaps after `prev`, no falling terms, none above
-/// the sender's own term, memberships that can be used.
+/// Decodes the rest of an append as entries, and validates what the handlers rely on: indices follow `prev`
+/// without gaps, terms neither decrease nor exceed the sender's `term`, and configuration entries are valid.
 fn take_entries(prev: Position, term: u64, rest: &mut Bytes) -> Result<Vec<Entry>, DecodeError> {
     let mut entries = Vec::new();
     let mut before = prev;
@@ -359,7 +375,7 @@ fn take_entries(prev: Position, term: u64, rest: &mut Bytes) -> Result<Vec<Entry
             return Err(DecodeError::new("entries without gaps"));
         }
         if entry.term() < before.term || entry.term() > term {
-            return Err(DecodeError::new("entries whose terms do not fall"));
+            return Err(DecodeError::new("entries with valid terms"));
         }
         if entry.header().kind == Kind::Membership {
             Membership::decode(&entry.command())?;

@@ -1,35 +1,54 @@
-//! Raft: one leader at a time orders a group's commands; a command is committed once it is durable on a majority.
+//! Raft consensus. One leader at a time orders a group's commands, and a command is committed once it is
+//! durable on a majority.
 //!
-//! *What it guarantees.* All members deliver the same commands in the same order, without gaps. A delivered command is never lost while a
-//! majority of the members' disks lives. A linearizable read sees every command that was delivered anywhere before it began.
+//! *Guarantees.* All members deliver the same commands in the same order, without gaps. A delivered command
+//! is never lost while a majority of the members keep their disks. A linearizable read observes every command
+//! that was delivered anywhere before the read began.
 //!
-//! *From.* Ongaro & Ousterhout, "In Search of an Understandable Consensus Algorithm" (2014), and Ongaro's thesis, "Consensus: Bridging
-//! Theory and Practice" (2014), whose sections are named where they are followed. `docs/protocols/raft.md` says where we differ.
+//! *Sources.* "Paper" refers to Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm"
+//! (2014), and "thesis" to Ongaro, "Consensus: Bridging Theory and Practice" (2014). `docs/protocols/raft.md`
+//! lists the differences.
 //!
 //! ```text
-//!              time out, nobody leads           majority would vote             majority voted, durably
-//!  ┌──────────┐ ─────────────────▶ ┌──────────────┐ ──────────────▶ ┌───────────┐ ──────────────▶ ┌────────┐
-//!  │ follower │                    │ pre-candidate │                 │ candidate │                 │ leader │
-//!  └──────────┘ ◀───────────────── └──────────────┘ ◀────────────── └───────────┘                 └────────┘
-//!        ▲         leader heard,                        time out            │                           │
-//!        │         newer term                                               │ leader heard, newer term  │
-//!        └──────────────────────────────────────────────────────────────────┴───────────────────────────┘
-//!                                                        newer term, no majority heard, disk hangs, commits stall
+//!             election timeout          pre-vote quorum           vote quorum
+//!  ┌──────────┐ ──────────▶ ┌───────────────┐ ──────▶ ┌───────────┐ ──────▶ ┌────────┐
+//!  │ follower │             │ pre-candidate │         │ candidate │         │ leader │
+//!  └──────────┘ ◀────────── └───────────────┘ ◀────── └───────────┘         └────────┘
+//!        ▲    leader contact,                 timeout       │ leader contact,    │
+//!        │    higher term                                   │ higher term        │
+//!        └──────────────────────────────────────────────────┴────────────────────┘
+//!                        higher term, quorum lost, disk hung, commits stalled, removed
 //! ```
 //!
-//! *Reading order.* `config`, `message`, `record`; here the dispatch; then `candidate`, `follower`, `leader`; `replication` (what a leader
-//! knows of each peer), `read` and `lease`, `checkpoint`, `snapshot`, `disk`, `recovery`; `membership` (who votes) and `change` (how that changes, and how
-//! leadership is handed over); `stall`, `quiesce` and `divergence`; `status` is what others may see.
+//! # Main items
+//!
+//! - Run a member: [`Raft`], [`Config`].
+//! - Change the membership: [`Change`], [`ChangeRefusal`], [`Membership`], [`Member`], [`Seat`],
+//!   [`OPERATOR`].
+//! - Monitor a member: [`Role`], [`PeerStatus`], [`Counters`], [`Divergence`].
+//!
+//! # Plumbing
+//!
+//! The host transports [`Message`]s, stores [`Record`]s, schedules [`Timer`]s and replays records into
+//! [`Recovering`], without inspecting them. It builds a [`Body`] only for administrative requests.
+//! [`invariants`] is for simulators.
+//!
+//! # Reading the source
+//!
+//! Start with `config`, `message`, `record` and the dispatch in this module. The roles are in `candidate`,
+//! `follower` and `leader`; log replication in `replication` and `group_commit`; reads in `read` and `lease`;
+//! storage in `disk`, `checkpoint`, `snapshot` and `recovery`; reconfiguration and leadership transfer in
+//! `membership` and `change`. `stall`, `quiesce` and `divergence` are extensions, and `status` has the
+//! accessors.
 
 mod candidate;
-mod chance;
 mod change;
 mod checkpoint;
-mod company;
 mod config;
 mod disk;
 mod divergence;
 mod follower;
+mod group_commit;
 pub mod invariants;
 mod leader;
 mod lease;
@@ -40,6 +59,7 @@ mod read;
 mod record;
 mod recovery;
 mod replication;
+mod rng;
 mod snapshot;
 mod stall;
 mod status;
@@ -57,12 +77,12 @@ use keypact_protocol::{
 };
 
 use candidate::Ballot;
-use chance::Chance;
 use checkpoint::Checkpoint;
 use disk::Disk;
 use leader::Leader;
 use membership::Active;
 use quiesce::Quiescence;
+use rng::Rng;
 use snapshot::Incoming;
 use stall::{Allowance, Lag};
 
@@ -76,63 +96,76 @@ pub use recovery::Recovering;
 pub use replication::ProgressState;
 pub use status::{Counters, PeerStatus, Role};
 
-/// Whose word a [`Body::Change`] or [`Body::Transfer`] is: an operator's, whom the parent speaks for. The answer is sent to this id.
+/// The reserved sender id for administrative requests. The host passes a [`Body::Change`] or
+/// [`Body::Transfer`] as a message from this id, and Raft sends the [`Body::Answer`] to it.
 pub const OPERATOR: NodeId = NodeId(0);
 
-/// The timers of a member.
+/// The timers of a Raft member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Timer {
-    /// Time to see whether a leader is there, and to campaign if not.
+    /// A member that is not the leader checks its election timeout, and campaigns if it has expired.
     Election,
-    /// Time for a leader to speak to its peers, and to see whether it still has a majority and a disk.
+    /// The leader sends heartbeats, and checks that it still has a quorum and a working disk.
     Heartbeat,
-    /// Entries have waited long enough for others to be sent with ([`Config::gather_us`]).
+    /// The batching delay for new entries has expired ([`Config::gather_us`], [`Config::spare_us`]).
     Gather,
 }
 
-/// One member of a group.
+/// The state machine of one member of a Raft group. Create it with [`Protocol::begin`] and drive it with
+/// [`Protocol::handle`] and [`Protocol::flush`].
 ///
-/// Invariants: `checkpoint <= tail.base <= delivered <= commit <= tail.last`; the term is never below the last entry's; a leader voted for itself, and
-/// its vote is durable; requests stand in the tail only while this member leads.
+/// Invariants:
+///
+/// - `checkpoint <= tail.base <= delivered <= commit <= tail.last`.
+/// - The current term is at least the last entry's term.
+/// - A leader has durably voted for itself.
+/// - Only a leader's uncommitted entries have pending requests.
 #[derive(Debug)]
 pub struct Raft {
     config: Config,
-    /// Configurations by the index of their entry, oldest first: the one that was in use at the tail's base, and all in the tail. Rule of
-    /// both papers: the last one is in use, committed or not.
+    /// Configurations with the indices of their entries, oldest first: the one in effect at the tail's base,
+    /// then every one in the tail. The last is in effect whether or not it is committed (paper, section 6).
     memberships: Vec<(u64, Membership)>,
-    /// The one in use.
+    /// The configuration in effect.
     active: Active,
-    chance: Chance,
+    rng: Rng,
+    /// The current term and vote, which may not be durable yet.
     hard: HardState,
+    /// The log entries in memory.
     tail: Tail,
     disk: Disk,
     /// The highest index known to be durable on a majority.
     commit: u64,
-    /// The highest index given to the parent.
+    /// The highest index delivered to the host.
     delivered: u64,
     state: State,
+    /// The leader of the current term, if known.
     leader: Option<NodeId>,
-    /// When a live leader was last heard, or this member started.
+    /// When this member last received a message from a current leader, or else when it started.
     last_contact_ns: u64,
-    /// How long this member now waits for its leader before it campaigns.
+    /// The current randomized election timeout.
     timeout_ns: u64,
-    /// Before this it does not campaign in any case.
+    /// The earliest time at which this member may campaign.
     election_due_ns: u64,
     /// The snapshot that is being received.
     incoming: Option<Incoming>,
     checkpoint: Checkpoint,
-    /// Every member has the log on disk up to here, as far as this one knows.
+    /// The index up to which every member is known to have the log on disk.
     shared_index: u64,
-    /// The log found at the start does not lead up to the checkpoint: a record must say that it is void.
-    reset_owed: bool,
+    /// The recovered log does not lead up to the checkpoint, so a [`Record::Reset`] must invalidate it before
+    /// anything else is appended.
+    needs_reset_record: bool,
+    /// The temporary extension of timeouts for large entries.
     allowance: Allowance,
     lag: Lag,
     quiescence: Quiescence,
+    /// Set if the leader contradicted a committed entry, after which all inputs are ignored.
     divergence: Option<Divergence>,
     commit_stalls: u64,
     counters: Counters,
 }
 
+/// The member's role, with the state specific to that role.
 #[derive(Debug)]
 enum State {
     Follower,
@@ -141,7 +174,7 @@ enum State {
     Leader(Box<Leader>),
 }
 
-/// Why a leader stops leading.
+/// The reason why a leader steps down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum StepDown {
     NewerTerm,
@@ -170,7 +203,7 @@ impl Protocol for Raft {
             self.wake_for(&input, context.now_ns, out);
         }
         match input {
-            // It was due in the batch that cancelled it.
+            // The timer fired in the same batch that cancelled it.
             Input::Timer(Timer::Election) if self.is_quiesced() => {}
             Input::Start => self.start(context.now_ns, out),
             Input::Message { from: OPERATOR, message } => self.on_operator(message.body, context, out),
@@ -181,7 +214,7 @@ impl Protocol for Raft {
             }
             Input::Timer(Timer::Election) => self.on_election_timer(context.now_ns, out),
             Input::Timer(Timer::Heartbeat) => self.on_heartbeat_timer(context.now_ns, out),
-            // What is due is sent by the flush that follows.
+            // The following flush sends the delayed entries.
             Input::Timer(Timer::Gather) => self.forget_gather_timer(),
             Input::Durable(lsn) => self.on_durable(lsn, context, out),
             Input::Unreachable(peer) => self.on_unreachable(peer, context.now_ns, out),
@@ -195,7 +228,7 @@ impl Protocol for Raft {
             return;
         }
         self.deliver(out);
-        self.note_commit(context.now_ns, out);
+        self.record_commit(context.now_ns, out);
         self.flush_change(context, out);
         self.flush_leader(context.now_ns, out);
         self.flush_checkpoint(context.now_ns, out);
@@ -206,33 +239,33 @@ impl Protocol for Raft {
         self.tail.assert_invariants();
         let last = self.tail.last();
         assert!(self.delivered <= self.commit, "only committed entries are delivered");
-        assert!(self.commit <= last.index, "what is committed is in the log");
-        assert!(last.term <= self.hard.term, "no entry is of a term not yet known");
+        assert!(self.commit <= last.index, "the commit index is within the log");
+        assert!(last.term <= self.hard.term, "no entry is ahead of the current term");
         self.assert_log();
         self.disk.assert_invariants();
         self.assert_membership();
         match &self.state {
             State::Follower => {
-                assert!(self.leader != Some(self.config.id), "a follower follows somebody else");
+                assert!(self.leader != Some(self.config.id), "a follower is not its own leader");
             }
             State::PreCandidate(ballot) => {
-                assert!(self.leader.is_none(), "who has a leader does not campaign");
+                assert!(self.leader.is_none(), "a pre-candidate has no leader");
                 ballot.assert_invariants(&self.active);
             }
             State::Candidate(ballot) => {
-                assert!(self.leader.is_none(), "who has a leader does not campaign");
+                assert!(self.leader.is_none(), "a candidate has no leader");
                 assert!(self.hard.voted_for == Some(self.config.id), "a candidate votes for itself");
                 ballot.assert_invariants(&self.active);
             }
             State::Leader(leader) => {
-                assert!(self.leader == Some(self.config.id), "a leader knows that it leads");
+                assert!(self.leader == Some(self.config.id), "a leader records itself as leader");
                 assert!(self.hard.voted_for == Some(self.config.id), "a leader voted for itself");
                 assert!(self.incoming.is_none(), "a leader receives no snapshot");
                 leader.assert_invariants(last.index);
                 assert!(
                     leader.peers.len() + usize::from(self.active.own.is_some())
                         == self.active.membership.members().len(),
-                    "a leader follows each member's progress"
+                    "a leader tracks the progress of every other member"
                 );
             }
         }
@@ -240,22 +273,24 @@ impl Protocol for Raft {
 }
 
 impl Raft {
+    /// Filters a peer's message by sender and term, then dispatches it.
     fn on_message(&mut self, from: NodeId, message: Message, context: Context, out: &mut impl Sink<Raft>) {
-        if !self.hears(from, &message) {
+        if !self.accepts_sender(from, &message) {
             self.counters.refused_strangers += 1;
             return;
         }
         let now_ns = context.now_ns;
         let Message { term, incarnation, body } = message;
-        // Requests for votes are judged before their term is believed: a member that hears a leader must not let a stranger to that
-        // leader raise the term (thesis, 4.2.3).
+        // Vote requests are handled before their term is adopted, so that a disconnected or removed member
+        // cannot raise the term of a member that has a live leader (thesis, 4.2.3).
         match body {
             Body::PreVote { next_term, last } => return self.on_pre_vote(from, next_term, last, now_ns, out),
             Body::Vote { last, transfer } => {
                 let candidate = (from, incarnation);
                 return self.on_vote(candidate, term, last, transfer, now_ns, out);
             }
-            // Who would vote may well be behind in terms; the term that it answers about is in the answer.
+            // A member that grants a pre-vote may be in an older term. The reply itself names the term that
+            // it is about.
             Body::PreVoteReply { next_term, granted } if term <= self.hard.term => {
                 return self.on_pre_vote_reply(from, next_term, granted, now_ns, out);
             }
@@ -267,10 +302,10 @@ impl Raft {
         if term > self.hard.term {
             self.adopt_term(term, now_ns, out);
         }
-        assert!(term == self.hard.term, "from here on both are in one term");
+        assert!(term == self.hard.term, "the terms are now equal");
         match body {
-            Body::PreVote { .. } | Body::Vote { .. } => unreachable!("answered above"),
-            // It brought a newer term, and with that has done its work.
+            Body::PreVote { .. } | Body::Vote { .. } => unreachable!("handled above"),
+            // Its only effect was to raise the term above.
             Body::PreVoteReply { .. } => {}
             Body::VoteReply { granted, candidate } => {
                 self.on_vote_reply(from, granted, candidate, context, out);
@@ -303,21 +338,22 @@ impl Raft {
         }
     }
 
-    /// Whether to listen. What answers or counts must come from a member under its incarnation. What asks is heard of anybody but a life
-    /// that is known to be over: a member that is behind may not know its leader, or that a candidate has become one, and answering
-    /// leaves the counting to who asked (thesis, 4.1).
-    fn hears(&self, from: NodeId, message: &Message) -> bool {
+    /// Whether to process a message from this sender. Replies count towards quorums, so they must come from a
+    /// member with the configured incarnation. Requests are accepted from any node except a superseded
+    /// incarnation, because a lagging member may not yet know that the leader or candidate has joined
+    /// (thesis, 4.1).
+    fn accepts_sender(&self, from: NodeId, message: &Message) -> bool {
         match self.active.membership.member(from) {
             _ if from == self.config.id => false,
             Some(member) if member.incarnation == message.incarnation => true,
             Some(_) if planted(Plant::LostDiskVotes) => true,
-            Some(member) => message.incarnation > member.incarnation && message.body.asks(),
-            None => message.body.asks(),
+            Some(member) => message.incarnation > member.incarnation && message.body.is_request(),
+            None => message.body.is_request(),
         }
     }
 
-    /// Refuses a message of an old term. A leader of an old term is told the new one, or else a member that once raised its term could
-    /// stay deaf to a leader that everybody else follows.
+    /// Rejects a message from an older term. A stale leader is sent the current term. Otherwise a member that
+    /// once raised its term could ignore forever a leader that all others follow.
     fn on_stale(&mut self, from: NodeId, body: &Body, out: &mut impl Sink<Raft>) {
         self.counters.refused_stale += 1;
         if matches!(body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot { .. }) {
@@ -326,6 +362,8 @@ impl Raft {
         }
     }
 
+    /// Handles a completed sync, which may advance a leader's commit index or complete a candidate's own
+    /// vote.
     fn on_durable(&mut self, lsn: Lsn, context: Context, out: &mut impl Sink<Raft>) {
         self.disk.durable(lsn, context.now_ns);
         self.tail.durable(lsn);
@@ -337,8 +375,8 @@ impl Raft {
         }
     }
 
-    /// Gives the parent what is committed and not yet delivered. Not while a snapshot is taking the place of the parent's state: what is
-    /// delivered then would be lost in it.
+    /// Delivers newly committed entries to the host. Delivery pauses while a snapshot is being installed,
+    /// because the snapshot would overwrite their effects.
     fn deliver(&mut self, out: &mut impl Sink<Raft>) {
         if self.is_installing() {
             return;
@@ -346,11 +384,11 @@ impl Raft {
         while self.delivered < self.commit {
             self.delivered += 1;
             let request = self.tail.take_request(self.delivered);
-            let slot = self.tail.slot(self.delivered).expect("what is committed is in the tail");
+            let slot = self.tail.slot(self.delivered).expect("committed entries are in the tail");
             let header = slot.entry.header();
             let bytes = slot.entry.len_bytes();
-            // Early: the entry is durable on a majority. Should this member lose power now, it loses the parent's state with it, and
-            // delivers the entry again once it hears again that it is committed.
+            // Early: the entry is durable on a majority. A crash also discards the host's state, and the
+            // entry is delivered again once this member relearns that it is committed.
             out.deliver_early(keypact_protocol::Delivery {
                 index: header.index,
                 stamp_ms: header.stamp_ms,
@@ -362,12 +400,14 @@ impl Raft {
         }
     }
 
+    /// Wraps `body` with this member's term and incarnation.
     fn message(&self, body: Body) -> Message {
         Message { term: self.hard.term, incarnation: self.config.incarnation, body }
     }
 
+    /// Tells the host that request `id` was rejected without effect.
     fn refuse(&self, id: keypact_protocol::RequestId, why: Refusal, out: &mut impl Sink<Raft>) {
-        // Early: a refusal says that nothing was written, which no crash can make untrue.
+        // Early: a refusal states that nothing was written, which remains true after a crash.
         out.reply_early(Reply::Refused { id, why });
     }
 
@@ -375,11 +415,12 @@ impl Raft {
         matches!(self.state, State::Leader(_))
     }
 
+    /// Whether the host is replacing its state with a completely received snapshot.
     fn is_installing(&self) -> bool {
         self.incoming.as_ref().is_some_and(|incoming| incoming.is_installing())
     }
 
-    /// Whether a log that ends at `last` holds at least what this one does (paper, 5.4.1).
+    /// Whether a log that ends at `last` is at least as up to date as this member's (paper, 5.4.1).
     fn is_up_to_date(&self, last: Position) -> bool {
         let own = self.tail.last();
         (last.term, last.index) >= (own.term, own.index)

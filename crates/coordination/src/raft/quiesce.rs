@@ -1,7 +1,8 @@
 //! Quiescence: an idle group sends no messages and sets no timers.
 //!
-//! The leader announces it with a heartbeat of round 0, which no confirmation round uses. Safety does not depend on it: the lease runs
-//! out as usual, so the next read is confirmed by a majority. Liveness depends on the parent, which must report a silent peer.
+//! The leader announces it with a heartbeat of round 0, which no confirmation round uses. Safety does not
+//! depend on it: the lease expires as usual, so the next read is confirmed by a majority. Liveness depends on
+//! the host, which must report an unresponsive peer.
 
 use keypact_log::Position;
 use keypact_protocol::{Input, ReadLevel, Request, Sink};
@@ -12,36 +13,41 @@ use super::{Body, Raft, Seat, State, Timer};
 /// The round of the last heartbeat before quiescence.
 pub(super) const QUIESCE_ROUND: u64 = 0;
 
+/// A member's idle time and quiescence state.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Quiescence {
-    /// 0: never.
+    /// The idle time after which the group quiesces; 0 disables quiescence.
     after_ms: u64,
     /// Heartbeat intervals since the last request, in milliseconds.
     idle_ms: u64,
+    /// When this member quiesced; `None` while it is active.
     since_ns: Option<u64>,
 }
 
 impl Quiescence {
+    /// Resets the idle time.
     pub(super) fn note_request(&mut self) {
         self.idle_ms = 0;
     }
 }
 
 impl Raft {
-    /// Lets the group stop its heartbeats and election timers after `idle_ms` without a request; 0, the default, never does. Set it on all
-    /// members. The parent must then give a quiesced member [`Input::Unreachable`] when a peer falls silent, and a quiesced leader also
-    /// when a peer returns.
+    /// Lets the group stop its heartbeats and election timers after `idle_ms` without a request; 0, the
+    /// default, disables this. Set it on all members. The host must then pass a quiesced member
+    /// [`Input::Unreachable`] when a peer stops responding, and a quiesced leader also when a peer returns.
     pub fn quiesce_after(&mut self, idle_ms: u64) {
         self.quiescence.after_ms = idle_ms;
     }
 
-    /// Whether this member has stopped its timers. The times at which it last heard others do not advance meanwhile.
+    /// Whether this member has stopped its timers because the group is idle. Its last-contact times do not
+    /// advance meanwhile.
     #[must_use]
     pub fn is_quiesced(&self) -> bool {
         self.quiescence.since_ns.is_some()
     }
 
-    /// At a leader's heartbeat: quiesces if every voter that answers has had all entries for long enough. Returns whether it did.
+    /// Called at each heartbeat. Quiesces if the group has no learners and every responsive voter has had the
+    /// whole log for the idle time. Returns whether it did.
     pub(super) fn try_quiesce(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let (last, timeout_ns) = (self.tail.last(), self.config.election_timeout_ns());
@@ -55,7 +61,7 @@ impl Raft {
             && self.tail.durable_index() == last.index
             && leader.reads.is_empty()
             && leader.transfer.is_none()
-            && self.hears_leader(now_ns)
+            && self.has_recent_leader(now_ns)
             && leader.peers.iter().all(needs_nothing);
         self.quiescence.idle_ms =
             if is_idle { self.quiescence.idle_ms + self.config.heartbeat_ms } else { 0 };
@@ -70,14 +76,15 @@ impl Raft {
         true
     }
 
-    /// The leader has quiesced with `last` committed. Returns whether this follower did too.
+    /// Handles the leader's announcement that it quiesced with `last` committed. Returns whether this
+    /// follower quiesced too.
     pub(super) fn follow_into_quiescence(
         &mut self,
         last: Position,
         now_ns: u64,
         out: &mut impl Sink<Raft>,
     ) -> bool {
-        assert!(self.leader.is_some() && !self.is_leader(), "only a follower is told to quiesce");
+        assert!(self.leader.is_some() && !self.is_leader(), "only a follower follows into quiescence");
         if self.quiescence.after_ms > 0 && self.tail.last() == last && self.incoming.is_none() {
             self.quiescence.since_ns = Some(now_ns);
             out.cancel_timer(Timer::Election);
@@ -85,9 +92,10 @@ impl Raft {
         self.is_quiesced()
     }
 
+    /// Whether `input` ends quiescence.
     fn is_woken_by(&self, input: &Input<Raft>) -> bool {
         match input {
-            // The answer to an earlier heartbeat may still be on its way.
+            // The reply to an earlier heartbeat may still be in flight.
             Input::Message { message, .. } => {
                 message.term != self.hard.term || !matches!(message.body, Body::HeartbeatReply { round: 1.. })
             }
@@ -100,12 +108,12 @@ impl Raft {
         }
     }
 
-    /// Ends quiescence if the input calls for it.
+    /// Ends quiescence if the input requires it.
     pub(super) fn wake_for(&mut self, input: &Input<Raft>, now_ns: u64, out: &mut impl Sink<Raft>) {
         let Some(since_ns) = self.quiescence.since_ns.filter(|_| self.is_woken_by(input)) else { return };
         self.quiescence = Quiescence { after_ms: self.quiescence.after_ms, ..Quiescence::default() };
         if let State::Leader(leader) = &mut self.state {
-            // Peers were not asked anything, so that time does not count as silence.
+            // No heartbeats were sent while quiesced, so that time does not count against the peers.
             for peer in &mut leader.peers {
                 peer.heard(0, 0, now_ns.min(peer.heard_ns() + now_ns.saturating_sub(since_ns)));
             }
@@ -114,7 +122,7 @@ impl Raft {
             return self.want_round();
         }
         if !matches!(input, Input::Unreachable(_)) {
-            // The parent has not reported the leader silent, so one member's pre-vote must not depose it.
+            // The host has not reported the leader unreachable, so one member's pre-vote must not depose it.
             self.last_contact_ns = now_ns;
         }
         self.rearm_election(now_ns, out);

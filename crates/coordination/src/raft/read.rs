@@ -4,17 +4,19 @@ use keypact_protocol::{NodeId, Plant, ReadLevel, Refusal, Reply, RequestId, Sink
 
 use super::{Raft, State};
 
-/// A read that waits for a majority.
+/// A ReadIndex read that awaits confirmation of the leadership by a quorum.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingRead {
     pub(super) id: RequestId,
-    /// The commit index when it arrived.
+    /// The commit index when the read arrived.
     index: u64,
     /// The round that must be confirmed. It began after the read arrived.
     round: u64,
 }
 
 impl Raft {
+    /// Handles a read. Any member answers stale and session reads. The leader answers a lease read
+    /// immediately while its lease is valid, and queues all others for quorum confirmation.
     pub(super) fn on_read(
         &mut self,
         id: RequestId,
@@ -23,14 +25,14 @@ impl Raft {
         out: &mut impl Sink<Raft>,
     ) {
         if level == ReadLevel::Stale {
-            // Early: any state will do.
+            // Early: a stale read may observe any state.
             return out.reply_early(Reply::ReadFrom { id, index: 0 });
         }
         if let ReadLevel::Session { index, .. } = level {
             if index > self.commit {
                 return self.refuse(id, Refusal::NotYet, out);
             }
-            // Early: what is committed stays so, whoever has it.
+            // Early: a committed entry stays committed, whatever this member loses.
             return out.reply_early(Reply::ReadFrom { id, index });
         }
         self.quiescence.note_request();
@@ -39,7 +41,8 @@ impl Raft {
             return self.refuse(id, Refusal::NotLeader { leader }, out);
         };
         let index = self.commit;
-        // Before an entry of its own term is committed, a leader may not know of all that its predecessors committed.
+        // Until it commits an entry of its own term, a leader may not know everything that its predecessors
+        // committed.
         let knows_commits = index >= state.term_start || planted(Plant::ReadIndexBeforeOwnCommit);
         if planted(Plant::StaleLeaderServesReads) && knows_commits {
             return out.reply_early(Reply::ReadFrom { id, index });
@@ -47,12 +50,12 @@ impl Raft {
         if level == ReadLevel::Lease && self.config.lease {
             if knows_commits && self.holds_lease(now_ns) {
                 self.counters.lease_reads += 1;
-                // Early: a read needs nothing of what is not yet on this disk; up to the commit index all is durable on a majority.
+                // Early: the read depends only on committed entries, which are durable on a majority.
                 return out.reply_early(Reply::ReadFrom { id, index });
             }
             self.counters.lease_fallbacks += 1;
         }
-        let State::Leader(state) = &mut self.state else { unreachable!("looked at above") };
+        let State::Leader(state) = &mut self.state else { unreachable!("checked above") };
         if state.reads.len() >= self.config.max_pending_reads {
             self.counters.refused_overload += 1;
             return self.refuse(id, Refusal::Overloaded, out);
@@ -62,7 +65,8 @@ impl Raft {
         state.reads.push_back(PendingRead { id, index, round });
     }
 
-    /// Answers the reads whose round a majority has answered, once an entry of the present term is committed.
+    /// Answers the pending reads whose round is confirmed, provided that an entry of the current term is
+    /// committed.
     pub(super) fn answer_confirmed_reads(&mut self, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = &mut self.state else { return };
         let plant = planted(Plant::ReadIndexBeforeOwnCommit);
@@ -75,7 +79,7 @@ impl Raft {
                 break;
             }
             leader.reads.pop_front();
-            // What earlier leaders committed stands before the term's first entry.
+            // Everything that earlier leaders committed precedes this term's first entry.
             let index = if plant { read.index } else { read.index.max(leader.term_start) };
             assert!(index <= self.commit, "only committed entries are read");
             self.counters.index_reads += 1;

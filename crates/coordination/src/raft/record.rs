@@ -1,8 +1,8 @@
-//! What a member writes to its node's log.
+//! The records that a member writes to its node's write-ahead log.
 //!
 //! ```text
 //! kind 0  entry        the entry's own bytes
-//!      1  hard state   term u64, voted 0 or 1 u8, for whom u64
+//!      1  hard state   term u64, has voted u8 (0 or 1), voted for u64
 //!      2  reset        index u64, term u64, stamp u64
 //!      3  commit       index u64
 //! ```
@@ -19,42 +19,45 @@ const HARD_STATE: u8 = 1;
 const RESET: u8 = 2;
 const COMMIT: u8 = 3;
 
-/// What a member must not forget besides its log (figure 2 of the paper: "persistent state").
+/// The state that a member must persist besides its log: `currentTerm` and `votedFor` in figure 2 of the
+/// paper.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
-    /// The newest term that it knows.
+    /// The latest term that the member has seen.
     pub term: u64,
-    /// For whom it voted in that term.
+    /// The candidate that received its vote in that term, if any.
     pub voted_for: Option<NodeId>,
 }
 
-/// One record.
+/// A Raft record in the write-ahead log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
-    /// An entry at its index; whatever stood there and behind is void.
+    /// A log entry. It replaces any earlier recorded entries at or after its index.
     Entry(Entry),
-    /// The new term and vote.
+    /// The current term and vote.
     HardState(HardState),
-    /// The whole log is void: a snapshot took its place, durable before this record was written.
+    /// Invalidates all earlier entries, because a snapshot has replaced them. The snapshot is durable before
+    /// this record is written.
     Reset {
-        /// The snapshot's last entry.
+        /// The position of the snapshot's last entry.
         position: Position,
-        /// Its stamp, Unix milliseconds.
+        /// That entry's timestamp in Unix milliseconds.
         stamp_ms: u64,
     },
-    /// The log is committed up to here, at least: recovery need not wait for a leader to say so.
+    /// A lower bound on the commit index, so that recovery can apply entries without waiting for a leader.
     Commit {
-        /// The last entry of which that is known.
+        /// An index known to be committed.
         index: u64,
     },
 }
 
-/// What an entry's record has before the part of which the checksum is known: the kind, the entry's length and its checksum.
+/// The size of an entry record before its checksummed payload: the record kind, entry length and checksum.
 const ENTRY_HEAD_BYTES: usize = 13;
 
 impl Record {
-    /// The record's bytes, as [`Wire::encode`] writes them, in two parts, and the checksum that is known of the second (XXH3, 64 bits, no
-    /// seed). `None` for records without entries. O(1).
+    /// For an entry record, splits the output of [`Wire::encode`] into `(prefix, payload, checksum)`, where
+    /// `checksum` is the unseeded XXH3-64 of `payload`. Storage can reuse it instead of hashing again.
+    /// Returns `None` for other records. O(1).
     #[must_use]
     pub fn hashed(&self) -> Option<([u8; ENTRY_HEAD_BYTES], &[u8], u64)> {
         let Record::Entry(entry) = self else { return None };

@@ -1,22 +1,25 @@
-//! Recovery: the checkpoint first, then what the disk kept of the log.
+//! Crash recovery from the checkpoint and the write-ahead log.
 //!
-//! The log may hold more than counts: records from before the checkpoint, entries that were cut off later, even entries that contradict the
-//! checkpoint (written before a snapshot was installed). And it may lack entries that are in the checkpoint: committed entries are delivered
-//! before this member's own copy is durable. So an entry counts only if it follows, entry by entry, on the checkpoint's last.
+//! The log may contain obsolete records: those from before the checkpoint, entries that were later truncated,
+//! and entries that contradict the checkpoint because they predate a snapshot. It may also lack entries that
+//! the checkpoint includes, because committed entries are delivered before the local copy is durable. An
+//! entry is therefore kept only if it belongs to a contiguous sequence that continues from the checkpoint's
+//! last entry.
 
 use bytes::Bytes;
 use keypact_log::{CheckpointMeta, Entry, Kind, Position, Tail};
 use keypact_protocol::{Lsn, Recover, RecoveryError};
 
-use super::chance::Chance;
 use super::checkpoint::Checkpoint;
 use super::disk::Disk;
 use super::membership::Active;
 use super::quiesce::Quiescence;
+use super::rng::Rng;
 use super::stall::{Allowance, Lag};
 use super::{Config, Counters, HardState, Membership, Raft, Record, State};
 
-/// A member on its way back.
+/// A Raft member during recovery. Pass it each stored record with [`Recover::replay`], then call
+/// [`Recover::finish`] to obtain the [`Raft`].
 #[derive(Debug)]
 pub struct Recovering {
     config: Config,
@@ -25,14 +28,17 @@ pub struct Recovering {
     tail: Tail,
     /// The configuration at the tail's base.
     membership: Membership,
-    /// Whether the log as far as it was read agrees with the checkpoint; while it does not, entries behind the checkpoint do not count.
+    /// Whether the log replayed so far is consistent with the checkpoint. While it is not, entries after the
+    /// checkpoint are ignored.
     agrees: bool,
-    /// How far the log is committed, as far as it says so.
+    /// The highest index in a commit record so far.
     commit: u64,
+    /// The LSN of the last replayed record.
     last: Lsn,
 }
 
 impl Recovering {
+    /// Validates the configuration, and starts from the checkpoint's position and membership.
     pub(super) fn begin(
         config: Config,
         checkpoint: Option<Bytes>,
@@ -42,14 +48,14 @@ impl Recovering {
         let (meta, members) = match checkpoint {
             None => (CheckpointMeta { position: Position::default(), stamp_ms: 0 }, Bytes::new()),
             Some(meta) => CheckpointMeta::decode_with(&meta)
-                .ok_or(RecoveryError { what: "a checkpoint's meta that is not Raft's", lsn: Lsn::ZERO })?,
+                .ok_or(RecoveryError { what: "invalid Raft checkpoint metadata", lsn: Lsn::ZERO })?,
         };
-        // A checkpoint from before members could change has none: they are as they were.
+        // A checkpoint without a configuration predates any membership change.
         let membership = if members.is_empty() {
             Membership::founding(&config.members)
         } else {
             Membership::decode(&members).map_err(|_| RecoveryError {
-                what: "a checkpoint's members that are not Raft's",
+                what: "an invalid configuration in the checkpoint",
                 lsn: Lsn::ZERO,
             })?
         };
@@ -70,7 +76,8 @@ impl Recovering {
         self.tail.reset(self.tail.base(), self.tail.base_stamp_ms());
     }
 
-    /// Without a checkpoint nothing was compacted, so the log must start at index 1 before it refers to entry `index`.
+    /// Without a checkpoint nothing was compacted, so the log must start at index 1 before it refers to entry
+    /// `index`.
     fn require_start(&self, index: u64, lsn: Lsn) -> Result<(), RecoveryError> {
         if index > 0 && self.tail.last().index == 0 {
             return Err(RecoveryError { what: "a compacted log whose checkpoint is missing", lsn });
@@ -78,14 +85,15 @@ impl Recovering {
         Ok(())
     }
 
+    /// Replays an entry record, ignoring entries that the checkpoint covers or contradicts.
     fn replay_entry(&mut self, lsn: Lsn, entry: Entry) -> Result<(), RecoveryError> {
         let base = self.tail.base();
         let place = Position { index: entry.index(), term: entry.term() };
         if entry.header().kind == Kind::Membership && Membership::decode(&entry.command()).is_err() {
-            return Err(RecoveryError { what: "a membership that can't be used", lsn });
+            return Err(RecoveryError { what: "an invalid configuration entry", lsn });
         }
         if place.index <= base.index {
-            // It voided everything behind it.
+            // This entry truncated everything after its index.
             self.clear_tail();
             self.agrees = place == base || base.index == 0;
             return Ok(());
@@ -98,22 +106,24 @@ impl Recovering {
         if place.index > last.index + 1 {
             return Err(RecoveryError { what: "an entry that leaves a gap", lsn });
         }
-        let before = self.tail.term_at(place.index - 1).expect("at most one past the end, and past the base");
+        let before =
+            self.tail.term_at(place.index - 1).expect("the previous entry is the base or in the tail");
         if place.term < before {
             if place.index == base.index + 1 {
-                // Older than the checkpoint: it was cut off before that was made, and what cut it off is still to come.
+                // The entry's term predates the checkpoint, so a later record truncates it.
                 self.clear_tail();
                 return Ok(());
             }
-            return Err(RecoveryError { what: "an entry of an older term than the one before", lsn });
+            return Err(RecoveryError { what: "an entry with a lower term than its predecessor", lsn });
         }
         self.tail.append(entry, lsn, None);
         Ok(())
     }
 
+    /// Replays a term and vote, rejecting a lower term or a second vote in one term.
     fn replay_hard(&mut self, lsn: Lsn, hard: HardState) -> Result<(), RecoveryError> {
         if hard.term < self.hard.term {
-            return Err(RecoveryError { what: "a term that falls", lsn });
+            return Err(RecoveryError { what: "a term that decreases", lsn });
         }
         let kept = hard.term > self.hard.term
             || self.hard.voted_for.is_none()
@@ -129,7 +139,7 @@ impl Recovering {
 impl Recover<Raft> for Recovering {
     fn replay(&mut self, lsn: Lsn, record: Record) -> Result<(), RecoveryError> {
         if lsn <= self.last {
-            return Err(RecoveryError { what: "a log sequence number that does not rise", lsn });
+            return Err(RecoveryError { what: "a log sequence number that does not increase", lsn });
         }
         self.last = lsn;
         match record {
@@ -137,7 +147,7 @@ impl Recover<Raft> for Recovering {
             Record::HardState(hard) => self.replay_hard(lsn, hard),
             Record::Reset { position, .. } => {
                 if position.index > self.tail.base().index {
-                    // A snapshot is durable before the record that says so.
+                    // A snapshot is durable before its reset record is written.
                     return Err(RecoveryError { what: "a snapshot that the checkpoint does not hold", lsn });
                 }
                 self.clear_tail();
@@ -153,32 +163,32 @@ impl Recover<Raft> for Recovering {
     }
 
     fn finish(mut self) -> Raft {
-        // The newest term may have been lost with an unsynced record while a checkpoint or a later entry shows it. Nobody then ever heard
-        // a vote of that term from this member, because votes wait for the disk.
+        // An unsynced hard state may have been lost although a checkpoint or entry has its term. Adopting
+        // that term without a vote is safe, because votes are sent only once they are durable.
         let term = self.tail.last().term.max(self.tail.base().term);
         if term > self.hard.term {
             self.hard = HardState { term, voted_for: None };
         }
         self.tail.durable(self.last);
-        assert!(self.tail.durable_index() == self.tail.last().index, "all that was read is durable");
+        assert!(self.tail.durable_index() == self.tail.last().index, "replayed entries are durable");
         let (base, last_index) = (self.tail.base(), self.tail.last().index);
         let in_tail = self.tail.slots_from(base.index + 1).into_iter().flatten();
         let in_tail = in_tail.filter(|slot| slot.entry.header().kind == Kind::Membership);
         let mut memberships = alloc::vec![(base.index, self.membership)];
         memberships
-            .extend(in_tail.map(|slot| (slot.entry.index(), Membership::known(&slot.entry.command()))));
-        assert!(memberships.windows(2).all(|pair| pair[0].0 < pair[1].0), "in the order of the log");
-        let (index, membership) = memberships.last().cloned().expect("the base has one");
+            .extend(in_tail.map(|slot| (slot.entry.index(), Membership::validated(&slot.entry.command()))));
+        assert!(memberships.windows(2).all(|pair| pair[0].0 < pair[1].0), "configurations are in log order");
+        let (index, membership) = memberships.last().cloned().expect("the base has a configuration");
         Raft {
-            // Until the log says so itself, what is written next would not follow on the checkpoint at the next recovery.
-            reset_owed: !self.agrees,
+            // Without a reset record, the next recovery would ignore the entries appended from now on.
+            needs_reset_record: !self.agrees,
             active: Active::new(membership, index, self.config.id, self.config.incarnation),
             memberships,
-            chance: Chance::new(self.seed),
+            rng: Rng::new(self.seed),
             hard: self.hard,
             tail: self.tail,
             disk: Disk::recovered(self.last),
-            // What was committed stands before the record that said so, or in the checkpoint.
+            // A committed entry precedes its commit record in the log, or is in the checkpoint.
             commit: self.commit.clamp(base.index, last_index),
             delivered: base.index,
             state: State::Follower,

@@ -1,15 +1,16 @@
-//! What a leader knows of each peer, and what it sends it (paper, 5.3; thesis, 10.2.1).
+//! The leader's side of log replication: per-peer progress, flow control and batching (paper, 5.3; thesis,
+//! 10.2.1).
 //!
 //! ```text
-//!             answer matches                          next entry is gone
+//!             append accepted                  next entry compacted
 //!  ┌───────┐ ────────────────▶ ┌───────────┐      ┌──────────┐
 //!  │ probe │                   │ replicate │ ───▶ │ snapshot │ ◀── (from probe, too)
 //!  └───────┘ ◀──────────────── └───────────┘      └──────────┘
 //!      ▲       conflict, loss                          │ installed
 //!      └───────────────────────────────────────────────┘
 //! ```
-//! Probing, one append is out at a time, to find where the logs agree; replicating, appends are sent without waiting for answers, though a
-//! small one may wait a little for company.
+//! While probing, the leader has one append outstanding and searches for the last matching index. While
+//! replicating, it pipelines appends, although small ones may be delayed for batching.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -20,31 +21,33 @@ use keypact_protocol::{NodeId, Sink, SnapshotRead};
 use super::membership::Active;
 use super::{AppendOutcome, Body, Config, Member, Raft, Seat, State, Timer};
 
-/// How many appends one flush sends to one peer; the rest follows when it is heard of.
+/// The maximum number of appends per peer in one flush. Later flushes send the rest.
 const FRAMES_PER_FLUSH: usize = 4;
 
-/// How a leader speaks to a peer.
+/// The leader's replication mode for one peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProgressState {
-    /// It looks for the place where the logs agree.
+    /// The leader sends one append at a time, to find the last index at which the logs match.
     Probe,
-    /// It sends what is new at once.
+    /// The logs match, and the leader pipelines new entries without waiting for acknowledgements.
     Replicate,
-    /// It sends a snapshot.
+    /// The peer needs compacted entries, so the leader is sending it a snapshot instead of appends.
     Snapshot,
 }
 
-/// What a commit needs of a peer.
+/// Whether the next commit depends on a peer, which determines its batching delay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Need {
-    /// Its answer.
-    Decides,
-    /// Nothing, and those who decide have yet to be sent to.
+    /// The commit needs this peer's acknowledgement.
+    Required,
+    /// The commit does not need this peer, and the peers that it needs still have entries to be sent.
     Spare,
-    /// Nothing, and those who decide were sent everything before: to send to it now holds up no append of theirs.
-    SpareInLull,
+    /// The commit does not need this peer, and a quorum has been sent everything. Sending to it now delays no
+    /// other append.
+    SpareWhenIdle,
 }
 
+/// An unacknowledged append.
 #[derive(Clone, Copy, Debug)]
 struct Inflight {
     last_index: u64,
@@ -52,43 +55,49 @@ struct Inflight {
     sent_ns: u64,
 }
 
-/// One peer.
+/// The leader's view of one peer's replication progress.
 ///
-/// Invariants: `matched < next`; nothing is in flight but in `Replicate`.
+/// Invariants: `matched < next`, and `inflight` is empty except in the `Replicate` state.
 #[derive(Debug)]
 pub(super) struct Progress {
     id: NodeId,
     seat: Seat,
-    /// What it must have to count as caught up: all that was in the log one heartbeat ago; and the same of the next heartbeat.
+    /// The index that the peer must reach to count as caught up: the leader's last index one heartbeat ago.
+    /// `next_goal` replaces it at the next heartbeat.
     goal: u64,
     next_goal: u64,
-    /// The peer's log is durable, and equal to ours, up to here.
+    /// The paper's `matchIndex`: the peer's log durably matches the leader's up to this index.
     matched: u64,
-    /// The first entry to send next.
+    /// The paper's `nextIndex`: the index of the next entry to send.
     next: u64,
     state: ProgressState,
+    /// The unacknowledged pipelined appends, oldest first.
     inflight: VecDeque<Inflight>,
     inflight_bytes: usize,
     /// When the last append was sent.
     sent_ns: u64,
-    /// When it last took something of what is in flight.
+    /// When the peer last acknowledged an in-flight append.
     progressed_ns: u64,
-    /// [`super::leader::Leader::appended_bytes`] when it was sent the last entry there was; `None`: it is behind.
+    /// The value of [`super::leader::Leader::appended_bytes`] when the peer was last sent the end of the log;
+    /// `None` while it is catching up.
     sent_all_at: Option<u64>,
-    /// When the unanswered probe was sent.
+    /// When the outstanding probe was sent, if there is one.
     probe_sent_ns: Option<u64>,
+    /// When the peer last responded; initially, when this `Progress` was created.
     heard_ns: u64,
-    /// The newest round that it answered.
+    /// The latest confirmation round that the peer acknowledged.
     round: u64,
-    /// Heartbeats for which it has lacked entries and acknowledged nothing.
+    /// The number of consecutive heartbeats for which the peer has lacked entries and acknowledged nothing.
     unacknowledged: u64,
     is_stalled: bool,
+    /// The snapshot transfer to this peer, in the `Snapshot` state.
     pub(super) outgoing: Option<Outgoing>,
 }
 
 impl Progress {
+    /// Starts probing `member` at index `next`.
     pub(super) fn new(member: &Member, next: u64, now_ns: u64) -> Progress {
-        assert!(next >= 1, "indices count from 1");
+        assert!(next >= 1, "indices start at 1");
         Progress {
             id: member.id,
             seat: member.seat,
@@ -120,24 +129,25 @@ impl Progress {
         self.seat
     }
 
-    pub(super) fn sit(&mut self, seat: Seat) {
+    pub(super) fn set_seat(&mut self, seat: Seat) {
         self.seat = seat;
     }
 
-    /// A heartbeat has passed.
-    pub(super) fn aim(&mut self, last_index: u64) {
+    /// Called at each heartbeat with the leader's last index. Advances the catch-up goal.
+    pub(super) fn advance_goal(&mut self, last_index: u64) {
         assert!(last_index >= self.next_goal, "a leader's log only grows");
         self.goal = self.next_goal;
         self.next_goal = last_index;
     }
 
-    /// A heartbeat has passed; after `limit` of them without an acknowledgement the peer has stalled.
+    /// Called at each heartbeat. Marks the peer as stalled after more than `limit` heartbeats without
+    /// progress.
     pub(super) fn count_heartbeat(&mut self, last_index: u64, limit: u64) {
         self.unacknowledged = if self.matched < last_index { self.unacknowledged + 1 } else { 0 };
         self.is_stalled = self.unacknowledged > limit;
     }
 
-    /// It accepted an append or a part of a snapshot.
+    /// Records that the peer accepted an append or a snapshot chunk, which clears any stall.
     pub(super) fn acknowledged(&mut self) {
         (self.unacknowledged, self.is_stalled) = (0, false);
     }
@@ -146,7 +156,7 @@ impl Progress {
         self.is_stalled
     }
 
-    /// How many of the entries that were there one heartbeat ago it lacks.
+    /// The number of entries that the leader had one heartbeat ago and the peer still lacks.
     pub(super) fn missing(&self) -> u64 {
         self.goal.saturating_sub(self.matched)
     }
@@ -176,7 +186,8 @@ impl Progress {
         self.round
     }
 
-    /// It spoke, and answered `round`, if that is one that began.
+    /// Records contact with the peer and its acknowledgement of `round`, which is ignored if it is later than
+    /// `newest`.
     pub(super) fn heard(&mut self, round: u64, newest: u64, now_ns: u64) {
         self.heard_ns = self.heard_ns.max(now_ns);
         if round <= newest {
@@ -184,8 +195,9 @@ impl Progress {
         }
     }
 
+    /// Enters the `Probe` state at index `next`, discarding in-flight appends and any snapshot transfer.
     fn probe_from(&mut self, next: u64) {
-        assert!(next > self.matched, "what matches is not sent again");
+        assert!(next > self.matched, "matched entries are not resent");
         self.state = ProgressState::Probe;
         self.next = next;
         self.inflight.clear();
@@ -195,20 +207,22 @@ impl Progress {
         self.outgoing = None;
     }
 
-    /// A probe that is on its way is not sent again for this: to a peer that is down each one brings the next such hint, without end.
+    /// Falls back to probing after a lost connection. An outstanding probe is not resent, because each probe
+    /// to a dead peer would trigger another hint, in an endless loop.
     pub(super) fn lost_connection(&mut self) {
         if self.state == ProgressState::Replicate {
             self.probe_from(self.matched + 1);
         }
     }
 
-    /// The peer is alive; what it has not answered for long was lost, unless it is busy with what was sent before: on a slow link or disk the
-    /// last of many appends waits for all others. Waiting for a heartbeat's reply keeps a dead peer from being fed.
+    /// Retransmits if the peer has made no progress for `resend_ns`. The timeout runs from the last progress,
+    /// because on a slow link or disk an append queues behind earlier ones. It is called on heartbeat
+    /// replies, so nothing is resent to a dead peer.
     pub(super) fn retry_if_lost(&mut self, now_ns: u64, resend_ns: u64) {
         let is_lost = |sent_ns: u64| now_ns.saturating_sub(sent_ns) > resend_ns;
         match self.state {
-            // It is sent again from the same place. Nothing is known to match before the first answer: to go back there would be to the
-            // first entry, which is in a checkpoint, and the peer would get a snapshot that it does not need.
+            // Probe the same index again. `matched` is 0 before the first reply, so falling back to it would
+            // reach compacted entries and trigger an unnecessary snapshot.
             ProgressState::Probe => self.probe_sent_ns = self.probe_sent_ns.filter(|at_ns| !is_lost(*at_ns)),
             ProgressState::Replicate => {
                 let first_ns = self.inflight.front().map(|first| first.sent_ns.max(self.progressed_ns));
@@ -220,17 +234,18 @@ impl Progress {
         }
     }
 
-    /// The peer's log matches up to `index`. Whether that is news.
+    /// Records that the peer's log matches up to `index`. Returns whether `matched` advanced.
     fn matches(&mut self, index: u64, now_ns: u64) -> bool {
-        let news = index > self.matched;
+        let advanced = index > self.matched;
         let taken = index >= self.next;
-        if news {
+        if advanced {
             self.acknowledged();
         }
         self.matched = self.matched.max(index);
         self.next = self.next.max(index + 1);
         match self.state {
-            // A probe of which nothing was taken met a log without room, and is sent again after a while.
+            // If the peer accepted none of the probe's entries, its log is full. The probe is resent after a
+            // timeout.
             ProgressState::Probe if taken => {
                 self.probe_sent_ns = None;
                 self.state = ProgressState::Replicate;
@@ -248,20 +263,23 @@ impl Progress {
             }
             ProgressState::Snapshot => {}
         }
-        news
+        advanced
     }
 
+    /// Resumes probing after the peer has installed a snapshot that ends at `index`.
     pub(super) fn snapshot_installed(&mut self, index: u64) {
         self.matched = self.matched.max(index);
         self.probe_from(self.matched + 1);
     }
 
+    /// Enters the `Snapshot` state with a new transfer.
     fn begin_snapshot(&mut self) {
         self.probe_from(self.next);
         self.state = ProgressState::Snapshot;
         self.outgoing = Some(Outgoing::new());
     }
 
+    /// Whether flow control allows another append to this peer.
     fn may_send(&self, max_inflight: usize, max_inflight_bytes: usize) -> bool {
         match self.state {
             ProgressState::Probe => self.probe_sent_ns.is_none(),
@@ -272,14 +290,18 @@ impl Progress {
         }
     }
 
-    /// Until when new entries wait for others. They don't if half a frame of them does, nor for who is behind. For a spare peer they wait after
-    /// each append, for others only while one is unanswered (Nagle), or until `company_ns`. In a lull three quarters of a spare peer's
-    /// time or bytes are enough: else its large append would mostly be due together with the next one that a commit waits for.
+    /// The deadline until which new entries for this peer are delayed for batching; `None` to send now.
+    ///
+    /// There is no delay if the peer is catching up or half an append's worth of bytes is waiting. Otherwise
+    /// entries wait while an append is unacknowledged (Nagle's algorithm), until `batch_ns`, and for a
+    /// spare peer after every append. While the quorum is idle, three quarters of a spare peer's time or
+    /// bytes suffice. Otherwise its large append would usually coincide with the next one that a commit
+    /// needs.
     fn gathers_until(
         &self,
         need: Need,
         appended_bytes: u64,
-        company_ns: u64,
+        batch_ns: u64,
         now_ns: u64,
         config: &Config,
     ) -> Option<u64> {
@@ -288,14 +310,16 @@ impl Progress {
         let after_ns = |wait_ns: u64| self.sent_ns.saturating_add(wait_ns);
         let is_soon_due =
             waiting_bytes >= most_bytes / 4 * 3 || now_ns >= after_ns(config.spare_ns() / 4 * 3);
-        if waiting_bytes >= most_bytes || (need == Need::SpareInLull && is_soon_due) {
+        if waiting_bytes >= most_bytes || (need == Need::SpareWhenIdle && is_soon_due) {
             return None;
         }
         let unanswered_ns = if self.inflight.is_empty() { 0 } else { after_ns(config.gather_ns()) };
-        let spare_ns = if need == Need::Decides { 0 } else { after_ns(config.spare_ns()) };
-        Some(unanswered_ns.max(spare_ns).max(company_ns)).filter(|until_ns| *until_ns > now_ns)
+        let spare_ns = if need == Need::Required { 0 } else { after_ns(config.spare_ns()) };
+        Some(unanswered_ns.max(spare_ns).max(batch_ns)).filter(|until_ns| *until_ns > now_ns)
     }
 
+    /// Records that an append ending at `last_index` was sent. While replicating, `next` advances
+    /// optimistically.
     fn sent(&mut self, last_index: u64, bytes: usize, now_ns: u64) {
         assert!(last_index >= self.next, "an append carries entries");
         self.sent_ns = now_ns;
@@ -306,11 +330,12 @@ impl Progress {
                 self.inflight_bytes += bytes;
                 self.next = last_index + 1;
             }
-            ProgressState::Snapshot => unreachable!("no appends beside a snapshot"),
+            ProgressState::Snapshot => unreachable!("no appends are sent during a snapshot"),
         }
     }
 
-    /// The peer refused an append after `prev_index`. `resume` says from where to try instead, at most `prev_index`.
+    /// Handles the rejection of an append that followed `prev_index` by probing from `resume`, which is at
+    /// most `prev_index`. Stale rejections are ignored.
     fn conflicts(&mut self, prev_index: u64, resume: u64) {
         let stale = match self.state {
             ProgressState::Probe => prev_index + 1 != self.next,
@@ -325,24 +350,30 @@ impl Progress {
     }
 
     pub(super) fn assert_invariants(&self, last_index: u64) {
-        assert!(self.matched < self.next, "what matches is not sent again");
-        assert!(self.matched <= last_index && self.next <= last_index + 1, "only what is held is sent");
-        assert!(self.inflight.is_empty() == (self.inflight_bytes == 0), "bytes in flight are counted right");
+        assert!(self.matched < self.next, "matched entries are not resent");
+        assert!(self.matched <= last_index && self.next <= last_index + 1, "progress is within the log");
+        assert!(self.inflight.is_empty() == (self.inflight_bytes == 0), "in-flight bytes are counted");
         assert!(
             self.inflight.is_empty() || self.state == ProgressState::Replicate,
-            "else nothing is in flight"
+            "appends are in flight only while replicating"
         );
         assert!(
             self.inflight.iter().is_sorted_by_key(|inflight| inflight.last_index),
-            "appends follow each other"
+            "in-flight appends are in index order"
         );
-        assert!(self.outgoing.is_some() == (self.state == ProgressState::Snapshot), "a snapshot has a state");
+        assert!(
+            self.outgoing.is_some() == (self.state == ProgressState::Snapshot),
+            "a transfer implies Snapshot"
+        );
     }
 }
 
-/// From where to try again after a conflict at `prev_index`: past the last entry of ours whose term is at most the peer's term there, since
-/// none of the peer's before has a greater one. If that entry has another term than the peer's, all of the peer's term contradict. So each
-/// try passes over a whole term (paper, end of 5.3). O(log n).
+/// The next index to probe after a conflict at `prev_index`. Each probe skips a whole term (paper, end of
+/// 5.3). O(log n).
+///
+/// The peer's earlier entries have terms of at most `hint_term`, so the probe starts after the leader's last
+/// entry with such a term. If that entry's term is not `hint_term`, all of the peer's entries of that term
+/// conflict, and the probe starts at `hint_index`.
 pub(super) fn resume_after(tail: &Tail, prev_index: u64, hint_term: u64, hint_index: u64) -> u64 {
     let floor = hint_index.min(prev_index).max(1);
     if hint_term == 0 {
@@ -351,7 +382,7 @@ pub(super) fn resume_after(tail: &Tail, prev_index: u64, hint_term: u64, hint_in
     let (mut low, mut high) = (floor, prev_index);
     while low < high {
         let middle = low + (high - low) / 2;
-        // What is no longer held is older than all that is.
+        // Compacted entries are older than all entries in memory.
         if tail.term_at(middle).is_none_or(|term| term <= hint_term) {
             low = middle + 1;
         } else {
@@ -362,6 +393,8 @@ pub(super) fn resume_after(tail: &Tail, prev_index: u64, hint_term: u64, hint_in
 }
 
 impl Raft {
+    /// Handles the reply to an append. A match may advance the commit index, and a conflict moves the peer's
+    /// next index back.
     pub(super) fn on_append_reply(
         &mut self,
         from: NodeId,
@@ -394,38 +427,39 @@ impl Raft {
         self.confirm_rounds(out);
     }
 
-    /// Sends each peer what is new to it, in few frames.
+    /// Sends each peer its pending entries, subject to flow control and batching, or starts a snapshot if
+    /// they are compacted.
     pub(super) fn flush_appends(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = &mut self.state else { return };
         let round = leader.rounds.newest();
         let (base, last) = (self.tail.base(), self.tail.last());
         let config = &self.config;
         self.shared_index = leader.peers.iter().map(Progress::matched).min().unwrap_or(last.index);
-        let company_ns = leader.company.waits_until(last.index, now_ns, config.gather_ns()).unwrap_or(0);
-        let is_lull =
+        let batch_ns = leader.group_commit.waits_until(last.index, now_ns, config.gather_ns()).unwrap_or(0);
+        let is_idle =
             config.spare_us > 0 && sent_index(&self.active, last.index, &leader.peers) == last.index;
-        let spare = if is_lull { Need::SpareInLull } else { Need::Spare };
+        let spare = if is_idle { Need::SpareWhenIdle } else { Need::Spare };
         let mut due_ns = u64::MAX;
         for at in 0..leader.peers.len() {
             if leader.peers[at].next > last.index {
                 continue;
             }
             let is_spare = config.spare_us > 0 && is_spare(&self.active, last.index, &leader.peers, at);
-            let need = if is_spare { spare } else { Need::Decides };
+            let need = if is_spare { spare } else { Need::Required };
             let peer = &mut leader.peers[at];
             for _ in 0..FRAMES_PER_FLUSH {
                 if peer.next > last.index || !peer.may_send(config.max_inflight, config.max_inflight_bytes) {
                     break;
                 }
                 if let Some(until_ns) =
-                    peer.gathers_until(need, leader.appended_bytes, company_ns, now_ns, config)
+                    peer.gathers_until(need, leader.appended_bytes, batch_ns, now_ns, config)
                 {
                     due_ns = due_ns.min(until_ns);
                     self.counters.appends_gathered += 1;
                     break;
                 }
                 if peer.next <= base.index && self.checkpoint.index < base.index {
-                    // It needs what all had, and what no checkpoint has yet.
+                    // The peer needs evicted entries that no checkpoint covers yet.
                     self.counters.forgotten_needed += u64::from(!self.checkpoint.wanted);
                     self.checkpoint.wanted = true;
                     break;
@@ -440,13 +474,14 @@ impl Raft {
                 let prev = Position { index: peer.next - 1, term: prev_term };
                 let (entries, bytes) = frame(&self.tail, peer.next, config.max_append_bytes);
                 let last_index = prev.index + entries.len() as u64;
-                assert!(last_index <= last.index, "only what is in the log is sent");
-                assert!(prev.index >= peer.matched, "what matches is not sent again");
+                assert!(last_index <= last.index, "sent entries are in the log");
+                assert!(prev.index >= peer.matched, "matched entries are not resent");
                 let body =
                     Body::Append { prev, entries, commit: self.commit, shared: self.shared_index, round };
                 let message = super::Message { term: self.hard.term, incarnation: config.incarnation, body };
-                // Early: the followers' disks may be faster than ours. A leader that loses these entries in a crash returns as a
-                // follower; its own copy was not counted, and theirs are as good as anybody's (thesis, 10.2.1).
+                // Early: the leader writes to its disk in parallel with replication. If a crash loses these
+                // entries, it restarts as a follower. Its own copy was never counted, and the followers'
+                // copies remain valid (thesis, 10.2.1).
                 out.send_early(peer.id, message);
                 peer.sent(last_index, bytes, now_ns);
                 peer.sent_all_at = (last_index == last.index).then_some(leader.appended_bytes);
@@ -456,36 +491,40 @@ impl Raft {
             let sent_index = sent_index(&self.active, last.index, &leader.peers);
             sent_index < last.index && sent_index <= self.tail.durable_index()
         };
-        // Mostly the answer comes before, and the timer finds nothing; so it is set anew only for an earlier time.
+        // An acknowledgement usually arrives before the timer fires, so reset it only for an earlier
+        // deadline.
         if due_ns < leader.gather_due_ns {
             leader.gather_due_ns = due_ns;
             out.set_timer(Timer::Gather, due_ns);
         }
     }
 
+    /// Records that [`Timer::Gather`] is no longer set.
     pub(super) fn forget_gather_timer(&mut self) {
         if let State::Leader(leader) = &mut self.state {
             leader.gather_due_ns = u64::MAX;
         }
     }
 
-    /// Whether its log's next write may wait for more: all that is not on its disk waits here for other entries, too, and no commit can need it
-    /// before it is sent. Asked after a flush; the timer for what waits brings the next one.
+    /// Whether the host may postpone its next log sync to batch more writes. This is true on a leader whose
+    /// unsynced entries are all being delayed for batching, so that no commit can need them yet. Call it
+    /// after a flush; [`Timer::Gather`] triggers the next one.
     #[must_use]
     pub fn log_may_wait(&self) -> bool {
         matches!(&self.state, State::Leader(leader) if leader.log_may_wait)
     }
 }
 
-/// What a majority has or was sent: up to there a commit needs only disks, the leader's among them.
+/// The highest index that has been sent to a quorum. Committing it needs no further appends, only syncs,
+/// including the leader's.
 fn sent_index(active: &Active, last_index: u64, peers: &[Progress]) -> u64 {
     let index = active.reached(last_index, peers.iter().map(|peer| (peer.seat, peer.next - 1)));
-    assert!(index <= last_index, "only what is in the log is sent");
+    assert!(index <= last_index, "sent entries are in the log");
     index
 }
 
-/// Whether the leader and peers that are further than this one decide without it. Of equal ones the first counts as further, so that they don't
-/// take turns.
+/// Whether the leader and the peers ahead of `peers[at]` form a quorum without it. Ties go to the earlier
+/// peer, so that equal peers do not alternate.
 fn is_spare(active: &Active, last_index: u64, peers: &[Progress], at: usize) -> bool {
     let matched = peers[at].matched;
     let is_further =
@@ -497,7 +536,8 @@ fn is_spare(active: &Active, last_index: u64, peers: &[Progress], at: usize) -> 
     active.reached(last_index, further) == last_index
 }
 
-/// The entries from `next` on, up to `max_bytes`, at least one; and their bytes.
+/// The entries for one append, starting at `next`, and their total size. It takes at least one entry, and
+/// otherwise at most `max_bytes`.
 fn frame(tail: &Tail, next: u64, max_bytes: usize) -> (Vec<keypact_log::Entry>, usize) {
     let slots = tail.slots_from(next).expect("the next entry is in the tail");
     let mut entries = Vec::with_capacity(slots.size_hint().0.min(1024));

@@ -1,7 +1,8 @@
-//! Telling slow replication from stalled replication.
+//! Distinguishing slow replication from stalled replication.
 //!
-//! Heartbeats can pass while entries do not, since a node may send them over different connections. A leader therefore also watches
-//! acknowledgements. It counts heartbeats rather than time, so that its own pauses are not held against its peers.
+//! Heartbeats can pass while entries do not, since a node may send them over different connections. A leader
+//! therefore also watches acknowledgements. It counts heartbeats rather than time, so that its own pauses are
+//! not held against its peers.
 
 use keypact_protocol::NodeId;
 
@@ -14,10 +15,11 @@ const STALL_TIMEOUTS: u64 = 10;
 /// Timeouts grow by this much for each whole MiB that a node handles at once.
 const ALLOWANCE_MS_PER_MIB: u64 = 100;
 const ALLOWANCE_MS_MAX: u64 = 3_000;
-/// And stay longer for this long.
+/// How long an extension of the timeouts lasts, in milliseconds.
 const ALLOWANCE_LASTS_MS: u64 = 5_000;
 
-/// Extra time for a group that handles large entries. Longer timeouts affect only how fast a failure is noticed; leases do not grow.
+/// Extra time for a group that handles large entries. Longer timeouts affect only how fast a failure is
+/// noticed; leases do not grow.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Allowance {
     extra_ns: u64,
@@ -25,28 +27,32 @@ pub(super) struct Allowance {
 }
 
 impl Allowance {
+    /// The extension in effect at `now_ns`, in nanoseconds.
     pub(super) fn at(self, now_ns: u64) -> u64 {
         if now_ns < self.until_ns { self.extra_ns } else { 0 }
     }
 }
 
-/// What a follower knows of its own lag.
+/// A follower's knowledge of how far it lags behind the leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Lag {
+    /// The highest commit index received from any leader.
     leader_commit: u64,
-    /// Since when it has been behind without receiving anything.
+    /// The time since which it has been behind without making progress.
     since_ns: Option<u64>,
 }
 
 impl Lag {
+    /// Records progress, which restarts the stall timer.
     pub(super) fn progressed(&mut self) {
         self.since_ns = None;
     }
 }
 
 impl Raft {
-    /// Extends the failure-detection timeouts for five seconds, by 100 ms per whole MiB of `bytes` and at most 3 s. A member does this by
-    /// itself for its own entries; a parent calls it for large work that shares the member's thread or disk.
+    /// Extends the failure-detection timeouts for five seconds, by 100 ms per whole MiB of `bytes` and at
+    /// most 3 s. A member does this automatically for its own entries. The host calls it for large work that
+    /// shares the member's thread or disk.
     #[inline]
     pub fn allow_for_bytes(&mut self, bytes: usize, now_ns: u64) {
         let mebibytes = (bytes >> 20) as u64;
@@ -58,6 +64,7 @@ impl Raft {
         }
     }
 
+    /// The number of heartbeats without progress after which replication counts as stalled.
     fn stall_heartbeats(&self) -> u64 {
         let config = &self.config;
         let limit_ms = config.election_timeout_ms.saturating_mul(STALL_TIMEOUTS).max(config.disk_hang_ms);
@@ -77,20 +84,23 @@ impl Raft {
         waited >= limit && self.active.reached(1, progressing) == 0
     }
 
-    pub(super) fn hear_of_commit(&mut self, index: u64, now_ns: u64) {
+    /// Records the leader's commit index, and starts the stall timer if this member is behind it.
+    pub(super) fn observe_commit(&mut self, index: u64, now_ns: u64) {
         self.lag.leader_commit = self.lag.leader_commit.max(index);
         if self.lag.leader_commit > self.commit {
             self.lag.since_ns.get_or_insert(now_ns);
         }
     }
 
-    /// The highest commit index that this member has heard of.
+    /// The highest commit index that this member has learned from any leader. It may be beyond the end of its
+    /// own log.
     #[must_use]
     pub fn leader_commit_index(&self) -> u64 {
         self.lag.leader_commit.max(self.commit)
     }
 
-    /// Whether this member knows that it lacks committed entries and has received none for five election timeouts.
+    /// Whether this member knows that it lacks committed entries and has received none for five election
+    /// timeouts.
     #[must_use]
     pub fn is_stalled(&self, now_ns: u64) -> bool {
         let limit_ns = self.config.election_timeout_ns() * STALL_TIMEOUTS / 2 + self.allowance.at(now_ns);
@@ -103,13 +113,15 @@ impl Raft {
         leader.peers.iter().find(|progress| progress.id() == peer)
     }
 
-    /// How many committed entries the peer has not acknowledged to this leader; `None` unless this member leads it.
+    /// The number of committed entries that `peer` has not acknowledged; `None` unless this member is the
+    /// leader and `peer` is a member.
     #[must_use]
     pub fn peer_lag(&self, peer: NodeId) -> Option<u64> {
         self.progress_of(peer).map(|peer| self.commit.saturating_sub(peer.matched()))
     }
 
-    /// Whether this member leads, and the peer lacks entries and has acknowledged nothing for ten election timeouts.
+    /// Whether this member leads, and the peer lacks entries and has acknowledged nothing for ten election
+    /// timeouts.
     #[must_use]
     pub fn is_peer_stalled(&self, peer: NodeId) -> bool {
         self.progress_of(peer).is_some_and(Progress::is_stalled)

@@ -1,4 +1,4 @@
-//! What others may see of a member: the node for its status, the simulator for its checks.
+//! Read-only access to a member's state, for status reports, metrics and the simulator's checks.
 
 use keypact_log::{Position, Tail};
 use keypact_protocol::NodeId;
@@ -6,145 +6,149 @@ use keypact_protocol::NodeId;
 use super::replication::Progress;
 use super::{Config, HardState, Membership, ProgressState, Raft, Seat, State};
 
-/// What a member is.
+/// A member's current role in leader election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It follows a leader, or waits for one.
+    /// Follows a leader or waits for one. Learners are always followers.
     Follower,
-    /// It asks who would vote for it.
+    /// Is collecting pre-votes and has not yet incremented its term.
     PreCandidate,
-    /// It asks for votes.
+    /// Has incremented its term and is collecting votes.
     Candidate,
-    /// It leads.
+    /// Won the election for the current term, and accepts proposals.
     Leader,
 }
 
-/// A peer, as its leader sees it.
+/// The leader's view of one peer, returned by [`Raft::peers`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerStatus {
-    /// Which.
+    /// The peer's node id.
     pub id: NodeId,
-    /// What it may do.
+    /// The peer's role in the active configuration.
     pub seat: Seat,
-    /// How many of the entries that were there one heartbeat ago it lacks.
+    /// The number of entries that the leader had one heartbeat ago and the peer still lacks.
     pub missing: u64,
-    /// Its log is durable, and equal to the leader's, up to this index.
+    /// The paper's `matchIndex`: the peer's log durably matches the leader's up to this index.
     pub matched: u64,
-    /// The first index to be sent next.
+    /// The paper's `nextIndex`: the index of the next entry to send.
     pub next: u64,
-    /// How the leader speaks to it.
+    /// The replication mode for this peer.
     pub state: ProgressState,
-    /// Unanswered appends.
+    /// The number of unacknowledged pipelined appends.
     pub inflight: usize,
-    /// When it was last heard, monotonic nanoseconds.
+    /// When the peer last responded, in monotonic nanoseconds. It starts at the election or when the peer was
+    /// added.
     pub heard_ns: u64,
 }
 
-/// What happened since the start, for the simulator's "this was reached" and a node's metrics.
+/// Event counts since this member started, for metrics and the simulator's coverage checks.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Counters {
-    /// Pre-vote rounds begun.
+    /// Pre-vote rounds started.
     pub pre_votes: u64,
-    /// Terms begun as a candidate.
+    /// Elections started, each in a new term.
     pub elections: u64,
     /// Elections won.
     pub leaderships: u64,
-    /// Times that another leader was followed than before.
+    /// Times that this member started following a leader.
     pub leader_changes: u64,
-    /// Campaigns not begun because the disk hangs or a snapshot is being installed.
+    /// Campaigns postponed because the disk was hung or a snapshot was being installed, and `TimeoutNow`
+    /// requests declined.
     pub campaigns_held_back: u64,
-    /// Votes not considered because a leader is heard.
+    /// Vote requests ignored because of recent contact with a leader.
     pub votes_withheld: u64,
-    /// Leaderships that ended with a newer term.
+    /// Step-downs after seeing a higher term.
     pub stepped_down_newer_term: u64,
-    /// Leaderships that ended for want of a majority.
+    /// Step-downs after losing contact with a quorum.
     pub stepped_down_no_quorum: u64,
-    /// Leaderships that ended because the disk hangs.
+    /// Step-downs because the disk was hung.
     pub stepped_down_disk_hangs: u64,
-    /// Leaderships that ended because the leader was removed from the group.
+    /// Step-downs because this leader was removed from the group.
     pub stepped_down_removed: u64,
-    /// Configurations appended by this leader: joint ones.
+    /// Joint configurations appended as leader.
     pub joint_configurations: u64,
-    /// The same: others, of learners or the end of a joint one.
+    /// Non-joint configurations appended as leader: learner changes and the final step of joint consensus.
     pub settled_configurations: u64,
-    /// The joint ones that this leader found in its log, of an earlier term, and brought to their end.
+    /// Joint configurations from an earlier term that this member completed as leader.
     pub changes_inherited: u64,
-    /// Configurations that were cut off with the log's end.
+    /// Rollbacks to an earlier configuration, because a configuration entry was truncated.
     pub configurations_undone: u64,
-    /// Changes and transfers refused.
+    /// Membership changes and leadership transfers refused.
     pub changes_refused: u64,
-    /// Voters told to take over.
+    /// `TimeoutNow` messages sent.
     pub transfers_told: u64,
-    /// Transfers given up.
+    /// Leadership transfers abandoned after their timeout.
     pub transfers_given_up: u64,
-    /// Campaigns begun because the leader wanted it so.
+    /// Elections started in response to `TimeoutNow`.
     pub campaigns_by_transfer: u64,
-    /// Snapshots installed that brought another configuration.
+    /// Installed snapshots that changed the configuration.
     pub configurations_by_snapshot: u64,
-    /// Messages refused: not from a member, or of another incarnation.
+    /// Messages dropped because the sender is not a member or has the wrong incarnation.
     pub refused_strangers: u64,
-    /// Messages refused: an old term.
+    /// Messages rejected because of a stale term.
     pub refused_stale: u64,
-    /// Messages refused: no correct member could have sent them.
+    /// Messages dropped because no correct member could have sent them.
     pub refused_contradictions: u64,
-    /// Requests refused for a full queue or tail.
+    /// Requests refused because the log or the read queue was full, or leadership was being transferred.
     pub refused_overload: u64,
-    /// Flushes in which new entries waited for company before they were sent to a peer.
+    /// Times that a flush delayed an append to a peer for batching.
     pub appends_gathered: u64,
-    /// Appends refused because the log differs or ends before.
+    /// Appends that this member rejected because the consistency check failed.
     pub conflicts_reported: u64,
-    /// The same, as the leader hears it.
+    /// Append rejections received as leader.
     pub conflicts_answered: u64,
-    /// Times that entries were cut off for a leader's.
+    /// Times that conflicting entries were truncated in favour of the leader's.
     pub truncations: u64,
-    /// Appends of which not all was taken because the tail is full.
+    /// Appends accepted only partly, or not at all, because the log was full.
     pub appends_without_room: u64,
-    /// Checkpoints asked for.
+    /// Checkpoints requested from the host.
     pub checkpoints: u64,
-    /// Times that a peer needed entries which all had had, and which no checkpoint held yet.
+    /// Checkpoints triggered because a peer needed entries that had been evicted from memory.
     pub forgotten_needed: u64,
-    /// Snapshots begun for a peer.
+    /// Snapshot transfers started as leader.
     pub snapshots_begun: u64,
     /// Snapshot chunks sent.
     pub snapshot_chunks_sent: u64,
-    /// Snapshots that a peer installed.
+    /// Snapshot transfers that a peer acknowledged as installed.
     pub snapshots_sent: u64,
-    /// Snapshots installed here.
+    /// Snapshots installed on this member.
     pub snapshots_installed: u64,
-    /// Lease reads answered by the lease.
+    /// Lease reads served locally under the lease.
     pub lease_reads: u64,
-    /// Lease reads that fell back to a majority's confirmation.
+    /// Lease reads that fell back to quorum confirmation.
     pub lease_fallbacks: u64,
-    /// Reads answered after a majority's confirmation.
+    /// Reads served after quorum confirmation (ReadIndex).
     pub index_reads: u64,
 }
 
 impl Raft {
-    /// Its configuration.
+    /// The static configuration with which this member was started.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// Who the members are, as far as it knows: the last configuration of its log, committed or not.
+    /// The membership in effect: the latest configuration in this member's log, whether or not it is
+    /// committed.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.active.membership
     }
 
-    /// The index of the entry that the configuration in use stands in, or a later one of a checkpoint.
+    /// The index of the entry that holds [`Raft::membership`], or of a later checkpoint that includes it; 0
+    /// for the initial configuration.
     #[must_use]
     pub fn membership_index(&self) -> u64 {
         self.active.index
     }
 
-    /// Its own seat in that.
+    /// This member's role in [`Raft::membership`]; `None` if this incarnation is not a member.
     #[must_use]
     pub fn seat(&self) -> Option<Seat> {
         self.active.own
     }
 
-    /// What it is.
+    /// This member's current role.
     #[must_use]
     pub fn role(&self) -> Role {
         match &self.state {
@@ -155,19 +159,20 @@ impl Raft {
         }
     }
 
-    /// The newest term that it knows.
+    /// The current term: the highest that this member has seen.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.hard.term
     }
 
-    /// The leader of that term, as far as it knows.
+    /// The leader of the current term, if known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.leader
     }
 
-    /// When it last heard from that leader, by its monotonic clock, nanoseconds. Means nothing where [`Raft::leader`] is `None` or itself.
+    /// When this member last received a message from its leader, in monotonic nanoseconds. Meaningless if
+    /// [`Raft::leader`] is `None` or this member.
     #[must_use]
     pub fn leader_heard_ns(&self) -> u64 {
         self.last_contact_ns
@@ -179,31 +184,31 @@ impl Raft {
         self.commit
     }
 
-    /// The highest index given to the parent.
+    /// The highest index delivered to the host.
     #[must_use]
     pub fn delivered_index(&self) -> u64 {
         self.delivered
     }
 
-    /// The place of the last entry, durable or not.
+    /// The position of the last log entry, whether or not it is durable.
     #[must_use]
     pub fn last(&self) -> Position {
         self.tail.last()
     }
 
-    /// The log since the last checkpoint.
+    /// The log entries that are still in memory.
     #[must_use]
     pub fn tail(&self) -> &Tail {
         &self.tail
     }
 
-    /// Term and vote, if a crash now would keep them; `None` while they are on their way to the disk.
+    /// The current term and vote if they are durable; `None` while their record is unsynced.
     #[must_use]
     pub fn durable_hard_state(&self) -> Option<HardState> {
         self.durable_hard()
     }
 
-    /// The index of the first entry of its own term, if it leads.
+    /// The index of the first entry of the current term if this member is the leader; otherwise `None`.
     #[must_use]
     pub fn term_start(&self) -> Option<u64> {
         match &self.state {
@@ -212,13 +217,13 @@ impl Raft {
         }
     }
 
-    /// Whether lease reads are answered at once at this time.
+    /// Whether lease reads are enabled and this member holds a valid leader lease at `now_ns`.
     #[must_use]
     pub fn lease_holds(&self, now_ns: u64) -> bool {
         self.config.lease && self.holds_lease(now_ns)
     }
 
-    /// How many reads wait.
+    /// The number of reads that await quorum confirmation; 0 unless this member is the leader.
     #[must_use]
     pub fn pending_reads(&self) -> usize {
         match &self.state {
@@ -227,7 +232,7 @@ impl Raft {
         }
     }
 
-    /// The other members as this leader sees them; empty if it does not lead.
+    /// The replication status of every other member; empty unless this member is the leader.
     pub fn peers(&self) -> impl Iterator<Item = PeerStatus> + '_ {
         let peers = match &self.state {
             State::Leader(leader) => leader.peers.as_slice(),
@@ -245,7 +250,7 @@ impl Raft {
         })
     }
 
-    /// What happened since the start.
+    /// Event counts since this member started.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.counters

@@ -1,14 +1,15 @@
-//! Unit tests on a small driver: members, a network of queues, disks that sync when told. Every step is followed by all cluster-wide checks.
+//! Raft unit tests. They use a small driver with queues for a network and disks that sync on command, and run
+//! all cluster-wide invariants after every step.
 
-mod chance;
 mod driver;
 mod elections;
 mod limits;
 mod membership;
 mod progress;
+mod randomized;
 mod reads;
 mod recovery;
 mod replication;
-mod rough;
+mod rng;
 mod snapshots;
 mod wire;

@@ -1,4 +1,4 @@
-//! Limits and time limits.
+//! Limits and timeouts.
 
 use core::fmt;
 
@@ -6,40 +6,46 @@ use keypact_protocol::GroupId;
 
 use super::wire::LIST_MAX;
 
-/// Participants of one transaction at most, whatever is configured.
+/// The hard limit on the participants of one transaction.
 pub(super) const PARTICIPANTS_MAX: usize = 4_096;
-/// The longest configured pause: doubled ten times and as much again by chance, it is still far from overflowing.
+/// The maximum `backoff_ms`. It cannot overflow even after ten doublings and jitter.
 const BACKOFF_MAX_MS: u64 = 60_000;
 
 /// A coordinator's configuration.
 #[derive(Clone, Debug)]
 pub struct CoordinatorConfig {
-    /// Its own group.
+    /// The id of the coordinator's group.
     pub group: GroupId,
-    /// Transactions under way at most, those included that are decided and not yet applied everywhere.
+    /// The maximum number of transactions in progress, including committed ones that some writer has not yet
+    /// applied.
     pub max_transactions: usize,
-    /// Participants of one transaction at most.
+    /// The maximum number of participants in one transaction.
     pub max_participants: usize,
-    /// Locks at one participant at most.
+    /// The maximum number of locks that a transaction takes at one participant.
     pub max_locks: usize,
-    /// Keys and operations of one participant at most, bytes.
+    /// The maximum size of a transaction's keys and operations at one participant, in bytes.
     pub max_work_bytes: usize,
-    /// Tries of one transaction at most, the first included.
+    /// The maximum number of attempts per transaction, including the first.
     pub max_attempts: u32,
-    /// The pause before the second attempt; doubled for each later one, and up to as much again by chance. A minute at most; may be 0.
+    /// The delay before the second attempt, from 0 to 60,000 ms. It doubles for each later attempt, and up to
+    /// 100% of random jitter is added.
     pub backoff_ms: u64,
-    /// An attempt whose votes and confirmations are not all in by then is aborted.
+    /// The timeout for collecting an attempt's votes, and again for its confirmations. The attempt is aborted
+    /// when it expires.
     pub vote_ms: u64,
-    /// No attempt begins or goes undecided after this; a client is then told that nothing was applied, or, where that is not known, so.
+    /// The deadline for reaching a decision, measured from [`Coordinator::begin`](super::Coordinator::begin).
+    /// The outcome is then `NotApplied`, or `Uncertain` for an unanswered one-phase commit.
     pub transaction_ms: u64,
-    /// A client whose transaction is decided, but not applied everywhere by then, is told that the outcome is uncertain.
+    /// The deadline for answering the client, measured from `begin`. If the commit has not been applied
+    /// everywhere by then, the outcome is `Uncertain`.
     pub answer_ms: u64,
-    /// What was not answered is said again after this.
+    /// The interval at which unanswered messages are retransmitted.
     pub resend_ms: u64,
 }
 
 impl CoordinatorConfig {
-    /// Usual values.
+    /// The default configuration for the coordinator of `group`: 8 attempts within 5 s, and up to 64
+    /// participants.
     #[must_use]
     pub fn new(group: GroupId) -> CoordinatorConfig {
         CoordinatorConfig {
@@ -57,13 +63,13 @@ impl CoordinatorConfig {
         }
     }
 
-    /// Checks that the limits make sense.
+    /// Checks that every limit and timeout is within its allowed range.
     ///
     /// # Errors
-    /// [`ConfigError`] names the field.
+    /// [`ConfigError`] names the first invalid field.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let bounds = [
-            // Logged commits whose end is not logged yet come on top of what is under way: the table holds three times as many.
+            // The table also holds commits whose `End` is not yet logged: up to three times as many.
             ("max_transactions", self.max_transactions, LIST_MAX / 4),
             ("max_participants", self.max_participants, PARTICIPANTS_MAX),
             ("max_locks", self.max_locks, LIST_MAX),
@@ -86,26 +92,30 @@ impl CoordinatorConfig {
 /// A participant's configuration.
 #[derive(Clone, Debug)]
 pub struct ParticipantConfig {
-    /// Its own group.
+    /// The id of the participant's group.
     pub group: GroupId,
-    /// Transactions that hold locks here at most.
+    /// The maximum number of transactions that hold locks at this participant.
     pub max_transactions: usize,
-    /// Locks of one transaction at most.
+    /// The maximum number of locks per transaction.
     pub max_locks: usize,
-    /// Keys and operations of one transaction at most, bytes.
+    /// The maximum size of one transaction's keys and operations, in bytes.
     pub max_work_bytes: usize,
-    /// Finished transactions remembered of each coordinator. Older ones are refused, never run again.
+    /// The number of finished transactions remembered per coordinator, to detect duplicates. Older
+    /// transactions are refused and never executed again.
     pub max_finished: usize,
-    /// Coordinators that ever had a transaction here, at most: what each has finished is never quite forgotten. Transactions of others are refused.
+    /// The maximum number of distinct coordinators over the participant's lifetime, since each leaves
+    /// permanent state. Transactions from further coordinators are refused.
     pub max_coordinators: usize,
-    /// How long a prepared participant waits for the outcome before it asks for it, and then between two questions.
+    /// How long a prepared participant waits before it asks for the outcome, and the interval between
+    /// inquiries.
     pub inquire_ms: u64,
-    /// A read-only participant lets its locks go after this. Safe: it then does not confirm that it held them.
+    /// How long a read-only participant keeps its locks. Expiry is safe, because the participant then refuses
+    /// to confirm them and the attempt aborts.
     pub read_lock_ms: u64,
 }
 
 impl ParticipantConfig {
-    /// Usual values.
+    /// The default configuration for the participant of `group`.
     #[must_use]
     pub fn new(group: GroupId) -> ParticipantConfig {
         ParticipantConfig {
@@ -120,17 +130,17 @@ impl ParticipantConfig {
         }
     }
 
-    /// Checks that the limits make sense.
+    /// Checks that every limit and timeout is within its allowed range.
     ///
     /// # Errors
-    /// [`ConfigError`] names the field.
+    /// [`ConfigError`] names the first invalid field.
     pub fn validate(&self) -> Result<(), ConfigError> {
         check(&[
             ("max_transactions", self.max_transactions, LIST_MAX),
             ("max_locks", self.max_locks, LIST_MAX),
             ("max_work_bytes", self.max_work_bytes, 64 << 20),
             ("max_finished", self.max_finished, LIST_MAX),
-            // A checkpoint lists what is remembered of all of them.
+            // A checkpoint stores the finished transactions of all coordinators in one list.
             ("max_coordinators", self.max_coordinators, LIST_MAX / self.max_finished.max(1)),
         ])?;
         positive_ms(&[("inquire_ms", self.inquire_ms), ("read_lock_ms", self.read_lock_ms)])
@@ -138,22 +148,25 @@ impl ParticipantConfig {
 }
 
 impl ParticipantConfig {
-    /// What its table is bounded by; equal on all replicas of the group.
+    /// The limits for this participant's [`ParticipantTable`](super::ParticipantTable). They must be equal on
+    /// all replicas.
     #[must_use]
     pub fn table_limits(&self) -> TableLimits {
         TableLimits { finished: self.max_finished, coordinators: self.max_coordinators }
     }
 }
 
-/// What a participant's table remembers at most. Decides what records come to, so it is equal on all replicas of a group.
+/// The size limits of a [`ParticipantTable`](super::ParticipantTable). They affect the result of applying a
+/// record, so they must be equal on all replicas of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TableLimits {
-    /// Finished transactions of each coordinator.
+    /// The number of finished transactions remembered per coordinator.
     pub finished: usize,
-    /// Coordinators.
+    /// The maximum number of distinct coordinators.
     pub coordinators: usize,
 }
 
+/// Checks that each `(field, value, maximum)` has a value from 1 to its maximum.
 fn check(bounds: &[(&'static str, usize, usize)]) -> Result<(), ConfigError> {
     match bounds.iter().find(|(_, value, most)| *value == 0 || value > most) {
         Some((field, _, _)) => Err(ConfigError { field }),
@@ -161,9 +174,10 @@ fn check(bounds: &[(&'static str, usize, usize)]) -> Result<(), ConfigError> {
     }
 }
 
-/// A day: the longest time limit, so that no sum overflows.
+/// The maximum timeout: one day, so that deadlines cannot overflow.
 const TIME_MAX_MS: u64 = 86_400_000;
 
+/// Checks that each timeout is from 1 ms to one day.
 fn positive_ms(times: &[(&'static str, u64)]) -> Result<(), ConfigError> {
     match times.iter().find(|(_, ms)| *ms == 0 || *ms > TIME_MAX_MS) {
         Some((field, _)) => Err(ConfigError { field }),
@@ -171,10 +185,10 @@ fn positive_ms(times: &[(&'static str, u64)]) -> Result<(), ConfigError> {
     }
 }
 
-/// A limit that is zero or too large. Nothing was built.
+/// A configuration field is zero or too large.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConfigError {
-    /// Which.
+    /// The name of the invalid field.
     pub field: &'static str,
 }
 
@@ -186,8 +200,8 @@ impl fmt::Display for ConfigError {
 
 impl core::error::Error for ConfigError {}
 
-/// Nanoseconds of so many milliseconds, which [`ConfigError`] has bounded.
+/// Converts a validated timeout from milliseconds to nanoseconds.
 pub(super) fn ms(milliseconds: u64) -> u64 {
-    debug_assert!(milliseconds <= TIME_MAX_MS, "validate bounds every time limit");
+    debug_assert!(milliseconds <= TIME_MAX_MS, "validate bounds every timeout");
     milliseconds * 1_000_000
 }

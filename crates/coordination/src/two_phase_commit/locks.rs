@@ -1,4 +1,5 @@
-//! Locks by key, no-wait: whoever does not get all of them at once gets none, so there are no queues and no deadlocks.
+//! No-wait key locks. A transaction acquires all of its locks at once or none, so there are no wait queues
+//! and no deadlocks.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -7,26 +8,29 @@ use bytes::Bytes;
 
 use super::message::{Lock, Mode, TransactionId};
 
-/// Who holds a key.
+/// The transactions that hold the lock on one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Holder {
-    /// These share it; never empty, each once, in order.
+    /// The holders of a shared lock: non-empty, sorted and distinct.
     Shared(Vec<TransactionId>),
-    /// This one has it alone.
+    /// The holder of an exclusive lock.
     Exclusive(TransactionId),
 }
 
-/// The keys that are locked at one participant's leader.
+/// The no-wait lock table of a participant's leader.
 ///
-/// Invariant: `held` lists for each transaction exactly the keys at which it stands in `keys`.
+/// Invariant: `held` lists, for each transaction, exactly the keys in `keys` that it holds.
 #[derive(Clone, Default, Debug)]
 pub struct Locks {
+    /// The holders of each locked key.
     keys: BTreeMap<Bytes, Holder>,
+    /// The keys that each transaction holds.
     held: BTreeMap<TransactionId, Vec<Bytes>>,
 }
 
 impl Locks {
-    /// Who stands in the way of this lock, other than `owner` itself. O(log keys).
+    /// A transaction other than `owner` whose lock on `key` conflicts with `mode`, if there is one. O(log
+    /// keys).
     #[must_use]
     pub fn conflict(&self, owner: Option<TransactionId>, key: &[u8], mode: Mode) -> Option<TransactionId> {
         match (self.keys.get(key)?, mode) {
@@ -38,15 +42,17 @@ impl Locks {
         }
     }
 
-    /// Takes all locks, or none and says who stands in the way. A transaction that holds some already keeps them. O(locks log keys).
+    /// Acquires all of `locks` for `owner`, or none of them. It keeps the locks that it already holds, and
+    /// may upgrade a shared lock that it holds alone. O(locks log keys).
     ///
     /// # Errors
-    /// The holder of the first lock that can't be had; nothing has changed.
+    /// The holder of the first conflicting lock. Nothing has changed.
     pub fn take(&mut self, owner: TransactionId, locks: &[Lock]) -> Result<(), TransactionId> {
         self.take_over(owner, locks, |_, _| false)
     }
 
-    /// The same, but a lock that stands in the way is passed over if `ignores` says so. Only for a planted bug.
+    /// Like [`Locks::take`], but skips the conflicting locks for which `ignores` returns `true`. Only an
+    /// injected bug skips any.
     pub(super) fn take_over(
         &mut self,
         owner: TransactionId,
@@ -68,6 +74,7 @@ impl Locks {
         Ok(())
     }
 
+    /// Acquires or upgrades one lock that is known not to conflict.
     fn take_one(&mut self, owner: TransactionId, lock: &Lock) {
         let held = self.held.entry(owner).or_default();
         match self.keys.get_mut(&lock.key) {
@@ -89,38 +96,38 @@ impl Locks {
             Some(holder @ Holder::Shared(_)) => {
                 assert!(
                     *holder == Holder::Shared(alloc::vec![owner]),
-                    "only one's own shared lock is raised"
+                    "only a sole holder upgrades a shared lock"
                 );
                 *holder = Holder::Exclusive(owner);
             }
         }
     }
 
-    /// Lets go of everything that a transaction holds; nothing happens if it holds nothing. O(its locks log keys).
+    /// Releases all locks of `owner`, if it has any. O(its locks log keys).
     pub fn release(&mut self, owner: TransactionId) {
         let before = self.keys.len();
         for key in self.held.remove(&owner).unwrap_or_default() {
-            match self.keys.get_mut(&key).expect("what is held stands at its key") {
+            match self.keys.get_mut(&key).expect("a held key is in the table") {
                 Holder::Shared(holders) if holders.len() > 1 => {
-                    let place = holders.binary_search(&owner).expect("a holder stands at its key");
+                    let place = holders.binary_search(&owner).expect("the owner is a holder");
                     let removed = holders.remove(place);
-                    assert!(removed == owner, "only the holder lets go");
+                    assert!(removed == owner, "only the holder releases");
                 }
                 Holder::Shared(holders) => {
-                    assert!(holders[0] == owner, "the last holder lets go");
+                    assert!(holders[0] == owner, "the owner is the last holder");
                     self.keys.remove(&key);
                 }
                 Holder::Exclusive(holder) => {
-                    assert!(*holder == owner, "only the holder lets go");
+                    assert!(*holder == owner, "only the holder releases");
                     self.keys.remove(&key);
                 }
             }
         }
-        assert!(self.keys.len() <= before, "letting go locks nothing");
-        debug_assert!(!self.held.contains_key(&owner), "it holds nothing any more");
+        assert!(self.keys.len() <= before, "releasing acquires nothing");
+        debug_assert!(!self.held.contains_key(&owner), "the owner holds no locks");
     }
 
-    /// Keys that are locked.
+    /// The number of locked keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.keys.len()
@@ -132,13 +139,13 @@ impl Locks {
         self.keys.is_empty()
     }
 
-    /// Transactions that hold any.
+    /// The number of transactions that hold at least one lock.
     #[must_use]
     pub fn holders(&self) -> usize {
         self.held.len()
     }
 
-    /// Panics if the two sides contradict each other. O(locks): for tests.
+    /// Panics if the per-key and per-transaction indexes disagree. O(locks), so it is meant for tests.
     pub fn assert_whole(&self) {
         let by_key: usize = self
             .keys
@@ -146,13 +153,13 @@ impl Locks {
             .map(|holder| match holder {
                 Holder::Shared(holders) => {
                     assert!(!holders.is_empty(), "a shared lock has holders");
-                    assert!(holders.windows(2).all(|two| two[0] < two[1]), "each once, in order");
+                    assert!(holders.windows(2).all(|two| two[0] < two[1]), "sorted and distinct");
                     holders.len()
                 }
                 Holder::Exclusive(_) => 1,
             })
             .sum();
         let by_owner: usize = self.held.values().map(Vec::len).sum();
-        assert!(by_key == by_owner, "both sides list the same locks");
+        assert!(by_key == by_owner, "both indexes list the same locks");
     }
 }

@@ -1,4 +1,5 @@
-//! What coordinators and participants say to each other. Addresses are groups: whoever drives the machines finds a group's leader.
+//! The messages between coordinators and participants. They are addressed to groups, and the host routes them
+//! to each group's leader.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -8,14 +9,15 @@ use keypact_protocol::{DecodeError, GroupId, Wire};
 
 use super::wire::{Reader, put_attempt, put_bytes, put_groups, put_option, put_work};
 
-/// One transaction. The epoch is the coordinator's in which it began, so a number is never given twice, though only commits are logged.
+/// A globally unique transaction id. It includes the coordinator's epoch, so ids are never reused although
+/// transaction starts are not logged.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionId {
     /// The coordinator's group.
     pub coordinator: GroupId,
     /// The coordinator's epoch in which the transaction began.
     pub epoch: u64,
-    /// Counted from 1 in each epoch.
+    /// The sequence number within the epoch, starting at 1.
     pub number: u64,
 }
 
@@ -31,12 +33,13 @@ impl fmt::Display for TransactionId {
     }
 }
 
-/// One try of a transaction: (transaction, attempt, epoch), which every message carries.
+/// Identifies one attempt to commit a transaction. Every message carries one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Attempt {
-    /// Of which transaction.
+    /// The transaction being attempted.
     pub transaction: TransactionId,
-    /// Counted from 1. Of one transaction at most one attempt ever commits, and none after it begins.
+    /// The attempt number, starting at 1. At most one attempt of a transaction commits, and no attempt starts
+    /// after it.
     pub number: u32,
 }
 
@@ -46,69 +49,73 @@ impl fmt::Debug for Attempt {
     }
 }
 
-/// How a key is locked.
+/// The mode of a lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Mode {
-    /// Others may share it.
+    /// A read lock, compatible with other shared locks.
     Shared,
-    /// Nobody else may have it.
+    /// A write lock, incompatible with any other transaction's lock.
     Exclusive,
 }
 
-/// One key to be locked.
+/// A request to lock one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Lock {
-    /// The key.
+    /// The key to lock.
     pub key: Bytes,
-    /// How.
+    /// Whether the lock is shared or exclusive.
     pub mode: Mode,
 }
 
-/// What a transaction does at one participant.
+/// A transaction's locks and operations at one participant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Work {
-    /// The keys that the operations touch.
+    /// The locks on all keys that the operations read or write.
     pub locks: Vec<Lock>,
-    /// For the participant's [`super::Store`]; opaque here.
+    /// The encoded operations. Only the participant's [`super::Store`] interprets them.
     pub operations: Bytes,
 }
 
 impl Work {
-    /// Whether it changes anything: whoever holds shared locks only has nothing to log.
+    /// Whether any lock is exclusive. Work with only shared locks is read-only and is not logged.
     #[must_use]
     pub fn writes(&self) -> bool {
         self.locks.iter().any(|lock| lock.mode == Mode::Exclusive)
     }
 
-    /// Bytes of keys and operations.
+    /// The total size of the keys and operations, in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.locks.iter().map(|lock| lock.key.len()).sum::<usize>() + self.operations.len()
     }
 }
 
-/// Why a participant does not take part in an attempt. But for [`Refusal::ByHand`] it has applied nothing, and won't.
+/// The reason for a participant's `No` vote. Except for [`Refusal::ByHand`], and [`Refusal::Stale`] in a
+/// one-phase commit, it has not applied the attempt and never will.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// Another transaction holds a key. No-wait: the coordinator may try again.
+    /// Another transaction or command holds a conflicting lock. Locking is no-wait, so the coordinator may
+    /// retry.
     Locked,
-    /// Too much is under way here. The coordinator may try again.
+    /// The participant has too many transactions in progress. The coordinator may retry.
     Overloaded,
-    /// The store says that the operations are not possible (a failed condition). Final.
+    /// [`Store::admits`](super::Store::admits) rejected the operations, for example because a condition
+    /// failed. Not retried.
     Inadmissible,
-    /// More locks or bytes than this participant takes. Final.
+    /// The work exceeds the participant's limit on locks, bytes or writers. Not retried.
     TooLarge,
-    /// The attempt has ended here: another replica led, or a peer asked, and the answer got lost. Or the transaction is older than what is
-    /// remembered.
+    /// The attempt has already ended at this participant, for example after a peer's inquiry, or the
+    /// transaction is older than its history. A two-phase commit may be retried.
     Stale,
-    /// So many coordinators are known here that no other is taken. Final.
+    /// The participant has reached its limit on distinct coordinators. Not retried.
     TooManyCoordinators,
-    /// A person has committed an attempt of this transaction here: it is applied here, whatever the others do. Final.
+    /// An operator manually committed an attempt of this transaction here, so it is applied regardless of the
+    /// other participants. Not retried.
     ByHand,
 }
 
 impl Refusal {
-    /// All, in the order of their codes on the wire.
+    /// All variants, in the order of their wire codes.
     const ALL: [Refusal; 7] = [
         Refusal::Locked,
         Refusal::Overloaded,
@@ -131,84 +138,91 @@ impl Refusal {
 /// A participant's vote.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Vote {
-    /// Prepared, in its log: it will do whatever is decided.
+    /// The participant has logged the attempt as prepared, and will follow the coordinator's decision.
     Yes,
-    /// It only reads, holds its locks, and this is what it read. Nothing is logged; the locks count only if [`Body::Confirm`] is answered so.
+    /// The participant only reads, and holds its read locks. Nothing is logged, so the vote is valid only if
+    /// a later [`Body::Confirm`] succeeds.
     ReadOnly {
-        /// The store's answer.
+        /// The result of [`Store::read`](super::Store::read).
         answer: Bytes,
-        /// Names this hold of the locks, and no other in the participant's epoch. A late copy of [`Body::Prepare`] can take locks that
-        /// had run out once more, for the same attempt; in between, others may have written.
+        /// Identifies this acquisition of the locks within the participant's epoch. After they expire, a
+        /// duplicate [`Body::Prepare`] can reacquire them for the same attempt, and others may have written
+        /// in between.
         serial: u64,
     },
-    /// It does not take part.
+    /// The participant refuses the attempt.
     No {
-        /// Why.
+        /// The reason for the refusal.
         why: Refusal,
     },
 }
 
-/// A message: about which attempt, and what it says.
+/// A two-phase commit message about one attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
-    /// The attempt.
+    /// The attempt that the message is about.
     pub attempt: Attempt,
-    /// What.
+    /// The request or reply.
     pub body: Body,
 }
 
-/// What a message says.
+/// The requests and replies of two-phase commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
-    /// Coordinator to participant: lock, log, vote.
+    /// Coordinator to participant: acquire the locks, log the attempt as prepared, and vote.
     Prepare {
-        /// All participants that write: those who may tell each other the outcome.
+        /// All participants that write. They may ask each other for the outcome.
         writers: Vec<GroupId>,
-        /// What to do there.
+        /// The receiver's locks and operations.
         work: Work,
     },
-    /// Coordinator to the only participant: do it, in one phase. Answered by [`Body::Applied`] or a vote `No`.
+    /// Coordinator to the only participant: execute in one phase. The reply is [`Body::Applied`] or a `No`
+    /// vote.
     Once {
-        /// What to do.
+        /// The receiver's locks and operations.
         work: Work,
     },
-    /// Participant to coordinator.
+    /// Participant to coordinator: the reply to [`Body::Prepare`], or the refusal of a [`Body::Once`].
     Vote {
         /// The participant's epoch.
         epoch: u64,
-        /// Its vote.
+        /// The participant's vote.
         vote: Vote,
     },
-    /// Coordinator to a read-only participant: all votes are in; do you still hold just those locks, in the epoch in which you voted?
+    /// Coordinator to read-only participant, once all votes are in: confirm that the locks of the vote are
+    /// still held, in the same epoch.
     Confirm {
         /// The participant's epoch when it voted.
         epoch: u64,
-        /// The vote's.
+        /// The `serial` of the read-only vote.
         serial: u64,
     },
-    /// The answer.
+    /// The reply to [`Body::Confirm`].
     Confirmed {
         /// The participant's epoch.
         epoch: u64,
-        /// Whether it held them without a break until after it was asked.
+        /// Whether the locks were held continuously from the vote until after the confirmation request.
         held: bool,
     },
-    /// Coordinator to participant: it is decided, and logged.
+    /// Coordinator to writer: the commit decision is logged. Retransmitted until the writer replies
+    /// [`Body::Applied`].
     Commit,
-    /// Coordinator to participant: this attempt is over. Not logged anywhere, not acknowledged (presumed abort).
+    /// Coordinator to participant: this attempt is aborted. The coordinator neither logs it nor expects a
+    /// reply (presumed abort).
     Abort,
-    /// Participant to coordinator: committed and applied, in its log.
+    /// Participant to coordinator: the attempt is committed and executed.
     Applied {
-        /// The store's answer; `None` if it is no longer remembered.
+        /// The store's result; `None` if the participant no longer remembers it.
         answer: Option<Bytes>,
     },
-    /// Participant to coordinator, which says that this attempt is committed: a person has aborted it here.
+    /// Participant to coordinator, in reply to [`Body::Commit`]: an operator has manually aborted this
+    /// attempt here.
     Contradicted,
-    /// A participant in doubt to the coordinator, or to another writer: what became of it?
+    /// In-doubt participant to the coordinator or another writer: asks for the attempt's outcome.
     Inquire,
-    /// The answer, from whoever knows it for certain.
+    /// The reply to [`Body::Inquire`]. It is sent only by a group that is certain of the outcome.
     Outcome {
-        /// Committed, or aborted.
+        /// `true` if the attempt committed, `false` if it aborted.
         commit: bool,
     },
 }
@@ -271,7 +285,7 @@ impl Wire for Message {
             8 => Body::Inquire,
             9 => Body::Outcome { commit: reader.bool()? },
             10 => Body::Contradicted,
-            _ => return Err(DecodeError::new("a kind of message")),
+            _ => return Err(DecodeError::new("a message kind")),
         };
         reader.end(Message { attempt, body })
     }

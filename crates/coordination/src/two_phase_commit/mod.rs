@@ -1,42 +1,67 @@
-//! Two-phase commit over replicated logs: one transaction's parts at several participants happen all, or none.
+//! Two-phase commit over replicated logs: a transaction takes effect at all of its participants or at none.
 //!
-//! # What it guarantees
+//! # Guarantees
 //!
-//! - *Atomicity*: no participant commits an attempt that another one aborts, whatever crashes, is cut off, comes late or comes twice.
-//! - *Strict serializability* of all transactions (and of commands that [`Participant::hold`] their keys): strict two-phase locking; the
-//!   moment of a transaction lies where all its locks are held.
-//! - *No blocking by one machine*: coordinator and participants are groups; each lives on while its log does. With a coordinator that is not
-//!   replicated, the textbook's blocking is there: promises hold their locks until it returns, or a person decides ([`Participant::resolve`]).
+//! - *Atomicity.* No participant commits an attempt that another aborts, despite crashes, network partitions,
+//!   and delayed or duplicated messages.
+//! - *Strict serializability* of all transactions, and of commands that [`Participant::hold`] their keys.
+//!   Locking is strict two-phase, and a transaction's serialization point is when it holds all of its locks.
+//! - *No blocking on one machine.* The coordinator and the participants are replication groups, each
+//!   available as long as its log is. An unreplicated coordinator has the classic blocking problem: prepared
+//!   transactions keep their locks until it returns or an operator calls [`Participant::resolve`].
 //!
-//! It does not guarantee that a transaction gets through: locks are no-wait, attempts are limited.
+//! A transaction is not guaranteed to commit: locking is no-wait, and the number of attempts is limited.
 //!
-//! # Over which log
+//! # The underlying log
 //!
-//! Over any that gives all replicas of a group the same records in the same order, and tells one replica at a time that it may lead. That is all
-//! that [`Input`] and [`Outlet`] ask: [`Outlet::append`] and [`Input::Applied`] are a log's propose and deliver, an epoch is Raft's term, a chain's or
-//! leader-follower's epoch, or a number that one disk counts. Being deposed needs no message: a leader's first record is
-//! [`ParticipantBody::Lead`], and what an earlier epoch's leader appended after it is void. *Persist, then speak* holds by itself: machines say nothing that
-//! rests on a record before that record was applied.
+//! Any log will do that gives all replicas of a group the same records in the same order, and names one
+//! leader per *epoch*. An epoch can be a Raft term, a chain or leader-follower epoch, or a counter on a
+//! single disk. [`Outlet::append`] proposes a record to the log, and [`Input::Applied`] delivers it.
+//!
+//! A deposed leader need not be notified. Each leader first appends a `Lead` record
+//! ([`ParticipantBody::Lead`]), which fences off later records of earlier epochs. Messages that depend on a
+//! record are sent only after it has been applied, so no separate gate is needed.
 //!
 //! ```text
-//!   client ── begin ──▶ Coordinator ── Prepare ──▶ Participant ── lock, admit, append Prepare
-//!                            │  ◀────── Vote Yes ──────┘ (applied)       or, reading only: lock, Vote ReadOnly
-//!            all votes in    │ ── Confirm ──▶ readers ── prove: still leading that epoch ── Confirmed
-//!            append Commit   │
-//!            (applied)       │ ── Commit ──▶ writers ── append Finish; applied: run, unlock, Applied
-//!   client ◀── answers ── all Applied; append End
+//! client ── begin ──▶ Coordinator ── Prepare ──▶ Participant: lock, validate, append Prepare
+//!                          │ ◀────── Vote Yes ────── once applied (a reader only locks and votes ReadOnly)
+//!         all votes in     │ ─────── Confirm ─────▶ readers: prove leadership, reply Confirmed
+//!         append Commit    │
+//!         once applied     │ ─────── Commit ──────▶ writers: append Finish, execute, unlock, reply Applied
+//! client ◀── outcome ── all Applied; append End
 //!
-//!   one attempt:   Voting ──▶ Confirming ──▶ Deciding ──▶ Committed ──▶ (End)        one participant:  Once ──▶ (done)
-//!                    └──────────┴── No, not held, time ──▶ Pausing ──▶ next attempt, or NotApplied
-//!   a participant: (nothing) ──▶ prepared ──▶ committed | aborted;   in doubt: asks the coordinator, then the other writers
+//! coordinator:  Voting ──▶ Confirming ──▶ Deciding ──▶ Committed ──▶ (End)
+//!                 └───────────┴── No, locks lost, timeout ──▶ Pausing ──▶ next attempt, or NotApplied
+//!               Once ──▶ (done)       one-phase commit, for a single participant
+//! participant:  (none) ──▶ prepared ──▶ committed | aborted
+//!                             └── in doubt: asks the coordinator, then the other writers
 //! ```
+//!
+//! # Main items
+//!
+//! - Run the state machines: [`Coordinator`], [`CoordinatorConfig`], [`Participant`], [`ParticipantConfig`],
+//!   [`Input`].
+//! - Implement in the host: [`Outlet`], [`Store`].
+//! - Submit a transaction: [`Part`], [`Work`], [`Lock`], [`Mode`]. Its result: [`Outcome`], [`Why`],
+//!   [`Refusal`].
+//! - Operate: [`InDoubt`], [`ResolveError`], [`CoordinatorCounters`], [`ParticipantCounters`].
+//!
+//! # Plumbing
+//!
+//! The host transports [`Message`]s, logs [`CoordinatorRecord`]s and [`ParticipantRecord`]s, and checkpoints
+//! [`CoordinatorTable`] and [`ParticipantTable`], without inspecting them. [`Locks`] is the participant's
+//! lock table. [`Decision`], [`Effect`] and [`invariants`] are for observers such as a simulator.
 //!
 //! # Sources
 //!
-//! Gray, "Notes on data base operating systems" (1978), the protocol; Mohan, Lindsay, Obermarck, "Transaction management in the R* distributed
-//! database management system" (1986), presumed abort and the read-only vote; Bernstein, Hadzilacos, Goodman (1987), section 7.4, cooperative
-//! termination; Gray and Lamport, "Consensus on transaction commit" (2006), why an unreplicated coordinator blocks; Corbett et al., "Spanner" (2012),
-//! groups as participants and coordinator. Where this differs: `docs/protocols/two-phase-commit.md`.
+//! - Gray, "Notes on data base operating systems" (1978): the protocol.
+//! - Mohan, Lindsay and Obermarck, "Transaction management in the R* distributed database management system"
+//!   (1986): presumed abort and the read-only vote.
+//! - Bernstein, Hadzilacos and Goodman (1987), section 7.4: cooperative termination.
+//! - Gray and Lamport, "Consensus on transaction commit" (2006): why an unreplicated coordinator blocks.
+//! - Corbett et al., "Spanner" (2012): replicated groups as participants and coordinator.
+//!
+//! `docs/protocols/two-phase-commit.md` lists the differences.
 
 mod config;
 mod coordinator;
@@ -64,61 +89,64 @@ pub use participant::{
 };
 pub use record::{CoordinatorBody, CoordinatorRecord, ParticipantBody, ParticipantRecord};
 
-/// What happens to a machine; `R` is its record.
+/// An input to a [`Coordinator`] or [`Participant`]. `R` is its record type.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Input<R> {
-    /// The log lets this replica lead from now on, in this epoch, which no other replica was or will be given. All records before were given.
+    /// This replica has become the log's leader. The host must first have delivered all earlier records.
     Lead {
-        /// The epoch, greater than all before.
+        /// The new epoch. It is greater than all earlier ones, and no other replica ever leads in it.
         epoch: u64,
     },
-    /// This replica does not lead, as far as is known. Early and late are both harmless.
+    /// This replica is no longer the leader. Safety does not depend on when this input arrives.
     Follow,
-    /// The log's next record, at every replica.
+    /// The next committed record of the group's log. Every replica receives it.
     Applied(R),
-    /// Another group's leader says this. May come late, twice, out of order or never.
+    /// A message from another group's leader. Messages may be delayed, duplicated, reordered or lost.
     Message {
-        /// Which group.
+        /// The sending group.
         from: GroupId,
-        /// What.
+        /// The received message.
         message: Message,
     },
-    /// This epoch was still the log's newest at some moment after [`Outlet::prove`].
+    /// The result of [`Outlet::prove`]: `epoch` was still the log's latest at some time after that call.
     Proven {
-        /// As it was asked. What was asked in another epoch is void, so that an answer that comes late proves nothing in the next.
+        /// The epoch passed to `prove`. A delayed proof from another epoch is ignored.
         epoch: u64,
-        /// As it was asked.
+        /// The token passed to `prove`.
         token: u64,
     },
-    /// Time has come to what `next_tick_ns` said. Early is harmless, late is allowed.
+    /// The time returned by `next_tick_ns` has been reached. Early and late ticks are harmless.
     Tick,
 }
 
-/// Where a machine writes its effects.
+/// The host's implementation of a coordinator's or participant's effects. `R` is its record type.
 pub trait Outlet<R> {
-    /// Asks the log to take a record. It comes back at every replica as [`Input::Applied`], once, in the order of appending; or, if this
-    /// replica is deposed, perhaps never.
+    /// Proposes a record to the group's log. Every replica then receives it once as [`Input::Applied`], in
+    /// append order. It may be lost if this replica is deposed.
     fn append(&mut self, record: R);
 
-    /// Says something to whoever leads that group. May be lost.
+    /// Sends a message to the current leader of group `to`. It may be lost.
     fn send(&mut self, to: GroupId, message: Message);
 
-    /// Asks the log whether this epoch, which is the replica's, is still the newest; [`Input::Proven`] if it is. May be lost; the same is then
-    /// asked again.
+    /// Asks the log to confirm that `epoch`, in which this replica leads, is still the latest, as Raft's
+    /// ReadIndex does. If so, the host passes [`Input::Proven`] with the same token. A lost request is
+    /// repeated.
     fn prove(&mut self, epoch: u64, token: u64);
 
-    /// Answers a request that was begun here.
+    /// Reports the outcome of a transaction started with [`Coordinator::begin`] on this replica.
     fn answer(&mut self, request: RequestId, outcome: Outcome);
 }
 
-/// The data of a participant, on every replica.
+/// A participant's application state. Every replica has a copy.
 pub trait Store {
-    /// Whether the operations are possible now. Their keys are locked, so this holds until they are run or let go.
+    /// Whether `operations` can be executed in the current state, for example whether a balance suffices.
+    /// Their keys are locked, so the result holds until they commit or abort.
     fn admits(&self, operations: &[u8]) -> bool;
 
-    /// What operations that only read would answer now.
+    /// Evaluates read-only `operations` against the current state and returns their result.
     fn read(&self, operations: &[u8]) -> Bytes;
 
-    /// Runs operations, in the log's order. Deterministic.
+    /// Executes committed `operations` and returns their result. It is called in log order and must be
+    /// deterministic.
     fn apply(&mut self, operations: &Bytes) -> Bytes;
 }

@@ -1,5 +1,7 @@
-//! What stands in the groups' logs. Every record carries the epoch of the leader that appended it; once a log holds [`CoordinatorBody::Lead`]
-//! or [`ParticipantBody::Lead`] of a later epoch, records of earlier ones are void, wherever they come from.
+//! The log records of coordinators and participants.
+//!
+//! Every record carries the epoch of the leader that appended it. After a [`CoordinatorBody::Lead`] or
+//! [`ParticipantBody::Lead`], records of earlier epochs are ignored.
 
 use alloc::vec::Vec;
 
@@ -12,27 +14,27 @@ use super::wire::{Reader, put_attempt, put_groups, put_transaction, put_work};
 /// A record in a coordinator's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CoordinatorRecord {
-    /// Epoch of the leader that appended it.
+    /// The epoch of the leader that appended the record.
     pub epoch: u64,
-    /// What it says.
+    /// The record's contents.
     pub body: CoordinatorBody,
 }
 
-/// What a coordinator logs. Presumed abort: neither beginnings nor aborts.
+/// The events that a coordinator logs. Under presumed abort, it logs neither starts nor aborts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CoordinatorBody {
-    /// A leader begins its epoch.
+    /// A leader's first record. Records of earlier epochs that follow it are ignored.
     Lead,
-    /// This attempt is committed.
+    /// The decision to commit an attempt.
     Commit {
-        /// Which.
+        /// The committed attempt.
         attempt: Attempt,
-        /// Who has to be told until they say that they applied it.
+        /// The participants that must be sent the decision until they acknowledge it.
         writers: Vec<GroupId>,
     },
-    /// All writers have applied it; it may be forgotten.
+    /// All writers have acknowledged the commit, so the coordinator may forget it.
     End {
-        /// Which.
+        /// The completed transaction.
         transaction: TransactionId,
     },
 }
@@ -40,45 +42,45 @@ pub enum CoordinatorBody {
 /// A record in a participant's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ParticipantRecord {
-    /// Epoch of the leader that appended it.
+    /// The epoch of the leader that appended the record.
     pub epoch: u64,
-    /// What it says.
+    /// The record's contents.
     pub body: ParticipantBody,
 }
 
-/// What a participant logs.
+/// The events that a participant logs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ParticipantBody {
-    /// A leader begins its epoch.
+    /// A leader's first record. Records of earlier epochs that follow it are ignored.
     Lead,
-    /// A promise: locked, and will do what is decided.
+    /// Prepares an attempt: the participant holds its locks until it learns the decision.
     Prepare {
-        /// Which attempt.
+        /// The prepared attempt.
         attempt: Attempt,
-        /// Who else writes.
+        /// All participants that write, for cooperative termination.
         writers: Vec<GroupId>,
-        /// What is to be done.
+        /// The locks to hold, and the operations to execute on commit.
         work: Work,
     },
-    /// The outcome of what was prepared. A commit runs the operations.
+    /// The outcome of a prepared attempt. Applying a commit executes its operations.
     Finish {
-        /// Which attempt.
+        /// The finished attempt.
         attempt: Attempt,
-        /// Committed, or aborted.
+        /// `true` to commit, `false` to abort.
         commit: bool,
-        /// A person decided, not the coordinator.
+        /// Whether an operator made the decision instead of the coordinator.
         by_hand: bool,
     },
-    /// Runs the operations at once: this participant is the only one.
+    /// A one-phase commit: executes the operations immediately, because this is the only participant.
     Once {
-        /// Which attempt.
+        /// The executed attempt.
         attempt: Attempt,
-        /// What to do.
+        /// The operations to execute, with their locks.
         work: Work,
     },
-    /// This attempt and all before it will never be prepared or run here.
+    /// Permanently refuses this attempt and all earlier ones of its transaction.
     Refuse {
-        /// Which.
+        /// The latest refused attempt.
         attempt: Attempt,
     },
 }
@@ -107,7 +109,7 @@ impl Wire for CoordinatorRecord {
             0 => CoordinatorBody::Lead,
             1 => CoordinatorBody::Commit { attempt: reader.attempt()?, writers: reader.groups()? },
             2 => CoordinatorBody::End { transaction: reader.transaction()? },
-            _ => return Err(DecodeError::new("a kind of coordinator's record")),
+            _ => return Err(DecodeError::new("a coordinator record kind")),
         };
         reader.end(CoordinatorRecord { epoch, body })
     }
@@ -159,7 +161,7 @@ impl Wire for ParticipantRecord {
             },
             3 => ParticipantBody::Once { attempt: reader.attempt()?, work: reader.work()? },
             4 => ParticipantBody::Refuse { attempt: reader.attempt()? },
-            _ => return Err(DecodeError::new("a kind of participant's record")),
+            _ => return Err(DecodeError::new("a participant record kind")),
         };
         reader.end(ParticipantRecord { epoch, body })
     }

@@ -1,4 +1,5 @@
-//! Fixed little-endian fields and length-prefixed bytes: what messages, records and tables are made of on the wire.
+//! Encoding primitives for messages, records and tables: fixed-size little-endian fields and length-prefixed
+//! bytes.
 
 use alloc::vec::Vec;
 
@@ -7,19 +8,19 @@ use keypact_protocol::{DecodeError, GroupId};
 
 use super::message::{Attempt, Lock, Mode, TransactionId, Work};
 
-/// The longest list that is read: participants, locks, table entries.
+/// The maximum length of an encoded list of participants, locks or table entries.
 pub(super) const LIST_MAX: usize = 1 << 20;
-/// The shortest encoding of a lock, bytes: a list can't be longer than its bytes allow.
+/// The minimum encoded size of a lock, in bytes. It bounds the length that a list may claim.
 const LOCK_BYTES_MIN: usize = 5;
 
 pub(super) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
-    let length = u32::try_from(bytes.len()).expect("lengths are limited where work comes in");
+    let length = u32::try_from(bytes.len()).expect("lengths are limited on admission");
     out.extend_from_slice(&length.to_le_bytes());
     out.extend_from_slice(bytes);
 }
 
 pub(super) fn put_length(length: usize, out: &mut Vec<u8>) {
-    assert!(length <= LIST_MAX, "lists are limited where they grow");
+    assert!(length <= LIST_MAX, "list lengths are limited");
     out.extend_from_slice(&(length as u32).to_le_bytes());
 }
 
@@ -57,7 +58,7 @@ pub(super) fn put_work(work: &Work, out: &mut Vec<u8>) {
     put_bytes(&work.operations, out);
 }
 
-/// Reads fields from the front; every method fails where the bytes end too soon.
+/// Consumes fields from the front of a buffer. Every method fails on truncated input.
 pub(super) struct Reader(pub(super) Bytes);
 
 impl Reader {
@@ -69,7 +70,7 @@ impl Reader {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(DecodeError::new("a truth value")),
+            _ => Err(DecodeError::new("a boolean")),
         }
     }
 
@@ -81,26 +82,27 @@ impl Reader {
         self.0.try_get_u64_le().map_err(|_| DecodeError::new("a 64-bit number"))
     }
 
-    /// An epoch or transaction number, bounded so that no later sum overflows.
+    /// Reads an epoch or sequence number. It must be below 2^62, so that later arithmetic cannot overflow.
     pub(super) fn count(&mut self) -> Result<u64, DecodeError> {
         let count = self.u64()?;
         if count < 1 << 62 { Ok(count) } else { Err(DecodeError::new("a count below 2^62")) }
     }
 
-    /// The length of a list whose elements take at least `least_bytes` each.
+    /// Reads a list's length, and checks that the remaining input can hold that many elements of
+    /// `least_bytes` each.
     pub(super) fn length(&mut self, least_bytes: usize) -> Result<usize, DecodeError> {
         let length = self.u32()? as usize;
         if length <= LIST_MAX && length <= self.0.len() / least_bytes {
             Ok(length)
         } else {
-            Err(DecodeError::new("a list that the bytes can hold"))
+            Err(DecodeError::new("a valid list length"))
         }
     }
 
     pub(super) fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let length = self.u32()? as usize;
         if length > self.0.len() {
-            return Err(DecodeError::new("as many bytes as were announced"));
+            return Err(DecodeError::new("a complete byte string"));
         }
         Ok(self.0.split_to(length))
     }
@@ -132,8 +134,8 @@ impl Reader {
         Ok(Work { locks, operations: self.bytes()? })
     }
 
-    /// Nothing may be left.
+    /// Returns `value` if all input has been consumed, and an error otherwise.
     pub(super) fn end<T>(self, value: T) -> Result<T, DecodeError> {
-        if self.0.is_empty() { Ok(value) } else { Err(DecodeError::new("the end")) }
+        if self.0.is_empty() { Ok(value) } else { Err(DecodeError::new("the end of the input")) }
     }
 }

@@ -1,7 +1,7 @@
-//! Configurations: a member uses the last one of its log; and of those that could still lead to a leader, no two can decide apart (paper,
-//! section 6; thesis, 4.1 and 4.3).
+//! Configuration safety: each member uses the latest configuration in its log, and all configurations under
+//! which a leader could still be elected have intersecting quorums (paper, section 6; thesis, 4.1 and 4.3).
 //!
-//! The checks read the configurations from the members' log entries themselves, and count majorities in their own way.
+//! These checks decode configurations from the log entries and count votes independently of the protocol.
 
 use alloc::format;
 use alloc::vec;
@@ -12,16 +12,18 @@ use keypact_log::{Kind, Position};
 use super::{Step, Violation};
 use crate::raft::{Member, Membership};
 
+/// The configurations in every member's log, and those that have been committed.
 #[derive(Debug)]
 pub(super) struct Configurations {
     founding: Membership,
-    /// For each member: the configurations of its log, by their entry's place, or the base's. Kept while it is down.
+    /// For each member, the configurations in its log with their positions, starting with the one at its
+    /// base. They are retained while the member is down.
     logs: Vec<Vec<(Position, Membership)>>,
-    /// Of each log its base.
+    /// For each member, the base index of its log.
     bases: Vec<u64>,
-    /// Those that were in use at some moment of the last step: the last before it, and what is new.
+    /// The configurations active at any point of the last step: the previous one and all new ones.
     used: Vec<Membership>,
-    /// Those that were committed.
+    /// The committed configurations, in log order.
     committed: Vec<(Position, Membership)>,
 }
 
@@ -40,28 +42,28 @@ impl Configurations {
         self.logs[at].clear();
     }
 
-    /// The configuration that the member's log ends with.
+    /// The latest configuration in the member's log.
     pub(super) fn last(&self, at: usize) -> Option<&Membership> {
         self.logs[at].last().map(|(_, membership)| membership)
     }
 
-    /// The configuration that its log has up to `index`.
+    /// The configuration in effect at `index` of the member's log.
     pub(super) fn at_index(&self, at: usize, index: u64) -> Option<&Membership> {
         let found = self.logs[at].iter().rev().find(|(position, _)| position.index <= index);
         found.map(|(_, membership)| membership)
     }
 
-    /// Takes over what is new in the member's log. Whether its last configuration is another than before.
+    /// Records the new configurations in the member's log. Returns whether its latest configuration changed.
     pub(super) fn note(&mut self, step: &Step<'_>) -> bool {
         let tail = step.raft.tail();
         let base = tail.base();
         let before = self.last(step.at).cloned();
         self.logs[step.at].retain(|(position, _)| position.index < step.fresh_from);
-        let same_life = step.before.same_life;
-        if self.logs[step.at].is_empty() || !same_life || self.bases[step.at] != base.index {
+        let same_run = step.before.same_run;
+        if self.logs[step.at].is_empty() || !same_run || self.bases[step.at] != base.index {
             let membership = self.base_membership(step, base);
             let log = &mut self.logs[step.at];
-            log.retain(|(position, _)| position.index > base.index && same_life);
+            log.retain(|(position, _)| position.index > base.index && same_run);
             log.insert(0, (base, membership));
             self.bases[step.at] = base.index;
         }
@@ -78,24 +80,26 @@ impl Configurations {
         let log = &self.logs[step.at];
         let fresh = log.iter().filter(|(position, _)| position.index >= step.fresh_from);
         let fresh: Vec<Membership> = fresh.map(|(_, membership)| membership.clone()).collect();
-        // A rebuilt log's last configuration stands at its base.
+        // After a restart or snapshot, the latest configuration may be the one at the base.
         let last = log.last().map(|(_, membership)| membership.clone());
         self.used.clear();
         self.used.extend(before.into_iter().chain(fresh).chain(last));
         changed
     }
 
-    /// The configurations that the member which just took a step used in it.
+    /// The configurations that the member used during the last step.
     pub(super) fn used(&self) -> &[Membership] {
         &self.used
     }
 
+    /// The committed configuration at a member's log base; empty if a joining node cannot know it yet.
     fn base_membership(&self, step: &Step<'_>, base: Position) -> Membership {
         let config = step.raft.config();
         let founded = self.founding.member(step.id).is_some_and(|m| m.incarnation == config.incarnation);
         let found = self.committed.iter().rev().find(|(position, _)| position.index <= base.index);
-        let (place, membership) = found.expect("the founding one is committed");
-        // Who joined knows the founders from nowhere, unless a snapshot names them: its own checkpoint of before the first change does not.
+        let (place, membership) = found.expect("the initial configuration is committed");
+        // A node that joined later learns the initial membership only from a snapshot. Its own checkpoints
+        // from before the first change do not contain it.
         let knows_none = base.index == 0 || step.raft.membership_at(base.index).members().is_empty();
         if !founded && place.index == 0 && knows_none {
             return Membership::default();
@@ -103,7 +107,8 @@ impl Configurations {
         membership.clone()
     }
 
-    /// `known` is how far anything was committed before this step, `now` after it.
+    /// Checks the member's configuration. `known` and `now` are the group's highest commit index before and
+    /// after this step.
     pub(super) fn check(
         &mut self,
         step: &Step<'_>,
@@ -127,7 +132,7 @@ impl Configurations {
             return Ok(());
         }
         for other in (0..self.logs.len()).filter(|other| *other != step.at && self.may_lead(*other)) {
-            let theirs = self.last(other).expect("who may lead has a log");
+            let theirs = self.last(other).expect("an electable member has a log");
             if !theirs.members().is_empty() && !own.always_meets(theirs) {
                 let detail = format!("{} uses {own:?}, member {other} uses {theirs:?}", step.id);
                 return Err(Violation { property: "configurations overlap", detail });
@@ -136,16 +141,18 @@ impl Configurations {
         Ok(())
     }
 
-    /// Whether the log has the newest committed configuration. Without it nobody is elected any more.
+    /// Whether the member's log includes the latest committed configuration, without which it cannot be
+    /// elected.
     fn may_lead(&self, at: usize) -> bool {
-        let (newest, _) = self.committed.last().expect("the founding one is committed");
+        let (newest, _) = self.committed.last().expect("the initial configuration is committed");
         let mut log = self.logs[at].iter();
         log.any(|(position, _)| position == newest)
             || !self.logs[at].is_empty() && self.bases[at] >= newest.index
     }
 }
 
-/// Whether these decide, counted here and not in the protocol.
+/// Whether the members for which `agrees` holds form a quorum. It deliberately shares no code with the
+/// protocol.
 pub(super) fn decide(membership: &Membership, mut agrees: impl FnMut(&Member) -> bool) -> bool {
     let (mut new, mut old) = ((0, 0), (0, 0));
     for member in membership.members() {

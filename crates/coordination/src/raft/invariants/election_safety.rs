@@ -7,6 +7,7 @@ use keypact_protocol::NodeId;
 
 use super::{Step, Violation};
 
+/// The leader observed in each term.
 #[derive(Debug, Default)]
 pub(super) struct ElectionSafety {
     leaders: BTreeMap<u64, NodeId>,

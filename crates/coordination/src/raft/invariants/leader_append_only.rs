@@ -1,4 +1,4 @@
-//! Leader append-only: a leader never overwrites or cuts its log (paper, 5.3).
+//! Leader append-only: a leader never overwrites or truncates its log (paper, 5.3).
 
 use alloc::format;
 
@@ -8,7 +8,7 @@ use super::{Step, Violation};
 pub(super) struct LeaderAppendOnly;
 
 impl LeaderAppendOnly {
-    #[expect(clippy::unused_self, reason = "all checks are asked alike")]
+    #[expect(clippy::unused_self, reason = "all checks have the same signature")]
     pub(super) fn check(&self, step: &Step<'_>) -> Result<(), Violation> {
         if !step.now.leads || step.began_to_lead() {
             return Ok(());

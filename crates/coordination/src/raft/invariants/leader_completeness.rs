@@ -1,8 +1,13 @@
-//! Leader completeness: what was committed in a term is in the log of every leader of a later term (paper, 5.4.3).
+//! Leader completeness: an entry committed in a term is in the log of every leader of a later term (paper,
+//! 5.4.3).
 //!
-//! Looked at in three ways: a new leader has what was committed; what is committed now is in the logs of later leaders already elected; and
-//! nobody whose disk lacks what is committed now could still be elected by what the disks hold. The last finds the mistake of figure 8
-//! when it is made, not only if the rest of that story happens.
+//! There are three checks:
+//!
+//! 1. A new leader has all committed entries.
+//! 2. A newly committed entry is in the logs of leaders already elected in later terms.
+//! 3. No member whose disk lacks a newly committed entry could be elected, given the contents of all disks.
+//!
+//! The third detects the bug of figure 8 at the faulty commit, even if the entry is never overwritten.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -13,16 +18,17 @@ use super::acknowledged_durable::AcknowledgedDurable;
 use super::configurations::decide;
 use super::{Group, Step, Violation};
 
+/// The commits and elected leaders of each term.
 #[derive(Debug, Default)]
 pub(super) struct LeaderCompleteness {
-    /// By the term in which it was committed: the highest index.
+    /// For each term, the highest index committed in it.
     committed: BTreeMap<u64, u64>,
-    /// By term: the leader, and the last index that it had when it was elected.
+    /// For each term, its leader and that leader's last index at its election.
     leaders: BTreeMap<u64, (NodeId, u64)>,
 }
 
 impl LeaderCompleteness {
-    /// `known` is how far anything was committed before this step.
+    /// Runs all three checks. `known` is the group's highest commit index before this step.
     pub(super) fn check(
         &mut self,
         step: &Step<'_>,
@@ -39,14 +45,14 @@ impl LeaderCompleteness {
             if !covered && tail.term_at(highest) != committed.term_at(highest) {
                 return Err(violation(step.id, term, highest));
             }
-            let start = step.raft.term_start().expect("it leads");
+            let start = step.raft.term_start().expect("the member is the leader");
             self.leaders.insert(term, (step.id, start - 1));
         }
         let now = committed.known();
         if now > known {
-            // Whoever commits first is the leader, in whose term it is committed.
+            // The leader is the first to commit an index, so this is the term of the commit.
             self.committed.insert(term, now);
-            // A leader of a later term may have been elected already, in time or by mistake.
+            // A leader of a later term may already have been elected, correctly or not.
             for (later, (leader, last)) in self.leaders.range(term + 1..) {
                 if *last < now {
                     return Err(violation(*leader, *later, now));
@@ -57,7 +63,8 @@ impl LeaderCompleteness {
         Ok(())
     }
 
-    #[expect(clippy::unused_self, reason = "a part of the check")]
+    /// Checks that no member whose disk lacks the committed entry at `index` could win an election.
+    #[expect(clippy::unused_self, reason = "a part of `check`")]
     fn check_electable(
         &self,
         step: &Step<'_>,
@@ -71,21 +78,21 @@ impl LeaderCompleteness {
             if disks.holds(member, index, term) {
                 continue;
             }
-            // By the configuration that its disk has, in which it must have a vote itself.
+            // Use the configuration on the member's own disk, in which it must be a voter.
             let Some(membership) = group.configurations.at_index(member, last.index) else { continue };
             let would_vote = |at: usize| (lasts[at].term, lasts[at].index) <= (last.term, last.index);
-            let place = &group.places[member];
+            let place = &group.nodes[member];
             let own = membership.member(place.id).filter(|own| place.is(own.id, own.incarnation));
             let votes = own.is_some_and(|own| own.seat.votes() || own.seat.voted());
             let elected = decide(membership, |voter| {
-                let at = group.places.iter().position(|place| place.is(voter.id, voter.incarnation));
+                let at = group.nodes.iter().position(|place| place.is(voter.id, voter.incarnation));
                 at.is_some_and(would_vote)
             });
             if votes && elected {
                 return Err(Violation {
                     property: "leader completeness",
                     detail: format!(
-                        "{} committed index {index} of term {term}, but member {member} lacks it and, ending at {last:?}, can be elected",
+                        "{} committed index {index} of term {term}, but member {member}, whose log lacks it and ends at {last:?}, could be elected",
                         step.id
                     ),
                 });

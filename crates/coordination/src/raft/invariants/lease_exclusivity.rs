@@ -1,17 +1,19 @@
-//! Lease exclusivity: once a newer leader has committed an entry, no older one answers a read by its lease (thesis, 6.4.1).
+//! Lease exclusivity: once a newer leader has committed an entry, no older leader serves a lease read
+//! (thesis, 6.4.1).
 //!
-//! A history shows a lease that is trusted for too long only if somebody wrote the same key meanwhile; this shows it at the first read.
+//! A client history reveals an overlong lease only if the same key was written meanwhile. This check detects
+//! it at the first read.
 
 use alloc::format;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::{Seen, Violation};
+use super::{Observation, Violation};
 use crate::raft::Raft;
 
 #[derive(Debug)]
 pub(super) struct LeaseExclusivity {
-    /// For each member, how many reads it has answered by leases in its present life.
+    /// For each member, the number of lease reads that it has served since it last started.
     answered: Vec<u64>,
     /// The newest term whose leader has committed an entry of its own.
     newest_term: u64,
@@ -22,20 +24,20 @@ impl LeaseExclusivity {
         LeaseExclusivity { answered: vec![0; members], newest_term: 0 }
     }
 
-    /// O(1). `before`: what the member showed when it was last looked at.
+    /// Checks any lease reads served since `before`, the member's previous observation. O(1).
     #[inline]
-    pub(super) fn check(&mut self, at: usize, before: &Seen, raft: &Raft) -> Result<(), Violation> {
-        let known = if before.same_life { self.answered[at] } else { 0 };
+    pub(super) fn check(&mut self, at: usize, before: &Observation, raft: &Raft) -> Result<(), Violation> {
+        let known = if before.same_run { self.answered[at] } else { 0 };
         let answered = raft.counters().lease_reads;
-        assert!(answered >= known, "a life's reads are only added to");
+        assert!(answered >= known, "the lease read count never decreases");
         self.answered[at] = answered;
-        // A leader that heard of a newer term in the same batch has answered as what it was before.
-        let term = if before.same_life && before.leads { before.term } else { raft.term() };
+        // A leader that saw a higher term in this batch served its reads in its previous term.
+        let term = if before.same_run && before.leads { before.term } else { raft.term() };
         if answered > known && term < self.newest_term {
             return Err(Violation {
                 property: "lease exclusivity",
                 detail: format!(
-                    "{}, leader of term {term}, answers by its lease, but that of term {} has committed",
+                    "{}, leader of term {term}, served a lease read after the leader of term {} committed",
                     raft.config().id,
                     self.newest_term
                 ),

@@ -1,6 +1,8 @@
-//! Log matching: if two logs hold an entry of the same index and term, they are equal up to there (paper, 5.3).
+//! Log matching: if two logs hold an entry of the same index and term, they are equal up to there (paper,
+//! 5.3).
 //!
-//! By induction it is enough that equal (index, term) means the same entry, with an entry of the same term before it.
+//! By induction, it suffices to check that entries with the same index and term have the same checksum and
+//! the same preceding term.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -8,6 +10,7 @@ use alloc::vec::Vec;
 
 use super::{Step, Violation, checksum};
 
+/// What must be equal in all entries with the same index and term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Row {
     term: u64,
@@ -15,11 +18,13 @@ struct Row {
     checksum: u64,
 }
 
+/// Every entry observed in any member's log.
 #[derive(Debug, Default)]
 pub(super) struct LogMatching {
-    /// By index: the first entry seen there. Index 0 is never used.
+    /// The first entry observed at each index. Index 0 is unused.
     first: Vec<Option<Row>>,
-    /// By index and term: entries seen there later. Few, since only changes of leader make them.
+    /// Entries of other terms observed later, by index and term. They are rare, since only leader changes
+    /// create them.
     others: BTreeMap<(u64, u64), Row>,
 }
 
@@ -35,7 +40,7 @@ impl LogMatching {
             if known != row {
                 return Err(Violation {
                     property: "log matching",
-                    detail: format!("{} holds {entry:?} as {row:?}, another {known:?}", step.id),
+                    detail: format!("{} has {entry:?} as {row:?}, but another log has {known:?}", step.id),
                 });
             }
             prev_term = row.term;
@@ -43,7 +48,7 @@ impl LogMatching {
         Ok(())
     }
 
-    /// What was first seen at this index and term; `row` if nothing was.
+    /// The entry first observed at this index and term. If there is none, records and returns `row`.
     fn known(&mut self, index: u64, row: Row) -> Row {
         let place = usize::try_from(index).expect("logs in a simulation are short");
         if self.first.len() <= place {

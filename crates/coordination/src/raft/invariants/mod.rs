@@ -1,8 +1,10 @@
-//! Cluster-wide checks: what must be true of all members of a group together (figure 3 of the paper, and what durability adds).
+//! Safety checks across all members of a group: the properties in figure 3 of the paper, plus durability,
+//! leases and reconfiguration.
 //!
-//! A simulator keeps one [`RaftInvariants`] a group, and gives it each member right after a batch that the member handled. Only what is new is
-//! looked at, so the cost does not grow with the log. The checks remember what members showed, so they hold across crashes; they see
-//! the members' fields, never their messages.
+//! A simulator keeps one [`RaftInvariants`] per group, and passes it each member after every batch that the
+//! member handles. The checks are incremental, so their cost does not grow with the log. They remember
+//! earlier observations and therefore hold across crashes. They inspect the members' state, never their
+//! messages.
 
 mod acknowledged_durable;
 mod configurations;
@@ -35,12 +37,12 @@ use monotonic::Monotonic;
 use one_vote::OneVote;
 use state_machine_safety::StateMachineSafety;
 
-/// A property that does not hold.
+/// A violation of a Raft safety property.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which.
+    /// The name of the violated property.
     pub property: &'static str,
-    /// Who and where.
+    /// A description of the members, terms and indices involved.
     pub detail: String,
 }
 
@@ -52,11 +54,11 @@ impl fmt::Display for Violation {
 
 impl core::error::Error for Violation {}
 
-/// What a member showed when it was last looked at.
+/// A summary of a member's state at one check.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-struct Seen {
-    /// Whether that was in its present life.
-    same_life: bool,
+struct Observation {
+    /// Whether the member has not restarted since this observation.
+    same_run: bool,
     term: u64,
     leads: bool,
     commit: u64,
@@ -67,58 +69,59 @@ struct Seen {
     voted_for: Option<NodeId>,
 }
 
-/// A node that is or may become a member.
+/// A node that is or may become a member, with its latest observation.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct Node {
     id: NodeId,
-    /// Under which it was last seen.
+    /// The incarnation with which it was last observed.
     incarnation: Option<Incarnation>,
-    seen: Seen,
+    seen: Observation,
 }
 
-impl Place {
+impl Node {
     fn is(&self, id: NodeId, incarnation: Incarnation) -> bool {
         self.id == id && self.incarnation == Some(incarnation)
     }
 }
 
-/// One member, just looked at.
+/// One member's transition between two observations.
 struct Step<'a> {
-    /// Its place among the members.
+    /// The member's position in the list of nodes.
     at: usize,
     id: NodeId,
     raft: &'a Raft,
-    now: Seen,
-    before: Seen,
-    /// The first index that may hold an entry that was not there before.
+    now: Observation,
+    before: Observation,
+    /// The first index whose entry may be new since the previous observation.
     fresh_from: u64,
 }
 
 impl Step<'_> {
-    /// Newly committed indices: after the first, up to the second.
+    /// The member's commit index before and after the step. The former is 0 after a restart.
     fn newly_committed(&self) -> (u64, u64) {
-        let before = if self.before.same_life { self.before.commit } else { 0 };
+        let before = if self.before.same_run { self.before.commit } else { 0 };
         (before, self.now.commit)
     }
 
-    /// Whether it began to lead since it was last looked at.
+    /// Whether the member became leader of a new term in this step.
     fn began_to_lead(&self) -> bool {
-        let led = self.before.same_life && self.before.leads && self.before.term == self.now.term;
+        let led = self.before.same_run && self.before.leads && self.before.term == self.now.term;
         self.now.leads && !led
     }
 }
 
-/// What the checks share.
+/// The group-wide state that several checks read.
 struct Group<'a> {
-    places: &'a [Place],
+    nodes: &'a [Node],
     configurations: &'a Configurations,
     committed: &'a StateMachineSafety,
 }
 
-/// All checks of one group.
+/// Checks Raft's safety properties across the members of one group. Call [`RaftInvariants::check`] after
+/// every batch that a member handles.
 #[derive(Debug)]
 pub struct RaftInvariants {
-    places: Vec<Place>,
+    nodes: Vec<Node>,
     configurations: Configurations,
     election_safety: ElectionSafety,
     leader_append_only: LeaderAppendOnly,
@@ -133,24 +136,25 @@ pub struct RaftInvariants {
 }
 
 impl RaftInvariants {
-    /// Checks for a group of these members under their first incarnation, none of which has lived yet.
+    /// Creates the checks for a new group whose initial voters are `members`, all with incarnation 1.
     #[must_use]
     pub fn new(members: &[NodeId]) -> RaftInvariants {
         let founding: Vec<_> = members.iter().map(|id| (*id, Incarnation(1))).collect();
         RaftInvariants::of(members, &Membership::founding(&founding))
     }
 
-    /// Checks for these nodes, of which the founding members are some; none has lived yet.
+    /// Creates the checks for a new group with the initial configuration `founding`. `members` lists every
+    /// node that may ever take part, including the initial ones.
     #[must_use]
     pub fn of(members: &[NodeId], founding: &Membership) -> RaftInvariants {
         assert!(!members.is_empty(), "a group has members");
         RaftInvariants {
-            places: members
+            nodes: members
                 .iter()
                 .map(|id| {
                     let member = founding.member(*id);
                     let incarnation = member.map(|member| member.incarnation);
-                    Place { id: *id, incarnation, seen: Seen::default() }
+                    Node { id: *id, incarnation, seen: Observation::default() }
                 })
                 .collect(),
             configurations: Configurations::new(members.len(), founding),
@@ -167,13 +171,14 @@ impl RaftInvariants {
         }
     }
 
-    /// The member begins a new life. Call it before the first [`RaftInvariants::check`] of that life.
+    /// Records that `node` has restarted. Call it before the first [`RaftInvariants::check`] after the
+    /// restart.
     pub fn restarted(&mut self, node: NodeId) {
         let at = self.place(node);
-        self.places[at].seen.same_life = false;
+        self.nodes[at].seen.same_run = false;
     }
 
-    /// How often a member was found changed and looked at.
+    /// The number of calls to [`RaftInvariants::check`] in which the member's state had changed.
     #[must_use]
     pub fn checks(&self) -> u64 {
         self.checks
@@ -186,16 +191,16 @@ impl RaftInvariants {
     }
 
     fn place(&self, node: NodeId) -> usize {
-        self.places.iter().position(|place| place.id == node).expect("only members are checked")
+        self.nodes.iter().position(|place| place.id == node).expect("only members are checked")
     }
 
-    /// Looks at a member that just handled a batch. O(what is new), O(1) if nothing is.
+    /// Checks a member that has just handled a batch. O(new entries), and O(1) if nothing changed.
     ///
     /// # Errors
-    /// [`Violation`] names the first property found broken.
+    /// [`Violation`] for the first violated property.
     pub fn check(&mut self, node: NodeId, raft: &Raft) -> Result<(), Violation> {
         let at = self.place(node);
-        if self.places[at].incarnation != Some(raft.config().incarnation) {
+        if self.nodes[at].incarnation != Some(raft.config().incarnation) {
             self.lost(at, raft.config().incarnation);
         }
         if let Some(divergence) = raft.divergence() {
@@ -204,9 +209,9 @@ impl RaftInvariants {
                 detail: alloc::format!("{node}: {divergence}"),
             });
         }
-        let before = self.places[at].seen;
+        let before = self.nodes[at].seen;
         self.lease_exclusivity.check(at, &before, raft)?;
-        let now = look(raft);
+        let now = observe(raft);
         if now == before {
             return Ok(());
         }
@@ -223,31 +228,31 @@ impl RaftInvariants {
         let changed = self.configurations.note(&step);
         self.configurations.check(&step, changed, known, self.state_machine_safety.known())?;
         let group = Group {
-            places: &self.places,
+            nodes: &self.nodes,
             configurations: &self.configurations,
             committed: &self.state_machine_safety,
         };
         self.acknowledged_durable.check(&step, known, &group)?;
         self.leader_completeness.check(&step, known, &group, &self.acknowledged_durable)?;
-        self.places[at].seen = now;
+        self.nodes[at].seen = now;
         Ok(())
     }
 
-    /// The node is here under another incarnation: what it had before is gone for good.
+    /// Records that the node has a new incarnation, so its previous disk is permanently lost.
     fn lost(&mut self, at: usize, incarnation: Incarnation) {
-        let place = &mut self.places[at];
-        assert!(!place.seen.same_life, "a folder is not lost under a running process");
+        let place = &mut self.nodes[at];
+        assert!(!place.seen.same_run, "the incarnation changes only at a restart");
         self.acknowledged_durable.lost(at, place.id, place.incarnation);
         self.configurations.lost(at);
         self.one_vote.lost(at);
         self.monotonic.lost(at);
-        *place = Place { id: place.id, incarnation: Some(incarnation), seen: Seen::default() };
+        *place = Node { id: place.id, incarnation: Some(incarnation), seen: Observation::default() };
     }
 }
 
-fn look(raft: &Raft) -> Seen {
-    Seen {
-        same_life: true,
+fn observe(raft: &Raft) -> Observation {
+    Observation {
+        same_run: true,
         term: raft.term(),
         leads: raft.role() == Role::Leader,
         commit: raft.commit_index(),
@@ -259,22 +264,22 @@ fn look(raft: &Raft) -> Seen {
     }
 }
 
-/// If the entry that was last is still there, all before it is (log matching, which is checked on the way); else anything after the commit
-/// index may have been replaced.
-fn fresh_from(raft: &Raft, before: &Seen) -> u64 {
+/// The first index that may have changed since `before`. If the previous last entry is still present, so are
+/// all earlier ones, by log matching. Otherwise anything after the commit index may have been replaced.
+fn fresh_from(raft: &Raft, before: &Observation) -> u64 {
     let tail = raft.tail();
     let base = tail.base().index;
     let kept = before.last.index <= base || tail.term_at(before.last.index) == Some(before.last.term);
-    if before.same_life && kept {
+    if before.same_run && kept {
         before.last.index.max(base) + 1
-    } else if before.same_life {
+    } else if before.same_run {
         before.commit.max(base) + 1
     } else {
         base + 1
     }
 }
 
-/// The checksum that an entry carries: two entries with the same one are taken for the same.
+/// The checksum in the entry's header. The checks treat entries with equal checksums as equal.
 fn checksum(entry: &Entry) -> u64 {
     let bytes = entry.bytes()[4..12].try_into().expect("every entry has a header");
     u64::from_le_bytes(bytes)

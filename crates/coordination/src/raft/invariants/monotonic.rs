@@ -1,4 +1,5 @@
-//! Monotonic term and commit: neither falls while a member lives, and a term that its disk holds does not fall across restarts.
+//! Monotonic term and commit index: neither decreases while a member runs, and a durable term does not
+//! decrease across restarts.
 
 use alloc::format;
 use alloc::vec;
@@ -23,18 +24,21 @@ impl Monotonic {
 
     pub(super) fn check(&mut self, step: &Step<'_>) -> Result<(), Violation> {
         let (now, before) = (&step.now, &step.before);
-        let lived = before.same_life;
+        let lived = before.same_run;
         let durable_term = &mut self.durable_terms[step.at];
         if now.term < *durable_term || lived && now.term < before.term {
             return Err(Violation {
                 property: "monotonic term",
-                detail: format!("{} fell to term {}", step.id, now.term),
+                detail: format!("the term of {} decreased to {}", step.id, now.term),
             });
         }
         if lived && now.commit < before.commit {
             return Err(Violation {
                 property: "monotonic commit",
-                detail: format!("{} fell from {} to {}", step.id, before.commit, now.commit),
+                detail: format!(
+                    "the commit index of {} decreased from {} to {}",
+                    step.id, before.commit, now.commit
+                ),
             });
         }
         if now.hard_is_durable {

@@ -1,4 +1,5 @@
-//! One vote per term, across restarts (paper, 5.2). Only a vote that the disk holds was ever spoken, so only that one binds.
+//! One vote per term, across restarts (paper, 5.2). Only durable votes are ever sent, so only they are
+//! binding.
 
 use alloc::format;
 use alloc::vec;
@@ -25,7 +26,7 @@ impl OneVote {
     pub(super) fn check(&mut self, step: &Step<'_>) -> Result<(), Violation> {
         let Some(hard) = step.raft.durable_hard_state() else { return Ok(()) };
         let known = &mut self.votes[step.at];
-        // Forgetting a vote that was free to be spoken is as bad as giving another: nothing then keeps the member from doing so.
+        // Forgetting a durable vote is as unsafe as changing it, because the member could then vote again.
         let changed =
             known.term == hard.term && known.voted_for.is_some() && known.voted_for != hard.voted_for;
         if changed {

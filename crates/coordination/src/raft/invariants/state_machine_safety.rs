@@ -1,5 +1,5 @@
-//! State machine safety: no two members commit different entries at one index (paper, 5.4.3). Deliveries follow the commit index entry by
-//! entry, so this is about what parents apply, too.
+//! State machine safety: no two members commit different entries at the same index (paper, 5.4.3). Deliveries
+//! follow the commit index, so this also covers what hosts apply.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -13,9 +13,10 @@ struct Row {
     checksum: u64,
 }
 
+/// The committed log, as first observed on any member.
 #[derive(Debug, Default)]
 pub(super) struct StateMachineSafety {
-    /// By index less one.
+    /// The committed entries; index `i` is at position `i - 1`.
     committed: Vec<Row>,
 }
 
@@ -31,18 +32,19 @@ impl StateMachineSafety {
         self.committed.get(place).map(|row| row.term)
     }
 
+    /// Compares a member's newly committed entries with those that others committed, and records new ones.
     pub(super) fn check(&mut self, step: &Step<'_>) -> Result<(), Violation> {
         let (before, now) = step.newly_committed();
         let tail = step.raft.tail();
         let base = tail.base();
         if base.index > self.known() {
-            return Err(violation(step, base.index, "a checkpoint holds what nobody committed"));
+            return Err(violation(step, base.index, "a checkpoint includes uncommitted entries"));
         }
         if base.index > before && self.term_at(base.index) != Some(base.term) && base.index > 0 {
             return Err(violation(
                 step,
                 base.index,
-                "a checkpoint ends with another entry than was committed",
+                "a checkpoint's last entry differs from the committed entry",
             ));
         }
         let from = before.max(base.index) + 1;
@@ -56,7 +58,7 @@ impl StateMachineSafety {
             let place = usize::try_from(index - 1).expect("logs in a simulation are short");
             match self.committed.get(place) {
                 Some(known) if *known != row => {
-                    return Err(violation(step, index, "another entry than others committed there"));
+                    return Err(violation(step, index, "the entry differs from the one committed earlier"));
                 }
                 Some(_) => {}
                 None => {

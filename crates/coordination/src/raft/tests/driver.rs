@@ -1,4 +1,4 @@
-//! Members, a network of queues, disks that sync when told.
+//! The test host: Raft members, a queue as the network, and disks that sync on command.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::string::String;
@@ -12,7 +12,7 @@ use keypact_protocol::{
 
 use crate::raft::{Body, Config, Message, Raft, RaftInvariants, Record, Role, Timer};
 
-/// Applied commands; what a checkpoint holds.
+/// The state machine: the applied commands, which a checkpoint stores.
 pub(super) type State = Vec<(u64, Bytes)>;
 
 /// Small, so that snapshots have several chunks.
@@ -22,7 +22,7 @@ pub(super) const MS: u64 = 1_000_000;
 
 #[derive(Default)]
 pub(super) struct Effects {
-    /// What the disk would hold were all synced.
+    /// Every appended record, synced or not.
     pub(super) log: Vec<(Lsn, Record)>,
     next_lsn: u64,
     pub(super) dropped_before: Lsn,
@@ -31,7 +31,7 @@ pub(super) struct Effects {
     pub(super) deliveries: Vec<Delivery>,
     pub(super) timers: BTreeMap<Timer, u64>,
     pub(super) state: State,
-    /// Meta and state being written, with the state as it was when asked for.
+    /// The checkpoint in progress: its metadata, and the state when it was requested.
     pub(super) checkpoint_asked: Option<(Bytes, State)>,
     snapshot_reads: Vec<SnapshotRead>,
     snapshot_chunks: Vec<SnapshotChunk>,
@@ -79,11 +79,11 @@ pub(super) struct Node {
     gate: Gate<Raft>,
     pub(super) effects: Effects,
     pub(super) durable: Lsn,
-    /// Syncs by itself after every step.
+    /// Whether the disk syncs automatically after every step.
     pub(super) syncs: bool,
     /// The newest durable checkpoint.
     pub(super) checkpoint: Option<(Bytes, State)>,
-    /// Chunks of a snapshot that is arriving.
+    /// The chunks of a snapshot being received.
     arriving: Vec<u8>,
     lives: u64,
 }
@@ -93,7 +93,7 @@ pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) now_ns: u64,
     pub(super) network: VecDeque<(NodeId, NodeId, Message)>,
-    /// From, to.
+    /// Partitioned links, as `(from, to)`.
     pub(super) cut: BTreeSet<(u64, u64)>,
     /// Directions in which only appends are lost.
     pub(super) appends_cut: BTreeSet<(u64, u64)>,
@@ -103,7 +103,7 @@ pub(super) struct World {
     /// Every delivered command by index, as first seen.
     pub(super) history: BTreeMap<u64, Bytes>,
     pub(super) seed: u64,
-    /// For each read that must be fresh, by node and request: what was committed when it began.
+    /// For each linearizable read, by node and request: the commit index when it began.
     reads: BTreeMap<(u64, RequestId), u64>,
 }
 
@@ -188,7 +188,7 @@ impl World {
         self.node(id).raft.as_ref().expect("the node is up")
     }
 
-    /// Loses all that is not durable.
+    /// Crashes the node, which loses everything that is not durable.
     pub(super) fn crash(&mut self, id: u64) {
         let node = self.node_mut(id);
         node.raft = None;
@@ -229,7 +229,7 @@ impl World {
         Context { now_ns: self.now_ns, wall_ms: 1_700_000_000_000 + self.now_ns / MS }
     }
 
-    /// One input, flush, checks; and a sync if the disk syncs by itself.
+    /// Handles one input, flushes and checks invariants, then syncs if the disk does so automatically.
     pub(super) fn step(&mut self, id: u64, input: Input<Raft>) {
         self.step_unsynced(id, input);
         if self.node(id).syncs {
@@ -290,7 +290,7 @@ impl World {
         }
     }
 
-    /// The disk has everything written so far.
+    /// Makes all of the node's records durable.
     pub(super) fn sync(&mut self, id: u64) {
         while let Some((last, _)) = self.node(id).effects.log.last().cloned() {
             let node = self.node_mut(id);
@@ -304,8 +304,8 @@ impl World {
         self.drain(id);
     }
 
-    /// Answers what the node asked of its parent about checkpoints and snapshots. Whether there was anything.
-    pub(super) fn serve_parent(&mut self, id: u64) -> bool {
+    /// Completes the node's pending checkpoint and snapshot effects. Returns whether there were any.
+    pub(super) fn serve_host(&mut self, id: u64) -> bool {
         let node = self.node_mut(id);
         let mut inputs = Vec::new();
         if let Some((meta, state)) = node.effects.checkpoint_asked.take() {
@@ -336,7 +336,7 @@ impl World {
         any
     }
 
-    /// Hands over one message.
+    /// Delivers one message, and returns whether there was one.
     pub(super) fn deliver_one(&mut self) -> bool {
         let Some((from, to, message)) = self.network.pop_front() else { return false };
         if !self.cut.contains(&(from.0, to.0)) {
@@ -345,23 +345,23 @@ impl World {
         true
     }
 
-    /// Until nothing is on its way.
+    /// Runs until no messages or host effects are pending.
     pub(super) fn settle(&mut self) {
         for _ in 0..100_000 {
             let mut any = self.deliver_one();
             for id in 1..=self.nodes.len() as u64 {
                 if self.node(id).raft.is_some() {
-                    any |= self.serve_parent(id);
+                    any |= self.serve_host(id);
                 }
             }
             if !any {
                 return;
             }
         }
-        panic!("the members never come to rest");
+        panic!("the members never become idle");
     }
 
-    /// Lets time pass, timer by timer, settling in between.
+    /// Advances time one timer at a time, settling after each.
     pub(super) fn advance(&mut self, ms: u64) {
         let end_ns = self.now_ns + ms * MS;
         self.settle();
@@ -394,7 +394,7 @@ impl World {
         self.step(id, Input::Timer(timer));
     }
 
-    /// Lets time pass until somebody leads whom a majority follows; its id.
+    /// Advances time until a majority follows a leader, and returns its id.
     pub(super) fn elect(&mut self) -> u64 {
         for _ in 0..500 {
             self.advance(10);
@@ -402,10 +402,10 @@ impl World {
                 return leader;
             }
         }
-        panic!("nobody was elected within five seconds");
+        panic!("no leader was elected within five seconds");
     }
 
-    /// Makes this one lead, by letting only its timer fire.
+    /// Elects node `id` by firing only its timer.
     pub(super) fn elect_this(&mut self, id: u64) {
         for _ in 0..20 {
             self.now_ns += 600 * MS;
@@ -438,7 +438,7 @@ impl World {
         core::mem::take(&mut self.node_mut(id).effects.replies)
     }
 
-    /// Cuts both directions between the node and all others.
+    /// Partitions the node from all others, in both directions.
     pub(super) fn isolate(&mut self, id: u64) {
         for other in 1..=self.nodes.len() as u64 {
             if other != id {
@@ -452,7 +452,7 @@ impl World {
         self.cut.clear();
     }
 
-    /// The commands applied at the node, without the group's own entries.
+    /// The commands applied at the node, excluding Raft's internal entries.
     pub(super) fn applied(&self, id: u64) -> Vec<String> {
         let state = &self.node(id).effects.state;
         let commands = state.iter().filter(|(_, command)| !command.is_empty());

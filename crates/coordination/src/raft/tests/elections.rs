@@ -1,4 +1,4 @@
-//! Elections: one leader, no disturbed leaders, no vote before the disk has it.
+//! Elections: a single stable leader, and no vote before it is durable.
 
 use keypact_log::Position;
 use keypact_protocol::{Incarnation, Input, NodeId, Reply, RequestId};
@@ -21,7 +21,7 @@ fn three_members_elect_one_leader_and_stay_with_it() {
 }
 
 #[test]
-fn a_lone_member_leads_at_once_and_commits() {
+fn a_single_member_leads_at_once_and_commits() {
     let mut world = World::new(1);
     assert_eq!(world.leader(), Some(1));
     world.propose(1, 7, "a");
@@ -44,13 +44,13 @@ fn a_killed_leader_is_replaced_soon_after_the_hint() {
             world.advance(5);
             assert!(world.now_ns < killed_ns + 450 * MS, "seed {seed}");
         }
-        // Never before the lease of the old leader has ended, which it last renewed within a heartbeat before its death.
+        // Not before the old leader's lease has expired. It was last renewed within a heartbeat of the crash.
         assert!(world.now_ns >= killed_ns + 245 * MS, "seed {seed}");
     }
 }
 
 #[test]
-fn a_member_that_was_cut_off_does_not_depose_the_leader() {
+fn a_partitioned_member_does_not_depose_the_leader() {
     let mut world = World::new(3);
     let leader = world.elect();
     let term = world.raft(leader).term();
@@ -66,10 +66,10 @@ fn a_member_that_was_cut_off_does_not_depose_the_leader() {
 }
 
 #[test]
-fn a_member_ahead_in_terms_gets_its_leader_back() {
+fn a_member_with_a_higher_term_rejoins_a_leader() {
     let mut world = World::new(3);
     world.elect_this(1);
-    // A vote request that only n3 sees raises n3's term; it heard nobody for long.
+    // n3 has had no leader contact for a long time, so a vote request that only it receives raises its term.
     world.isolate(3);
     world.advance(1_000);
     let last = world.raft(1).last();
@@ -93,10 +93,10 @@ fn a_vote_waits_for_the_disk() {
     world.fire(1, Timer::Election);
     world.settle();
     assert_eq!(world.raft(1).role(), Role::Candidate);
-    assert!(world.network.is_empty(), "the request waits for the own vote's sync");
+    assert!(world.network.is_empty(), "the request waits until the own vote is synced");
     world.sync(1);
     world.settle();
-    assert_eq!(world.raft(1).role(), Role::Candidate, "the others' votes wait for theirs");
+    assert_eq!(world.raft(1).role(), Role::Candidate, "the other votes are not yet synced");
     world.sync(2);
     world.settle();
     assert_eq!(world.raft(1).role(), Role::Leader);
@@ -120,7 +120,7 @@ fn a_voter_that_crashes_does_not_vote_twice() {
 }
 
 #[test]
-fn a_restarted_member_keeps_silent_for_an_election_timeout() {
+fn a_restarted_member_withholds_votes_for_an_election_timeout() {
     let mut world = World::new(3);
     world.elect_this(1);
     world.settle();
@@ -139,7 +139,7 @@ fn a_restarted_member_keeps_silent_for_an_election_timeout() {
 }
 
 #[test]
-fn a_leader_without_a_majority_steps_down_and_says_uncertain() {
+fn a_leader_without_a_majority_steps_down_and_reports_uncertain() {
     let mut world = World::new(3);
     world.elect_this(1);
     world.isolate(1);
@@ -163,7 +163,7 @@ fn a_leader_whose_disk_hangs_steps_down_and_does_not_campaign() {
     world.advance(3_000);
     let leader = world.leader().unwrap();
     assert_ne!(leader, 1);
-    // Cut off from the new leader it still does not campaign.
+    // It does not campaign even when partitioned from the new leader.
     world.isolate(1);
     world.advance(3_000);
     assert!(world.raft(1).counters().campaigns_held_back > 0);
@@ -171,7 +171,7 @@ fn a_leader_whose_disk_hangs_steps_down_and_does_not_campaign() {
 }
 
 #[test]
-fn strangers_and_other_lives_are_refused() {
+fn non_members_and_other_incarnations_are_rejected() {
     let mut world = World::new(3);
     world.elect_this(1);
     let say = |incarnation, body: &Body| {
@@ -180,7 +180,8 @@ fn strangers_and_other_lives_are_refused() {
     };
     let answer = Body::HeartbeatReply { round: 1 };
     let heartbeat = Body::Heartbeat { commit: Position::default(), round: 1 };
-    // Answers count, so they must come from a member in its present life; what a life said that is over counts in no case.
+    // Replies count towards quorums, so they must come from a member's current incarnation. An old
+    // incarnation is always rejected.
     for (from, message) in
         [(3, say(2, &answer)), (8, say(1, &answer)), (3, say(0, &heartbeat)), (2, say(1, &heartbeat))]
     {
@@ -191,8 +192,8 @@ fn strangers_and_other_lives_are_refused() {
 }
 
 #[test]
-fn a_chain_of_links_deposes_nobody() {
-    // n1 leads; n3 hears n2 only. n3 asks for pre-votes again and again; n2, who hears n1, refuses.
+fn a_partial_partition_does_not_depose_the_leader() {
+    // n1 leads, and n3 can reach only n2. n2 has contact with n1, so it keeps refusing n3's pre-votes.
     let mut world = World::new(3);
     world.elect_this(1);
     let term = world.raft(1).term();
@@ -204,11 +205,11 @@ fn a_chain_of_links_deposes_nobody() {
 }
 
 #[test]
-fn a_disk_that_stops_answering_during_pre_votes_ends_the_campaign() {
+fn a_disk_hang_during_pre_vote_ends_the_campaign() {
     let mut world = World::new(3);
     world.now_ns += 600 * MS;
     world.node_mut(1).syncs = false;
-    // A newer term to write down, which does not reach the disk.
+    // A higher term must be persisted, but the write hangs.
     let last = world.raft(1).last();
     let ask = Message { term: 5, incarnation: Incarnation(1), body: Body::Vote { last, transfer: false } };
     world.step(1, Input::Message { from: NodeId(3), message: ask });
@@ -223,7 +224,7 @@ fn a_disk_that_stops_answering_during_pre_votes_ends_the_campaign() {
 }
 
 #[test]
-fn members_behind_in_terms_help_one_that_is_ahead() {
+fn members_in_older_terms_grant_pre_votes() {
     let mut world = World::new(3);
     world.now_ns += 600 * MS;
     let last = world.raft(1).last();
@@ -237,7 +238,7 @@ fn members_behind_in_terms_help_one_that_is_ahead() {
 }
 
 #[test]
-fn a_vote_for_an_earlier_life_does_not_count() {
+fn a_vote_for_an_earlier_incarnation_does_not_count() {
     let mut world = World::new(3);
     world.now_ns += 600 * MS;
     world.fire(1, Timer::Election);
@@ -257,7 +258,7 @@ fn a_vote_for_an_earlier_life_does_not_count() {
 }
 
 #[test]
-fn only_the_own_leader_can_make_a_member_campaign() {
+fn timeout_now_is_accepted_only_from_the_leader() {
     let mut world = World::new(3);
     world.elect_this(1);
     world.settle();
@@ -277,7 +278,7 @@ fn without_pre_votes_a_campaign_begins_with_the_vote() {
     assert_eq!((world.raft(1).role(), world.raft(1).term()), (Role::Candidate, 1));
     world.settle();
     assert_eq!(world.raft(1).role(), Role::Leader);
-    // Whose log is behind gets no vote all the same.
+    // A candidate with a stale log still gets no vote.
     world.isolate(3);
     world.propose(1, 1, "a");
     world.settle();

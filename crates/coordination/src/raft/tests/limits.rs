@@ -8,7 +8,7 @@ use super::driver::{World, members};
 use crate::raft::{Config, ConfigError};
 
 #[test]
-fn configurations_that_cant_work_are_refused() {
+fn invalid_configurations_are_rejected() {
     let good = || Config::new(NodeId(1), members(3));
     assert_eq!(good().validate(), Ok(()));
     type Change = fn(&mut Config);
@@ -64,7 +64,7 @@ fn commands_too_large_and_too_many_are_refused() {
 }
 
 #[test]
-fn a_follower_without_room_takes_the_rest_after_its_checkpoint() {
+fn a_follower_with_a_full_log_resumes_after_its_checkpoint() {
     let mut world = World::with(3, |config| {
         config.max_command_bytes = 100;
         config.checkpoint_after_bytes = 500;
@@ -75,8 +75,8 @@ fn a_follower_without_room_takes_the_rest_after_its_checkpoint() {
         world.propose(1, request, &"y".repeat(90));
         // n3's checkpoints are slow.
         while world.deliver_one() {}
-        world.serve_parent(1);
-        world.serve_parent(2);
+        world.serve_host(1);
+        world.serve_host(2);
     }
     assert!(world.raft(3).counters().appends_without_room > 0);
     assert!(world.raft(3).tail().len_bytes() <= 1_000);

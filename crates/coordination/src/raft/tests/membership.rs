@@ -1,4 +1,4 @@
-//! Configurations: which sets decide, which changes are let, what survives as bytes.
+//! Configurations: quorums, valid changes and encoding.
 
 use std::vec::Vec;
 
@@ -19,14 +19,14 @@ fn seat(membership: &Membership, node: u64) -> Option<Seat> {
 }
 
 #[test]
-fn a_voter_comes_and_another_goes_by_a_joint_configuration() {
+fn a_joint_configuration_replaces_one_voter_with_another() {
     let learned = founding(3).changed(&Change::default().learn(NodeId(4), Incarnation(7))).unwrap();
     assert!(!learned.is_joint(), "learners change no majority");
     let joint = learned.changed(&Change::default().promote(NodeId(4)).remove(NodeId(1))).unwrap();
     assert_eq!((seat(&joint, 4), seat(&joint, 1)), (Some(Seat::Joining), Some(Seat::Leaving)));
     let among = |nodes: &'static [u64]| joint.decides(|member| nodes.contains(&member.id.0));
     assert!(among(&[2, 3]), "two of 1, 2, 3 and two of 2, 3, 4");
-    assert!(!among(&[1, 2]) && !among(&[3, 4]), "one majority of two");
+    assert!(!among(&[1, 2]) && !among(&[3, 4]), "only one of the two majorities");
     let settled = joint.settled();
     assert_eq!((seat(&settled, 4), seat(&settled, 1)), (Some(Seat::Voter), None));
     assert_eq!((settled.voters(), settled.quorum()), (3, 2));
@@ -49,16 +49,16 @@ fn changes_that_name_the_wrong_nodes_are_refused() {
     }
     let all = (1..=3).fold(change(), |change, id| change.remove(NodeId(id)));
     assert_eq!(group.changed(&all), Err(ChangeRefusal::WouldLoseQuorum { alive: 0, quorum: 1 }));
-    // Not even looked at: what is named twice is looked for in a list of bounded length only.
+    // An overlong list is rejected before the search for duplicates.
     let endless = (1..=1_000_000).fold(change(), |change, id| change.promote(NodeId(id)));
     assert_eq!(group.changed(&endless), Err(ChangeRefusal::Nothing));
     let five = (5..=8).fold(change(), |change, id| change.learn(NodeId(id), Incarnation(1)));
     assert_eq!(group.changed(&five), Err(ChangeRefusal::TooMany));
 }
 
-/// Stated without the one that lost its disk: first the lost life goes, then the new one learns, then it votes.
+/// A node that lost its disk returns in three steps: remove the old incarnation, add a learner, promote it.
 #[test]
-fn the_way_back_after_a_lost_disk() {
+fn a_node_that_lost_its_disk_rejoins_in_steps() {
     let mut group = founding(3);
     let mut steps = 0;
     while let Some(change) = group.step_towards(NodeId(3), Incarnation(2)) {
@@ -70,11 +70,11 @@ fn the_way_back_after_a_lost_disk() {
     }
     assert_eq!((steps, seat(&group, 3)), (3, Some(Seat::Voter)));
     assert_eq!(group.member(NodeId(3)).map(|member| member.incarnation), Some(Incarnation(2)));
-    assert_eq!(group.step_towards(NodeId(3), Incarnation(1)), None, "a life that is over does not come back");
+    assert_eq!(group.step_towards(NodeId(3), Incarnation(1)), None, "an old incarnation never returns");
 }
 
 #[test]
-fn majorities_that_can_part_are_told_from_those_that_can_t() {
+fn quorum_intersection_is_detected() {
     let five = founding(5);
     assert!(founding(3).always_meets(&founding(4)), "one voter more");
     assert!(!founding(3).always_meets(&five), "2 and 3 here, 1, 4 and 5 there");
@@ -96,7 +96,7 @@ fn change() -> impl Strategy<Value = Change> {
     })
 }
 
-/// Whatever is read can be counted by, comes to its end, and can be written again.
+/// Checks that a decoded configuration can count quorums, be finalized and be re-encoded.
 fn assert_usable(group: &Membership) {
     let active = Active::new(group.clone(), 1, NodeId(1), Incarnation(1));
     let others = group.members().iter().filter(|member| active.own.is_none() || member.id != NodeId(1));
@@ -105,9 +105,9 @@ fn assert_usable(group: &Membership) {
     assert_eq!(Membership::decode(&group.encode()), Ok(group.clone()));
 }
 
-/// Each would be a majority of nobody, or of more than are counted.
+/// Each of these has an empty or oversized voter set.
 #[test]
-fn memberships_that_nobody_decides_by_are_not_read() {
+fn configurations_without_a_valid_quorum_do_not_decode() {
     let read = |rows: &[(u64, u64, u8)]| Membership::decode(&postcard::to_allocvec(&(1_u8, rows)).unwrap());
     let (voter, learner, joining, leaving) = (0_u8, 1_u8, 2_u8, 3_u8);
     let many = |seat: u8| (2..=MEMBERS_MAX as u64 + 1).map(move |id| (id, 1, seat)).collect::<Vec<_>>();
@@ -129,9 +129,9 @@ fn memberships_that_nobody_decides_by_are_not_read() {
 }
 
 proptest! {
-    /// By trying all sets of nodes: whoever decides by one step of a change shares a node with whoever decides by the step before or after.
+    /// Checks exhaustively that the quorums of consecutive configurations intersect.
     #[test]
-    fn steps_never_decide_apart(count in 1_u64..6, changes in prop::collection::vec(change(), 1..12)) {
+    fn consecutive_configurations_have_intersecting_quorums(count in 1_u64..6, changes in prop::collection::vec(change(), 1..12)) {
         let mut group = founding(count);
         for change in &changes {
             let Ok(next) = group.changed(change) else { continue };
@@ -148,22 +148,22 @@ proptest! {
     }
 
     #[test]
-    fn memberships_come_back(count in 1_u64..6, change in change()) {
+    fn configurations_round_trip(count in 1_u64..6, change in change()) {
         let group = founding(count);
         let group = group.changed(&change).unwrap_or(group);
         prop_assert_eq!(Membership::decode(&group.encode()), Ok(group));
     }
 
     #[test]
-    fn garbage_is_no_membership_or_a_sound_one(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+    fn random_bytes_decode_to_an_error_or_a_valid_configuration(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
         if let Ok(group) = Membership::decode(&bytes) {
             assert_usable(&group);
         }
     }
 
-    /// Rows of any ids and seats, which random bytes seldom are.
+    /// Uses well-formed rows with arbitrary ids and roles, which random bytes rarely produce.
     #[test]
-    fn rows_are_no_membership_or_a_sound_one(rows in prop::collection::vec((0_u64..14, 0_u64..3, 0_u8..5), 0..14)) {
+    fn random_rows_decode_to_an_error_or_a_valid_configuration(rows in prop::collection::vec((0_u64..14, 0_u64..3, 0_u8..5), 0..14)) {
         let mut rows = rows;
         rows.sort_unstable();
         rows.dedup_by_key(|(id, ..)| *id);
@@ -173,17 +173,17 @@ proptest! {
     }
 }
 
-/// A node that joins may write a checkpoint before it has come to the entry that takes it in: it knows no members then. Guards the checks, which
-/// took that for a configuration lost.
+/// A joining node may checkpoint before it reaches the entry that adds it, and then knows no members. The
+/// invariants must not report that as a lost configuration.
 #[test]
-fn who_has_not_come_to_its_seat_knows_no_members() {
+fn a_joining_node_may_know_no_members() {
     let mut world = World::new(1);
     world.elect();
     let mut invariants = RaftInvariants::of(&[NodeId(1), NodeId(2)], &founding(1));
-    invariants.check(NodeId(1), world.raft(1)).expect("it leads alone");
+    invariants.check(NodeId(1), world.raft(1)).expect("it is the only member");
     let meta = CheckpointMeta { position: world.raft(1).last(), stamp_ms: 0 }.encode();
     let joined = Config::new(NodeId(2), Vec::new());
     let raft = Raft::begin(joined, Some(meta), 1).expect("its own checkpoint").finish();
     assert!(raft.membership().members().is_empty() && raft.commit_index() > 0);
-    invariants.check(NodeId(2), &raft).expect("it votes for nobody, so it may");
+    invariants.check(NodeId(2), &raft).expect("a node without a vote may have no configuration");
 }

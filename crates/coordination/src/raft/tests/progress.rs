@@ -1,4 +1,4 @@
-//! Stalls, quiescence, and logs that contradict each other.
+//! Stall detection, quiescence and divergence.
 
 use std::vec::Vec;
 
@@ -111,7 +111,8 @@ fn a_false_hint_or_a_restart_does_not_depose_a_quiesced_leader() {
     assert!((1..=3).all(|id| world.raft(id).term() == 1 && world.raft(id).is_quiesced()));
 }
 
-/// The leader's commit index speaks of the leader's log. Past the entries that an append matched, the follower's may differ.
+/// The leader's commit index refers to the leader's log. Beyond the entries that an append matched, the
+/// follower's log may differ.
 #[test]
 fn a_follower_commits_only_what_an_append_has_matched() {
     let mut world = led_by_first();

@@ -1,4 +1,4 @@
-//! Reads: confirmed, by lease, and never stale.
+//! ReadIndex and lease reads, which must never be stale.
 
 use keypact_protocol::{NodeId, ReadLevel, Refusal, Reply, RequestId};
 
@@ -50,7 +50,7 @@ fn an_answer_to_an_older_round_does_not_confirm() {
     while world.network.front().is_some_and(|(_, _, m)| matches!(m.body, Body::Heartbeat { .. })) {
         world.deliver_one();
     }
-    // Both replies of the round before are on their way when the read comes.
+    // Both replies to the previous round are in flight when the read arrives.
     world.read(1, 1, ReadLevel::Linearizable);
     world.deliver_one();
     world.deliver_one();
@@ -130,7 +130,7 @@ fn the_lease_counts_from_the_round_that_was_answered() {
     while world.network.front().is_some_and(|(_, _, m)| matches!(m.body, Body::Heartbeat { .. })) {
         world.deliver_one();
     }
-    // The answers take their time; a newer round has begun when they come.
+    // The replies are slow, and a newer round has started when they arrive.
     world.now_ns += 100 * MS;
     let answers = core::mem::take(&mut world.network);
     world.fire(1, Timer::Heartbeat);
@@ -202,7 +202,7 @@ fn reads_beyond_the_limit_are_refused() {
 }
 
 #[test]
-fn a_lone_member_reads_at_once() {
+fn a_single_member_reads_at_once() {
     let mut world = World::new(1);
     world.read(1, 1, ReadLevel::Linearizable);
     assert_eq!(answered(&mut world, 1), Some(1));

@@ -1,4 +1,4 @@
-//! Recovery: every kind of record, and logs that hold more or less than the checkpoint.
+//! Recovery: every kind of record, and logs that overlap, precede or contradict the checkpoint.
 
 use bytes::Bytes;
 use keypact_log::{Entry, EntryHeader, Kind, Position};
@@ -41,13 +41,13 @@ fn terms(raft: &Raft) -> std::vec::Vec<u64> {
 }
 
 #[test]
-fn an_empty_disk_gives_a_member_without_a_past() {
+fn an_empty_disk_recovers_the_initial_state() {
     let raft = recover(None, &[]).unwrap();
     assert_eq!((raft.term(), raft.last(), raft.commit_index()), (0, Position::default(), 0));
 }
 
 #[test]
-fn votes_terms_and_entries_come_back() {
+fn votes_terms_and_entries_are_recovered() {
     let records = [hard(1, Some(2)), entry(1, 1), entry(2, 1), hard(2, None), hard(2, Some(3)), entry(2, 2)];
     let raft = recover(None, &records).unwrap();
     let expected = HardState { term: 2, voted_for: Some(NodeId(3)) };
@@ -58,30 +58,30 @@ fn votes_terms_and_entries_come_back() {
 }
 
 #[test]
-fn entries_in_the_checkpoint_are_passed_over() {
+fn entries_in_the_checkpoint_are_skipped() {
     let records = [hard(1, None), entry(1, 1), entry(2, 1), entry(3, 1)];
     let raft = recover(Some(meta(2, 1)), &records).unwrap();
     assert_eq!((raft.tail().base().index, raft.last().index, raft.delivered_index()), (2, 3, 2));
 }
 
 #[test]
-fn a_log_that_begins_behind_the_checkpoint_follows_on_it() {
+fn a_log_that_starts_after_the_checkpoint_continues_it() {
     let raft = recover(Some(meta(5, 2)), &[entry(6, 2), hard(3, None), entry(7, 3)]).unwrap();
     assert_eq!((terms(&raft), raft.term()), (std::vec![2, 3], 3));
 }
 
 #[test]
-fn entries_that_were_cut_off_before_the_checkpoint_do_not_come_back() {
-    // 5 to 8 of term 1 gave way to 5 and 6 of term 2; the checkpoint is at 6.
+fn entries_truncated_before_the_checkpoint_are_not_recovered() {
+    // Entries 5 and 6 of term 2 replaced 5 to 8 of term 1. The checkpoint is at 6.
     let old = [hard(1, None), entry(5, 1), entry(6, 1), entry(7, 1), entry(8, 1)];
     let new = [hard(2, None), entry(5, 2), entry(6, 2)];
     let records = [&old[..], &new[..]].concat();
     let raft = recover(Some(meta(6, 2)), &records).unwrap();
     assert_eq!(raft.last(), Position { index: 6, term: 2 });
-    // The newer ones did not reach the disk: what stands behind still does not follow on the checkpoint.
+    // If the newer entries were not synced, the old suffix still does not continue the checkpoint.
     let raft = recover(Some(meta(6, 2)), &old).unwrap();
     assert_eq!(raft.last(), Position { index: 6, term: 2 });
-    // Nor if the log begins in the middle of them.
+    // Nor does it if the log starts in the middle of the old entries.
     let raft = recover(Some(meta(6, 2)), &old[3..]).unwrap();
     assert_eq!(raft.last(), Position { index: 6, term: 2 });
     let raft = recover(Some(meta(6, 2)), &[&old[4..], &new[..], &[entry(7, 2)][..]].concat()).unwrap();
@@ -89,7 +89,7 @@ fn entries_that_were_cut_off_before_the_checkpoint_do_not_come_back() {
 }
 
 #[test]
-fn a_reset_voids_the_log_before_it() {
+fn a_reset_invalidates_the_preceding_log() {
     let records = [hard(2, None), entry(1, 1), entry(2, 1), entry(3, 1), reset(2, 2), entry(3, 2)];
     let raft = recover(Some(meta(2, 2)), &records).unwrap();
     assert_eq!(raft.last(), Position { index: 3, term: 2 });
@@ -108,11 +108,11 @@ fn a_term_lost_with_an_unsynced_record_is_taken_from_the_checkpoint() {
 }
 
 #[test]
-fn records_that_make_no_sense_are_refused() {
+fn inconsistent_records_are_rejected() {
     let cases: [(&[Record], &str); 5] = [
         (&[entry(1, 1), entry(3, 1)], "an entry that leaves a gap"),
-        (&[entry(1, 2), entry(2, 1)], "an entry of an older term than the one before"),
-        (&[hard(3, None), hard(2, None)], "a term that falls"),
+        (&[entry(1, 2), entry(2, 1)], "an entry with a lower term than its predecessor"),
+        (&[hard(3, None), hard(2, None)], "a term that decreases"),
         (&[hard(3, Some(1)), hard(3, Some(2))], "two votes in one term"),
         (&[hard(3, Some(1)), hard(3, None)], "two votes in one term"),
     ];
@@ -120,14 +120,14 @@ fn records_that_make_no_sense_are_refused() {
         assert_eq!(recover(None, records).unwrap_err().what, what);
     }
     let error = recover(Some(Bytes::from_static(b"nonsense")), &[]).unwrap_err();
-    assert_eq!((error.what, error.lsn), ("a checkpoint's meta that is not Raft's", Lsn::ZERO));
+    assert_eq!((error.what, error.lsn), ("invalid Raft checkpoint metadata", Lsn::ZERO));
     let mut config = Config::new(NodeId(1), members(3));
     config.heartbeat_ms = 0;
-    assert_eq!(Raft::begin(config, None, 1).unwrap_err().what, "a time or limit is zero");
+    assert_eq!(Raft::begin(config, None, 1).unwrap_err().what, "a timeout or limit is zero");
 }
 
 #[test]
-fn entries_behind_one_that_contradicts_the_checkpoint_do_not_count() {
+fn entries_after_a_conflict_with_the_checkpoint_are_ignored() {
     let raft = recover(Some(meta(5, 3)), &[hard(4, None), entry(5, 2), entry(6, 4)]).unwrap();
     assert!(terms(&raft).is_empty());
 }

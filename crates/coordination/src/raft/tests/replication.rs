@@ -1,4 +1,4 @@
-//! Replication: order, loss, conflicts, and what may be committed.
+//! Log replication: ordering, message loss, conflicts and the commit rule.
 
 use std::vec::Vec;
 
@@ -63,15 +63,15 @@ fn the_log_may_wait_only_while_entries_do() {
     world.settle();
     assert!(!world.raft(1).log_may_wait(), "nothing waits");
     world.propose(1, 3, "a");
-    assert!(world.raft(1).log_may_wait(), "two were committed, and one has come");
+    assert!(world.raft(1).log_may_wait(), "two were committed, and only one has arrived");
     world.advance(2);
     assert!(!world.raft(1).log_may_wait());
-    assert_eq!(world.applied(1).len(), 3, "its time was over, and it went alone");
+    assert_eq!(world.applied(1).len(), 3, "the wait expired, so it was sent alone");
 }
 
-/// Else a commit would wait for two syncs wherever the leader's disk is the slower one.
+/// Otherwise a commit would wait for two syncs whenever the leader's disk is the slower one.
 #[test]
-fn the_log_does_not_wait_with_what_was_sent() {
+fn the_log_sync_is_not_delayed_for_sent_entries() {
     let mut world = World::with(3, |config| config.gather_us = 1_000);
     world.elect_this(1);
     world.advance(10);
@@ -91,7 +91,7 @@ fn lost_appends_are_sent_again() {
     world.propose(1, 1, "a");
     world.network.clear();
     world.advance(1_000);
-    assert_eq!(world.applied(2), ["a"], "with nothing more to say, the heartbeat's reply tells");
+    assert_eq!(world.applied(2), ["a"], "the heartbeat reply triggers a retransmission");
     world.propose(1, 2, "b");
     world.network.clear();
     world.propose(1, 3, "c");
@@ -119,11 +119,11 @@ fn an_uncommitted_entry_of_a_deposed_leader_is_replaced() {
     assert_eq!(world.replies(1), uncertain);
 }
 
-/// Figure 7 of the paper: whatever a follower's log is, it becomes the leader's.
+/// Figure 7 of the paper: every follower's log converges to the leader's.
 #[test]
 fn conflicting_logs_are_repaired_term_by_term() {
     let mut world = World::new(5);
-    // Again and again n5 leads alone for a while, and the others go on without it.
+    // Repeatedly, n5 leads in isolation for a while and the others continue without it.
     for _ in 0..10 {
         world.heal();
         world.advance(1_000);
@@ -150,9 +150,10 @@ fn conflicting_logs_are_repaired_term_by_term() {
     }
 }
 
-/// Guards against a round trip for each entry of a long log: the peer's term is newer than all that the leader has there.
+/// Guards against one round trip per entry when the peer's term is newer than all of the leader's entries
+/// there.
 #[test]
-fn a_term_that_the_leader_lacks_is_passed_over_at_once() {
+fn a_term_that_the_leader_lacks_is_skipped_at_once() {
     let mut tail = Tail::new(Position::default(), 0, 1 << 20);
     for index in 1..=100 {
         let term = if index > 90 { 4 } else { 1 };
@@ -162,15 +163,15 @@ fn a_term_that_the_leader_lacks_is_passed_over_at_once() {
     assert_eq!(
         resume_after(&tail, 80, 3, 11),
         11,
-        "the peer has term 3 from 11 on, and the leader nothing of it"
+        "the peer has term 3 from index 11, and the leader has no entry of that term"
     );
     assert_eq!(resume_after(&tail, 95, 1, 11), 91, "the leader's term 1 ends at 90");
     assert_eq!(resume_after(&tail, 95, 0, 41), 41, "the peer's log ends at 40");
 }
 
-/// Guards a node that lost its disk: what the leader knows of its log before is not so of the new one.
+/// After a node loses its disk, the leader's match index for it no longer describes its log.
 #[test]
-fn a_heartbeat_commits_only_the_entry_that_it_means() {
+fn a_heartbeat_commits_only_a_matching_entry() {
     let mut world = World::new(3);
     world.elect_this(1);
     world.isolate(1);
@@ -197,9 +198,9 @@ fn newest(world: &World, id: u64) -> Entry {
     world.raft(id).tail().slots_from(last).unwrap().next().unwrap().entry.clone()
 }
 
-/// Guards a slow link from being filled with copies of what is on its way.
+/// Guards against flooding a slow link with retransmissions of appends that are still in flight.
 #[test]
-fn what_waits_behind_other_appends_is_not_lost() {
+fn queued_appends_are_not_retransmitted() {
     let mut world = World::new(3);
     world.elect_this(1);
     world.propose(1, 0, "warm");
@@ -223,7 +224,7 @@ fn what_waits_behind_other_appends_is_not_lost() {
     assert_eq!(world.applied(3).len(), 6);
 }
 
-/// Figure 8 of the paper: an entry of an older term on a majority is not committed by that.
+/// Figure 8 of the paper: an entry of an older term is not committed merely by being on a majority.
 #[test]
 fn an_older_terms_entry_is_not_committed_by_counting() {
     let mut world = World::new(5);
@@ -267,7 +268,7 @@ fn an_older_terms_entry_is_not_committed_by_counting() {
     let term = world.raft(1).term();
     assert!(term > old_term && world.raft(1).commit_index() < index);
     for id in [2, 3] {
-        // Both hold the old entry, durably, and say so.
+        // Both acknowledge that they hold the old entry durably.
         let outcome = AppendOutcome::Match { index };
         let reply =
             Message { term, incarnation: Incarnation(1), body: Body::AppendReply { round: 0, outcome } };
@@ -277,7 +278,7 @@ fn an_older_terms_entry_is_not_committed_by_counting() {
 }
 
 #[test]
-fn a_delayed_duplicate_append_cuts_nothing() {
+fn a_delayed_duplicate_append_truncates_nothing() {
     let mut world = World::new(3);
     world.elect_this(1);
     world.step_unsynced(1, Input::Timer(Timer::Heartbeat));

@@ -1,4 +1,4 @@
-//! Checkpoints, the log before them, and snapshots to members that lag.
+//! Checkpoints, log truncation, and snapshots for lagging members.
 
 use keypact_log::Position;
 use keypact_protocol::{Incarnation, Input, Lsn, NodeId, SnapshotInput};
@@ -57,9 +57,10 @@ fn a_checkpoint_waits_until_the_log_is_as_long_as_the_state() {
     }
 }
 
-/// Told by the next leader how far the log is committed, a member would deliver all of it in one go, and answer nobody meanwhile.
+/// Without commit records, a restarted member would apply its whole log at the next leader's first message,
+/// and be unresponsive meanwhile.
 #[test]
-fn what_the_log_says_is_committed_is_delivered_at_the_start() {
+fn entries_up_to_the_commit_record_are_delivered_at_startup() {
     let mut world = World::with(3, |config| config.checkpoint_after_bytes = 100_000);
     world.elect_this(1);
     write(&mut world, 200);
@@ -69,7 +70,7 @@ fn what_the_log_says_is_committed_is_delivered_at_the_start() {
     }
     world.restart(2);
     let raft = world.raft(2);
-    // All but the last sixteenth of a checkpoint's worth.
+    // At most the last sixteenth of the checkpoint threshold is missing.
     assert!(raft.commit_index() > 170 && raft.commit_index() < 201, "up to {}", raft.commit_index());
     assert_eq!(world.applied(2).len() as u64, raft.commit_index() - 1, "all but the leader's first entry");
     world.restart(1);
@@ -81,7 +82,7 @@ fn what_the_log_says_is_committed_is_delivered_at_the_start() {
 }
 
 #[test]
-fn the_log_is_dropped_only_once_the_vote_is_written_anew() {
+fn the_log_is_dropped_only_once_the_vote_is_rewritten() {
     let mut world = small();
     world.elect_this(1);
     for request in 0..10 {
@@ -107,7 +108,7 @@ fn the_log_is_dropped_only_once_the_vote_is_written_anew() {
 }
 
 #[test]
-fn a_node_that_wants_a_shorter_log_gets_it_from_an_idle_group() {
+fn an_idle_group_releases_its_log_on_request() {
     let mut world = World::new(3);
     world.elect_this(1);
     world.propose(1, 1, "a");
@@ -117,7 +118,7 @@ fn a_node_that_wants_a_shorter_log_gets_it_from_an_idle_group() {
     assert_eq!(world.raft(1).counters().checkpoints, 1);
     assert!(world.raft(1).tail().is_empty());
     let dropped = world.node(1).effects.dropped_before;
-    // Nothing was delivered since: only the hard state is written anew.
+    // Nothing was delivered since, so only the hard state is rewritten.
     world.step(1, Input::Compact);
     world.settle();
     assert_eq!(world.raft(1).counters().checkpoints, 1);
@@ -127,9 +128,9 @@ fn a_node_that_wants_a_shorter_log_gets_it_from_an_idle_group() {
     assert_eq!((world.raft(1).commit_index(), world.applied(1).len()), (2, 1));
 }
 
-/// Guards against a log that is given up as far as memory is, and not as far as the checkpoint reaches.
+/// Guards against truncating the disk log up to the in-memory base instead of the checkpoint.
 #[test]
-fn what_is_forgotten_while_a_checkpoint_is_written_stays_on_disk() {
+fn entries_evicted_during_a_checkpoint_stay_on_disk() {
     let mut world = World::new(3);
     world.elect_this(1);
     write(&mut world, 3);
@@ -139,7 +140,7 @@ fn what_is_forgotten_while_a_checkpoint_is_written_stays_on_disk() {
     write(&mut world, 10);
     world.advance(100);
     let last = world.raft(1).last();
-    assert!(world.raft(1).tail().base().index > covered + 5, "entries after the checkpoint's are forgotten");
+    assert!(world.raft(1).tail().base().index > covered + 5, "entries after the checkpoint are evicted");
     assert!(world.raft(1).log_bytes() > 10 * world.raft(1).tail().len_bytes(), "and still counted");
     let dropped = world.node(1).effects.dropped_before;
     world.node_mut(1).effects.checkpoint_asked = asked;
@@ -165,7 +166,7 @@ fn a_lagging_member_gets_a_snapshot_while_entries_arrive() {
             world.deliver_one();
         }
         for id in 1..=3 {
-            world.serve_parent(id);
+            world.serve_host(id);
         }
         if request % 10 == 0 {
             world.advance(20);
@@ -183,7 +184,7 @@ fn a_lagging_member_gets_a_snapshot_while_entries_arrive() {
 }
 
 #[test]
-fn lost_chunks_and_answers_are_repeated() {
+fn lost_chunks_and_replies_are_retransmitted() {
     let mut world = small();
     world.elect_this(1);
     world.isolate(3);
@@ -200,7 +201,7 @@ fn lost_chunks_and_answers_are_repeated() {
         dropped += u64::from(about_snapshots);
         let any = world.deliver_one();
         for id in 1..=3 {
-            world.serve_parent(id);
+            world.serve_host(id);
         }
         if !any && world.network.is_empty() {
             if world.raft(3).counters().snapshots_installed > 0 {
@@ -216,7 +217,7 @@ fn lost_chunks_and_answers_are_repeated() {
 }
 
 #[test]
-fn a_failed_read_and_a_failed_install_begin_again() {
+fn a_failed_read_or_install_restarts_the_transfer() {
     let mut world = small();
     world.elect_this(1);
     world.isolate(3);
@@ -227,8 +228,8 @@ fn a_failed_read_and_a_failed_install_begin_again() {
         if !world.deliver_one() {
             world.advance(10);
         }
-        world.serve_parent(1);
-        world.serve_parent(3);
+        world.serve_host(1);
+        world.serve_host(3);
     }
     world.step(1, Input::Snapshot(SnapshotInput::ReadFailed { to: NodeId(3) }));
     world.step(3, Input::Snapshot(SnapshotInput::InstallFailed));
@@ -237,7 +238,7 @@ fn a_failed_read_and_a_failed_install_begin_again() {
 }
 
 #[test]
-fn an_old_snapshot_does_not_take_back_what_was_acknowledged() {
+fn an_old_snapshot_does_not_discard_acknowledged_entries() {
     let mut world = small();
     world.elect_this(1);
     world.isolate(3);
@@ -254,8 +255,8 @@ fn an_old_snapshot_does_not_take_back_what_was_acknowledged() {
             world.now_ns += 50_000_000;
             world.fire(1, crate::raft::Timer::Heartbeat);
         }
-        world.serve_parent(1);
-        world.serve_parent(3);
+        world.serve_host(1);
+        world.serve_host(3);
     }
     write(&mut world, 5);
     world.advance(200);
@@ -264,7 +265,7 @@ fn an_old_snapshot_does_not_take_back_what_was_acknowledged() {
     assert!(world.network.is_empty() && chunks.len() > 3, "{} chunks", chunks.len());
     for (from, to, message) in chunks {
         world.step(to.0, Input::Message { from, message });
-        world.serve_parent(3);
+        world.serve_host(3);
     }
     assert_eq!((world.raft(3).last(), world.applied(3)), (last, state));
     assert!(world.network.iter().any(|(_, _, message)| matches!(
@@ -274,11 +275,12 @@ fn an_old_snapshot_does_not_take_back_what_was_acknowledged() {
 }
 
 #[test]
-fn nothing_is_taken_or_delivered_while_a_snapshot_is_put_in_place() {
+fn nothing_is_appended_or_delivered_during_an_install() {
     let mut world = small();
     world.elect_this(1);
     world.settle();
-    // Member 3 has an entry of which it does not know that it is committed, and then misses what a checkpoint holds.
+    // Member 3 has an entry that it does not know to be committed, and then misses entries that get
+    // compacted.
     world.cut.extend([(3, 1), (3, 2)]);
     world.propose(1, 0, "a");
     world.settle();
@@ -288,7 +290,7 @@ fn nothing_is_taken_or_delivered_while_a_snapshot_is_put_in_place() {
     write(&mut world, 100);
     world.heal();
     while !world.raft(3).is_installing() {
-        world.serve_parent(3);
+        world.serve_host(3);
         beat(&mut world);
         assert!(world.now_ns < 10_000 * MS, "the snapshot arrives");
     }
@@ -312,7 +314,7 @@ fn nothing_is_taken_or_delivered_while_a_snapshot_is_put_in_place() {
     assert_eq!(world.raft(3).counters().snapshots_installed, 1);
 }
 
-/// Member 3 lacks what members 1 and 2 have only in their checkpoints, and is back.
+/// Member 3 has returned, and lacks entries that members 1 and 2 have compacted.
 fn lagging() -> World {
     let mut world = small();
     world.elect_this(1);
@@ -323,11 +325,11 @@ fn lagging() -> World {
     world
 }
 
-/// A heartbeat, and all that it leads to but for what member 3 asks of its parent.
+/// Runs a heartbeat and its consequences, except for member 3's checkpoint and snapshot effects.
 fn beat(world: &mut World) {
     world.now_ns += 50 * MS;
     world.fire(1, Timer::Heartbeat);
-    while world.deliver_one() || world.serve_parent(1) || world.serve_parent(2) {}
+    while world.deliver_one() || world.serve_host(1) || world.serve_host(2) {}
 }
 
 #[test]
@@ -342,7 +344,7 @@ fn no_checkpoint_is_written_while_a_snapshot_comes_in() {
 }
 
 #[test]
-fn no_snapshot_is_taken_while_a_checkpoint_is_written() {
+fn no_snapshot_is_accepted_while_a_checkpoint_is_written() {
     let mut world = lagging();
     world.step(3, Input::Compact);
     assert!(world.node(3).effects.checkpoint_asked.is_some());
@@ -352,7 +354,7 @@ fn no_snapshot_is_taken_while_a_checkpoint_is_written() {
 }
 
 #[test]
-fn a_snapshot_whose_entries_came_meanwhile_is_given_up() {
+fn a_snapshot_overtaken_by_the_log_is_abandoned() {
     let mut world = small();
     world.elect_this(1);
     beat(&mut world);
@@ -367,7 +369,7 @@ fn a_snapshot_whose_entries_came_meanwhile_is_given_up() {
     while world.raft(3).incoming.is_none() {
         beat(&mut world);
     }
-    // The entries come after all, and are acknowledged, while the snapshot is on its way.
+    // The entries arrive after all, and are acknowledged, during the snapshot transfer.
     let (term, prev) = (world.raft(1).term(), world.raft(3).last());
     entries.retain(|entry| entry.index() > prev.index);
     let last = entries.last().map(|entry| entry.index());
@@ -377,15 +379,16 @@ fn a_snapshot_whose_entries_came_meanwhile_is_given_up() {
         Input::Message { from: NodeId(1), message: Message { term, incarnation: Incarnation(1), body } },
     );
     world.network.clear();
-    while world.serve_parent(3) || world.deliver_one() || world.serve_parent(1) {}
+    while world.serve_host(3) || world.deliver_one() || world.serve_host(1) {}
     assert!(world.raft(3).incoming.is_none());
     assert_eq!(world.raft(3).counters().snapshots_installed, 0);
     assert_eq!(Some(world.raft(3).last().index), last);
 }
 
-/// A write and a checkpoint's share of the tail go by with each hop of the network. The state has about a hundred chunks.
+/// Each network hop is accompanied by enough writes to advance towards the next checkpoint. The state has
+/// about a hundred chunks.
 #[test]
-fn a_snapshot_comes_to_its_end_while_writes_go_on() {
+fn a_snapshot_completes_under_continuous_writes() {
     let mut world = World::with(3, |config| {
         config.max_command_bytes = 100;
         config.checkpoint_after_bytes = 1_000;
@@ -401,7 +404,7 @@ fn a_snapshot_comes_to_its_end_while_writes_go_on() {
         for _ in 0..world.network.len() {
             world.deliver_one();
         }
-        while world.serve_parent(1) || world.serve_parent(2) || world.serve_parent(3) {}
+        while world.serve_host(1) || world.serve_host(2) || world.serve_host(3) {}
         world.now_ns += 10 * MS;
         if hop % 5 == 0 {
             world.fire(1, Timer::Heartbeat);

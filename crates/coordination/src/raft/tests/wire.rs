@@ -1,4 +1,4 @@
-//! Messages and records as bytes: there and back, and garbage.
+//! Encoding of messages and records: round trips and malformed input.
 
 use std::vec;
 use std::vec::Vec;
@@ -13,7 +13,7 @@ use crate::raft::{AppendOutcome, Body, Change, ChangeRefusal, HardState, Message
 fn bytes_of(value: &impl Wire) -> Bytes {
     let mut out = std::vec![0xAA, 0xBB];
     value.encode(&mut out);
-    assert_eq!(out[..2], [0xAA, 0xBB], "what was there stays");
+    assert_eq!(out[..2], [0xAA, 0xBB], "existing bytes are unchanged");
     Bytes::from(out).slice(2..)
 }
 
@@ -104,12 +104,12 @@ fn record() -> impl Strategy<Value = Record> {
 
 proptest! {
     #[test]
-    fn messages_come_back(message in message()) {
+    fn messages_round_trip(message in message()) {
         prop_assert_eq!(Message::decode(bytes_of(&message)), Ok(message));
     }
 
     #[test]
-    fn records_come_back(record in record()) {
+    fn records_round_trip(record in record()) {
         prop_assert_eq!(Record::decode(bytes_of(&record)), Ok(record));
     }
 
@@ -130,7 +130,7 @@ proptest! {
     }
 
     #[test]
-    fn cut_off_messages_are_errors_unless_they_carry_raw_bytes(message in message(), at in any::<prop::sample::Index>()) {
+    fn truncated_messages_are_errors_unless_they_carry_raw_bytes(message in message(), at in any::<prop::sample::Index>()) {
         let bytes = bytes_of(&message);
         let cut = bytes.slice(..at.index(bytes.len()));
         let raw = matches!(message.body, Body::Snapshot { .. } | Body::Append { .. });
@@ -139,7 +139,7 @@ proptest! {
 }
 
 #[test]
-fn entries_must_follow_each_other_and_not_pass_the_senders_term() {
+fn entries_must_be_contiguous_and_within_the_senders_term() {
     let prev = Position { index: 4, term: 2 };
     let decode = |term, entries: Vec<Entry>| {
         let body = Body::Append { prev, entries, commit: 0, shared: 0, round: 0 };
@@ -147,12 +147,12 @@ fn entries_must_follow_each_other_and_not_pass_the_senders_term() {
     };
     assert!(decode(3, std::vec![entry(5, 2, b"a"), entry(6, 3, b"b")]).is_ok());
     assert!(decode(3, std::vec![entry(6, 2, b"a")]).is_err(), "a gap");
-    assert!(decode(3, std::vec![entry(5, 1, b"a")]).is_err(), "a falling term");
+    assert!(decode(3, std::vec![entry(5, 1, b"a")]).is_err(), "a decreasing term");
     assert!(decode(2, std::vec![entry(5, 3, b"a")]).is_err(), "a term above the sender's");
 }
 
 #[test]
-fn absurd_counts_are_refused() {
+fn oversized_terms_and_indices_are_rejected() {
     for body in [
         Body::PreVote { next_term: u64::MAX, last: Position::default() },
         Body::Heartbeat { commit: Position { index: u64::MAX, term: 1 }, round: 1 },

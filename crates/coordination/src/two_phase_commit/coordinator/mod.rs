@@ -1,5 +1,7 @@
-//! A coordinator: asks, counts votes, logs a commit, tells. Its table is the group's; everything else is its leader's own, and what was not
-//! decided when the leader ends is aborted.
+//! The coordinator: requests votes, logs the commit decision and announces it.
+//!
+//! Only its table is replicated. All other state is local to the leader, so undecided transactions abort when
+//! the leader changes.
 
 mod phases;
 mod table;
@@ -17,152 +19,156 @@ use super::message::{Attempt, Body, Message, Refusal, TransactionId, Vote, Work}
 use super::record::{CoordinatorBody, CoordinatorRecord};
 use super::{Input, Outlet};
 
-/// What a transaction does at one participant.
+/// The part of a transaction that runs at one participant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Part {
-    /// Which participant.
+    /// The participant's group.
     pub participant: GroupId,
-    /// What it does there.
+    /// The locks and operations at that participant.
     pub work: Work,
 }
 
-/// What a client is told: one of three, unless a person has torn it.
+/// The result of a transaction, as reported to its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// Applied everywhere; the participants' answers in the order of the parts. `None` where an answer was no longer remembered.
+    /// The transaction was applied at every participant.
     Committed {
-        /// The answers.
+        /// Each participant's result, in the order of the parts; `None` if it no longer remembers the result.
         answers: Vec<Option<Bytes>>,
     },
-    /// Not applied anywhere, and it won't be; unless a person has committed it at a participant while this coordinator was still asking. No
-    /// answer told it of that.
+    /// The transaction was not applied anywhere and never will be. The one exception is an operator's manual
+    /// commit at a participant, of which the coordinator had not learned.
     NotApplied {
-        /// Why.
+        /// The reason for the failure.
         why: Why,
     },
-    /// This coordinator can't say. It is atomic all the same: all of it or nothing.
+    /// The coordinator cannot report the outcome. The transaction is still atomic: it is applied everywhere
+    /// or nowhere.
     Uncertain,
-    /// At these participants a person has decided, and otherwise than the coordinator: what they have differs from what the others have.
+    /// Atomicity was violated: an operator manually resolved the transaction at some participants, against
+    /// the coordinator's decision.
     ByHand {
-        /// Which.
+        /// The participants whose outcome differs from the coordinator's.
         participants: Vec<GroupId>,
     },
 }
 
-/// Why nothing was applied.
+/// The reason for [`Outcome::NotApplied`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Why {
-    /// This replica does not lead the coordinator's group.
+    /// This replica is not the coordinator's leader, or lost leadership before the decision.
     NotLeader,
-    /// Too many transactions are under way.
+    /// Too many transactions are in progress.
     Overloaded,
-    /// No parts, two parts at one participant, too many parts, or too large ones.
+    /// The transaction has no parts, two parts for one participant, too many parts, or a part that is too
+    /// large.
     Malformed,
-    /// The last attempt was refused by this participant.
+    /// A participant refused the last attempt.
     Refused {
-        /// Who.
+        /// The participant that refused.
         participant: GroupId,
-        /// Why.
+        /// Its reason.
         why: Refusal,
     },
-    /// Not all votes came in time.
+    /// The votes or confirmations of the last attempt did not arrive in time.
     TimedOut,
 }
 
-/// How often each thing happened in this life.
+/// Event counts since this [`Coordinator`] was created.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct CoordinatorCounters {
-    /// Transactions begun.
+    /// Transactions accepted by [`Coordinator::begin`].
     pub begun: u64,
-    /// Begun with one participant.
+    /// Accepted transactions with a single participant, which commit in one phase.
     pub one_phase: u64,
     /// Commits logged.
     pub committed: u64,
-    /// Committed without a record, as nobody wrote.
+    /// Read-only transactions with several participants, committed without a log record.
     pub read_only: u64,
     /// Attempts aborted.
     pub aborted: u64,
     /// Attempts after the first.
     pub retried: u64,
-    /// Clients told that nothing was applied.
+    /// Transactions reported as [`Outcome::NotApplied`].
     pub not_applied: u64,
-    /// Clients told that it is not known.
+    /// Transactions reported as [`Outcome::Uncertain`].
     pub uncertain: u64,
-    /// Participants at which a person had decided otherwise.
+    /// Reports from participants whose manual resolution contradicts the coordinator.
     pub by_hand: u64,
     /// Attempts aborted because a read-only participant no longer held its locks.
     pub not_held: u64,
-    /// Attempts aborted because votes were missing in time.
+    /// Attempts aborted because votes or confirmations timed out.
     pub timed_out: u64,
-    /// Commits of an earlier leader that this one has finished.
+    /// Unfinished commits inherited from an earlier leader.
     pub taken_over: u64,
-    /// Questions answered "aborted" because nothing was known.
+    /// Inquiries answered with an abort because the attempt was unknown (presumed abort).
     pub presumed_aborted: u64,
-    /// Questions answered "committed".
+    /// Inquiries answered with a commit.
     pub told_committed: u64,
-    /// Messages about attempts that are over.
+    /// Messages ignored or answered late, because they were obsolete, duplicated or misdirected.
     pub stale: u64,
 }
 
-/// Where an attempt stands.
+/// The coordinator's phase in the current attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// The only participant was asked to do it.
+    /// One-phase commit: waiting for the only participant to execute the work.
     Once,
-    /// Votes are awaited.
+    /// Waiting for votes.
     Voting { until_ns: u64 },
-    /// All votes are in; read-only participants are asked whether they still hold their locks.
+    /// All votes are in; waiting for read-only participants to confirm their locks.
     Confirming { until_ns: u64 },
-    /// The commit is on its way into the log.
+    /// The commit record has been proposed but not yet applied.
     Deciding,
-    /// Committed; writers are told until all have said that they applied it.
+    /// The commit is logged, and is retransmitted until every writer acknowledges it.
     Committed,
-    /// The attempt was aborted; the next begins then.
+    /// Backing off after an aborted attempt. The next attempt starts at `until_ns`.
     Pausing { until_ns: u64 },
 }
 
-/// A vote for an attempt.
+/// A participant's `Yes` or `ReadOnly` vote.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Voted {
     /// The participant's epoch.
     epoch: u64,
-    /// A reader's: which hold of its locks it was.
+    /// The lock serial of a read-only vote; 0 for a writer.
     serial: u64,
 }
 
-/// One participant of a transaction under way.
+/// The coordinator's state for one participant of a transaction in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Member {
     participant: GroupId,
-    /// Empty where an earlier leader's commit was taken over.
+    /// `None` if the commit was inherited from an earlier leader.
     work: Option<Work>,
     writes: bool,
-    /// Its vote for the present attempt.
+    /// The participant's vote in the current attempt.
     voted: Option<Voted>,
+    /// Whether this read-only participant has confirmed its locks.
     confirmed: bool,
-    /// It has applied its part, or read it, or never will, as a person has decided.
+    /// The participant has acknowledged the commit, or reported a manual abort.
     done: bool,
-    /// A person has aborted it there.
+    /// An operator manually aborted the transaction at this participant.
     by_hand: bool,
     answer: Option<Bytes>,
 }
 
-/// A transaction under way.
+/// A transaction in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Active {
-    /// Whom to answer; `None` once answered, or if an earlier leader began it.
+    /// The client's request; `None` once answered, or if an earlier leader started the transaction.
     request: Option<RequestId>,
     attempt: Attempt,
     phase: Phase,
     members: Vec<Member>,
-    /// No attempt begins after this.
+    /// The deadline for a decision. No attempt starts after it.
     deadline_ns: u64,
-    /// Who asked is told by then that it is not known.
+    /// When the client is told `Uncertain` if it has no answer yet.
     answer_by_ns: u64,
     resend_at_ns: u64,
 }
 
-/// Only while leading.
+/// The volatile state of the coordinator's leader.
 #[derive(Clone, Debug)]
 struct Leading {
     epoch: u64,
@@ -170,25 +176,31 @@ struct Leading {
     active: BTreeMap<TransactionId, Active>,
 }
 
-/// One replica of a coordinator.
+/// One replica of a two-phase commit coordinator. Start transactions on the leader with
+/// [`Coordinator::begin`], and pass all other events to [`Coordinator::handle`].
 #[derive(Clone, Debug)]
 pub struct Coordinator {
     config: CoordinatorConfig,
     table: CoordinatorTable,
+    /// The epoch that this replica was told to lead, until its `Lead` record is applied.
     nominated: Option<u64>,
     leading: Option<Leading>,
     counters: CoordinatorCounters,
-    /// The state of the generator of pauses.
-    chance: u64,
+    /// The state of the random number generator for backoff jitter.
+    rng: u64,
 }
 
 impl Coordinator {
-    /// A replica whose log comes to `table`. It follows. `seed` should differ in every life: pauses between attempts are drawn from it.
+    /// Creates a follower from the recovered `table`. `seed` drives the backoff jitter, and should differ at
+    /// every restart.
+    ///
+    /// # Panics
+    /// If `config` is invalid; see [`CoordinatorConfig::validate`].
     #[must_use]
     pub fn new(config: CoordinatorConfig, table: CoordinatorTable, seed: u64) -> Coordinator {
-        assert!(config.validate().is_ok(), "whoever builds a coordinator validates its configuration");
+        assert!(config.validate().is_ok(), "the coordinator's configuration is valid");
         let counters = CoordinatorCounters::default();
-        Coordinator { config, table, nominated: None, leading: None, counters, chance: seed }
+        Coordinator { config, table, nominated: None, leading: None, counters, rng: seed }
     }
 
     /// The replicated state.
@@ -197,32 +209,34 @@ impl Coordinator {
         &self.table
     }
 
-    /// Whether it leads, which includes that its epoch's first record was applied.
+    /// Whether this replica is the leader and its `Lead` record has been applied.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.leading.is_some()
     }
 
-    /// Transactions under way here; 0 at a follower.
+    /// The number of transactions in progress; 0 on a follower.
     #[must_use]
     pub fn active_len(&self) -> usize {
         self.leading.as_ref().map_or(0, |leading| leading.active.len())
     }
 
-    /// Counters of this life.
+    /// Event counts since this coordinator was created.
     #[must_use]
     pub fn counters(&self) -> CoordinatorCounters {
         self.counters
     }
 
-    /// When [`Input::Tick`] is next needed; `None` if nothing waits. O(transactions under way).
+    /// The monotonic time at which [`Input::Tick`] is next needed; `None` if there is no deadline.
+    /// O(transactions in progress).
     #[must_use]
     pub fn next_tick_ns(&self) -> Option<u64> {
         let leading = self.leading.as_ref()?;
         leading.active.values().map(Active::next_tick_ns).min()
     }
 
-    /// Begins a transaction. Every request is answered once, by [`Outlet::answer`], unless this process ends before.
+    /// Starts a transaction with one part per participant. Its outcome is reported exactly once through
+    /// [`Outlet::answer`], unless the process stops first.
     pub fn begin(
         &mut self,
         request: RequestId,
@@ -275,10 +289,11 @@ impl Coordinator {
             resend_at_ns: now_ns,
         };
         let before = leading.active.insert(transaction, active);
-        assert!(before.is_none(), "a number is given once in an epoch");
+        assert!(before.is_none(), "transaction ids are unique");
         self.begin_attempt(transaction, now_ns, out);
     }
 
+    /// Whether `parts` is empty, names a participant twice or exceeds a size limit.
     fn is_malformed(&self, parts: &[Part]) -> bool {
         let twice = |at: usize, part: &Part| parts[..at].iter().any(|p| p.participant == part.participant);
         let too_large = |work: &Work| {
@@ -289,7 +304,8 @@ impl Coordinator {
             || parts.iter().enumerate().any(|(at, part)| twice(at, part) || too_large(&part.work))
     }
 
-    /// Takes one input; returns what a record has come to.
+    /// Processes one input. Returns the record's result for [`Input::Applied`], and [`Decision::Void`]
+    /// otherwise.
     pub fn handle(
         &mut self,
         input: Input<CoordinatorRecord>,
@@ -301,7 +317,7 @@ impl Coordinator {
                 self.step_down(out);
                 assert!(
                     self.leading.is_none() && self.nominated.is_none(),
-                    "whoever is told to lead begins anew"
+                    "the previous leadership has ended"
                 );
                 if epoch > self.table.epoch() {
                     self.nominated = Some(epoch);
@@ -310,17 +326,19 @@ impl Coordinator {
             }
             Input::Follow => self.step_down(out),
             Input::Applied(record) => return self.apply(record, now_ns, out),
-            Input::Message { from, message } => self.hear(from, message, now_ns, out),
-            // A coordinator answers nothing that would need it.
+            Input::Message { from, message } => self.on_message(from, message, now_ns, out),
+            // A coordinator never requests a proof of leadership.
             Input::Proven { .. } => {}
             Input::Tick => self.tick(now_ns, out),
         }
         Decision::Void
     }
 
-    /// Nothing that is undecided will ever commit: its commit would stand in the log after a later epoch's beginning, and be void. But
-    /// whether a later epoch has begun is not known here, nor is what became of a commit that is on its way: so clients are told "uncertain",
-    /// but for those whose attempt was never asked to commit.
+    /// Drops the leader's state and answers all waiting clients.
+    ///
+    /// An attempt whose commit was never proposed cannot commit, because only this leader could propose it,
+    /// so it is reported as not applied. All others are uncertain: a proposed commit is ignored if it follows
+    /// a later epoch's `Lead` record, and this replica cannot tell whether it does.
     fn step_down(&mut self, out: &mut impl Outlet<CoordinatorRecord>) {
         self.nominated = None;
         let Some(leading) = self.leading.take() else { return };
@@ -340,6 +358,7 @@ impl Coordinator {
         }
     }
 
+    /// Applies a record to the table. A leader announces its own commits once they are applied.
     fn apply(
         &mut self,
         record: CoordinatorRecord,
@@ -352,19 +371,21 @@ impl Coordinator {
             Decision::Led { epoch } => self.begin_epoch(*epoch, now_ns, out),
             Decision::Committed { attempt } if of_own_epoch => {
                 self.counters.committed += 1;
-                self.tell_commit(attempt.transaction, now_ns, out);
+                self.announce_commit(attempt.transaction, now_ns, out);
             }
             _ => {}
         }
         decision
     }
 
-    /// This replica's epoch begins: commits of earlier leaders are told until they are applied everywhere. All else of theirs is aborted.
+    /// Handles a `Lead` record. If the epoch is this replica's, it takes over the logged commits of earlier
+    /// leaders and retransmits them. Their other transactions are presumed aborted.
     fn begin_epoch(&mut self, epoch: u64, now_ns: u64, out: &mut impl Outlet<CoordinatorRecord>) {
         let nominated = self.nominated;
         self.step_down(out);
         if nominated != Some(epoch) {
-            // An earlier leader's beginning may be applied after this replica was told to lead; a later one's ends its hopes.
+            // An earlier leader's `Lead` may be applied after this replica's nomination. Only a later one
+            // cancels it.
             self.nominated = nominated.filter(|nominated| *nominated > epoch);
             return;
         }
@@ -391,14 +412,16 @@ impl Coordinator {
             };
             active.insert(committed.attempt.transaction, taken_over);
         }
-        assert!(active.len() == self.table.len(), "every logged commit is finished by whoever leads");
-        assert!(self.table.epoch() == epoch, "the table has the beginning");
+        assert!(active.len() == self.table.len(), "the new leader takes over every commit");
+        assert!(self.table.epoch() == epoch, "the table is in the new epoch");
         self.counters.taken_over += active.len() as u64;
         self.leading = Some(Leading { epoch, next_number: 1, active });
         self.tick(now_ns, out);
     }
 
-    fn hear(
+    /// Dispatches a participant's message. It is dropped on a follower, or if it is for another coordinator
+    /// or a later epoch.
+    fn on_message(
         &mut self,
         from: GroupId,
         message: Message,
@@ -418,17 +441,19 @@ impl Coordinator {
             Body::Applied { answer } => self.on_applied(from, attempt, answer, false, out),
             Body::Contradicted => self.on_applied(from, attempt, None, true, out),
             Body::Inquire => self.on_inquire(from, attempt, out),
-            // What coordinators say.
+            // Only participants handle the other messages.
             _ => self.counters.stale += 1,
         }
     }
 
-    /// A participant in doubt asks. Presumed abort: what is neither under way nor logged as committed is aborted. That is right because all
-    /// that ever commits is logged before anyone is told, stays in the table until every writer has applied it, and because an attempt of an earlier
-    /// epoch can't be decided any more once this epoch has begun.
+    /// Answers an in-doubt participant. An attempt that is neither in progress nor logged as committed is
+    /// presumed aborted.
+    ///
+    /// This is safe because a commit is logged before it is announced, it stays in the table until every
+    /// writer has applied it, and attempts of earlier epochs can no longer be decided.
     fn on_inquire(&mut self, from: GroupId, attempt: Attempt, out: &mut impl Outlet<CoordinatorRecord>) {
         let transaction = attempt.transaction;
-        let leading = self.leading.as_ref().expect("followers hear nothing");
+        let leading = self.leading.as_ref().expect("followers on_message nothing");
         let commit = match (self.table.committed_of(transaction), leading.active.get(&transaction)) {
             (Some(committed), _) => committed.attempt == attempt,
             (None, Some(active)) if active.attempt < attempt => return,
@@ -442,11 +467,12 @@ impl Coordinator {
                 false
             }
         };
-        assert!(!commit || attempt.number > 0, "no attempt 0 is ever decided");
+        assert!(!commit || attempt.number > 0, "attempts are numbered from 1");
         self.counters.told_committed += u64::from(commit);
         out.send(from, Message { attempt, body: Body::Outcome { commit } });
     }
 
+    /// Handles every transaction with an expired deadline.
     fn tick(&mut self, now_ns: u64, out: &mut impl Outlet<CoordinatorRecord>) {
         let Some(leading) = &self.leading else { return };
         let due = leading.active.iter().filter(|(_, active)| active.next_tick_ns() <= now_ns);
@@ -456,32 +482,34 @@ impl Coordinator {
         }
     }
 
-    /// Panics if the leader's part and the table contradict each other. O(1).
+    /// Panics if the leader's state is inconsistent with the table or exceeds its limits. O(1).
     pub fn assert_invariants(&self) {
         let Some(leading) = &self.leading else { return };
-        assert!(leading.epoch == self.table.epoch(), "who leads leads the log's newest epoch");
-        assert!(leading.next_number >= 1, "numbers begin with 1");
+        assert!(leading.epoch == self.table.epoch(), "the leader is in the latest epoch");
+        assert!(leading.next_number >= 1, "transactions are numbered from 1");
         let most = self.config.max_transactions.max(self.counters.taken_over as usize) + 1;
-        assert!(leading.active.len() <= most, "what is under way is limited");
-        assert!(self.table.len() <= 3 * most, "commits whose end is not logged are limited");
+        assert!(leading.active.len() <= most, "active transactions are bounded");
+        assert!(self.table.len() <= 3 * most, "unfinished commits are bounded");
     }
 
-    /// The pause before the attempt after this one, nanoseconds: doubled each time, and up to as much again by chance.
+    /// The backoff after attempt number `attempt`, in nanoseconds: exponential, with up to 100% of jitter.
     fn pause_ns(&mut self, attempt: u32) -> u64 {
         let base_ns = ms(self.config.backoff_ms) << attempt.saturating_sub(1).min(10);
-        // SplitMix64 (Steele et al. 2014): spread is all that is wanted of it.
-        self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.chance;
+        // SplitMix64 (Steele et al. 2014), which is enough for jitter.
+        self.rng = self.rng.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.rng;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         let share = ((u128::from(mixed ^ (mixed >> 31)) * u128::from(base_ns + 1)) >> 64) as u64;
-        assert!(share <= base_ns, "chance adds up to as much again");
+        assert!(share <= base_ns, "jitter is at most the base delay");
         base_ns + share
     }
 
+    /// Commits an attempt whose votes and confirmations are all in, by logging the decision. A read-only
+    /// transaction finishes without a record.
     fn decide(&mut self, transaction: TransactionId, now_ns: u64, out: &mut impl Outlet<CoordinatorRecord>) {
         let leading = self.leading.as_mut().expect("only leaders decide");
-        let active = leading.active.get_mut(&transaction).expect("only what is under way is decided");
+        let active = leading.active.get_mut(&transaction).expect("the transaction is active");
         assert!(active.members.iter().all(|member| member.voted.is_some()), "all have voted");
         assert!(
             active.members.iter().all(|member| member.writes || member.confirmed),
@@ -490,18 +518,20 @@ impl Coordinator {
         assert!(self.table.committed_of(transaction).is_none(), "a transaction is decided once");
         let writers: Vec<GroupId> = active.writers().collect();
         if writers.is_empty() {
-            // Nobody has anything to do: the reads were right at the moment when all locks were held.
+            // There is nothing to apply. The reads were consistent at the time when all locks were held.
             self.counters.read_only += 1;
             return self.finish(transaction, out);
         }
         if planted(Plant::DecisionNotLogged) {
-            return self.tell_commit(transaction, now_ns, out);
+            return self.announce_commit(transaction, now_ns, out);
         }
         active.phase = Phase::Deciding;
         let body = CoordinatorBody::Commit { attempt: active.attempt, writers };
         out.append(CoordinatorRecord { epoch: leading.epoch, body });
     }
 
+    /// Records a participant's vote. A `No` aborts the attempt, and the last positive vote starts the
+    /// confirmation phase.
     fn on_vote(
         &mut self,
         from: GroupId,
@@ -511,7 +541,7 @@ impl Coordinator {
         now_ns: u64,
         out: &mut impl Outlet<CoordinatorRecord>,
     ) {
-        let leading = self.leading.as_mut().expect("followers hear nothing");
+        let leading = self.leading.as_mut().expect("followers on_message nothing");
         let current = leading.active.get_mut(&attempt.transaction).filter(|active| active.attempt == attempt);
         let Some(active) = current else { return self.late_vote(from, attempt, &vote, out) };
         let Some(member) = active.members.iter_mut().find(|member| member.participant == from) else {
@@ -528,7 +558,7 @@ impl Coordinator {
                     _ => (None, 0),
                 };
                 if member.voted.is_some() || member.writes == answer.is_some() {
-                    // Said before; or a writer that claims to read, or the other way round.
+                    // A duplicate, or a vote whose type does not match the participant's work.
                     self.counters.stale += u64::from(member.voted.is_none());
                     return;
                 }
@@ -542,7 +572,8 @@ impl Coordinator {
         }
     }
 
-    /// A vote for an attempt that is over, or that an earlier leader had begun: whoever gave it waits, and is told.
+    /// Handles a vote for an attempt that has ended or that an earlier leader started. The voter may hold
+    /// locks, so it is sent the outcome.
     fn late_vote(
         &mut self,
         from: GroupId,

@@ -1,4 +1,4 @@
-//! From one phase of a transaction to the next.
+//! The coordinator's phase transitions, retries and timeouts.
 
 use alloc::vec::Vec;
 
@@ -16,6 +16,7 @@ impl Active {
         self.members.iter().filter(|member| member.writes).map(|member| member.participant)
     }
 
+    /// The transaction's earliest deadline for a timeout, retry or retransmission.
     pub(super) fn next_tick_ns(&self) -> u64 {
         let phase_ns = match self.phase {
             Phase::Pausing { until_ns } => return until_ns,
@@ -28,13 +29,12 @@ impl Active {
         phase_ns.min(answer_ns).min(resend_ns)
     }
 
-    /// Says to everyone who has not answered what the phase wants of them.
-    fn say(&self, out: &mut impl Outlet<CoordinatorRecord>) {
+    /// Sends the current phase's request to every participant that has not yet replied.
+    fn send_requests(&self, out: &mut impl Outlet<CoordinatorRecord>) {
         let attempt = self.attempt;
         let writers: Vec<GroupId> = self.writers().collect();
         for member in &self.members {
-            let work =
-                || member.work.clone().expect("only decided transactions are taken over without their work");
+            let work = || member.work.clone().expect("only inherited commits lack their work");
             let body = match self.phase {
                 Phase::Once => Body::Once { work: work() },
                 Phase::Voting { .. } if member.voted.is_none() => {
@@ -54,11 +54,11 @@ impl Active {
 
 impl Coordinator {
     fn active(&mut self, transaction: TransactionId) -> &mut Active {
-        let leading = self.leading.as_mut().expect("only leaders have anything under way");
-        leading.active.get_mut(&transaction).expect("it is under way")
+        let leading = self.leading.as_mut().expect("only leaders run transactions");
+        leading.active.get_mut(&transaction).expect("it is active")
     }
 
-    /// Enters a phase and says what it wants.
+    /// Enters `phase` and sends its requests.
     fn enter(
         &mut self,
         transaction: TransactionId,
@@ -70,9 +70,10 @@ impl Coordinator {
         let active = self.active(transaction);
         active.phase = phase;
         active.resend_at_ns = resend_at_ns;
-        active.say(out);
+        active.send_requests(out);
     }
 
+    /// Starts the transaction's next attempt, in one phase if it has a single participant.
     pub(super) fn begin_attempt(
         &mut self,
         transaction: TransactionId,
@@ -87,7 +88,7 @@ impl Coordinator {
             member.voted = None;
             member.confirmed = false;
             member.answer = None;
-            assert!(!member.done, "nothing was applied in an attempt that was aborted");
+            assert!(!member.done, "an aborted attempt applied nothing");
         }
         let phase = if active.members.len() == 1 { Phase::Once } else { Phase::Voting { until_ns } };
         let again = active.attempt.number > 1;
@@ -96,8 +97,9 @@ impl Coordinator {
         self.enter(transaction, phase, now_ns, out);
     }
 
-    /// All votes are in: who only reads is asked whether it still holds its locks. From the moment of the last vote until they answer,
-    /// everybody holds everything: that is when the transaction takes place.
+    /// Once all votes are in, asks read-only participants to confirm their locks, or decides directly if
+    /// there are none. All locks are held between the last vote and the confirmations, which is the
+    /// transaction's serialization point.
     pub(super) fn confirm(
         &mut self,
         transaction: TransactionId,
@@ -106,17 +108,15 @@ impl Coordinator {
     ) {
         let until_ns = now_ns + ms(self.config.vote_ms);
         let active = self.active(transaction);
-        assert!(
-            active.members.iter().all(|member| member.voted.is_some()),
-            "nobody is asked before all have voted"
-        );
-        assert!(matches!(active.phase, Phase::Voting { .. }), "votes come while they are awaited");
+        assert!(active.members.iter().all(|member| member.voted.is_some()), "confirmation follows all votes");
+        assert!(matches!(active.phase, Phase::Voting { .. }), "the attempt is in the voting phase");
         if active.members.iter().all(|member| member.writes) {
             return self.decide(transaction, now_ns, out);
         }
         self.enter(transaction, Phase::Confirming { until_ns }, now_ns, out);
     }
 
+    /// Records a reader's confirmation. Lost locks abort the attempt, and the last confirmation commits it.
     pub(super) fn on_confirmed(
         &mut self,
         from: GroupId,
@@ -125,7 +125,7 @@ impl Coordinator {
         now_ns: u64,
         out: &mut impl Outlet<CoordinatorRecord>,
     ) {
-        let leading = self.leading.as_mut().expect("followers hear nothing");
+        let leading = self.leading.as_mut().expect("only leaders get here");
         let active = leading
             .active
             .get_mut(&attempt.transaction)
@@ -146,8 +146,8 @@ impl Coordinator {
         }
     }
 
-    /// The commit is in the log: everybody may know.
-    pub(super) fn tell_commit(
+    /// Announces a logged commit to the writers.
+    pub(super) fn announce_commit(
         &mut self,
         transaction: TransactionId,
         now_ns: u64,
@@ -155,12 +155,13 @@ impl Coordinator {
     ) {
         assert!(
             self.table.committed_of(transaction).is_some() || planted(Plant::DecisionNotLogged),
-            "nobody is told before it is logged"
+            "a commit is logged before it is announced"
         );
         self.enter(transaction, Phase::Committed, now_ns, out);
     }
 
-    /// A participant has applied its part; or, `by_hand`, a person has aborted what is committed, and it never will.
+    /// Handles a participant's acknowledgement of a commit. With `by_hand`, it reports instead that an
+    /// operator aborted the transaction there.
     pub(super) fn on_applied(
         &mut self,
         from: GroupId,
@@ -169,12 +170,13 @@ impl Coordinator {
         by_hand: bool,
         out: &mut impl Outlet<CoordinatorRecord>,
     ) {
-        let leading = self.leading.as_mut().expect("followers hear nothing");
+        let leading = self.leading.as_mut().expect("only leaders get here");
         let Some(active) = leading.active.get_mut(&attempt.transaction) else {
             self.counters.stale += 1;
             return;
         };
-        // One phase: an earlier attempt may have been run after all, once; its answer is the transaction's, whichever attempt it was.
+        // In a one-phase commit, an earlier attempt may have executed after all. At most one does, so its
+        // result is the transaction's.
         let counts = match active.phase {
             Phase::Committed => active.attempt == attempt,
             Phase::Once | Phase::Pausing { .. } => active.members.len() == 1 && !by_hand,
@@ -194,10 +196,10 @@ impl Coordinator {
         }
     }
 
-    /// Everything is done everywhere: the client is answered, and what was logged may be forgotten.
+    /// Completes a committed transaction: logs `End` if the commit was logged, and answers the client.
     pub(super) fn finish(&mut self, transaction: TransactionId, out: &mut impl Outlet<CoordinatorRecord>) {
         let leading = self.leading.as_mut().expect("only leaders finish");
-        let active = leading.active.remove(&transaction).expect("it is under way");
+        let active = leading.active.remove(&transaction).expect("it is active");
         assert!(active.attempt.number > 0, "something was attempted");
         assert!(
             active.members.iter().all(|member| member.done || !member.writes),
@@ -208,8 +210,8 @@ impl Coordinator {
             out.append(CoordinatorRecord { epoch: leading.epoch, body });
         }
         let Some(request) = active.request else { return };
-        let torn = active.members.iter().filter(|member| member.by_hand);
-        let participants: Vec<GroupId> = torn.map(|member| member.participant).collect();
+        let resolved = active.members.iter().filter(|member| member.by_hand);
+        let participants: Vec<GroupId> = resolved.map(|member| member.participant).collect();
         if participants.is_empty() {
             let answers = active.members.into_iter().map(|member| member.answer).collect();
             out.answer(request, Outcome::Committed { answers });
@@ -218,7 +220,8 @@ impl Coordinator {
         }
     }
 
-    /// An attempt failed: everybody lets go, and another one begins after a pause, if it may.
+    /// Aborts an attempt that `participant` refused. Schedules a retry if the reason, attempt limit and
+    /// deadline allow it, and otherwise answers the client.
     pub(super) fn refused(
         &mut self,
         transaction: TransactionId,
@@ -228,7 +231,7 @@ impl Coordinator {
         out: &mut impl Outlet<CoordinatorRecord>,
     ) {
         if self.active(transaction).phase == Phase::Once && why == Refusal::Stale {
-            // The participant no longer remembers whether an earlier copy of the message was carried out.
+            // The participant no longer remembers whether it executed an earlier copy of the request.
             return self.end_uncertain(transaction, out);
         }
         self.abort_attempt(transaction, out);
@@ -246,7 +249,7 @@ impl Coordinator {
         }
     }
 
-    /// The transaction is aborted, and a person has committed it at this participant.
+    /// Ends an aborted transaction that an operator has manually committed at `participant`.
     fn end_by_hand(
         &mut self,
         transaction: TransactionId,
@@ -254,20 +257,21 @@ impl Coordinator {
         out: &mut impl Outlet<CoordinatorRecord>,
     ) {
         self.counters.by_hand += 1;
-        assert!(self.table.committed_of(transaction).is_none(), "what is committed is not aborted");
-        let leading = self.leading.as_mut().expect("only leaders have anything under way");
-        let active = leading.active.remove(&transaction).expect("it is under way");
+        assert!(self.table.committed_of(transaction).is_none(), "a commit is never aborted");
+        let leading = self.leading.as_mut().expect("only leaders run transactions");
+        let active = leading.active.remove(&transaction).expect("it is active");
         if let Some(request) = active.request {
             out.answer(request, Outcome::ByHand { participants: Vec::from([participant]) });
         }
     }
 
-    /// Presumed abort: nothing is logged, nobody has to answer. Whoever misses it asks.
+    /// Sends `Abort` to all participants. Under presumed abort it is neither logged nor acknowledged; a
+    /// participant that misses it inquires.
     fn abort_attempt(&mut self, transaction: TransactionId, out: &mut impl Outlet<CoordinatorRecord>) {
         self.counters.aborted += 1;
         let active = self.active(transaction);
         let undecided = matches!(active.phase, Phase::Once | Phase::Voting { .. } | Phase::Confirming { .. });
-        assert!(undecided, "what is decided is not aborted");
+        assert!(undecided, "only undecided attempts are aborted");
         if active.phase != Phase::Once {
             let attempt = active.attempt;
             for member in &active.members {
@@ -276,16 +280,18 @@ impl Coordinator {
         }
     }
 
+    /// Ends a transaction whose last attempt aborted, and reports `NotApplied`.
     fn give_up(&mut self, transaction: TransactionId, why: Why, out: &mut impl Outlet<CoordinatorRecord>) {
         let leading = self.leading.as_mut().expect("only leaders give up");
-        let active = leading.active.remove(&transaction).expect("it is under way");
-        assert!(self.table.committed_of(transaction).is_none(), "what is committed is not given up");
+        let active = leading.active.remove(&transaction).expect("it is active");
+        assert!(self.table.committed_of(transaction).is_none(), "a commit is never abandoned");
         self.counters.not_applied += 1;
         if let Some(request) = active.request {
             out.answer(request, Outcome::NotApplied { why });
         }
     }
 
+    /// Handles a transaction's expired deadline by retrying, timing out or retransmitting.
     pub(super) fn tick_one(
         &mut self,
         transaction: TransactionId,
@@ -302,7 +308,7 @@ impl Coordinator {
                 self.counters.timed_out += 1;
                 return self.timed_out(transaction, now_ns, out);
             }
-            // It may have been run, or may be yet.
+            // The participant may have executed the request, or may still do so.
             Phase::Once if now_ns >= active.deadline_ns => return self.end_uncertain(transaction, out),
             _ => {}
         }
@@ -312,10 +318,11 @@ impl Coordinator {
         let active = self.active(transaction);
         if now_ns >= active.resend_at_ns && active.phase != Phase::Deciding {
             active.resend_at_ns = resend_at_ns;
-            active.say(out);
+            active.send_requests(out);
         }
     }
 
+    /// Aborts an attempt whose replies are overdue, and schedules a retry if the limits allow it.
     fn timed_out(
         &mut self,
         transaction: TransactionId,
@@ -333,13 +340,15 @@ impl Coordinator {
         }
     }
 
+    /// Abandons a one-phase commit whose result is unknown, and reports `Uncertain`.
     fn end_uncertain(&mut self, transaction: TransactionId, out: &mut impl Outlet<CoordinatorRecord>) {
         self.answer_uncertain(transaction, out);
-        let leading = self.leading.as_mut().expect("only leaders have anything under way");
-        let active = leading.active.remove(&transaction).expect("it is under way");
-        assert!(active.phase == Phase::Once, "two phases end with a decision");
+        let leading = self.leading.as_mut().expect("only leaders run transactions");
+        let active = leading.active.remove(&transaction).expect("it is active");
+        assert!(active.phase == Phase::Once, "only one-phase commits end undecided");
     }
 
+    /// Reports `Uncertain` to the client, if it is still waiting. The transaction continues.
     fn answer_uncertain(&mut self, transaction: TransactionId, out: &mut impl Outlet<CoordinatorRecord>) {
         self.counters.uncertain += 1;
         if let Some(request) = self.active(transaction).request.take() {

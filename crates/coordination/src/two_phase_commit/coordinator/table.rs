@@ -1,4 +1,5 @@
-//! What a coordinator's log comes to: the commits that are not applied everywhere yet. What is not in it is aborted, or over.
+//! The coordinator's replicated state: the commits that some writer has yet to acknowledge. A transaction
+//! that is not listed is undecided, aborted or complete.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -10,38 +11,38 @@ use crate::two_phase_commit::message::{Attempt, TransactionId};
 use crate::two_phase_commit::record::{CoordinatorBody, CoordinatorRecord};
 use crate::two_phase_commit::wire::{Reader, put_attempt, put_groups, put_length};
 
-/// A logged commit.
+/// A commit decision in the coordinator's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Committed {
-    /// Which attempt.
+    /// The committed attempt.
     pub attempt: Attempt,
-    /// Who has to apply it.
+    /// The participants that must apply it.
     pub writers: Vec<GroupId>,
 }
 
-/// What a coordinator's record has come to.
+/// The result of applying a record to a [`CoordinatorTable`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decision {
-    /// Nothing: its leader had been followed by another.
+    /// Nothing changed: the record is from a deposed leader or redundant, or the input was not a record.
     Void,
-    /// An epoch begins.
+    /// A new leader's epoch has started.
     Led {
-        /// Which.
+        /// The new epoch.
         epoch: u64,
     },
-    /// This attempt is committed.
+    /// An attempt was committed.
     Committed {
-        /// Which.
+        /// The committed attempt.
         attempt: Attempt,
     },
-    /// Applied everywhere.
+    /// A commit was acknowledged by all writers and removed from the table.
     Ended {
-        /// Which.
+        /// The completed transaction.
         transaction: TransactionId,
     },
 }
 
-/// The replicated state of a coordinator.
+/// The replicated state of a coordinator: the current epoch, and the commits that have no `End` record yet.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct CoordinatorTable {
     epoch: u64,
@@ -55,30 +56,30 @@ impl CoordinatorTable {
         self.epoch
     }
 
-    /// Commits that are not applied everywhere, as far as the log says.
+    /// The commits that have no `End` record yet, in order of transaction id.
     pub fn committed(&self) -> impl Iterator<Item = &Committed> {
         self.committed.values()
     }
 
-    /// This transaction's commit, if it is among them.
+    /// The commit decision for `transaction`, unless it has none or has ended.
     #[must_use]
     pub fn committed_of(&self, transaction: TransactionId) -> Option<&Committed> {
         self.committed.get(&transaction)
     }
 
-    /// How many there are.
+    /// The number of commits that have no `End` record yet.
     #[must_use]
     pub fn len(&self) -> usize {
         self.committed.len()
     }
 
-    /// Whether there is none.
+    /// Whether every logged commit has ended.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.committed.is_empty()
     }
 
-    /// Applies a record in the log's order. Deterministic. O(log transactions).
+    /// Applies the log's next record. Deterministic; O(log transactions).
     pub fn apply(&mut self, record: CoordinatorRecord) -> Decision {
         let CoordinatorRecord { epoch, body } = record;
         if body == CoordinatorBody::Lead {
@@ -89,17 +90,14 @@ impl CoordinatorTable {
             return Decision::Led { epoch };
         }
         if epoch != self.epoch {
-            assert!(epoch < self.epoch, "an epoch's first record says that it begins");
+            assert!(epoch < self.epoch, "an epoch starts with a Lead record");
             return Decision::Void;
         }
         match body {
-            CoordinatorBody::Lead => unreachable!("dealt with above"),
+            CoordinatorBody::Lead => unreachable!("handled above"),
             CoordinatorBody::Commit { attempt, writers } => {
-                assert!(
-                    attempt.transaction.epoch <= epoch,
-                    "a leader decides what began in its time or before"
-                );
-                assert!(attempt.number > 0, "attempts are counted from 1");
+                assert!(attempt.transaction.epoch <= epoch, "a transaction is not from a future epoch");
+                assert!(attempt.number > 0, "attempts are numbered from 1");
                 let before = self.committed.insert(attempt.transaction, Committed { attempt, writers });
                 assert!(before.is_none(), "a transaction commits once");
                 Decision::Committed { attempt }
@@ -111,7 +109,7 @@ impl CoordinatorTable {
         }
     }
 
-    /// Appends the whole state, for a checkpoint. O(state).
+    /// Appends the encoded table to `out`, for a checkpoint. O(table size).
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.epoch.to_le_bytes());
         put_length(self.committed.len(), out);
@@ -121,10 +119,10 @@ impl CoordinatorTable {
         }
     }
 
-    /// Reads back what [`CoordinatorTable::encode`] wrote.
+    /// Decodes the output of [`CoordinatorTable::encode`].
     ///
     /// # Errors
-    /// [`DecodeError`] for anything else; never panics.
+    /// [`DecodeError`] if the bytes are malformed. It never panics.
     pub fn decode(bytes: Bytes) -> Result<CoordinatorTable, DecodeError> {
         let mut reader = Reader(bytes);
         let mut table = CoordinatorTable { epoch: reader.count()?, committed: BTreeMap::new() };

@@ -1,5 +1,8 @@
-//! No attempt is committed here and aborted there (AC1 of Bernstein, Hadzilacos, Goodman 1987, section 7.3), the coordinator's decision included; no
-//! group ends an attempt twice (AC2); and of a transaction one attempt only is ever committed, anywhere.
+//! Agreement (Bernstein, Hadzilacos and Goodman 1987, section 7.3):
+//!
+//! - No attempt is committed by one group, including the coordinator, and aborted by another (AC1).
+//! - No group finishes an attempt twice (AC2).
+//! - At most one attempt of a transaction ever commits.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +13,20 @@ use crate::two_phase_commit::{Attempt, TransactionId};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Agreement {
-    /// Ends of attempts in groups' logs.
+    /// The attempts that each group has finished.
     ended: BTreeSet<(GroupId, Attempt)>,
     aborted: BTreeSet<Attempt>,
-    /// The attempt that is committed, or decided to be.
+    /// For each transaction, the attempt that was decided or committed.
     committed: BTreeMap<TransactionId, u32>,
-    /// Up to which attempt somebody has refused for good.
+    /// For each transaction, the highest attempt that any participant has permanently refused.
     refused: BTreeMap<TransactionId, u32>,
 }
 
 impl Agreement {
-    /// A participant has ended what it had promised, or run what it was asked alone.
+    /// Records that a participant finished a prepared attempt or executed a one-phase commit.
     pub(super) fn ended(&mut self, group: GroupId, attempt: Attempt, commit: bool) -> Result<(), Violation> {
         if !self.ended.insert((group, attempt)) {
-            return Err(violation("ends-once", group, attempt, "ended before"));
+            return Err(violation("ends-once", group, attempt, "finished twice"));
         }
         if commit {
             return self.committed(group, attempt);
@@ -35,14 +38,14 @@ impl Agreement {
         Ok(())
     }
 
-    /// It is decided, or a participant has committed it.
+    /// Records that the coordinator decided to commit the attempt, or that a participant committed it.
     pub(super) fn committed(&mut self, group: GroupId, attempt: Attempt) -> Result<(), Violation> {
         let transaction = attempt.transaction;
         if self.aborted.contains(&attempt) {
             return Err(violation("atomic-commit", group, attempt, "committed, aborted elsewhere"));
         }
         if self.refused.get(&transaction).is_some_and(|upto| attempt.number <= *upto) {
-            return Err(violation("atomic-commit", group, attempt, "committed, refused for good elsewhere"));
+            return Err(violation("atomic-commit", group, attempt, "committed, but refused elsewhere"));
         }
         match self.committed.insert(transaction, attempt.number) {
             Some(before) if before != attempt.number => {
@@ -52,13 +55,13 @@ impl Agreement {
         }
     }
 
-    /// A participant has logged that it won't promise this attempt nor one before it.
+    /// Records that a participant permanently refused this attempt and all earlier ones.
     pub(super) fn refused(&mut self, group: GroupId, attempt: Attempt) -> Result<(), Violation> {
         let upto = self.refused.entry(attempt.transaction).or_default();
         *upto = attempt.number.max(*upto);
         match self.committed.get(&attempt.transaction) {
             Some(number) if *number <= attempt.number => {
-                Err(violation("atomic-commit", group, attempt, "refused for good, committed elsewhere"))
+                Err(violation("atomic-commit", group, attempt, "refused, but committed elsewhere"))
             }
             _ => Ok(()),
         }

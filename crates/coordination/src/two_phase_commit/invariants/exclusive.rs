@@ -1,19 +1,20 @@
-//! What is promised at one participant at the same time never touches the same key, but to read it; nor does what is run there alone meanwhile.
+//! Lock exclusion: a prepared transaction never has a conflicting lock with another prepared transaction or a
+//! one-phase commit at the same participant.
 
 use keypact_protocol::GroupId;
 
 use super::{Violation, violation};
 use crate::two_phase_commit::{Attempt, Mode, ParticipantTable, Work};
 
-/// Checks a new promise against the others. O(promises x locks).
-pub(super) fn promised(group: GroupId, attempt: Attempt, table: &ParticipantTable) -> Result<(), Violation> {
+/// Checks a newly prepared attempt against the other prepared ones. O(total pairs of locks).
+pub(super) fn prepared(group: GroupId, attempt: Attempt, table: &ParticipantTable) -> Result<(), Violation> {
     let Some(new) = table.prepared_of(attempt.transaction) else {
-        return Err(violation("exclusive-promises", group, attempt, "was prepared and is not there"));
+        return Err(violation("exclusive-promises", group, attempt, "is missing from the table"));
     };
     check(group, attempt, &new.work, table)
 }
 
-/// Checks work that takes, or has taken, place against what others are promised.
+/// Checks that `work` conflicts with no other prepared transaction.
 pub(super) fn check(
     group: GroupId,
     attempt: Attempt,
@@ -26,7 +27,7 @@ pub(super) fn check(
                 held.key == lock.key && (held.mode == Mode::Exclusive || lock.mode == Mode::Exclusive)
             });
             if clash {
-                let what = alloc::format!("has a key that {:?} holds", other.attempt);
+                let what = alloc::format!("conflicts with a lock of {:?}", other.attempt);
                 return Err(violation("exclusive-promises", group, attempt, &what));
             }
         }

@@ -1,4 +1,5 @@
-//! What holds over all groups of a system at once, for a simulator to watch. One file each.
+//! Safety checks across all coordinators and participants, for use in a simulator. Each file checks one
+//! property.
 
 mod agreement;
 mod decided_first;
@@ -11,16 +12,17 @@ use super::{Attempt, CoordinatorTable, Decision, Effect, ParticipantTable};
 use agreement::Agreement;
 use decided_first::DecidedFirst;
 
-/// A property that did not hold.
+/// A violation of a safety property of two-phase commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Its name.
+    /// The name of the violated property.
     pub property: &'static str,
-    /// What was seen.
+    /// A description of the group and attempt involved.
     pub detail: alloc::string::String,
 }
 
-/// All of them. Every group's records are shown once, in their order, by whichever replica applies them first.
+/// Checks the safety of two-phase commit across all groups. Pass it the result of each group's records once,
+/// in log order, from whichever replica applies them first.
 #[derive(Clone, Debug, Default)]
 pub struct TwoPhaseCommitInvariants {
     agreement: Agreement,
@@ -28,10 +30,11 @@ pub struct TwoPhaseCommitInvariants {
 }
 
 impl TwoPhaseCommitInvariants {
-    /// A coordinator's log has come to this; its table as it is after it.
+    /// Checks the result of applying a coordinator's record. `table` is the coordinator's table after that
+    /// record.
     ///
     /// # Errors
-    /// [`Violation`]: the first property that does not hold.
+    /// [`Violation`] for the first violated property.
     pub fn decided(
         &mut self,
         group: GroupId,
@@ -42,15 +45,16 @@ impl TwoPhaseCommitInvariants {
         if attempt.transaction.coordinator != group {
             return Err(violation("decided-once", group, *attempt, "decided by another coordinator"));
         }
-        let committed = table.committed_of(attempt.transaction).expect("the table is shown after the record");
+        let committed = table.committed_of(attempt.transaction).expect("the table includes the record");
         self.decided_first.decided(committed)?;
         self.agreement.committed(group, *attempt)
     }
 
-    /// A participant's log has come to this; its table as it is after it. What a person has decided is judged by nobody.
+    /// Checks the result of applying a participant's record. `table` is the participant's table after that
+    /// record. Manual resolutions are not checked.
     ///
     /// # Errors
-    /// [`Violation`]: the first property that does not hold.
+    /// [`Violation`] for the first violated property.
     pub fn applied(
         &mut self,
         group: GroupId,
@@ -60,14 +64,11 @@ impl TwoPhaseCommitInvariants {
         match effect {
             Effect::Void | Effect::Led { .. } | Effect::Finished { by_hand: true, .. } => Ok(()),
             Effect::Prepared { attempt } => {
-                self.decided_first.promised(group, *attempt);
-                exclusive::promised(group, *attempt, table)
+                self.decided_first.prepared(group, *attempt);
+                exclusive::prepared(group, *attempt, table)
             }
             Effect::Finished { attempt, answer, .. } => {
-                assert!(
-                    table.prepared_of(attempt.transaction).is_none(),
-                    "the table is shown after the record"
-                );
+                assert!(table.prepared_of(attempt.transaction).is_none(), "the table includes the record");
                 self.decided_first.ended(group, *attempt, answer.is_some())?;
                 self.agreement.ended(group, *attempt, answer.is_some())
             }
@@ -79,7 +80,7 @@ impl TwoPhaseCommitInvariants {
         }
     }
 
-    /// Attempts whose end was seen.
+    /// The number of attempts seen to finish, counted once per participant.
     #[must_use]
     pub fn ended_len(&self) -> usize {
         self.agreement.len()

@@ -1,5 +1,7 @@
-//! A participant: locks, promises, and does what was decided. Its table is the group's; everything else here is its leader's own and dies with
-//! the leadership.
+//! The participant: acquires locks, prepares transactions and executes the coordinator's decisions.
+//!
+//! Only its table is replicated. All other state is local to the leader, and is discarded when the leader
+//! changes.
 
 mod reads;
 mod table;
@@ -20,53 +22,55 @@ use super::message::{Attempt, Body, Lock, Message, Mode, Refusal, TransactionId,
 use super::record::{ParticipantBody, ParticipantRecord};
 use super::{Input, Outlet, Store};
 
-/// How often each thing happened in this life.
+/// Event counts since this [`Participant`] was created.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct ParticipantCounters {
-    /// Votes `Yes`, first ones only.
+    /// Attempts logged as prepared.
     pub prepared: u64,
-    /// Votes `ReadOnly`, first ones only.
+    /// `ReadOnly` votes, excluding retransmissions.
     pub read_only: u64,
-    /// Refused because a key was locked.
+    /// Attempts refused because a key was locked.
     pub locked: u64,
-    /// Refused for another reason.
+    /// Attempts refused for any other reason.
     pub refused: u64,
-    /// Messages about an attempt that a later one had overtaken.
+    /// Messages, proofs and records that were obsolete or misdirected.
     pub stale: u64,
-    /// Confirmations that could not be given.
+    /// Confirmation requests refused because the read locks were no longer held.
     pub not_held: u64,
-    /// Questions about an outcome.
+    /// Rounds of inquiries sent about in-doubt transactions.
     pub inquiries: u64,
-    /// Transactions whose outcome another participant told.
+    /// Outcomes learned from another participant instead of the coordinator.
     pub told_by_peer: u64,
-    /// Commits, by two phases.
+    /// Prepared attempts committed.
     pub committed: u64,
-    /// Aborts of what was prepared.
+    /// Prepared attempts aborted.
     pub aborted: u64,
-    /// Run in one phase.
+    /// One-phase commits that wrote.
     pub ran_once: u64,
-    /// Read locks that ran out.
+    /// Read-only attempts whose locks expired.
     pub reads_expired: u64,
-    /// Confirmations refused, because the locks had run out and a late copy of the question had taken them again.
+    /// Confirmation requests refused because the locks had expired and a duplicate `Prepare` had reacquired
+    /// them.
     pub revived: u64,
-    /// Messages that contradict what a person had decided here; copies count, too.
+    /// Messages that contradict a manual resolution, including duplicates.
     pub contradicted: u64,
 }
 
-/// What a leader has appended and not yet seen applied.
+/// The kind of a record that the leader has proposed but not yet applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Appending {
-    /// A promise; `abort` if an abort came meanwhile.
+    /// A `Prepare` record. `abort` is set if an abort has arrived since.
     Prepare { abort: bool },
-    /// An outcome.
+    /// A `Finish` record.
     Finish,
-    /// One phase.
+    /// A `Once` record.
     Once,
-    /// A refusal, to be told to this group with this vote, or as an outcome.
+    /// A `Refuse` record. Once it is applied, group `to` gets a `No` vote with reason `why`, or an abort
+    /// outcome if `why` is `None`.
     Refuse { to: GroupId, why: Option<Refusal> },
 }
 
-/// A promise whose outcome is awaited.
+/// The inquiry schedule of a prepared transaction whose outcome is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Doubt {
     since_ns: u64,
@@ -74,44 +78,47 @@ struct Doubt {
     asked: u32,
 }
 
-/// A promise whose outcome is not known here, for a list.
+/// A prepared transaction whose outcome the participant has not yet applied; see [`Participant::in_doubt`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InDoubt {
-    /// Which attempt.
+    /// The prepared attempt.
     pub attempt: Attempt,
     /// All participants that write.
     pub writers: Vec<GroupId>,
-    /// Keys it holds.
+    /// The keys that it has locked.
     pub keys: Vec<Bytes>,
-    /// For how long this leader has waited, nanoseconds.
+    /// How long the current leader has waited for the outcome, in nanoseconds.
     pub waited_ns: u64,
-    /// How often it has asked.
+    /// The number of inquiries that the current leader has sent.
     pub asked: u32,
 }
 
-/// Only while leading.
+/// The volatile state of the participant's leader.
 #[derive(Clone, Debug)]
 struct Leading {
     epoch: u64,
     locks: Locks,
-    /// How many commands that are no part of a transaction write each key and are on their way through the log. They do not stand in each
-    /// other's way, since the log orders them. No key is here and in `locks`.
+    /// For each key, the number of proposed non-transactional commands that write it. They do not conflict
+    /// with each other, since the log orders them. No key is both here and in `locks`.
     commands: BTreeMap<Bytes, usize>,
     reads: Reads,
+    /// The proposed but unapplied record of each transaction. There is at most one.
     appending: BTreeMap<TransactionId, (Attempt, Appending)>,
     doubts: BTreeMap<TransactionId, Doubt>,
 }
 
-/// What stands in the way of a command that is not part of a transaction.
+/// The reason why [`Participant::hold`] refused a non-transactional command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Blocker {
-    /// This transaction holds the key. It has to wait before it is proposed.
+    /// This transaction holds a conflicting lock. The command must wait until it finishes.
     Transaction(TransactionId),
-    /// Not known: this replica does not lead, or its epoch's first record is not applied yet, so it has no locks. Nothing may be proposed here.
+    /// This replica has no lock table, because it is not the leader or its `Lead` record has not been
+    /// applied. The command must not be proposed here.
     NotLeading,
 }
 
-/// Keeps transactions off the keys that a command of none writes, from before it is proposed until [`Participant::release`].
+/// A reservation that keeps transactions from locking the keys that a non-transactional command writes. It
+/// lasts from [`Participant::hold`] until [`Participant::release`].
 #[derive(PartialEq, Eq, Debug)]
 #[must_use = "transactions are kept off until it is released"]
 pub struct Hold {
@@ -119,22 +126,25 @@ pub struct Hold {
     keys: Vec<Bytes>,
 }
 
-/// One replica of a participant.
+/// One replica of a two-phase commit participant. Pass it all events with [`Participant::handle`].
 #[derive(Clone, Debug)]
 pub struct Participant {
     config: ParticipantConfig,
     table: ParticipantTable,
-    /// An epoch that the log gave to this replica, and whose first record is on its way.
+    /// The epoch that this replica was told to lead, until its `Lead` record is applied.
     nominated: Option<u64>,
     leading: Option<Leading>,
     counters: ParticipantCounters,
 }
 
 impl Participant {
-    /// A replica whose log comes to `table`. It follows.
+    /// Creates a follower from the recovered `table`.
+    ///
+    /// # Panics
+    /// If `config` is invalid; see [`ParticipantConfig::validate`].
     #[must_use]
     pub fn new(config: ParticipantConfig, table: ParticipantTable) -> Participant {
-        assert!(config.validate().is_ok(), "whoever builds a participant validates its configuration");
+        assert!(config.validate().is_ok(), "the participant's configuration is valid");
         Participant {
             config,
             table,
@@ -150,26 +160,29 @@ impl Participant {
         &self.table
     }
 
-    /// Whether it leads, which includes that its epoch's first record was applied.
+    /// Whether this replica is the leader and its `Lead` record has been applied.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.leading.is_some()
     }
 
-    /// Counters of this life.
+    /// Event counts since this participant was created.
     #[must_use]
     pub fn counters(&self) -> ParticipantCounters {
         self.counters
     }
 
-    /// Leave to propose a command that is not part of a transaction, or to read. Until it is given back no transaction gets a key that the
-    /// command writes: a vote looks at the state as it is now, and what is on its way would change that before the promise stands in the log.
+    /// Checks that a non-transactional command or read conflicts with no transaction's locks, and reserves
+    /// the keys that it writes. Call it before proposing the command, and [`Participant::release`]
+    /// afterwards. Without the reservation, a transaction could vote on state that the pending command
+    /// changes before the prepare is logged.
     ///
-    /// The log must give all that earlier leaders proposed before [`ParticipantBody::Lead`], or not at all, as Raft's does: nothing here knows of it. How many
-    /// are held is bounded by how many commands the log lets be on their way. O(locks log keys).
+    /// Holds do not survive a change of leader, so the log must deliver an earlier leader's commands before
+    /// [`ParticipantBody::Lead`] or not at all, as Raft does. Only the log's limit on pending commands bounds
+    /// the number of holds. O(locks log keys).
     ///
     /// # Errors
-    /// [`Blocker`]; nothing is held.
+    /// [`Blocker`] if a transaction conflicts or this replica is not the leader. Nothing is reserved.
     pub fn hold(&mut self, locks: &[Lock]) -> Result<Hold, Blocker> {
         let leading = self.leading.as_mut().ok_or(Blocker::NotLeading)?;
         for lock in locks {
@@ -185,15 +198,16 @@ impl Participant {
         Ok(Hold { epoch: leading.epoch, keys })
     }
 
-    /// The command was applied here, or is known never to enter the log. Of an earlier time in which this replica led, nothing is held any more.
+    /// Releases a hold, once its command has been applied here or is known never to enter the log. A hold
+    /// from an earlier epoch is ignored.
     pub fn release(&mut self, hold: Hold) {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.epoch == hold.epoch) else {
             return;
         };
         for key in hold.keys {
             let locked = leading.locks.conflict(None, &key, Mode::Exclusive);
-            assert!(locked.is_none(), "no transaction gets a key that is held");
-            let count = leading.commands.get_mut(&key).expect("what is held is counted");
+            assert!(locked.is_none(), "no transaction locks a held key");
+            let count = leading.commands.get_mut(&key).expect("a held key is counted");
             *count -= 1;
             if *count == 0 {
                 leading.commands.remove(&key);
@@ -201,17 +215,17 @@ impl Participant {
         }
     }
 
-    /// Keys locked here; 0 at a follower.
+    /// The number of keys that transactions have locked; 0 on a follower.
     #[must_use]
     pub fn locked_keys(&self) -> usize {
         self.leading.as_ref().map_or(0, |leading| leading.locks.len())
     }
 
-    /// Promises whose outcome is not known, oldest transaction first; empty at a follower.
+    /// The prepared transactions that await their outcome, in order of transaction id; empty on a follower.
     pub fn in_doubt(&self, now_ns: u64) -> impl Iterator<Item = InDoubt> {
         let doubts = self.leading.iter().flat_map(|leading| leading.doubts.iter());
         doubts.map(move |(transaction, doubt)| {
-            let prepared = self.table.prepared_of(*transaction).expect("only promises are in doubt");
+            let prepared = self.table.prepared_of(*transaction).expect("in doubt implies prepared");
             InDoubt {
                 attempt: prepared.attempt,
                 writers: prepared.writers.clone(),
@@ -222,12 +236,15 @@ impl Participant {
         })
     }
 
-    /// A person decides what is in doubt, because the coordinator will not come back. This may break atomicity, which is why it is logged
-    /// as done by hand, and counted if the coordinator ever says otherwise. One that lives, and has not yet decided, may tell its client "not
-    /// applied" of what was committed here.
+    /// Manually commits or aborts an in-doubt transaction whose coordinator will not return (a heuristic
+    /// decision).
+    ///
+    /// This can violate atomicity, so the record is marked as manual and later contradictions are counted. If
+    /// the coordinator is alive and undecided, it may report `NotApplied` for a transaction that was
+    /// committed here.
     ///
     /// # Errors
-    /// [`ResolveError`]; nothing has changed.
+    /// [`ResolveError`] if the transaction cannot be resolved on this replica. Nothing has changed.
     pub fn resolve(
         &mut self,
         transaction: TransactionId,
@@ -241,14 +258,14 @@ impl Participant {
         if leading.appending.contains_key(&transaction) {
             return Err(ResolveError::OutcomeOnItsWay);
         }
-        let prepared = self.table.prepared_of(transaction).expect("only promises are in doubt");
+        let prepared = self.table.prepared_of(transaction).expect("in doubt implies prepared");
         let attempt = prepared.attempt;
-        assert!(attempt.transaction == transaction, "a promise stands under its transaction");
+        assert!(attempt.transaction == transaction, "the table is keyed by transaction");
         leading.append_finish(attempt, commit, true, out);
         Ok(())
     }
 
-    /// When [`Input::Tick`] is next needed; `None` if nothing waits.
+    /// The monotonic time at which [`Input::Tick`] is next needed; `None` if there is no deadline.
     #[must_use]
     pub fn next_tick_ns(&self) -> Option<u64> {
         let leading = self.leading.as_ref()?;
@@ -256,7 +273,8 @@ impl Participant {
         doubts.chain(leading.reads.next_tick_ns()).min()
     }
 
-    /// Takes one input; returns what a record has come to.
+    /// Processes one input. Returns the record's result for [`Input::Applied`], and [`Effect::Void`]
+    /// otherwise.
     pub fn handle(
         &mut self,
         input: Input<ParticipantRecord>,
@@ -268,16 +286,17 @@ impl Participant {
             Input::Lead { epoch } => self.nominate(epoch, out),
             Input::Follow => self.step_down(),
             Input::Applied(record) => return self.apply(record, now_ns, store, out),
-            Input::Message { from, message } => self.hear(from, message, now_ns, store, out),
+            Input::Message { from, message } => self.on_message(from, message, now_ns, store, out),
             Input::Proven { epoch, token } => self.proven(epoch, token, out),
             Input::Tick => self.tick(now_ns, out),
         }
         Effect::Void
     }
 
+    /// Proposes the `Lead` record for `epoch`, unless the log already has that epoch or a later one.
     fn nominate(&mut self, epoch: u64, out: &mut impl Outlet<ParticipantRecord>) {
         self.step_down();
-        assert!(self.leading.is_none() && self.nominated.is_none(), "whoever is told to lead begins anew");
+        assert!(self.leading.is_none() && self.nominated.is_none(), "the previous leadership has ended");
         if epoch > self.table.epoch() {
             self.nominated = Some(epoch);
             out.append(ParticipantRecord { epoch, body: ParticipantBody::Lead });
@@ -289,7 +308,8 @@ impl Participant {
         self.nominated = None;
     }
 
-    fn hear(
+    /// Dispatches a message. Followers drop all messages.
+    fn on_message(
         &mut self,
         from: GroupId,
         message: Message,
@@ -311,13 +331,14 @@ impl Participant {
             Body::Abort => self.on_abort(attempt, out),
             Body::Inquire => self.on_inquire(from, attempt, out),
             Body::Outcome { commit } => self.on_outcome(from, attempt, commit, out),
-            // What participants say to coordinators.
+            // Only coordinators handle these messages.
             Body::Vote { .. } | Body::Confirmed { .. } | Body::Applied { .. } | Body::Contradicted => {
                 self.counters.stale += 1;
             }
         }
     }
 
+    /// Applies a record to the table and store. A leader then completes the action that proposed it.
     fn apply(
         &mut self,
         record: ParticipantRecord,
@@ -339,43 +360,44 @@ impl Participant {
             return effect;
         }
         if let (Some(transaction), true) = (transaction, of_own_epoch) {
-            let leading = self.leading.as_mut().expect("records of one's own epoch come while one leads");
-            let (attempt, appending) = leading
-                .appending
-                .remove(&transaction)
-                .expect("a leader appended what its epoch's records say");
+            let leading = self.leading.as_mut().expect("the record is of this leader's epoch");
+            let (attempt, appending) =
+                leading.appending.remove(&transaction).expect("this leader appended the record");
             self.applied(attempt, appending, &effect, now_ns, out);
         }
         effect
     }
 
-    /// An epoch begins: this replica's, or another's.
+    /// Handles a `Lead` record. If the epoch is this replica's, it becomes leader and restores the locks of
+    /// all prepared transactions.
     fn begin(&mut self, epoch: u64, now_ns: u64) {
         self.leading = None;
         if self.nominated != Some(epoch) {
-            // An earlier leader's beginning may be applied after this replica was told to lead; a later one's ends its hopes.
+            // An earlier leader's `Lead` may be applied after this replica's nomination. Only a later one
+            // cancels it.
             self.nominated = self.nominated.filter(|nominated| *nominated > epoch);
             return;
         }
         self.nominated = None;
-        assert!(self.table.epoch() == epoch, "the table has the beginning");
+        assert!(self.table.epoch() == epoch, "the table is in the new epoch");
         let mut locks = Locks::default();
         let mut doubts = BTreeMap::new();
         for prepared in self.table.prepared() {
             let transaction = prepared.attempt.transaction;
             let taken = locks.take(transaction, &prepared.work.locks);
             let sound = taken.is_ok() || planted(Plant::PreparedDataReadable);
-            assert!(sound, "promises never contradict each other");
-            // An older leader may have asked already, but nobody knows when.
+            assert!(sound, "prepared transactions never conflict");
+            // Inquire immediately, because it is unknown when an earlier leader last did.
             let before = doubts.insert(transaction, Doubt { since_ns: now_ns, ask_at_ns: now_ns, asked: 0 });
-            assert!(before.is_none(), "one promise of a transaction");
+            assert!(before.is_none(), "a transaction is prepared once");
         }
-        assert!(locks.holders() == doubts.len(), "promises, and nothing else, hold locks at the beginning");
+        assert!(locks.holders() == doubts.len(), "initially only prepared transactions hold locks");
         let (reads, commands) = (Reads::default(), BTreeMap::new());
         self.leading = Some(Leading { epoch, locks, commands, reads, appending: BTreeMap::new(), doubts });
     }
 
-    /// The leader's part once its own record is applied: what it says from here on stands in the log.
+    /// Updates the leader's locks and sends the reply once its own record has been applied, and is therefore
+    /// durable.
     fn applied(
         &mut self,
         attempt: Attempt,
@@ -392,7 +414,7 @@ impl Participant {
                 let ask_at_ns = now_ns + ms(self.config.inquire_ms);
                 let before =
                     leading.doubts.insert(transaction, Doubt { since_ns: now_ns, ask_at_ns, asked: 0 });
-                assert!(before.is_none(), "one promise of a transaction");
+                assert!(before.is_none(), "a transaction is prepared once");
                 self.counters.prepared += 1;
                 if abort {
                     return leading.append_finish(attempt, false, false, out);
@@ -402,7 +424,7 @@ impl Participant {
             }
             (Appending::Finish, Effect::Finished { answer, .. }) => {
                 let doubt = leading.doubts.remove(&transaction);
-                assert!(doubt.is_some(), "what ends was in doubt");
+                assert!(doubt.is_some(), "the transaction was in doubt");
                 leading.locks.release(transaction);
                 match answer {
                     None => self.counters.aborted += 1,
@@ -416,7 +438,7 @@ impl Participant {
             (Appending::Once, Effect::Ran { answer, .. }) => {
                 let known =
                     self.table.finished_of(transaction).is_some() || self.table.is_forgotten(transaction);
-                assert!(known, "what was run is remembered, or so old that it is refused");
+                assert!(known, "an executed transaction cannot run again");
                 self.counters.ran_once += 1;
                 leading.locks.release(transaction);
                 let body = Body::Applied { answer: Some(answer.clone()) };
@@ -425,7 +447,7 @@ impl Participant {
             (Appending::Refuse { to, why }, Effect::Refused { .. }) => {
                 assert!(
                     self.table.is_over(attempt) || planted(Plant::LateCommitAccepted),
-                    "and stays refused"
+                    "a refusal is permanent"
                 );
                 let epoch = leading.epoch;
                 let body = match why {
@@ -434,23 +456,26 @@ impl Participant {
                 };
                 out.send(to, Message { attempt, body });
             }
-            (_, Effect::Void) => self.came_to_nothing(transaction),
+            (_, Effect::Void) => self.on_void_record(transaction),
             (appending, effect) => {
-                unreachable!("{appending:?} came to {effect:?}: one record at a time of a transaction")
+                unreachable!("{appending:?} produced {effect:?}, but a transaction has one pending record")
             }
         }
     }
 
-    /// So many others ended meanwhile that this one counts as forgotten, or other coordinators took the last places. Whoever asks again is told so.
-    fn came_to_nothing(&mut self, transaction: TransactionId) {
+    /// Releases the locks of a transaction whose record had no effect. While it was pending, the transaction
+    /// fell behind the history's watermark or the coordinator limit was reached. A retransmitted request is
+    /// then refused.
+    fn on_void_record(&mut self, transaction: TransactionId) {
         assert!(
             self.table.is_forgotten(transaction) || !self.table.has_room_for(transaction.coordinator),
-            "a leader appends only what is not over"
+            "the record was valid when it was appended"
         );
         self.leading.as_mut().expect("only a leader waits for its records").locks.release(transaction);
         self.counters.stale += 1;
     }
 
+    /// Sends the inquiries that are due, and expires old read locks.
     fn tick(&mut self, now_ns: u64, out: &mut impl Outlet<ParticipantRecord>) {
         let Some(leading) = &mut self.leading else { return };
         let inquire_ns = ms(self.config.inquire_ms);
@@ -459,15 +484,15 @@ impl Participant {
             if doubt.ask_at_ns > now_ns {
                 continue;
             }
-            let prepared = self.table.prepared_of(*transaction).expect("only promises are in doubt");
+            let prepared = self.table.prepared_of(*transaction).expect("in doubt implies prepared");
             let attempt = prepared.attempt;
             doubt.ask_at_ns = now_ns + inquire_ns;
             doubt.asked = doubt.asked.saturating_add(1);
-            assert!(doubt.ask_at_ns > now_ns, "it is not asked twice at once");
+            assert!(doubt.ask_at_ns > now_ns, "the next inquiry is in the future");
             self.counters.inquiries += 1;
             out.send(transaction.coordinator, Message { attempt, body: Body::Inquire });
             if doubt.asked > 1 {
-                // The coordinator did not answer; the others may know.
+                // Cooperative termination: the coordinator did not answer, but another writer may know.
                 for writer in prepared.writers.iter().filter(|writer| **writer != self.config.group) {
                     out.send(*writer, Message { attempt, body: Body::Inquire });
                 }
@@ -482,23 +507,23 @@ impl Participant {
         self.counters.reads_expired += leading.expire_reads(now_ns);
     }
 
-    /// Panics if the leader's part and the table contradict each other. O(1).
+    /// Panics if the leader's state is inconsistent with the table or exceeds its limits. O(1).
     pub fn assert_invariants(&self) {
         let Some(leading) = &self.leading else { return };
-        assert!(leading.epoch == self.table.epoch(), "who leads leads the log's newest epoch");
+        assert!(leading.epoch == self.table.epoch(), "the leader is in the latest epoch");
         assert!(
             leading.doubts.len() == self.table.prepared_len(),
-            "every promise is in doubt, and nothing else"
+            "exactly the prepared transactions are in doubt"
         );
         leading.reads.assert_invariants(self.config.max_transactions);
-        assert!(leading.appending.len() <= 2 * self.config.max_transactions, "what is appended is limited");
+        assert!(leading.appending.len() <= 2 * self.config.max_transactions, "pending records are bounded");
         let may_hold = leading.doubts.len() + leading.reads.holding_len() + leading.appending.len();
-        assert!(leading.locks.holders() <= may_hold, "only what is under way holds locks");
+        assert!(leading.locks.holders() <= may_hold, "only active transactions hold locks");
     }
 }
 
 impl Leading {
-    /// Appends an outcome, unless one is on its way.
+    /// Proposes a `Finish` record, unless the transaction already has a pending record.
     fn append_finish(
         &mut self,
         attempt: Attempt,
@@ -514,7 +539,7 @@ impl Leading {
         out.append(ParticipantRecord { epoch: self.epoch, body });
     }
 
-    /// Appends a refusal and tells it once it is in the log.
+    /// Proposes a `Refuse` record. Group `to` is notified once it is applied.
     fn append_refuse(
         &mut self,
         attempt: Attempt,
@@ -522,30 +547,30 @@ impl Leading {
         why: Option<Refusal>,
         out: &mut impl Outlet<ParticipantRecord>,
     ) {
-        assert!(!self.appending.contains_key(&attempt.transaction), "one record at a time of a transaction");
+        assert!(!self.appending.contains_key(&attempt.transaction), "one pending record per transaction");
         self.appending.insert(attempt.transaction, (attempt, Appending::Refuse { to, why }));
         out.append(ParticipantRecord { epoch: self.epoch, body: ParticipantBody::Refuse { attempt } });
     }
 }
 
-/// Why nothing was resolved.
+/// The reason why [`Participant::resolve`] failed. Nothing has changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ResolveError {
-    /// Another replica leads.
+    /// This replica is not the leader.
     NotLeader,
     /// The transaction is not in doubt here.
     NotInDoubt,
-    /// Its outcome was told, or decided by hand, and is on its way into the log.
+    /// An outcome, from the protocol or from an operator, has already been proposed to the log.
     OutcomeOnItsWay,
 }
 
 impl core::fmt::Display for ResolveError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str(match self {
-            ResolveError::NotLeader => "this replica does not lead; nothing has changed",
+            ResolveError::NotLeader => "this replica is not the leader; nothing has changed",
             ResolveError::NotInDoubt => "the transaction is not in doubt here; nothing has changed",
             ResolveError::OutcomeOnItsWay => {
-                "the transaction's outcome is on its way into the log; nothing has changed"
+                "the transaction's outcome is already being logged; nothing has changed"
             }
         })
     }

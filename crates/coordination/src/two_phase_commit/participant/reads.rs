@@ -1,5 +1,7 @@
-//! Read-only participants: nothing is logged. The locks are the leader's own, so they count only if it can prove, after all votes were in,
-//! that it still leads the epoch in which it voted; and only if they are the locks for which it voted.
+//! Read-only participants, which log nothing.
+//!
+//! Their locks exist only in the leader's memory. They count only if, after all votes are in, the leader
+//! proves that it still leads the epoch in which it voted, and still holds the same acquisition of the locks.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -12,53 +14,54 @@ use crate::two_phase_commit::message::{Attempt, Body, Message, Refusal, Transact
 use crate::two_phase_commit::record::ParticipantRecord;
 use crate::two_phase_commit::{Outlet, Store};
 
-/// A read-only part that was voted for, and holds its locks.
+/// A read-only attempt that has voted and holds its locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Reading {
     pub(super) attempt: Attempt,
-    /// Names this hold of the locks; also the token of its proof.
+    /// Identifies this acquisition of the locks. It is also the token of its leadership proof.
     serial: u64,
-    /// When the locks are let go.
+    /// When the locks expire.
     expires_ns: u64,
 }
 
-/// A read in one phase that waits for its proof. It holds no locks.
+/// A one-phase read that awaits its leadership proof. It holds no locks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct OnceRead {
     token: u64,
     to: GroupId,
     answer: Bytes,
-    /// When nobody waits for it any more.
+    /// When the read is dropped if no proof has arrived.
     expires_ns: u64,
 }
 
-/// What waits for the proof that this replica still leads.
+/// A reply that awaits proof that this replica is still the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Proof {
-    /// The confirmation of a reading.
+    /// The confirmation of a read-only vote.
     Confirm { to: GroupId, transaction: TransactionId },
-    /// The answer of a read in one phase.
+    /// The result of a one-phase read.
     Once(Attempt),
 }
 
-/// A leader's reads.
+/// The leader's state for read-only attempts.
 ///
-/// Invariant: every proof belongs to a reading or a read in one phase, and is dropped with it; so proofs that are lost are bounded, and asked
-/// for again.
+/// Invariant: every pending proof belongs to a read and is dropped with it, so lost proofs do not accumulate.
+/// A retransmitted request asks for the proof again.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Reads {
     holding: BTreeMap<TransactionId, Reading>,
     once: BTreeMap<Attempt, OnceRead>,
     proofs: BTreeMap<u64, Proof>,
-    /// Readings whose locks were proven to be held after all votes were in, and are let go: so that who missed the answer gets it again, and a
-    /// late copy of the question takes no locks. The last ones.
+    /// The limit recently confirmed reads, whose locks are released. They let the leader repeat a lost
+    /// confirmation, and keep a duplicate `Prepare` from reacquiring the locks.
     confirmed: BTreeMap<TransactionId, (Attempt, u64)>,
-    /// In the order in which they were confirmed, with those that were dropped since.
+    /// The eviction queue for `confirmed`. It may list reads that were already removed.
     confirmed_order: VecDeque<(TransactionId, u64)>,
     last_serial: u64,
 }
 
 impl Reads {
+    /// Allocates a serial that is unique within this epoch.
     fn serial(&mut self) -> u64 {
         self.last_serial += 1;
         assert!(!self.proofs.contains_key(&self.last_serial), "serials are new");
@@ -69,12 +72,12 @@ impl Reads {
         self.holding.len()
     }
 
-    /// The reading that holds its locks.
+    /// The transaction's read-only attempt that holds locks, if any.
     pub(super) fn holding_of(&self, transaction: TransactionId) -> Option<&Reading> {
         self.holding.get(&transaction)
     }
 
-    /// The attempt that was confirmed, if that is remembered.
+    /// The transaction's confirmed attempt, if it is still remembered.
     pub(super) fn confirmed_of(&self, transaction: TransactionId) -> Option<Attempt> {
         self.confirmed.get(&transaction).map(|(attempt, _)| *attempt)
     }
@@ -83,9 +86,10 @@ impl Reads {
         self.confirmed.remove(&transaction);
     }
 
-    fn remember_confirmed(&mut self, reading: Reading, most: usize) {
+    /// Remembers a confirmed read, evicting the oldest if there are already `limit`.
+    fn remember_confirmed(&mut self, reading: Reading, limit: usize) {
         let transaction = reading.attempt.transaction;
-        if self.confirmed_order.len() >= most {
+        if self.confirmed_order.len() >= limit {
             let (oldest, serial) = self.confirmed_order.pop_front().expect("a limit is not zero");
             if self.confirmed.get(&oldest).is_some_and(|(_, known)| *known == serial) {
                 self.confirmed.remove(&oldest);
@@ -95,54 +99,56 @@ impl Reads {
         self.confirmed_order.push_back((transaction, reading.serial));
         assert!(
             self.confirmed.len() <= self.confirmed_order.len(),
-            "whatever is remembered is dropped in turn"
+            "every confirmed read is queued for eviction"
         );
-        assert!(self.confirmed_order.len() <= most, "the memory of readings is limited");
+        assert!(self.confirmed_order.len() <= limit, "confirmed reads are bounded");
     }
 
-    /// When the first of them is let go.
+    /// The earliest expiry time of any read.
     pub(super) fn next_tick_ns(&self) -> Option<u64> {
         let holding = self.holding.values().map(|reading| reading.expires_ns);
         holding.chain(self.once.values().map(|read| read.expires_ns)).min()
     }
 
-    /// Drops reads in one phase that have waited too long for their proof.
+    /// Drops the one-phase reads whose proof has not arrived in time.
     fn expire_once(&mut self, now_ns: u64) {
         let proofs = &mut self.proofs;
         self.once.retain(|_, read| {
-            let goes_on = read.expires_ns > now_ns;
-            if !goes_on {
+            let is_live = read.expires_ns > now_ns;
+            if !is_live {
                 proofs.remove(&read.token);
             }
-            goes_on
+            is_live
         });
     }
 
-    /// Panics if a proof belongs to nothing, or there are too many. O(1).
-    pub(super) fn assert_invariants(&self, most: usize) {
-        assert!(self.holding.len() <= most && self.once.len() <= most, "reads are limited");
+    /// Panics if there are too many reads, or the pending proofs do not match them. O(1).
+    pub(super) fn assert_invariants(&self, limit: usize) {
+        assert!(self.holding.len() <= limit && self.once.len() <= limit, "reads are limited");
         assert!(self.proofs.len() <= self.holding.len() + self.once.len(), "each proof belongs to a read");
-        assert!(self.proofs.len() >= self.once.len(), "reads in one phase wait for nothing but their proof");
+        assert!(self.proofs.len() >= self.once.len(), "every one-phase read awaits a proof");
         assert!(
             self.proofs.last_key_value().is_none_or(|(token, _)| *token <= self.last_serial),
-            "tokens are given out in order"
+            "tokens are issued in order"
         );
     }
 }
 
 impl Participant {
+    /// Registers a read-only attempt that has acquired its locks, and sets their expiry.
     pub(super) fn begin_reading(&mut self, attempt: Attempt, now_ns: u64) {
         self.counters.read_only += 1;
-        assert!(self.table.prepared_of(attempt.transaction).is_none(), "a reader promises nothing");
+        assert!(self.table.prepared_of(attempt.transaction).is_none(), "a reader is not prepared");
         let expires_ns = now_ns + ms(self.config.read_lock_ms);
         let reads = &mut self.leading.as_mut().expect("followers hold no locks").reads;
         let serial = reads.serial();
         let before = reads.holding.insert(attempt.transaction, Reading { attempt, serial, expires_ns });
         assert!(before.is_none(), "one attempt at a time");
-        assert!(reads.confirmed_of(attempt.transaction).is_none(), "what was confirmed is not read again");
+        assert!(reads.confirmed_of(attempt.transaction).is_none(), "a confirmed read is not repeated");
     }
 
-    /// The locks are held, so a vote that is said again says the same.
+    /// Evaluates the read and sends a `ReadOnly` vote. The locks are held, so a repeated vote has the same
+    /// result.
     pub(super) fn vote_read_only(
         &mut self,
         to: GroupId,
@@ -153,8 +159,8 @@ impl Participant {
     ) {
         let leading = self.leading.as_mut().expect("followers don't vote");
         let reading = leading.reads.holding_of(attempt.transaction).expect("it holds its locks");
-        assert!(reading.attempt == attempt, "of this attempt");
-        assert!(!work.writes(), "who writes does not vote so");
+        assert!(reading.attempt == attempt, "the locks belong to this attempt");
+        assert!(!work.writes(), "a writer does not vote ReadOnly");
         let vote = Vote::ReadOnly { answer: store.read(&work.operations), serial: reading.serial };
         out.send(to, Message { attempt, body: Body::Vote { epoch: leading.epoch, vote } });
         if planted(Plant::ReadLockReleasedAtVote) {
@@ -162,7 +168,8 @@ impl Participant {
         }
     }
 
-    /// Are just the locks still held for which it was voted? Not others that a late copy of the question has taken since, for the same attempt.
+    /// Requests a leadership proof if the locks of the vote are still held, and otherwise refuses to confirm.
+    /// Locks that a duplicate `Prepare` reacquired have another serial and do not count.
     pub(super) fn on_confirm(
         &mut self,
         from: GroupId,
@@ -171,7 +178,7 @@ impl Participant {
         serial: u64,
         out: &mut impl Outlet<ParticipantRecord>,
     ) {
-        let leading = self.leading.as_mut().expect("followers hear nothing");
+        let leading = self.leading.as_mut().expect("only leaders get here");
         let transaction = attempt.transaction;
         if epoch == leading.epoch {
             if leading.reads.confirmed.get(&transaction) == Some(&(attempt, serial)) {
@@ -181,7 +188,7 @@ impl Participant {
                 && reading.attempt == attempt
             {
                 if reading.serial == serial || planted(Plant::OtherLocksConfirmed) {
-                    // Said again, the same proof is asked for again.
+                    // A retransmitted request asks for the same proof again.
                     leading.reads.proofs.insert(reading.serial, Proof::Confirm { to: from, transaction });
                     return out.prove(epoch, reading.serial);
                 }
@@ -191,14 +198,15 @@ impl Participant {
         self.not_held(from, attempt, out);
     }
 
+    /// Refuses to confirm an attempt's read locks.
     fn not_held(&mut self, to: GroupId, attempt: Attempt, out: &mut impl Outlet<ParticipantRecord>) {
         self.counters.not_held += 1;
-        let epoch = self.leading.as_ref().expect("followers hear nothing").epoch;
+        let epoch = self.leading.as_ref().expect("only leaders get here").epoch;
         out.send(to, Message { attempt, body: Body::Confirmed { epoch, held: false } });
     }
 
-    /// A read in one phase: no lock is kept, since nobody else has to be asked. What is read now was so at one moment, and the proof
-    /// says that this replica led until after that moment.
+    /// Executes a one-phase read. It keeps no locks, because there is no other participant. The result is
+    /// sent once a proof shows that this replica was still the leader after the read.
     pub(super) fn read_once(
         &mut self,
         from: GroupId,
@@ -208,9 +216,9 @@ impl Participant {
         store: &impl Store,
         out: &mut impl Outlet<ParticipantRecord>,
     ) {
-        assert!(!work.writes(), "who writes logs it");
+        assert!(!work.writes(), "the work is read-only");
         let expires_ns = now_ns + ms(self.config.read_lock_ms);
-        let leading = self.leading.as_mut().expect("followers hear nothing");
+        let leading = self.leading.as_mut().expect("only leaders get here");
         leading.locks.release(attempt.transaction);
         let (epoch, reads) = (leading.epoch, &mut leading.reads);
         if let Some(read) = reads.once.get(&attempt) {
@@ -226,26 +234,27 @@ impl Participant {
         out.prove(epoch, token);
     }
 
-    /// This replica led its epoch at some moment after it asked for the proof, so it had led it all the time before.
+    /// Sends the reply that awaited this proof. The replica led its epoch at some time after it requested the
+    /// proof, and therefore at all times before.
     pub(super) fn proven(&mut self, epoch: u64, token: u64, out: &mut impl Outlet<ParticipantRecord>) {
         let Some(leading) = &mut self.leading else { return };
         assert!(leading.epoch == self.table.epoch(), "a replica that sees a later epoch does not lead");
         if epoch != leading.epoch {
-            // Of an earlier time in which this replica led; its tokens began from 1 as well.
+            // The proof is from an earlier epoch of this replica, whose tokens also started at 1.
             self.counters.stale += 1;
             return;
         }
-        // None: what it was for has run out, was aborted, or has been proven before.
+        // The read may have expired, been aborted, or already been proven.
         let Some(proof) = leading.reads.proofs.remove(&token) else { return };
         match proof {
             Proof::Once(attempt) => {
-                let read = leading.reads.once.remove(&attempt).expect("proofs go with their reads");
+                let read = leading.reads.once.remove(&attempt).expect("a proof has its read");
                 let body = Body::Applied { answer: Some(read.answer) };
                 out.send(read.to, Message { attempt, body });
             }
             Proof::Confirm { to, transaction } => {
-                let reading = leading.reads.holding.remove(&transaction).expect("proofs go with their reads");
-                assert!(reading.serial == token, "a proof is for one hold of the locks");
+                let reading = leading.reads.holding.remove(&transaction).expect("a proof has its read");
+                assert!(reading.serial == token, "a proof is for one lock acquisition");
                 leading.locks.release(transaction);
                 leading.reads.remember_confirmed(reading, self.config.max_transactions);
                 let body = Body::Confirmed { epoch, held: true };
@@ -256,7 +265,7 @@ impl Participant {
 }
 
 impl Leading {
-    /// Lets go of the locks of a reading, and of its proof.
+    /// Releases a read-only attempt's locks and drops its pending proof.
     pub(super) fn end_reading(&mut self, transaction: TransactionId) {
         if let Some(reading) = self.reads.holding.remove(&transaction) {
             self.reads.proofs.remove(&reading.serial);
@@ -264,7 +273,7 @@ impl Leading {
         }
     }
 
-    /// Lets go what has waited too long; returns how many readings.
+    /// Drops expired reads. Returns the number that held locks.
     pub(super) fn expire_reads(&mut self, now_ns: u64) -> u64 {
         self.reads.expire_once(now_ns);
         let holding = self.reads.holding.iter();
@@ -273,7 +282,10 @@ impl Leading {
         for transaction in &old {
             self.end_reading(*transaction);
         }
-        debug_assert!(self.reads.next_tick_ns().is_none_or(|at_ns| at_ns > now_ns), "the others go on");
+        debug_assert!(
+            self.reads.next_tick_ns().is_none_or(|at_ns| at_ns > now_ns),
+            "no expired read remains"
+        );
         old.len() as u64
     }
 }

@@ -1,4 +1,4 @@
-//! What a participant's log comes to: equal on all replicas of the group that have applied as far.
+//! The participant's replicated state. It is identical on all replicas that have applied the same records.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -11,100 +11,105 @@ use crate::two_phase_commit::record::{ParticipantBody, ParticipantRecord};
 use crate::two_phase_commit::wire::{Reader, put_attempt, put_groups, put_length, put_option, put_work};
 use crate::two_phase_commit::{Store, TableLimits};
 
-/// A promise that stands in the log.
+/// A transaction that is logged as prepared and awaits its outcome.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Prepared {
-    /// Which attempt.
+    /// The prepared attempt.
     pub attempt: Attempt,
     /// All participants that write.
     pub writers: Vec<GroupId>,
-    /// What is done on commit.
+    /// The locks that it holds, and the operations to execute on commit.
     pub work: Work,
 }
 
-/// How a transaction ended here.
+/// How a transaction ended at a participant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum End {
-    /// Run, with the store's answer.
+    /// The operations were executed.
     Committed {
-        /// The answer.
+        /// The result of [`Store::apply`].
         answer: Bytes,
     },
-    /// This attempt and all before it are over, and were not run.
+    /// This attempt and all earlier ones ended without being executed. A later attempt may still commit.
     Aborted,
 }
 
-/// A transaction that ended here, in its attempt.
+/// A participant's memory of a finished transaction, used to answer duplicates and inquiries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finished {
-    /// Which attempt.
+    /// The latest attempt that finished.
     pub attempt: Attempt,
-    /// How.
+    /// Whether it committed or aborted.
     pub end: End,
-    /// A person decided it.
+    /// Whether an operator made the decision.
     pub by_hand: bool,
 }
 
-/// What a record has come to.
+/// The result of applying a record to a [`ParticipantTable`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Nothing: its leader had been followed by another, or what it says was overtaken.
+    /// Nothing changed: the record is from a deposed leader or obsolete, or the input was not a record.
     Void,
-    /// An epoch begins.
+    /// A new leader's epoch has started.
     Led {
-        /// Which.
+        /// The new epoch.
         epoch: u64,
     },
-    /// A promise was made.
+    /// An attempt was prepared.
     Prepared {
-        /// For which attempt.
+        /// The prepared attempt.
         attempt: Attempt,
     },
-    /// What was prepared has ended.
+    /// A prepared attempt was committed or aborted.
     Finished {
-        /// Which attempt.
+        /// The finished attempt.
         attempt: Attempt,
-        /// The store's answer, if it committed.
+        /// The store's result if it committed; `None` if it aborted.
         answer: Option<Bytes>,
-        /// A person decided it.
+        /// Whether an operator made the decision.
         by_hand: bool,
     },
-    /// Run in one phase.
+    /// An attempt was executed as a one-phase commit.
     Ran {
-        /// Which attempt.
+        /// The executed attempt.
         attempt: Attempt,
-        /// What was run.
+        /// Its locks and operations.
         work: Work,
-        /// The store's answer.
+        /// The store's result.
         answer: Bytes,
     },
-    /// This attempt and all before it are refused for good.
+    /// An attempt and all earlier ones of its transaction were permanently refused.
     Refused {
-        /// Which.
+        /// The latest refused attempt.
         attempt: Attempt,
     },
 }
 
-/// The replicated state of a participant.
+/// The replicated state of a participant: its prepared transactions and a bounded history of finished ones.
 ///
-/// Invariants: what is prepared is later than what has ended of the same transaction, which was then aborted; `finished` of a coordinator begins after `forgotten`.
+/// Invariants: if a transaction is both prepared and finished, the finished attempt is an earlier one that
+/// aborted. A coordinator's entries in `finished` come after its `forgotten` watermark.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ParticipantTable {
     limits: TableLimits,
     epoch: u64,
     prepared: BTreeMap<TransactionId, Prepared>,
     finished: BTreeMap<TransactionId, Finished>,
-    /// How many are in `finished`, by coordinator; of every coordinator that ever had a transaction here.
+    /// The number of entries in `finished`, for every coordinator that has ever had a transaction here.
     remembered: BTreeMap<GroupId, usize>,
-    /// The newest transaction that was dropped from `finished`, by coordinator: it and all before are refused.
+    /// For each coordinator, the newest transaction evicted from `finished`. It and all older ones are
+    /// refused.
     forgotten: BTreeMap<GroupId, TransactionId>,
 }
 
 impl ParticipantTable {
-    /// Before the first record.
+    /// Creates the table of an empty log.
+    ///
+    /// # Panics
+    /// If a limit is zero.
     #[must_use]
     pub fn new(limits: TableLimits) -> ParticipantTable {
-        assert!(limits.finished > 0 && limits.coordinators > 0, "validate refuses a memory of nothing");
+        assert!(limits.finished > 0 && limits.coordinators > 0, "the table's limits are positive");
         ParticipantTable {
             limits,
             epoch: 0,
@@ -121,49 +126,52 @@ impl ParticipantTable {
         self.epoch
     }
 
-    /// What is prepared, in order.
+    /// The prepared transactions, in order of transaction id.
     pub fn prepared(&self) -> impl Iterator<Item = &Prepared> {
         self.prepared.values()
     }
 
-    /// What is prepared of this transaction.
+    /// The prepared attempt of `transaction`, if any.
     #[must_use]
     pub fn prepared_of(&self, transaction: TransactionId) -> Option<&Prepared> {
         self.prepared.get(&transaction)
     }
 
-    /// How this transaction ended, if that is remembered.
+    /// How `transaction` ended, if it has and is still remembered.
     #[must_use]
     pub fn finished_of(&self, transaction: TransactionId) -> Option<&Finished> {
         self.finished.get(&transaction)
     }
 
-    /// How many transactions are prepared.
+    /// The number of prepared transactions.
     #[must_use]
     pub fn prepared_len(&self) -> usize {
         self.prepared.len()
     }
 
-    /// Whether the transaction is so old that its end would no longer be remembered.
+    /// Whether `transaction` is no newer than one evicted from its coordinator's history. Such transactions
+    /// are refused, because they may already have been executed.
     #[must_use]
     pub fn is_forgotten(&self, transaction: TransactionId) -> bool {
         self.forgotten.get(&transaction.coordinator).is_some_and(|newest| transaction <= *newest)
     }
 
-    /// Whether transactions of this coordinator can be taken: what it has finished has a place.
+    /// Whether the table accepts transactions from `coordinator`: it is already known, or the limit on
+    /// coordinators has not been reached.
     #[must_use]
     pub fn has_room_for(&self, coordinator: GroupId) -> bool {
         self.remembered.contains_key(&coordinator) || self.remembered.len() < self.limits.coordinators
     }
 
-    /// Whether a record about this attempt comes to nothing.
+    /// Whether a `Prepare`, `Once` or `Refuse` record for `attempt` must be ignored.
     fn is_void(&self, attempt: Attempt) -> bool {
         self.is_over(attempt)
             || self.prepared.contains_key(&attempt.transaction)
             || !self.has_room_for(attempt.transaction.coordinator)
     }
 
-    /// Whether this attempt may no longer be prepared or run: it, a later one, or the whole transaction has ended.
+    /// Whether `attempt` can no longer be prepared or executed: it or a later attempt aborted, or its
+    /// transaction committed or was forgotten.
     #[must_use]
     pub fn is_over(&self, attempt: Attempt) -> bool {
         if planted(Plant::LateCommitAccepted) {
@@ -176,7 +184,8 @@ impl ParticipantTable {
         ended || self.is_forgotten(attempt.transaction)
     }
 
-    /// Applies a record in the log's order. Deterministic; `store` runs what commits. O(log transactions) beside the store's work.
+    /// Applies the log's next record, and executes committed operations on `store`. Deterministic; O(log
+    /// transactions) plus the store's work.
     pub fn apply(&mut self, record: ParticipantRecord, store: &mut impl Store) -> Effect {
         let ParticipantRecord { epoch, body } = record;
         if body == ParticipantBody::Lead {
@@ -184,16 +193,16 @@ impl ParticipantTable {
                 return Effect::Void;
             }
             self.epoch = epoch;
-            debug_assert!(self.counts_are_right(), "a beginning changes nothing else");
+            debug_assert!(self.counts_are_right(), "the counts match the table");
             return Effect::Led { epoch };
         }
         if epoch != self.epoch {
-            // Of a leader that was deposed while the record was on its way.
-            assert!(epoch < self.epoch, "an epoch's first record says that it begins");
+            // The record's leader was deposed before it committed.
+            assert!(epoch < self.epoch, "an epoch starts with a Lead record");
             return Effect::Void;
         }
         match body {
-            ParticipantBody::Lead => unreachable!("dealt with above"),
+            ParticipantBody::Lead => unreachable!("handled above"),
             ParticipantBody::Prepare { attempt, writers, work } => self.prepare(attempt, writers, work),
             ParticipantBody::Finish { attempt, commit, by_hand } => {
                 self.finish(attempt, commit, by_hand, store)
@@ -220,24 +229,26 @@ impl ParticipantTable {
         }
     }
 
+    /// Applies a `Prepare` record, unless it is obsolete.
     fn prepare(&mut self, attempt: Attempt, writers: Vec<GroupId>, work: Work) -> Effect {
         if self.is_void(attempt) {
             return Effect::Void;
         }
-        assert!(work.writes(), "who only reads prepares nothing");
+        assert!(work.writes(), "read-only work is never prepared");
         self.remembered.entry(attempt.transaction.coordinator).or_default();
         assert!(self.remembered.len() <= self.limits.coordinators, "coordinators are limited");
         let before = self.prepared.insert(attempt.transaction, Prepared { attempt, writers, work });
         assert!(before.is_none(), "a transaction is prepared once at a time");
-        debug_assert!(!self.is_forgotten(attempt.transaction), "what is forgotten is over");
+        debug_assert!(!self.is_forgotten(attempt.transaction), "it is not forgotten");
         Effect::Prepared { attempt }
     }
 
+    /// Applies a `Finish` record if that attempt is prepared, executing its operations on commit.
     fn finish(&mut self, attempt: Attempt, commit: bool, by_hand: bool, store: &mut impl Store) -> Effect {
         if self.prepared.get(&attempt.transaction).is_none_or(|prepared| prepared.attempt != attempt) {
             return Effect::Void;
         }
-        let prepared = self.prepared.remove(&attempt.transaction).expect("it was there");
+        let prepared = self.prepared.remove(&attempt.transaction).expect("the attempt is prepared");
         let answer = commit.then(|| store.apply(&prepared.work.operations));
         assert!(answer.is_some() == commit, "a commit has an answer, an abort has none");
         let end = answer.clone().map_or(End::Aborted, |answer| End::Committed { answer });
@@ -245,9 +256,11 @@ impl ParticipantTable {
         Effect::Finished { attempt, answer, by_hand }
     }
 
+    /// Adds a finished attempt to the history, and evicts its coordinator's oldest entry if that exceeds the
+    /// limit.
     fn remember(&mut self, attempt: Attempt, end: End, by_hand: bool) {
         let transaction = attempt.transaction;
-        assert!(!self.prepared.contains_key(&transaction), "what has ended is not prepared");
+        assert!(!self.prepared.contains_key(&transaction), "a finished transaction is not prepared");
         let coordinator = transaction.coordinator;
         let count = self.remembered.entry(coordinator).or_default();
         if self.finished.insert(transaction, Finished { attempt, end, by_hand }).is_none() {
@@ -258,24 +271,24 @@ impl ParticipantTable {
         }
         *count -= 1;
         let first = TransactionId { coordinator, epoch: 0, number: 0 };
-        let (oldest, _) = self.finished.range(first..).next().expect("more than none are remembered");
+        let (oldest, _) = self.finished.range(first..).next().expect("the history is not empty");
         let oldest = *oldest;
-        assert!(oldest.coordinator == coordinator, "it has more than it may");
+        assert!(oldest.coordinator == coordinator, "the coordinator has entries");
         self.finished.remove(&oldest);
         let newest = self.forgotten.entry(coordinator).or_insert(oldest);
         *newest = oldest.max(*newest);
-        assert!(*count >= self.limits.finished, "only what is too much is dropped");
-        assert!(self.is_forgotten(oldest), "what is dropped is refused from now on");
-        debug_assert!(self.counts_are_right(), "each is counted once");
+        assert!(*count >= self.limits.finished, "only the excess is evicted");
+        assert!(self.is_forgotten(oldest), "an evicted transaction is refused");
+        debug_assert!(self.counts_are_right(), "the counts match the table");
     }
 
-    /// O(state): only in debug builds.
+    /// Whether `remembered` matches the table's contents. O(table size), so it runs only in debug builds.
     fn counts_are_right(&self) -> bool {
         self.remembered.values().sum::<usize>() == self.finished.len()
             && self.prepared.keys().all(|transaction| self.remembered.contains_key(&transaction.coordinator))
     }
 
-    /// Appends the whole state, for a checkpoint. O(state).
+    /// Appends the encoded table to `out`, for a checkpoint. O(table size).
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.epoch.to_le_bytes());
         put_length(self.prepared.len(), out);
@@ -300,10 +313,11 @@ impl ParticipantTable {
         }
     }
 
-    /// Reads back what [`ParticipantTable::encode`] wrote.
+    /// Decodes the output of [`ParticipantTable::encode`]. `limits` are not stored, and must be the same as
+    /// before.
     ///
     /// # Errors
-    /// [`DecodeError`] for anything else; never panics.
+    /// [`DecodeError`] if the bytes are malformed or inconsistent.
     pub fn decode(bytes: Bytes, limits: TableLimits) -> Result<ParticipantTable, DecodeError> {
         let mut reader = Reader(bytes);
         let mut table = ParticipantTable::new(limits);

@@ -1,4 +1,4 @@
-//! Preparing, voting, and doing what was decided.
+//! The participant's handlers for prepare, one-phase, commit, abort and inquiry messages.
 
 use alloc::vec::Vec;
 
@@ -13,8 +13,10 @@ use crate::two_phase_commit::{Outlet, Store};
 impl Participant {
     #[expect(
         clippy::too_many_arguments,
-        reason = "the fields of one message, and what every input comes with"
+        reason = "the fields of one message, plus the common handler arguments"
     )]
+    /// Handles `Prepare`. It acquires the locks, then proposes a `Prepare` record for a writer or votes
+    /// immediately for a reader. A duplicate request repeats the earlier vote.
     pub(super) fn on_prepare(
         &mut self,
         from: GroupId,
@@ -25,14 +27,15 @@ impl Participant {
         store: &impl Store,
         out: &mut impl Outlet<ParticipantRecord>,
     ) {
-        let leading = self.leading.as_mut().expect("followers hear nothing");
+        let leading = self.leading.as_mut().expect("only leaders get here");
         let epoch = leading.epoch;
         let transaction = attempt.transaction;
         if let Some(prepared) = self.table.prepared_of(transaction) {
             if prepared.attempt == attempt {
                 out.send(from, Message { attempt, body: Body::Vote { epoch, vote: Vote::Yes } });
             } else if prepared.attempt < attempt || planted(Plant::LateQuestionAborts) {
-                // The coordinator has begun anew, so the earlier attempt is over. It will ask again.
+                // A newer attempt implies that the prepared one aborted. The coordinator will resend this
+                // request.
                 let earlier = prepared.attempt;
                 leading.append_finish(earlier, false, false, out);
             } else {
@@ -51,7 +54,7 @@ impl Participant {
             return self.vote_read_only(from, attempt, &work, store, out);
         }
         if known.max(leading.reads.confirmed_of(transaction)) >= Some(attempt) {
-            // A late copy of the question: the coordinator has had the answer, and the locks are gone.
+            // A delayed duplicate: this attempt was already confirmed, or a later one has started.
             self.counters.stale += 1;
             return;
         }
@@ -69,13 +72,14 @@ impl Participant {
         }
         let leading = self.leading.as_mut().expect("still leading");
         let before = leading.appending.insert(transaction, (attempt, Appending::Prepare { abort: false }));
-        assert!(before.is_none(), "one record at a time of a transaction");
-        debug_assert!(work.writes(), "who only reads prepares nothing");
+        assert!(before.is_none(), "one pending record per transaction");
+        debug_assert!(work.writes(), "read-only work is never prepared");
         let body = ParticipantBody::Prepare { attempt, writers, work };
         out.append(ParticipantRecord { epoch, body });
     }
 
-    /// Takes the locks, if limits, other transactions and the store allow it; otherwise nothing changes.
+    /// Acquires the work's locks if the limits, other transactions and the store allow it. On failure,
+    /// nothing changes.
     fn admit(&mut self, attempt: Attempt, work: &Work, store: &impl Store) -> Result<(), Refusal> {
         let leading = self.leading.as_mut().expect("followers admit nothing");
         if work.locks.len() > self.config.max_locks || work.size_bytes() > self.config.max_work_bytes {
@@ -92,11 +96,11 @@ impl Participant {
             return Err(Refusal::TooManyCoordinators);
         }
         if work.locks.iter().any(|lock| leading.commands.contains_key(&lock.key)) {
-            // The state is about to change, so neither whether the work is possible nor what it reads can be said now.
+            // A pending command will change the key, so the work can be neither validated nor read yet.
             return Err(Refusal::Locked);
         }
-        assert!(self.table.prepared_of(transaction).is_none(), "a promise is not made twice");
-        assert!(!self.table.is_over(attempt), "what is over is not admitted");
+        assert!(self.table.prepared_of(transaction).is_none(), "the transaction is not prepared");
+        assert!(!self.table.is_over(attempt), "a finished attempt is not admitted");
         let taken = if planted(Plant::PreparedDataReadable) {
             let doubts = &leading.doubts;
             leading.locks.take_over(transaction, &work.locks, |lock, holder| {
@@ -112,11 +116,12 @@ impl Participant {
             leading.locks.release(transaction);
             return Err(Refusal::Inadmissible);
         }
-        assert!(leading.locks.holders() <= self.config.max_transactions, "those that hold locks are limited");
+        assert!(leading.locks.holders() <= self.config.max_transactions, "lock holders are bounded");
         Ok(())
     }
 
-    /// The attempt has ended here. If a person has committed it, or one before it, then it is applied here: "not applied" would be untrue.
+    /// Refuses an attempt that has already ended. If an operator committed it or an earlier attempt, the
+    /// reason is `ByHand`, so that the client is not told `NotApplied`.
     fn vote_over(&mut self, to: GroupId, attempt: Attempt, out: &mut impl Outlet<ParticipantRecord>) {
         self.counters.stale += 1;
         let why = if self.contradicts(attempt, false) { Refusal::ByHand } else { Refusal::Stale };
@@ -124,7 +129,8 @@ impl Participant {
         self.vote_no(to, attempt, why, out);
     }
 
-    /// Whether a person has decided otherwise here than whoever says that this attempt, and with an abort all before it, ended so.
+    /// Whether a manual resolution here contradicts the given outcome of `attempt`. An abort also covers all
+    /// earlier attempts.
     fn contradicts(&self, attempt: Attempt, commit: bool) -> bool {
         let finished = self.table.finished_of(attempt.transaction).filter(|finished| finished.by_hand);
         finished.is_some_and(|finished| match finished.end {
@@ -133,7 +139,8 @@ impl Participant {
         })
     }
 
-    /// A vote `No` binds nobody, so it needs no record: who votes so has promised nothing, and may still vote otherwise in the next attempt.
+    /// Sends a `No` vote. It needs no log record, because it commits the participant to nothing, and the next
+    /// attempt may succeed.
     pub(super) fn vote_no(
         &mut self,
         to: GroupId,
@@ -154,8 +161,8 @@ impl Participant {
         }
     }
 
-    /// One phase. What is refused is logged: a duplicate that comes after the coordinator has told its client "not applied" must find
-    /// that its attempt is over, at any later leader.
+    /// Handles a one-phase commit. The refusal of a write is logged, so that no later leader executes a
+    /// delayed duplicate after the client was told `NotApplied`.
     pub(super) fn on_once(
         &mut self,
         from: GroupId,
@@ -166,7 +173,7 @@ impl Participant {
         out: &mut impl Outlet<ParticipantRecord>,
     ) {
         let transaction = attempt.transaction;
-        let leading = self.leading.as_mut().expect("followers hear nothing");
+        let leading = self.leading.as_mut().expect("only leaders get here");
         if leading.appending.contains_key(&transaction) || self.table.prepared_of(transaction).is_some() {
             return;
         }
@@ -177,9 +184,9 @@ impl Participant {
                     let body = Body::Applied { answer: Some(answer.clone()) };
                     out.send(from, Message { attempt, body });
                 }
-                // Refused, in the log; the answer was lost.
+                // The refusal is in the log, but its reply was lost.
                 Some(End::Aborted) => self.vote_no(from, attempt, Refusal::Locked, out),
-                // It may have been run long ago: the coordinator must not call it not applied.
+                // It may have been executed long ago, so the coordinator must not report `NotApplied`.
                 None => self.vote_no(from, attempt, Refusal::Stale, out),
             };
         }
@@ -187,12 +194,12 @@ impl Participant {
             Ok(()) if work.writes() => {
                 let leading = self.leading.as_mut().expect("still leading");
                 let before = leading.appending.insert(transaction, (attempt, Appending::Once));
-                assert!(before.is_none(), "one record at a time of a transaction");
+                assert!(before.is_none(), "one pending record per transaction");
                 let body = ParticipantBody::Once { attempt, work };
                 out.append(ParticipantRecord { epoch: leading.epoch, body });
             }
             Ok(()) => self.read_once(from, attempt, &work, now_ns, store, out),
-            // These are refused at any time; no later copy finds it otherwise.
+            // These refusals are permanent, so a duplicate is refused too.
             Err(why @ (Refusal::TooLarge | Refusal::TooManyCoordinators)) => {
                 self.vote_no(from, attempt, why, out);
             }
@@ -203,11 +210,13 @@ impl Participant {
                 if leading.appending.len() < self.config.max_transactions {
                     leading.append_refuse(attempt, from, Some(why), out);
                 }
-                // Else it is not answered at all; the coordinator asks again, or says that it does not know.
+                // Otherwise do not reply. The coordinator retransmits, or reports `Uncertain`.
             }
         }
     }
 
+    /// Handles `Commit` by proposing the outcome of a prepared attempt, or by repeating the reply for a
+    /// finished one.
     pub(super) fn on_commit(
         &mut self,
         from: GroupId,
@@ -215,7 +224,7 @@ impl Participant {
         out: &mut impl Outlet<ParticipantRecord>,
     ) {
         if self.is_prepared(attempt) {
-            let leading = self.leading.as_mut().expect("followers hear nothing");
+            let leading = self.leading.as_mut().expect("only leaders get here");
             return leading.append_finish(attempt, true, false, out);
         }
         let transaction = attempt.transaction;
@@ -226,7 +235,7 @@ impl Participant {
                     self.counters.contradicted += 1;
                     return out.send(from, Message { attempt, body: Body::Contradicted });
                 }
-                // Never prepared in this attempt: nobody who counts votes can have said so.
+                // This attempt was never prepared here, so no correct coordinator committed it.
                 End::Aborted => {
                     self.counters.stale += 1;
                     return;
@@ -246,11 +255,11 @@ impl Participant {
         self.table.prepared_of(attempt.transaction).is_some_and(|prepared| prepared.attempt == attempt)
     }
 
-    /// An abort of an attempt ends all before it, too.
+    /// Aborts `attempt` and all earlier attempts of its transaction.
     pub(super) fn on_abort(&mut self, attempt: Attempt, out: &mut impl Outlet<ParticipantRecord>) {
         let transaction = attempt.transaction;
         self.counters.contradicted += u64::from(self.contradicts(attempt, false));
-        let leading = self.leading.as_mut().expect("followers hear nothing");
+        let leading = self.leading.as_mut().expect("only leaders get here");
         if leading.reads.holding_of(transaction).is_some_and(|reading| reading.attempt <= attempt) {
             leading.end_reading(transaction);
         }
@@ -266,8 +275,9 @@ impl Participant {
         }
     }
 
-    /// Another writer is in doubt. It is told only what is certain: what ended here; or, since this one never promised anything, and now
-    /// logs that it won't, that the attempt can't commit. Two that have both promised can't help each other.
+    /// Answers another writer's inquiry, but only if the outcome is certain (cooperative termination). A
+    /// participant that never prepared the attempt logs a refusal, which makes the abort certain. One that is
+    /// itself in doubt does not reply.
     pub(super) fn on_inquire(
         &mut self,
         from: GroupId,
@@ -277,10 +287,10 @@ impl Participant {
         let transaction = attempt.transaction;
         let mut tell = |commit| out.send(from, Message { attempt, body: Body::Outcome { commit } });
         match (self.table.prepared_of(transaction), self.table.finished_of(transaction)) {
-            // The coordinator began a later attempt here, so it has given up the earlier one.
+            // A later attempt is prepared, so the coordinator has aborted this one.
             (Some(prepared), _) if prepared.attempt > attempt => tell(false),
             (Some(_), _) => {}
-            // What a person decided is no proof of what the coordinator decided.
+            // A manual resolution does not reveal the coordinator's decision.
             (None, Some(finished)) if finished.by_hand => {}
             (None, Some(finished)) => match finished.end {
                 End::Committed { .. } => tell(finished.attempt == attempt),
@@ -292,8 +302,9 @@ impl Participant {
         }
     }
 
+    /// Proposes a refusal of `attempt` in response to a peer's inquiry, if the limits allow it.
     fn refuse_peer(&mut self, from: GroupId, attempt: Attempt, out: &mut impl Outlet<ParticipantRecord>) {
-        let leading = self.leading.as_mut().expect("followers hear nothing");
+        let leading = self.leading.as_mut().expect("only leaders get here");
         if !leading.appending.contains_key(&attempt.transaction)
             && leading.appending.len() < self.config.max_transactions
             && self.table.has_room_for(attempt.transaction.coordinator)
@@ -302,6 +313,7 @@ impl Participant {
         }
     }
 
+    /// Proposes the outcome of an in-doubt attempt, as learned from the coordinator or a peer.
     pub(super) fn on_outcome(
         &mut self,
         from: GroupId,
@@ -315,7 +327,7 @@ impl Participant {
             return;
         }
         self.counters.told_by_peer += u64::from(from != attempt.transaction.coordinator);
-        let leading = self.leading.as_mut().expect("followers hear nothing");
+        let leading = self.leading.as_mut().expect("only leaders get here");
         leading.append_finish(attempt, commit, false, out);
     }
 }

@@ -1,4 +1,5 @@
-//! Laws: encodings come back, locks are whole, tables survive a checkpoint, and any order of messages leaves all or nothing.
+//! Property tests: encodings and tables round-trip, locks are exclusive, and transactions are atomic under
+//! any message order.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -7,10 +8,10 @@ use bytes::Bytes;
 use keypact_protocol::{GroupId, Wire};
 use proptest::prelude::*;
 
-use super::stage::{Stage, Sums};
+use super::harness::{Harness, Sums};
 use crate::two_phase_commit::*;
 
-/// Two of the three coordinators have room.
+/// Admits two of the three coordinators.
 const LIMITS: TableLimits = TableLimits { finished: 4, coordinators: 2 };
 
 fn attempts() -> impl Strategy<Value = Attempt> {
@@ -72,7 +73,7 @@ fn encoded(value: &impl Wire) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// Records of one epoch, as a leader might append them, and worse.
+/// Arbitrary records of one epoch, including sequences that no correct leader appends.
 fn participant_bodies() -> impl Strategy<Value = ParticipantBody> {
     let writing = || works().prop_filter("writes", Work::writes);
     let even = |mut work: Work| {
@@ -93,7 +94,7 @@ fn participant_bodies() -> impl Strategy<Value = ParticipantBody> {
 
 proptest! {
     #[test]
-    fn messages_come_back(attempt in attempts(), body in bodies(), cut in 0..64usize) {
+    fn messages_round_trip(attempt in attempts(), body in bodies(), cut in 0..64usize) {
         let message = Message { attempt, body };
         let bytes = encoded(&message);
         prop_assert_eq!(Message::decode(bytes.clone()), Ok(message));
@@ -113,7 +114,7 @@ proptest! {
     }
 
     #[test]
-    fn records_and_tables_come_back(bodies in prop::collection::vec(participant_bodies(), 0..60)) {
+    fn records_and_tables_round_trip(bodies in prop::collection::vec(participant_bodies(), 0..60)) {
         let mut table = ParticipantTable::new(LIMITS);
         let mut store = Sums::default();
         let lead = ParticipantRecord { epoch: 1, body: ParticipantBody::Lead };
@@ -121,10 +122,10 @@ proptest! {
         for body in bodies {
             let record = ParticipantRecord { epoch: 1, body };
             prop_assert_eq!(ParticipantRecord::decode(encoded(&record)), Ok(record.clone()));
-            // A copy from a checkpoint does the same with the next record.
+            // A table restored from a checkpoint handles the next record identically.
             let mut bytes = Vec::new();
             table.encode(&mut bytes);
-            let mut copy = ParticipantTable::decode(Bytes::from(bytes), LIMITS).expect("a table comes back");
+            let mut copy = ParticipantTable::decode(Bytes::from(bytes), LIMITS).expect("the table round-trips");
             prop_assert_eq!(&copy, &table);
             let mut store_of_copy = store.clone();
             let effect = table.apply(record.clone(), &mut store);
@@ -140,7 +141,8 @@ proptest! {
         }
     }
 
-    /// No-wait locks against the definition: nobody shares with a writer; all or none.
+    /// Checks no-wait locks against their definition: a writer excludes all others, and acquisition is all or
+    /// nothing.
     #[test]
     fn locks_are_exclusive(steps in prop::collection::vec((0..4u64, works(), any::<bool>()), 0..40)) {
         let mut locks = Locks::default();
@@ -173,51 +175,51 @@ proptest! {
         prop_assert!(locks.is_empty());
     }
 
-    /// Two transactions over two participants, messages in any order, some lost, some twice, and leaders that change in between: in the end both
-    /// participants have the same, and clients were told the truth.
+    /// Runs two transactions over two participants, with reordered, lost and duplicated messages and leader
+    /// changes. The participants must end up equal, and the reported outcomes must be correct.
     #[test]
-    fn any_order_leaves_all_or_nothing(choices in prop::collection::vec(any::<u8>(), 0..80)) {
-        let mut stage = Stage::new(2);
-        stage.begin(1, &[(2, &[1, 1]), (3, &[1, 1])]);
-        stage.begin(2, &[(2, &[2, 1]), (3, &[2, 1])]);
-        stage.begin(3, &[(2, &[1, 1, 2, 1]), (3, &[1, 1, 2, 1])]);
+    fn transactions_are_atomic_under_any_message_order(choices in prop::collection::vec(any::<u8>(), 0..80)) {
+        let mut harness = Harness::new(2);
+        harness.begin(1, &[(2, &[1, 1]), (3, &[1, 1])]);
+        harness.begin(2, &[(2, &[2, 1]), (3, &[2, 1])]);
+        harness.begin(3, &[(2, &[1, 1, 2, 1]), (3, &[1, 1, 2, 1])]);
         let mut epoch = 1;
         for choice in choices {
-            let count = stage.flight.len();
+            let count = harness.flight.len();
             let at = usize::from(choice / 8) % count.max(1);
             match choice % 8 {
                 0..=3 if count > 0 => {
-                    let (from, to, message) = stage.flight.remove(at).expect("it is there");
-                    stage.say(from, to, message);
+                    let (from, to, message) = harness.flight.remove(at).expect("it exists");
+                    harness.send(from, to, message);
                 }
                 4 if count > 0 => {
-                    let copy = stage.flight[at].clone();
-                    stage.flight.push_back(copy);
+                    let copy = harness.flight[at].clone();
+                    harness.flight.push_back(copy);
                 }
                 5 if count > 0 => {
-                    let _: Option<_> = stage.flight.remove(at);
+                    let _: Option<_> = harness.flight.remove(at);
                 }
-                6 => stage.run(10),
+                6 => harness.run(10),
                 7 if choice > 200 => {
                     epoch += 1;
                     match choice % 3 {
-                        0 => stage.replace_coordinator(epoch),
-                        1 => stage.replace_participant(GroupId(2), epoch),
-                        _ => stage.replace_participant(GroupId(3), epoch),
+                        0 => harness.replace_coordinator(epoch),
+                        1 => harness.replace_participant(GroupId(2), epoch),
+                        _ => harness.replace_participant(GroupId(3), epoch),
                     }
                 }
                 _ => {}
             }
         }
-        stage.run(20_000);
+        harness.run(20_000);
         for key in [1, 2] {
-            prop_assert_eq!(stage.sum(2, key), stage.sum(3, key), "torn");
+            prop_assert_eq!(harness.sum(2, key), harness.sum(3, key), "torn");
         }
-        prop_assert!(stage.in_doubt(2).is_empty() && stage.in_doubt(3).is_empty());
-        let certain = |request| matches!(stage.outcome(request), Some(Outcome::Committed { .. } | Outcome::NotApplied { .. }));
+        prop_assert!(harness.in_doubt(2).is_empty() && harness.in_doubt(3).is_empty());
+        let certain = |request| matches!(harness.outcome(request), Some(Outcome::Committed { .. } | Outcome::NotApplied { .. }));
         if certain(1) && certain(3) {
-            let sum = u64::from(stage.committed(1)) + u64::from(stage.committed(3));
-            prop_assert_eq!(stage.sum(2, 1), sum, "told otherwise");
+            let sum = u64::from(harness.committed(1)) + u64::from(harness.committed(3));
+            prop_assert_eq!(harness.sum(2, 1), sum, "the data matches the outcomes");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Stories and laws of both machines, over logs that are vectors.
+//! Scenario and property tests of the coordinator and participant, with vectors as logs.
 
+mod harness;
 mod laws;
-mod stage;
-mod stories;
+mod scenarios;

@@ -1,4 +1,5 @@
-//! One coordinator and some participants, each one replica over a vector that plays the log; messages wait until they are delivered.
+//! The test host: one coordinator and several participants, each a single replica with a vector as its log.
+//! Messages are queued until the test delivers them.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -16,7 +17,7 @@ pub(super) struct Sums(pub(super) BTreeMap<u8, u64>);
 
 impl Store for Sums {
     fn admits(&self, operations: &[u8]) -> bool {
-        // 255 is not possible.
+        // An amount of 255 is inadmissible.
         operations.chunks(2).all(|operation| operation[1] != 255)
     }
 
@@ -65,28 +66,28 @@ impl<R> Outlet<R> for Effects<R> {
 }
 
 /// A participant with its data and its log.
-pub(super) struct Seat {
+pub(super) struct Replica {
     pub(super) participant: Participant,
     pub(super) store: Sums,
     pub(super) log: Vec<ParticipantRecord>,
 }
 
-pub(super) struct Stage {
+pub(super) struct Harness {
     pub(super) now_ns: u64,
     pub(super) coordinator: Coordinator,
     pub(super) coordinator_log: Vec<CoordinatorRecord>,
-    pub(super) seats: BTreeMap<GroupId, Seat>,
+    pub(super) replicas: BTreeMap<GroupId, Replica>,
     pub(super) flight: VecDeque<(GroupId, GroupId, Message)>,
     pub(super) answers: Vec<(RequestId, Outcome)>,
-    /// Groups that nothing reaches.
+    /// Groups that receive no messages.
     pub(super) dead: Vec<GroupId>,
-    /// Proofs are not given: somebody else leads.
+    /// Whether leadership proofs are withheld, as if another replica were the leader.
     pub(super) unproven: bool,
 }
 
-impl Stage {
-    pub(super) fn new(participants: u64) -> Stage {
-        let mut stage = Stage {
+impl Harness {
+    pub(super) fn new(participants: u64) -> Harness {
+        let mut harness = Harness {
             now_ns: 0,
             coordinator: Coordinator::new(
                 CoordinatorConfig::new(COORDINATOR),
@@ -94,7 +95,7 @@ impl Stage {
                 7,
             ),
             coordinator_log: Vec::new(),
-            seats: BTreeMap::new(),
+            replicas: BTreeMap::new(),
             flight: VecDeque::new(),
             answers: Vec::new(),
             dead: Vec::new(),
@@ -103,24 +104,24 @@ impl Stage {
         for number in 2..2 + participants {
             let group = GroupId(number);
             let participant = participant(config(group));
-            stage.seats.insert(group, Seat { participant, store: Sums::default(), log: Vec::new() });
-            stage.lead_participant(group, 1);
+            harness.replicas.insert(group, Replica { participant, store: Sums::default(), log: Vec::new() });
+            harness.lead_participant(group, 1);
         }
-        stage.lead_coordinator(1);
-        stage
+        harness.lead_coordinator(1);
+        harness
     }
 
     pub(super) fn lead_coordinator(&mut self, epoch: u64) {
-        self.coordinate(Input::Lead { epoch });
+        self.step_coordinator(Input::Lead { epoch });
         assert!(self.coordinator.leads());
     }
 
     pub(super) fn lead_participant(&mut self, group: GroupId, epoch: u64) {
-        self.take_part(group, Input::Lead { epoch });
-        assert!(self.seats[&group].participant.leads());
+        self.step_participant(group, Input::Lead { epoch });
+        assert!(self.replicas[&group].participant.leads());
     }
 
-    /// A new replica over the same log.
+    /// Replaces the coordinator with a new replica that recovers from the same log.
     pub(super) fn replace_coordinator(&mut self, epoch: u64) {
         let config = CoordinatorConfig::new(COORDINATOR);
         self.coordinator = Coordinator::new(config, CoordinatorTable::default(), epoch);
@@ -133,71 +134,71 @@ impl Stage {
     }
 
     pub(super) fn replace_participant(&mut self, group: GroupId, epoch: u64) {
-        let seat = self.seats.get_mut(&group).unwrap();
-        seat.participant = participant(config(group));
-        seat.store = Sums::default();
-        for record in seat.log.clone() {
+        let replica = self.replicas.get_mut(&group).unwrap();
+        replica.participant = participant(config(group));
+        replica.store = Sums::default();
+        for record in replica.log.clone() {
             let mut out = Effects::new();
             let input = Input::Applied(record);
-            let _: Effect = seat.participant.handle(input, self.now_ns, &mut seat.store, &mut out);
+            let _: Effect = replica.participant.handle(input, self.now_ns, &mut replica.store, &mut out);
             assert!(out.sends.is_empty() && out.appends.is_empty(), "followers are silent");
         }
         self.lead_participant(group, epoch);
     }
 
-    pub(super) fn coordinate(&mut self, input: Input<CoordinatorRecord>) {
+    pub(super) fn step_coordinator(&mut self, input: Input<CoordinatorRecord>) {
         let mut out = Effects::new();
         let _: Decision = self.coordinator.handle(input, self.now_ns, &mut out);
-        self.coordinator_did(out);
+        self.coordinator_effects(out);
     }
 
     pub(super) fn begin(&mut self, request: u64, parts: &[(u64, &[u8])]) {
         let mut out = Effects::new();
         let parts = parts.iter().map(|(group, operations)| part(*group, operations)).collect();
         self.coordinator.begin(RequestId(request), parts, self.now_ns, &mut out);
-        self.coordinator_did(out);
+        self.coordinator_effects(out);
     }
 
-    fn coordinator_did(&mut self, out: Effects<CoordinatorRecord>) {
+    fn coordinator_effects(&mut self, out: Effects<CoordinatorRecord>) {
         self.coordinator.assert_invariants();
         self.flight.extend(out.sends.into_iter().map(|(to, message)| (COORDINATOR, to, message)));
         self.answers.extend(out.answers);
         for record in out.appends {
             self.coordinator_log.push(record.clone());
-            self.coordinate(Input::Applied(record));
+            self.step_coordinator(Input::Applied(record));
         }
     }
 
-    pub(super) fn take_part(&mut self, group: GroupId, input: Input<ParticipantRecord>) {
-        let seat = self.seats.get_mut(&group).unwrap();
+    pub(super) fn step_participant(&mut self, group: GroupId, input: Input<ParticipantRecord>) {
+        let replica = self.replicas.get_mut(&group).unwrap();
         let mut out = Effects::new();
-        let _: Effect = seat.participant.handle(input, self.now_ns, &mut seat.store, &mut out);
-        seat.participant.assert_invariants();
+        let _: Effect = replica.participant.handle(input, self.now_ns, &mut replica.store, &mut out);
+        replica.participant.assert_invariants();
         self.flight.extend(out.sends.into_iter().map(|(to, message)| (group, to, message)));
         for record in out.appends {
-            self.seats.get_mut(&group).unwrap().log.push(record.clone());
-            self.take_part(group, Input::Applied(record));
+            self.replicas.get_mut(&group).unwrap().log.push(record.clone());
+            self.step_participant(group, Input::Applied(record));
         }
         if !self.unproven {
             for (epoch, token) in out.proofs {
-                self.take_part(group, Input::Proven { epoch, token });
+                self.step_participant(group, Input::Proven { epoch, token });
             }
         }
     }
 
     pub(super) fn deliver_one(&mut self) -> bool {
         let Some((from, to, message)) = self.flight.pop_front() else { return false };
-        self.say(from, to, message);
+        self.send(from, to, message);
         true
     }
 
-    pub(super) fn say(&mut self, from: GroupId, to: GroupId, message: Message) {
+    pub(super) fn send(&mut self, from: GroupId, to: GroupId, message: Message) {
         if self.dead.contains(&to) || self.dead.contains(&from) {
             return;
         }
         match to {
-            COORDINATOR => self.coordinate(Input::Message { from, message }),
-            to => self.take_part(to, Input::Message { from, message }),
+            COORDINATOR => self.step_coordinator(Input::Message { from, message }),
+            to => self.step_participant(to, Input::Message { from, message }),
         }
     }
 
@@ -207,26 +208,26 @@ impl Stage {
                 return;
             }
         }
-        panic!("messages feed themselves");
+        panic!("the messages never stop");
     }
 
-    /// Time goes on in steps of 10 ms; all is delivered.
+    /// Advances time in 10 ms steps, delivering all messages.
     pub(super) fn run(&mut self, milliseconds: u64) {
         for _ in 0..milliseconds / 10 {
             self.now_ns += 10_000_000;
             if !self.dead.contains(&COORDINATOR) {
-                self.coordinate(Input::Tick);
+                self.step_coordinator(Input::Tick);
             }
-            let groups: Vec<GroupId> = self.seats.keys().copied().collect();
+            let groups: Vec<GroupId> = self.replicas.keys().copied().collect();
             for group in groups.into_iter().filter(|group| !self.dead.contains(group)).collect::<Vec<_>>() {
-                self.take_part(group, Input::Tick);
+                self.step_participant(group, Input::Tick);
             }
             self.settle();
         }
     }
 
     pub(super) fn sum(&self, group: u64, key: u8) -> u64 {
-        self.seats[&GroupId(group)].store.0.get(&key).copied().unwrap_or(0)
+        self.replicas[&GroupId(group)].store.0.get(&key).copied().unwrap_or(0)
     }
 
     pub(super) fn outcome(&self, request: u64) -> Option<&Outcome> {
@@ -238,11 +239,11 @@ impl Stage {
     }
 
     pub(super) fn in_doubt(&self, group: u64) -> Vec<InDoubt> {
-        self.seats[&GroupId(group)].participant.in_doubt(self.now_ns).collect()
+        self.replicas[&GroupId(group)].participant.in_doubt(self.now_ns).collect()
     }
 }
 
-/// With a short memory.
+/// A configuration with a short history of finished transactions.
 pub(super) fn config(group: GroupId) -> ParticipantConfig {
     ParticipantConfig { max_finished: 8, ..ParticipantConfig::new(group) }
 }

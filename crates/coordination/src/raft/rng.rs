@@ -1,35 +1,38 @@
-//! A member's chance: ChaCha8 from one seed, number for number what crate `rand_chacha` draws (`tests/chance.rs` compares them). It is written out here because
-//! that crate and what it brings would be half of all that a program gets which wants Raft and nothing else.
+//! A ChaCha8 random number generator with the same output as the `rand_chacha` crate, which `tests/rng.rs`
+//! verifies. It is implemented here because that crate and its dependencies would be half of a Raft-only
+//! build.
 //!
-//! Source: Bernstein, "ChaCha, a variant of Salsa20", 2008; the seed becomes a key by PCG32, as in `rand_core`.
+//! Source: Bernstein, "ChaCha, a variant of Salsa20", 2008. PCG32 expands the seed into a key, as in
+//! `rand_core`.
 
-/// Words of a block.
+/// The number of 32-bit words in a block.
 const WORDS: usize = 16;
-/// Double rounds: two make a column round and a diagonal one.
+/// The number of double rounds, each a column round followed by a diagonal round.
 const DOUBLE_ROUNDS: usize = 4;
 
+/// A deterministic random number generator for timeouts and entry seeds.
 #[derive(Debug)]
-pub(super) struct Chance {
+pub(super) struct Rng {
     key: [u32; 8],
-    /// The block that comes next.
+    /// The number of the next block to generate.
     counter: u64,
     block: [u32; WORDS],
-    /// Words of the block that are drawn.
+    /// How many words of `block` have been consumed.
     drawn: usize,
 }
 
-impl Chance {
-    pub(super) fn new(seed: u64) -> Chance {
+impl Rng {
+    pub(super) fn new(seed: u64) -> Rng {
         let mut state = seed;
         let key = core::array::from_fn(|_| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(11_634_580_027_462_260_723);
             let mixed = (((state >> 18) ^ state) >> 27) as u32;
             mixed.rotate_right((state >> 59) as u32)
         });
-        Chance { key, counter: 0, block: [0; WORDS], drawn: WORDS }
+        Rng { key, counter: 0, block: [0; WORDS], drawn: WORDS }
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     pub(super) fn bits(&mut self) -> u64 {
         if self.drawn == WORDS {
             self.block = block(&self.key, self.counter);
@@ -41,15 +44,16 @@ impl Chance {
         u64::from(high) << 32 | u64::from(low)
     }
 
-    /// A number from 0 to `most`, both included.
-    pub(super) fn up_to(&mut self, most: u64) -> u64 {
-        // Multiply-shift: nobody waits long enough to see its bias.
-        let drawn = ((u128::from(self.bits()) * (u128::from(most) + 1)) >> 64) as u64;
-        assert!(drawn <= most, "a product's upper half is below the factor");
+    /// Returns a random number in `0..=max`.
+    pub(super) fn up_to(&mut self, max: u64) -> u64 {
+        // Multiply-shift. Its bias is negligible for timeouts.
+        let drawn = ((u128::from(self.bits()) * (u128::from(max) + 1)) >> 64) as u64;
+        assert!(drawn <= max, "the result is in range");
         drawn
     }
 }
 
+/// The ChaCha8 block function: block number `counter` of the key stream.
 fn block(key: &[u32; 8], counter: u64) -> [u32; WORDS] {
     let mut start = [0; WORDS];
     start[..4].copy_from_slice(&[0x6170_7865, 0x3320_646e, 0x7962_2d32, 0x6b20_6574]);

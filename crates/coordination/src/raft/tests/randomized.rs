@@ -1,5 +1,5 @@
-//! Many short lives under a rough network and crashing nodes, each decided by a seed: all cluster-wide checks after every step, then a calm
-//! phase in which the members must agree and go on.
+//! Short seeded runs with network faults and crashes. All cluster-wide invariants are checked after every
+//! step. In a final fault-free phase, the members must converge and make progress.
 
 use keypact_protocol::{Input, NodeId, ReadLevel, Wire};
 use rand::{RngExt, SeedableRng};
@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 use super::driver::World;
 use crate::raft::{Message, Timer};
 
-fn rough(seed: u64, members: u64) -> World {
+fn run_with_faults(seed: u64, members: u64) -> World {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let small_log = rng.random_bool(0.5);
     let mut world = World::seeded(members, seed, |config| {
@@ -23,12 +23,12 @@ fn rough(seed: u64, members: u64) -> World {
     for id in 1..=members {
         world.node_mut(id).syncs = rng.random_bool(0.3);
     }
-    // Who takes no input, and until which step.
+    // The paused node, and the step at which it resumes.
     let mut paused = (0, 0);
     for request in 0..3_000 {
         let id = rng.random_range(1..=members);
         if paused.1 == request {
-            // The first that a process sees after a pause is often a client.
+            // The first input after a pause is often a client request.
             let level = if rng.random_bool(0.5) { ReadLevel::Linearizable } else { ReadLevel::Lease };
             world.replies(paused.0.max(1));
             world.read(paused.0.max(1), request, level);
@@ -50,7 +50,7 @@ fn rough(seed: u64, members: u64) -> World {
             }
             64..=77 => world.sync(id),
             78..=84 if world.node(id).raft.is_some() => {
-                world.serve_parent(id);
+                world.serve_host(id);
             }
             85..=93 => timers(&mut world, &mut rng, paused.0),
             94 if paused.0 == 0 && rng.random_bool(0.2) => {
@@ -111,7 +111,7 @@ fn timers(world: &mut World, rng: &mut ChaCha8Rng, paused: u64) {
     }
 }
 
-fn calm(world: &mut World) {
+fn run_without_faults(world: &mut World) {
     world.heal();
     for id in 1..=world.nodes.len() as u64 {
         world.node_mut(id).syncs = true;
@@ -121,7 +121,7 @@ fn calm(world: &mut World) {
         world.sync(id);
     }
     world.advance(5_000);
-    let leader = world.leader().expect("a calm group has a leader");
+    let leader = world.leader().expect("a fault-free group has a leader");
     world.propose(leader, 1_000_000, "last");
     world.advance(2_000);
     assert!(
@@ -140,8 +140,8 @@ fn seeds(range: core::ops::Range<u64>, members: u64) {
     let (mut elections, mut truncations, mut installed, mut reads) = (0, 0, 0, 0);
     for seed in range {
         std::println!("seed {seed} members {members}");
-        let mut world = rough(seed, members);
-        calm(&mut world);
+        let mut world = run_with_faults(seed, members);
+        run_without_faults(&mut world);
         for id in 1..=members {
             let counters = world.raft(id).counters();
             elections += counters.leaderships;
@@ -152,13 +152,13 @@ fn seeds(range: core::ops::Range<u64>, members: u64) {
     }
     assert!(
         elections > 0 && truncations > 0 && installed > 0 && reads > 0,
-        "the seeds reach what they are for"
+        "the seeds cover the intended situations"
     );
 }
 
-/// How many seeds; `KEYPACT_ROUGH_SEEDS=20000` for a long run.
+/// The number of seeds. Set `KEYPACT_RAFT_SEEDS=20000` for a long run.
 fn count(usual: u64) -> u64 {
-    std::env::var("KEYPACT_ROUGH_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(usual)
+    std::env::var("KEYPACT_RAFT_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(usual)
 }
 
 #[test]
