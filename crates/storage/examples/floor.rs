@@ -1,8 +1,10 @@
-//! The disk's floor: how long 4 KiB and an fdatasync take, by the state of the file, and how near the log comes to it.
+//! Measures the latency of a 4 KiB write and `fdatasync` on growing, preallocated and zero-filled files, and
+//! compares the log with that lower bound.
 //!
-//! `cargo run --release -p keypact-storage --example floor [FOLDER] [SECONDS]`
+//! `cargo run --release -p keypact-storage --example floor [DIRECTORY] [SECONDS]`
 //!
-//! One process, then three at once, as three nodes on one machine. Figures of one run compare with each other only.
+//! It runs one process and then three at once, like three nodes on one machine. Compare figures only within
+//! one run.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -36,7 +38,7 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// How long a log's beginning takes, and reading it back when it is one segment full of small records.
+/// Times the creation of a log, and the recovery of one segment full of small records.
 fn measure_recovery(folder: &Path) -> io::Result<()> {
     let own = folder.join(format!("keypact-floor-{}", std::process::id()));
     let open = || FileDisk::open(&own).map_err(io::Error::other);
@@ -62,7 +64,7 @@ fn measure_recovery(folder: &Path) -> io::Result<()> {
     std::fs::remove_dir_all(&own)
 }
 
-/// Starts the processes, each in a folder of its own, and prints one line for them.
+/// Runs `processes` child processes, each in its own directory, and prints one line of combined results.
 fn run(kind: &str, processes: usize, folder: &Path, seconds: &str) -> io::Result<()> {
     let mut children = Vec::new();
     let base = folder.join(format!("keypact-floor-{}", std::process::id()));
@@ -127,7 +129,7 @@ fn measure_file(kind: &str, disk: &FileDisk, time: Duration) -> io::Result<Vec<D
     Ok(samples)
 }
 
-/// The same through the log, a frame of 4 KiB each, with segments made ahead and recycled as a node does.
+/// Measures 4 KiB frames written through the log, with segments prepared and recycled as on a node.
 fn measure_log(disk: FileDisk, time: Duration) -> io::Result<Vec<Duration>> {
     let mut recovered = Wal::recover(disk, WalOptions::default(), |_| ()).map_err(io::Error::other)?;
     let body = [0x5a; PIECE_BYTES - 64 - 40];

@@ -1,4 +1,4 @@
-//! Gathering records on the node's own thread, without any input or output.
+//! Batching of log records on the node's thread, without I/O.
 
 use core::ops::Range;
 
@@ -9,50 +9,52 @@ use crate::layout::{
     SECTOR_BYTES, body_checksum, chain_checksum, checksum, padded,
 };
 
-/// Buffers up to this size are kept for reuse; larger ones, grown by a burst, are given back.
+/// The largest buffer kept for reuse. Buffers that a burst grew beyond this are freed.
 const KEPT_BUFFER_BYTES: usize = 4 << 20;
-/// Empty batches kept for reuse.
+/// The maximum number of empty batches kept for reuse.
 const KEPT_BATCHES: usize = 4;
 
-/// Records that were gathered, as the bytes that will be written: one or more frames, each written and synced on its own.
+/// A batch of encoded records from [`Appender::take`], for [`Wal::write`](crate::Wal::write). It consists of
+/// frames, each of which is written and synced separately.
 ///
-/// Headers are complete but for what only the log's thread knows: salt, place, and the LSN known durable.
+/// The log's thread completes the headers with the salt, file offset and durable LSN.
 #[derive(Debug, Default)]
 pub struct Batch {
     buffer: Vec<u8>,
     frames: Vec<Frame>,
-    /// Frames before this one are written.
+    /// The index of the first frame that has not been written.
     next_frame: usize,
 }
 
+/// One frame of a batch: its bytes, first LSN and record count.
 #[derive(Debug, Clone)]
 pub(crate) struct Frame {
-    /// Where in the buffer, header first, without the padding.
+    /// The frame's range in the buffer, including its header and excluding padding.
     pub(crate) bytes: Range<usize>,
     pub(crate) first: Lsn,
     pub(crate) count: u32,
 }
 
 impl Batch {
-    /// Whether nothing remains to be written.
+    /// Whether every frame has been written. It says nothing about syncs.
     #[must_use]
     pub fn is_written(&self) -> bool {
         self.next_frame == self.frames.len()
     }
 
-    /// Whether it holds no record at all.
+    /// Whether the batch contains no records.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }
 
-    /// How many bytes it takes on disk, padding included.
+    /// The batch's encoded size in bytes, including headers and padding.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         self.buffer.len()
     }
 
-    /// The last record in it, if any.
+    /// The LSN of the batch's last record; `None` if it is empty.
     #[must_use]
     pub fn last_lsn(&self) -> Option<Lsn> {
         self.frames.last().map(|f| Lsn(f.first.0 + u64::from(f.count) - 1))
@@ -63,7 +65,7 @@ impl Batch {
         self.frames.get(self.next_frame).cloned()
     }
 
-    /// Its bytes, followed by zeros up to a multiple of `page_bytes`.
+    /// The next frame's bytes, zero-padded to a multiple of `page_bytes`.
     pub(crate) fn bytes_to_write(&mut self, page_bytes: usize) -> &mut [u8] {
         let frame = &self.frames[self.next_frame].bytes;
         let (start, end) = (frame.start, frame.start + frame.len().next_multiple_of(page_bytes));
@@ -78,10 +80,11 @@ impl Batch {
         self.next_frame += 1;
     }
 
+    /// Pads the last frame to a sector boundary.
     fn close_frame(&mut self) {
         let Some(frame) = self.frames.last() else { return };
         assert_eq!(frame.bytes.end, self.buffer.len(), "only the last frame grows");
-        assert!(frame.count > 0, "an empty frame was gathered");
+        assert!(frame.count > 0, "a frame has at least one record");
         self.buffer.resize(padded(self.buffer.len()), 0);
     }
 
@@ -95,8 +98,8 @@ impl Batch {
     }
 }
 
-/// Numbers records and gathers them into the next [`Batch`]. Lives on the node's thread; never touches the disk. It never
-/// refuses a record: the node keeps [`Appender::len_bytes`] within its own limit by proposing no more.
+/// Assigns LSNs to records and collects them into the next [`Batch`], without I/O. It never refuses a record,
+/// so the caller must apply backpressure based on [`Appender::len_bytes`].
 #[derive(Debug)]
 pub struct Appender {
     next: Lsn,
@@ -106,8 +109,12 @@ pub struct Appender {
 }
 
 impl Appender {
-    /// Numbers from `next` on. A frame takes no more records once it has `frame_bytes_max` bytes; a single larger record
-    /// gets a frame of its own. [`crate::Recovered::appender`] makes the one that fits a log.
+    /// Creates an appender whose first record gets LSN `next`. Frames hold at most `frame_bytes_max` bytes,
+    /// except that a larger record gets a frame of its own. [`crate::Recovered::appender`] is already set up
+    /// to continue a log.
+    ///
+    /// # Panics
+    /// If `next` is zero, or `frame_bytes_max` is less than [`SECTOR_BYTES`].
     #[must_use]
     pub fn new(next: Lsn, frame_bytes_max: usize) -> Self {
         assert!(next > Lsn::ZERO, "the first record is 1");
@@ -115,16 +122,17 @@ impl Appender {
         Self { next, frame_bytes_max, batch: Batch::default(), spare: Vec::new() }
     }
 
-    /// Appends a record whose body is `parts` one after the other. O(bytes): one copy and one hash.
+    /// Appends a record for `group` whose body is the concatenation of `parts`, and returns its LSN.
+    /// O(bytes): one copy and one hash.
     ///
     /// # Panics
-    /// If the body is longer than [`RECORD_BYTES_MAX`]; whoever accepts values keeps them smaller.
+    /// If the body is longer than [`RECORD_BYTES_MAX`].
     pub fn push(&mut self, group: GroupId, parts: &[&[u8]]) -> Lsn {
         self.push_with(group, |buffer| parts.iter().for_each(|part| buffer.extend_from_slice(part)))
     }
 
-    /// Appends a record whose body `encode` writes to the end of the buffer that it is given; it must not touch what is
-    /// there already. O(bytes): one hash.
+    /// Appends a record for `group` whose body is whatever `encode` appends to the buffer, and returns its
+    /// LSN. `encode` must not modify the existing contents. O(bytes): one hash.
     ///
     /// # Panics
     /// If the body is longer than [`RECORD_BYTES_MAX`], or `encode` shortened the buffer.
@@ -137,8 +145,9 @@ impl Appender {
         self.end_record(at, group, 0, sum)
     }
 
-    /// Appends a record whose body is `head` and then `payload`, of which the [`checksum`] is known already, so that an
-    /// entry is hashed once on its way through node, log and wire. O(bytes): one copy, and a hash of the head.
+    /// Appends a record for `group` whose body is `head` followed by `payload`, and returns its LSN.
+    /// `payload_checksum` is the payload's [`checksum`], so that a log entry is hashed only once. O(bytes):
+    /// one copy, and a hash of the head.
     ///
     /// # Panics
     /// If the body is longer than [`RECORD_BYTES_MAX`]; in debug builds, if the checksum is not the payload's.
@@ -152,7 +161,7 @@ impl Appender {
         debug_assert_eq!(
             payload_checksum,
             checksum(payload),
-            "a wrong checksum would be taken for damage later"
+            "a wrong checksum would later look like corruption"
         );
         let at = self.begin_record();
         self.batch.buffer.extend_from_slice(head);
@@ -160,32 +169,32 @@ impl Appender {
         self.end_record(at, group, payload.len(), body_checksum(head, payload_checksum))
     }
 
-    /// The number that the next record will have.
+    /// The LSN that the next record will get.
     #[must_use]
     pub fn next_lsn(&self) -> Lsn {
         self.next
     }
 
-    /// Whether nothing was gathered since the last [`Appender::take`].
+    /// Whether no record has been appended since the last [`Appender::take`].
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.batch.is_empty()
     }
 
-    /// How many bytes were gathered since the last [`Appender::take`].
+    /// The encoded size of the records appended since the last [`Appender::take`], in bytes.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         self.batch.len_bytes()
     }
 
-    /// Hands over what was gathered, and starts an empty batch, recycled if there is one. O(1).
+    /// Returns the current batch and starts an empty one, reusing a recycled batch if possible. O(1).
     #[must_use]
     pub fn take(&mut self) -> Batch {
         self.batch.close_frame();
         core::mem::replace(&mut self.batch, self.spare.pop().unwrap_or_default())
     }
 
-    /// Takes a written batch back, to reuse its memory.
+    /// Returns a written batch, so that its memory can be reused.
     pub fn recycle(&mut self, mut batch: Batch) {
         batch.clear();
         if self.spare.len() < KEPT_BATCHES {
@@ -193,7 +202,7 @@ impl Appender {
         }
     }
 
-    /// Makes room for a record's header, in a new frame if the last is full; returns where.
+    /// Reserves a record header, starting a new frame if the last is full, and returns its offset.
     fn begin_record(&mut self) -> usize {
         let full = self.batch.frames.last().is_none_or(|f| f.bytes.len() >= self.frame_bytes_max);
         if full {
@@ -204,6 +213,7 @@ impl Appender {
         at
     }
 
+    /// Closes the last frame and starts an empty one.
     fn begin_frame(&mut self) {
         self.batch.close_frame();
         // Leaves room to pad the previous frame to a page in place.
@@ -216,6 +226,7 @@ impl Appender {
         });
     }
 
+    /// Writes the header of the record that starts at `at`, adds it to a frame and returns its LSN.
     fn end_record(&mut self, at: usize, group: GroupId, payload_bytes: usize, body_checksum: u64) -> Lsn {
         let lsn = self.next;
         let end = self.batch.buffer.len();
@@ -234,23 +245,24 @@ impl Appender {
         lsn
     }
 
-    /// Counts the record in the last frame; or, if it made a frame that had others too long, moves it to one of its own.
+    /// Adds the record at `at..end` to the last frame, or moves it to a new frame if the last has other
+    /// records and would become too long.
     fn grow_frame(&mut self, at: usize, end: usize) {
         let max = self.frame_bytes_max;
-        let frame = self.batch.frames.last_mut().expect("a record was begun in a frame");
+        let frame = self.batch.frames.last_mut().expect("the record has a frame");
         if frame.count > 0 && end - frame.bytes.start > max {
             let record = self.batch.buffer.split_off(at);
             self.begin_frame();
             self.batch.buffer.extend_from_slice(&record);
         }
         let end = self.batch.buffer.len();
-        let frame = self.batch.frames.last_mut().expect("a record was begun in a frame");
+        let frame = self.batch.frames.last_mut().expect("the record has a frame");
         frame.bytes.end = end;
         frame.count += 1;
     }
 }
 
-/// Completes a gathered frame for its place in a segment.
+/// Writes a frame's header and salts its record headers, once its position in a segment is known.
 pub(crate) fn seal_frame(bytes: &mut [u8], mut header: FrameHeader, salt: u64) {
     let mut at = FRAME_HEADER_BYTES;
     header.records_checksum = 0;

@@ -1,7 +1,7 @@
-//! Checkpoints: per group the newest state that is durable as a whole, in chunks that can be streamed to a peer.
+//! Checkpoint files: the newest durable state of each group, in chunks that can be streamed to a peer.
 //!
-//! A checkpoint is written under a temporary name, synced, renamed, and the folder synced; only then is the one before removed.
-//! Whoever still reads that one keeps reading it through its open file.
+//! A checkpoint is written under a temporary name, synced and renamed, and then the directory is synced. Only
+//! then is its predecessor removed. Existing readers of the predecessor continue through their open file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,20 +11,20 @@ use bytes::Bytes;
 use keypact_protocol::GroupId;
 
 use crate::checkpoint_layout::{
-    CheckpointLayout, ChunkEntry, HEADER_BYTES, encode_end, encode_header, read_layout,
+    CheckpointLayout, ChunkEntry, HEADER_BYTES, encode_footer, encode_header, read_layout,
 };
 use crate::disk::{Disk, File, read_full};
 use crate::error::StorageError;
 use crate::inventory;
 
-/// Largest chunk of a checkpoint, bytes: what travels in one frame.
+/// The maximum size of a checkpoint chunk in bytes, which is what one network frame carries.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// Largest meta data of a checkpoint, bytes.
+/// The maximum size of a checkpoint's metadata, in bytes.
 pub const META_BYTES_MAX: usize = 1 << 20;
-/// A checkpoint is synced whenever it has grown by this much, bytes. Synced as a whole at its end, it would keep the disk busy, and every write to
-/// the log waiting, for as long as all of it takes.
+/// A checkpoint is synced each time it grows by this many bytes. A single sync at the end would occupy the
+/// disk and stall the log for its whole duration.
 const SYNC_BYTES: u64 = 1 << 20;
-/// How many superseded checkpoints of a group are remembered for their readers.
+/// The maximum number of a group's superseded checkpoints that `read_chunk` can still find.
 const OLD_READERS_MAX: usize = 16;
 
 pub(crate) fn checkpoint_name(group: GroupId, id: u64) -> String {
@@ -39,11 +39,12 @@ fn parse_name(name: &str) -> Option<(GroupId, u64)> {
     Some((GroupId(u64::from_str_radix(group, 16).ok()?), u64::from_str_radix(id, 16).ok()?))
 }
 
+/// Whether `name` is the temporary file of an unfinished checkpoint.
 fn is_leftover(name: &str) -> bool {
     name.starts_with("checkpoint-") && name.ends_with(".tmp")
 }
 
-/// The checkpoints of one node's folder.
+/// The checkpoints in one data directory. It keeps the newest complete checkpoint of each group.
 #[derive(Debug)]
 pub struct Checkpoints<D: Disk> {
     disk: D,
@@ -51,6 +52,7 @@ pub struct Checkpoints<D: Disk> {
     next_id: u64,
 }
 
+/// A group's newest checkpoint, and weak references to superseded ones that may still have readers.
 #[derive(Debug)]
 struct Group<F> {
     newest: CheckpointReader<F>,
@@ -58,11 +60,11 @@ struct Group<F> {
 }
 
 impl<D: Disk> Checkpoints<D> {
-    /// Opens all groups' newest checkpoints, and removes leftovers of unfinished and superseded ones. Reads headers, meta data
-    /// and chunk tables, not the chunks.
+    /// Opens each group's newest checkpoint, and removes unfinished and superseded ones. It verifies headers,
+    /// metadata and chunk tables, but does not read the chunks.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`] if a checkpoint is missing, older than the last one written, or not what was written.
+    /// [`StorageError::Damaged`] if a checkpoint is missing, corrupt, or older than the last one written.
     pub fn open(disk: D) -> Result<Self, StorageError> {
         let names = disk.list().map_err(|e| StorageError::io("list", disk.describe(""), e))?;
         let mut newest: BTreeMap<GroupId, u64> = BTreeMap::new();
@@ -89,7 +91,7 @@ impl<D: Disk> Checkpoints<D> {
         if listed != Some(checkpoints.list()) {
             checkpoints.write_inventory()?;
         }
-        // Only after the newest ones were found to be whole.
+        // Remove old checkpoints only after the newest have been verified.
         let superseded = found.iter().filter(|(group, id)| newest[group] != *id);
         let superseded = superseded.map(|&(group, id)| checkpoint_name(group, id));
         for name in superseded.chain(names.iter().filter(|name| is_leftover(name)).cloned()) {
@@ -99,6 +101,7 @@ impl<D: Disk> Checkpoints<D> {
         Ok(checkpoints)
     }
 
+    /// Opens a checkpoint file and verifies everything except its chunks.
     fn open_one(&self, group: GroupId, id: u64) -> Result<CheckpointReader<D::File>, StorageError> {
         let name = checkpoint_name(group, id);
         let described = self.disk.describe(&name);
@@ -107,27 +110,30 @@ impl<D: Disk> Checkpoints<D> {
         Ok(CheckpointReader { inner: Arc::new(Inner { file, name: described, group, id, layout }) })
     }
 
-    /// All groups that have a checkpoint, in order.
+    /// The groups that have a checkpoint, in ascending order.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
         self.groups.keys().copied()
     }
 
-    /// Opens the group's newest checkpoint; `None` if it has none. The reader stays good when a newer one comes.
+    /// A reader for the group's newest checkpoint; `None` if it has none. The reader remains valid after a
+    /// newer checkpoint replaces this one.
     #[must_use]
     pub fn newest(&self, group: GroupId) -> Option<CheckpointReader<D::File>> {
         self.groups.get(&group).map(|g| g.newest.clone())
     }
 
-    /// The meta data of the group's newest checkpoint; `None` if it has none.
+    /// The metadata of the group's newest checkpoint; `None` if it has none.
     #[must_use]
     pub fn read_meta(&self, group: GroupId) -> Option<Bytes> {
         self.groups.get(&group).map(|g| g.newest.meta())
     }
 
-    /// Reads one chunk of a checkpoint that is the newest, or that somebody still holds a reader of.
+    /// Reads and verifies chunk `index` of checkpoint `id`. That must be the group's newest checkpoint, or a
+    /// recently superseded one that still has a reader.
     ///
     /// # Errors
-    /// [`StorageError::NoCheckpoint`], [`StorageError::BadChunk`], [`StorageError::Damaged`].
+    /// [`StorageError::NoCheckpoint`] if the checkpoint is unavailable; otherwise as
+    /// [`CheckpointReader::chunk`].
     pub fn read_chunk(&self, group: GroupId, id: u64, index: u32) -> Result<Bytes, StorageError> {
         let gone = StorageError::NoCheckpoint { group, id };
         let Some(found) = self.groups.get(&group) else { return Err(gone) };
@@ -138,11 +144,14 @@ impl<D: Disk> Checkpoints<D> {
         old.map_or(Err(gone), |inner| CheckpointReader { inner }.chunk(index))
     }
 
-    /// Begins a checkpoint of the group. Nothing of it can be seen before [`Checkpoints::finish`]. The writer needs this
-    /// object no more until then, so it may live on another thread.
+    /// Starts a new checkpoint of `group` with the metadata `meta`. It is invisible until
+    /// [`Checkpoints::finish`]. The writer does not borrow `self`, so it can move to another thread.
+    ///
+    /// # Errors
+    /// [`StorageError::BadChunk`] if `meta` exceeds [`META_BYTES_MAX`], or an I/O error.
     pub fn begin(&mut self, group: GroupId, meta: &[u8]) -> Result<CheckpointWriter<D>, StorageError> {
         if meta.len() > META_BYTES_MAX {
-            let what = format!("meta data of {} bytes, at most {META_BYTES_MAX} are allowed", meta.len());
+            let what = format!("metadata of {} bytes, at most {META_BYTES_MAX} are allowed", meta.len());
             return Err(StorageError::BadChunk { group, what });
         }
         let id = self.next_id;
@@ -170,8 +179,8 @@ impl<D: Disk> Checkpoints<D> {
         })
     }
 
-    /// Begins a checkpoint that arrives from a peer, chunk by chunk: the same as [`Checkpoints::begin`]; use
-    /// [`CheckpointWriter::chunk_at`], which refuses a chunk that is not the next.
+    /// The same as [`Checkpoints::begin`], for a snapshot received from a peer. Add its chunks with
+    /// [`CheckpointWriter::chunk_at`], which checks their order.
     pub fn begin_incoming(
         &mut self,
         group: GroupId,
@@ -180,8 +189,9 @@ impl<D: Disk> Checkpoints<D> {
         self.begin(group, meta)
     }
 
-    /// Makes the checkpoint durable and the group's newest, and removes the one before; returns its id. A checkpoint that was
-    /// begun before the group's newest is dropped: the newest one's id is returned.
+    /// Makes the checkpoint durable, replaces the group's previous one with it, and returns its id. If a
+    /// checkpoint that was started later has already finished, this one is discarded and the later one's id
+    /// is returned.
     pub fn finish(&mut self, mut writer: CheckpointWriter<D>) -> Result<u64, StorageError> {
         let group = writer.group;
         if let Some(newest) = self.groups.get(&group).map(|g| g.newest.id()).filter(|id| *id > writer.id) {
@@ -202,6 +212,7 @@ impl<D: Disk> Checkpoints<D> {
         Ok(writer.id)
     }
 
+    /// Makes `newest` its group's checkpoint, removes the previous file and updates the inventory.
     fn replace(&mut self, newest: CheckpointReader<D::File>) -> Result<(), StorageError> {
         let (group, id) = (newest.group(), newest.id());
         let Some(found) = self.groups.get_mut(&group) else {
@@ -219,7 +230,7 @@ impl<D: Disk> Checkpoints<D> {
         self.write_inventory()
     }
 
-    /// Removes the group's checkpoint, durably; nothing happens if it has none.
+    /// Durably removes the group's checkpoint, if it has one.
     pub fn forget(&mut self, group: GroupId) -> Result<(), StorageError> {
         let Some(found) = self.groups.remove(&group) else { return Ok(()) };
         self.write_inventory()?;
@@ -227,11 +238,12 @@ impl<D: Disk> Checkpoints<D> {
         self.sync_directory()
     }
 
+    /// Each group with the id of its newest checkpoint.
     fn list(&self) -> Vec<(GroupId, u64)> {
         self.groups.iter().map(|(group, found)| (*group, found.newest.id())).collect()
     }
 
-    /// Also syncs the directory.
+    /// Writes the list of checkpoints that must exist. This also syncs the directory.
     fn write_inventory(&self) -> Result<(), StorageError> {
         inventory::write(&self.disk, &self.list())
     }
@@ -247,25 +259,29 @@ impl<D: Disk> Checkpoints<D> {
     }
 }
 
-/// A checkpoint that is being written. Dropped without [`Checkpoints::finish`], it is gone.
+/// A checkpoint being written. Dropping it without [`Checkpoints::finish`] deletes the temporary file.
 #[derive(Debug)]
 pub struct CheckpointWriter<D: Disk> {
     disk: D,
     file: Option<D::File>,
-    /// Empty once the file has its final name.
+    /// The file's temporary name; empty once it has its final name.
     temporary: String,
     group: GroupId,
     id: u64,
     meta: Bytes,
     offset: u64,
-    /// What lies before is durable.
+    /// The offset before which the file is synced.
     synced: u64,
     chunks: Vec<ChunkEntry>,
     failed: bool,
 }
 
 impl<D: Disk> CheckpointWriter<D> {
-    /// Adds a chunk of at most [`CHUNK_BYTES_MAX`] bytes; it will be read as a chunk again. After an error the writer is dead.
+    /// Appends a chunk. Readers get the same chunk boundaries.
+    ///
+    /// # Errors
+    /// [`StorageError::BadChunk`] if it exceeds [`CHUNK_BYTES_MAX`], which leaves the writer usable. After an
+    /// I/O error the writer is unusable.
     pub fn chunk(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         if bytes.len() > CHUNK_BYTES_MAX {
             let what = format!("a chunk of {} bytes, at most {CHUNK_BYTES_MAX} are allowed", bytes.len());
@@ -284,31 +300,32 @@ impl<D: Disk> CheckpointWriter<D> {
         Ok(())
     }
 
-    /// Adds chunk `index` of a checkpoint that arrives from a peer.
+    /// Appends chunk number `index` of a snapshot received from a peer.
     ///
     /// # Errors
-    /// [`StorageError::BadChunk`] if it is not the next; the writer lives on.
+    /// [`StorageError::BadChunk`] if `index` is not the next chunk, which leaves the writer usable; otherwise
+    /// as [`CheckpointWriter::chunk`].
     pub fn chunk_at(&mut self, index: u32, bytes: &[u8]) -> Result<(), StorageError> {
         if index != self.chunk_count() {
-            let what = format!("chunk {index} came where {} was expected", self.chunk_count());
+            let what = format!("received chunk {index}, expected chunk {}", self.chunk_count());
             return Err(StorageError::BadChunk { group: self.group, what });
         }
         self.chunk(bytes)
     }
 
-    /// How many chunks it has so far.
+    /// The number of chunks written so far.
     #[must_use]
     pub fn chunk_count(&self) -> u32 {
-        u32::try_from(self.chunks.len()).expect("chunk refuses more")
+        u32::try_from(self.chunks.len()).expect("the chunk count is limited")
     }
 
-    /// Whose.
+    /// The checkpoint's group.
     #[must_use]
     pub fn group(&self) -> GroupId {
         self.group
     }
 
-    /// The id that it will have.
+    /// The id that the checkpoint will have once it is finished.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
@@ -332,10 +349,10 @@ impl<D: Disk> CheckpointWriter<D> {
         Ok(())
     }
 
-    /// Writes table and end, and syncs.
+    /// Writes the chunk table and footer, and syncs the file.
     fn end(&mut self) -> Result<(D::File, CheckpointLayout), StorageError> {
         let offset = self.offset;
-        let end = encode_end(self.group, self.id, &self.meta, &self.chunks, offset);
+        let end = encode_footer(self.group, self.id, &self.meta, &self.chunks, offset);
         self.write("write to", offset, &end)?;
         self.sync()?;
         let file = self.file.take().expect("the file is taken at the end only");
@@ -352,7 +369,7 @@ impl<D: Disk> Drop for CheckpointWriter<D> {
     }
 }
 
-/// A checkpoint that can be read, also after a newer one took its place. Clones share the open file.
+/// Reads a finished checkpoint, even after a newer one has replaced it. Clones share the open file.
 #[derive(Debug)]
 pub struct CheckpointReader<F> {
     inner: Arc<Inner<F>>,
@@ -364,6 +381,7 @@ impl<F> Clone for CheckpointReader<F> {
     }
 }
 
+/// The open file and layout that clones of a reader share.
 #[derive(Debug)]
 struct Inner<F> {
     file: F,
@@ -374,31 +392,31 @@ struct Inner<F> {
 }
 
 impl<F: File> CheckpointReader<F> {
-    /// Whose.
+    /// The checkpoint's group.
     #[must_use]
     pub fn group(&self) -> GroupId {
         self.inner.group
     }
 
-    /// Which; a later one of the same folder has a higher id.
+    /// The checkpoint's id. Checkpoints started later in the same directory have higher ids.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.inner.id
     }
 
-    /// What was given at its beginning.
+    /// The metadata that was passed to [`Checkpoints::begin`].
     #[must_use]
     pub fn meta(&self) -> Bytes {
         self.inner.layout.meta.clone()
     }
 
-    /// How many chunks it has.
+    /// The number of chunks.
     #[must_use]
     pub fn chunk_count(&self) -> u32 {
-        u32::try_from(self.inner.layout.chunks.len()).expect("the writer refuses more")
+        u32::try_from(self.inner.layout.chunks.len()).expect("the chunk count is limited")
     }
 
-    /// Bytes of all chunks together.
+    /// The total size of all chunks, in bytes.
     #[must_use]
     pub fn len_bytes(&self) -> u64 {
         self.inner.layout.chunks.iter().map(|c| u64::from(c.bytes)).sum()
@@ -407,7 +425,7 @@ impl<F: File> CheckpointReader<F> {
     /// Reads and verifies one chunk.
     ///
     /// # Errors
-    /// [`StorageError::BadChunk`] if it has no such chunk, [`StorageError::Damaged`] if it is not what was written.
+    /// [`StorageError::BadChunk`] if there is no such chunk, and [`StorageError::Damaged`] if it is corrupt.
     pub fn chunk(&self, index: u32) -> Result<Bytes, StorageError> {
         let inner = &self.inner;
         let Some(entry) = inner.layout.chunks.get(index as usize) else {
@@ -417,15 +435,15 @@ impl<F: File> CheckpointReader<F> {
         let mut bytes = vec![0; entry.bytes as usize];
         let read = read_full(&inner.file, entry.offset, &mut bytes)
             .map_err(|e| StorageError::io("read", inner.name.clone(), e))?;
-        if read != bytes.len() || !entry.fits(&bytes) {
-            let what = format!("chunk {index} is not what was written");
+        if read != bytes.len() || !entry.matches(&bytes) {
+            let what = format!("chunk {index} is corrupt");
             return Err(StorageError::damaged(inner.name.clone(), entry.offset, what));
         }
-        assert!(entry.offset >= HEADER_BYTES as u64, "chunks lie behind the header");
+        assert!(entry.offset >= HEADER_BYTES as u64, "chunks follow the header");
         Ok(Bytes::from(bytes))
     }
 
-    /// All chunks in order, each verified.
+    /// Reads and verifies all chunks, in order.
     pub fn chunks(&self) -> impl Iterator<Item = Result<Bytes, StorageError>> + '_ {
         (0..self.chunk_count()).map(|index| self.chunk(index))
     }

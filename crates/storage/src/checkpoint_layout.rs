@@ -1,4 +1,4 @@
-//! A checkpoint's bytes. See the crate's documentation for the tables.
+//! Encoding and validation of checkpoint files. The crate documentation describes the format.
 
 use bytes::Bytes;
 use keypact_protocol::GroupId;
@@ -9,13 +9,13 @@ use crate::error::StorageError;
 use crate::layout::{FORMAT_VERSION, checksum, put_u32, put_u64, u32_at, u64_at};
 
 const MAGIC: [u8; 8] = *b"KEYPACTC";
-const END_MAGIC: [u8; 8] = *b"KEYPACTE";
-/// Length of the header before the meta data, bytes.
+const FOOTER_MAGIC: [u8; 8] = *b"KEYPACTE";
+/// The size of the header that precedes the metadata, in bytes.
 pub(crate) const HEADER_BYTES: usize = 64;
-const END_BYTES: usize = 64;
+const FOOTER_BYTES: usize = 64;
 const ENTRY_BYTES: usize = 24;
 
-/// Where one chunk is.
+/// The location and checksum of one chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ChunkEntry {
     pub(crate) offset: u64,
@@ -29,21 +29,22 @@ impl ChunkEntry {
         Self { offset, bytes: length, checksum: checksum(bytes) }
     }
 
-    pub(crate) fn fits(&self, bytes: &[u8]) -> bool {
+    /// Whether `bytes` has this chunk's length and checksum.
+    pub(crate) fn matches(&self, bytes: &[u8]) -> bool {
         *self == Self::of(bytes, self.offset)
     }
 }
 
-/// What is known of a checkpoint without its chunks.
+/// A checkpoint's metadata and chunk table.
 #[derive(Debug)]
 pub(crate) struct CheckpointLayout {
     pub(crate) meta: Bytes,
     pub(crate) chunks: Vec<ChunkEntry>,
 }
 
-/// Header and meta data.
+/// Encodes the header, followed by the metadata.
 pub(crate) fn encode_header(group: GroupId, id: u64, meta: &[u8]) -> Vec<u8> {
-    assert!(meta.len() <= META_BYTES_MAX, "meta data over the limit");
+    assert!(meta.len() <= META_BYTES_MAX, "metadata is within its size limit");
     let mut bytes = vec![0; HEADER_BYTES];
     bytes[..8].copy_from_slice(&MAGIC);
     put_u32(&mut bytes, 8, FORMAT_VERSION);
@@ -57,8 +58,8 @@ pub(crate) fn encode_header(group: GroupId, id: u64, meta: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Chunk table and end; `offset` is where the table will be.
-pub(crate) fn encode_end(
+/// Encodes the chunk table and footer. `offset` is the table's position in the file.
+pub(crate) fn encode_footer(
     group: GroupId,
     id: u64,
     meta: &[u8],
@@ -66,7 +67,7 @@ pub(crate) fn encode_end(
     offset: u64,
 ) -> Vec<u8> {
     let table_bytes = chunks.len() * ENTRY_BYTES;
-    let mut bytes = vec![0; table_bytes + END_BYTES];
+    let mut bytes = vec![0; table_bytes + FOOTER_BYTES];
     for (index, chunk) in chunks.iter().enumerate() {
         let at = index * ENTRY_BYTES;
         put_u64(&mut bytes, at, chunk.offset);
@@ -75,7 +76,7 @@ pub(crate) fn encode_end(
     }
     let table_checksum = checksum(&bytes[..table_bytes]);
     let end = &mut bytes[table_bytes..];
-    end[..8].copy_from_slice(&END_MAGIC);
+    end[..8].copy_from_slice(&FOOTER_MAGIC);
     put_u64(end, 8, offset);
     put_u64(end, 16, chunks.len() as u64);
     put_u64(end, 24, table_checksum);
@@ -87,6 +88,7 @@ pub(crate) fn encode_end(
     bytes
 }
 
+/// A checkpoint file being verified, with its path for error messages.
 struct Source<'f, F> {
     file: &'f F,
     name: &'f str,
@@ -97,6 +99,7 @@ impl<F: File> Source<'_, F> {
         StorageError::damaged(self.name, offset, what)
     }
 
+    /// Reads exactly `len` bytes. A short read is reported as damage, described by `what`.
     fn read(&self, offset: u64, len: usize, what: &str) -> Result<Vec<u8>, StorageError> {
         let mut bytes = vec![0; len];
         let read =
@@ -113,7 +116,7 @@ pub(crate) fn read_layout(
     id: u64,
 ) -> Result<CheckpointLayout, StorageError> {
     let source = Source { file, name };
-    let bad_header = "the checkpoint's header is not what was written";
+    let bad_header = "the checkpoint's header is corrupt";
     let header = source.read(0, HEADER_BYTES, bad_header)?;
     if header[..8] != MAGIC || u64_at(&header, 56) != checksum(&header[..56]) {
         return Err(source.damaged(0, bad_header));
@@ -123,9 +126,9 @@ pub(crate) fn read_layout(
         return Err(StorageError::Version { file: name.to_owned(), found, supported });
     }
     if (u64_at(&header, 16), u64_at(&header, 24)) != (group.0, id) {
-        return Err(source.damaged(0, "it is another group's or another checkpoint under this name"));
+        return Err(source.damaged(0, "its header names another group or checkpoint"));
     }
-    let bad_meta = "the checkpoint's meta data is not what was written";
+    let bad_meta = "the checkpoint's metadata is corrupt";
     let meta_bytes = u32_at(&header, 12) as usize;
     if meta_bytes > META_BYTES_MAX {
         return Err(source.damaged(0, bad_header));
@@ -138,19 +141,20 @@ pub(crate) fn read_layout(
     Ok(CheckpointLayout { meta: Bytes::from(meta), chunks })
 }
 
+/// Reads and verifies the footer and the chunk table.
 fn read_table<F: File>(
     source: &Source<'_, F>,
     header: &[u8],
     first_chunk: u64,
 ) -> Result<Vec<ChunkEntry>, StorageError> {
-    let bad = "the checkpoint's end is not what was written";
+    let bad = "the checkpoint's footer is corrupt";
     let file_bytes = source.file.len().map_err(|e| StorageError::io("read the length of", source.name, e))?;
-    let Some(end_at) = file_bytes.checked_sub(END_BYTES as u64).filter(|at| *at >= first_chunk) else {
+    let Some(end_at) = file_bytes.checked_sub(FOOTER_BYTES as u64).filter(|at| *at >= first_chunk) else {
         return Err(source.damaged(file_bytes, bad));
     };
-    let end = source.read(end_at, END_BYTES, bad)?;
+    let end = source.read(end_at, FOOTER_BYTES, bad)?;
     let same = end[32..48] == header[16..32] && end[48..56] == header[32..40];
-    if end[..8] != END_MAGIC || u64_at(&end, 56) != checksum(&end[..56]) || !same {
+    if end[..8] != FOOTER_MAGIC || u64_at(&end, 56) != checksum(&end[..56]) || !same {
         return Err(source.damaged(end_at, bad));
     }
     let (table_at, count) = (u64_at(&end, 8), u64_at(&end, 16));
@@ -161,7 +165,7 @@ fn read_table<F: File>(
     };
     let table = source.read(table_at, usize::try_from(table_bytes).expect("64-bit sizes"), bad)?;
     if checksum(&table) != u64_at(&end, 24) {
-        return Err(source.damaged(table_at, "the checkpoint's chunk table is not what was written"));
+        return Err(source.damaged(table_at, "the checkpoint's chunk table is corrupt"));
     }
     let mut next = first_chunk;
     let mut chunks = Vec::with_capacity(table.len() / ENTRY_BYTES);
@@ -169,13 +173,13 @@ fn read_table<F: File>(
         let chunk =
             ChunkEntry { offset: u64_at(entry, 0), bytes: u32_at(entry, 8), checksum: u64_at(entry, 16) };
         if chunk.offset != next || chunk.bytes as usize > CHUNK_BYTES_MAX {
-            return Err(source.damaged(table_at, "the checkpoint's chunk table does not fit its chunks"));
+            return Err(source.damaged(table_at, "the chunk table does not match the chunks"));
         }
         next += u64::from(chunk.bytes);
         chunks.push(chunk);
     }
     if next != table_at {
-        return Err(source.damaged(table_at, "the checkpoint's chunk table does not fit its chunks"));
+        return Err(source.damaged(table_at, "the chunk table does not match the chunks"));
     }
     Ok(chunks)
 }

@@ -1,65 +1,68 @@
-//! The little that storage needs of a disk: one flat folder of files.
+//! The file system interface that storage needs: one flat directory of files.
 //!
-//! [`crate::FileDisk`] is a real folder, [`crate::MemoryDisk`] the simulator's. Everything above this trait is the same code.
+//! [`crate::FileDisk`] is a real directory and [`crate::MemoryDisk`] a simulated one. All code above these
+//! traits is shared.
 
 use std::io;
 
-/// A folder of files. A clone is another handle to the same folder.
+/// A flat directory of files. A clone is another handle to the same directory.
 ///
-/// Names are plain file names without a separator. What is not synced may be lost or torn by a crash: a file's bytes until
-/// [`File::sync`], a name's creation, renaming or removal until [`Disk::sync_directory`].
+/// Names are plain file names without separators. A crash may lose or tear anything that is not synced: a
+/// file's contents until [`File::sync`], and creations, renames and removals until [`Disk::sync_directory`].
 pub trait Disk: Clone + std::fmt::Debug {
-    /// An open file. It stays readable after its name was removed.
+    /// An open file. It remains readable after its name is removed.
     type File: File;
 
-    /// Makes a new, empty file. Fails with `AlreadyExists` if the name is taken.
+    /// Creates an empty file. Fails with `AlreadyExists` if the name is taken.
     fn create(&self, name: &str) -> io::Result<Self::File>;
-    /// Opens a file for reading and writing. Fails with `NotFound`.
+    /// Opens a file for reading and writing. Fails with `NotFound` if it does not exist.
     fn open(&self, name: &str) -> io::Result<Self::File>;
-    /// All names, sorted.
+    /// The names of all files, sorted.
     fn list(&self) -> io::Result<Vec<String>>;
     /// Renames atomically, replacing `to` if it exists.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Removes a name. Fails with `NotFound`.
+    /// Removes a file's name. Fails with `NotFound` if it does not exist.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Makes all creations, renamings and removals so far durable.
+    /// Makes all earlier creations, renames and removals durable.
     fn sync_directory(&self) -> io::Result<()>;
-    /// Where a name is, for messages to people.
+    /// The path of the file `name`, for error messages.
     fn describe(&self, name: &str) -> String;
-    /// How many bytes an interrupted write can destroy as a unit: a power of two from 512 to 4,096. The log never appends to a
-    /// page that it has synced.
+    /// The size of the unit that an interrupted write can destroy: a power of two from 512 to 4,096 bytes.
+    /// The log never appends to a page that it has synced.
     fn page_bytes(&self) -> usize {
         crate::layout::PAGE_BYTES
     }
 }
 
-/// One open file; offsets and lengths are bytes.
+/// An open file of a [`Disk`]. Offsets and lengths are in bytes.
 pub trait File: std::fmt::Debug {
-    /// Reads at `offset`; returns how many bytes, fewer than asked only at the end of the file.
+    /// Reads into `into` from `offset`, and returns the number of bytes read. The read is short only at the
+    /// end of the file.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize>;
-    /// Writes all of `bytes` at `offset`, growing the file (with zeros between) as needed.
+    /// Writes all of `bytes` at `offset`, extending the file and zero-filling any gap.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// The same, for bytes that nobody will read soon: they need not stay in memory. Fastest for whole pages (4 KiB).
-    /// The file must not be written through another handle meanwhile.
+    /// Like [`File::write_at`], but may bypass the page cache, for data that will not be read soon. It is
+    /// fastest for whole 4 KiB pages. No other handle may write to the file concurrently.
     fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_at(offset, bytes)
     }
     /// Makes all bytes written so far, and the length, durable (`fdatasync`).
     fn sync(&self) -> io::Result<()>;
-    /// Length of the file.
+    /// The file's length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Whether the file has no bytes.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Reserves room for the first `bytes` of the file, where the file system can; the length may grow. Reserved bytes read as zeros.
+    /// Preallocates the first `bytes` of the file, if the file system supports it. The file may grow, and the
+    /// new bytes read as zeros.
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         let _ = bytes;
         Ok(())
     }
 }
 
-/// Reads until `into` is full or the file ends; returns how many bytes.
+/// Reads until `into` is full or the file ends, and returns the number of bytes read.
 pub(crate) fn read_full(file: &impl File, offset: u64, into: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < into.len() {

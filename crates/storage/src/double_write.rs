@@ -1,7 +1,8 @@
 //! A durable copy of the log's last pages while recovery writes them again.
 //!
-//! After a failed sync the page cache can show frames that the disk lacks, so recovery writes the last frames once more. They may
-//! equally have been synced and acknowledged, and a power loss during that write could tear them. The copy then restores them.
+//! After a failed sync the page cache can show frames that the disk lacks, so recovery writes the last frames
+//! once more. They may equally have been synced and acknowledged, and a power loss during that write could
+//! tear them. The copy then restores them.
 
 use crate::disk::{Disk, File, read_full};
 use crate::error::StorageError;
@@ -9,11 +10,12 @@ use crate::layout::{encode_words, u64_at};
 use crate::segments::segment_name;
 use crate::small::{read_atomic, remove_if_present, sync_directory, write_atomic};
 
-/// Holds the segment's sequence, the offset in it, and the bytes.
+/// The file that holds the copy: the segment's sequence number, the offset in it, and the data.
 const COPY: &str = "log.repair";
 const HEAD_BYTES: usize = 16;
 
-/// Copies `from..to` of a segment durably, then writes it back in place. The caller syncs the segment and calls [`finish`].
+/// Copies `from..to` of a segment durably, then writes it back in place. The caller syncs the segment and
+/// calls [`finish`].
 pub(crate) fn begin<D: Disk>(
     disk: &D,
     file: &D::File,

@@ -1,80 +1,82 @@
-//! What can go wrong, in words for whoever runs the node.
+//! Storage errors. Their messages tell the operator what to do.
 
 use core::fmt;
 use std::io;
 
 use keypact_protocol::{GroupId, Lsn};
 
-/// What writing to disk, or opening a folder, can fail with. Unless said otherwise, nothing is known about what reached the disk.
+/// A failure to open, read or write a data directory. Unless a variant says otherwise, it is unknown which
+/// writes reached the disk.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// An operation failed. The writer that returned it is dead from then on.
+    /// An I/O operation failed. The writer that returned this error is unusable.
     #[error(
         "cannot {operation} {file}: {source}; this node stops writing, and what was not confirmed may be lost: check the disk, then restart"
     )]
     Io {
-        /// What was tried.
+        /// The operation that failed, such as "sync".
         operation: &'static str,
-        /// The file.
+        /// The path of the affected file.
         file: String,
-        /// Why not.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// No space is left. The writer that returned it is dead from then on.
+    /// The disk is full or a quota is exceeded. The writer that returned this error is unusable.
     #[error(
         "no space left to {operation} {file}: this node stops writing: free space on that disk, then restart"
     )]
     NoSpace {
-        /// What was tried.
+        /// The operation that failed, such as "write to".
         operation: &'static str,
-        /// The file.
+        /// The path of the affected file.
         file: String,
     },
     /// An earlier write or sync failed; this one was not tried. A failed sync is never retried, because the
     /// operating system may have dropped the pages that it could not write.
     #[error("an earlier write to this disk failed, so nothing more is written: restart the node")]
     Failed,
-    /// Bytes on disk are not what was written. Nothing was changed.
+    /// Stored data is corrupt or missing. Nothing was changed.
     #[error("{0}")]
     Damaged(Box<Damage>),
-    /// The folder or file was written by another version. Nothing was changed.
+    /// The directory or file has an unsupported format version. Nothing was changed.
     #[error(
         "{file} has format version {found}, this program reads version {supported}: run the version that wrote it"
     )]
     Version {
-        /// The file.
+        /// The path of the file that holds the version.
         file: String,
         /// The version found.
         found: u32,
         /// The version this program can read.
         supported: u32,
     },
-    /// Another process has the folder. Nothing was changed.
+    /// Another process, or another handle in this one, has locked the directory. Nothing was changed.
     #[error("another process{} uses the directory {folder}: stop it, or choose another directory", Pid(*.pid))]
     Locked {
-        /// The folder.
+        /// The directory's path.
         folder: String,
-        /// Who has it, if it could be read.
+        /// The id of the process that holds the lock, if it could be read.
         pid: Option<u32>,
     },
-    /// The folder already has an identity; it is written only once. Nothing was changed.
+    /// The directory already has an identity, which is written only once. Nothing was changed.
     #[error("{file} exists already: a data directory's identity is written once and never changed")]
     IdentityExists {
-        /// The file.
+        /// The path of the identity file.
         file: String,
     },
-    /// The checkpoint that was asked for is not there (any more). Nothing was changed.
+    /// The requested checkpoint does not exist, or has been superseded. Nothing was changed.
     #[error("group {group} has no checkpoint {id}: ask for the newest one")]
     NoCheckpoint {
-        /// Whose.
+        /// The checkpoint's group.
         group: GroupId,
-        /// Which; 0 if any would have done.
+        /// The requested checkpoint id; 0 if any checkpoint would have done.
         id: u64,
     },
-    /// A checkpoint has no such chunk, or a chunk or meta data is larger than allowed. Nothing was changed.
+    /// A chunk does not exist or is out of order, or a chunk or the metadata exceeds its size limit. Nothing
+    /// was changed.
     #[error("checkpoint of group {group}: {what}")]
     BadChunk {
-        /// Whose.
+        /// The checkpoint's group.
         group: GroupId,
         /// What is wrong with the request.
         what: String,
@@ -82,6 +84,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// Wraps an I/O error, as [`StorageError::NoSpace`] if the disk is full.
     pub(crate) fn io(operation: &'static str, file: impl Into<String>, source: io::Error) -> Self {
         let file = file.into();
         match source.kind() {
@@ -101,16 +104,16 @@ impl StorageError {
     }
 }
 
-/// Where bytes on disk are not what was written, and what that costs.
+/// The location and extent of corrupt or missing data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
-    /// The file, as a person would name it.
+    /// The path of the affected file.
     pub file: String,
-    /// Where in the file, bytes from its start.
+    /// The byte offset of the damage; 0 if it concerns the header or the whole file.
     pub offset: u64,
-    /// First and last record of the log that are known to have been durable and can't be read, if known.
+    /// The first and last LSN of the records that were durable and can no longer be read, if known.
     pub lost: Option<(Lsn, Lsn)>,
-    /// What was found.
+    /// A description of the damage.
     pub what: String,
 }
 
@@ -130,6 +133,7 @@ impl fmt::Display for Damage {
     }
 }
 
+/// Formats an optional process id for the `Locked` message.
 struct Pid(Option<u32>);
 
 impl fmt::Display for Pid {

@@ -7,23 +7,24 @@ use crate::error::StorageError;
 use crate::layout::{decode_words, encode_words};
 use crate::small::{read_small, write_small};
 
-/// Exists once a log does, and holds its [`Extent`].
+/// The file that stores the [`Extent`]. It exists once the log has been created.
 pub(crate) const MARKER: &str = "log.created";
 
-/// How far the log reached at its last start, clean stop or change of segment. The default claims nothing.
+/// How far the log reached at its last start, clean stop or segment switch. The default value implies no
+/// bound.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extent {
-    /// The newest segment.
+    /// The sequence number of the newest segment.
     pub(crate) sequence: u64,
-    /// The length of its file.
+    /// The length of that segment's file.
     pub(crate) file_bytes: u64,
-    /// Its frames before this offset were synced.
+    /// The offset before which that segment's frames were synced.
     pub(crate) synced_bytes: u64,
     pub(crate) durable: Lsn,
 }
 
 impl Extent {
-    /// `None` if the directory never had a log.
+    /// Reads the extent; `None` if the directory never had a log.
     pub(crate) fn read(disk: &impl Disk) -> Result<Option<Extent>, StorageError> {
         Ok(read_small(disk, MARKER)?.map(|bytes| match decode_words(&bytes).as_deref() {
             Some(&[sequence, file_bytes, synced_bytes, durable]) => {

@@ -1,4 +1,4 @@
-//! A real folder.
+//! A [`Disk`] backed by a directory of the real file system.
 
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -16,7 +16,7 @@ use crate::real_file::RealFile;
 
 const LOCK: &str = "lock";
 
-/// A folder on a real disk, locked for this process as long as a handle to it lives.
+/// A directory of the real file system. It is locked exclusively while any clone of this handle exists.
 #[derive(Clone, Debug)]
 pub struct FileDisk {
     inner: Arc<Inner>,
@@ -26,19 +26,19 @@ pub struct FileDisk {
 struct Inner {
     folder: PathBuf,
     directory: fs::File,
-    /// Holds the lock; the system drops it with the process, however that ends. None for who only looks.
+    /// The open lock file, which the kernel unlocks however the process ends. `None` for read-only access.
     _lock: Option<fs::File>,
 }
 
 impl FileDisk {
-    /// Opens the folder, made if it is not there, and locks it.
+    /// Opens and locks the directory, creating it if necessary.
     ///
     /// # Errors
-    /// [`StorageError::Locked`] if another process (or another handle in this one) has it.
+    /// [`StorageError::Locked`] if another process, or another handle in this one, holds the lock.
     pub fn open(folder: impl AsRef<Path>) -> Result<Self, StorageError> {
         let folder = folder.as_ref().to_path_buf();
         let name = folder.display().to_string();
-        make_folder(&folder).map_err(|e| StorageError::io("create the directory", name.clone(), e))?;
+        create_directory(&folder).map_err(|e| StorageError::io("create the directory", name.clone(), e))?;
         let lock = lock(&folder.join(LOCK), &name)?;
         restrict_data_directory(&folder);
         let directory =
@@ -47,8 +47,8 @@ impl FileDisk {
         Ok(Self { inner: Arc::new(Inner { folder, directory, _lock: Some(lock) }) })
     }
 
-    /// A folder that is there, without its lock, for who changes nothing in it.
-    pub(crate) fn look(folder: &Path) -> Result<Self, StorageError> {
+    /// Opens an existing directory without locking it. The caller must not modify it.
+    pub(crate) fn open_unlocked(folder: &Path) -> Result<Self, StorageError> {
         let folder = folder.to_path_buf();
         let name = folder.display().to_string();
         let directory =
@@ -56,7 +56,8 @@ impl FileDisk {
         Ok(Self { inner: Arc::new(Inner { folder, directory, _lock: None }) })
     }
 
-    /// Why the log is written through the page cache here; `None` if direct I/O is available.
+    /// The reason why the log is written through the page cache in this directory; `None` if direct I/O is
+    /// available.
     #[must_use]
     pub fn direct_io_fallback(&self) -> Option<&'static str> {
         if platform::is_portable() {
@@ -66,7 +67,7 @@ impl FileDisk {
         refused.then_some("the file system does not support O_DIRECT")
     }
 
-    /// Where it is.
+    /// The directory's path.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.inner.folder
@@ -85,14 +86,15 @@ impl FileDisk {
     }
 }
 
-/// Makes the folder and its missing ancestors, and makes each new name durable.
-fn make_folder(folder: &Path) -> io::Result<()> {
+/// Creates the directory and its missing ancestors durably.
+fn create_directory(folder: &Path) -> io::Result<()> {
     let folder = std::path::absolute(folder)?;
     let missing = folder.ancestors().take_while(|path| !path.is_dir()).count();
     fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&folder)?;
     folder.ancestors().skip(1).take(missing).try_for_each(|parent| fs::File::open(parent)?.sync_all())
 }
 
+/// Locks the file at `path` without blocking, and writes this process's id to it.
 fn lock(path: &Path, folder: &str) -> Result<fs::File, StorageError> {
     let error = |e| StorageError::io("open", path.display().to_string(), e);
     let mut file = fs::OpenOptions::new()
@@ -107,7 +109,7 @@ fn lock(path: &Path, folder: &str) -> Result<fs::File, StorageError> {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
             let mut text = String::new();
-            // The number is only for the message; a lock file that can't be read is a lock all the same.
+            // The process id is only for the message, so an unreadable lock file is not an error.
             let pid = file.read_to_string(&mut text).ok().and_then(|_| text.trim().parse().ok());
             return Err(StorageError::Locked { folder: folder.to_owned(), pid });
         }

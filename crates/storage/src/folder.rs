@@ -1,4 +1,4 @@
-//! A node's folder: its format version and its identity.
+//! A data directory's format version and node identity.
 
 use std::path::Path;
 
@@ -12,15 +12,16 @@ use crate::inventory::{self, INVENTORY};
 use crate::layout::FORMAT_VERSION;
 use crate::small::{SMALL_BYTES_MAX, read_small, write_small};
 
-/// Who the node in this folder is, while it may be running there: an identity is written once. `None` if there is no folder, or none was written.
+/// Reads a data directory's identity without locking it. This is safe while a node runs there, because the
+/// identity never changes. Returns `None` if the directory or its identity does not exist.
 ///
 /// # Errors
-/// [`StorageError`] if it can't be read, or is not what was written.
+/// [`StorageError`] if the identity file is unreadable or corrupt.
 pub fn peek_identity(folder: &Path) -> Result<Option<Bytes>, StorageError> {
     if !folder.is_dir() {
         return Ok(None);
     }
-    read_small(&FileDisk::look(folder)?, IDENTITY)
+    read_small(&FileDisk::open_unlocked(folder)?, IDENTITY)
 }
 
 /// The newest directory version that this program reads. A directory may hold the formats of the cluster version with its number.
@@ -29,10 +30,12 @@ const FIRST_VERSION: u32 = 1;
 
 const FORMAT: &str = "format";
 const IDENTITY: &str = "identity";
-/// Says that no log was ever made here. A folder of which the log is gone does not have it, so it is not taken for a new one.
+/// A marker that the log has not been created yet. A directory that lost its log lacks it, so it is not
+/// mistaken for a new one.
 const NEW: &str = "log.new";
 
-/// A node's folder, of a format that this program reads. The lock is [`crate::FileDisk::open`]'s.
+/// A node's data directory, with a supported format version and an optional identity. Locking is done by
+/// [`crate::FileDisk::open`].
 #[derive(Clone, Debug)]
 pub struct Folder<D: Disk> {
     disk: D,
@@ -41,11 +44,11 @@ pub struct Folder<D: Disk> {
 }
 
 impl<D: Disk> Folder<D> {
-    /// Opens the folder; an empty one gets version 1, until [`Folder::raise_version`].
+    /// Opens the data directory. An empty one is initialized with version 1; see [`Folder::raise_version`].
     ///
     /// # Errors
-    /// [`StorageError::Version`] if another version wrote it, [`StorageError::Damaged`] if a file is not what was written, or
-    /// if there are files of a node but no format.
+    /// [`StorageError::Version`] if its version is unsupported. [`StorageError::Damaged`] if a metadata file
+    /// is corrupt or missing. [`StorageError::Io`] if a [`Replacement`](crate::Replacement) was interrupted.
     pub fn open(disk: D) -> Result<Self, StorageError> {
         if read_small(&disk, crate::replace::MARKER)?.is_some() {
             let cause = std::io::Error::other("`keypact recover` was interrupted; run it again");
@@ -87,7 +90,8 @@ impl<D: Disk> Folder<D> {
         self.version
     }
 
-    /// Durably raises the version to at least `to`. Programs that read only older versions refuse the directory from then on.
+    /// Durably raises the version to at least `to`. Programs that read only older versions refuse the
+    /// directory from then on.
     ///
     /// # Panics
     /// If `to` is above [`DIRECTORY_VERSION`].
@@ -103,16 +107,16 @@ impl<D: Disk> Folder<D> {
         Ok(())
     }
 
-    /// Who this node is, as [`Folder::write_identity`] was told; `None` if it never was.
+    /// The identity stored by [`Folder::write_identity`], if any.
     #[must_use]
     pub fn identity(&self) -> Option<Bytes> {
         self.identity.clone()
     }
 
-    /// Writes, once for all time, who this node is: as a whole or not at all, durable when this returns.
+    /// Stores the node's identity as opaque bytes, atomically and durably. It can never be changed.
     ///
     /// # Errors
-    /// [`StorageError::IdentityExists`] if that was done before.
+    /// [`StorageError::IdentityExists`] if the directory already has one.
     ///
     /// # Panics
     /// If `identity` is longer than 1 MiB.
@@ -121,18 +125,21 @@ impl<D: Disk> Folder<D> {
         if self.identity.is_some() {
             return Err(StorageError::IdentityExists { file: self.disk.describe(IDENTITY) });
         }
-        // First, or a crash in between would leave an identity that may never make its log.
+        // Write the marker first. Otherwise a crash could leave an identity that may never create a log.
         write_small(&self.disk, NEW, &FORMAT_VERSION.to_le_bytes())?;
         write_small(&self.disk, IDENTITY, identity)?;
         self.identity = Some(Bytes::copy_from_slice(identity));
         Ok(())
     }
 
-    /// Before the log is read: whether it must be there, for [`crate::WalOptions::had_log`]; else none was ever made. While a folder is being
-    /// deleted its identity may outlive its log, and a node that begins with an empty one has forgotten its votes.
+    /// Whether the directory must already contain a log. Call it after the identity is written and before
+    /// recovery, and pass the result as [`crate::WalOptions::had_log`].
+    ///
+    /// A partly deleted directory may have an identity but no log. A node that started there with an empty
+    /// log would have forgotten its votes.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`] if what says so is gone; nothing was changed.
+    /// [`StorageError::Damaged`] if both `log.new` and `log.created` are missing. Nothing was changed.
     pub fn expect_log(&self) -> Result<bool, StorageError> {
         if read_small(&self.disk, NEW)?.is_some() {
             return Ok(false);
@@ -144,10 +151,11 @@ impl<D: Disk> Folder<D> {
         Err(StorageError::damaged(self.disk.describe(MARKER), 0, what))
     }
 
-    /// After the log was read or made, and before anything is said that rests on it. From now on the folder is never without one.
+    /// Durably records that the log exists, so that a missing log counts as damage from now on. Call it after
+    /// recovery, before sending anything that depends on the log.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`] if identity or log have gone meanwhile.
+    /// [`StorageError::Damaged`] if the identity or the log's marker has been deleted meanwhile.
     pub fn log_was_made(&self) -> Result<(), StorageError> {
         for name in [IDENTITY, MARKER] {
             if read_small(&self.disk, name)?.is_none() {
@@ -166,7 +174,7 @@ impl<D: Disk> Folder<D> {
         Ok(())
     }
 
-    /// The disk that it is on.
+    /// The underlying disk.
     #[must_use]
     pub fn disk(&self) -> &D {
         &self.disk

@@ -1,4 +1,5 @@
-//! The list of checkpoints that must exist. Without it, a group whose checkpoint was deleted would look like a new one.
+//! The list of checkpoints that must exist. Without it, a group whose checkpoint was deleted would look like
+//! a new one.
 //!
 //! Invariant: a checkpoint is listed only after it is durable, and is unlisted before it is removed.
 
@@ -11,7 +12,8 @@ use crate::small::{read_atomic, write_atomic};
 
 pub(crate) const INVENTORY: &str = "inventory";
 
-/// Each listed group with the lowest id that its checkpoint may have; `None` if there is no list.
+/// Reads each listed group with the lowest id that its checkpoint may have; `None` if the file does not
+/// exist.
 pub(crate) fn read(disk: &impl Disk) -> Result<Option<Vec<(GroupId, u64)>>, StorageError> {
     let Some(bytes) = read_atomic(disk, INVENTORY, u32::MAX as usize)? else { return Ok(None) };
     match decode_words(&bytes).as_deref().map(<[u64]>::as_chunks) {

@@ -1,31 +1,34 @@
-//! The log's bytes: segment, frame and record headers. See the crate's documentation for the tables.
+//! Encoding of the log's segment, frame and record headers. The crate documentation describes the format.
 
 use keypact_protocol::{GroupId, Lsn};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// What a disk writes as a whole or not at all, bytes. Frames start at multiples of it.
+/// The size of a disk sector in bytes, which is assumed to be written atomically. Frames start at multiples
+/// of it.
 pub const SECTOR_BYTES: usize = 512;
-/// What the system reads and writes as a whole, bytes.
+/// The size of an operating system page in bytes, the unit of reads and writes.
 pub(crate) const PAGE_BYTES: usize = 4096;
-/// Version of the byte layout of the log, the checkpoints and the small files. See also [`crate::DIRECTORY_VERSION`].
+/// The version of the binary format of the log, checkpoints and metadata files. See also
+/// [`crate::DIRECTORY_VERSION`].
 pub const FORMAT_VERSION: u32 = 1;
-/// Length of a frame's header, bytes.
+/// The size of a frame header, in bytes.
 pub(crate) const FRAME_HEADER_BYTES: usize = 64;
-/// Length of a record's header, bytes.
+/// The size of a record header, in bytes.
 pub(crate) const RECORD_HEADER_BYTES: usize = 40;
-/// Largest body of one record, bytes.
+/// The maximum size of a record's body, in bytes.
 pub const RECORD_BYTES_MAX: usize = 64 << 20;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"KEYPACTL";
 const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"kpF1");
 
-/// The checksum that storage uses for bytes: XXH3, 64 bits, no seed. O(bytes).
+/// The checksum used for stored data: unseeded 64-bit XXH3. O(bytes).
 #[must_use]
 pub fn checksum(bytes: &[u8]) -> u64 {
     xxh3_64(bytes)
 }
 
-/// The body's checksum, of its head and the checksum of its payload, so that a payload hashed before is not hashed again.
+/// The checksum of a record body: the hash of its head, seeded with the payload's checksum so that the
+/// payload is not hashed again.
 pub(crate) fn body_checksum(head: &[u8], payload_checksum: u64) -> u64 {
     xxh3_64_with_seed(head, payload_checksum)
 }
@@ -46,27 +49,30 @@ pub(crate) fn put_u64(bytes: &mut [u8], at: usize, value: u64) {
     bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
 }
 
+/// Encodes integers as consecutive little-endian `u64`s.
 pub(crate) fn encode_words(words: impl IntoIterator<Item = u64>) -> Vec<u8> {
     words.into_iter().flat_map(u64::to_le_bytes).collect()
 }
 
+/// The inverse of [`encode_words`]; `None` if the length is not a multiple of 8.
 pub(crate) fn decode_words(bytes: &[u8]) -> Option<Vec<u64>> {
     let (words, rest) = bytes.as_chunks();
     rest.is_empty().then(|| words.iter().copied().map(u64::from_le_bytes).collect())
 }
 
+/// Rounds `bytes` up to a whole number of sectors.
 pub(crate) fn padded(bytes: usize) -> usize {
     bytes.next_multiple_of(SECTOR_BYTES)
 }
 
-/// First sector of a segment.
+/// The header in a segment's first sector.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentHeader {
     pub(crate) sequence: u64,
     pub(crate) salt: u64,
 }
 
-/// Why a segment's first sector can't be used.
+/// The reason why a segment header is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SegmentHeaderError {
     Damaged,
@@ -86,7 +92,8 @@ impl SegmentHeader {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, SegmentHeaderError> {
-        // Magic and checksum stay where they are in every version, so that a flipped bit in the version is not taken for one.
+        // Every version has the magic and checksum at the same offsets, so a corrupt version field is
+        // reported as damage.
         if bytes.len() < 64 || bytes[..8] != SEGMENT_MAGIC || u64_at(bytes, 56) != xxh3_64(&bytes[..56]) {
             return Err(SegmentHeaderError::Damaged);
         }
@@ -97,20 +104,21 @@ impl SegmentHeader {
     }
 }
 
-/// Head of one frame.
+/// The header of a frame, which holds the records of one write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FrameHeader {
-    /// Header and records, without the padding.
+    /// The size of the header and records, excluding padding.
     pub(crate) bytes: u32,
     pub(crate) count: u32,
     pub(crate) first: Lsn,
-    /// Known durable when this frame was written; always before `first`.
+    /// The durable LSN when this frame was written. It is always less than `first`.
     pub(crate) durable: Lsn,
     /// Records before this one are no longer needed.
     pub(crate) kept_from: Lsn,
-    /// Of all record headers, and so of all bodies: a stale body never fits a new header.
+    /// A chained checksum of all record headers, which covers their bodies too. A stale body therefore never
+    /// matches a new frame header.
     pub(crate) records_checksum: u64,
-    /// Where in the segment this frame was meant to be.
+    /// The frame's intended offset in the segment, which exposes misdirected writes.
     pub(crate) offset: u64,
 }
 
@@ -145,7 +153,7 @@ impl FrameHeader {
         put_u64(into, 56, sum);
     }
 
-    /// The header at the start of `bytes`, if it was written under this salt.
+    /// Decodes the header at the start of `bytes`; `None` unless it is valid under `salt`.
     pub(crate) fn decode(bytes: &[u8], salt: u64) -> Option<Self> {
         if bytes.len() < FRAME_HEADER_BYTES || u32_at(bytes, 0) != FRAME_MAGIC {
             return None;
@@ -168,7 +176,7 @@ impl FrameHeader {
         sane.then_some(header)
     }
 
-    /// The last record of this frame; the one before `first` if the frame is empty.
+    /// The LSN of the frame's last record; for an empty frame, the LSN before `first`.
     pub(crate) fn last(&self) -> Lsn {
         Lsn(self.first.0 + u64::from(self.count) - 1)
     }
@@ -183,11 +191,11 @@ pub(crate) fn chain_checksum(before: u64, record_header: &[u8]) -> u64 {
     xxh3_64_with_seed(&record_header[..RECORD_HEADER_BYTES], before)
 }
 
-/// Head of one record.
+/// The header of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RecordHeader {
     pub(crate) body_bytes: u32,
-    /// How many of the body's last bytes are the payload.
+    /// The length of the payload, which is the body's suffix.
     pub(crate) payload_bytes: u32,
     pub(crate) group: GroupId,
     pub(crate) lsn: Lsn,
@@ -195,7 +203,8 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// Everything but the salted checksum, which the log's thread adds with [`RecordHeader::seal`].
+    /// Encodes everything except the salted checksum, which the log's thread adds with
+    /// [`RecordHeader::seal`].
     pub(crate) fn encode(self, into: &mut [u8]) {
         assert!(self.payload_bytes <= self.body_bytes);
         put_u32(into, 0, self.body_bytes);
@@ -206,15 +215,15 @@ impl RecordHeader {
         put_u64(into, 32, 0);
     }
 
-    /// Adds the salted checksum to an encoded header; returns the length of the body that follows.
-    /// (The salt makes a record's header of another use of this file invalid.)
+    /// Adds the salted checksum to an encoded header, and returns the length of the following body. The salt
+    /// invalidates headers from an earlier use of the file.
     pub(crate) fn seal(bytes: &mut [u8], salt: u64) -> usize {
         let sum = xxh3_64_with_seed(&bytes[..32], salt);
         put_u64(bytes, 32, sum);
         u32_at(bytes, 0) as usize
     }
 
-    /// The header at the start of `bytes`, whatever its checksum says.
+    /// Decodes the header at the start of `bytes` without verifying its checksum.
     pub(crate) fn decode_unchecked(bytes: &[u8]) -> Option<Self> {
         if bytes.len() < RECORD_HEADER_BYTES {
             return None;
@@ -229,7 +238,7 @@ impl RecordHeader {
         (header.payload_bytes <= header.body_bytes).then_some(header)
     }
 
-    /// The header at the start of `bytes`, if it was written under this salt.
+    /// Decodes the header at the start of `bytes`; `None` unless it is valid under `salt`.
     pub(crate) fn decode(bytes: &[u8], salt: u64) -> Option<Self> {
         let header = Self::decode_unchecked(bytes)?;
         (u64_at(bytes, 32) == xxh3_64_with_seed(&bytes[..32], salt)).then_some(header)

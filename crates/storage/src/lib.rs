@@ -1,30 +1,83 @@
-//! Write-ahead log and checkpoints over a small [`Disk`] trait. The same code runs on real files ([`FileDisk`]) and on the
-//! simulator's disk ([`MemoryDisk`]).
+//! A write-ahead log and checkpoint files that survive crashes and detect corruption.
 //!
-//! # The way of a record
+//! Choose this crate when many replication groups on one node should share a single log and its syncs, and
+//! when the same code must run on real files ([`FileDisk`]) and on a simulated, faulty disk ([`MemoryDisk`]).
+//! The log is read only during recovery, so it is not a store for random access.
 //!
-//! 1. The node's thread gathers: [`Appender::push`] copies a record into the batch being gathered and gives it its LSN; no
-//!    input or output. [`Appender::take`] hands the batch over.
-//! 2. The log's thread writes: until [`Batch::is_written`], one [`Wal::write`] (a frame, at most 1 MiB unless one record is
-//!    larger) and one [`Wal::sync`], whose result goes back to the node as "durable up to LSN". Then the batch goes back too
-//!    ([`Appender::recycle`]), and a little is prepared ahead ([`Wal::prepare_while_busy`]). When idle: [`Wal::note_durable`] and
-//!    [`Wal::prepare_ahead`].
-//! 3. [`Wal::recover`] reads everything back after a stop.
+//! ```
+//! use keypact_protocol::GroupId;
+//! use keypact_storage::{MemoryDisk, Recovered, Wal, WalOptions};
 //!
-//! Any error of the log is final ([`StorageError::Failed`] from then on): a failed sync is never retried.
+//! let mut disk = MemoryDisk::new(); // Or `FileDisk::open("data")?`.
+//! let options = WalOptions { segment_bytes: 1 << 16, ..WalOptions::default() };
+//! let Recovered { mut wal, mut appender, .. } = Wal::recover(disk.clone(), options, |_| {})?;
 //!
-//! # A node's folder
+//! appender.push(GroupId(1), &[b"synced"]);
+//! wal.write(&mut appender.take())?; // This batch has only one frame.
+//! wal.sync()?;
+//! appender.push(GroupId(1), &[b"not synced"]);
+//! wal.write(&mut appender.take())?;
 //!
-//! `lock` (held with `flock`, holds the pid), `format` (version), `identity`, `log.new` until there is a log and `log.created` since,
-//! `inventory` (the checkpoints that must exist), `witness` (see [`Witness`]), `log.repair` during recovery
-//! (small files: magic, version, length, checksum, content), `wal-<sequence>.log`, `spare-<number>.log`, `checkpoint-<group>-<id>.snap`; numbers are 16 hex digits.
+//! disk.lose_unsynced(); // A power failure.
+//! let mut bodies = Vec::new();
+//! Wal::recover(disk, options, |record| bodies.push(record.body))?;
+//! assert_eq!(bodies, ["synced"]);
+//! # Ok::<(), keypact_storage::StorageError>(())
+//! ```
 //!
-//! # The log's bytes (little-endian)
+//! # Main items
 //!
-//! A segment is a file: a header in the first 512 bytes, then frames, each at a multiple of 512. Files are filled with zeros
-//! ahead, so that a sync has no metadata to write, and are recycled under a new sequence and salt: all that an earlier use left
-//! has another salt and so no valid checksum. Every write is padded to a page boundary with empty frames, so no later write
-//! touches a synced page.
+//! | purpose | items |
+//! |---|---|
+//! | write the log | [`Wal`], [`WalOptions`], [`Appender`], [`Batch`] |
+//! | recover the log | [`Wal::recover`], [`Record`], [`Recovered`], [`RecoveryReport`] |
+//! | checkpoints | [`Checkpoints`], [`CheckpointWriter`], [`CheckpointReader`] |
+//! | disks | [`FileDisk`], [`MemoryDisk`], and the traits [`Disk`] and [`File`] |
+//! | errors | [`StorageError`], [`Damage`] |
+//!
+//! # Plumbing
+//!
+//! These items serve a Keypact node, and a log can be used without them:
+//!
+//! - [`Folder`], [`peek_identity`] and [`Replacement`] manage a data directory's version and identity.
+//! - [`Witness`], [`Fence`], [`PeerPosition`] and [`Saver`] detect a directory that was rolled back.
+//! - [`RateLimit`] paces checkpoint writes.
+//! - [`RealFile`], [`MemoryFile`], [`checksum`], [`is_portable`] and the constants are details of the disks and
+//!   formats.
+//!
+//! # The write path
+//!
+//! 1. The node's thread batches records without I/O. [`Appender::push`] copies a record into the current
+//!    batch and assigns its LSN, and [`Appender::take`] returns the batch.
+//! 2. The log's thread calls [`Wal::write`] and [`Wal::sync`] until [`Batch::is_written`]. Each write is one
+//!    frame, by default at most 1 MiB unless a single record is larger. Each sync returns the durable LSN.
+//! 3. The batch goes back to [`Appender::recycle`], and [`Wal::prepare_while_busy`] prepares part of the next
+//!    segment. When idle, the log's thread calls [`Wal::note_durable`] and [`Wal::prepare_ahead`].
+//!
+//! Any error is permanent, and later calls return [`StorageError::Failed`]. A failed sync is never retried.
+//!
+//! # The data directory
+//!
+//! | file | contents |
+//! |---|---|
+//! | `lock` | the owner's process id; locked with `flock` |
+//! | `format`, `identity` | the directory's version; the node's identity |
+//! | `log.new`, `log.created` | a marker until the log exists; afterwards, a lower bound on its length |
+//! | `log.repair` | a copy of the log's last pages, during recovery |
+//! | `inventory` | the checkpoints that must exist |
+//! | `witness` | see [`Witness`] |
+//! | `wal-<sequence>.log`, `spare-<number>.log` | log segments; files for future segments |
+//! | `checkpoint-<group>-<id>.snap` | a checkpoint |
+//!
+//! Numbers in names have 16 hexadecimal digits. The metadata files, except `lock`, consist of a magic number,
+//! version, length, checksum and contents.
+//!
+//! # Log format (little-endian)
+//!
+//! A segment is a file with a header in its first 512 bytes, followed by frames at multiples of 512. Segments
+//! are zero-filled in advance, so that a sync writes no file metadata. A recycled segment gets a new sequence
+//! number and salt, which invalidates the checksums of its old contents. Every write is padded to a page
+//! boundary with empty frames, so no later write touches a synced page.
 //!
 //! | segment header | bytes | | frame header | bytes | | record header | bytes |
 //! |---|---|---|---|---|---|---|---|
@@ -39,30 +92,38 @@
 //! | | | | own offset u64 | 48..56 | | | |
 //! | | | | salted checksum of 0..56 | 56..64 | | | |
 //!
-//! Checksums are XXH3, 64 bits; "salted" means seeded with the segment's salt. A body's checksum is that of its head, seeded
-//! with that of its payload, so an entry's known checksum is used and not computed again. A frame is valid as a whole or not
-//! at all. *Durable LSN* is what was known durable when the frame was written; *kept from* is what the log was last told to keep.
+//! Checksums are 64-bit XXH3, and "salted" means seeded with the segment's salt. A body's checksum is the
+//! hash of its head, seeded with the checksum of its payload, so an entry's existing checksum is reused. A
+//! frame is valid only as a whole. *Durable LSN* is the last record known to be durable when the frame was
+//! written, and *kept from* is the first record that is still needed.
 //!
-//! # Torn tail or damage
+//! # Torn writes and corruption
 //!
-//! Recovery reads frames in order up to the first that is not what should be there; let `e` be the record expected there. If any
-//! frame header behind that place tells of a durable LSN at or after `e`, confirmed bytes are gone: [`StorageError::Damaged`],
-//! and nothing is changed. Otherwise nothing behind was ever confirmed: a torn tail, cut and erased. Also damage: a bad segment
-//! header, a missing segment between others or before records that are to be kept, and a log that is shorter than
-//! `log.created` says: that file records the newest segment, its length and the durable LSN at each start, stop and segment change.
+//! Recovery reads frames in order until one is invalid. Let `e` be the LSN expected there. If any later frame
+//! header has a durable LSN of at least `e`, acknowledged data is lost: recovery returns
+//! [`StorageError::Damaged`] and changes nothing. Otherwise the rest is a torn tail that was never
+//! acknowledged, and it is erased.
 //!
-//! What remains undecidable from the log alone: damage to the last frames that were synced, if no frame header written after
-//! that sync is on disk. An idle or closing log writes an empty frame, which
-//! narrows that; recovery writes one too, so it is about what was synced last before a crash. Then the log is cut there,
-//! as if the frames had been torn, and the group's other copies must have them. [`WalOptions::durable_at_least`] closes the gap as
-//! far as the caller knows better.
+//! Recovery also reports damage for a bad segment header, a segment missing between others or before records
+//! that are still needed, and a log shorter than `log.created` says. That file records the newest segment,
+//! its length and the durable LSN at each start, clean stop and segment switch.
 //!
-//! # A checkpoint's bytes
+//! One case cannot be decided from the log alone: corruption of the last synced frames, if no frame written
+//! after that sync reached the disk. The log is then truncated as if those frames were torn, and the group's
+//! other replicas must supply them. An empty frame is written when the log is idle, closed or recovered, so
+//! only the last sync before a crash is exposed. [`WalOptions::durable_at_least`] narrows the gap further if
+//! the caller has outside knowledge.
 //!
-//! Header (64 bytes: magic `KEYPACTC`, version u32, meta bytes u32, group u64, id u64, meta checksum u64, zero, checksum of 0..56),
-//! meta data, chunks one after the other, table (24 bytes a chunk: offset u64, bytes u32, zero u32, checksum u64),
-//! end (64 bytes: magic `KEYPACTE`, table offset u64, chunks u64, table checksum u64, group u64, id u64, meta checksum u64,
-//! checksum of 0..56). Its file gets its name only when all of it is durable.
+//! # Checkpoint format
+//!
+//! 1. A 64-byte header: magic `KEYPACTC`, version u32, metadata length u32, group u64, id u64, metadata
+//!    checksum u64, zeros, checksum of 0..56.
+//! 2. The metadata, followed by the chunks.
+//! 3. The chunk table, with 24 bytes per chunk: offset u64, length u32, zero u32, checksum u64.
+//! 4. A 64-byte footer: magic `KEYPACTE`, table offset u64, chunk count u64, table checksum u64, group u64,
+//!    id u64, metadata checksum u64, checksum of 0..56.
+//!
+//! The file gets its final name only when all of it is durable.
 
 mod batch;
 mod checkpoint;

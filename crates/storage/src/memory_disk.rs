@@ -1,4 +1,4 @@
-//! A disk in memory that fails as real ones do, when it is told to: deterministic, for simulators and tests.
+//! A deterministic in-memory disk with injectable faults, for simulators and tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,15 +9,17 @@ use crate::layout::{PAGE_BYTES, SECTOR_BYTES};
 
 const SECTOR: u64 = SECTOR_BYTES as u64;
 
-/// A folder in memory. Clones share it. Times (slow, hung) are the simulator's business; this one only remembers.
+/// An in-memory [`Disk`] that models crashes and I/O errors, but not latency. Clones share the same
+/// directory.
 ///
-/// What a crash does to it: each sector written since its file's last sync is kept or lost, each creation, renaming and removal
-/// since the last folder sync happened or not, independently (a rename as a whole). All handles from before are dead.
+/// In a crash, each unsynced sector and each unsynced creation, rename or removal survives or is lost
+/// independently. A rename is atomic. All other handles become invalid.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<State>>,
-    /// Which life of the machine this handle belongs to.
-    life: u64,
+    /// The number of crashes and kills when this handle was created. The handle fails once the disk's count
+    /// differs.
+    generation: u64,
     tears_pages: bool,
 }
 
@@ -25,42 +27,47 @@ pub struct MemoryDisk {
 #[derive(Debug)]
 pub struct MemoryFile {
     state: Arc<Mutex<State>>,
-    life: u64,
+    generation: u64,
     inode: usize,
 }
 
+/// The simulated file system, shared by all handles.
 #[derive(Debug, Default)]
 struct State {
-    life: u64,
+    generation: u64,
     names: BTreeMap<String, usize>,
     names_durable: BTreeMap<String, usize>,
-    /// Since the last folder sync, in order.
+    /// The directory changes since the last directory sync, in order.
     changes: Vec<Vec<(String, Option<usize>)>>,
     inodes: Vec<Inode>,
-    /// Indices of inodes that nothing leads to.
+    /// The indices of unreachable inodes, for reuse.
     free: Vec<usize>,
     faults: Faults,
     counts: MemoryDiskCounts,
 }
 
+/// One file's cached contents, and how its durable contents differ.
 #[derive(Debug, Default)]
 struct Inode {
     bytes: Vec<u8>,
     durable_len: u64,
-    /// What the disk holds of sectors that were written since.
+    /// The durable contents of each sector that has been written since the last sync.
     unsynced: BTreeMap<u64, Unsynced>,
-    /// Open files of this life.
+    /// The number of valid open handles.
     handles: u32,
     free: bool,
 }
 
+/// The durable contents of a sector that has been overwritten in the cache.
 #[derive(Debug)]
 struct Unsynced {
     on_disk: [u8; SECTOR_BYTES],
-    /// A failed sync leaves a sector clean in memory and old on disk: no later sync writes it, unless it is written again.
+    /// Whether the next sync persists the sector. A failed sync clears it, as Linux does, so the old contents
+    /// stay on disk unless the sector is written again.
     dirty: bool,
 }
 
+/// The faults that are pending or in effect.
 #[derive(Debug, Default)]
 struct Faults {
     failing_syncs: u32,
@@ -71,12 +78,12 @@ struct Faults {
 }
 
 impl Faults {
-    /// What passes with the process, or with the machine.
+    /// Clears the faults that end with a crash or kill: all except the capacity limit.
     fn clear(&mut self) {
         *self = Self { capacity_bytes: self.capacity_bytes, ..Self::default() };
     }
 
-    /// Whether the process may do one more change.
+    /// Counts one modification, and fails if the process has been stopped.
     fn step(&mut self) -> io::Result<()> {
         match &mut self.stop_after {
             Some(0) => Err(io::Error::other("this process was stopped")),
@@ -89,29 +96,30 @@ impl Faults {
     }
 }
 
-/// What was done to a [`MemoryDisk`] so far.
+/// Operation counts of a [`MemoryDisk`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryDiskCounts {
-    /// Calls of `write_at`.
+    /// Calls of `write_at` that reached the disk.
     pub writes: u64,
-    /// Bytes written.
+    /// Bytes written by successful writes.
     pub bytes_written: u64,
     /// Calls of `sync` and `sync_directory`.
     pub syncs: u64,
-    /// Crashes.
+    /// Simulated power failures.
     pub crashes: u64,
-    /// Sectors that crashes lost.
+    /// Sectors lost or garbled by crashes.
     pub sectors_lost: u64,
 }
 
 impl MemoryDisk {
-    /// An empty folder on a disk without limit.
+    /// Creates an empty directory with unlimited capacity.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The same on a disk with pages of 4 KiB. A crash can also garble any page that was being written, its synced bytes included.
+    /// Like [`MemoryDisk::new`], but with 4 KiB pages. A crash can then garble any page that was being
+    /// written, including its synced bytes.
     #[must_use]
     pub fn with_torn_pages() -> Self {
         Self { tears_pages: true, ..Self::default() }
@@ -122,66 +130,75 @@ impl MemoryDisk {
     }
 
     fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
-        alive(&self.state, self.life)
+        alive(&self.state, self.generation)
     }
 
-    /// The machine stops here. `random(n)` gives a number below `n`, and decides what of the unsynced survives: of each file all,
-    /// nothing, or each sector on its own; of the folder's changes likewise. This handle lives on; all others are dead.
+    /// Simulates a power failure. `random(n)` must return a number below `n`, and decides which unsynced data
+    /// survives: for each file and for the directory, everything, nothing, or a random subset. This handle
+    /// stays valid; all other handles and open files fail from now on.
     pub fn crash(&mut self, mut random: impl FnMut(u64) -> u64) {
         let mut state = lock(&self.state);
-        state.life += 1;
+        state.generation += 1;
         state.counts.crashes += 1;
-        self.life = state.life;
+        self.generation = state.generation;
         state.faults.clear();
         state.inodes.iter_mut().for_each(|inode| inode.handles = 0);
         state.crash_names(&mut random);
         state.crash_contents(self.tears_pages, &mut random);
     }
 
-    /// The machine stops here, and nothing is left of what was not synced: neither a byte nor a change of the folder.
+    /// Simulates a power failure that loses all unsynced writes and directory changes. See
+    /// [`MemoryDisk::crash`].
     pub fn lose_unsynced(&mut self) {
         self.crash(|_| Survival::NOTHING);
     }
 
-    /// The process stops here, but not the machine: what was written stays, synced or not. This handle lives on; all others are dead.
+    /// Simulates a process crash without a power failure: all writes stay visible, synced or not. This handle
+    /// stays valid; all other handles and open files fail from now on.
     pub fn kill(&mut self) {
         let mut state = lock(&self.state);
-        state.life += 1;
-        self.life = state.life;
+        state.generation += 1;
+        self.generation = state.generation;
         state.faults.clear();
         state.inodes.iter_mut().for_each(|inode| inode.handles = 0);
         state.free_unreachable();
     }
 
-    /// The next `count` syncs, of files or of the folder, fail. A file's sectors stay as they are on disk even if a later sync succeeds.
+    /// Makes the next `count` file or directory syncs fail. The sectors of a failed file sync stay
+    /// unpersisted even if a later sync succeeds.
     pub fn fail_syncs(&mut self, count: u32) {
         self.state().faults.failing_syncs = count;
     }
 
-    /// The next `count` writes fail after the first half of their sectors.
+    /// Makes the next `count` writes fail after writing the first half of their sectors.
     pub fn fail_writes(&mut self, count: u32) {
         self.state().faults.failing_writes = count;
     }
 
-    /// Files may have this many bytes together; `None` for no limit.
+    /// Limits the total size of all files; `None` removes the limit. Writes that exceed it fail with
+    /// `StorageFull`.
     pub fn limit(&mut self, capacity_bytes: Option<u64>) {
         self.state().faults.capacity_bytes = capacity_bytes;
     }
 
-    /// The next write goes to this offset of its file instead of its own.
+    /// Redirects the next write to `offset` in its file.
     pub fn misdirect_next_write(&mut self, offset: u64) {
         self.state().faults.misdirect = Some(offset);
     }
 
-    /// After this many more changes (of a file or of the folder, syncs included) all fail, until the next [`MemoryDisk::crash`] or
-    /// [`MemoryDisk::kill`]: the process stops in the middle of something.
+    /// Allows `changes` more writes, syncs or directory changes, and fails all later ones until the next
+    /// [`MemoryDisk::crash`] or [`MemoryDisk::kill`]. This stops a process in the middle of an operation.
     pub fn stop_after(&mut self, changes: u64) {
         self.state().faults.stop_after = Some(changes);
     }
 
-    /// Flips bits of one byte, on disk and in memory: bit rot. Returns whether there is such a byte.
+    /// Simulates bit rot by XORing one byte with `flip`, in both the cached and the durable copy. Returns
+    /// whether that byte exists.
+    ///
+    /// # Panics
+    /// If `flip` is 0.
     pub fn rot(&mut self, name: &str, offset: u64, flip: u8) -> bool {
-        assert_ne!(flip, 0, "rot that changes nothing");
+        assert_ne!(flip, 0, "at least one bit is flipped");
         let mut state = self.state();
         let Some(inode) = state.names.get(name).copied() else { return false };
         let inode = &mut state.inodes[inode];
@@ -195,14 +212,14 @@ impl MemoryDisk {
         true
     }
 
-    /// A file's bytes as a reader sees them now.
+    /// A file's current contents, including unsynced writes; `None` if it does not exist.
     #[must_use]
     pub fn content(&self, name: &str) -> Option<Vec<u8>> {
         let state = self.state();
         state.names.get(name).map(|inode| state.inodes[*inode].bytes.clone())
     }
 
-    /// Replaces a file, or makes one; durable at once. For tests that damage by hand.
+    /// Creates or replaces a file, durably and immediately. Tests use it to inject corruption.
     pub fn set_content(&mut self, name: &str, bytes: &[u8]) {
         let mut state = self.state();
         let inode = state.new_inode();
@@ -212,12 +229,13 @@ impl MemoryDisk {
         state.names_durable.insert(name.to_owned(), inode);
     }
 
-    /// An independent copy of everything, with the same unsynced state.
+    /// An independent copy of the disk, including its unsynced state and capacity limit, but no other pending
+    /// faults.
     #[must_use]
     pub fn fork(&self) -> Self {
         let state = self.state();
         let copy = State {
-            life: state.life,
+            generation: state.generation,
             names: state.names.clone(),
             names_durable: state.names_durable.clone(),
             changes: state.changes.clone(),
@@ -229,7 +247,7 @@ impl MemoryDisk {
         Self { state: Arc::new(Mutex::new(copy)), ..*self }
     }
 
-    /// What was done so far.
+    /// The operation counts so far.
     #[must_use]
     pub fn counts(&self) -> MemoryDiskCounts {
         self.state().counts
@@ -237,12 +255,13 @@ impl MemoryDisk {
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().expect("nothing panics while it holds the disk")
+    state.lock().expect("the disk's mutex is not poisoned")
 }
 
-fn alive(state: &Mutex<State>, life: u64) -> io::Result<MutexGuard<'_, State>> {
+/// Locks the state, or fails if the handle predates a crash or kill.
+fn alive(state: &Mutex<State>, generation: u64) -> io::Result<MutexGuard<'_, State>> {
     let state = lock(state);
-    if state.life == life { Ok(state) } else { Err(io::Error::other("this process has stopped")) }
+    if state.generation == generation { Ok(state) } else { Err(io::Error::other("this process has stopped")) }
 }
 
 impl State {
@@ -259,11 +278,13 @@ impl State {
         self.names.get(name).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
+    /// Applies an atomic directory change, which is not durable until the next directory sync.
     fn change(&mut self, change: Vec<(String, Option<usize>)>) {
         apply(&mut self.names, &change);
         self.changes.push(change);
     }
 
+    /// Counts a sync, and returns whether an injected fault makes it fail.
     fn sync_fails(&mut self) -> bool {
         self.counts.syncs += 1;
         let fails = self.faults.failing_syncs > 0;
@@ -271,11 +292,12 @@ impl State {
         fails
     }
 
+    /// Applies a power failure to the directory, keeping a random selection of its unsynced changes.
     fn crash_names(&mut self, random: &mut impl FnMut(u64) -> u64) {
         let survival = Survival::draw(random);
         let mut names = core::mem::take(&mut self.names_durable);
         for change in core::mem::take(&mut self.changes) {
-            if survival.of_one(random) {
+            if survival.survives(random) {
                 apply(&mut names, &change);
             }
         }
@@ -292,7 +314,7 @@ impl State {
         self.counts.sectors_lost += lost;
     }
 
-    /// Gives the memory of files back that neither a name leads to, now or after a crash, nor an open file.
+    /// Frees the inodes that have no open handle and no name, now or after a crash.
     fn free_unreachable(&mut self) {
         let changed = self.changes.iter().flatten().filter_map(|(_, inode)| *inode);
         let named = self.names.values().chain(self.names_durable.values()).copied();
@@ -320,7 +342,7 @@ fn apply(names: &mut BTreeMap<String, usize>, change: &[(String, Option<usize>)]
     }
 }
 
-/// How much of what was not synced a crash leaves.
+/// How much unsynced data survives a crash.
 #[derive(Clone, Copy)]
 enum Survival {
     All,
@@ -329,7 +351,7 @@ enum Survival {
 }
 
 impl Survival {
-    /// What [`Survival::draw`] has to draw for nothing to survive.
+    /// The random value for which [`Survival::draw`] returns `Nothing`.
     const NOTHING: u64 = 1;
 
     fn draw(random: &mut impl FnMut(u64) -> u64) -> Self {
@@ -340,7 +362,7 @@ impl Survival {
         }
     }
 
-    fn of_one(self, random: &mut impl FnMut(u64) -> u64) -> bool {
+    fn survives(self, random: &mut impl FnMut(u64) -> u64) -> bool {
         match self {
             Survival::All => true,
             Survival::Nothing => false,
@@ -361,7 +383,7 @@ impl Inode {
         }
     }
 
-    /// Remembers what the disk holds of a sector before its first change.
+    /// Saves a sector's durable contents before its first unsynced write, and marks it dirty.
     fn remember(&mut self, sector: u64) {
         let start = usize::try_from(sector * SECTOR).expect("fits memory");
         let entry = self.unsynced.entry(sector).or_insert_with(|| {
@@ -395,11 +417,12 @@ impl Inode {
         self.unsynced.retain(|_, sector| !sector.dirty);
     }
 
+    /// Marks all unsynced sectors as clean without persisting them.
     fn fail_sync(&mut self) {
         self.unsynced.values_mut().for_each(|sector| sector.dirty = false);
     }
 
-    /// Returns how many sectors were lost.
+    /// Applies a power failure to this file, and returns the number of sectors lost.
     fn crash(&mut self, tears_pages: bool, random: &mut impl FnMut(u64) -> u64) -> u64 {
         if self.unsynced.is_empty() {
             self.bytes.truncate(usize::try_from(self.durable_len).expect("fits"));
@@ -413,7 +436,7 @@ impl Inode {
         for (sector, unsynced) in core::mem::take(&mut self.unsynced) {
             let start = usize::try_from(sector * SECTOR).expect("fits");
             let end = (start + SECTOR_BYTES).min(full_len);
-            if survival.of_one(random) {
+            if survival.survives(random) {
                 len = len.max(end as u64);
             } else {
                 self.bytes[start..end].copy_from_slice(&unsynced.on_disk[..end - start]);
@@ -448,14 +471,14 @@ impl Disk for MemoryDisk {
         let inode = state.new_inode();
         state.change(vec![(name.to_owned(), Some(inode))]);
         state.inodes[inode].handles += 1;
-        Ok(MemoryFile { state: self.state.clone(), life: self.life, inode })
+        Ok(MemoryFile { state: self.state.clone(), generation: self.generation, inode })
     }
 
     fn open(&self, name: &str) -> io::Result<MemoryFile> {
         let mut state = self.alive()?;
         let inode = state.inode_of(name)?;
         state.inodes[inode].handles += 1;
-        Ok(MemoryFile { state: self.state.clone(), life: self.life, inode })
+        Ok(MemoryFile { state: self.state.clone(), generation: self.generation, inode })
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -502,7 +525,7 @@ impl Disk for MemoryDisk {
 impl Drop for MemoryFile {
     fn drop(&mut self) {
         let mut state = lock(&self.state);
-        if state.life == self.life {
+        if state.generation == self.generation {
             let handles = &mut state.inodes[self.inode].handles;
             assert!(*handles > 0, "a file is closed once");
             *handles -= 1;
@@ -512,7 +535,7 @@ impl Drop for MemoryFile {
 
 impl File for MemoryFile {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {
-        let state = alive(&self.state, self.life)?;
+        let state = alive(&self.state, self.generation)?;
         let bytes = &state.inodes[self.inode].bytes;
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
         let count = into.len().min(bytes.len() - start);
@@ -521,7 +544,7 @@ impl File for MemoryFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut state = alive(&self.state, self.life)?;
+        let mut state = alive(&self.state, self.generation)?;
         state.faults.step()?;
         let offset = state.faults.misdirect.take().unwrap_or(offset);
         let growth =
@@ -542,7 +565,7 @@ impl File for MemoryFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut state = alive(&self.state, self.life)?;
+        let mut state = alive(&self.state, self.generation)?;
         state.faults.step()?;
         if state.sync_fails() {
             state.inodes[self.inode].fail_sync();
@@ -553,6 +576,6 @@ impl File for MemoryFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(alive(&self.state, self.life)?.inodes[self.inode].bytes.len() as u64)
+        Ok(alive(&self.state, self.generation)?.inodes[self.inode].bytes.len() as u64)
     }
 }

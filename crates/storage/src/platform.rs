@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 
 use memmap2::MmapMut;
 
-/// Whether only portable Unix calls are used: always outside Linux, and on Linux if the environment has `KEYPACT_PORTABLE=1`.
+/// Whether only portable Unix calls are used: always outside Linux, and on Linux if the environment has
+/// `KEYPACT_PORTABLE=1`.
 #[must_use]
 pub fn is_portable() -> bool {
     static PORTABLE: LazyLock<bool> = LazyLock::new(|| {
@@ -26,7 +27,7 @@ pub(crate) fn set_direct(file: &File, direct: bool) -> io::Result<()> {
     Err(rustix::io::Errno::INVAL.into())
 }
 
-/// Asks for huge pages. A refusal only costs speed.
+/// Requests huge pages. A refusal only costs speed.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has MADV_HUGEPAGE"))]
 pub(crate) fn advise_huge_pages(memory: &MmapMut) {
     #[cfg(target_os = "linux")]

@@ -1,17 +1,17 @@
-//! A real file, written through the page cache or past it (direct I/O, `O_DIRECT`).
+//! A real file, written either through the page cache or with direct I/O (`O_DIRECT`).
 //!
-//! The log is synced at once and read only at a start. In the page cache each of its pages would have to be allocated, marked, written
-//! back and reclaimed, on the way of a commit. Direct I/O wants whole pages, from memory that begins at one:
+//! The log is synced immediately and read only at startup. Caching it would add the allocation, writeback and
+//! reclaim of each page to the commit path. Direct I/O requires whole pages from page-aligned memory:
 //!
 //! ```text
 //!   pages     ├─────────┼─────────┼─────────┤
-//!   asked          ├─────────────────────┤
-//!   written   ├────┴─────────────────────┴──┤     with what the file has before and behind
+//!   requested      ├─────────────────────┤
+//!   written   ├────┴─────────────────────┴──┤     padded with the file's existing bytes
 //! ```
-//! The log writes whole pages and so reads nothing. What reaches into a page within which the file ends goes through the
-//! cache, and so does everything where the file system has no direct I/O.
+//! The log writes whole pages, so it never needs that read-modify-write. A write into the page in which the
+//! file ends uses the cache, as do all writes on file systems without direct I/O.
 //!
-//! Invariant: both ways leave the same bytes and the same length, and neither is durable before [`File::sync`].
+//! Invariant: both paths produce the same contents and length, and neither is durable before [`File::sync`].
 
 use std::cell::RefCell;
 use std::fs;
@@ -27,29 +27,29 @@ use crate::layout::PAGE_BYTES;
 use crate::platform;
 
 const PAGE: u64 = PAGE_BYTES as u64;
-/// More is not written by one call, bytes: one huge page.
+/// The maximum size of one direct write in bytes: one huge page.
 const PIECE_BYTES: usize = 2 << 20;
 
 thread_local! {
-    /// One for each thread that writes, not for each file. `None`: the system had no memory for it.
+    /// One staging buffer per writing thread, shared by all files; `None` if the allocation failed.
     static STAGING: RefCell<Option<Staging>> = RefCell::new(Staging::new());
 }
 
-/// Where a piece is put together. In one huge page, if the system gives one: the disk then gets one range of memory instead of one for each
-/// 4 KiB, and a virtual disk pays for each (`docs/decisions/0021-direct-io-for-the-log.md`).
+/// An aligned buffer for direct writes, in a huge page if possible. The disk then gets one memory range
+/// instead of one per 4 KiB, which matters on virtual disks (`docs/decisions/0021-direct-io-for-the-log.md`).
 struct Staging(MmapMut);
 
 impl Staging {
     fn new() -> Option<Staging> {
-        // Twice as much has a whole huge page in it wherever it begins. The rest is never touched.
+        // Twice the size always contains an aligned huge page. The rest is never touched.
         let memory = MmapMut::map_anon(2 * PIECE_BYTES).ok()?;
         platform::advise_huge_pages(&memory);
         Some(Staging(memory))
     }
 
-    /// So many whole pages as hold `bytes`.
+    /// An aligned slice of `bytes` bytes, rounded up to whole pages.
     fn pages(&mut self, bytes: usize) -> &mut [u8] {
-        assert!(bytes <= PIECE_BYTES, "more is written in pieces");
+        assert!(bytes <= PIECE_BYTES, "larger writes are split");
         let start = self.0.as_ptr().align_offset(PIECE_BYTES);
         &mut self.0[start..][..bytes.next_multiple_of(PAGE_BYTES)]
     }
@@ -64,7 +64,7 @@ struct Open {
     file: fs::File,
     /// Whether `O_DIRECT` is set now.
     is_direct: bool,
-    /// The file system has refused it.
+    /// Direct I/O is unavailable for this file.
     is_refused: bool,
 }
 
@@ -78,7 +78,7 @@ impl RealFile {
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
-        self.0.lock().expect("nothing panics while it holds the file")
+        self.0.lock().expect("the file's mutex is not poisoned")
     }
 }
 
@@ -98,7 +98,8 @@ impl File for RealFile {
         STAGING.with_borrow_mut(|staging| {
             if let Some(staging) = staging.as_mut().filter(|_| !open.is_refused) {
                 match open.write_direct(offset, bytes, staging) {
-                    // No direct I/O here, or only in larger blocks. That is no failure of the disk, which is never tried again.
+                    // Direct I/O is unsupported or needs larger blocks. Unlike a disk failure, this is safe
+                    // to retry.
                     Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
                         open.is_refused = true
                     }
@@ -123,6 +124,7 @@ impl File for RealFile {
 }
 
 impl Open {
+    /// Sets or clears `O_DIRECT`, if it is not already in that state.
     fn set_direct(&mut self, is_direct: bool) -> io::Result<()> {
         if self.is_direct != is_direct {
             platform::set_direct(&self.file, is_direct)?;
@@ -136,6 +138,7 @@ impl Open {
         self.file.write_all_at(bytes, offset)
     }
 
+    /// Writes with direct I/O through the staging buffer, in pieces of at most `PIECE_BYTES`.
     fn write_direct(&mut self, mut offset: u64, mut bytes: &[u8], staging: &mut Staging) -> io::Result<()> {
         while !bytes.is_empty() {
             let before = usize::try_from(offset % PAGE).expect("less than a page");
@@ -148,13 +151,14 @@ impl Open {
         Ok(())
     }
 
-    /// Writes `piece`, which lies `before` bytes into `pages`, which lie at `start` in the file.
+    /// Writes `piece` at file offset `start + before`, using the aligned buffer `pages` to pad it to whole
+    /// pages.
     fn write_pages(&mut self, start: u64, before: usize, piece: &[u8], pages: &mut [u8]) -> io::Result<()> {
         let (end, last) = (before + piece.len(), pages.len() - PAGE_BYTES);
-        assert!(before < PAGE_BYTES && end > last, "each page has a part of the piece");
+        assert!(before < PAGE_BYTES && end > last, "the piece touches every page");
         let ends_within = end < pages.len();
         if ends_within && self.file.metadata()?.len() < start + pages.len() as u64 {
-            // The whole page would make the file too long.
+            // Writing the whole last page would make the file too long.
             return self.write_cached(start + before as u64, piece);
         }
         self.set_direct(true)?;
@@ -168,12 +172,12 @@ impl Open {
         self.file.write_all_at(pages, start)
     }
 
-    /// What the file has in one page; zeros behind its end.
+    /// Reads one page, zero-filling anything past the end of the file.
     fn read_page(&self, at: u64, page: &mut [u8]) -> io::Result<()> {
         assert!(at.is_multiple_of(PAGE) && page.len() == PAGE_BYTES, "one whole page");
         let read = retry_on_intr(|| pread(&self.file, &mut *page, at))?;
         if read < PAGE_BYTES && at + (read as u64) < self.file.metadata()?.len() {
-            // Zeros would be written over what was not read.
+            // After a short read, zeros would overwrite the unread data.
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         page[read..].fill(0);
@@ -187,7 +191,7 @@ mod tests {
 
     /// `/dev/null` takes writes and refuses `O_DIRECT`, as some file systems do.
     #[test]
-    fn where_direct_io_is_refused_the_cache_is_used() {
+    fn writes_fall_back_to_the_cache_without_direct_io() {
         let file = RealFile::new(fs::File::create("/dev/null").unwrap());
         file.write_uncached_at(0, &[1; PAGE_BYTES]).unwrap();
         assert!(file.open().is_refused);
@@ -196,7 +200,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn and_its_errors_are_told() {
+    fn errors_of_the_cached_fallback_are_reported() {
         let file = RealFile::new(fs::File::options().write(true).open("/dev/full").unwrap());
         let error = file.write_uncached_at(0, &[1; PAGE_BYTES]).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);

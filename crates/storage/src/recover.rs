@@ -1,15 +1,18 @@
-//! Reading the log back after a stop of any kind: replays what is valid, cuts a torn tail, and tells damage from it.
+//! Log recovery: replays the valid records, truncates a torn tail, and distinguishes a torn tail from
+//! corruption.
 //!
-//! The scan goes frame by frame until one is not what it should be. Let `e` be the record that is expected there. If any
-//! frame header behind that place, in this segment or a later one, tells that a record at or after `e` was durable, then
-//! bytes that were once confirmed are gone: damage. Otherwise nothing behind that place was ever confirmed: a torn tail, and
-//! it is cut. What is then undecidable: damage to the last synced frame when no frame was written after it; that is why an
-//! idle or closing log writes an empty frame ([`Wal::note_durable`]). And damage to such an empty frame, which takes the last synced frame
-//! along if only that one follows.
+//! The scan stops at the first invalid frame. Let `e` be the LSN expected there. If any later frame header,
+//! in this segment or a later one, has a durable LSN of at least `e`, acknowledged data is lost and the log
+//! is damaged. Otherwise nothing from there on was acknowledged, and the torn tail is truncated.
 //!
-//! Cutting erases every frame header behind the cut before anything new is written, so that no stale frame can ever follow
-//! a new one; a crash in between leaves fewer stale headers, which change no decision, because each tells a durable record
-//! before `e`. Stale bodies without their header are harmless: a new header binds its bodies by their checksums.
+//! Corruption of the last synced frame is undetectable if no frame follows it, which is why an idle or
+//! closing log writes an empty frame ([`Wal::note_durable`]). Corruption of that empty frame is undetectable
+//! too, and also loses a final synced frame that follows it.
+//!
+//! Truncation erases every later frame header before anything new is written, so a stale frame never follows
+//! a new one. A crash during the erasure leaves some stale headers, which change no decision because their
+//! durable LSNs are below `e`. Stale bodies are harmless, because a new header covers its bodies with
+//! checksums.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,23 +26,24 @@ use crate::double_write;
 use crate::error::{Damage, StorageError};
 use crate::extent::Extent;
 use crate::layout::{FORMAT_VERSION, PAGE_BYTES, SECTOR_BYTES, SegmentHeader, SegmentHeaderError};
-use crate::scan::{End, Sighting, Tail, scan_segment, sight};
+use crate::scan::{End, LaterHeaders, Tail, find_headers, scan_segment};
 use crate::segments::{Spares, fill, promote, segment_name, segment_sequence};
 use crate::small::sync_directory;
 use crate::wal::{Current, Segment, Start, Wal, WalOptions};
 
-/// One record as it was appended.
+/// A log record, as returned by recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Whose.
+    /// The group that appended the record.
     pub group: GroupId,
-    /// Its number.
+    /// The record's log sequence number.
     pub lsn: Lsn,
-    /// Head and payload. A slice of its frame's buffer of at most about 1 MiB, which it keeps alive.
+    /// The record's head followed by its payload. It shares, and keeps alive, the buffer of its whole frame.
     pub body: Bytes,
-    /// How many of the body's last bytes are the payload; 0 if the body was not split.
+    /// The length of the payload at the end of the body; 0 unless the record was appended with
+    /// [`Appender::push_with_checksum`].
     pub payload_bytes: usize,
-    /// The payload's [`crate::checksum`], verified.
+    /// The verified [`crate::checksum`] of the payload.
     pub payload_checksum: u64,
 }
 
@@ -50,51 +54,55 @@ impl Record {
         self.body.slice(..self.body.len() - self.payload_bytes)
     }
 
-    /// The payload, of which the checksum was given at append.
+    /// The payload that was passed to [`Appender::push_with_checksum`]; empty for other records.
     #[must_use]
     pub fn payload(&self) -> Bytes {
         self.body.slice(self.body.len() - self.payload_bytes..)
     }
 }
 
-/// A log that was read back, ready for more.
+/// The result of [`Wal::recover`]: a log that is ready for appending.
 #[derive(Debug)]
 pub struct Recovered<D: Disk> {
-    /// The log, for its own thread.
+    /// The writer, for the log's thread.
     pub wal: Wal<D>,
-    /// What numbers the next records, for the node's thread.
+    /// The appender that continues the log's LSNs, for the node's thread.
     pub appender: Appender,
-    /// What was found.
+    /// A summary of the recovery.
     pub report: RecoveryReport,
 }
 
-/// What recovery found.
+/// A summary of what [`Wal::recover`] found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct RecoveryReport {
-    /// How many records were read.
+    /// The number of records replayed.
     pub records: u64,
-    /// The first of them; what comes next if there was none.
+    /// The LSN of the first record replayed, or of the next record if there was none.
     pub first: Lsn,
-    /// The last of them; all are durable now.
+    /// The LSN of the log's last record. All records up to it are now durable.
     pub last: Lsn,
-    /// Bytes of a torn tail that were cut; none of it was ever confirmed.
+    /// The approximate size of the torn tail that was erased, in bytes. None of it had been acknowledged.
     pub cut_bytes: u64,
-    /// Whether the log was made just now.
+    /// Whether the directory had no log, so that a new one was created.
     pub created: bool,
 }
 
 impl<D: Disk> Wal<D> {
-    /// Reads the log of this folder, passing each record in order to `replay`; makes the log if the folder never had one.
-    /// Trust the records only when this returns `Ok`. O(bytes of the log); a frame's memory is all it needs at a time.
+    /// Opens the log on `disk` and passes each record to `replay` in order. Creates the log if the directory
+    /// never had one. The replayed records are valid only if this returns `Ok`. O(log size), with one frame
+    /// in memory at a time.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`] if what was confirmed can't be read; then nothing on disk was changed.
+    /// [`StorageError::Damaged`] if acknowledged records cannot be read. Nothing on disk was changed.
+    ///
+    /// # Panics
+    /// If `options` are outside their documented ranges.
     pub fn recover(
         disk: D,
         options: WalOptions,
         mut replay: impl FnMut(Record),
     ) -> Result<Recovered<D>, StorageError> {
-        options.assert_sane();
+        options.assert_valid();
         let page_bytes = disk.page_bytes();
         assert!(
             page_bytes >= SECTOR_BYTES && PAGE_BYTES.is_multiple_of(page_bytes),
@@ -106,7 +114,7 @@ impl<D: Disk> Wal<D> {
         let extent = Extent::read(&disk)?;
         if sequences.is_empty() {
             if extent.is_some() || options.had_log {
-                let what = "the log was made, but all of its files are missing";
+                let what = "the log was created, but all of its files are missing";
                 return Err(StorageError::damaged(disk.describe("wal-*.log"), 0, what));
             }
             if options.durable_at_least > Lsn::ZERO {
@@ -123,22 +131,23 @@ impl<D: Disk> Wal<D> {
         let report = recovery.report;
         let spares = adopt_spares(&disk, &names, options.spares_max)?;
         if extent.sequence > found.current.header.sequence {
-            // That segment's first frame was torn, and its file is about to go.
+            // That segment's first frame was torn, and its file is about to be removed.
             Extent { durable: extent.durable, ..Extent::default() }.write(&disk)?;
         }
         repair(disk, options, found, spares, report)
     }
 }
 
-fn adopt_spares<D: Disk>(disk: &D, names: &[String], most: usize) -> Result<Spares, StorageError> {
-    let (spares, surplus) = Spares::adopt(names, most);
+/// Adopts up to `limit` spare files from an earlier run, and removes the rest.
+fn adopt_spares<D: Disk>(disk: &D, names: &[String], limit: usize) -> Result<Spares, StorageError> {
+    let (spares, surplus) = Spares::adopt(names, limit);
     for name in surplus {
         disk.remove(&name).map_err(|e| StorageError::io("remove", disk.describe(&name), e))?;
     }
     Ok(spares)
 }
 
-/// Makes a log of one zero-filled segment.
+/// Creates a log with one zero-filled segment.
 fn create<D: Disk>(disk: D, options: WalOptions, names: &[String]) -> Result<Recovered<D>, StorageError> {
     let mut spares = adopt_spares(&disk, names, options.spares_max)?;
     let spare = spares.new_name();
@@ -167,29 +176,30 @@ fn create<D: Disk>(disk: D, options: WalOptions, names: &[String]) -> Result<Rec
     Ok(Recovered { wal, appender: Appender::new(first, options.frame_bytes_max), report })
 }
 
-/// One segment's file, opened and its header read.
+/// An open segment file with its decoded header.
 pub(crate) struct Opened<F> {
     pub(crate) file: F,
     pub(crate) header: SegmentHeader,
     pub(crate) name: String,
 }
 
-/// What the scan decided, before anything is changed.
+/// The result of the read-only scan, from which the log is repaired.
 struct Found<F> {
-    /// The segment that gets the next frame.
+    /// The segment to which the next frame is written.
     current: Opened<F>,
     tail: Tail,
     segments: VecDeque<Segment>,
-    /// Segments after `current`, lowest first, and whether each has frames to be erased.
+    /// The segments after `current` in ascending order, each with whether it has frames to erase.
     later: Vec<(Opened<F>, bool)>,
-    /// Behind the cut: end of the last frame header that was seen in `current`.
+    /// The end of the last stale frame header in `current`, after the truncation point.
     stale_end: u64,
     claimed: Lsn,
     kept_from: Lsn,
-    /// What comes next.
+    /// The LSN of the next record.
     expected: Lsn,
 }
 
+/// The read-only phase of recovery.
 struct Recovery<'d, D: Disk> {
     disk: &'d D,
     options: WalOptions,
@@ -198,6 +208,7 @@ struct Recovery<'d, D: Disk> {
 }
 
 impl<D: Disk> Recovery<'_, D> {
+    /// Scans the segments in order and replays their records, until the log ends.
     fn read(
         &mut self,
         sequences: &[u64],
@@ -208,7 +219,7 @@ impl<D: Disk> Recovery<'_, D> {
         for &sequence in sequences {
             opened.push(self.open(sequence)?);
         }
-        // Of a log that was never dropped from, the first record is 1; otherwise the first frame says what it is.
+        // A log that still has segment 1 starts at LSN 1. Otherwise its first frame gives the start.
         let mut tail = Tail::new((sequences[0] == 1).then_some(Lsn(1)));
         let mut segments = VecDeque::new();
         let mut later = opened.into_iter();
@@ -220,14 +231,15 @@ impl<D: Disk> Recovery<'_, D> {
                 return self.decide(current, end, tail, segments, Vec::new());
             }
             let next = &later.as_slice()[0];
-            if !self.goes_on(next, tail.expected)? {
+            if !self.continues_log(next, tail.expected)? {
                 return self.decide(current, end, tail, segments, later.collect());
             }
-            current = later.next().expect("it was just looked at");
+            current = later.next().expect("a later segment exists");
             tail.enter_segment();
         }
     }
 
+    /// Reports damage if a segment is missing between others or at the recorded end of the log.
     fn refuse_gaps(&self, sequences: &[u64]) -> Result<(), StorageError> {
         if sequences.last().is_some_and(|last| *last < self.extent.sequence) {
             let missing = self.disk.describe(&segment_name(self.extent.sequence));
@@ -242,6 +254,7 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(())
     }
 
+    /// Opens a segment and verifies its header.
     fn open(&self, sequence: u64) -> Result<Opened<D::File>, StorageError> {
         let name = segment_name(sequence);
         let described = self.disk.describe(&name);
@@ -252,11 +265,11 @@ impl<D: Disk> Recovery<'_, D> {
         match SegmentHeader::decode(&sector[..read]) {
             Ok(header) if header.sequence == sequence => Ok(Opened { file, header, name: described }),
             Ok(header) => {
-                let what = format!("it is segment {:x} of the log, under another's name", header.sequence);
+                let what = format!("its header belongs to log segment {:x}", header.sequence);
                 Err(StorageError::damaged(described, 0, what))
             }
             Err(SegmentHeaderError::Damaged) => {
-                Err(StorageError::damaged(described, 0, "the segment's header is not what was written"))
+                Err(StorageError::damaged(described, 0, "the segment's header is corrupt"))
             }
             Err(SegmentHeaderError::Version(found)) => {
                 Err(StorageError::Version { file: described, found, supported: FORMAT_VERSION })
@@ -279,7 +292,7 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Whether the segment's first frame continues the log.
-    fn goes_on(&self, next: &Opened<D::File>, expected: Option<Lsn>) -> Result<bool, StorageError> {
+    fn continues_log(&self, next: &Opened<D::File>, expected: Option<Lsn>) -> Result<bool, StorageError> {
         let mut sector = [0; SECTOR_BYTES];
         let read = read_full(&next.file, SECTOR_BYTES as u64, &mut sector)
             .map_err(|e| StorageError::io("read", next.name.clone(), e))?;
@@ -287,8 +300,8 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(header.is_some_and(|h| Some(h.first) == expected && h.offset == SECTOR_BYTES as u64))
     }
 
-    fn sight(&self, segment: &Opened<D::File>, from: u64) -> Result<Sighting, StorageError> {
-        sight(segment, from).map_err(|e| StorageError::io("read", segment.name.clone(), e))
+    fn find_headers(&self, segment: &Opened<D::File>, from: u64) -> Result<LaterHeaders, StorageError> {
+        find_headers(segment, from).map_err(|e| StorageError::io("read", segment.name.clone(), e))
     }
 
     /// Segment files never shrink, so one that is shorter than it was has been truncated.
@@ -321,7 +334,7 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(())
     }
 
-    /// The scan ended in `current`: a torn tail, or damage?
+    /// Decides whether the scan, which stopped in `current`, found a torn tail or corruption.
     fn decide(
         &mut self,
         current: Opened<D::File>,
@@ -334,15 +347,16 @@ impl<D: Disk> Recovery<'_, D> {
         if self.extent.sequence == current.header.sequence {
             tail.unproven_from = tail.unproven_from.max(self.extent.synced_bytes.min(tail.offset));
         }
-        let behind = self.sight(&current, tail.offset)?;
-        let mut known_durable = behind.durable.max(self.options.durable_at_least).max(self.extent.durable);
+        let after = self.find_headers(&current, tail.offset)?;
+        let mut known_durable = after.durable.max(self.options.durable_at_least).max(self.extent.durable);
         let mut later_seen = Vec::with_capacity(later.len());
         for segment in later {
-            let seen = self.sight(&segment, SECTOR_BYTES as u64)?;
+            let seen = self.find_headers(&segment, SECTOR_BYTES as u64)?;
             known_durable = known_durable.max(seen.durable);
             later_seen.push((segment, seen.end > 0));
         }
-        // The oldest of several segments is kept only if a durable frame in it, or behind it, says so.
+        // Segments are dropped only after a durable frame says so, so the oldest remaining one must start
+        // with a valid frame.
         let Some(expected) = tail.expected else {
             let what = "the oldest segment's first frame can't be read";
             return Err(StorageError::damaged(current.name, tail.offset, what));
@@ -362,12 +376,12 @@ impl<D: Disk> Recovery<'_, D> {
         }
         self.report.first = first;
         self.report.last = tail.last();
-        self.report.cut_bytes = behind.end.saturating_sub(tail.offset);
+        self.report.cut_bytes = after.end.saturating_sub(tail.offset);
         Ok(Found {
             current,
             segments,
             later: later_seen,
-            stale_end: behind.end,
+            stale_end: after.end,
             claimed: tail.claimed,
             kept_from: tail.kept_from.max(Lsn(1)),
             expected,
@@ -376,7 +390,7 @@ impl<D: Disk> Recovery<'_, D> {
     }
 }
 
-/// Makes what was found durable, erases what was cut, and starts the log.
+/// Makes the recovered records durable, erases the torn tail and opens the log for writing.
 fn repair<D: Disk>(
     disk: D,
     options: WalOptions,
@@ -407,7 +421,7 @@ fn repair<D: Disk>(
         claimed,
         kept_from,
     });
-    assert_eq!(wal.written().next(), expected, "the log goes on where the scan ended");
+    assert_eq!(wal.written().next(), expected, "the log resumes where the scan ended");
     wal.pad_last_page()?;
     double_write::finish(&wal.disk)?;
     wal.write_extent()?;
@@ -416,7 +430,8 @@ fn repair<D: Disk>(
     Ok(Recovered { appender: Appender::new(expected, options.frame_bytes_max), wal, report })
 }
 
-/// Removes the segments behind a cut, the last first so that there is never a gap; one without frames is kept as a spare.
+/// Removes the segments after the truncation point, newest first so that a crash leaves no gap. One without
+/// frames is kept as a spare.
 fn erase_later<D: Disk>(
     disk: &D,
     later: Vec<(Opened<D::File>, bool)>,

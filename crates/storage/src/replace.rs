@@ -14,16 +14,20 @@ use std::{fs, io};
 use crate::small::{read_small, remove_if_present, sync_directory, write_small};
 use crate::{Disk, FileDisk, StorageError};
 
+/// The file that holds the id of a committed, unfinished replacement.
 pub(crate) const MARKER: &str = "recovering";
 
-/// A locked data directory whose contents are to be replaced.
+/// A locked data directory whose contents are being replaced. Build the new contents in
+/// [`Replacement::staging`], then call `commit`, `install` and `finish`. After a crash,
+/// [`Replacement::pending`] tells whether to repeat the last two.
 #[derive(Debug)]
 pub struct Replacement {
     path: PathBuf,
     disk: FileDisk,
 }
 
-/// The directory may also hold an operator's files, such as the configuration.
+/// Whether a file belongs to the node. The directory may also hold an operator's files, such as the
+/// configuration.
 pub(crate) fn is_node_file(name: &str) -> bool {
     let name = name.trim_end_matches(".tmp");
     ["format", "identity", "inventory", "witness", "log.created", "log.new", "log.repair"].contains(&name)
@@ -50,7 +54,7 @@ impl Replacement {
         path.join("identity").exists() || path.join(MARKER).exists()
     }
 
-    /// Locks the directory.
+    /// Opens and locks the data directory at `path`.
     ///
     /// # Errors
     /// As [`FileDisk::open`].
@@ -64,25 +68,25 @@ impl Replacement {
         &self.disk
     }
 
-    /// A place for temporary files.
+    /// The path of a subdirectory for temporary files, which [`Replacement::install`] deletes.
     #[must_use]
     pub fn workspace(&self) -> PathBuf {
         self.path.join("recovery")
     }
 
-    /// Where the caller builds the new data directory.
+    /// The path at which the caller builds the new data directory.
     #[must_use]
     pub fn staging(&self) -> PathBuf {
         self.workspace().join("new")
     }
 
-    /// Where replacement `id` keeps the old files.
+    /// The path of the subdirectory in which replacement `id` keeps the old files.
     #[must_use]
     pub fn archive(&self, id: &str) -> PathBuf {
         self.path.join(format!("before-recovery-{id}"))
     }
 
-    /// The replacement that was committed and not finished.
+    /// The id of a replacement that was committed but not finished, if any.
     ///
     /// # Errors
     /// The marker cannot be read.
@@ -90,10 +94,11 @@ impl Replacement {
         Ok(read_small(&self.disk, MARKER)?.map(|id| String::from_utf8_lossy(&id).into_owned()))
     }
 
-    /// Deletes the workspace. No directory of the same replacement may be committed and not yet installed.
+    /// Deletes the workspace, including the staged directory. It must not be called between `commit` and the
+    /// end of `install`.
     ///
     /// # Errors
-    /// The file system's.
+    /// An I/O error.
     pub fn clear_workspace(&self) -> Result<(), StorageError> {
         match fs::remove_dir_all(self.workspace()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.failed(error)),
@@ -101,23 +106,25 @@ impl Replacement {
         }
     }
 
-    /// Declares the staged directory complete.
+    /// Durably marks the staged directory as complete, under the name `id`. A node cannot open the data
+    /// directory from now until [`Replacement::finish`].
     ///
     /// # Errors
-    /// The file system's.
+    /// An I/O error.
     pub fn commit(&self, id: &str) -> Result<(), StorageError> {
         write_small(&self.disk, MARKER, id.as_bytes())
     }
 
-    /// Moves the old files out and the new ones in.
+    /// Moves the old files to [`Replacement::archive`] and the staged files into the data directory.
     ///
     /// # Errors
-    /// The file system's. Call it again.
+    /// An I/O error. The call can safely be repeated.
     pub fn install(&self, id: &str) -> Result<(), StorageError> {
         self.move_files(&self.archive(id)).map_err(|error| self.failed(error))?;
         self.clear_workspace()
     }
 
+    /// Moves the old files to `archive` and the staged files into place. It can be repeated after a crash.
     fn move_files(&self, archive: &Path) -> io::Result<()> {
         if !archive.try_exists()? {
             let old = self.workspace().join("old");
@@ -130,10 +137,10 @@ impl Replacement {
         if self.staging().try_exists()? { move_node_files(&self.staging(), &self.path) } else { Ok(()) }
     }
 
-    /// Lets a node open the directory again.
+    /// Completes the replacement, so that a node can open the directory again.
     ///
     /// # Errors
-    /// The file system's.
+    /// An I/O error.
     pub fn finish(&self) -> Result<(), StorageError> {
         remove_if_present(&self.disk, MARKER)?;
         sync_directory(&self.disk)

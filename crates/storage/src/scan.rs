@@ -1,4 +1,4 @@
-//! Reading one segment: its valid frames in order, and the frame headers behind the point where they end.
+//! Scanning one segment: its valid frames in order, and any frame headers after the first invalid frame.
 
 use core::fmt;
 use std::collections::VecDeque;
@@ -16,27 +16,28 @@ use crate::recover::{Opened, Record};
 
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// How much of a file is read at once: whole sectors, and all of a small file.
+/// The read buffer size for `file`: whole sectors, up to `WINDOW_BYTES`, and larger than a smaller file.
 fn window_bytes(file: &impl File) -> io::Result<usize> {
     Ok((file.len()?.min(WINDOW_BYTES as u64 - 1) as usize + 1).next_multiple_of(SECTOR_BYTES))
 }
 
-/// How far the log is valid.
+/// The state of the scan: the end of the valid prefix of the log.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tail {
-    /// The first record of the log, or what comes first if it has none.
+    /// The LSN of the log's first record, or of its next record if it is empty.
     pub(crate) first: Option<Lsn>,
-    /// The record that comes next; unknown before the first frame of a log that was dropped from.
+    /// The LSN of the next record; `None` before the first frame of a log whose oldest segments were dropped.
     pub(crate) expected: Option<Lsn>,
-    /// Where the next frame should be, in the segment that is being read.
+    /// The offset of the next frame in the current segment.
     pub(crate) offset: u64,
-    /// Where the last frame with records ends in this segment; its beginning if there is none.
+    /// The end of the current segment's last non-empty frame; the start of its frames if there is none.
     pub(crate) records_end: u64,
-    /// The largest durable LSN that a valid frame told.
+    /// The highest durable LSN in any valid frame.
     pub(crate) claimed: Lsn,
     pub(crate) kept_from: Lsn,
-    /// From here on, no later frame tells that the frames of this segment were durable.
+    /// The offset from which no later frame proves that this segment's frames were synced.
     pub(crate) unproven_from: u64,
+    /// The frames not yet proven synced: each one's offset, and the durable LSN that would prove it.
     unproven: VecDeque<(u64, Lsn)>,
 }
 
@@ -45,11 +46,12 @@ impl Tail {
         Self { expected, ..Self::default() }
     }
 
-    /// The last valid record.
+    /// The LSN of the last valid record.
     pub(crate) fn last(&self) -> Lsn {
         Lsn(self.expected.map_or(0, |e| e.0 - 1))
     }
 
+    /// Moves to the first frame of a new segment.
     pub(crate) fn enter_segment(&mut self) {
         self.offset = SECTOR_BYTES as u64;
         self.records_end = self.offset;
@@ -57,13 +59,14 @@ impl Tail {
         self.unproven_from = self.offset;
     }
 
+    /// Advances past a valid frame.
     fn accept(&mut self, header: &FrameHeader) {
-        assert!(self.expected.is_none_or(|e| e == header.first), "frames follow each other");
+        assert!(self.expected.is_none_or(|e| e == header.first), "frames are contiguous");
         self.first.get_or_insert(header.first);
         self.expected = Some(header.last().next());
         self.claimed = self.claimed.max(header.durable);
         self.kept_from = self.kept_from.max(header.kept_from);
-        // An empty frame is proven durable only by a claim of a record behind it.
+        // An empty frame is proven durable only once a later record is.
         self.unproven.push_back((self.offset, header.last().max(header.first)));
         while self.unproven.front().is_some_and(|(_, proof)| *proof <= self.claimed) {
             self.unproven.pop_front();
@@ -76,18 +79,18 @@ impl Tail {
     }
 }
 
-/// Why the scan of a segment ended.
+/// The reason why the scan of a segment stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
-    /// The file ends.
+    /// The end of the file was reached.
     File,
-    /// No frame of this segment begins here.
+    /// There is no valid frame header at this offset.
     NoFrame,
-    /// A frame begins here that is not the next one.
+    /// The frame at this offset does not start with the expected LSN.
     Other { expected: Lsn, found: Lsn },
-    /// A frame's records are not what was written.
+    /// A record in the frame is corrupt.
     BadRecord { lsn: Lsn },
-    /// The frame goes on behind the end of the file.
+    /// The frame extends past the end of the file.
     Short,
 }
 
@@ -95,17 +98,17 @@ impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             End::File => write!(f, "the file ends early"),
-            End::NoFrame => write!(f, "a frame's header is not what was written"),
+            End::NoFrame => write!(f, "a frame's header is corrupt"),
             End::Other { expected, found } => {
                 write!(f, "the frame begins with record {found}, not with {expected}")
             }
-            End::BadRecord { lsn } => write!(f, "record {lsn} is not what was written"),
+            End::BadRecord { lsn } => write!(f, "record {lsn} is corrupt"),
             End::Short => write!(f, "the frame extends past the end of the file"),
         }
     }
 }
 
-/// A piece of a file in memory.
+/// A read buffer over part of a file.
 struct Window<'f, F> {
     file: &'f F,
     start: u64,
@@ -131,7 +134,7 @@ impl<'f, F: File> Window<'f, F> {
     }
 }
 
-/// Passes the segment's valid frames' records on, in order, and moves `tail` behind them.
+/// Replays the records of the segment's valid frames in order, and advances `tail` past them.
 pub(crate) fn scan_segment<F: File>(
     segment: &Opened<F>,
     tail: &mut Tail,
@@ -160,12 +163,12 @@ pub(crate) fn scan_segment<F: File>(
         if let Some(lsn) = bad.filter(|_| !planted(Plant::TornTailAccepted)) {
             return Ok(End::BadRecord { lsn });
         }
-        pass_on(&frame, &header, replay);
+        replay_frame(&frame, &header, replay);
         tail.accept(&header);
     }
 }
 
-/// The frame's first record that is not what was written.
+/// The LSN of the frame's first corrupt record, if any.
 fn bad_record(frame: &[u8], header: &FrameHeader, salt: u64) -> Option<Lsn> {
     let mut at = FRAME_HEADER_BYTES;
     let mut records_checksum = 0;
@@ -188,8 +191,8 @@ fn bad_record(frame: &[u8], header: &FrameHeader, salt: u64) -> Option<Lsn> {
     (at != frame.len() || records_checksum != header.records_checksum).then_some(header.first)
 }
 
-/// Hands on the records of a frame that was verified (or, with a bug planted, was not).
-fn pass_on(frame: &Bytes, header: &FrameHeader, replay: &mut impl FnMut(Record)) {
+/// Replays the records of a frame that has been verified, unless an injected bug skipped that.
+fn replay_frame(frame: &Bytes, header: &FrameHeader, replay: &mut impl FnMut(Record)) {
     let mut at = FRAME_HEADER_BYTES;
     let mut lsn = header.first;
     while let Some(record) = RecordHeader::decode_unchecked(&frame[at..]).filter(|r| r.lsn == lsn) {
@@ -207,30 +210,30 @@ fn pass_on(frame: &Bytes, header: &FrameHeader, replay: &mut impl FnMut(Record))
     }
 }
 
-/// Frame headers behind a point.
+/// A summary of the frame headers found after a given offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Sighting {
-    /// The largest durable LSN that they tell.
+pub(crate) struct LaterHeaders {
+    /// The highest durable LSN among them.
     pub(crate) durable: Lsn,
-    /// End of the sector of the last one; 0 if there is none.
+    /// The end of the last sector that has one; 0 if there is none.
     pub(crate) end: u64,
 }
 
-/// Looks at every sector from `from` on for a frame header of this segment. O(bytes of the segment).
-pub(crate) fn sight<F: File>(segment: &Opened<F>, from: u64) -> io::Result<Sighting> {
-    let mut sighting = Sighting::default();
+/// Searches every sector from offset `from` for frame headers with this segment's salt. O(segment size).
+pub(crate) fn find_headers<F: File>(segment: &Opened<F>, from: u64) -> io::Result<LaterHeaders> {
+    let mut found = LaterHeaders::default();
     let mut buffer = vec![0; window_bytes(&segment.file)?];
     let mut start = from;
     loop {
         let read = read_full(&segment.file, start, &mut buffer)?;
         for (index, sector) in buffer[..read].chunks(SECTOR_BYTES).enumerate() {
             if let Some(header) = FrameHeader::decode(sector, segment.header.salt) {
-                sighting.durable = sighting.durable.max(header.durable);
-                sighting.end = start + ((index + 1) * SECTOR_BYTES) as u64;
+                found.durable = found.durable.max(header.durable);
+                found.end = start + ((index + 1) * SECTOR_BYTES) as u64;
             }
         }
         if read < buffer.len() {
-            return Ok(sighting);
+            return Ok(found);
         }
         start += read as u64;
     }

@@ -1,4 +1,4 @@
-//! Making segments ahead of their use, and recycling dropped ones.
+//! Preallocation of log segments, and recycling of dropped ones.
 
 use std::io;
 
@@ -10,23 +10,24 @@ use crate::error::StorageError;
 use crate::layout::{FrameHeader, SECTOR_BYTES, SegmentHeader};
 use crate::wal::{Current, Wal};
 
-/// Zeros are written in pieces that end at multiples of this, bytes: no page is written in two parts.
+/// Zero-filling writes end at multiples of this many bytes, so that no page is written in two parts.
 const ZEROS_BYTES: usize = 256 << 10;
 static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 
-/// Files that a next segment can be made of, without a segment's name.
+/// The spare files, which can become future segments.
 #[derive(Debug, Default)]
 pub(crate) struct Spares {
     names: Vec<String>,
-    /// Numbers of spare files never repeat within one run, so that no rename replaces one.
+    /// The number of the next spare file. Numbers never repeat while the process runs, so a rename never
+    /// replaces a spare.
     next_number: u64,
 }
 
 impl Spares {
-    /// Adopts what an earlier run left; returns what is more than `most`.
-    pub(crate) fn adopt(names: &[String], most: usize) -> (Self, Vec<String>) {
+    /// Adopts up to `limit` spare files from an earlier run, and returns the names of the rest.
+    pub(crate) fn adopt(names: &[String], limit: usize) -> (Self, Vec<String>) {
         let mut found: Vec<String> = names.iter().filter(|n| spare_number(n).is_some()).cloned().collect();
-        let surplus = found.split_off(found.len().min(most));
+        let surplus = found.split_off(found.len().min(limit));
         let highest = names.iter().filter_map(|name| spare_number(name)).max();
         let next_number = highest.map_or(1, |n| n.saturating_add(1));
         (Self { names: found, next_number }, surplus)
@@ -47,12 +48,12 @@ impl Spares {
     }
 }
 
-/// The one segment that is being made ahead.
+/// The state of the next segment's preparation.
 #[derive(Debug)]
 pub(crate) enum Preparation<D: Disk> {
-    /// Nothing is there yet.
+    /// No file has been chosen yet.
     None,
-    /// A spare file, without a segment's name; `filled` bytes of it are known to be written.
+    /// A spare file whose first `filled` bytes are known to have been written.
     Filling { name: String, file: D::File, filled: u64 },
 }
 
@@ -60,7 +61,7 @@ pub(crate) fn segment_name(sequence: u64) -> String {
     format!("wal-{sequence:016x}.log")
 }
 
-/// The sequence in a segment's name.
+/// Parses the sequence number from a segment's file name.
 pub(crate) fn segment_sequence(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("wal-")?.strip_suffix(".log")?;
     let lower_hex = digits.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
@@ -70,19 +71,19 @@ pub(crate) fn segment_sequence(name: &str) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-/// The number in a spare file's name.
+/// Parses the number from a spare file's name.
 fn spare_number(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("spare-")?.strip_suffix(".log")?;
     u64::from_str_radix(digits, 16).ok()
 }
 
-/// A salt that no other segment of this folder has: sequences never repeat.
+/// The salt of a segment. It is unique within the directory, because sequence numbers never repeat.
 pub(crate) fn salt_of(seed: u64, sequence: u64) -> u64 {
     xxh3_64_with_seed(&sequence.to_le_bytes(), seed)
 }
 
-/// Gives a spare file a segment's header and name, durably; in this order, so that a named segment always has its header.
-/// The header's page is padded with empty frames that follow record `last`.
+/// Turns a spare file into a segment. The header is synced before the rename, so a segment always has one.
+/// The header's page is padded with empty frames that follow LSN `last`.
 pub(crate) fn promote<D: Disk>(
     disk: &D,
     spare: &str,
@@ -107,13 +108,13 @@ pub(crate) fn promote<D: Disk>(
     Ok(Current { file, sequence, salt, offset: page.len() as u64 })
 }
 
-/// Writes zeros from `from` to `to`, and syncs them: a few hundred KiB at a time, so that no sync of the log has to wait for
-/// many megabytes of somebody else's pages.
+/// Zero-fills `from..to` and syncs the file. It writes small, uncached pieces, so that the log's syncs never
+/// queue behind many megabytes of dirty pages.
 pub(crate) fn fill(file: &impl File, from: u64, to: u64) -> io::Result<()> {
     let mut at = from;
     while at < to {
         let piece = (to - at).min(ZEROS_BYTES as u64 - at % ZEROS_BYTES as u64);
-        file.write_uncached_at(at, &ZEROS[..usize::try_from(piece).expect("at most 256 KiB")])?;
+        file.write_uncached_at(at, &ZEROS[..usize::try_from(piece).expect("at limit 256 KiB")])?;
         at += piece;
     }
     file.sync()
@@ -124,15 +125,15 @@ impl<D: Disk> Wal<D> {
         StorageError::io(operation, self.disk.describe(name), source)
     }
 
-    /// One bounded step of preparation; returns whether nothing is left to do.
+    /// Does one bounded step of dropping or preparing segments. Returns whether no work is left.
     pub(crate) fn prepare_some(&mut self, budget_bytes: u64) -> Result<bool, StorageError> {
         let droppable = self.droppable();
         if droppable > 0 {
-            // A part of them, so that the log does not stand still for long; never only one, since a batch may have filled several.
+            // Drop a quarter: all of them would stall the log, and one at a time might not keep up.
             (0..droppable.div_ceil(4)).try_for_each(|_| self.drop_oldest())?;
             return Ok(false);
         }
-        // An old segment may yet be dropped before the next is needed.
+        // An old segment may still be dropped and recycled before the next one is needed.
         let has_time = self.segments.len() > 1 && self.spares.names.is_empty() && self.is_half_empty();
         match &mut self.preparation {
             Preparation::None if has_time => Ok(true),
@@ -155,7 +156,8 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// The name and file for the next segment, without filling it further: the writer is waiting for it.
+    /// Takes the name and file for the next segment as they are, without further filling, because a write is
+    /// waiting.
     pub(crate) fn take_spare(&mut self) -> Result<(String, D::File), StorageError> {
         loop {
             match core::mem::replace(&mut self.preparation, Preparation::None) {
@@ -165,7 +167,7 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// Takes a dropped segment's file, or a new one.
+    /// Starts preparing a recycled file, or a new one if there is none.
     fn begin_spare(&mut self) -> Result<(), StorageError> {
         if let Some(name) = self.spares.names.pop() {
             let file = self.disk.open(&name).map_err(|e| self.named_error("open", &name, e))?;
@@ -176,7 +178,7 @@ impl<D: Disk> Wal<D> {
         let name = self.spares.new_name();
         let file = self.disk.create(&name).map_err(|e| self.named_error("create", &name, e))?;
         if let Err(error) = file.reserve(self.options.segment_bytes) {
-            // Kept, it would be taken for one that has its room.
+            // Otherwise the file would later be mistaken for a preallocated spare.
             let _ = self.disk.remove(&name);
             return Err(self.named_error("reserve space for", &name, error));
         }
@@ -184,8 +186,8 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Without space nothing is prepared, and what was begun gives its room back: the log needs no other segment yet, and when it does a
-    /// checkpoint may have made room. Returns whether nothing is left to do.
+    /// Handles the result of a preparation step. On a full disk it deletes the partial file and reports no
+    /// work left, because a checkpoint may free space before the next segment is needed.
     fn unless_full(&mut self, step: Result<(), StorageError>) -> Result<bool, StorageError> {
         match step {
             Ok(()) => Ok(false),
@@ -201,8 +203,8 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// Takes the oldest segment out of the log, to be used again if it has a segment's size and is not one too many. The folder
-    /// is synced each time, because recovery expects segments without a gap.
+    /// Removes the oldest segment, keeping its file as a spare unless it is oversized or there are enough.
+    /// The directory is synced each time, because recovery requires consecutive segments.
     fn drop_oldest(&mut self) -> Result<(), StorageError> {
         let sequence = self.segments.front().expect("there is always a current segment").sequence;
         let name = segment_name(sequence);

@@ -1,6 +1,7 @@
-//! Files that are replaced atomically.
+//! Small checksummed files that are replaced atomically.
 //!
-//! Layout: magic `KEYPACTS`, version u32, length u32, XXH3 of the bytes before and of the content u64, content.
+//! Layout: magic `KEYPACTS`, version u32, length u32, checksum u64, contents. The checksum combines the XXH3
+//! of the preceding header fields with that of the contents.
 
 use std::io::ErrorKind;
 
@@ -12,7 +13,7 @@ use crate::layout::{FORMAT_VERSION, checksum, put_u32, put_u64, u32_at, u64_at};
 
 const MAGIC: [u8; 8] = *b"KEYPACTS";
 const HEADER_BYTES: usize = 24;
-/// Largest content of a small file, bytes.
+/// The maximum size of a small file's contents, in bytes.
 pub(crate) const SMALL_BYTES_MAX: usize = 1 << 20;
 
 fn file_checksum(header: &[u8], content: &[u8]) -> u64 {
@@ -24,7 +25,7 @@ pub(crate) fn write_small<D: Disk>(disk: &D, name: &str, content: &[u8]) -> Resu
     write_atomic(disk, name, content)
 }
 
-/// Writes under a temporary name, syncs, renames, syncs the directory.
+/// Replaces a file atomically: writes a temporary file, syncs it, renames it and syncs the directory.
 pub(crate) fn write_atomic<D: Disk>(disk: &D, name: &str, content: &[u8]) -> Result<(), StorageError> {
     let temporary = format!("{name}.tmp");
     let error = |operation| move |e| StorageError::io(operation, disk.describe(name), e);
@@ -43,12 +44,12 @@ pub(crate) fn write_atomic<D: Disk>(disk: &D, name: &str, content: &[u8]) -> Res
     sync_directory(disk)
 }
 
-/// The content, `None` if there is no such file.
+/// Reads and verifies a small file; `None` if it does not exist.
 pub(crate) fn read_small<D: Disk>(disk: &D, name: &str) -> Result<Option<Bytes>, StorageError> {
     read_atomic(disk, name, SMALL_BYTES_MAX)
 }
 
-/// The content, of at most `bytes_max` bytes; `None` if there is no such file.
+/// Reads and verifies a file with at most `bytes_max` bytes of contents; `None` if it does not exist.
 pub(crate) fn read_atomic<D: Disk>(
     disk: &D,
     name: &str,
@@ -63,15 +64,15 @@ pub(crate) fn read_atomic<D: Disk>(
     let damaged = |what: &str| Err(StorageError::damaged(disk.describe(name), 0, what));
     let allowed = HEADER_BYTES..=bytes_max.saturating_add(HEADER_BYTES);
     let Some(len) = usize::try_from(len).ok().filter(|len| allowed.contains(len)) else {
-        return damaged("its length is not what was written");
+        return damaged("its length is invalid");
     };
     let mut bytes = vec![0; len];
     let read = read_full(&file, 0, &mut bytes).map_err(error("read"))?;
     if read != len || bytes[..8] != MAGIC || u32_at(&bytes, 12) as usize != len - HEADER_BYTES {
-        return damaged("its header is not what was written");
+        return damaged("its header is corrupt");
     }
     if u64_at(&bytes, 16) != file_checksum(&bytes[..16], &bytes[HEADER_BYTES..]) {
-        return damaged("its content is not what was written");
+        return damaged("its contents are corrupt");
     }
     match u32_at(&bytes, 8) {
         FORMAT_VERSION => Ok(Some(Bytes::from(bytes).slice(HEADER_BYTES..))),

@@ -1,11 +1,13 @@
 //! The write-ahead log: one per node, for all groups.
 //!
-//! [`Wal::write`] and [`Wal::sync`] are separate, so that a simulator can put a crash between them. Invariants:
+//! [`Wal::write`] and [`Wal::sync`] are separate, so that a simulator can crash between them. Invariants:
 //!
-//! - A segment gets its first frame only when the one before it is durable, so a gap before a segment with frames is damage.
-//! - A segment has its final name only when its header is durable, so a bad header is damage.
-//! - Every write begins and ends at a page boundary, so a torn write cannot reach a synced frame.
-//! - A segment is recycled only when a durable frame says that its records are no longer needed, and in order.
+//! - A segment gets its first frame only once its predecessor is durable, so a gap before a segment with
+//!   frames is corruption.
+//! - A segment gets its final name only once its header is durable, so a bad header is corruption.
+//! - Every write begins and ends at a page boundary, so a torn write cannot affect a synced frame.
+//! - Segments are recycled in order, and only after a durable frame states that their records are no longer
+//!   needed.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,22 +21,26 @@ use crate::extent::Extent;
 use crate::layout::{FRAME_HEADER_BYTES, FrameHeader, PAGE_BYTES, SECTOR_BYTES, padded};
 use crate::segments::{Preparation, Spares, promote, segment_name};
 
-/// Sizes of a log.
+/// Options for [`Wal::recover`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {
-    /// Length of a segment, bytes, a multiple of [`SECTOR_BYTES`], at least 4,096. A frame longer than that gets a longer segment.
+    /// The size of a segment in bytes: a multiple of [`SECTOR_BYTES`], and at least 4,096. A larger frame
+    /// gets an oversized segment.
     pub segment_bytes: u64,
-    /// A frame takes no more records than this many bytes; one frame is written per sync. At least [`SECTOR_BYTES`].
+    /// The maximum size of a frame in bytes, at least [`SECTOR_BYTES`]. It bounds the data per sync, but a
+    /// single record may exceed it.
     pub frame_bytes_max: usize,
-    /// Dropped segments' files are kept for their next use, at most this many; more are removed. While a checkpoint of much data is made the
-    /// log becomes as long again as it was before: of a file that was removed, each byte would be written twice.
+    /// The maximum number of dropped segment files kept for reuse. The log can double in size during a large
+    /// checkpoint, and a new file costs an extra write of every byte for zero-filling.
     pub spares_max: usize,
-    /// From this and a segment's sequence comes its salt. Any number; best another one for each folder.
+    /// The seed from which segment salts are derived. Any value works; prefer a different one for each
+    /// directory.
     pub seed: u64,
-    /// Whatever the caller knows to have been durable from elsewhere; a log that ends before is damaged. Usually [`Lsn::ZERO`].
+    /// An LSN that the caller knows from another source to have been durable. A log that ends before it is
+    /// reported as damaged. Usually [`Lsn::ZERO`].
     pub durable_at_least: Lsn,
-    /// Whether the folder had its log in an earlier life: then none is made, and a folder without one is damaged. Usually what
-    /// [`crate::Folder::expect_log`] says.
+    /// Whether the directory must already contain a log. If so, a missing log is reported as damage instead
+    /// of being created. See [`crate::Folder::expect_log`].
     pub had_log: bool,
 }
 
@@ -52,64 +58,67 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    pub(crate) fn assert_sane(&self) {
+    pub(crate) fn assert_valid(&self) {
         assert!(self.segment_bytes >= 4096, "a segment holds at least eight sectors");
         assert_eq!(self.segment_bytes % SECTOR_BYTES as u64, 0, "segments are whole sectors");
         assert!(self.frame_bytes_max >= SECTOR_BYTES, "a frame holds at least a sector");
     }
 }
 
-/// A segment that has frames, or is the one that gets the next.
+/// A segment that has frames or will receive the next one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Segment {
     pub(crate) sequence: u64,
-    /// Its last record; of an empty segment, the last one before it.
+    /// The LSN of its last record; for an empty segment, the last LSN before it.
     pub(crate) last: Lsn,
 }
 
-/// Where frames are written.
+/// The segment being written.
 #[derive(Debug)]
 pub(crate) struct Current<F> {
     pub(crate) file: F,
     pub(crate) sequence: u64,
     pub(crate) salt: u64,
-    /// Where the next frame goes.
+    /// The offset of the next frame.
     pub(crate) offset: u64,
 }
 
-/// A place in the log: a segment's sequence, and bytes from its start.
-pub(crate) type Place = (u64, u64);
+/// A physical position in the log: a segment's sequence number and a byte offset in it.
+pub(crate) type LogOffset = (u64, u64);
 
-/// The log as its own thread writes it. After an error every later call returns [`StorageError::Failed`].
+/// The writer of a node's write-ahead log, created by [`Wal::recover`]. After any error, all further I/O
+/// returns [`StorageError::Failed`].
 #[derive(Debug)]
 pub struct Wal<D: Disk> {
     pub(crate) disk: D,
     pub(crate) options: WalOptions,
     pub(crate) current: Current<D::File>,
-    /// Oldest first; the last one is `current`.
+    /// The live segments, oldest first. The last is `current`.
     pub(crate) segments: VecDeque<Segment>,
     pub(crate) preparation: Preparation<D>,
     pub(crate) spares: Spares,
     pub(crate) written: Lsn,
     pub(crate) durable: Lsn,
-    /// The largest durable LSN that a durable frame tells.
+    /// The highest durable LSN recorded in a synced frame.
     pub(crate) claimed: Lsn,
-    /// The largest durable LSN that a written frame tells.
+    /// The highest durable LSN recorded in a written frame.
     claimed_written: Lsn,
+    /// The first LSN that is still needed; see [`Wal::drop_before`].
     kept_from: Lsn,
-    /// What durable frames say of `kept_from`.
+    /// The value of `kept_from` recorded in synced frames.
     kept_durable: Lsn,
     kept_written: Lsn,
     /// Whether `current` has bytes that are not synced.
     dirty: bool,
-    /// Where the last frame with records ends; the same of those that are durable; and of those of which a later durable frame says so.
-    records_end: Place,
-    durable_end: Place,
-    provable_end: Place,
+    /// The end of the last non-empty frame. `durable_end` is the same for synced frames, and `provable_end`
+    /// for frames that a later synced frame records as durable.
+    records_end: LogOffset,
+    durable_end: LogOffset,
+    provable_end: LogOffset,
     failed: bool,
 }
 
-/// What recovery hands to a new [`Wal`].
+/// The recovered state from which a [`Wal`] is built.
 pub(crate) struct Start<D: Disk> {
     pub(crate) disk: D,
     pub(crate) options: WalOptions,
@@ -148,39 +157,40 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// Writes the batch's next frame, of at most [`WalOptions::frame_bytes_max`] bytes unless one record is larger; returns
-    /// the last record written so far. Call [`Wal::sync`] after each, and again until [`Batch::is_written`]. Nothing that
-    /// was written is durable before the sync.
+    /// Writes the batch's next frame, and returns the last LSN written so far. The frame is not durable until
+    /// [`Wal::sync`]. Alternate the two calls until [`Batch::is_written`].
     ///
-    /// May have to sync and switch to the next segment first.
+    /// If the frame does not fit in the current segment, this first syncs and switches to the next.
     ///
     /// # Panics
-    /// If the batch does not begin where the last one ended.
+    /// If the frame's first LSN does not follow the last one written.
     pub fn write(&mut self, batch: &mut Batch) -> Result<Lsn, StorageError> {
         self.check_alive()?;
         let Some(frame) = batch.frame_to_write() else { return Ok(self.written) };
-        assert_eq!(frame.first, self.written.next(), "batches are written in the order they were gathered");
-        self.alive_unless_error(|wal| {
+        assert_eq!(frame.first, self.written.next(), "batches are written in LSN order");
+        self.fail_on_error(|wal| {
             let bytes = batch.bytes_to_write(wal.disk.page_bytes());
-            wal.make_room(bytes.len() as u64)?;
+            wal.ensure_capacity(bytes.len() as u64)?;
             wal.write_frame(bytes, frame.bytes.len(), frame.count)
         })?;
         batch.frame_written();
         Ok(self.written)
     }
 
-    /// Makes everything written durable; returns the last durable record.
+    /// Makes all written frames durable, and returns the last durable LSN.
     pub fn sync(&mut self) -> Result<Lsn, StorageError> {
         self.check_alive()?;
         if self.dirty {
-            self.alive_unless_error(Self::sync_current)?;
+            self.fail_on_error(Self::sync_current)?;
         }
         Ok(self.durable)
     }
 
-    /// Writes, when the log is idle, an empty frame that tells which records are durable, if the log does not say so yet.
-    /// Without it nobody can tell damage of the last synced frame from a torn tail. It needs no sync of its own: losing it
-    /// loses nothing. Returns whether one was written.
+    /// Writes an empty frame that records the durable LSN and the [`Wal::drop_before`] position, and returns
+    /// whether it did. It does nothing if both are already recorded or records are unsynced.
+    ///
+    /// Call it when the log is idle. Without it, corruption of the last synced frame looks like a torn tail.
+    /// The frame needs no sync, because losing it loses no data.
     pub fn note_durable(&mut self) -> Result<bool, StorageError> {
         self.check_alive()?;
         if self.claimed_written >= self.durable && self.kept_written >= self.kept_from {
@@ -189,15 +199,16 @@ impl<D: Disk> Wal<D> {
         if self.written > self.durable {
             return Ok(false);
         }
-        self.alive_unless_error(|wal| {
+        self.fail_on_error(|wal| {
             let page_bytes = wal.disk.page_bytes();
-            wal.make_room(page_bytes as u64)?;
+            wal.ensure_capacity(page_bytes as u64)?;
             wal.write_frame(&mut [0; PAGE_BYTES][..page_bytes], FRAME_HEADER_BYTES, 0)
         })?;
         Ok(true)
     }
 
-    /// Ends the log cleanly: everything is durable, and the log says so.
+    /// Closes the log cleanly: syncs all written records and durably records that they are synced. Returns
+    /// the last durable LSN.
     pub fn close(mut self) -> Result<Lsn, StorageError> {
         self.sync()?;
         self.note_durable()?;
@@ -206,22 +217,23 @@ impl<D: Disk> Wal<D> {
         Ok(self.durable)
     }
 
-    /// Tells that records before `lsn` are no longer needed. Whole segments of such records are recycled by
-    /// [`Wal::prepare_ahead`], once a later frame that says so is durable.
+    /// Declares that records before `lsn` are no longer needed. Once a later frame has durably recorded this,
+    /// [`Wal::prepare_ahead`] recycles the segments that hold only such records.
     pub fn drop_before(&mut self, lsn: Lsn) {
         self.kept_from = self.kept_from.max(lsn.min(self.written.next()));
     }
 
-    /// Does up to about `budget_bytes` of writing ahead: the next segment is filled with zeros (so that a sync has no
-    /// metadata to write); dropped segments' files are recycled for that. To be called by the log's
-    /// thread when idle, with a budget of about 256 KiB. Returns whether nothing is left to do.
+    /// Does one step of background work, and returns `true` if none is left. It recycles dropped segments, or
+    /// zero-fills up to `budget_bytes` of the next segment so that later syncs write no file metadata. Call
+    /// it when the log is idle, with a budget of about 256 KiB.
     pub fn prepare_ahead(&mut self, budget_bytes: u64) -> Result<bool, StorageError> {
         self.check_alive()?;
-        self.alive_unless_error(|wal| wal.prepare_some(budget_bytes))
+        self.fail_on_error(|wal| wal.prepare_some(budget_bytes))
     }
 
-    /// The same after a batch, while more come. Filling a file costs a busy log half its speed, so that waits until the current segment is
-    /// half full: before, the log may have been idle, or an old segment dropped, whose file needs no filling.
+    /// Like [`Wal::prepare_ahead`], for use between batches. Zero-filling halves a busy log's throughput, so
+    /// it is deferred until the current segment is half full. By then the log may have been idle, or a
+    /// dropped segment, which needs no filling, may be available.
     pub fn prepare_while_busy(&mut self, budget_bytes: u64) -> Result<bool, StorageError> {
         if self.is_half_empty() && self.droppable() == 0 {
             self.check_alive()?;
@@ -230,45 +242,47 @@ impl<D: Disk> Wal<D> {
         self.prepare_ahead(budget_bytes)
     }
 
-    /// The last record written.
+    /// The LSN of the last record written, whether or not it is synced.
     #[must_use]
     pub fn written(&self) -> Lsn {
         self.written
     }
 
-    /// The last record known durable.
+    /// The LSN of the last synced record.
     #[must_use]
     pub fn durable(&self) -> Lsn {
         self.durable
     }
 
-    /// How many segments hold records, the current one included; the prepared one is not counted.
+    /// The number of live segments, including the current one and excluding spares.
     #[must_use]
     pub fn segment_count(&self) -> usize {
         self.segments.len()
     }
 
-    /// Length of a segment, bytes.
+    /// The configured segment size, in bytes.
     #[must_use]
     pub fn segment_bytes(&self) -> u64 {
         self.options.segment_bytes
     }
 
-    /// How many bytes of segments hold records, about. O(1).
+    /// The approximate size of the log in bytes, excluding spares and the unused part of the current segment.
+    /// O(1).
     #[must_use]
     pub fn len_bytes(&self) -> u64 {
         let whole = self.segments.len().saturating_sub(1) as u64;
         whole * self.options.segment_bytes + self.current.offset
     }
 
-    /// Name of a segment's file, and how many of its bytes lie before the point up to which damage is told from a torn tail
-    /// for certain, because a later durable frame says that they were durable. All earlier segments are before that point.
-    /// For whoever injects faults.
+    /// The segment file name and offset before which corruption is certain to be detected, because a later
+    /// synced frame records that data as durable. All earlier segments are covered too. Intended for fault
+    /// injection.
     #[must_use]
     pub fn provable_end(&self) -> (String, u64) {
         (segment_name(self.provable_end.0), self.provable_end.1)
     }
 
+    /// Whether less than half of the current segment is used.
     pub(crate) fn is_half_empty(&self) -> bool {
         self.current.offset < self.options.segment_bytes / 2
     }
@@ -277,8 +291,8 @@ impl<D: Disk> Wal<D> {
         if self.failed { Err(StorageError::Failed) } else { Ok(()) }
     }
 
-    /// Runs one step; an error of it is the end of this log.
-    fn alive_unless_error<T>(
+    /// Runs `step`, and marks the log as failed if it returns an error.
+    fn fail_on_error<T>(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
@@ -288,16 +302,17 @@ impl<D: Disk> Wal<D> {
         result
     }
 
-    /// Records outside the log how far it reaches.
+    /// Records the log's current length in a separate file.
     pub(crate) fn write_extent(&self) -> Result<(), StorageError> {
-        assert!(!self.dirty, "only what is synced is recorded");
+        assert!(!self.dirty, "the log is synced");
         let Current { file, sequence, offset, .. } = &self.current;
         let file_bytes = file.len().map_err(|e| self.current_error("read the length of", e))?;
         Extent { sequence: *sequence, file_bytes, synced_bytes: *offset, durable: self.durable }
             .write(&self.disk)
     }
 
-    /// On a full disk the log can still run on recycled files, and the earlier extent remains a lower bound.
+    /// Like `write_extent`, but ignores a full disk. The log can continue on recycled files, and the earlier
+    /// extent remains a valid lower bound.
     fn raise_extent(&self) -> Result<(), StorageError> {
         match self.write_extent() {
             Err(StorageError::NoSpace { .. }) => Ok(()),
@@ -305,7 +320,7 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// Durably pads the page within which recovery found the end of the log.
+    /// Durably pads the page in which the recovered log ends.
     pub(crate) fn pad_last_page(&mut self) -> Result<(), StorageError> {
         let offset = self.current.offset;
         let rest = offset.next_multiple_of(self.disk.page_bytes() as u64) - offset;
@@ -316,10 +331,10 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// `bytes` holds a frame of `unpadded` bytes and zeros up to a page boundary.
+    /// Seals and writes a frame. `bytes` holds its `unpadded` bytes, followed by zeros up to a page boundary.
     fn write_frame(&mut self, bytes: &mut [u8], unpadded: usize, count: u32) -> Result<(), StorageError> {
         let end = self.current.offset + bytes.len() as u64;
-        assert_eq!(end % self.disk.page_bytes() as u64, 0, "a write ends with a page");
+        assert_eq!(end % self.disk.page_bytes() as u64, 0, "a write ends at a page boundary");
         assert_eq!(self.current.offset % SECTOR_BYTES as u64, 0, "frames start at a sector");
         let header = FrameHeader {
             bytes: u32::try_from(unpadded).expect("a frame is shorter than 4 GiB"),
@@ -350,21 +365,23 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
+    /// Syncs the current segment and advances the durable positions.
     fn sync_current(&mut self) -> Result<(), StorageError> {
         self.current.file.sync().map_err(|e| self.current_error("sync", e))?;
         self.dirty = false;
-        assert!(self.durable <= self.written, "what is durable was written");
+        assert!(self.durable <= self.written, "durable records were written");
         self.durable = self.written;
         self.claimed = self.claimed_written;
         self.kept_durable = self.kept_written;
-        // Each frame of this sync was written after the one before, and tells so.
+        // The frames just synced were written after the previous sync, and record it.
         self.provable_end = self.durable_end;
         self.durable_end = self.records_end;
         Ok(())
     }
 
-    /// Switches to the next segment if `bytes` more don't fit. A frame longer than a segment goes to an empty one, which grows.
-    fn make_room(&mut self, bytes: u64) -> Result<(), StorageError> {
+    /// Switches to the next segment if `bytes` more don't fit. A frame longer than a segment goes to an empty
+    /// one, which grows.
+    fn ensure_capacity(&mut self, bytes: u64) -> Result<(), StorageError> {
         let empty = self.current.offset == self.disk.page_bytes() as u64;
         if empty || self.current.offset + bytes <= self.options.segment_bytes {
             return Ok(());
@@ -372,7 +389,7 @@ impl<D: Disk> Wal<D> {
         if self.dirty {
             self.sync_current()?;
         }
-        assert_eq!(self.durable, self.written, "the segment before is durable");
+        assert_eq!(self.durable, self.written, "the previous segment is durable");
         let (name, file) = self.take_spare()?;
         let sequence = self.current.sequence + 1;
         self.current =
@@ -381,7 +398,7 @@ impl<D: Disk> Wal<D> {
         self.raise_extent()
     }
 
-    /// How many segments are no longer needed, as a durable frame says. O(these).
+    /// The number of oldest segments that a synced frame records as no longer needed. O(result).
     pub(crate) fn droppable(&self) -> usize {
         let is_dropped = |segment: &&Segment| {
             segment.sequence != self.current.sequence && segment.last < self.kept_durable

@@ -1,18 +1,19 @@
-//! Any bytes at all in the files: a typed error or a right answer, never a panic, never a record that was not appended.
+//! Arbitrary file corruption must give a typed error or a correct result: never a panic, and never a record
+//! that was not appended.
 
 use crate::machine::{Machine, recover, small_options};
 use keypact_protocol::GroupId;
 use keypact_storage::{Checkpoints, Disk, Folder, MemoryDisk, SECTOR_BYTES, StorageError};
 use proptest::prelude::*;
 
-/// What happens to a file, in order.
+/// One corruption of a file.
 #[derive(Clone, Debug)]
 enum Edit {
     Splice {
         at: usize,
         bytes: Vec<u8>,
     },
-    /// A sector's bytes also stand in place of another's, perhaps of another file.
+    /// Overwrites a sector with a copy of another, possibly from another file.
     Copy {
         from_file: usize,
         from: usize,
@@ -37,7 +38,7 @@ fn edit() -> impl Strategy<Value = Edit> {
 }
 
 fn apply(disk: &mut MemoryDisk, name: &str, names: &[String], edit: &Edit) {
-    let mut content = disk.content(name).expect("it is there");
+    let mut content = disk.content(name).expect("it exists");
     match edit {
         Edit::Splice { at, bytes } => {
             let at = at % (content.len() + 1);
@@ -45,7 +46,7 @@ fn apply(disk: &mut MemoryDisk, name: &str, names: &[String], edit: &Edit) {
             content.splice(at..end, bytes.iter().copied());
         }
         Edit::Copy { from_file, from, to } => {
-            let source = disk.content(&names[from_file % names.len()]).expect("it is there");
+            let source = disk.content(&names[from_file % names.len()]).expect("it exists");
             let sector = source.chunks(SECTOR_BYTES).nth(*from).unwrap_or_default().to_vec();
             let at = (to * SECTOR_BYTES).min(content.len());
             let end = (at + sector.len()).min(content.len());
@@ -60,7 +61,7 @@ fn log() -> Machine {
     let mut machine = Machine::new(small_options());
     for byte in 0..14 {
         machine.append(u64::from(byte), &[byte; 400]);
-        machine.commit().expect("a sound disk");
+        machine.commit().expect("no I/O error");
     }
     machine.disk.kill();
     machine
@@ -74,7 +75,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_log_of_any_bytes(file in any::<usize>(), edits in prop::collection::vec(edit(), 1..6)) {
+    fn a_corrupted_log_is_rejected_or_correct(file in any::<usize>(), edits in prop::collection::vec(edit(), 1..6)) {
         let mut machine = log();
         let names = machine.disk.list().expect("a list");
         let name = &names[file % names.len()];
@@ -91,15 +92,15 @@ proptest! {
     }
 
     #[test]
-    fn a_checkpoint_or_small_file_of_any_bytes(file in any::<usize>(), edits in prop::collection::vec(edit(), 1..6)) {
+    fn a_corrupted_checkpoint_or_small_file_is_rejected_or_correct(file in any::<usize>(), edits in prop::collection::vec(edit(), 1..6)) {
         let mut disk = MemoryDisk::new();
-        Folder::open(disk.clone()).expect("an empty folder").write_identity(b"node 1").expect("a sound disk");
-        let mut checkpoints = Checkpoints::open(disk.clone()).expect("an empty folder");
-        let mut writer = checkpoints.begin(GroupId(1), b"meta").expect("a sound disk");
+        Folder::open(disk.clone()).expect("an empty disk").write_identity(b"node 1").expect("no I/O error");
+        let mut checkpoints = Checkpoints::open(disk.clone()).expect("an empty disk");
+        let mut writer = checkpoints.begin(GroupId(1), b"meta").expect("no I/O error");
         for byte in 0..4 {
-            writer.chunk(&[byte; 700]).expect("a sound disk");
+            writer.chunk(&[byte; 700]).expect("no I/O error");
         }
-        checkpoints.finish(writer).expect("a sound disk");
+        checkpoints.finish(writer).expect("no I/O error");
         drop(checkpoints);
         let names = disk.list().expect("a list");
         edits.iter().for_each(|edit| apply(&mut disk, &names[file % names.len()], &names, edit));
@@ -110,7 +111,7 @@ proptest! {
         match Checkpoints::open(disk.clone()) {
             Err(error) => prop_assert!(typed(&error), "{error}"),
             Ok(checkpoints) => {
-                let reader = checkpoints.newest(GroupId(1)).expect("it is there");
+                let reader = checkpoints.newest(GroupId(1)).expect("it exists");
                 prop_assert_eq!(reader.meta(), "meta");
                 for (index, chunk) in reader.chunks().enumerate() {
                     match chunk {

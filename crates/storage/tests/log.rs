@@ -1,6 +1,7 @@
-//! The log against a model, on a disk in memory: every way in which the last batch can be torn, and random lives.
+//! The log on an in-memory disk, checked against a model: every way to tear the last batch, and random crash
+//! sequences.
 
-use crate::machine::{Machine, Random, random_lives, recover, rot_is_noticed, small_options};
+use crate::machine::{Machine, Random, random_runs, recover, rot_is_detected, small_options};
 use keypact_protocol::{GroupId, Lsn};
 use keypact_storage::{Disk, File, MemoryDisk, StorageError, Wal, WalOptions};
 
@@ -12,7 +13,7 @@ fn three_batches() -> Machine {
         for bytes in sizes {
             machine.append_random(&mut random, *bytes);
         }
-        machine.commit().expect("a sound disk");
+        machine.commit().expect("no I/O error");
     }
     machine
 }
@@ -30,7 +31,7 @@ fn recovered_last(disk: &MemoryDisk, machine: &Machine) -> Result<Lsn, StorageEr
 const FIRST: &str = "wal-0000000000000001.log";
 
 #[test]
-fn what_is_committed_comes_back() {
+fn committed_records_are_recovered() {
     let mut machine = Machine::new(small_options());
     let mut random = Random(2);
     for _ in 0..40 {
@@ -38,28 +39,28 @@ fn what_is_committed_comes_back() {
             let bytes = random.below(300);
             machine.append_random(&mut random, bytes);
         }
-        machine.commit().expect("a sound disk");
+        machine.commit().expect("no I/O error");
     }
-    assert!(machine.wal().segment_count() > 3, "the test is to span segments");
+    assert!(machine.wal().segment_count() > 3, "the log spans several segments");
     assert_eq!(machine.durable, Lsn(machine.appender.next_lsn().0 - 1));
     machine.disk.kill();
-    machine.restart().expect("a sound log");
+    machine.restart().expect("a valid log");
     machine.disk.kill();
-    machine.restart().expect("a sound log, again");
+    machine.restart().expect("a valid log, again");
 }
 
 #[test]
-fn a_loss_of_power_takes_all_that_was_not_synced() {
+fn a_power_failure_loses_everything_unsynced() {
     let mut disk = MemoryDisk::new();
-    let file = disk.create("file").expect("a sound disk");
-    file.write_at(0, &[1; 1_000]).expect("a sound disk");
-    file.sync().expect("a sound disk");
-    disk.sync_directory().expect("a sound disk");
-    file.write_at(500, &[2; 1_000]).expect("a sound disk");
-    disk.create("other").expect("a sound disk");
+    let file = disk.create("file").expect("no I/O error");
+    file.write_at(0, &[1; 1_000]).expect("no I/O error");
+    file.sync().expect("no I/O error");
+    disk.sync_directory().expect("no I/O error");
+    file.write_at(500, &[2; 1_000]).expect("no I/O error");
+    disk.create("other").expect("no I/O error");
     disk.lose_unsynced();
-    assert_eq!(disk.list().expect("a sound disk"), ["file"]);
-    assert_eq!(disk.content("file").expect("it is there"), [1; 1_000]);
+    assert_eq!(disk.list().expect("no I/O error"), ["file"]);
+    assert_eq!(disk.content("file").expect("it exists"), [1; 1_000]);
 }
 
 #[test]
@@ -69,9 +70,9 @@ fn a_large_record_gets_a_segment_that_grows() {
     for bytes in [100, 50_000, 100, 9_000, 4_000, 1] {
         machine.append_random(&mut random, bytes);
     }
-    machine.commit().expect("a sound disk");
+    machine.commit().expect("no I/O error");
     machine.crash(&mut random);
-    machine.restart().expect("a sound log");
+    machine.restart().expect("a valid log");
     assert_eq!(machine.durable, Lsn(6));
 }
 
@@ -84,8 +85,8 @@ fn a_batch_over_the_limit_is_several_frames() {
     let mut batch = machine.appender.take();
     let mut frames = 0;
     while !batch.is_written() {
-        machine.wal().write(&mut batch).expect("a sound disk");
-        let durable = machine.wal().sync().expect("a sound disk");
+        machine.wal().write(&mut batch).expect("no I/O error");
+        let durable = machine.wal().sync().expect("no I/O error");
         assert_eq!(durable, machine.wal().written());
         frames += 1;
     }
@@ -123,8 +124,8 @@ fn any_flipped_byte_is_damage_or_changes_nothing_or_is_a_torn_end() {
     assert!(damaged > 500 && unchanged > 1000 && cut > 700, "{damaged} {unchanged} {cut}");
 }
 
-/// Turns a bit of each byte up to the provable end: all records come back, or the damage is told.
-fn assert_damage_is_told(machine: &mut Machine, last: Lsn) {
+/// Flips a bit in each byte up to the provable end. Recovery must return all records or report damage.
+fn assert_damage_is_reported(machine: &mut Machine, last: Lsn) {
     let (name, provable) = machine.wal().provable_end();
     assert!(name == FIRST && provable > 512, "{name} {provable}");
     for offset in 512..provable {
@@ -138,32 +139,33 @@ fn assert_damage_is_told(machine: &mut Machine, last: Lsn) {
     }
 }
 
-/// One record is durable, and the log says so by an empty frame.
+/// A log with one durable record, followed by an empty frame that records its durability.
 fn idle_after_one() -> Machine {
     let mut machine = Machine::new(small_options());
     machine.append(1, &[1; 100]);
-    machine.commit().expect("a sound disk");
-    assert!(machine.wal().note_durable().expect("a sound disk"));
-    machine.sync().expect("a sound disk");
+    machine.commit().expect("no I/O error");
+    assert!(machine.wal().note_durable().expect("no I/O error"));
+    machine.sync().expect("no I/O error");
     machine
 }
 
 #[test]
-fn an_idle_log_makes_damage_of_its_last_frame_known() {
+fn an_idle_log_detects_damage_to_its_last_frame() {
     let mut machine = three_batches();
-    assert!(machine.wal().note_durable().expect("a sound disk"));
-    assert!(!machine.wal().note_durable().expect("a sound disk"), "once is enough");
-    machine.sync().expect("a sound disk");
-    assert_damage_is_told(&mut machine, Lsn(8));
+    assert!(machine.wal().note_durable().expect("no I/O error"));
+    assert!(!machine.wal().note_durable().expect("no I/O error"), "once is enough");
+    machine.sync().expect("no I/O error");
+    assert_damage_is_reported(&mut machine, Lsn(8));
 }
 
-/// Guards whoever injects faults: an idle log's empty frame, damaged, looks like the log's end until two frames have followed it.
+/// Matters for fault injection: a damaged empty frame looks like the end of the log until two frames follow
+/// it.
 #[test]
-fn a_log_that_was_idle_tells_damage_as_well() {
+fn a_previously_idle_log_detects_damage() {
     let mut machine = idle_after_one();
     machine.append(1, &[2; 100]);
-    machine.commit().expect("a sound disk");
-    assert_damage_is_told(&mut machine, Lsn(2));
+    machine.commit().expect("no I/O error");
+    assert_damage_is_reported(&mut machine, Lsn(2));
 }
 
 #[test]
@@ -189,15 +191,15 @@ fn a_log_zeroed_from_any_byte_is_a_prefix_and_a_truncated_one_is_damage() {
     }
 }
 
-/// Writes two frames after a committed one without a sync, loses each subset of their sectors, recovers, appends others of
-/// the same sizes, and recovers again: nothing stale ever follows something new.
+/// Writes two unsynced frames after a committed one, loses each subset of their sectors, recovers, appends
+/// frames of the same sizes, and recovers again. No stale frame may follow a new one.
 #[test]
 fn every_subset_of_unsynced_sectors() {
-    // Recovery has nothing to add then, and what is appended next lies where the lost frames were.
+    // Recovery then writes no frame of its own, so the next append lands where the lost frames were.
     let mut base = idle_after_one();
     for body in [[2; 900], [3; 900]] {
         base.append(2, &body);
-        base.write().expect("a sound disk");
+        base.write().expect("no I/O error");
     }
     let mut outcomes = std::collections::BTreeMap::new();
     for mask in 0..1_u64 << 4 {
@@ -217,7 +219,7 @@ fn every_subset_of_unsynced_sectors() {
             for _ in 0..2 {
                 appender.push(GroupId(3), &[&[4; 900]]);
                 let mut batch = appender.take();
-                wal.write(&mut batch).expect("a sound disk");
+                wal.write(&mut batch).expect("no I/O error");
             }
             let mut asked = 0;
             disk.crash(|n| choose(n, second, &mut asked));
@@ -238,33 +240,34 @@ fn choose(n: u64, mask: u64, asked: &mut u32) -> u64 {
     (mask >> (*asked - 1)) & 1
 }
 
-/// A frame's header that reaches the disk without its records must not take up the records that an older frame, which was cut,
-/// left in the same place: those have the same numbers and the same salt.
+/// A new frame header that reaches the disk without its records must not adopt those of a truncated frame at
+/// the same offset, although they have the same LSNs and salt.
 #[test]
-fn a_new_header_never_takes_stale_records() {
-    // Frame header, record header and 408 bytes are a sector, so the second record lies in a sector of its own.
+fn a_new_header_never_adopts_stale_records() {
+    // Frame header, record header and 408 bytes are a sector, so the second record lies in a sector of its
+    // own.
     let [old, new] = [[2, 3], [4, 5]].map(|bodies: [u8; 2]| {
         let mut machine = Machine::new(small_options());
         for byte in bodies {
             machine.append(1, &[byte; 408]);
         }
-        machine.write().expect("a sound disk");
+        machine.write().expect("no I/O error");
         (machine.disk.content(FIRST).expect("the segment"), machine)
     });
     let (mut bytes, mut machine) = new;
     machine.disk.kill();
     machine.disk.set_content(FIRST, &bytes);
-    assert_eq!(recovered_last(&machine.disk.fork(), &machine).expect("sound"), Lsn(2));
+    assert_eq!(recovered_last(&machine.disk.fork(), &machine).expect("no I/O error"), Lsn(2));
     bytes[1024..1536].copy_from_slice(&old.0[1024..1536]);
     machine.disk.set_content(FIRST, &bytes);
     assert_eq!(recovered_last(&machine.disk, &machine).expect("a torn tail"), Lsn(0));
 }
 
 #[test]
-fn after_recovery_all_of_it_is_known_to_have_been_durable() {
+fn recovery_records_that_all_records_are_durable() {
     let mut machine = three_batches();
     machine.crash(&mut Random(1));
-    machine.restart().expect("a sound log");
+    machine.restart().expect("a valid log");
     let (_, provable) = machine.wal().provable_end();
     let mut damaged = 0;
     for offset in 512..provable {
@@ -282,22 +285,22 @@ fn after_recovery_all_of_it_is_known_to_have_been_durable() {
     assert!(damaged > 1500, "the last batch is covered too: {damaged}");
 }
 
-/// The second segment's first frame is torn, the one behind it is not, and a third segment is ready: all of it is cut, and a
-/// stop at any step of that leaves a log that can be read.
+/// The second segment's first frame is torn, its next frame is intact, and a third segment is prepared. All
+/// of it is truncated, and a crash at any step of that leaves a recoverable log.
 #[test]
-fn a_torn_beginning_of_a_segment_is_cut_in_order() {
+fn a_torn_segment_start_is_truncated_in_order() {
     let mut base = Machine::new(small_options());
     for _ in 0..3 {
         base.append(1, &[1; 800]);
-        base.commit().expect("a sound disk");
+        base.commit().expect("no I/O error");
     }
     for body in [[2; 800], [3; 800]] {
         base.append(1, &body);
-        base.write().expect("a sound disk");
+        base.write().expect("no I/O error");
     }
     assert_eq!(base.wal().segment_count(), 2);
-    while !base.wal().prepare_ahead(4096).expect("a sound disk") {}
-    base.disk.sync_directory().expect("a sound disk");
+    while !base.wal().prepare_ahead(4096).expect("no I/O error") {}
+    base.disk.sync_directory().expect("no I/O error");
     let mut asked = 0;
     base.disk.crash(|n| choose(n, 0b1110, &mut asked));
     for steps in 0..30 {
@@ -318,7 +321,7 @@ fn a_missing_file_is_damage() {
     let mut machine = Machine::new(small_options());
     for _ in 0..20 {
         machine.append(1, &[5; 700]);
-        machine.commit().expect("a sound disk");
+        machine.commit().expect("no I/O error");
     }
     let names: Vec<String> =
         machine.disk.list().expect("a list").into_iter().filter(|n| n.starts_with("wal-")).collect();
@@ -326,18 +329,18 @@ fn a_missing_file_is_damage() {
     for missing in &names {
         let mut disk = machine.disk.fork();
         disk.kill();
-        disk.remove(missing).expect("it is there");
+        disk.remove(missing).expect("it exists");
         let error = recover(&disk, machine.options).map(|_| ()).expect_err("a file is missing");
         assert!(error.is_damage() && error.to_string().contains("missing"), "{missing}: {error}");
     }
     let mut disk = machine.disk.fork();
     disk.kill();
-    names.iter().for_each(|name| disk.remove(name).expect("it is there"));
+    names.iter().for_each(|name| disk.remove(name).expect("it exists"));
     assert!(recover(&disk, machine.options).map(|_| ()).expect_err("all are missing").is_damage());
     let mut disk = machine.disk.fork();
     disk.kill();
-    disk.rename(&names[0], &names[1]).expect("it is there");
-    disk.set_content(&names[0], &machine.disk.content(&names[1]).expect("it is there"));
+    disk.rename(&names[0], &names[1]).expect("it exists");
+    disk.set_content(&names[0], &machine.disk.content(&names[1]).expect("it exists"));
     assert!(recover(&disk, machine.options).map(|_| ()).expect_err("two are swapped").is_damage());
 }
 
@@ -347,12 +350,12 @@ fn damage_in_any_segment_is_reported() {
     let mut random = Random(4);
     for _ in 0..12 {
         machine.append_random(&mut random, 700);
-        machine.commit().expect("a sound disk");
+        machine.commit().expect("no I/O error");
     }
     let (last_name, provable) = machine.wal().provable_end();
     let mut reported = 0;
     for name in machine.disk.list().expect("a list").iter().filter(|n| n.starts_with("wal-")) {
-        let bytes = machine.disk.content(name).expect("it is there");
+        let bytes = machine.disk.content(name).expect("it exists");
         let end = match name.cmp(&last_name) {
             std::cmp::Ordering::Less => bytes.len() as u64,
             std::cmp::Ordering::Equal => provable,
@@ -390,7 +393,7 @@ fn another_version_is_refused() {
 }
 
 #[test]
-fn what_the_caller_knows_durable_must_be_there() {
+fn a_log_shorter_than_durable_at_least_is_damage() {
     let machine = three_batches();
     for (known, fine) in [(8, true), (9, false)] {
         let mut disk = machine.disk.fork();
@@ -406,7 +409,7 @@ fn what_the_caller_knows_durable_must_be_there() {
 fn an_error_is_final_and_a_sync_is_never_retried() {
     let mut machine = three_batches();
     machine.append(1, b"lost");
-    machine.write().expect("a sound disk");
+    machine.write().expect("no I/O error");
     machine.disk.fail_syncs(1);
     assert!(matches!(machine.sync(), Err(StorageError::Io { operation: "sync", .. })));
     let syncs = machine.disk.counts().syncs;
@@ -418,13 +421,14 @@ fn an_error_is_final_and_a_sync_is_never_retried() {
     assert_eq!(machine.disk.counts().syncs, syncs, "nothing was tried");
 }
 
-/// After a failed sync the system shows bytes that the disk does not have, and a later sync does not write them.
+/// After a failed sync, the page cache shows bytes that are not on disk, and a later sync does not write
+/// them.
 #[test]
-fn what_recovery_reports_is_really_on_disk() {
+fn recovered_records_are_durable_after_a_failed_sync() {
     for seed in 0..50 {
         let mut machine = three_batches();
         machine.append(1, &[6; 900]);
-        machine.write().expect("a sound disk");
+        machine.write().expect("no I/O error");
         machine.disk.fail_syncs(1);
         assert!(machine.sync().is_err());
         machine.wal = None;
@@ -455,19 +459,19 @@ fn a_full_disk_stops_the_log_and_loses_nothing_confirmed() {
     machine.restart().expect("what was confirmed is there");
 }
 
-/// Guards a node whose disk is nearly full: a checkpoint would make room, and needs a log that lives.
+/// On a nearly full disk, the log must keep working so that a checkpoint can free space.
 #[test]
 fn without_space_nothing_is_prepared_and_the_log_goes_on() {
     let mut machine = Machine::new(small_options());
     let mut random = Random(8);
     machine.append_random(&mut random, 100);
-    machine.commit().expect("a sound disk");
+    machine.commit().expect("no I/O error");
     let files = |disk: &MemoryDisk| disk.list().expect("a list");
     let before = files(&machine.disk);
-    let used: usize = before.iter().map(|name| machine.disk.content(name).expect("it is there").len()).sum();
+    let used: usize = before.iter().map(|name| machine.disk.content(name).expect("it exists").len()).sum();
     machine.disk.limit(Some(used as u64 + 1_024));
     while !machine.wal().prepare_ahead(256).expect("nothing was needed") {}
-    assert_eq!(files(&machine.disk), before, "what was begun gave its room back");
+    assert_eq!(files(&machine.disk), before, "the partial file was deleted");
     machine.append_random(&mut random, 100);
     machine.commit().expect("there is room in this segment");
     machine.disk.limit(None);
@@ -475,7 +479,7 @@ fn without_space_nothing_is_prepared_and_the_log_goes_on() {
     assert!(files(&machine.disk).len() > before.len(), "the next segment is ready");
 }
 
-/// Guards a busy node with large batches: each leaves several segments behind, and there is time for one step after it.
+/// With large batches, each leaves several obsolete segments, and only one preparation step runs in between.
 #[test]
 fn batches_of_several_segments_leave_a_short_log() {
     let mut machine = Machine::new(small_options());
@@ -486,9 +490,9 @@ fn batches_of_several_segments_leave_a_short_log() {
         for _ in 0..20 {
             machine.append_random(&mut random, 900);
         }
-        machine.commit().expect("a sound disk");
+        machine.commit().expect("no I/O error");
         machine.drop_before(before);
-        machine.wal().prepare_while_busy(256).expect("a sound disk");
+        machine.wal().prepare_while_busy(256).expect("no I/O error");
         most = most.max(machine.wal().segment_count());
     }
     assert!(most < 50, "{most} segments");
@@ -502,9 +506,9 @@ fn dropped_segments_are_recycled_and_never_come_back() {
     for round in 0..300 {
         let bytes = random.below(900);
         let lsn = machine.append_random(&mut random, bytes);
-        machine.commit().expect("a sound disk");
+        machine.commit().expect("no I/O error");
         machine.drop_before(Lsn(lsn.0.saturating_sub(4)));
-        while !machine.wal().prepare_ahead(1 << 20).expect("a sound disk") {}
+        while !machine.wal().prepare_ahead(1 << 20).expect("no I/O error") {}
         most = most.max(machine.disk.list().expect("a list").len());
         if round % 3 == 0 {
             machine.crash(&mut random);
@@ -512,9 +516,9 @@ fn dropped_segments_are_recycled_and_never_come_back() {
         }
     }
     assert!(most <= 6, "{most} files");
-    machine.wal.take().expect("it runs").close().expect("a sound disk");
+    machine.wal.take().expect("it runs").close().expect("no I/O error");
     machine.disk.kill();
-    machine.restart().expect("a sound log");
+    machine.restart().expect("a valid log");
 }
 
 fn log_files(machine: &Machine) -> usize {
@@ -522,41 +526,42 @@ fn log_files(machine: &Machine) -> usize {
     names.iter().filter(|name| name.starts_with("wal-") || name.starts_with("spare-")).count()
 }
 
-/// Guards the speed of a busy log: what can be done when it is idle waits while it is not.
+/// Guards throughput: a busy log defers work that can be done when it is idle.
 #[test]
 fn a_busy_log_fills_no_file_before_it_is_half_full() {
     let mut machine = Machine::new(small_options());
     let mut random = Random(12);
     while machine.append_random(&mut random, 200) < Lsn(3) {
-        machine.commit().expect("a sound disk");
-        assert!(machine.wal().prepare_while_busy(256).expect("a sound disk"), "nothing is left to do");
+        machine.commit().expect("no I/O error");
+        assert!(machine.wal().prepare_while_busy(256).expect("no I/O error"), "nothing is left to do");
         assert_eq!(log_files(&machine), 1);
     }
-    machine.commit().expect("a sound disk");
-    assert!(!machine.wal().prepare_while_busy(256).expect("a sound disk"));
+    machine.commit().expect("no I/O error");
+    assert!(!machine.wal().prepare_while_busy(256).expect("no I/O error"));
     assert_eq!(log_files(&machine), 2);
 
     let mut idle = Machine::new(small_options());
-    assert!(!idle.wal().prepare_ahead(256).expect("a sound disk"));
+    assert!(!idle.wal().prepare_ahead(256).expect("no I/O error"));
     assert_eq!(log_files(&idle), 2);
 }
 
-/// Guards the speed of a busy log: a new file has to be filled, while the dropped segment's has been.
+/// Guards throughput: a dropped segment is reused, because a new file would need zero-filling.
 #[test]
-fn whose_oldest_segment_is_dropped_in_time_has_two_files() {
+fn a_promptly_truncated_log_uses_two_files() {
     let mut machine = Machine::new(WalOptions { segment_bytes: 16_384, ..small_options() });
     let mut random = Random(10);
     for _ in 0..500 {
-        // A sector each, of 32 in a segment.
+        // Each commit takes one of a segment's 32 sectors.
         let lsn = machine.append_random(&mut random, 200);
-        machine.commit().expect("a sound disk");
-        machine.wal().prepare_while_busy(256).expect("a sound disk");
+        machine.commit().expect("no I/O error");
+        machine.wal().prepare_while_busy(256).expect("no I/O error");
         machine.drop_before(Lsn(lsn.0.saturating_sub(10)));
         assert!(log_files(&machine) <= 2, "after record {}", lsn.0);
     }
 }
 
-/// Guards the same while checkpoints take long: each time the log grows as it did before. And the disk of who allows it less.
+/// During slow checkpoints the log repeatedly grows to the same size, and must reuse its files, up to
+/// `spares_max`.
 #[test]
 fn a_log_that_grows_again_makes_no_new_files() {
     for (spares_max, kept) in [(8, 8), (2, 3)] {
@@ -566,19 +571,19 @@ fn a_log_that_grows_again_makes_no_new_files() {
             let mut lsn = Lsn::ZERO;
             while machine.wal().segment_count() < 8 {
                 lsn = machine.append_random(&mut random, 200);
-                machine.commit().expect("a sound disk");
-                machine.wal().prepare_ahead(256).expect("a sound disk");
+                machine.commit().expect("no I/O error");
+                machine.wal().prepare_ahead(256).expect("no I/O error");
             }
             machine.drop_before(lsn);
             machine.append_random(&mut random, 200);
-            machine.commit().expect("a sound disk");
-            while !machine.wal().prepare_ahead(256).expect("a sound disk") {}
+            machine.commit().expect("no I/O error");
+            while !machine.wal().prepare_ahead(256).expect("no I/O error") {}
             assert_eq!((machine.wal().segment_count(), log_files(&machine)), (1, kept));
         }
     }
 }
 
-/// A write that lands in the wrong place destroys what was there, but what is read is right, or refused.
+/// A misdirected write destroys other data, but recovery returns correct records or an error.
 #[test]
 fn a_misdirected_write_is_never_read_as_data() {
     let (mut refused, mut cut) = (0, 0);
@@ -586,9 +591,9 @@ fn a_misdirected_write_is_never_read_as_data() {
         let mut machine = three_batches();
         machine.disk.misdirect_next_write(target);
         machine.append(1, &[7; 300]);
-        machine.commit().expect("the disk says so");
+        machine.commit().expect("the disk reports success");
         machine.append(1, &[8; 10]);
-        machine.commit().expect("a sound disk");
+        machine.commit().expect("no I/O error");
         machine.disk.kill();
         match recovered_last(&machine.disk.clone(), &machine) {
             Err(error) => {
@@ -605,22 +610,22 @@ fn a_misdirected_write_is_never_read_as_data() {
 }
 
 #[test]
-fn random_lives_lose_nothing_confirmed() {
+fn random_crashes_lose_nothing_confirmed() {
     for seed in 0..1_200 {
-        random_lives(seed, 12).unwrap_or_else(|e| panic!("{e}"));
+        random_runs(seed, 12).unwrap_or_else(|e| panic!("{e}"));
     }
 }
 
 #[test]
-fn rot_of_what_was_confirmed_is_always_noticed() {
-    let results = (0..600).map(|seed| rot_is_noticed(seed).unwrap_or_else(|e| panic!("seed {seed}: {e}")));
+fn bit_rot_in_confirmed_records_is_always_detected() {
+    let results = (0..600).map(|seed| rot_is_detected(seed).unwrap_or_else(|e| panic!("seed {seed}: {e}")));
     let noticed = results.filter(|noticed| *noticed).count();
     assert!(noticed > 150, "{noticed}");
 }
 
-/// The same seed does the same to the disk, byte for byte.
+/// The same seed produces the same disk contents, byte for byte.
 #[test]
-fn random_lives_repeat() {
+fn random_runs_are_deterministic() {
     let run = |seed| {
         let mut random = Random(seed);
         let mut machine = Machine::new(small_options());
@@ -628,10 +633,10 @@ fn random_lives_repeat() {
             for _ in 0..20 {
                 let bytes = random.below(500);
                 machine.append_random(&mut random, bytes);
-                machine.write().expect("a sound disk");
+                machine.write().expect("no I/O error");
             }
             machine.crash(&mut random);
-            machine.restart().expect("a sound log");
+            machine.restart().expect("a valid log");
         }
         let names = machine.disk.list().expect("a list");
         names.into_iter().map(|n| (machine.disk.content(&n), n)).collect::<Vec<_>>()
@@ -661,13 +666,13 @@ fn a_synced_page_is_never_written_again() {
         let before = machine.disk.content(FIRST).expect("the segment");
         machine.append(1, &vec![7; bytes]);
         machine.append(1, &vec![8; bytes]);
-        machine.write().expect("a sound disk");
+        machine.write().expect("no I/O error");
         for seed in 0..20 {
             let (mut disk, mut random) = (machine.disk.fork(), Random(seed));
             disk.crash(|n| random.below(n));
             assert!(disk.content(FIRST).expect("the segment")[..synced] == before[..synced]);
         }
-        machine.sync().expect("a sound disk");
+        machine.sync().expect("no I/O error");
     }
 }
 
@@ -675,9 +680,9 @@ fn a_synced_page_is_never_written_again() {
 fn the_simulated_disk_tears_the_synced_part_of_a_page() {
     let mut disk = MemoryDisk::with_torn_pages();
     disk.set_content("file", &[1; 4_096 + 512]);
-    disk.open("file").expect("it is there").write_at(4_096 + 512, &[2; 512]).expect("a sound disk");
+    disk.open("file").expect("it exists").write_at(4_096 + 512, &[2; 512]).expect("no I/O error");
     disk.crash(|n| if n == 4 { 2 } else { 0 });
-    let content = disk.content("file").expect("it is there");
+    let content = disk.content("file").expect("it exists");
     assert!(content[..4_096] == [1; 4_096] && content[4_096] != 1);
 }
 
@@ -686,7 +691,7 @@ fn the_simulated_disk_tears_the_synced_part_of_a_page() {
 fn an_unpadded_log_survives_a_power_loss_at_each_step_of_recovery() {
     let mut machine = idle_after_one();
     machine.append(1, &[2; 100]);
-    machine.commit().expect("a sound disk");
+    machine.commit().expect("no I/O error");
     for (steps, seed) in (0..24).flat_map(|steps| (0..32).map(move |seed| (steps, seed))) {
         let (mut disk, mut random) = (MemoryDisk::with_torn_pages(), Random(seed));
         disk.set_content(FIRST, &machine.disk.content(FIRST).expect("the segment"));
@@ -694,7 +699,7 @@ fn an_unpadded_log_survives_a_power_loss_at_each_step_of_recovery() {
         drop(recover(&disk, machine.options));
         disk.crash(|n| random.below(n));
         assert_eq!(
-            recovered_last(&disk, &machine).expect("a sound log"),
+            recovered_last(&disk, &machine).expect("a valid log"),
             Lsn(2),
             "{steps} steps, seed {seed}"
         );

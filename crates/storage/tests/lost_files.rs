@@ -13,15 +13,15 @@ fn twenty_commits() -> Machine {
     let mut machine = Machine::paged();
     for _ in 0..20 {
         machine.append(1, b"increment");
-        machine.commit().expect("a sound disk");
-        while !machine.wal().prepare_ahead(1 << 20).expect("a sound disk") {}
+        machine.commit().expect("no I/O error");
+        while !machine.wal().prepare_ahead(1 << 20).expect("no I/O error") {}
     }
     machine
 }
 
 fn checkpoint(checkpoints: &mut Checkpoints<MemoryDisk>, group: u64) {
-    let writer = checkpoints.begin(GroupId(group), b"meta").expect("a sound disk");
-    checkpoints.finish(writer).expect("a sound disk");
+    let writer = checkpoints.begin(GroupId(group), b"meta").expect("no I/O error");
+    checkpoints.finish(writer).expect("no I/O error");
 }
 
 #[test]
@@ -31,12 +31,12 @@ fn any_segment_deleted_or_truncated_after_a_crash_is_damage() {
     let segments = files(&machine.disk, "wal-");
     assert_eq!(segments.len(), 3);
     for name in &segments {
-        let bytes = machine.disk.content(name).expect("it is there");
+        let bytes = machine.disk.content(name).expect("it exists");
         for keep in [None, Some(0), Some(512), Some(4_096), Some(8_192), Some(10_000)] {
             let mut disk = machine.disk.fork();
             match keep {
                 Some(keep) => disk.set_content(name, &bytes[..keep]),
-                None => disk.remove(name).expect("it is there"),
+                None => disk.remove(name).expect("it exists"),
             }
             assert!(recover(&disk, machine.options).is_err_and(|e| e.is_damage()), "{name} {keep:?}");
         }
@@ -46,9 +46,9 @@ fn any_segment_deleted_or_truncated_after_a_crash_is_damage() {
 #[test]
 fn after_a_clean_stop_a_zeroed_end_is_damage_or_loses_nothing() {
     let mut machine = twenty_commits();
-    machine.wal.take().expect("it runs").close().expect("a sound disk");
+    machine.wal.take().expect("it runs").close().expect("no I/O error");
     let name = files(&machine.disk, "wal-").pop().expect("a segment");
-    let mut bytes = machine.disk.content(&name).expect("it is there");
+    let mut bytes = machine.disk.content(&name).expect("it exists");
     for from in (0..bytes.len()).step_by(512).rev() {
         bytes[from..].fill(0);
         let mut disk = machine.disk.fork();
@@ -66,9 +66,9 @@ fn a_missing_or_older_checkpoint_is_damage() {
     let mut checkpoints = Checkpoints::open(disk.clone()).expect("an empty disk");
     checkpoint(&mut checkpoints, 0);
     let older = files(&disk, "checkpoint-").remove(0);
-    let older_bytes = disk.content(&older).expect("it is there");
+    let older_bytes = disk.content(&older).expect("it exists");
     checkpoint(&mut checkpoints, 0);
-    disk.remove(&files(&disk, "checkpoint-")[0]).expect("it is there");
+    disk.remove(&files(&disk, "checkpoint-")[0]).expect("it exists");
     assert!(Checkpoints::open(disk.clone()).is_err_and(|e| e.is_damage()));
     disk.set_content(&older, &older_bytes);
     assert!(Checkpoints::open(disk).is_err_and(|e| e.is_damage()));
@@ -84,7 +84,7 @@ fn a_crash_while_a_group_is_forgotten_is_not_damage() {
         disk.stop_after(steps);
         let forgotten = checkpoints.forget(GroupId(1)).is_ok();
         disk.crash(|n| random.below(n));
-        let checkpoints = Checkpoints::open(disk).expect("a sound disk");
+        let checkpoints = Checkpoints::open(disk).expect("no I/O error");
         assert!(checkpoints.newest(GroupId(2)).is_some());
         assert!(!forgotten || checkpoints.newest(GroupId(1)).is_none());
     }
@@ -95,10 +95,10 @@ fn a_raised_version_is_durable_and_requires_the_inventory() {
     let mut disk = MemoryDisk::new();
     let mut folder = Folder::open(disk.clone()).expect("an empty disk");
     assert_eq!(folder.version(), 1);
-    folder.raise_version(DIRECTORY_VERSION).expect("a sound disk");
+    folder.raise_version(DIRECTORY_VERSION).expect("no I/O error");
     folder.raise_version(1).expect("nothing to do");
     disk.lose_unsynced();
-    assert_eq!(Folder::open(disk.clone()).expect("a sound disk").version(), DIRECTORY_VERSION);
-    disk.remove("inventory").expect("it is there");
+    assert_eq!(Folder::open(disk.clone()).expect("no I/O error").version(), DIRECTORY_VERSION);
+    disk.remove("inventory").expect("it exists");
     assert!(Folder::open(disk).is_err_and(|e| e.is_damage()));
 }

@@ -1,4 +1,4 @@
-//! The same log and checkpoints on real files.
+//! The log and checkpoints on real files.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,7 +9,7 @@ use keypact_storage::{
     Checkpoints, Disk, File, FileDisk, Folder, Record, Recovered, StorageError, Wal, WalOptions,
 };
 
-/// A folder that is removed in the end.
+/// A temporary directory that is removed on drop.
 struct Temporary(PathBuf);
 
 impl Temporary {
@@ -17,7 +17,7 @@ impl Temporary {
         static COUNTER: AtomicU32 = AtomicU32::new(0);
         let number = COUNTER.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("keypact-storage-{}-{number}", std::process::id()));
-        assert!(!path.exists(), "{} is in the way", path.display());
+        assert!(!path.exists(), "{} already exists", path.display());
         Self(path)
     }
 }
@@ -30,13 +30,13 @@ impl Drop for Temporary {
 
 fn open(folder: &Path, options: WalOptions) -> (Recovered<FileDisk>, Vec<Record>) {
     let mut records = Vec::new();
-    let disk = FileDisk::open(folder).expect("the folder");
-    let recovered = Wal::recover(disk, options, |record| records.push(record)).expect("a sound log");
+    let disk = FileDisk::open(folder).expect("the directory opens");
+    let recovered = Wal::recover(disk, options, |record| records.push(record)).expect("a valid log");
     (recovered, records)
 }
 
 #[test]
-fn a_log_lives_through_many_restarts() {
+fn a_log_survives_many_restarts() {
     let folder = Temporary::new();
     let mut random = Random(1);
     let mut expected: Vec<(Lsn, Vec<u8>)> = Vec::new();
@@ -53,14 +53,14 @@ fn a_log_lives_through_many_restarts() {
             let lsn = recovered.appender.push(GroupId(1), &[&body]);
             expected.push((lsn, body));
             let mut batch = recovered.appender.take();
-            recovered.wal.write(&mut batch).expect("a sound disk");
-            assert_eq!(recovered.wal.sync().expect("a sound disk"), lsn);
+            recovered.wal.write(&mut batch).expect("no I/O error");
+            assert_eq!(recovered.wal.sync().expect("no I/O error"), lsn);
             recovered.appender.recycle(batch);
-            recovered.wal.prepare_ahead(2000).expect("a sound disk");
+            recovered.wal.prepare_ahead(2000).expect("no I/O error");
         }
         kept = Lsn(recovered.report.last.0 + 1);
         recovered.wal.drop_before(kept);
-        recovered.wal.note_durable().expect("a sound disk");
+        recovered.wal.note_durable().expect("no I/O error");
     }
     let (recovered, records) = open(&folder.0, WalOptions { segment_bytes: 32 << 10, ..small_options() });
     assert_eq!(recovered.report.last, Lsn(300));
@@ -74,16 +74,16 @@ fn the_first_segment_is_filled_before_anything_is_served() {
     let options = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
     let (mut recovered, _) = open(&folder.0, options);
     let first = folder.0.join("wal-0000000000000001.log");
-    assert_eq!(std::fs::metadata(&first).expect("it is there").len(), 1 << 20);
-    while !recovered.wal.prepare_ahead(64 << 10).expect("a sound disk") {}
+    assert_eq!(std::fs::metadata(&first).expect("it exists").len(), 1 << 20);
+    while !recovered.wal.prepare_ahead(64 << 10).expect("no I/O error") {}
     let second = folder.0.join("spare-0000000000000002.log");
-    assert_eq!(std::fs::metadata(second).expect("it is there").len(), 1 << 20);
+    assert_eq!(std::fs::metadata(second).expect("it exists").len(), 1 << 20);
 }
 
 #[test]
-fn two_processes_can_not_share_a_folder() {
+fn two_processes_cannot_share_a_directory() {
     let folder = Temporary::new();
-    let held = FileDisk::open(&folder.0).expect("the folder");
+    let held = FileDisk::open(&folder.0).expect("the directory opens");
     let error = FileDisk::open(&folder.0).map(|_| ()).expect_err("it is locked");
     assert!(matches!(error, StorageError::Locked { pid: Some(pid), .. } if pid == std::process::id()));
     let message = error.to_string();
@@ -93,27 +93,27 @@ fn two_processes_can_not_share_a_folder() {
     );
     let clone = held.clone();
     drop(held);
-    assert!(FileDisk::open(&folder.0).is_err(), "a handle still lives");
+    assert!(FileDisk::open(&folder.0).is_err(), "a handle is still open");
     drop(clone);
     FileDisk::open(&folder.0).expect("free again");
 }
 
 #[test]
-fn damage_names_file_place_and_what_to_do() {
+fn a_damage_error_names_the_file_offset_and_remedy() {
     let folder = Temporary::new();
     let (mut recovered, _) = open(&folder.0, small_options());
     for _ in 0..3 {
         recovered.appender.push(GroupId(1), &[&[3; 600]]);
         let mut batch = recovered.appender.take();
-        recovered.wal.write(&mut batch).expect("a sound disk");
-        recovered.wal.sync().expect("a sound disk");
+        recovered.wal.write(&mut batch).expect("no I/O error");
+        recovered.wal.sync().expect("no I/O error");
     }
     drop(recovered);
     let path = folder.0.join("wal-0000000000000001.log");
-    let mut bytes = std::fs::read(&path).expect("it is there");
+    let mut bytes = std::fs::read(&path).expect("it exists");
     bytes[4096 + 288] ^= 1;
-    std::fs::write(&path, &bytes).expect("a sound disk");
-    let disk = FileDisk::open(&folder.0).expect("the folder");
+    std::fs::write(&path, &bytes).expect("no I/O error");
+    let disk = FileDisk::open(&folder.0).expect("the directory opens");
     let error = Wal::recover(disk, small_options(), |_| ()).map(|_| ()).expect_err("it is damaged");
     let message = error.to_string();
     for part in [path.to_str().expect("text"), "at byte 4096", "l1 to l2", "rejoin"] {
@@ -124,31 +124,32 @@ fn damage_names_file_place_and_what_to_do() {
 #[test]
 fn checkpoints_and_identity_on_real_files() {
     let folder = Temporary::new();
-    let disk = FileDisk::open(folder.0.join("a").join("b")).expect("folders are made");
-    Folder::open(disk.clone()).expect("an empty folder").write_identity(b"node 7").expect("a sound disk");
+    let disk = FileDisk::open(folder.0.join("a").join("b")).expect("directories are created");
+    Folder::open(disk.clone()).expect("an empty disk").write_identity(b"node 7").expect("no I/O error");
     let mut checkpoints = Checkpoints::open(disk.clone()).expect("no checkpoints");
     for round in 0..3_u8 {
         let held = checkpoints.newest(GroupId(1));
-        let mut writer = checkpoints.begin(GroupId(1), &[round]).expect("a sound disk");
-        writer.chunk(&[round; 1000]).expect("a sound disk");
-        checkpoints.finish(writer).expect("a sound disk");
+        let mut writer = checkpoints.begin(GroupId(1), &[round]).expect("no I/O error");
+        writer.chunk(&[round; 1000]).expect("no I/O error");
+        checkpoints.finish(writer).expect("no I/O error");
         if let Some(held) = held {
             assert_eq!(held.chunk(0).expect("still open"), [round - 1; 1000][..]);
         }
     }
-    std::fs::write(folder.0.join("a/b/checkpoint-1.tmp"), b"left over").expect("a sound disk");
+    std::fs::write(folder.0.join("a/b/checkpoint-1.tmp"), b"left over").expect("no I/O error");
     drop(checkpoints);
-    let checkpoints = Checkpoints::open(disk.clone()).expect("sound");
-    assert_eq!(checkpoints.read_meta(GroupId(1)).expect("it is there"), [2][..]);
+    let checkpoints = Checkpoints::open(disk.clone()).expect("no I/O error");
+    assert_eq!(checkpoints.read_meta(GroupId(1)).expect("it exists"), [2][..]);
     assert_eq!(disk.list().expect("a list").iter().filter(|n| n.starts_with("checkpoint-")).count(), 1);
-    assert_eq!(Folder::open(disk).expect("sound").identity().expect("written"), "node 7");
+    assert_eq!(Folder::open(disk).expect("no I/O error").identity().expect("written"), "node 7");
 }
 
-/// Direct I/O writes whole pages: what lies before and behind the bytes that were given must stay, however it was written.
+/// Direct I/O writes whole pages, and must preserve the bytes around the requested range, however they were
+/// written.
 #[test]
-fn past_the_cache_or_through_it_a_file_has_the_same_bytes() {
+fn direct_and_cached_writes_produce_the_same_bytes() {
     let folder = Temporary::new();
-    let disk = FileDisk::open(&folder.0).expect("the folder");
+    let disk = FileDisk::open(&folder.0).expect("the directory opens");
     for seed in 0..20 {
         let mut random = Random(seed);
         let file = disk.create(&format!("file-{seed}")).expect("a new file");
@@ -161,14 +162,14 @@ fn past_the_cache_or_through_it_a_file_has_the_same_bytes() {
             end = (offset + 1 + random.below(most)).next_multiple_of(unit);
             let bytes: Vec<u8> = (offset..end).map(|at| ((at + step) % 251) as u8).collect();
             match random.below(4) {
-                0 => file.write_at(offset, &bytes).expect("a sound disk"),
-                _ => file.write_uncached_at(offset, &bytes).expect("a sound disk"),
+                0 => file.write_at(offset, &bytes).expect("no I/O error"),
+                _ => file.write_uncached_at(offset, &bytes).expect("no I/O error"),
             }
             expected.resize(expected.len().max(end as usize), 0);
             expected[offset as usize..end as usize].copy_from_slice(&bytes);
             if step % 3 == 0 {
                 let mut found = vec![0; expected.len() + 1];
-                let read = file.read_at(0, &mut found).expect("a sound disk");
+                let read = file.read_at(0, &mut found).expect("no I/O error");
                 assert!(found[..read] == expected, "seed {seed}, step {step}");
             }
         }

@@ -1,25 +1,27 @@
-//! The rule by which a directory is found to have lost what it announced.
+//! The rule that detects a data directory that has lost records it once announced.
 //!
-//! A log position alone is not enough: an older copy can write new records until it has passed the position that its peers remember.
-//! So a position is qualified by the boot in which it was announced, and a directory lists where each of its boots began.
+//! A log position alone is not enough: an older copy can write new records until it has passed the position
+//! that its peers remember. So a position is qualified by the boot in which it was announced, and a directory
+//! lists where each of its boots began.
 
 use crate::layout::{decode_words, encode_words};
 
-/// A directory remembers this many of its boots.
+/// The number of recent boots that a directory remembers.
 pub(super) const BOOTS_MAX: usize = 64;
 
 /// One start of a node on its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Boot {
-    /// Counted from 1.
+    /// The boot's sequence number, starting at 1.
     pub(super) number: u64,
-    /// Random, so that two copies of a directory differ from their next start on.
+    /// A random id, so that two copies of a directory differ from their next start on.
     pub(super) id: u64,
-    /// The last record that recovery found.
+    /// The last LSN that recovery found at this boot.
     pub(super) start_lsn: u64,
 }
 
-/// The last position that a node announced. The default, with boot number 0, stands for a node that was never seen.
+/// The last log position that a node announced, with its boot. The default, with boot number 0, means that
+/// the node was never seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Mark {
     pub(super) incarnation: u64,
@@ -46,6 +48,7 @@ pub(super) struct History {
 }
 
 impl History {
+    /// Records a new boot, evicting the oldest if there are already [`BOOTS_MAX`].
     pub(super) fn push(&mut self, id: u64, start_lsn: u64) {
         let number = self.boots.last().map_or(1, |boot| boot.number.saturating_add(1));
         if self.boots.len() == BOOTS_MAX {
@@ -54,9 +57,10 @@ impl History {
         self.boots.push(Boot { number, id, start_lsn });
     }
 
-    /// Whether the directory, now synced up to `synced`, still has everything that `mark` says it announced.
+    /// Whether this directory, now synced up to `synced`, still has every record that `mark` says it
+    /// announced.
     pub(super) fn contains(&self, mark: Mark, synced: u64) -> bool {
-        // Which incarnation is a member is for the roster to say.
+        // Cluster membership, not this check, decides which incarnation is valid.
         if mark.boot_number == 0 || mark.incarnation != self.incarnation {
             return true;
         }
@@ -73,7 +77,7 @@ impl History {
         [self.incarnation, self.boots.len() as u64].into_iter().chain(boots)
     }
 
-    /// The history at the start of `words`, and the words after it.
+    /// Decodes a history from the start of `words`, and returns it with the remaining words.
     pub(super) fn take(words: &[u64]) -> Option<(History, &[u64])> {
         let (&[incarnation, count], words) = words.split_first_chunk()?;
         let count = usize::try_from(count).ok().filter(|count| *count <= BOOTS_MAX)?;
@@ -83,11 +87,11 @@ impl History {
     }
 }
 
-/// What two nodes exchange when they connect.
+/// The handshake that two nodes exchange when they connect.
 #[derive(Debug)]
 pub(super) struct Greeting {
     pub(super) synced: u64,
-    /// What the sender remembers of the receiver.
+    /// The receiver's last position, as the sender remembers it.
     pub(super) receiver: Mark,
     pub(super) history: History,
 }

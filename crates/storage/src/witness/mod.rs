@@ -1,7 +1,9 @@
-//! Fencing: each node remembers how far its peers' logs were synced, and refuses a peer that comes back with less.
+//! Fencing: each node remembers how far its peers' logs were synced, and rejects a peer that returns with a
+//! shorter log.
 //!
-//! An older copy of a directory is consistent in itself, so only another node can tell that it has lost votes and acknowledged
-//! entries. Both ends of a connection apply the same rule to each other's greeting before any protocol message passes.
+//! An older copy of a directory is consistent in itself, so only another node can tell that it has lost votes
+//! and acknowledged entries. Both ends of a connection apply the same rule to each other's greeting before
+//! any protocol message passes.
 
 mod history;
 #[cfg(test)]
@@ -23,19 +25,19 @@ use crate::layout::{decode_words, encode_words};
 use crate::small::{read_atomic, write_atomic};
 use history::{Greeting, History, Mark};
 
-/// The longest result of [`Witness::greeting`], bytes.
+/// The maximum size of a [`Witness::greeting`], in bytes.
 pub const GREETING_BYTES_MAX: usize = 2048;
 const FILE: &str = "witness";
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Why a connection must not be used.
+/// The reason why [`Witness::admit`] rejected a connection.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fence {
     /// The peer has lost records that it announced. Nothing was changed.
     #[error("its data directory lacks records that it had synced: it must rejoin with a new directory")]
     Peer,
-    /// This node has lost records that it announced and must stop. Its directory does not open again.
+    /// This node has lost records that it announced, and must stop. Its directory can no longer be opened.
     #[error(transparent)]
     Own(StorageError),
     /// The bytes are not a greeting. Nothing was changed.
@@ -43,7 +45,7 @@ pub enum Fence {
     Malformed,
 }
 
-/// The synced log position of a connected peer.
+/// A handle for recording how far a connected peer's log is synced, returned by [`Witness::admit`].
 #[derive(Clone, Debug, Default)]
 pub struct PeerPosition(Arc<AtomicU64>);
 
@@ -54,9 +56,10 @@ impl PeerPosition {
     }
 }
 
+/// The last known boot and synced position of a peer.
 #[derive(Debug)]
 struct Peer {
-    /// As of the first greeting in that boot.
+    /// The peer's position at its first greeting in its current boot.
     greeted: Mark,
     position: PeerPosition,
 }
@@ -71,6 +74,7 @@ impl Peer {
     }
 }
 
+/// The contents of the `witness` file, except this node's synced position.
 #[derive(Debug, Default)]
 struct State {
     /// The node that proved this directory outdated.
@@ -105,11 +109,12 @@ impl State {
 struct Shared {
     synced: AtomicU64,
     state: Mutex<State>,
-    /// The file's content. Held during a save, so that `state` never waits for the disk.
+    /// The last saved contents. This lock is held during a save, so that `state` never waits for the disk.
     saved: Mutex<Vec<u8>>,
 }
 
-/// A node's record of its own boots and of its peers' log positions. Clones share it.
+/// Detects data directories that were rolled back or duplicated. It stores this node's boots and its peers'
+/// synced log positions, which nodes compare when they connect. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Witness<D: Disk> {
     disk: D,
@@ -121,7 +126,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<D: Disk> Witness<D> {
-    /// Reads the directory's record, which is empty before the first start.
+    /// Loads the directory's `witness` file, or starts with an empty state if there is none.
     ///
     /// # Errors
     /// [`StorageError::Damaged`] if the file is damaged or the directory was fenced.
@@ -139,7 +144,8 @@ impl<D: Disk> Witness<D> {
         Ok(Witness { disk, shared: Arc::new(shared) })
     }
 
-    /// How far this node's log is known to be synced. After [`Witness::open`], the value for [`crate::WalOptions::durable_at_least`].
+    /// How far this node's log is known to be synced. After [`Witness::open`], the value for
+    /// [`crate::WalOptions::durable_at_least`].
     #[must_use]
     pub fn synced(&self) -> Lsn {
         Lsn(self.shared.synced.load(Ordering::Relaxed))
@@ -150,7 +156,8 @@ impl<D: Disk> Witness<D> {
         self.shared.synced.store(lsn.0, Ordering::Relaxed);
     }
 
-    /// Durably records a start, before the first greeting. `boot_id` is random; `recovered` is the log's last record.
+    /// Durably records a start of the node. Call it before the first greeting, with a random `boot_id` and
+    /// the last LSN that recovery found.
     pub fn begin_boot(
         &self,
         incarnation: Incarnation,
@@ -165,7 +172,7 @@ impl<D: Disk> Witness<D> {
         self.save()
     }
 
-    /// The bytes that `peer` passes to its [`Witness::admit`].
+    /// The handshake to send to `peer` on a new connection, which it passes to its [`Witness::admit`].
     #[must_use]
     pub fn greeting(&self, peer: NodeId) -> Vec<u8> {
         let state = lock(&self.shared.state);
@@ -173,7 +180,8 @@ impl<D: Disk> Witness<D> {
             .encode()
     }
 
-    /// Checks the greeting of an authenticated peer, and returns the receiver of its announcements on this connection.
+    /// Checks an authenticated peer's greeting for lost records on either side. Returns the handle for
+    /// recording the positions that the peer announces on this connection.
     ///
     /// # Errors
     /// [`Fence`] if either node has lost records. Only [`Fence::Own`] waits for the disk.
@@ -186,12 +194,14 @@ impl<D: Disk> Witness<D> {
         }
         if let Some(witness) = state.fenced_by {
             drop(state);
-            // If this fails the node stops all the same, and is fenced again when it next meets the witness.
+            // If the save fails, the node still stops, and is fenced again when it next connects to that
+            // peer.
             let _ = self.save();
             return Err(Fence::Own(fenced(&self.disk, witness)));
         }
         let known = state.mark_of(peer);
-        // Within one boot, an announcement on another connection can overtake the greeting. The peer checks that case itself.
+        // Within one boot, an announcement on another connection can overtake the greeting. The peer checks
+        // that case itself.
         if !history.contains(known, u64::MAX) {
             return Err(Fence::Peer);
         }
@@ -212,7 +222,8 @@ impl<D: Disk> Witness<D> {
         Ok(entry.position.clone())
     }
 
-    /// Writes the record durably if it has changed. After an error the previous one, a valid lower bound, stays in place.
+    /// Saves the state durably if it has changed. After an error the previous file remains, and is still a
+    /// valid lower bound.
     pub fn save(&self) -> Result<(), StorageError> {
         let mut saved = lock(&self.shared.saved);
         let bytes = lock(&self.shared.state).encode(self.synced());
@@ -225,7 +236,8 @@ impl<D: Disk> Witness<D> {
 }
 
 impl<D: Disk + Send + 'static> Witness<D> {
-    /// Starts a thread that saves twice a second, and a last time when the result is dropped.
+    /// Starts a thread that calls [`Witness::save`] twice a second, and once more when the returned [`Saver`]
+    /// is dropped.
     pub fn spawn_saver(&self) -> io::Result<Saver> {
         let (stop, stopped) = mpsc::channel();
         let witness = self.clone();
@@ -243,6 +255,7 @@ impl<D: Disk + Send + 'static> Witness<D> {
     }
 }
 
+/// The error for a directory that node `witness` has shown to be outdated.
 fn fenced(disk: &impl Disk, witness: NodeId) -> StorageError {
     let what = format!(
         "it is fenced, because node {} saw this node sync records that the directory lacks (it is an older copy, or was deployed twice)",
@@ -251,7 +264,7 @@ fn fenced(disk: &impl Disk, witness: NodeId) -> StorageError {
     StorageError::damaged(disk.describe(""), 0, what)
 }
 
-/// The thread of [`Witness::spawn_saver`].
+/// Owns the thread of [`Witness::spawn_saver`]. Dropping it saves once more and waits for the thread to exit.
 #[derive(Debug)]
 pub struct Saver {
     stop: mpsc::Sender<()>,

@@ -10,7 +10,7 @@ fn boot(disk: &MemoryDisk, id: u64, lsn: u64) -> Witness<MemoryDisk> {
     witness
 }
 
-/// Connects the two, which must come to the same verdict.
+/// Connects the two nodes, and checks that they reach the same verdict.
 fn connect(observer: &Witness<MemoryDisk>, subject: &Witness<MemoryDisk>) -> Option<PeerPosition> {
     let (to_subject, to_observer) = (observer.greeting(SUBJECT), subject.greeting(OBSERVER));
     assert!(to_observer.len() <= GREETING_BYTES_MAX);
@@ -21,7 +21,7 @@ fn connect(observer: &Witness<MemoryDisk>, subject: &Witness<MemoryDisk>) -> Opt
     }
 }
 
-/// An observer that heard position 100 before its own restart, and the subject's disk.
+/// Returns a restarted observer that remembers the subject at LSN 100, and the subject's disk.
 fn witnessed() -> (Witness<MemoryDisk>, MemoryDisk) {
     let (mut observer_disk, disk) = (MemoryDisk::new(), MemoryDisk::new());
     let observer = boot(&observer_disk, 1, 0);
@@ -78,7 +78,7 @@ fn an_announcement_may_overtake_a_greeting() {
     let slow = subject.greeting(OBSERVER);
     connect(&observer, &subject).unwrap().announce(Lsn(200));
     assert!(observer.admit(SUBJECT, &slow).is_ok());
-    assert!(connect(&observer, &boot(&disk, 5, 199)).is_none(), "the position did not fall");
+    assert!(connect(&observer, &boot(&disk, 5, 199)).is_none(), "the position never decreases");
 }
 
 #[test]

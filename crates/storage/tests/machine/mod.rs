@@ -1,4 +1,4 @@
-//! One node's log on a disk in memory, and a model of what must come back.
+//! One node's log on an in-memory disk, with a model of what recovery must return.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub(crate) fn small_options() -> WalOptions {
     WalOptions { segment_bytes: 4096, frame_bytes_max: 1024, seed: 7, ..WalOptions::default() }
 }
 
-/// Reads a log back, with its records.
+/// Recovers a log, and returns it with its records.
 pub(crate) fn recover(
     disk: &MemoryDisk,
     options: WalOptions,
@@ -39,7 +39,7 @@ pub(crate) fn recover(
     Ok((recovered, records))
 }
 
-/// What a record was when it was appended.
+/// A record as it was appended.
 pub(crate) type Appended = (GroupId, Vec<u8>);
 
 pub(crate) struct Machine {
@@ -47,9 +47,9 @@ pub(crate) struct Machine {
     pub(crate) options: WalOptions,
     pub(crate) wal: Option<Wal<MemoryDisk>>,
     pub(crate) appender: Appender,
-    /// The history as it stands: of each number, what was appended last under it.
+    /// For each LSN, the record most recently appended with it.
     pub(crate) appended: BTreeMap<u64, Appended>,
-    /// Confirmed to the node.
+    /// The last LSN reported as durable.
     pub(crate) durable: Lsn,
     pub(crate) kept_from: Lsn,
     /// Whether syncs may fail.
@@ -99,13 +99,13 @@ impl Machine {
         lsn
     }
 
-    /// Appends a record of that many bytes, unlike any other.
+    /// Appends a unique random record of `bytes` bytes.
     pub(crate) fn append_random(&mut self, random: &mut Random, bytes: u64) -> Lsn {
         let body: Vec<u8> = (0..bytes).map(|_| random.next().to_le_bytes()[3]).collect();
         self.append(random.below(5), &body)
     }
 
-    /// Writes what gathered, without a sync.
+    /// Writes the pending batch without syncing.
     pub(crate) fn write(&mut self) -> Result<(), StorageError> {
         let mut batch = self.appender.take();
         while !batch.is_written() {
@@ -117,12 +117,12 @@ impl Machine {
 
     pub(crate) fn sync(&mut self) -> Result<(), StorageError> {
         let durable = self.wal().sync()?;
-        assert!(durable >= self.durable, "what is durable stays so");
+        assert!(durable >= self.durable, "the durable LSN never decreases");
         self.durable = durable;
         Ok(())
     }
 
-    /// Writes what gathered, with a sync after each frame, as the log's thread does.
+    /// Writes the pending batch with a sync after each frame, as the log's thread does.
     pub(crate) fn commit(&mut self) -> Result<(), StorageError> {
         let mut batch = self.appender.take();
         while !batch.is_written() {
@@ -143,10 +143,10 @@ impl Machine {
         self.disk.crash(|n| random.below(n));
     }
 
-    /// Reads the log back and holds it against the model; says what is wrong.
+    /// Recovers the log and compares it with the model. The error describes any mismatch.
     pub(crate) fn restart(&mut self) -> Result<(), String> {
         let (recovered, records) = recover(&self.disk, self.options).map_err(|e| e.to_string())?;
-        self.judge(&records, recovered.report.last)?;
+        self.check_model(&records, recovered.report.last)?;
         self.appended.retain(|lsn, _| *lsn <= recovered.report.last.0);
         self.durable = recovered.report.last;
         self.wal = Some(recovered.wal);
@@ -154,7 +154,7 @@ impl Machine {
         Ok(())
     }
 
-    fn judge(&self, records: &[Record], last: Lsn) -> Result<(), String> {
+    fn check_model(&self, records: &[Record], last: Lsn) -> Result<(), String> {
         if last < self.durable {
             return Err(format!("{} was confirmed, the log ends at {last}", self.durable));
         }
@@ -184,16 +184,16 @@ impl Machine {
     }
 }
 
-/// One random life after another on one disk: writes, syncs, drops, idles, fails, stops at any point, also within recovery.
-/// Returns what went wrong, if anything.
-pub(crate) fn random_lives(seed: u64, lives: u32) -> Result<(), String> {
+/// Runs a sequence of processes on one disk. Each randomly writes, syncs, truncates, idles and fails, and
+/// crashes at any point, including during recovery. The error describes any mismatch with the model.
+pub(crate) fn random_runs(seed: u64, runs: u32) -> Result<(), String> {
     let mut random = Random(seed);
     let mut machine = match seed % 2 {
         0 => Machine::new(WalOptions { seed, ..small_options() }),
         _ => Machine::paged(),
     };
     machine.faulty = true;
-    for life in 0..lives {
+    for run in 0..runs {
         if random.below(3) == 0 {
             let changes = random.below(60);
             machine.disk.stop_after(changes);
@@ -216,13 +216,14 @@ pub(crate) fn random_lives(seed: u64, lives: u32) -> Result<(), String> {
             machine.crash(&mut random);
         }
         machine.disk.kill();
-        machine.restart().map_err(|e| format!("seed {seed}, life {life}: {e}"))?;
+        machine.restart().map_err(|e| format!("seed {seed}, run {run}: {e}"))?;
     }
     Ok(())
 }
 
 impl Machine {
-    /// Recovers on a disk that stops after some changes. If it got to its end all the same, what it found counts as confirmed.
+    /// Recovers on a disk that fails after `changes` modifications. If recovery completes anyway, its records
+    /// count as confirmed.
     fn recover_partly(&mut self, changes: u64) {
         self.disk.stop_after(changes);
         if let Ok((recovered, _)) = recover(&self.disk, self.options) {
@@ -260,9 +261,9 @@ fn random_step(machine: &mut Machine, random: &mut Random) -> Result<(), Storage
     }
 }
 
-/// A random life, cleanly ended or crashed; then a byte of a frame rots that a later frame tells durable. Recovery must say so,
-/// or give back every record as it was.
-pub(crate) fn rot_is_noticed(seed: u64) -> Result<bool, String> {
+/// After a random run and a clean stop or crash, corrupts a byte of a frame that a later frame records as
+/// durable. Recovery must report damage or return every record intact.
+pub(crate) fn rot_is_detected(seed: u64) -> Result<bool, String> {
     let mut random = Random(seed);
     let mut machine = Machine::new(WalOptions { seed, ..small_options() });
     for _ in 0..random.below(80) {
@@ -282,6 +283,6 @@ pub(crate) fn rot_is_noticed(seed: u64) -> Result<bool, String> {
     match recover(&machine.disk, machine.options) {
         Err(error) if error.is_damage() => Ok(true),
         Err(error) => Err(error.to_string()),
-        Ok((recovered, records)) => machine.judge(&records, recovered.report.last).map(|()| false),
+        Ok((recovered, records)) => machine.check_model(&records, recovered.report.last).map(|()| false),
     }
 }
