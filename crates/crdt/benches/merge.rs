@@ -1,4 +1,5 @@
-//! Merging, mutating and encoding sets, beside crate `crdts` where it has the like: `cargo bench -p keypact-crdt`.
+//! Benchmarks of merging, mutating and encoding sets, compared with the `crdts` crate where possible:
+//! `cargo bench -p keypact-crdt`.
 
 use std::hint::black_box;
 
@@ -10,7 +11,8 @@ use keypact_protocol::Wire;
 
 const ELEMENTS: u64 = 10_000;
 
-/// Two replicas that share half of their elements, have each removed a tenth, and have each added as many of their own.
+/// Two replicas that share half of their elements, have each removed a tenth, and have each added as many of
+/// their own.
 fn ours() -> (OrSet<u64>, OrSet<u64>) {
     let (a, b) = (ReplicaId(1), ReplicaId(2));
     let mut left = OrSet::default();
@@ -62,7 +64,7 @@ fn merges(criterion: &mut Criterion) {
     let (mut merged, mut other_merged) = (left.clone(), other_left.clone());
     merged.merge(right.clone());
     other_merged.merge(other_right.clone());
-    assert_eq!(merged.len(), other_merged.read().val.len(), "both say the same");
+    assert_eq!(merged.len(), other_merged.read().val.len(), "both implementations agree");
     group.bench_function("keypact", |bencher| {
         let pair = || (left.clone(), right.clone());
         bencher.iter_batched(
@@ -104,7 +106,7 @@ fn deltas(criterion: &mut Criterion) {
         });
     });
     group.bench_function("apply a delta", |bencher| {
-        // Each is news to the set, which neither grows nor shrinks for long.
+        // Each delta changes the set, whose size stays about the same.
         let (mut set, mut there) = (other.clone(), true);
         let next = || {
             there = !there;

@@ -1,5 +1,5 @@
-//! How many times faster two sets of 10,000 merge than `Orswot` of crate `crdts`, in one run, turn by turn:
-//! `cargo run --release -p keypact-crdt --example beside_crdts`.
+//! Compares the time to merge two sets of 10,000 elements with `Orswot` from the `crdts` crate, in
+//! alternating rounds: `cargo run --release -p keypact-crdt --example beside_crdts`.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use keypact_ordering::clock::ReplicaId;
 const ELEMENTS: u64 = 10_000;
 const ROUNDS: usize = 21;
 
-/// Elements of one side alone lie between those of the other.
+/// Two sets with `shared` common elements. Their other elements interleave.
 fn ours(shared: u64) -> (OrSet<u64>, OrSet<u64>) {
     let mut left = OrSet::default();
     (0..shared).for_each(|element| drop(left.add(element, ReplicaId(1))));
@@ -67,7 +67,7 @@ fn main() {
                 left
             });
             other_times.push(time);
-            assert_eq!(ours.len(), left.read().val.len(), "both say the same");
+            assert_eq!(ours.len(), left.read().val.len(), "both implementations agree");
         }
         let (own, other) = (median(own_times), median(other_times));
         let ratio = other.as_secs_f64() / own.as_secs_f64();

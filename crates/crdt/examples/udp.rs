@@ -1,6 +1,8 @@
-//! Three replicas of a set, each with a socket and a file, on this machine: `cargo run -p keypact-crdt --example udp`.
+//! Three replicas of a set, each with a socket and a file, on this machine:
+//! `cargo run -p keypact-crdt --example udp`.
 //!
-//! A mutation's delta is written to the file, then sent. Every third datagram is thrown away; versions that go round repair that.
+//! Each delta is written to the file and then sent. Every third datagram is dropped, and periodic exchanges
+//! of versions repair the loss.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
@@ -15,7 +17,8 @@ use keypact_crdt::{Lattice, OrSet};
 type Set = OrSet<String>;
 type SetDelta = <Set as Lattice>::Delta;
 
-/// Reads what the file kept: deltas, each behind its length. A half-written one at the end was never sent, and is cut off.
+/// Recovers the set from the file's length-prefixed deltas. A torn delta at the end was never sent, and is
+/// truncated.
 fn recover(path: &Path) -> std::io::Result<(Set, File)> {
     let mut file = OpenOptions::new().read(true).append(true).create(true).open(path)?;
     let (mut kept, mut set) = (Vec::new(), Set::default());
@@ -33,7 +36,7 @@ fn encoded(mut kind: Vec<u8>, value: &impl Wire) -> Vec<u8> {
     kind
 }
 
-/// Persist, then speak: a delta that was sent and then lost would give its dots to other events.
+/// Persist before sending. If a sent delta were lost in a crash, its dots would be reused for other events.
 fn persist(file: &mut File, delta: &[u8]) -> std::io::Result<()> {
     file.write_all(&[&(delta.len() as u32).to_le_bytes()[..], delta].concat())?;
     file.sync_data()
@@ -87,6 +90,6 @@ fn main() -> std::io::Result<()> {
     let (again, _) = recover(&folder.join("0.deltas"))?;
     let equal = sets.iter().all(|set| *set == sets[0]);
     println!("{} elements; all replicas are equal: {equal}", sets[0].len());
-    println!("the first, read from its file again, is as it was: {}", again == sets[0]);
+    println!("the first replica recovers the same state from its file: {}", again == sets[0]);
     std::fs::remove_dir_all(folder)
 }

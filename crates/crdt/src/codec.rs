@@ -1,4 +1,4 @@
-//! How keys and values become bytes.
+//! Binary encoding of the keys and values stored in CRDTs.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -7,10 +7,11 @@ use bytes::Bytes;
 use keypact_ordering::clock::{Dot, HybridStamp, ReplicaId, varint};
 use keypact_protocol::DecodeError;
 
-/// How deep maps may lie in maps. Decoders refuse more, so that no message can exhaust the stack.
+/// The maximum nesting depth of maps. Decoders reject deeper input, so that no message can overflow the
+/// stack.
 pub const NESTING_MAX: u32 = 16;
 
-/// What is left to read of a message.
+/// A cursor over encoded input, which also limits the nesting depth.
 #[derive(Debug)]
 pub struct Reader {
     pub(crate) bytes: Bytes,
@@ -18,71 +19,71 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Reads `bytes` from the front.
+    /// Creates a reader at the start of `bytes`.
     #[must_use]
     pub fn new(bytes: Bytes) -> Reader {
         Reader { bytes, nesting_left: NESTING_MAX }
     }
 
-    /// The end: nothing may be left.
+    /// Checks that all input has been consumed.
     ///
     /// # Errors
-    /// Something is.
+    /// [`DecodeError`] if any bytes remain.
     pub fn finish(self) -> Result<(), DecodeError> {
-        if self.bytes.is_empty() { Ok(()) } else { Err(DecodeError::new("nothing behind a state")) }
+        if self.bytes.is_empty() { Ok(()) } else { Err(DecodeError::new("the end of the input")) }
     }
 
-    /// One byte.
+    /// Reads one byte.
     ///
     /// # Errors
-    /// Nothing is left.
+    /// [`DecodeError`] at the end of the input.
     pub fn byte(&mut self) -> Result<u8, DecodeError> {
         if self.bytes.is_empty() {
             return Err(DecodeError::new("one more byte"));
         }
         let byte = self.bytes.split_to(1);
-        assert!(byte.len() == 1, "there was one more");
+        assert!(byte.len() == 1, "one byte was read");
         Ok(byte[0])
     }
 
-    /// How many items follow, of at least `item_bytes_min` bytes each.
+    /// Reads the length of a list whose items take at least `item_bytes_min` bytes each.
     ///
     /// # Errors
-    /// More than the rest can hold.
+    /// [`DecodeError`] if the length is malformed, or the remaining input is too short for that many items.
     pub fn count(&mut self, item_bytes_min: usize) -> Result<usize, DecodeError> {
         let count = varint::take_count(&mut self.bytes, item_bytes_min)?;
-        assert!(count * item_bytes_min <= self.bytes.len(), "so many can follow");
+        assert!(count * item_bytes_min <= self.bytes.len(), "the items fit in the input");
         Ok(count)
     }
 
-    /// Reads something that lies one level deeper.
+    /// Calls `read` one nesting level deeper.
     ///
     /// # Errors
-    /// That of `read`, or more than [`NESTING_MAX`] levels.
+    /// The error of `read`, or [`DecodeError`] if the depth would exceed [`NESTING_MAX`].
     pub fn nested<T>(
         &mut self,
         read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
     ) -> Result<T, DecodeError> {
-        self.nesting_left = self.nesting_left.checked_sub(1).ok_or(DecodeError::new("maps less deep"))?;
+        self.nesting_left = self.nesting_left.checked_sub(1).ok_or(DecodeError::new("deeper nesting"))?;
         let value = read(self);
         self.nesting_left += 1;
-        assert!(self.nesting_left <= NESTING_MAX, "levels are left as often as entered");
+        assert!(self.nesting_left <= NESTING_MAX, "nesting is balanced");
         value
     }
 }
 
-/// A key or value that can travel. Equal values have equal bytes.
+/// A key or value with a canonical binary encoding: equal values must have equal bytes.
 pub trait Codec: Sized {
-    /// Appends the encoding.
+    /// Appends the value's encoding to `out`.
     fn put(&self, out: &mut Vec<u8>);
 
-    /// Reads what [`Codec::put`] wrote from the front.
+    /// Decodes the output of [`Codec::put`] from the start of `input`, and advances past it.
     ///
     /// # Errors
-    /// Bytes that [`Codec::put`] does not write.
+    /// [`DecodeError`] if the input is malformed.
     fn take(input: &mut Reader) -> Result<Self, DecodeError>;
 
-    /// Bytes that [`Codec::put`] writes.
+    /// The number of bytes that [`Codec::put`] writes.
     fn encoded_len(&self) -> usize;
 }
 
@@ -100,7 +101,7 @@ impl Codec for u64 {
     }
 }
 
-/// Small numbers of either sign take few bytes: 0, -1, 1, -2 become 0, 1, 2, 3.
+/// A zigzag varint, so that small values of either sign are short: 0, -1, 1, -2 become 0, 1, 2, 3.
 impl Codec for i64 {
     fn put(&self, out: &mut Vec<u8>) {
         varint::put(zigzag(*self), out);
@@ -109,7 +110,7 @@ impl Codec for i64 {
     fn take(input: &mut Reader) -> Result<i64, DecodeError> {
         let folded = varint::take(&mut input.bytes)?;
         let value = (folded >> 1) as i64 ^ -((folded & 1) as i64);
-        assert!(zigzag(value) == folded, "unfolding undoes folding");
+        assert!(zigzag(value) == folded, "zigzag decoding is the inverse");
         Ok(value)
     }
 
@@ -140,11 +141,12 @@ macro_rules! widened_codec {
 widened_codec!(u64: u8, u16, u32);
 widened_codec!(i64: i8, i16, i32);
 
+/// Maps signed to unsigned integers so that small magnitudes stay small.
 const fn zigzag(value: i64) -> u64 {
     (value << 1 ^ value >> 63) as u64
 }
 
-/// The length, then the bytes. Read back they share the message's memory.
+/// The length followed by the bytes. The decoded value shares the input's buffer.
 impl Codec for Bytes {
     fn put(&self, out: &mut Vec<u8>) {
         varint::put(self.len() as u64, out);
@@ -154,7 +156,7 @@ impl Codec for Bytes {
     fn take(input: &mut Reader) -> Result<Bytes, DecodeError> {
         let len = input.count(1)?;
         let bytes = input.bytes.split_to(len);
-        assert!(bytes.len() == len, "a count is at most what is left");
+        assert!(bytes.len() == len, "the length fits in the input");
         Ok(bytes)
     }
 

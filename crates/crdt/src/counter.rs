@@ -1,4 +1,4 @@
-//! Counters: alone, and as a store for maps.
+//! Counters: standalone, and as a value in maps.
 
 use core::fmt;
 
@@ -12,7 +12,7 @@ use crate::causal::{DotFunction, Event};
 use crate::delegate::delegate_store;
 use crate::lattice::{Delta, Lattice};
 
-/// A replica's part of a counter is at its limit. Nothing changed.
+/// The update would overflow this replica's share of a counter. Nothing changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CounterFull;
 
@@ -24,15 +24,15 @@ impl fmt::Display for CounterFull {
 
 impl core::error::Error for CounterFull {}
 
-/// The events of a replica after `by` more. Each unit is one, and decoders read versions up to [`COUNTER_MAX`]: beyond it nobody could be told
-/// any more what this replica has.
-fn count_on(events: u64, by: u64) -> Result<u64, CounterFull> {
+/// A replica's event count after `by` more units, each of which is one event. It is limited to
+/// [`COUNTER_MAX`], because decoders reject larger versions.
+fn add_events(events: u64, by: u64) -> Result<u64, CounterFull> {
     events.checked_add(by).filter(|events| *events <= COUNTER_MAX).ok_or(CounterFull)
 }
 
-/// A counter that only goes up: how much each replica has added. Its own delta.
+/// A grow-only counter, which stores one total per replica. It is its own delta type.
 ///
-/// An increment by `n` is `n` events: the version says how far each replica has counted.
+/// An increment by `n` counts as `n` events, so the version is the vector of totals.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GCounter {
     counts: VectorClock,
@@ -45,13 +45,14 @@ impl GCounter {
         self.counts.iter().map(|(_, count)| u128::from(count)).sum()
     }
 
-    /// What one replica has added.
+    /// The total that `replica` has added.
     #[must_use]
     pub fn of(&self, replica: ReplicaId) -> u64 {
         self.counts.get(replica)
     }
 
-    /// Adds `by`; the delta is the replica's new count, or empty for 0.
+    /// Adds `by` on behalf of `replica`. Returns a delta with that replica's new total, or an empty delta if
+    /// `by` is 0.
     ///
     /// # Errors
     /// [`CounterFull`] if the replica would have added more than 2^63 - 1; nothing changed.
@@ -59,17 +60,17 @@ impl GCounter {
         if by == 0 {
             return Ok(GCounter::default());
         }
-        let counter = count_on(self.counts.get(replica), by)?;
+        let counter = add_events(self.counts.get(replica), by)?;
         self.counts.observe(Dot::new(replica, counter));
-        assert!(self.of(replica) == counter, "a replica counts for itself alone");
+        assert!(self.of(replica) == counter, "the replica's total is updated");
         Ok(GCounter { counts: [(replica, counter)].into_iter().collect() })
     }
 
-    /// The entries that are above those of `seen`.
+    /// The entries whose total exceeds `seen` for their replica.
     fn above(&self, seen: impl Fn(ReplicaId) -> u64) -> GCounter {
         let counts: VectorClock =
             self.counts.iter().filter(|&(replica, count)| count > seen(replica)).collect();
-        assert!(self.counts.contains_all(&counts), "a delta is a part");
+        assert!(self.counts.contains_all(&counts), "a delta is a subset of the state");
         GCounter { counts }
     }
 }
@@ -79,7 +80,7 @@ impl Lattice for GCounter {
 
     fn merge(&mut self, other: GCounter) -> bool {
         if planted(Plant::CounterMergeAdds) && !other.counts.is_empty() {
-            // Not for ever: a count that left 64 bits would be refused by decoders, and so be found at once.
+            // Cap the growth. Decoders would reject an overflowing count and reveal the bug trivially.
             let added = |count: u64, more: u64| {
                 if count < 1 << 40 { count + more.min(1 << 40) } else { count.max(more) }
             };
@@ -96,7 +97,7 @@ impl Lattice for GCounter {
             return false;
         }
         self.counts.merge(&other.counts);
-        assert!(self.counts.contains_all(&other.counts), "nothing that the other has counted is lost");
+        assert!(self.counts.contains_all(&other.counts), "the merge includes the other state");
         true
     }
 
@@ -137,7 +138,7 @@ impl Delta for GCounter {
     }
 }
 
-/// How many entries of a counter surely fit into `bytes_max`, at least one.
+/// The number of counter entries that are certain to fit in `bytes_max`, and at least 1.
 fn entries_within(bytes_max: usize) -> usize {
     (bytes_max.saturating_sub(varint::BYTES_MAX) / (2 * varint::BYTES_MAX)).max(1)
 }
@@ -156,7 +157,8 @@ impl Wire for GCounter {
     }
 }
 
-/// A counter that goes up and down: one [`GCounter`] each. Its own delta.
+/// A counter that supports increments and decrements, with one [`GCounter`] for each. It is its own delta
+/// type.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PnCounter {
     up: GCounter,
@@ -164,47 +166,52 @@ pub struct PnCounter {
 }
 
 impl PnCounter {
-    /// What was added less what was taken.
+    /// The sum of all increments minus the sum of all decrements.
     ///
     /// # Panics
-    /// Beyond 2^127 in all, which needs 2^63 replicas.
+    /// If either sum reaches 2^127, which would take more than 2^63 replicas.
     #[must_use]
     pub fn value(&self) -> i128 {
-        let signed = |count: u128| i128::try_from(count).expect("2^64 a replica");
+        let signed = |count: u128| i128::try_from(count).expect("the sum is below 2^127");
         signed(self.up.value()) - signed(self.down.value())
     }
 
-    /// Adds `by`, or takes if it is negative; the delta is the replica's new count, or empty for 0.
+    /// Adds `by`, which may be negative, on behalf of `replica`. Returns a delta with that replica's new
+    /// totals, or an empty delta if `by` is 0.
     ///
     /// # Errors
-    /// [`CounterFull`] if the replica would have added and taken more than 2^63 - 1 together; nothing changed.
+    /// [`CounterFull`] if the replica's increments and decrements together would exceed 2^63 - 1. Nothing
+    /// changed.
     pub fn add(&mut self, by: i64, replica: ReplicaId) -> Result<PnCounter, CounterFull> {
         let before = self.events_of(replica);
-        count_on(before, by.unsigned_abs())?;
+        add_events(before, by.unsigned_abs())?;
         let (side, amount) = if by < 0 { (&mut self.down, by) } else { (&mut self.up, by) };
         side.increment(amount.unsigned_abs(), replica)?;
         assert!(self.events_of(replica) - before == by.unsigned_abs(), "each unit is an event");
         Ok(if by == 0 { PnCounter::default() } else { self.of(replica) })
     }
 
-    /// What one replica has added, and what it has taken.
+    /// The totals `(increments, decrements)` of `replica`.
     #[must_use]
     pub fn of_replica(&self, replica: ReplicaId) -> (u64, u64) {
         (self.up.of(replica), self.down.of(replica))
     }
 
-    /// Units that a replica has added or taken: its events. They only grow, and a replica's part of the counter is decided by them.
+    /// The replica's event count: its increments plus its decrements. It only grows, and so identifies the
+    /// version of the replica's share.
     fn events_of(&self, replica: ReplicaId) -> u64 {
         self.up.of(replica).saturating_add(self.down.of(replica))
     }
 
+    /// A delta with only the totals of `replica`.
     fn of(&self, replica: ReplicaId) -> PnCounter {
         let one = |side: &GCounter| GCounter { counts: [(replica, side.of(replica))].into_iter().collect() };
         let part = PnCounter { up: one(&self.up), down: one(&self.down) };
-        assert!(part.of_replica(replica) == self.of_replica(replica), "both sides travel together");
+        assert!(part.of_replica(replica) == self.of_replica(replica), "a delta has both totals");
         part
     }
 
+    /// The replicas that have incremented or decremented the counter.
     fn replicas(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         let down = self.down.counts.iter().filter(|&(replica, _)| self.up.of(replica) == 0);
         self.up.counts.iter().chain(down).map(|(replica, _)| replica)
@@ -236,8 +243,8 @@ impl Lattice for PnCounter {
         for replica in self.replicas().filter(|&replica| self.events_of(replica) > seen.max(replica)) {
             delta.merge(self.of(replica));
         }
-        assert!(self.up.counts.contains_all(&delta.up.counts), "a delta is a part");
-        assert!(self.down.counts.contains_all(&delta.down.counts), "a delta is a part");
+        assert!(self.up.counts.contains_all(&delta.up.counts), "a delta is a subset");
+        assert!(self.down.counts.contains_all(&delta.down.counts), "a delta is a subset");
         delta
     }
 }
@@ -284,7 +291,7 @@ impl Wire for PnCounter {
         let counter = PnCounter { up, down };
         if counter
             .replicas()
-            .any(|replica| count_on(counter.up.of(replica), counter.down.of(replica)).is_err())
+            .any(|replica| add_events(counter.up.of(replica), counter.down.of(replica)).is_err())
         {
             return Err(DecodeError::new("a counter's events below 2^63"));
         }
@@ -292,48 +299,51 @@ impl Wire for PnCounter {
     }
 }
 
-/// A counter for maps, that goes up and down. Each replica's part is one live dot with what it has added in all.
+/// A counter for use as a value in an [`OrMap`](crate::OrMap). Each replica's share is one live dot with its
+/// running total, which may be negative.
 ///
-/// Removing the key takes back the parts that were seen. A replica that adds meanwhile, without having seen the removal, brings its whole
-/// part back, what was seen of it included: to take back half of a part it would have to be kept in pieces for ever (C. Baquero, P.
-/// Almeida, C. Lerche, "The problem with embedded CRDT counters and a solution", 2016).
+/// Removing the key resets the observed shares. A replica that adds concurrently with the removal restores
+/// its whole share, including the observed part. Resetting only that part would require keeping every
+/// increment forever (C. Baquero, P. Almeida, C. Lerche, "The problem with embedded CRDT counters and a
+/// solution", 2016).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Tally(DotFunction<i64>);
 
 delegate_store!(Tally);
 
 impl Tally {
-    /// The sum of all parts.
+    /// The sum of all replicas' shares.
     #[must_use]
     pub fn value(&self) -> i128 {
         self.0.entries().map(|(_, part)| i128::from(*part)).sum()
     }
 
-    /// What one replica has added since its part was last removed.
+    /// The net amount that `replica` has added since its share was last removed.
     #[must_use]
     pub fn of(&self, replica: ReplicaId) -> i64 {
         let own = self.0.entries().filter(|(dot, _)| dot.replica == replica);
         own.map(|(_, part)| *part).fold(0, i64::saturating_add)
     }
 
-    /// Whether `replica` can add `by`.
+    /// Checks that `replica` can add `by` without overflow.
     ///
     /// # Errors
-    /// [`CounterFull`] if the replica's part would leave 64 bits; nothing changed.
+    /// [`CounterFull`] if the replica's share would overflow an `i64`.
     pub fn check(&self, by: i64, replica: ReplicaId) -> Result<(), CounterFull> {
         self.of(replica).checked_add(by).map(drop).ok_or(CounterFull)
     }
 
-    /// The delta that adds `by`. A part beyond 64 bits stays at the limit: ask [`Tally::check`] before.
+    /// Returns the delta that adds `by` to the share of `event`'s replica. The share saturates on overflow,
+    /// so call [`Tally::check`] first.
     #[must_use]
     pub fn add(&self, by: i64, event: &mut Event) -> Tally {
         let part = self.of(event.dot().replica).saturating_add(by);
         let delta = Tally(self.0.replace_own(part, event));
-        assert!(delta.0.entries().len() == 1, "a replica's part is one live dot");
+        assert!(delta.0.entries().len() == 1, "a replica's share is one live dot");
         delta
     }
 
-    /// The delta that removes all parts that are seen.
+    /// Returns the delta that resets the counter by removing all observed shares.
     #[must_use]
     pub fn clear(&self, event: &mut Event) -> Tally {
         Tally(self.0.clear(event))

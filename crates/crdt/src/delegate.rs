@@ -1,6 +1,6 @@
-//! Stores that are another store with a meaning of its own.
+//! A macro for newtypes that wrap a dot store.
 
-/// `impl DotStore` for a newtype over a store.
+/// Implements `DotStore` for a newtype by delegating to its field.
 macro_rules! delegate_store {
     ($name:ident $(<$value:ident>)?) => {
         impl $(<$value: Clone + PartialEq + core::fmt::Debug + crate::codec::Codec>)? crate::causal::DotStore

@@ -1,15 +1,15 @@
-//! Flags: one bit that several may set and clear at once.
+//! Boolean flags that replicas may enable and disable concurrently.
 
 use keypact_ordering::clock::ReplicaId;
 
 use crate::causal::{Causal, CausalDelta, DotSet, DotStore, Event};
 use crate::delegate::delegate_store;
 
-/// The store of an [`EnableWinsFlag`]: enabled while a dot lives.
+/// The store of an [`EnableWinsFlag`], also usable as a map value. It is enabled while it has a live dot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EnableWins(DotSet);
 
-/// The store of a [`DisableWinsFlag`]: disabled while a dot lives.
+/// The store of a [`DisableWinsFlag`], also usable as a map value. It is disabled while it has a live dot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DisableWins(DotSet);
 
@@ -17,19 +17,20 @@ delegate_store!(EnableWins);
 delegate_store!(DisableWins);
 
 impl EnableWins {
-    /// Whether the flag is up. Down at first.
+    /// Whether the flag is enabled. It is initially disabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         !self.0.is_bottom()
     }
 
-    /// The delta that puts it up.
+    /// Returns the delta that enables the flag.
     #[must_use]
     pub fn enable(&self, event: &mut Event) -> EnableWins {
         EnableWins(self.0.renew(event))
     }
 
-    /// The delta that takes it down, as far as it was seen up.
+    /// Returns the delta that disables the flag by cancelling all observed enables. A concurrent enable
+    /// survives.
     #[must_use]
     pub fn disable(&self, event: &mut Event) -> EnableWins {
         EnableWins(self.0.clear(event))
@@ -37,71 +38,74 @@ impl EnableWins {
 }
 
 impl DisableWins {
-    /// Whether the flag is up. Up at first.
+    /// Whether the flag is enabled. It is initially enabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         self.0.is_bottom()
     }
 
-    /// The delta that puts it up, as far as it was seen down.
+    /// Returns the delta that enables the flag by cancelling all observed disables. A concurrent disable
+    /// survives.
     #[must_use]
     pub fn enable(&self, event: &mut Event) -> DisableWins {
         DisableWins(self.0.clear(event))
     }
 
-    /// The delta that takes it down.
+    /// Returns the delta that disables the flag.
     #[must_use]
     pub fn disable(&self, event: &mut Event) -> DisableWins {
         DisableWins(self.0.renew(event))
     }
 }
 
-/// A flag, down at first. Of concurrent settings *enable* wins.
+/// A flag that is initially disabled. An enable wins over a concurrent disable.
 pub type EnableWinsFlag = Causal<EnableWins>;
 
-/// A flag, up at first. Of concurrent settings *disable* wins.
+/// A flag that is initially enabled. A disable wins over a concurrent enable.
 pub type DisableWinsFlag = Causal<DisableWins>;
 
 impl EnableWinsFlag {
-    /// Whether the flag is up.
+    /// Whether the flag is enabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         self.store().is_enabled()
     }
 
-    /// Puts it up.
+    /// Enables the flag on behalf of `replica`, and returns the delta.
     pub fn enable(&mut self, replica: ReplicaId) -> CausalDelta<EnableWins> {
         let delta = self.mutate(replica, EnableWins::enable);
-        assert!(self.is_enabled(), "nothing takes it down at the same time here");
+        assert!(self.is_enabled(), "the flag is now enabled");
         delta
     }
 
-    /// Takes it down. The delta is empty if it is down already.
+    /// Disables the flag on behalf of `replica`, and returns the delta, which is empty if it was already
+    /// disabled.
     pub fn disable(&mut self, replica: ReplicaId) -> CausalDelta<EnableWins> {
         let delta = self.mutate(replica, EnableWins::disable);
-        assert!(!self.is_enabled(), "all that was seen is superseded");
+        assert!(!self.is_enabled(), "the flag is now disabled");
         delta
     }
 }
 
 impl DisableWinsFlag {
-    /// Whether the flag is up.
+    /// Whether the flag is enabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         self.store().is_enabled()
     }
 
-    /// Puts it up. The delta is empty if it is up already.
+    /// Enables the flag on behalf of `replica`, and returns the delta, which is empty if it was already
+    /// enabled.
     pub fn enable(&mut self, replica: ReplicaId) -> CausalDelta<DisableWins> {
         let delta = self.mutate(replica, DisableWins::enable);
-        assert!(self.is_enabled(), "all that was seen is superseded");
+        assert!(self.is_enabled(), "the flag is now enabled");
         delta
     }
 
-    /// Takes it down.
+    /// Disables the flag on behalf of `replica`, and returns the delta.
     pub fn disable(&mut self, replica: ReplicaId) -> CausalDelta<DisableWins> {
         let delta = self.mutate(replica, DisableWins::disable);
-        assert!(!self.is_enabled(), "nothing puts it up at the same time here");
+        assert!(!self.is_enabled(), "the flag is now disabled");
         delta
     }
 }

@@ -1,4 +1,4 @@
-//! What every type here is, and what a protocol that spreads it may rely on.
+//! The traits that every CRDT implements, and their guarantees to an anti-entropy protocol.
 
 use core::fmt::Debug;
 
@@ -8,85 +8,93 @@ use alloc::vec::Vec;
 use keypact_ordering::clock::{DotContext, ReplicaId};
 use keypact_protocol::Wire;
 
-/// A state that only grows: any two have a least common one above both, their *join*. Replicas that have joined the same states are
-/// equal, in whatever order, however often.
+/// The state of a delta CRDT, which forms a join-semilattice: any two states have a least upper bound, their
+/// *join*. Replicas that have joined the same states are equal, regardless of order and repetition.
 ///
 /// # Laws
 ///
-/// For all states `a`, `b`, `c`, where `a + b` is `a` after `a.merge(b)`; the tests hold every type to them:
+/// Let `a + b` be `a` after `a.merge(b)`. Property tests check these laws for every type:
 ///
-/// 1. `a + b = b + a`, `(a + b) + c = a + (b + c)`, `a + a = a`.
-/// 2. A mutation only grows its state: `a + m(a) = m(a)`.
-/// 3. A mutation's delta does what the mutation did: `b` that applies all deltas of `a`, in any order, is `b + a`.
-/// 4. Joined deltas do what they do one by one.
+/// 1. Join is commutative, associative and idempotent: `a + b = b + a`, `(a + b) + c = a + (b + c)`,
+///    `a + a = a`.
+/// 2. Mutations are inflationary: `a + m(a) = m(a)`.
+/// 3. Deltas are equivalent to states: applying all of `a`'s deltas to `b`, in any order, gives `b + a`.
+/// 4. Applying joined deltas equals applying them one by one.
 ///
-/// # What an anti-entropy protocol may rely on
+/// # Guarantees for anti-entropy
 ///
-/// - A delta carries its own causal context: all it needs to be applied anywhere, before or after any other. There is no order to keep.
-/// - [`Lattice::apply`] takes time in the size of the delta, not of the state, for the deltas that mutations return.
-/// - Every mutation that changes something is an *event*, one dot or more, removals included. It is in [`Delta::events`] of the mutation's
-///   delta, and from then on in [`Lattice::version`] of whoever applied that. Replicas with equal versions are equal, and what one has
-///   applied more than the other is the difference of the versions. So versions are what digests are made of. Types without events (a
-///   lone last-writer-wins register) have empty versions and are always sent whole.
-/// - [`Lattice::delta_since`] makes one delta of all that somebody with a given version misses. It is the way to one who misses more than a
-///   protocol still keeps deltas for. It costs time in the size of the state, and bytes in what is missing plus a few for each entry
-///   that is not. Apply it only to a state that has applied `seen`: it says that something was removed, and not by which event if that is
-///   in `seen`. A replica that asked, lost its disk, and is answered then, must not take the answer.
-/// - [`Delta::split`] cuts a delta to size. All parts but the last may be applied in any order, and none of them raises a version; *the last
-///   must be applied after all others*, as it is what claims the events. In the given order no entry seems to be missing on the way.
-/// - A version is worth what the replica's disk is worth. Who applied a delta and lost it in a crash must not claim it; who counted an event
-///   and lost it must not count under the same [`ReplicaId`](keypact_ordering::clock::ReplicaId) again.
+/// - A delta carries its own causal context, so deltas can be applied in any order.
+/// - For a delta returned by a mutation, the cost of [`Lattice::apply`] depends on the delta's size, not the
+///   state's.
+/// - Every mutation that changes something, including a removal, is an *event* with one or more dots. It
+///   appears in [`Delta::events`] of its delta, and in [`Lattice::version`] of every replica that applied it.
+///   Replicas with equal versions are equal, and the difference between versions is what one of them lacks,
+///   so versions serve as digests. [`LwwRegister`](crate::LwwRegister) has no events: its version is empty
+///   and it is always sent in full.
+/// - [`Lattice::delta_since`] catches up a replica whose missing deltas are no longer retained. Apply the
+///   result only to a state that includes `seen`, because it conveys removals without repeating the removing
+///   events that are in `seen`. A replica that lost its disk after asking must discard the reply.
+/// - [`Delta::split`] divides a large delta. All parts except the last may be applied in any order, and do
+///   not advance the version. *The last part must be applied last*, because it carries the events. In the
+///   returned order, no entry appears to be missing temporarily.
+/// - A version must reflect durable state. A replica that lost a delta in a crash must not advertise it. One
+///   that lost an event of its own must not reuse its [`ReplicaId`](keypact_ordering::clock::ReplicaId).
 pub trait Lattice: Clone + Default + PartialEq + Debug + Wire {
-    /// What a mutation returns, and what travels.
+    /// The type that mutations return and replicas exchange.
     type Delta: Delta;
 
-    /// Joins `other` to this. Whether it taught anything.
+    /// Joins the full state `other` into this one. Returns whether this state changed.
     fn merge(&mut self, other: Self) -> bool;
 
-    /// Joins what a delta stands for. Whether it taught anything.
+    /// Joins `delta` into this state. Returns whether the state changed.
     fn apply(&mut self, delta: Self::Delta) -> bool;
 
-    /// The events that this state has applied.
+    /// The set of events that this state has applied.
     fn version(&self) -> DotContext;
 
-    /// All that a state of version `seen` lacks; empty if it lacks nothing.
+    /// A delta with everything that a state of version `seen` lacks; empty if it lacks nothing. Its size is
+    /// that of the missing data plus a few bytes per other entry. O(state).
     fn delta_since(&self, seen: &DotContext) -> Self::Delta;
 
-    /// Replicas of whose events something lives here. Of all others nothing is left but their events' names. O(state). Types that never
-    /// remove anything name all.
+    /// The replicas that created at least one live dot in this state. Other replicas appear only in the
+    /// causal context. Types without removal return every replica in their version. O(state).
     fn living(&self) -> BTreeSet<ReplicaId> {
         self.version().spans().map(|span| span.replica).collect()
     }
 
-    /// Drops the names of a replica's events, as far as nothing of them lives: they are then neither in the version nor in any delta. Only
-    /// once nobody can bring one of these events any more: who does makes it live again. Types that never remove anything keep all.
+    /// Garbage-collects the removed events of `replica` from the version and causal context. Call it only
+    /// once no peer can still send those events, because a late copy would resurrect them. It does nothing
+    /// for types without removal.
     fn forget(&mut self, replica: ReplicaId) {
         let _ = replica;
     }
 
-    /// Whether `other` could teach nothing: whether this is above it. Copies the state.
+    /// Whether this state includes `other`, so that merging `other` would change nothing. It clones both
+    /// states.
     fn covers(&self, other: &Self) -> bool {
         !self.clone().merge(other.clone())
     }
 }
 
-/// A piece of a state, that travels alone. The default value is the empty one.
+/// A fragment of a CRDT's state that can be sent and applied on its own. The default value is the empty
+/// delta.
 pub trait Delta: Clone + Default + PartialEq + Debug + Wire {
-    /// Joins another, so that applying this one does what applying both did. O(size of both).
+    /// Joins `other` into this delta, so that applying the result equals applying both. O(size of both).
     fn join(&mut self, other: Self);
 
-    /// Whether it says nothing.
+    /// Whether the delta carries no updates.
     fn is_empty(&self) -> bool;
 
-    /// The events that whoever applies it adds to its version: the mutation's own, not those that it superseded.
+    /// The events that applying this delta adds to a state's version. They exclude the events that it merely
+    /// supersedes.
     fn events(&self) -> DotContext;
 
-    /// Bytes of the encoding.
+    /// The size of the delta's encoding, in bytes.
     fn encoded_len(&self) -> usize;
 
-    /// Cuts it into parts of at most `bytes_max` bytes, each a delta, that together say the same; the last must
-    /// be applied last. A single value, or a list of events, that is larger makes a larger part.
-    /// An empty delta has no parts.
+    /// Splits the delta into deltas of at most `bytes_max` bytes that together are equivalent to it. The last
+    /// must be applied last. A part exceeds the limit if a single value or the list of events does. An empty
+    /// delta gives no parts.
     fn split(self, bytes_max: usize) -> Vec<Self> {
         let _ = bytes_max;
         if self.is_empty() { Vec::new() } else { Vec::from([self]) }

@@ -1,20 +1,27 @@
-//! Conflict-free replicated data types: replicas change them without asking anybody, and once all have heard of all changes, in any order and
-//! any number of times, they are equal.
+//! Conflict-free replicated data types (CRDTs) with delta mutations.
 //!
-//! | type | reading it | of concurrent changes |
+//! Each replica updates its copy without coordination. Replicas that have received the same updates, in any
+//! order and any number of times, are equal. Choose a CRDT when writes must succeed during a network
+//! partition and one of the conflict rules below suits the data. It cannot enforce a global constraint such
+//! as a non-negative balance; use `keypact-coordination` for that.
+//!
+//! # Main items
+//!
+//! | type | value | concurrent updates |
 //! |---|---|---|
-//! | [`GCounter`] | the sum | all count |
-//! | [`PnCounter`] | the sum | all count |
-//! | [`LwwRegister`] | a value | the latest by a hybrid clock stays, the others are lost |
-//! | [`MvRegister`] | all concurrent values | all stay |
-//! | [`EnableWinsFlag`], [`DisableWinsFlag`] | up or down | as the name says |
-//! | [`OrSet`] | elements | add wins over remove |
-//! | [`OrMap`] | keys, with causal types under them | an update wins over the removal of its key |
+//! | [`GCounter`] | a sum that only grows | all are counted |
+//! | [`PnCounter`] | a sum that grows and shrinks | all are counted |
+//! | [`LwwRegister`] | one value | the latest hybrid timestamp wins, and the others are lost |
+//! | [`MvRegister`] | all concurrently written values | all are kept |
+//! | [`EnableWinsFlag`], [`DisableWinsFlag`] | a boolean | enable wins; disable wins |
+//! | [`OrSet`] | a set | add wins over remove |
+//! | [`OrMap`] | a map of nested CRDTs | an update wins over the removal of its key |
 //!
-//! # How to use them
+//! # Example
 //!
-//! A mutation changes the local state at once and returns a *delta*, to be sent to the other replicas, which apply it. Deltas may be
-//! lost, doubled and reordered; [`Lattice`] says what a protocol that carries them may rely on.
+//! A mutation updates the local state and returns a *delta*, which the other replicas
+//! [apply](Lattice::apply). Deltas may be duplicated and reordered, and [`Lattice::delta_since`] recovers
+//! lost ones.
 //!
 //! ```
 //! use keypact_crdt::{Lattice, OrSet, ReplicaId};
@@ -30,21 +37,33 @@
 //! let again = ours.add("milk".into(), here);
 //! ours.apply(removed);
 //! theirs.apply(again);
-//! theirs.apply(added); // late and twice: no harm
+//! theirs.apply(added); // A late duplicate is harmless.
 //! assert!(ours.contains("milk") && ours == theirs);
 //! ```
 //!
-//! # Who a replica is
+//! # Replica ids
 //!
-//! A [`ReplicaId`] must never name two different events by one number. A replica that has told others of
-//! an event and then lost it must come back under another identity, or what it counts anew will be taken for what was counted before.
-//! Persist a delta before it is sent.
+//! A replica numbers its events, and must never reuse a number under the same [`ReplicaId`]. Persist a delta
+//! before sending it. A replica that has lost events that it already sent must return with a new id, or its
+//! new events will be mistaken for duplicates.
 //!
-//! # Maps in maps
+//! # Nested values
 //!
-//! What lies in an [`OrMap`] is a [`DotStore`](causal::DotStore): [`Tally`] (a counter), [`Latest`] (a last-writer-wins register),
-//! [`DotFunction`](causal::DotFunction) (a multi-value register), [`EnableWins`], [`DisableWins`], and [`DotMap`](causal::DotMap), over
-//! [`DotSet`](causal::DotSet) a set and over anything else a map again.
+//! The values of an [`OrMap`] are [`DotStore`](causal::DotStore)s:
+//!
+//! | store | acts as |
+//! |---|---|
+//! | [`Tally`] | a counter |
+//! | [`Latest`] | a last-writer-wins register |
+//! | [`DotFunction`](causal::DotFunction) | a multi-value register |
+//! | [`EnableWins`], [`DisableWins`] | a flag |
+//! | [`DotMap`](causal::DotMap) of [`DotSet`](causal::DotSet) | a set |
+//! | [`DotMap`](causal::DotMap) of any other store | a nested map |
+//!
+//! # Plumbing
+//!
+//! [`Delta`] and the rest of [`Lattice`] are for authors of anti-entropy protocols. [`causal`] has the parts
+//! from which new types are built, and [`codec`] is needed only for custom key and value types.
 #![no_std]
 
 extern crate alloc;
@@ -68,7 +87,7 @@ pub use lww_register::{Latest, LwwRegister};
 pub use mv_register::MvRegister;
 pub use or_map::{OrMap, OrSet};
 
-/// Who makes events, and what a replica has seen of them: what types and deltas are written in.
+/// Replica ids, dots, causal contexts and hybrid clocks, re-exported from `keypact-ordering`.
 pub use keypact_ordering::clock::{self, ReplicaId};
-/// The contract that all protocols are written to, and the types of its own: [`protocol::NodeId`], [`protocol::Gate`], [`protocol::bytes`].
+/// Re-exported for [`protocol::Wire`], the encoding of states and deltas, and for [`protocol::bytes`].
 pub use keypact_protocol as protocol;

@@ -1,4 +1,4 @@
-//! The last-writer-wins register: alone, and as a store for maps.
+//! Last-writer-wins registers: standalone, and as a value in maps.
 
 use core::fmt::Debug;
 
@@ -13,7 +13,7 @@ use crate::codec::{Codec, Reader};
 use crate::delegate::delegate_store;
 use crate::lattice::{Delta, Lattice};
 
-/// A value with the time of its writing. The later time wins; between equal times the larger replica.
+/// A value with its timestamp and writer. The later timestamp wins, and ties go to the higher replica id.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Written<V> {
     stamp: HybridStamp,
@@ -21,12 +21,14 @@ struct Written<V> {
     value: V,
 }
 
-/// A register of which the last write counts, by a hybrid clock. Of concurrent writes all but one are lost: that is its contract.
+/// A last-writer-wins register ordered by hybrid logical timestamps, with ties broken by replica id. Of
+/// concurrent writes, all but one are lost.
 ///
-/// Its writer must take stamps from a [`HybridClock`] that has observed all stamps that the replica has seen, and that never goes back, not
-/// over a restart either. Then a write wins over all that its writer had seen.
+/// Timestamps must come from a [`HybridClock`] that has observed every timestamp that the replica has seen,
+/// and that never goes backwards, even across restarts. A write then wins over everything that its writer had
+/// observed.
 ///
-/// It has no events: its version is empty and it is always sent whole.
+/// It has no events: its version is empty, and its delta is the whole register.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LwwRegister<V> {
     written: Option<Written<V>>,
@@ -45,32 +47,33 @@ impl<V: Clone + PartialEq + Debug + Codec> LwwRegister<V> {
         self.written.as_ref().map(|written| &written.value)
     }
 
-    /// When the value was written.
+    /// The timestamp of the current value; `None` before the first write.
     #[must_use]
     pub fn stamp(&self) -> Option<HybridStamp> {
         self.written.as_ref().map(|written| written.stamp)
     }
 
-    /// Who wrote it.
+    /// The replica that wrote the current value; `None` before the first write.
     #[must_use]
     pub fn replica(&self) -> Option<ReplicaId> {
         self.written.as_ref().map(|written| written.replica)
     }
 
-    /// Writes a value at `stamp`, and returns the delta. A stamp below that of the value that is there loses against it, here as
-    /// everywhere, and the delta is empty: a clock that has observed it does not give such a stamp.
+    /// Writes `value` with timestamp `stamp` on behalf of `replica`, and returns the delta. If the current
+    /// value wins over it, nothing changes and the delta is empty. [`LwwRegister::assign_now`] avoids that.
     pub fn assign(&mut self, value: V, stamp: HybridStamp, replica: ReplicaId) -> LwwRegister<V> {
         let delta = LwwRegister { written: Some(Written { stamp, replica, value }) };
         let wins = self.merge(delta.clone());
-        assert!(self.rank() >= delta.rank(), "whatever is there was not written before");
+        assert!(self.rank() >= delta.rank(), "the newer write is kept");
         if wins { delta } else { LwwRegister::default() }
     }
 
-    /// The same with a stamp of `clock`, which first takes note of the value that is there.
+    /// Writes `value` with a new timestamp from `clock`, and returns the delta. The clock first observes the
+    /// current value's timestamp, so the write always takes effect locally.
     ///
     /// # Errors
-    /// [`DriftError`]: the value that is there is further ahead of this wall than the clock believes. Nothing changed; what is written
-    /// now would be lost.
+    /// [`DriftError`] if the current timestamp is further ahead of `wall_ms` than the clock's drift limit
+    /// allows, so that the write would be lost. Nothing changed.
     pub fn assign_now(
         &mut self,
         value: V,
@@ -85,6 +88,7 @@ impl<V: Clone + PartialEq + Debug + Codec> LwwRegister<V> {
         Ok(self.assign(value, stamp, replica))
     }
 
+    /// The key by which writes are ordered. An empty register is lowest.
     fn rank(&self) -> Option<(HybridStamp, ReplicaId)> {
         self.written.as_ref().map(|written| (written.stamp, written.replica))
     }
@@ -98,7 +102,7 @@ impl<V: Clone + PartialEq + Debug + Codec> Lattice for LwwRegister<V> {
         if wins {
             *self = other;
         }
-        assert!(!wins || self.written.is_some(), "nothing wins over a write but a write");
+        assert!(!wins || self.written.is_some(), "only a write can win");
         wins
     }
 
@@ -160,9 +164,11 @@ impl<V: Clone + PartialEq + Debug + Codec> Wire for LwwRegister<V> {
     }
 }
 
-/// A last-writer-wins register for maps. Concurrent values stay side by side until someone who has seen them writes again; the latest
-/// stamp is the value. So a write wins over all that its writer had seen even if a clock went back, and removing a key removes no write
-/// that was not seen.
+/// A last-writer-wins register for use as a value in an [`OrMap`](crate::OrMap).
+///
+/// It keeps concurrent writes until a write that has observed them replaces them, and reads return the one
+/// with the latest timestamp. A write therefore wins over everything that its writer had observed even if a
+/// clock went backwards, and removing the key removes no unobserved write.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Latest<V>(DotFunction<(HybridStamp, V)>);
 
@@ -175,7 +181,7 @@ impl<V> Default for Latest<V> {
 delegate_store!(Latest<V>);
 
 impl<V: Clone + PartialEq + Debug + Codec> Latest<V> {
-    /// The value with the latest stamp; between equal stamps the larger dot.
+    /// The value with the latest timestamp, with ties going to the larger dot; `None` if there is no value.
     #[must_use]
     pub fn value(&self) -> Option<&V> {
         let latest = self.0.entries().max_by_key(|(dot, (stamp, _))| (*stamp, *dot));
@@ -183,13 +189,13 @@ impl<V: Clone + PartialEq + Debug + Codec> Latest<V> {
         latest.map(|(_, (_, value))| value)
     }
 
-    /// The latest stamp.
+    /// The timestamp of [`Latest::value`].
     #[must_use]
     pub fn stamp(&self) -> Option<HybridStamp> {
         self.0.entries().map(|(_, (stamp, _))| *stamp).max()
     }
 
-    /// The delta that writes `value` in place of all that are seen.
+    /// Returns the delta that replaces all observed values with `value`, written at `stamp`.
     #[must_use]
     pub fn assign(&self, value: V, stamp: HybridStamp, event: &mut Event) -> Latest<V> {
         let delta = Latest(self.0.replace_all((stamp, value), event));
@@ -197,7 +203,7 @@ impl<V: Clone + PartialEq + Debug + Codec> Latest<V> {
         delta
     }
 
-    /// The delta that removes all that are seen.
+    /// Returns the delta that removes all observed values.
     #[must_use]
     pub fn clear(&self, event: &mut Event) -> Latest<V> {
         Latest(self.0.clear(event))

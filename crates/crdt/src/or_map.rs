@@ -1,4 +1,4 @@
-//! Maps and sets in which whoever adds wins over whoever removes without having seen it.
+//! Observed-remove maps and sets, in which an add wins over a concurrent remove.
 
 use core::borrow::Borrow;
 use core::fmt::Debug;
@@ -8,17 +8,18 @@ use keypact_ordering::clock::ReplicaId;
 use crate::causal::{Causal, CausalDelta, DotMap, DotSet, DotStore, Event};
 use crate::codec::Codec;
 
-/// A map whose values are causal types themselves: registers, counters, flags, sets, maps. One context serves all of it.
+/// An observed-remove map whose values are [`DotStore`]s: registers, counters, flags, sets or maps. All of
+/// them share one causal context.
 ///
-/// A key is there while anything lives under it. Removing a key removes what was seen under it, and nothing else: a concurrent update
-/// keeps the key, with what that update wrote.
+/// A key is present while it has a live dot. Removing a key removes only what the replica has observed under
+/// it, so a concurrent update keeps the key with the data that it wrote.
 pub type OrMap<K, S> = Causal<DotMap<K, S>>;
 
-/// A set: of a concurrent add and remove of one element, the add wins.
+/// An observed-remove set. An add wins over a concurrent remove of the same element.
 pub type OrSet<E> = Causal<DotMap<E, DotSet>>;
 
 impl<K: Ord + Clone + Debug + Codec, S: DotStore> OrMap<K, S> {
-    /// What lies under a key. O(log n).
+    /// The store under `key`, if it is present. O(log n).
     #[must_use]
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&S>
     where
@@ -27,7 +28,7 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> OrMap<K, S> {
         self.store().get(key)
     }
 
-    /// Whether the key, or element, is there. O(log n).
+    /// Whether the map has this key, or the set this element. O(log n).
     #[must_use]
     pub fn contains<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
@@ -36,24 +37,25 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> OrMap<K, S> {
         self.store().get(key).is_some()
     }
 
-    /// All keys, or elements, in order.
+    /// The map's keys or the set's elements, in ascending order.
     pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.store().iter().map(|(key, _)| key)
     }
 
-    /// How many keys, or elements.
+    /// The number of keys or elements.
     #[must_use]
     pub fn len(&self) -> usize {
         self.store().len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no keys or elements.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.store().is_empty()
     }
 
-    /// Mutates what lies under a key: `mutate` is given it, or an empty store, and makes its delta.
+    /// Mutates the value under `key` on behalf of `replica`, and returns the map's delta. `mutate` receives
+    /// the current value, or an empty store if the key is absent, and returns that value's delta.
     pub fn update(
         &mut self,
         key: K,
@@ -65,20 +67,22 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> OrMap<K, S> {
         delta
     }
 
-    /// Removes what is seen under a key, or an element. The delta is empty if it is not there.
+    /// Removes a key with everything observed under it, or an element, on behalf of `replica`. Returns the
+    /// delta, which is empty if the key was absent.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q, replica: ReplicaId) -> CausalDelta<DotMap<K, S>>
     where
         K: Borrow<Q>,
     {
         let delta = self.mutate(replica, |store, event| store.remove(key, event));
-        assert!(!self.contains(key), "all that was seen under the key is superseded");
+        assert!(!self.contains(key), "the key is now absent");
         delta
     }
 
-    /// Removes all that is seen. The delta lists every key.
+    /// Removes all observed keys or elements on behalf of `replica`, and returns the delta. The delta lists
+    /// every key, so its size is O(n).
     pub fn clear(&mut self, replica: ReplicaId) -> CausalDelta<DotMap<K, S>> {
         let delta = self.mutate(replica, DotMap::clear);
-        assert!(self.is_empty(), "all that was seen is superseded");
+        assert!(self.is_empty(), "the map is now empty");
         delta
     }
 }
@@ -98,7 +102,8 @@ impl<E: Ord + Clone + Debug + Codec> OrSet<E> {
         self.keys()
     }
 
-    /// Adds an element. Also if it is there already: whoever removed it meanwhile shall not have seen this.
+    /// Adds an element on behalf of `replica`, and returns the delta. Adding an element that is already
+    /// present still creates a new dot, so that it survives a concurrent remove.
     pub fn add(&mut self, element: E, replica: ReplicaId) -> CausalDelta<DotMap<E, DotSet>> {
         let delta = self.update(element, replica, DotSet::renew);
         assert!(delta.store().len() == 1 && !self.is_empty(), "an add always adds a dot");

@@ -1,4 +1,4 @@
-//! Dots with values.
+//! A map from dots to values.
 
 use core::fmt::Debug;
 
@@ -11,7 +11,8 @@ use smallvec::SmallVec;
 use super::{DotStore, Event, Sides};
 use crate::codec::{Codec, Reader};
 
-/// Live dots, each with the value that its event wrote. Sorted by dot.
+/// The paper's `DotFun`: live dots in sorted order, each with the value that its event wrote. As a map value,
+/// it is a multi-value register.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DotFunction<V> {
     entries: SmallVec<[(Dot, V); 1]>,
@@ -24,23 +25,24 @@ impl<V> Default for DotFunction<V> {
 }
 
 impl<V: Clone + PartialEq + Debug + Codec> DotFunction<V> {
-    /// Live dots with their values, by dot.
+    /// The live dots with their values, in dot order.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = (Dot, &V)> {
         self.entries.iter().map(|(dot, value)| (*dot, value))
     }
 
-    /// The delta that puts the event's dot with `value` in place of all that are seen here.
+    /// Returns the delta that replaces all observed entries with `value`, under the event's dot.
     #[must_use]
     pub fn replace_all(&self, value: V, event: &mut Event) -> DotFunction<V> {
-        assert!(self.place(event.dot()).is_err(), "an event is new");
+        assert!(self.position(event.dot()).is_err(), "an event is new");
         event.supersede(self);
         DotFunction { entries: SmallVec::from_buf([(event.dot(), value)]) }
     }
 
-    /// The delta that puts the event's dot with `value` in place of those of the event's own replica.
+    /// Returns the delta that replaces the entries of the event's own replica with `value`. Other replicas'
+    /// entries are unaffected.
     #[must_use]
     pub fn replace_own(&self, value: V, event: &mut Event) -> DotFunction<V> {
-        assert!(self.place(event.dot()).is_err(), "an event is new");
+        assert!(self.position(event.dot()).is_err(), "an event is new");
         let own = event.dot().replica;
         for (dot, _) in self.entries.iter().filter(|(dot, _)| dot.replica == own) {
             event.supersede_dot(*dot);
@@ -48,14 +50,15 @@ impl<V: Clone + PartialEq + Debug + Codec> DotFunction<V> {
         DotFunction { entries: SmallVec::from_buf([(event.dot(), value)]) }
     }
 
-    /// The delta that removes all that are seen here.
+    /// Returns the delta that removes all observed entries.
     #[must_use]
     pub fn clear(&self, event: &mut Event) -> DotFunction<V> {
         event.supersede(self);
         DotFunction::default()
     }
 
-    fn place(&self, dot: Dot) -> Result<usize, usize> {
+    /// `Ok` with the index of `dot`, or `Err` with its insertion index.
+    fn position(&self, dot: Dot) -> Result<usize, usize> {
         self.entries.binary_search_by_key(&dot, |(dot, _)| *dot)
     }
 }
@@ -72,17 +75,17 @@ impl<V: Clone + PartialEq + Debug + Codec> DotStore for DotFunction<V> {
 
     fn join(&mut self, other: DotFunction<V>, sides: &Sides<'_>) -> bool {
         let before = self.entries.len();
-        self.entries.retain(|(dot, _)| other.place(*dot).is_ok() || !sides.theirs.contains(*dot));
+        self.entries.retain(|(dot, _)| other.position(*dot).is_ok() || !sides.theirs.contains(*dot));
         let mut changed = self.entries.len() != before;
         for (dot, value) in other.entries {
-            if let Err(at) = self.place(dot)
+            if let Err(at) = self.position(dot)
                 && !sides.ours.contains(dot)
             {
                 self.entries.insert(at, (dot, value));
                 changed = true;
             }
         }
-        assert!(self.entries.is_sorted_by(|a, b| a.0 < b.0), "sorted, each once");
+        assert!(self.entries.is_sorted_by(|a, b| a.0 < b.0), "sorted and distinct");
         changed
     }
 
@@ -99,7 +102,7 @@ impl<V: Clone + PartialEq + Debug + Codec> DotStore for DotFunction<V> {
     fn unseen(&self, seen: &DotContext) -> DotFunction<V> {
         let unseen = self.entries.iter().filter(|(dot, _)| !seen.contains(*dot));
         let entries: SmallVec<[(Dot, V); 1]> = unseen.cloned().collect();
-        assert!(entries.len() <= self.entries.len(), "a part");
+        assert!(entries.len() <= self.entries.len(), "the result is a subset");
         DotFunction { entries }
     }
 
@@ -108,7 +111,7 @@ impl<V: Clone + PartialEq + Debug + Codec> DotStore for DotFunction<V> {
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        assert!(self.entries.is_sorted_by(|a, b| a.0 < b.0), "sorted, each once");
+        assert!(self.entries.is_sorted_by(|a, b| a.0 < b.0), "sorted and distinct");
         (self.entries.len() as u64).put(out);
         for (dot, value) in &self.entries {
             dot.put(out);
@@ -118,7 +121,7 @@ impl<V: Clone + PartialEq + Debug + Codec> DotStore for DotFunction<V> {
 
     fn take(input: &mut Reader, _hints: bool) -> Result<DotFunction<V>, DecodeError> {
         let count = input.count(2)?;
-        // Values can be far larger than their fewest bytes: room is made as they come.
+        // Do not preallocate: a value in memory can be far larger than its minimum encoding.
         let mut entries: SmallVec<[(Dot, V); 1]> = SmallVec::new();
         for _ in 0..count {
             let dot = <Dot as Codec>::take(input)?;
@@ -127,7 +130,7 @@ impl<V: Clone + PartialEq + Debug + Codec> DotStore for DotFunction<V> {
             }
             entries.push((dot, V::take(input)?));
         }
-        assert!(entries.len() == count, "all were read");
+        assert!(entries.len() == count, "all entries were read");
         Ok(DotFunction { entries })
     }
 

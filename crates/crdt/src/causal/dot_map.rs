@@ -1,4 +1,4 @@
-//! Stores by key.
+//! A map from keys to dot stores.
 
 use core::borrow::Borrow;
 use core::fmt::Debug;
@@ -9,13 +9,15 @@ use alloc::vec::Vec;
 use keypact_ordering::clock::{Dot, DotContext};
 use keypact_protocol::DecodeError;
 
-use super::sorted_map::{Met, SortedMap};
+use super::sorted_map::{Merge, SortedMap};
 use super::{DotStore, Event, Sides};
 use crate::codec::{Codec, Reader};
 
-/// A store by key, all under one context: what lies in a map has no context of its own, however deep.
+/// A map from keys to nested dot stores. All levels share the causal context of the enclosing
+/// [`Causal`](super::Causal).
 ///
-/// A key is there as long as a dot lives under it. Only in deltas a key can be without: it says that dots under it were removed.
+/// In a state, a key is present while it has a live dot. In a delta, a key may have no dots, which marks a
+/// removal under it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DotMap<K, S> {
     entries: SortedMap<K, S>,
@@ -28,7 +30,7 @@ impl<K, S> Default for DotMap<K, S> {
 }
 
 impl<K: Ord + Clone + Debug + Codec, S: DotStore> DotMap<K, S> {
-    /// What lies under a key.
+    /// The store under `key`, if any. O(log n).
     #[must_use]
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&S>
     where
@@ -38,24 +40,25 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> DotMap<K, S> {
         Some(&self.entries.at(place).1)
     }
 
-    /// Keys with what lies under them, in order.
+    /// The keys with their stores, in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &S)> {
         self.entries.iter()
     }
 
-    /// How many keys.
+    /// The number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is no key.
+    /// Whether the map has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// The delta of a mutation under `key`: `mutate` is given what lies there, or an empty store, and makes the delta of that.
+    /// Returns the delta of a mutation under `key`. `mutate` receives the current store, or an empty one if
+    /// the key is absent, and returns that store's delta.
     #[must_use]
     pub fn update(
         &self,
@@ -70,7 +73,7 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> DotMap<K, S> {
         DotMap { entries: SortedMap::of(key, inner) }
     }
 
-    /// The delta that removes all that is seen under `key`. What others put there meanwhile stays.
+    /// Returns the delta that removes everything observed under `key`. Concurrent updates survive.
     #[must_use]
     pub fn remove<Q: Ord + ?Sized>(&self, key: &Q, event: &mut Event) -> DotMap<K, S>
     where
@@ -86,17 +89,17 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> DotMap<K, S> {
         delta
     }
 
-    /// The delta that removes all that is seen under all keys.
+    /// Returns the delta that removes everything observed under all keys.
     #[must_use]
     pub fn clear(&self, event: &mut Event) -> DotMap<K, S> {
         event.supersede(self);
         self.emptied()
     }
 
-    /// Joins key by key what `other` lists, and passes over the rest. O(keys of `other` · log keys).
+    /// Joins only the keys that `other` lists. O(keys of `other` · log keys).
     fn join_listed(&mut self, other: DotMap<K, S>, sides: &Sides<'_>) -> bool {
         let mut changed = false;
-        let most = self.entries.len() + other.entries.len();
+        let len_max = self.entries.len() + other.entries.len();
         for (key, mut theirs) in other.entries {
             match self.entries.find(&key) {
                 Ok(place) => {
@@ -116,25 +119,25 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> DotMap<K, S> {
                 }
             }
         }
-        assert!(self.entries.len() <= most, "keys come from one side or the other");
+        assert!(self.entries.len() <= len_max, "keys come from one side or the other");
         changed
     }
 
-    /// Joins all keys of both, in order. O(keys of both).
+    /// Joins all keys of both maps in one ordered pass. O(keys of both).
     fn join_all(&mut self, other: DotMap<K, S>, sides: &Sides<'_>) -> bool {
         let mut changed = false;
-        self.entries = mem::take(&mut self.entries).merged(other.entries, |met| {
-            let store = match met {
-                Met::Ours(store) => {
+        self.entries = mem::take(&mut self.entries).merged(other.entries, |entry| {
+            let store = match entry {
+                Merge::Ours(store) => {
                     changed |= store.drop_seen(sides.theirs, sides.hints);
                     store
                 }
-                Met::Theirs(store) => {
+                Merge::Theirs(store) => {
                     store.drop_seen(sides.ours, sides.hints);
                     changed |= !store.is_bottom();
                     store
                 }
-                Met::Both(store, theirs) => {
+                Merge::Both(store, theirs) => {
                     changed |= store.join(theirs, sides);
                     store
                 }
@@ -171,7 +174,7 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> DotStore for DotMap<K, S> {
     fn emptied(&self) -> DotMap<K, S> {
         let mut entries = SortedMap::default();
         self.entries.iter().for_each(|(key, store)| entries.push(key.clone(), store.emptied()));
-        assert!(entries.len() == self.entries.len(), "every key is told");
+        assert!(entries.len() == self.entries.len(), "every key is kept");
         DotMap { entries }
     }
 
@@ -183,22 +186,22 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> DotStore for DotMap<K, S> {
                 entries.push(key.clone(), part);
             }
         }
-        assert!(entries.len() <= self.entries.len(), "a part");
+        assert!(entries.len() <= self.entries.len(), "the result is a subset");
         DotMap { entries }
     }
 
     fn split(self, bytes_max: usize, part: &mut dyn FnMut(DotMap<K, S>)) {
-        // The count takes at most five bytes for any map that fits into memory.
-        let (mut gathered, mut bytes) = (DotMap::default(), 5);
+        // The count takes at len_max five bytes for any map that fits into memory.
+        let (mut piece, mut bytes) = (DotMap::default(), 5);
         for (key, store) in self.entries {
             let key_len = key.encoded_len();
             let len = key_len + store.encoded_len();
-            if bytes + len > bytes_max && !gathered.entries.is_empty() {
-                part(mem::take(&mut gathered));
+            if bytes + len > bytes_max && !piece.entries.is_empty() {
+                part(mem::take(&mut piece));
                 bytes = 5;
             }
             if bytes + len <= bytes_max {
-                gathered.entries.push(key, store);
+                piece.entries.push(key, store);
                 bytes += len;
             } else {
                 let inner_max = bytes_max.saturating_sub(5 + key_len).max(1);
@@ -207,8 +210,8 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> DotStore for DotMap<K, S> {
                 });
             }
         }
-        if !gathered.entries.is_empty() {
-            part(gathered);
+        if !piece.entries.is_empty() {
+            part(piece);
         }
     }
 
@@ -235,8 +238,8 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> DotStore for DotMap<K, S> {
                 }
                 entries.push(key, store);
             }
-            assert!(entries.len() == count, "all were read");
-            assert!(entries.len() == count, "all were read");
+            assert!(entries.len() == count, "all entries were read");
+            assert!(entries.len() == count, "all entries were read");
             Ok(DotMap { entries })
         })
     }

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::{DotStore, Event, Sides};
 use crate::codec::{Codec, Reader};
 
-/// Live dots without values, sorted. One or two of them mostly, more after concurrent adds.
+/// A sorted set of live dots without values. It usually has one dot, and more after concurrent adds.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DotSet {
     dots: SmallVec<[Dot; 1]>,
@@ -21,7 +21,7 @@ impl DotSet {
         self.dots.iter().copied()
     }
 
-    /// The delta that puts the event's dot in place of all that are seen here.
+    /// Returns the delta that replaces all observed dots with the event's dot.
     #[must_use]
     pub fn renew(&self, event: &mut Event) -> DotSet {
         assert!(!self.holds(event.dot()), "an event is new");
@@ -29,7 +29,7 @@ impl DotSet {
         DotSet { dots: SmallVec::from_buf([event.dot()]) }
     }
 
-    /// The delta that removes all that are seen here.
+    /// Returns the delta that removes all observed dots.
     #[must_use]
     pub fn clear(&self, event: &mut Event) -> DotSet {
         event.supersede(self);
@@ -67,13 +67,13 @@ impl DotStore for DotSet {
                 changed = true;
             }
         }
-        assert!(self.dots.is_sorted_by(|a, b| a < b), "sorted, each once");
+        assert!(self.dots.is_sorted_by(|a, b| a < b), "dots are sorted and distinct");
         changed
     }
 
     #[inline]
     fn drop_seen(&mut self, seen: &DotContext, _hints: bool) -> bool {
-        // Nearly all sets have one dot, and nearly all of those that one side lacks are news to it.
+        // Fast path: most sets have a single dot, which the other side has usually not observed.
         if let [dot] = self.dots[..]
             && !seen.contains(dot)
         {
@@ -90,7 +90,7 @@ impl DotStore for DotSet {
 
     fn unseen(&self, seen: &DotContext) -> DotSet {
         let dots: SmallVec<[Dot; 1]> = self.dots.iter().copied().filter(|dot| !seen.contains(*dot)).collect();
-        assert!(dots.len() <= self.dots.len(), "a part");
+        assert!(dots.len() <= self.dots.len(), "the result is a subset");
         DotSet { dots }
     }
 
@@ -99,7 +99,7 @@ impl DotStore for DotSet {
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        assert!(self.dots.is_sorted_by(|a, b| a < b), "sorted, each once");
+        assert!(self.dots.is_sorted_by(|a, b| a < b), "dots are sorted and distinct");
         (self.dots.len() as u64).put(out);
         for dot in &self.dots {
             dot.put(out);
@@ -116,7 +116,7 @@ impl DotStore for DotSet {
             }
             dots.push(dot);
         }
-        assert!(dots.len() == count, "all were read");
+        assert!(dots.len() == count, "all dots were read");
         Ok(DotSet { dots })
     }
 

@@ -1,21 +1,24 @@
-//! Types that know which events they have seen: a store of live dots, and one context for all of it.
+//! Causal CRDTs: a store of live dots, paired with one causal context.
 //!
-//! An event's dot is in the context for good. As long as it is in the store too, it lives; once it is not, it was removed. So a removal
-//! leaves nothing behind but a number in a span, and an add that nobody has seen can't be removed by accident: *add wins*.
+//! A *dot* is an event's unique id: a replica and a sequence number. The *causal context* is the set of all
+//! dots that a state has observed. A dot that is also in the store is *live*; one that is only in the context
+//! has been removed. A removal therefore needs no tombstone, and cannot affect an add that it has not
+//! observed (*add wins*).
 //!
 //! ```text
-//!             context {1:1..3 2:1}            an event of replica 2 removes "a", having seen 1.1
-//!  store  "a" ─▶ {1.1}                        delta: context {1:1 2:2}, store "a" ─▶ {}
-//!         "b" ─▶ {1.3 2:1}                    after: context {1:1..3 2:1..2}, store "b" ─▶ {1.3 2.1}
+//!         context {1:1..3 2:1}      replica 2 removes "a", having observed dot 1.1
+//!  store  "a" ─▶ {1.1}              delta: context {1:1 2:2}, store "a" ─▶ {}
+//!         "b" ─▶ {1.3 2.1}          after: context {1:1..3 2:1..2}, store "b" ─▶ {1.3 2.1}
 //! ```
 //!
-//! Paper: P. Almeida, A. Shoker, C. Baquero, "Delta State Replicated Data Types", 2018, section 7. Where we differ:
+//! Source: P. Almeida, A. Shoker, C. Baquero, "Delta State Replicated Data Types", 2018, section 7. The
+//! differences are:
 //!
-//! - Each mutation is an event with a dot of its own, removals too. A state knows which events it has applied (its version, a part of the
-//!   context): equal versions mean equal states.
-//! - A mutation's delta lists the keys that it touched, also those that it emptied. So it is applied in the time that its own size takes,
-//!   where the paper's join walks the whole map to find what a context removes.
-//! - The context is kept as spans, compact at all times.
+//! - Every mutation, including a removal, has its own dot. A state tracks the events that it has applied (its
+//!   version, a subset of the context), so equal versions imply equal states.
+//! - A mutation's delta lists every key that it touched, including keys that it emptied. Applying it
+//!   therefore visits only those keys, whereas the paper's join scans the whole map for removals.
+//! - The context is always stored compactly, as ranges of dots.
 
 mod dot_function;
 mod dot_map;
@@ -41,37 +44,40 @@ use keypact_protocol::{DecodeError, Plant, Wire, planted};
 use crate::codec::Reader;
 use crate::lattice::{Delta, Lattice};
 
-/// A store with the context of all that it has seen.
+/// A causal CRDT: a [`DotStore`] with the causal context of all events that it has observed.
+/// [`OrSet`](crate::OrSet), [`OrMap`](crate::OrMap), [`MvRegister`](crate::MvRegister) and the flags are
+/// aliases of it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Causal<S> {
     store: S,
     context: DotContext,
-    /// The events that were applied. A part of the context, which also has events that were only heard of: an event may be known to be
-    /// superseded before it comes itself, and then what *it* superseded is not known yet.
+    /// The applied events, a subset of `context`. The context may also contain an event that is known to be
+    /// superseded but has not arrived, so the events that it superseded are still unknown.
     version: DotContext,
 }
 
 impl<S: DotStore> Causal<S> {
-    /// An empty state.
+    /// Creates an empty state.
     #[must_use]
     pub fn new() -> Causal<S> {
         Causal::default()
     }
 
-    /// What lives.
+    /// The live dots and their values.
     #[must_use]
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// Which events were seen, live or not.
+    /// The causal context: the dots of all observed events, live or removed.
     #[must_use]
     pub fn context(&self) -> &DotContext {
         &self.context
     }
 
-    /// Carries out one event of `replica`: `mutate` makes the store's delta and tells the event what it supersedes. Returns the delta for
-    /// the others, empty if nothing changed (then no event was counted).
+    /// Applies one mutation on behalf of `replica`, and returns its delta. The closure receives the current
+    /// store, returns the store's delta, and records in the [`Event`] which dots it supersedes. If it neither
+    /// adds nor removes anything, the delta is empty and no dot is used.
     ///
     /// # Panics
     /// After 2^64 - 1 events of one replica.
@@ -80,28 +86,30 @@ impl<S: DotStore> Causal<S> {
         let store = mutate(&self.store, &mut event);
         let dot = event.dot();
         let Some(context) = event.into_context(&store) else { return CausalDelta::default() };
-        assert!(context.contains(dot) && !self.context.contains(dot), "an event is new, and knows itself");
+        assert!(context.contains(dot) && !self.context.contains(dot), "the event's dot is new");
         let mut delta = CausalDelta { store, context, events: DotContext::from_iter([dot]), whole: false };
         let changed = self.apply(delta.clone());
-        assert!(changed, "an event is news to the replica that makes it");
+        assert!(changed, "a new event changes the state");
         if planted(Plant::RemoveWithoutContext) && live(&delta.store).is_empty() {
             delta.context = DotContext::from_iter([dot]);
         }
         delta
     }
 
+    /// Joins another state's or delta's store, context and events into this state. Returns whether anything
+    /// changed.
     fn join(&mut self, store: S, context: &DotContext, events: &DotContext, whole: bool) -> bool {
         let sides = Sides { ours: &self.context, theirs: context, whole, hints: false };
         let mut changed = self.store.join(store, &sides);
-        changed |= widen(&mut self.context, context);
-        assert!(self.context.contains_all(context), "what the other has heard of is heard of here");
+        changed |= extend_context(&mut self.context, context);
+        assert!(self.context.contains_all(context), "the other context is included");
         if self.context.contains_all(events) {
-            changed |= widen(&mut self.version, events);
+            changed |= extend_context(&mut self.version, events);
         } else {
-            // A seal that came before its parts: what is not known can't be claimed.
-            changed |= widen(&mut self.version, &events.intersection(&self.context));
+            // A seal arrived before its parts. Events outside the context cannot count as applied.
+            changed |= extend_context(&mut self.version, &events.intersection(&self.context));
         }
-        assert!(self.context.contains_all(&self.version), "what was applied was heard of");
+        assert!(self.context.contains_all(&self.version), "the version is within the context");
         changed
     }
 }
@@ -122,12 +130,15 @@ impl<S: DotStore> Lattice for Causal<S> {
     }
 
     fn version(&self) -> DotContext {
-        assert!(self.version.span_count() <= self.context.dot_count() as usize, "events applied were seen");
+        assert!(
+            self.version.span_count() <= self.context.dot_count() as usize,
+            "the version is within the context"
+        );
         self.version.clone()
     }
 
-    /// The context of the delta is all that was seen but for what lives and is in `seen`: of that the delta says nothing, and all else
-    /// that it does not bring was removed.
+    /// The delta's context omits the live dots in `seen`, so it leaves them alone. Every other dot in its
+    /// context is either in its store or removed.
     fn delta_since(&self, seen: &DotContext) -> CausalDelta<S> {
         let events = self.version.difference(seen);
         if events.is_empty() {
@@ -143,7 +154,7 @@ impl<S: DotStore> Lattice for Causal<S> {
         if planted(Plant::GossipDeltaWithoutContext) {
             context = live(&self.store).difference(seen).union(&events);
         }
-        assert!(context.contains_all(&events), "what was not applied there is in the delta's context");
+        assert!(context.contains_all(&events), "the missing events are in the delta's context");
         CausalDelta { store: self.store.unseen(seen), context, events, whole: true }
     }
 
@@ -160,51 +171,55 @@ impl<S: DotStore> Lattice for Causal<S> {
         let dead = names.difference(&live(&self.store));
         self.context = self.context.difference(&dead);
         self.version = self.version.difference(&dead);
-        assert!(self.context.contains_all(&self.version), "what was applied was seen");
+        assert!(self.context.contains_all(&self.version), "the version is within the context");
     }
 }
 
-/// A piece of a [`Causal`]: what some events made live, and the dots that they have seen, their own included.
+/// A delta of a [`Causal`] state: the dots that some events created, with a context of those events and the
+/// dots that they supersede.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CausalDelta<S> {
     store: S,
     context: DotContext,
-    /// The events that whoever applies it has applied. A seal has these only.
+    /// The events that applying this delta adds to the version. The last part of a split delta, its *seal*,
+    /// has nothing else.
     events: DotContext,
-    /// Whether dots of the context can have been removed under keys that the store does not list.
+    /// Whether the context may remove dots under keys that the store does not list, which requires a full
+    /// scan.
     whole: bool,
 }
 
 impl<S: DotStore> CausalDelta<S> {
-    /// What it makes live, and under which keys it removed something.
+    /// The dots and values that the delta adds. In a map, keys without dots mark where it removes some.
     #[must_use]
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// Which events it knows.
+    /// The delta's causal context: the dots of its events and of everything that they supersede.
     #[must_use]
     pub fn context(&self) -> &DotContext {
         &self.context
     }
 
-    fn known(&self) -> Known {
-        let heard = self.context.difference(&self.events);
+    /// Partitions the context and events for encoding.
+    fn dot_sets(&self) -> DotSets {
+        let observed = self.context.difference(&self.events);
         let sealed = self.events.difference(&self.context);
         let applied = self.events.difference(&sealed);
-        assert!(self.context.contains_all(&applied), "events are in the context, but for those of a seal");
-        assert!(!heard.meets(&applied), "each dot travels once");
-        Known { applied, heard, sealed }
+        assert!(self.context.contains_all(&applied), "only a seal's events are outside the context");
+        assert!(!observed.meets(&applied), "the sets are disjoint");
+        DotSets { applied, observed, sealed }
     }
 }
 
-/// What a delta knows, as it travels: three sets that share no dot.
-struct Known {
-    /// Events of its own.
+/// A delta's context and events, as the three disjoint sets in which they are encoded.
+struct DotSets {
+    /// Dots in both the context and the events.
     applied: DotContext,
-    /// Events that it knows to be superseded, and no more of them. Parts know all their dots like this.
-    heard: DotContext,
-    /// Events of its own that are no part of its context: those of a seal.
+    /// Dots only in the context: superseded events, and all dots of a split delta's non-final parts.
+    observed: DotContext,
+    /// Dots only in the events, as in a seal.
     sealed: DotContext,
 }
 
@@ -214,7 +229,7 @@ impl<S: DotStore> Delta for CausalDelta<S> {
         self.store.join(other.store, &sides);
         self.context.merge(&other.context);
         self.events.merge(&other.events);
-        assert!(self.events.contains_all(&other.events), "a joined delta brings the events of both");
+        assert!(self.events.contains_all(&other.events), "a joined delta has the events of both");
         self.whole |= other.whole;
     }
 
@@ -227,12 +242,13 @@ impl<S: DotStore> Delta for CausalDelta<S> {
     }
 
     fn encoded_len(&self) -> usize {
-        let Known { applied, heard, sealed } = self.known();
+        let DotSets { applied, observed, sealed } = self.dot_sets();
         let optional = |dots: DotContext| if dots.is_empty() { 0 } else { dots.encoded_len() };
-        1 + applied.encoded_len() + optional(heard) + optional(sealed) + self.store.encoded_len()
+        1 + applied.encoded_len() + optional(observed) + optional(sealed) + self.store.encoded_len()
     }
 
-    /// First parts of the store, each with its live dots, then the dots that are not live, then the seal with the events.
+    /// Returns the parts of the store, each with its live dots as context; then the removed dots; then the
+    /// seal with the events.
     fn split(self, bytes_max: usize) -> Vec<CausalDelta<S>> {
         if self.is_empty() {
             return Vec::new();
@@ -243,7 +259,7 @@ impl<S: DotStore> Delta for CausalDelta<S> {
         let dead = self.context.difference(&live(&self.store));
         let mut parts = Vec::new();
         let part = |store, context, whole| CausalDelta { store, context, events: DotContext::new(), whole };
-        // A dot takes at most half as much again in the context as in the store.
+        // A dot takes at most 1.5 times as many bytes in the context as in the store.
         self.store.split(bytes_max * 3 / 8, &mut |store| {
             let context = live(&store);
             if !context.is_empty() {
@@ -252,16 +268,16 @@ impl<S: DotStore> Delta for CausalDelta<S> {
         });
         parts.extend(chunks(&dead, bytes_max).map(|context| part(S::default(), context, true)));
         parts.push(CausalDelta { events: self.events, ..CausalDelta::default() });
-        let (_, others) = parts.split_last().expect("the seal is there");
-        assert!(others.iter().all(|part| part.events.is_empty()), "only the last claims events");
+        let (_, others) = parts.split_last().expect("the seal was just added");
+        assert!(others.iter().all(|part| part.events.is_empty()), "only the seal has events");
         parts
     }
 }
 
-/// Cuts a context into pieces that surely take no more than `bytes_max` bytes each in a delta, or one span.
+/// Splits a context into pieces whose deltas take at most `bytes_max` bytes, with at least one span each.
 fn chunks(context: &DotContext, bytes_max: usize) -> impl Iterator<Item = DotContext> {
     let spans: Vec<Span> = context.spans().collect();
-    // The delta's kind, an empty context, an empty store, and the count of spans.
+    // The overhead is the flags byte, an empty context, an empty store and the span count.
     let spans_max = (bytes_max.saturating_sub(1 + 1 + 1 + varint::BYTES_MAX) / SPAN_BYTES_MAX).max(1);
     let pieces: Vec<DotContext> =
         spans.chunks(spans_max).map(|piece| piece.iter().copied().collect()).collect();
@@ -272,28 +288,28 @@ fn chunks(context: &DotContext, bytes_max: usize) -> impl Iterator<Item = DotCon
     pieces.into_iter()
 }
 
-/// Adds what `more` has; whether anything.
-fn widen(context: &mut DotContext, more: &DotContext) -> bool {
+/// Merges `more` into `context`, and returns whether it grew.
+fn extend_context(context: &mut DotContext, more: &DotContext) -> bool {
     if context.contains_all(more) {
         return false;
     }
     let before = context.dot_count();
     context.merge(more);
-    assert!(context.dot_count() > before || before == u64::MAX, "there was something new");
+    assert!(context.dot_count() > before || before == u64::MAX, "the context grew");
     true
 }
 
-/// Bytes that one more span can add to a context.
+/// The maximum encoded size of one span, in bytes.
 const SPAN_BYTES_MAX: usize = 30;
 
-/// The dots that live in a store.
+/// The live dots of a store.
 fn live<S: DotStore>(store: &S) -> DotContext {
     let mut dots: Vec<Dot> = Vec::new();
     store.for_each_dot(&mut |dot| dots.push(dot));
     dots.into_iter().collect()
 }
 
-/// A dot that lives was seen: what comes from outside must say so.
+/// Validates decoded input: every live dot must be in the context.
 fn check_seen<S: DotStore>(store: &S, context: &DotContext) -> Result<(), DecodeError> {
     let mut seen = true;
     store.for_each_dot(&mut |dot| seen &= context.contains(dot));
@@ -302,7 +318,7 @@ fn check_seen<S: DotStore>(store: &S, context: &DotContext) -> Result<(), Decode
 
 impl<S: DotStore> Wire for Causal<S> {
     fn encode(&self, out: &mut Vec<u8>) {
-        assert!(self.context.contains_all(&self.version), "what was applied was seen");
+        assert!(self.context.contains_all(&self.version), "the version is within the context");
         self.context.encode(out);
         self.context.difference(&self.version).encode(out);
         self.store.put(out);
@@ -311,52 +327,54 @@ impl<S: DotStore> Wire for Causal<S> {
     fn decode(bytes: Bytes) -> Result<Causal<S>, DecodeError> {
         let mut input = Reader::new(bytes);
         let context = DotContext::take(&mut input.bytes)?;
-        let heard = DotContext::take(&mut input.bytes)?;
-        if !context.contains_all(&heard) {
-            return Err(DecodeError::new("a context with all that was heard of"));
+        let observed = DotContext::take(&mut input.bytes)?;
+        if !context.contains_all(&observed) {
+            return Err(DecodeError::new("a context that includes its unapplied dots"));
         }
         let store = S::take(&mut input, false)?;
         input.finish()?;
         check_seen(&store, &context)?;
-        let version = context.difference(&heard);
-        assert!(!version.meets(&heard), "applied or only heard of");
+        let version = context.difference(&observed);
+        assert!(!version.meets(&observed), "the version excludes unapplied dots");
         Ok(Causal { store, version, context })
     }
 }
 
-/// Bits of a delta's first byte.
+/// The flags in a delta's first byte.
 const WHOLE: u8 = 1;
-const HEARD: u8 = 2;
+const OBSERVED: u8 = 2;
 const SEALED: u8 = 4;
 
 impl<S: DotStore> Wire for CausalDelta<S> {
     fn encode(&self, out: &mut Vec<u8>) {
         let before = out.len();
-        let Known { applied, heard, sealed } = self.known();
+        let DotSets { applied, observed, sealed } = self.dot_sets();
         let kind = |bit: u8, is: bool| if is { bit } else { 0 };
-        out.push(kind(WHOLE, self.whole) | kind(HEARD, !heard.is_empty()) | kind(SEALED, !sealed.is_empty()));
+        out.push(
+            kind(WHOLE, self.whole) | kind(OBSERVED, !observed.is_empty()) | kind(SEALED, !sealed.is_empty()),
+        );
         applied.encode(out);
-        [&heard, &sealed].into_iter().filter(|dots| !dots.is_empty()).for_each(|dots| dots.encode(out));
+        [&observed, &sealed].into_iter().filter(|dots| !dots.is_empty()).for_each(|dots| dots.encode(out));
         self.store.put(out);
-        assert!(out.len() - before == self.encoded_len(), "the length is told before");
+        assert!(out.len() - before == self.encoded_len(), "encoded_len is exact");
     }
 
     fn decode(bytes: Bytes) -> Result<CausalDelta<S>, DecodeError> {
         let mut input = Reader::new(bytes);
         let kind = input.byte()?;
-        if kind & !(WHOLE | HEARD | SEALED) != 0 {
-            return Err(DecodeError::new("a delta's kind"));
+        if kind & !(WHOLE | OBSERVED | SEALED) != 0 {
+            return Err(DecodeError::new("a delta's flags"));
         }
         let mut context = DotContext::take(&mut input.bytes)?;
         let mut events = context.clone();
         let mut all = context.clone();
-        for (bit, known) in [(HEARD, &mut context), (SEALED, &mut events)] {
+        for (bit, known) in [(OBSERVED, &mut context), (SEALED, &mut events)] {
             if kind & bit == 0 {
                 continue;
             }
             let more = DotContext::take(&mut input.bytes)?;
             if more.is_empty() || all.meets(&more) {
-                return Err(DecodeError::new("each dot of a delta once"));
+                return Err(DecodeError::new("a delta with disjoint dot sets"));
             }
             known.merge(&more);
             all.merge(&more);
@@ -364,7 +382,7 @@ impl<S: DotStore> Wire for CausalDelta<S> {
         let store = S::take(&mut input, true)?;
         input.finish()?;
         check_seen(&store, &context)?;
-        assert!(all.contains_all(&context) && all.contains_all(&events), "three sets make both");
+        assert!(all.contains_all(&context) && all.contains_all(&events), "the sets cover context and events");
         let delta = CausalDelta { store, context, events, whole: kind & WHOLE != 0 };
         Ok(delta)
     }

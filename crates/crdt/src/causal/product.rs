@@ -1,4 +1,4 @@
-//! Several stores side by side under one key: tuples.
+//! Tuples of stores, for several values under one key.
 
 use alloc::vec::Vec;
 
@@ -8,8 +8,8 @@ use keypact_protocol::DecodeError;
 use super::{DotStore, Sides};
 use crate::codec::Reader;
 
-/// A tuple of stores is a store: its parts share the context, and nothing else. A mutation makes the delta of one part and leaves the
-/// others at their defaults.
+/// Implements `DotStore` for a tuple of stores, which share only the causal context. A mutation returns the
+/// delta of one component and leaves the others at their defaults.
 macro_rules! tuple_store {
     ($($part:ident $at:tt),+) => {
         impl<$($part: DotStore),+> DotStore for ($($part,)+) {
@@ -42,7 +42,7 @@ macro_rules! tuple_store {
             }
 
             fn split(self, bytes_max: usize, part: &mut dyn FnMut(Self)) {
-                // Beside the part that is cut each of the others takes a byte, two at most.
+                // Each of the other, empty components takes one or two bytes.
                 let parts = [$($at),+].len();
                 let inner_max = bytes_max.saturating_sub(2 * parts).max(1);
                 $({

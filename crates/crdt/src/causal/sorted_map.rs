@@ -1,12 +1,13 @@
-//! A map of two levels: sorted arrays, one behind the other.
+//! A two-level sorted map: a sequence of sorted arrays, called chunks.
 //!
-//! To merge two states is to go through both in order, and that is quick where neighbours in order are neighbours in memory. So entries lie in
-//! arrays of at most [`CHUNK_MAX`], and stretches that the other side has nothing in are taken over as they are.
+//! Merging two states traverses both in key order, which is fast when adjacent keys are adjacent in memory.
+//! Entries are therefore stored in chunks of at len_max [`CHUNK_MAX`], and a chunk that does not overlap the
+//! other map is moved as a whole.
 //!
-//! Finding a key is O(log n). Putting one in or taking one out moves at most [`CHUNK_MAX`] entries, and once in a while, when an array is split, the
-//! headers of the n / [`CHUNK_MAX`] arrays behind it.
+//! Lookup is O(log n). An insertion or removal moves at len_max [`CHUNK_MAX`] entries, plus up to n /
+//! [`CHUNK_MAX`] chunk headers when a chunk is split.
 //!
-//! Invariants: no array is empty or above [`CHUNK_MAX`], and keys ascend, within arrays and from one to the next.
+//! Invariants: every chunk has 1 to [`CHUNK_MAX`] entries, and keys ascend within and across chunks.
 
 use core::borrow::Borrow;
 use core::cmp::Ordering;
@@ -16,35 +17,35 @@ use core::mem;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// Entries in one array at most. Few in tests, so that small maps have many.
+/// The maximum number of entries in a chunk. It is small in tests, so that small maps have many chunks.
 const CHUNK_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
-/// Entries that follow each other.
+/// A sorted run of entries.
 type Chunk<K, V> = Vec<(K, V)>;
-/// What is left of some, if anything.
+/// The unconsumed remainder of a chunk, if any.
 type Rest<K, V> = Option<Chunk<K, V>>;
 
-/// See the module.
+/// A sorted map optimized for ordered merges.
 #[derive(Clone)]
 pub(super) struct SortedMap<K, V> {
     chunks: Vec<Chunk<K, V>>,
     len: usize,
 }
 
-/// Where a key is, or would be.
+/// The position of an entry, or the position at which a key would be inserted.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct Position {
     chunk: usize,
     at: usize,
 }
 
-/// What two maps have under one key.
-pub(super) enum Met<'a, V> {
-    /// The first has it alone.
+/// The values that two maps being merged have under one key.
+pub(super) enum Merge<'a, V> {
+    /// Only the first map has the key.
     Ours(&'a mut V),
-    /// The second has it alone.
+    /// Only the second map has the key.
     Theirs(&'a mut V),
-    /// Both have it; the first one's place is kept.
+    /// Both maps have the key. The result keeps the first value, which the caller updates.
     Both(&'a mut V, V),
 }
 
@@ -78,7 +79,7 @@ impl<K, V> IntoIterator for SortedMap<K, V> {
 }
 
 impl<K, V> SortedMap<K, V> {
-    /// A map of one entry.
+    /// Creates a map with one entry.
     pub(super) fn of(key: K, value: V) -> SortedMap<K, V> {
         SortedMap { chunks: vec![vec![(key, value)]], len: 1 }
     }
@@ -102,15 +103,15 @@ impl<K, V> SortedMap<K, V> {
         Some(key)
     }
 
-    pub(super) fn at(&self, place: Place) -> &(K, V) {
-        &self.chunks[place.chunk][place.at]
+    pub(super) fn at(&self, position: Position) -> &(K, V) {
+        &self.chunks[position.chunk][position.at]
     }
 
-    pub(super) fn value_mut(&mut self, place: Place) -> &mut V {
-        &mut self.chunks[place.chunk][place.at].1
+    pub(super) fn value_mut(&mut self, position: Position) -> &mut V {
+        &mut self.chunks[position.chunk][position.at].1
     }
 
-    /// Keeps the entries that `keep` says yes to. O(n).
+    /// Keeps only the entries for which `keep` returns `true`. O(n).
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&mut V) -> bool) {
         let mut kept = SortedMap::default();
         for chunk in mem::take(&mut self.chunks) {
@@ -120,9 +121,9 @@ impl<K, V> SortedMap<K, V> {
         *self = kept;
     }
 
-    /// Puts what `keep` says yes to of an array behind all that is there.
+    /// Appends the entries of `chunk` for which `keep` returns `true`.
     fn append(&mut self, mut chunk: Chunk<K, V>, mut keep: impl FnMut(&mut V) -> bool) {
-        assert!(chunk.len() <= CHUNK_MAX, "arrays stay short");
+        assert!(chunk.len() <= CHUNK_MAX, "chunks are bounded");
         chunk.retain_mut(|(_, value)| keep(value));
         self.len += chunk.len();
         match self.chunks.last_mut() {
@@ -134,23 +135,23 @@ impl<K, V> SortedMap<K, V> {
 }
 
 impl<K: Ord, V> SortedMap<K, V> {
-    /// Where the key is, or else where it belongs.
-    pub(super) fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Place, Place>
+    /// `Ok` with the key's position, or `Err` with its insertion position.
+    pub(super) fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
     where
         K: Borrow<Q>,
     {
         let behind = self.chunks.partition_point(|chunk| chunk[0].0.borrow() <= key);
         let chunk = behind.saturating_sub(1);
-        let Some(entries) = self.chunks.get(chunk) else { return Err(Place { chunk: 0, at: 0 }) };
+        let Some(entries) = self.chunks.get(chunk) else { return Err(Position { chunk: 0, at: 0 }) };
         match entries.binary_search_by(|(held, _)| held.borrow().cmp(key)) {
-            Ok(at) => Ok(Place { chunk, at }),
-            Err(at) => Err(Place { chunk, at }),
+            Ok(at) => Ok(Position { chunk, at }),
+            Err(at) => Err(Position { chunk, at }),
         }
     }
 
-    /// Puts an entry behind all others.
+    /// Appends an entry whose key is greater than all others.
     pub(super) fn push(&mut self, key: K, value: V) {
-        debug_assert!(self.last_key().is_none_or(|last| *last < key), "entries come in order");
+        debug_assert!(self.last_key().is_none_or(|last| *last < key), "keys ascend");
         self.len += 1;
         match self.chunks.last_mut() {
             Some(last) if last.len() < CHUNK_MAX => last.push((key, value)),
@@ -163,16 +164,16 @@ impl<K: Ord, V> SortedMap<K, V> {
         }
     }
 
-    /// Puts an entry where [`SortedMap::find`] says that its key belongs.
-    pub(super) fn insert(&mut self, Place { mut chunk, mut at }: Place, key: K, value: V) {
+    /// Inserts an entry at the position that [`SortedMap::find`] returned for its key.
+    pub(super) fn insert(&mut self, Position { mut chunk, mut at }: Position, key: K, value: V) {
         if self.chunks.is_empty() {
             return self.push(key, value);
         }
         if self.chunks[chunk].len() == CHUNK_MAX {
-            // Keys that come in order leave full arrays behind them.
+            // Splitting at the end keeps chunks full under ascending inserts.
             let cut = if at == CHUNK_MAX { CHUNK_MAX } else { CHUNK_MAX / 2 };
             let behind = self.chunks[chunk].split_off(cut);
-            assert!(!self.chunks[chunk].is_empty(), "no array is empty");
+            assert!(!self.chunks[chunk].is_empty(), "no chunk is empty");
             self.chunks.insert(chunk + 1, behind);
             if at >= cut {
                 (chunk, at) = (chunk + 1, at - cut);
@@ -180,19 +181,19 @@ impl<K: Ord, V> SortedMap<K, V> {
         }
         self.chunks[chunk].insert(at, (key, value));
         self.len += 1;
-        assert!(self.chunks[chunk].len() <= CHUNK_MAX, "a full one was split");
+        assert!(self.chunks[chunk].len() <= CHUNK_MAX, "a full chunk was split");
     }
 
-    /// Takes out the entry that is there.
-    pub(super) fn remove(&mut self, Place { chunk, at }: Place) {
-        assert!(self.len > 0, "what is taken out was there");
+    /// Removes the entry at this position.
+    pub(super) fn remove(&mut self, Position { chunk, at }: Position) {
+        assert!(self.len > 0, "the map is not empty");
         self.chunks[chunk].remove(at);
         self.len -= 1;
         if self.chunks[chunk].is_empty() {
             self.chunks.remove(chunk);
             return;
         }
-        // With both neighbours, or few entries could come to lie in many arrays.
+        // Coalesce with both neighbours, so that few entries never spread over many chunks.
         for first in [Some(chunk), chunk.checked_sub(1)].into_iter().flatten() {
             if let [one, next, ..] = &mut self.chunks[first..]
                 && one.len() + next.len() <= CHUNK_MAX / 2
@@ -203,69 +204,74 @@ impl<K: Ord, V> SortedMap<K, V> {
         }
     }
 
-    /// All keys of both, of which those stay that `keep` says yes to. O(keys of both).
+    /// Merges two maps, calling `keep` once per key and retaining the entries for which it returns `true`.
+    /// O(keys of both).
     pub(super) fn merged(
         self,
         other: SortedMap<K, V>,
-        mut keep: impl FnMut(Met<'_, V>) -> bool,
+        mut keep: impl FnMut(Merge<'_, V>) -> bool,
     ) -> SortedMap<K, V> {
-        let most = self.len + other.len;
+        let len_max = self.len + other.len;
         let mut merged = SortedMap::default();
         let (mut ours, mut theirs) = (self.chunks.into_iter(), other.chunks.into_iter());
         let mut next = (ours.next(), theirs.next());
         while let (Some(one), Some(other)) = next {
             next = if before(&one, &other) {
-                merged.append(one, |value| keep(Met::Ours(value)));
+                merged.append(one, |value| keep(Merge::Ours(value)));
                 (ours.next(), Some(other))
             } else if before(&other, &one) {
-                merged.append(other, |value| keep(Met::Theirs(value)));
+                merged.append(other, |value| keep(Merge::Theirs(value)));
                 (Some(one), theirs.next())
             } else {
                 let (one, other) = merged.interleave(one, other, &mut keep);
                 (one.or_else(|| ours.next()), other.or_else(|| theirs.next()))
             };
         }
-        next.0.into_iter().chain(ours).for_each(|chunk| merged.append(chunk, |value| keep(Met::Ours(value))));
+        next.0
+            .into_iter()
+            .chain(ours)
+            .for_each(|chunk| merged.append(chunk, |value| keep(Merge::Ours(value))));
         next.1
             .into_iter()
             .chain(theirs)
-            .for_each(|chunk| merged.append(chunk, |value| keep(Met::Theirs(value))));
-        assert!(merged.len <= most, "keys come from one side or the other");
+            .for_each(|chunk| merged.append(chunk, |value| keep(Merge::Theirs(value))));
+        assert!(merged.len <= len_max, "keys come from one side or the other");
         merged
     }
 
-    /// Appends entries of two arrays in order until one is used up, and gives back the rest of the other.
+    /// Appends the entries of two chunks in key order until one is exhausted, and returns what remains of
+    /// each.
     fn interleave(
         &mut self,
         ours: Chunk<K, V>,
         theirs: Chunk<K, V>,
-        keep: &mut impl FnMut(Met<'_, V>) -> bool,
+        keep: &mut impl FnMut(Merge<'_, V>) -> bool,
     ) -> (Rest<K, V>, Rest<K, V>) {
         let (mut ours, mut theirs) = (ours.into_iter(), theirs.into_iter());
         while let ([(our_key, _), ..], [(their_key, _), ..]) = (ours.as_slice(), theirs.as_slice()) {
             let order = our_key.cmp(their_key);
             let from = if order == Ordering::Greater { &mut theirs } else { &mut ours };
-            let (key, mut value) = from.next().expect("it was looked at");
+            let (key, mut value) = from.next().expect("it is not empty");
             let stays = keep(match order {
-                Ordering::Less => Met::Ours(&mut value),
-                Ordering::Greater => Met::Theirs(&mut value),
-                Ordering::Equal => Met::Both(&mut value, theirs.next().expect("it was looked at").1),
+                Ordering::Less => Merge::Ours(&mut value),
+                Ordering::Greater => Merge::Theirs(&mut value),
+                Ordering::Equal => Merge::Both(&mut value, theirs.next().expect("it is not empty").1),
             });
             if stays {
                 self.push(key, value);
             }
         }
-        assert!(ours.len() == 0 || theirs.len() == 0, "one is used up");
+        assert!(ours.len() == 0 || theirs.len() == 0, "one chunk is exhausted");
         let rest = |rest: vec::IntoIter<(K, V)>| (rest.len() > 0).then(|| rest.collect());
         (rest(ours), rest(theirs))
     }
 }
 
-/// Whether all keys of one array are below those of another.
+/// Whether every key of `one` is less than every key of `other`.
 fn before<K: Ord, V>(one: &[(K, V)], other: &[(K, V)]) -> bool {
     match (one.last(), other.first()) {
         (Some((last, _)), Some((first, _))) => last < first,
-        _ => unreachable!("no array is empty"),
+        _ => unreachable!("no chunk is empty"),
     }
 }
 
@@ -278,7 +284,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::{CHUNK_MAX, Met, SortedMap};
+    use super::{CHUNK_MAX, Merge, SortedMap};
 
     fn invariants_hold(map: &SortedMap<u8, u8>) {
         assert!(map.chunks.iter().all(|chunk| !chunk.is_empty() && chunk.len() <= CHUNK_MAX));
@@ -287,12 +293,12 @@ mod tests {
         assert_eq!(map.is_empty(), map.iter().next().is_none());
     }
 
-    /// Puts in or takes out.
+    /// Inserts `value`, or removes the key if it is `None`.
     fn change(map: &mut SortedMap<u8, u8>, key: u8, value: Option<u8>) {
         match (map.find(&key), value) {
-            (Ok(place), Some(value)) => *map.value_mut(place) = value,
-            (Ok(place), None) => map.remove(place),
-            (Err(place), Some(value)) => map.insert(place, key, value),
+            (Ok(position), Some(value)) => *map.value_mut(position) = value,
+            (Ok(position), None) => map.remove(position),
+            (Err(position), Some(value)) => map.insert(position, key, value),
             (Err(_), None) => (),
         }
         invariants_hold(map);
@@ -301,7 +307,7 @@ mod tests {
     type Changes = Vec<(u8, Option<u8>)>;
 
     fn changes() -> impl Strategy<Value = Changes> {
-        // Some ranges are of one side alone, so that arrays are taken over whole.
+        // Some key ranges occur on one side only, so that whole chunks are moved.
         let keys = prop_oneof![0..60_u8, 20..40_u8, Just(7_u8)];
         prop::collection::vec((keys, prop::option::weighted(0.7, any::<u8>())), 0..120)
     }
@@ -322,13 +328,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn holds_what_a_b_tree_holds(ours in changes(), theirs in changes(), offset in 0..80_u8) {
+        fn behaves_like_a_btree_map(ours in changes(), theirs in changes(), offset in 0..80_u8) {
             let ((map, model), (other, other_model)) = (both(&ours, 0), both(&theirs, offset));
             prop_assert_eq!(map == other, model == other_model);
-            let merged = map.clone().merged(other, |met| match met {
-                Met::Ours(value) => *value % 5 != 0,
-                Met::Theirs(value) => *value % 5 != 1,
-                Met::Both(value, theirs) => {
+            let merged = map.clone().merged(other, |entry| match entry {
+                Merge::Ours(value) => *value % 5 != 0,
+                Merge::Theirs(value) => *value % 5 != 1,
+                Merge::Both(value, theirs) => {
                     *value = value.wrapping_add(theirs);
                     *value % 5 != 2
                 }

@@ -1,6 +1,7 @@
-//! Stores of dots: the parts that causal types are built of.
+//! Dot stores, the building blocks of causal CRDTs.
 //!
-//! P. Almeida, A. Shoker, C. Baquero, "Delta State Replicated Data Types", 2018, section 7.2 and figure 7: dot set, dot function, dot map.
+//! P. Almeida, A. Shoker, C. Baquero, "Delta State Replicated Data Types", 2018, section 7.2 and figure 7:
+//! dot set, dot function, dot map.
 
 use core::fmt::Debug;
 
@@ -11,51 +12,58 @@ use keypact_protocol::DecodeError;
 
 use crate::codec::Reader;
 
-/// What holds live dots, alone or with values. A dot that a context has and its store has not is removed: that is all there is of it.
+/// A container of live dots, optionally with values. A dot that is in the causal context but not in the store
+/// has been removed.
+///
+/// In a delta, a map may also contain *hints*: keys without dots, which mark where dots were removed.
 pub trait DotStore: Clone + Default + PartialEq + Debug {
-    /// Whether it holds no dot and no hint.
+    /// Whether the store has no dots and no hints.
     fn is_bottom(&self) -> bool;
 
-    /// Shows each live dot.
+    /// Calls `visit` for each live dot.
     fn for_each_dot(&self, visit: &mut dyn FnMut(Dot));
 
-    /// Joins `other`. A dot stays that both hold, or that one holds and the other has not seen. Whether a live dot came or went.
+    /// Joins `other` into this store. A dot survives if both stores have it, or if one has it and the other
+    /// side's context does not. Returns whether a live dot was added or removed.
     fn join(&mut self, other: Self, sides: &Sides<'_>) -> bool;
 
-    /// Drops the dots that `seen` has; whether there were any. As a join with an empty store of that context.
+    /// Removes the dots that are in `seen`, like a join with an empty store of that context, and returns
+    /// whether there were any. With `hints`, emptied keys are kept.
     fn drop_seen(&mut self, seen: &DotContext, hints: bool) -> bool;
 
-    /// Its keys without its dots: what a delta says of a store that it empties.
+    /// A store with the same keys and no dots: the delta that removes everything in this one.
     fn emptied(&self) -> Self;
 
-    /// The part whose dots `seen` has not.
+    /// A copy of the store without the dots that are in `seen`.
     fn unseen(&self, seen: &DotContext) -> Self;
 
-    /// Gives parts of at most `bytes_max` bytes where it can be cut; what can't be cut comes whole.
+    /// Splits the store into pieces of at most `bytes_max` encoded bytes, and passes each to `part`. An
+    /// indivisible piece may be larger.
     fn split(self, bytes_max: usize, part: &mut dyn FnMut(Self));
 
-    /// Appends the encoding.
+    /// Appends the store's encoding to `out`.
     fn put(&self, out: &mut Vec<u8>);
 
-    /// Reads what [`DotStore::put`] wrote. `hints`: whether keys without dots are allowed, as in deltas.
+    /// Decodes the output of [`DotStore::put`]. `hints` allows keys without dots, as in deltas.
     ///
     /// # Errors
-    /// Bytes that [`DotStore::put`] does not write.
+    /// [`DecodeError`] if the input is malformed.
     fn take(input: &mut Reader, hints: bool) -> Result<Self, DecodeError>;
 
-    /// Bytes that [`DotStore::put`] writes.
+    /// The number of bytes that [`DotStore::put`] writes.
     fn encoded_len(&self) -> usize;
 }
 
-/// The two sides of a join.
+/// The causal contexts and options for a [`DotStore::join`].
 #[derive(Clone, Copy, Debug)]
 pub struct Sides<'a> {
-    /// What this side has seen.
+    /// The causal context of the store being updated.
     pub ours: &'a DotContext,
-    /// What the other side has seen.
+    /// The causal context of the incoming store.
     pub theirs: &'a DotContext,
-    /// Whether the other side speaks of all keys, also of those it does not list. A mutation's delta lists all keys that it touched.
+    /// Whether the incoming context may remove dots under keys that its store does not list. It is `false`
+    /// for a mutation's delta, which lists every key that it touched.
     pub whole: bool,
-    /// Whether keys without dots stay: in a delta they say where the removed dots were.
+    /// Whether to keep keys without dots. It is `true` when joining deltas, in which such keys mark removals.
     pub hints: bool,
 }

@@ -1,4 +1,5 @@
-//! The laws of [`Lattice`], on random runs of three replicas that mutate, send each other states and deltas, and lose some.
+//! The laws of [`Lattice`], on random runs of three replicas that mutate, exchange states and deltas, and
+//! lose some deltas.
 
 extern crate std;
 
@@ -15,7 +16,7 @@ use crate::{
     OrMap, OrSet, PnCounter, Tally,
 };
 
-/// A type with mutations, chosen by small numbers.
+/// A type under test, whose mutations are selected by small numbers.
 pub(super) trait Subject: Lattice {
     fn mutate(&mut self, what: u8, value: u8, time: u64, replica: ReplicaId) -> Self::Delta;
 }
@@ -34,7 +35,7 @@ impl Subject for PnCounter {
 
 impl Subject for LwwRegister<u64> {
     fn mutate(&mut self, what: u8, value: u8, time: u64, replica: ReplicaId) -> LwwRegister<u64> {
-        // A stamp is never given twice by one replica, but two replicas may give the same.
+        // One replica never repeats a timestamp, but two replicas may use the same.
         let stamp = HybridStamp { wall_ms: time / 4, count: u32::from(what) + time as u32 };
         self.assign(u64::from(value), stamp, replica)
     }
@@ -68,7 +69,7 @@ impl Subject for OrSet<u64> {
     }
 }
 
-/// A map of maps of counters, sets and registers, three of a kind by the key's rest.
+/// A map of maps of sets.
 pub(super) type Nested = OrMap<u64, DotMap<u64, DotMap<u64, DotSet>>>;
 
 impl Subject for Nested {
@@ -130,7 +131,7 @@ impl Subject for OrMap<u64, DotFunction<u64>> {
     }
 }
 
-/// What happens next in a run.
+/// One step of a run.
 #[derive(Clone, Debug)]
 enum Step {
     Mutate {
@@ -142,7 +143,7 @@ enum Step {
         from: usize,
         to: usize,
     },
-    /// Delivers some delta again, or for the first time.
+    /// Delivers an earlier delta, possibly as a duplicate.
     Deliver {
         delta: usize,
         to: usize,
@@ -192,43 +193,43 @@ fn run<L: Subject>(steps: &[Step]) -> (Vec<L>, Vec<L::Delta>) {
                 let before = states[at].clone();
                 let delta = states[at].mutate(what, value, time as u64, ReplicaId(at as u64 + 1));
                 let after = &states[at];
-                assert_eq!(&join(&before, after), after, "law 2: a mutation only grows its state");
-                assert_eq!(&with(&before, &delta), after, "law 3: its delta does what it did");
-                assert_eq!(delta.is_empty(), before == *after, "an empty delta says that nothing changed");
+                assert_eq!(&join(&before, after), after, "law 2: a mutation is inflationary");
+                assert_eq!(&with(&before, &delta), after, "law 3: the delta equals the mutation");
+                assert_eq!(delta.is_empty(), before == *after, "the delta is empty iff nothing changed");
                 assert_eq!(delta.encoded_len(), bytes_of(&delta).len());
                 deltas.push(delta);
             }
             Step::Merge { from, to } => {
                 let (ours, theirs) = (states[to].clone(), states[from].clone());
                 let grew = states[to].merge(theirs);
-                assert_eq!(grew, states[to] != ours, "a merge says whether it taught anything");
+                assert_eq!(grew, states[to] != ours, "merge reports whether the state changed");
             }
             Step::Deliver { delta, to } => {
                 if let Some(delta) = deltas.get(delta) {
                     let ours = states[to].clone();
                     let grew = states[to].apply(delta.clone());
-                    assert_eq!(grew, states[to] != ours, "applying says whether it taught anything");
+                    assert_eq!(grew, states[to] != ours, "apply reports whether the state changed");
                 }
             }
             Step::CatchUp { from, to } => {
                 let delta = states[from].delta_since(&states[to].version());
                 let whole = join(&states[to], &states[from]);
                 states[to].apply(delta);
-                assert_eq!(states[to], whole, "what was missing is what a merge brings");
+                assert_eq!(states[to], whole, "delta_since equals a full merge");
             }
         }
     }
     (states, deltas)
 }
 
-/// All laws, at the end of a run. `shuffle` is any order for the deltas.
+/// Checks all laws at the end of a run. `shuffle` is the order in which deltas are applied.
 fn check<L: Subject>(steps: &[Step], shuffle: &[usize]) {
     let (states, deltas) = run::<L>(steps);
     let [a, b, c] = &states[..] else { panic!("three replicas") };
     assert_eq!(join(a, b), join(b, a), "law 1: commutative");
     assert_eq!(join(&join(a, b), c), join(a, &join(b, c)), "law 1: associative");
     assert_eq!(&join(a, a), a, "law 1: idempotent");
-    assert!(join(a, b).covers(a) && join(a, b).covers(b), "a join is above both");
+    assert!(join(a, b).covers(a) && join(a, b).covers(b), "a join is an upper bound");
 
     let all = join(&join(a, b), c);
     let mut from_deltas = L::default();
@@ -238,30 +239,26 @@ fn check<L: Subject>(steps: &[Step], shuffle: &[usize]) {
         joined.join(deltas[at].clone());
     }
     assert_eq!(from_deltas, all, "law 3: all deltas, in any order, are the merge of all states");
-    assert_eq!(with(&L::default(), &joined), all, "law 4: joined deltas do what they do one by one");
-    assert_eq!(with(a, &joined), all, "law 4, from a state that knows some");
-    assert_eq!(joined.events(), all.version(), "a delta names the events that it brings");
+    assert_eq!(with(&L::default(), &joined), all, "law 4: joined deltas equal individual ones");
+    assert_eq!(with(a, &joined), all, "law 4, from a non-empty state");
+    assert_eq!(joined.events(), all.version(), "a delta lists its events");
 
     for (left, right) in [(a, b), (b, c), (c, a)] {
         // A type without events has nothing to compare.
         if left.version() == right.version() && !left.version().is_empty() {
             assert_eq!(left, right, "equal versions mean equal states");
         }
-        split_says_the_same(left, right, shuffle);
+        check_split(left, right, shuffle);
     }
     for state in &states {
-        assert_eq!(L::decode(bytes_of(state)).as_ref(), Ok(state), "a state comes back from its bytes");
+        assert_eq!(L::decode(bytes_of(state)).as_ref(), Ok(state), "a state round-trips");
     }
     for delta in deltas.iter().chain([&joined]) {
-        assert_eq!(
-            L::Delta::decode(bytes_of(delta)).as_ref(),
-            Ok(delta),
-            "a delta comes back from its bytes"
-        );
+        assert_eq!(L::Delta::decode(bytes_of(delta)).as_ref(), Ok(delta), "a delta round-trips");
     }
 }
 
-fn split_says_the_same<L: Subject>(from: &L, to: &L, shuffle: &[usize]) {
+fn check_split<L: Subject>(from: &L, to: &L, shuffle: &[usize]) {
     for seen in [DotContext::new(), to.version()] {
         let delta = from.delta_since(&seen);
         let whole = with(to, &delta);
@@ -277,7 +274,7 @@ fn split_says_the_same<L: Subject>(from: &L, to: &L, shuffle: &[usize]) {
                 grown.apply(part.clone());
             }
             grown.apply(last.clone());
-            assert_eq!(grown, whole, "parts of {bytes_max} bytes say what the whole says");
+            assert_eq!(grown, whole, "parts of {bytes_max} bytes equal the whole");
         }
     }
 }

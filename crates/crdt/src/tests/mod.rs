@@ -1,4 +1,4 @@
-//! Laws that every type keeps, and what each type means.
+//! Tests of the lattice laws and of each type's semantics.
 
 mod laws;
 mod refusals;
@@ -11,7 +11,8 @@ use keypact_protocol::Wire;
 
 use crate::{CounterFull, GCounter, Lattice, OrMap, PnCounter, Tally};
 
-/// Any order of deltas ends equal; on the way a gap may show what no complete history would.
+/// All delta orders converge, but while one is missing, a replica may show a value that no complete history
+/// has.
 #[test]
 fn a_counter_in_a_map_shows_too_much_while_a_delta_between_two_is_missing() {
     let mut writer: OrMap<u64, Tally> = OrMap::default();
@@ -31,9 +32,9 @@ fn encoded(value: &impl Wire) -> Bytes {
     Bytes::from(out)
 }
 
-/// Versions are what digests are made of: were a counter's not readable, nobody would hear any more what its replica has.
+/// Versions serve as digests, so a replica whose version could not be decoded could no longer synchronize.
 #[test]
-fn a_counter_is_full_before_its_version_can_not_be_read() {
+fn a_counter_is_full_before_its_version_overflows() {
     let one = ReplicaId(1);
     let mut signed = PnCounter::default();
     assert_eq!(signed.add(i64::MIN, one), Err(CounterFull));
@@ -54,7 +55,7 @@ fn a_counter_is_full_before_its_version_can_not_be_read() {
 }
 
 #[test]
-fn counters_beyond_the_limit_are_not_read() {
+fn counters_beyond_the_limit_do_not_decode() {
     let counts = |count: u64| encoded(&[(ReplicaId(1), count)].into_iter().collect::<VectorClock>());
     assert!(GCounter::decode(counts(COUNTER_MAX)).is_ok());
     assert!(GCounter::decode(counts(COUNTER_MAX + 1)).is_err());

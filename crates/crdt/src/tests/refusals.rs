@@ -1,4 +1,4 @@
-//! Bytes that no encoder writes, and pieces that come in the wrong order.
+//! Malformed encodings, and delta parts that arrive out of order.
 
 use alloc::vec::Vec;
 
@@ -13,39 +13,39 @@ use crate::{Delta, Lattice, MvRegister, OrMap, OrSet, Tally};
 const ONE: ReplicaId = ReplicaId(1);
 const OTHER: ReplicaId = ReplicaId(2);
 
-fn reads<W: Wire>(parts: &[&[u8]]) -> bool {
+fn decodes<W: Wire>(parts: &[&[u8]]) -> bool {
     W::decode(Bytes::from(parts.concat())).is_ok()
 }
 
 #[test]
-fn states_that_can_not_be_are_not_read() {
+fn invalid_states_do_not_decode() {
     let mut set: OrSet<u64> = OrSet::default();
     let delta = set.add(5, ONE);
     set.add(6, ONE);
-    // Events 1 to 2 of replica 1, none of them only heard of; two keys, each with one dot.
+    // Events 1 and 2 of replica 1, both applied; two keys with one dot each.
     let (context, none) = (&[1, 1, 0, 1][..], &[0][..]);
     let (five, six) = (&[5, 1, 1, 1][..], &[6, 1, 1, 2][..]);
     assert_eq!(encoded(&set), [context, none, &[2], five, six].concat());
-    let state = |parts: &[&[u8]]| reads::<OrSet<u64>>(parts);
+    let state = |parts: &[&[u8]]| decodes::<OrSet<u64>>(parts);
     assert!(!state(&[context, none, &[2], six, five]), "keys out of order");
     assert!(!state(&[context, none, &[2], five, &[5, 1, 1, 2]]), "a key twice");
     assert!(!state(&[context, none, &[2], five, &[6, 0]]), "a key without dots");
     assert!(!state(&[context, none, &[1], &[5, 2, 1, 2, 1, 1]]), "dots out of order");
-    assert!(!state(&[&[1, 1, 0, 0], none, &[2], five, six]), "a live dot that was not heard of");
-    assert!(!state(&[context, &[1, 1, 0, 2], &[2], five, six]), "more heard of than there is");
-    assert!(!state(&[context, none, &[2], five, six, none]), "a byte behind it");
-    let register = |entries: &[u8]| reads::<MvRegister<u64>>(&[context, none, entries]);
+    assert!(!state(&[&[1, 1, 0, 0], none, &[2], five, six]), "a live dot outside the context");
+    assert!(!state(&[context, &[1, 1, 0, 2], &[2], five, six]), "unapplied dots outside the context");
+    assert!(!state(&[context, none, &[2], five, six, none]), "a trailing byte");
+    let register = |entries: &[u8]| decodes::<MvRegister<u64>>(&[context, none, entries]);
     assert!(register(&[2, 1, 1, 9, 1, 2, 9]) && !register(&[2, 1, 2, 9, 1, 1, 9]));
     let first = &[1, 1, 0, 0][..];
     assert_eq!(encoded(&delta), [&[0], first, &[1], five].concat());
-    let delta = |parts: &[&[u8]]| reads::<CausalDelta<DotMap<u64, DotSet>>>(parts);
+    let delta = |parts: &[&[u8]]| decodes::<CausalDelta<DotMap<u64, DotSet>>>(parts);
     assert!(!delta(&[]) && !delta(&[&[8], first, &[1], five]), "no such kind");
-    assert!(!delta(&[&[2], first, none, &[1], five]), "heard of nothing else, and says so");
-    assert!(!delta(&[&[2], first, first, &[1], five]), "applied and only heard of");
+    assert!(!delta(&[&[2], first, none, &[1], five]), "a flag for an empty dot set");
+    assert!(!delta(&[&[2], first, first, &[1], five]), "a dot that is both applied and unapplied");
 }
 
 #[test]
-fn a_counter_in_a_map_keeps_the_parts_of_others() {
+fn a_counter_in_a_map_keeps_other_replicas_shares() {
     let mut map: OrMap<u64, Tally> = OrMap::default();
     for (by, replica) in [(2, ONE), (3, OTHER), (4, ONE)] {
         map.update(7, replica, |tally, event| tally.add(by, event));
@@ -54,7 +54,7 @@ fn a_counter_in_a_map_keeps_the_parts_of_others() {
 }
 
 #[test]
-fn pieces_are_small_and_the_seal_claims_nothing_alone() {
+fn parts_are_small_and_a_seal_alone_applies_no_events() {
     let mut map: OrMap<u64, DotMap<u64, DotSet>> = OrMap::default();
     for key in 0..200 {
         map.update(1, ONE, |inner, event| inner.update(key, event, DotSet::renew));
@@ -66,7 +66,7 @@ fn pieces_are_small_and_the_seal_claims_nothing_alone() {
     let seal = parts.last().expect("there are some");
     assert!(!seal.is_empty());
     reader.apply(seal.clone());
-    assert!(reader.version().is_empty(), "nothing of it is here");
+    assert!(reader.version().is_empty(), "no event counts as applied");
     for part in parts {
         reader.apply(part);
     }
@@ -85,7 +85,7 @@ fn a_delta_has_only_what_is_missing() {
 }
 
 #[test]
-fn who_is_forgotten_takes_nobody_along() {
+fn forgetting_a_replica_does_not_affect_others() {
     let mut set: OrSet<u64> = OrSet::default();
     for replica in [ONE, OTHER] {
         set.add(5, replica);

@@ -1,6 +1,8 @@
-//! The same random runs on our types and on those of crate `crdts`: three replicas that change and merge must read the same throughout.
+//! Differential tests against the `crdts` crate. Three replicas mutate and merge at random, and both
+//! implementations must always have the same values.
 //!
-//! Maps are not compared: theirs keeps an element under a key that was removed by somebody who had seen it, if another was added meanwhile.
+//! Maps are not compared. In `crdts`, an element survives a removal that observed it if another element was
+//! added concurrently under the same key.
 
 use crdts::{CmRDT, CvRDT};
 use keypact_crdt::{GCounter, Lattice, LwwRegister, MvRegister, OrSet, PnCounter};
@@ -9,7 +11,7 @@ use proptest::prelude::*;
 
 const REPLICAS: usize = 3;
 
-/// At one replica, with a number that chooses what; or a merge into one from another.
+/// A mutation at one replica, selected by a number, or a merge of one replica into another.
 #[derive(Clone, Debug)]
 enum Step {
     Change { at: usize, remove: bool, value: u8 },
@@ -104,7 +106,7 @@ proptest! {
         side_by_side(
             &steps,
             |ours: &mut LwwRegister<u64>, theirs: &mut crdts::LWWReg<u64, u64>, at, remove, _| {
-                // Now and then a writer is late, and loses.
+                // Some writes have an old timestamp, and lose.
                 time += 3;
                 let now = if remove && time > 20 { time - 20 } else { time };
                 ours.assign(now, HybridStamp { wall_ms: now, count: 0 }, replica(at));

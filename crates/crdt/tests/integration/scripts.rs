@@ -2,15 +2,15 @@
 //!
 //! | command | meaning |
 //! |---|---|
-//! | `replicas N TYPE` | begins: replicas n1 to nN of one type |
-//! | `n1 ACTION ..` | changes a replica; shows the delta, and names it d1, d2 .. |
-//! | `deliver d1 n2 ..` | these replicas apply the delta |
-//! | `join d1 d2` | makes one delta of two |
-//! | `merge n1>n2` | the second takes the whole state of the first |
-//! | `catch-up n1>n2` | the second takes what it misses of the first |
-//! | `split d1 BYTES` | shows how many parts a delta makes |
-//! | `reborn n2 9` | the replica has lost all, and comes back empty as replica 9 |
-//! | `state [n1]` | shows |
+//! | `replicas N TYPE` | creates replicas n1 to nN of one type |
+//! | `n1 ACTION ..` | mutates a replica, and prints the delta as d1, d2 and so on |
+//! | `deliver d1 n2 ..` | applies the delta at these replicas |
+//! | `join d1 d2` | joins two deltas into a new one |
+//! | `merge n1>n2` | merges the first replica's full state into the second |
+//! | `catch-up n1>n2` | applies to the second what it lacks of the first |
+//! | `split d1 BYTES` | splits a delta and prints its parts |
+//! | `reborn n2 9` | empties the replica and gives it replica id 9 |
+//! | `state [n1]` | prints the state of one or all replicas |
 
 use keypact_crdt::causal::{DotMap, DotSet};
 use keypact_crdt::{
@@ -20,21 +20,21 @@ use keypact_crdt::{
 use keypact_ordering::clock::{HybridStamp, ReplicaId};
 use keypact_simulator::script::{replay_lines, run_files};
 
-/// What scripts can do with a type.
-trait Told: Lattice {
+/// A type that scripts can mutate and print.
+trait Scripted: Lattice {
     fn act(&mut self, words: &[&str], replica: ReplicaId) -> Result<Self::Delta, String>;
     fn show(&self) -> String;
 }
 
 fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("`{text}` is no number"))
+    text.parse().map_err(|_| format!("`{text}` is not a number"))
 }
 
 fn unknown<T>(words: &[&str]) -> Result<T, String> {
-    Err(format!("`{}` is nothing that this type can do", words.join(" ")))
+    Err(format!("`{}` is nothing that this type can do", words.join("unknown action `{}`")))
 }
 
-impl Told for GCounter {
+impl Scripted for GCounter {
     fn act(&mut self, words: &[&str], replica: ReplicaId) -> Result<GCounter, String> {
         match words {
             ["add", by] => self.increment(number(by)?, replica).map_err(|full| full.to_string()),
@@ -47,7 +47,7 @@ impl Told for GCounter {
     }
 }
 
-impl Told for PnCounter {
+impl Scripted for PnCounter {
     fn act(&mut self, words: &[&str], replica: ReplicaId) -> Result<PnCounter, String> {
         match words {
             ["add", by] => self.add(number(by)?, replica).map_err(|full| full.to_string()),
@@ -60,7 +60,7 @@ impl Told for PnCounter {
     }
 }
 
-impl Told for LwwRegister<String> {
+impl Scripted for LwwRegister<String> {
     fn act(&mut self, words: &[&str], replica: ReplicaId) -> Result<LwwRegister<String>, String> {
         match words {
             ["write", value, "at", ms] => {
@@ -79,7 +79,7 @@ impl Told for LwwRegister<String> {
     }
 }
 
-impl Told for MvRegister<String> {
+impl Scripted for MvRegister<String> {
     fn act(&mut self, words: &[&str], replica: ReplicaId) -> Result<Self::Delta, String> {
         match words {
             ["write", value] => Ok(self.assign((*value).into(), replica)),
@@ -93,7 +93,7 @@ impl Told for MvRegister<String> {
     }
 }
 
-impl Told for EnableWinsFlag {
+impl Scripted for EnableWinsFlag {
     fn act(&mut self, words: &[&str], replica: ReplicaId) -> Result<Self::Delta, String> {
         match words {
             ["enable"] => Ok(self.enable(replica)),
@@ -107,7 +107,7 @@ impl Told for EnableWinsFlag {
     }
 }
 
-impl Told for DisableWinsFlag {
+impl Scripted for DisableWinsFlag {
     fn act(&mut self, words: &[&str], replica: ReplicaId) -> Result<Self::Delta, String> {
         match words {
             ["enable"] => Ok(self.enable(replica)),
@@ -121,7 +121,7 @@ impl Told for DisableWinsFlag {
     }
 }
 
-impl Told for OrSet<String> {
+impl Scripted for OrSet<String> {
     fn act(&mut self, words: &[&str], replica: ReplicaId) -> Result<Self::Delta, String> {
         match words {
             ["add", element] => Ok(self.add((*element).into(), replica)),
@@ -138,7 +138,7 @@ impl Told for OrSet<String> {
     }
 }
 
-impl Told for OrMap<String, DotMap<String, DotSet>> {
+impl Scripted for OrMap<String, DotMap<String, DotSet>> {
     fn act(&mut self, words: &[&str], replica: ReplicaId) -> Result<Self::Delta, String> {
         match words {
             ["add", key, element] => Ok(self.update((*key).into(), replica, |set, event| {
@@ -163,14 +163,14 @@ impl Told for OrMap<String, DotMap<String, DotSet>> {
     }
 }
 
-struct Stage<L: Told> {
+struct Harness<L: Scripted> {
     replicas: Vec<(ReplicaId, L)>,
     deltas: Vec<L::Delta>,
 }
 
-/// A stage of any type.
-trait Play {
-    fn tell(&mut self, line: &str, out: &mut Vec<String>) -> Result<(), String>;
+/// A harness with its CRDT type erased.
+trait Script {
+    fn run_line(&mut self, line: &str, out: &mut Vec<String>) -> Result<(), String>;
 }
 
 fn place(text: &str, letter: char) -> Result<usize, String> {
@@ -178,7 +178,7 @@ fn place(text: &str, letter: char) -> Result<usize, String> {
     at.and_then(|at| at.checked_sub(1)).ok_or_else(|| format!("`{text}` is not {letter}1, {letter}2 .."))
 }
 
-impl<L: Told> Stage<L> {
+impl<L: Scripted> Harness<L> {
     fn delta(&self, text: &str) -> Result<L::Delta, String> {
         self.deltas.get(place(text, 'd')?).cloned().ok_or_else(|| format!("there is no {text}"))
     }
@@ -205,8 +205,8 @@ impl<L: Told> Stage<L> {
     }
 }
 
-impl<L: Told> Play for Stage<L> {
-    fn tell(&mut self, line: &str, out: &mut Vec<String>) -> Result<(), String> {
+impl<L: Scripted> Script for Harness<L> {
+    fn run_line(&mut self, line: &str, out: &mut Vec<String>) -> Result<(), String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         match &words[..] {
             ["deliver", delta, to @ ..] => {
@@ -259,24 +259,24 @@ impl<L: Told> Play for Stage<L> {
     }
 }
 
-fn stage<L: Told + 'static>(count: u64) -> Box<dyn Play> {
+fn harness<L: Scripted + 'static>(count: u64) -> Box<dyn Script> {
     let replicas = (1..=count).map(|id| (ReplicaId(id), L::default())).collect();
-    Box::new(Stage::<L> { replicas, deltas: Vec::new() })
+    Box::new(Harness::<L> { replicas, deltas: Vec::new() })
 }
 
-fn begin(line: &str) -> Result<Box<dyn Play>, String> {
+fn begin(line: &str) -> Result<Box<dyn Script>, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let ["replicas", count, name] = words[..] else { return Err("begin with `replicas N TYPE`".into()) };
     let count = number(count)?;
     Ok(match name {
-        "g-counter" => stage::<GCounter>(count),
-        "pn-counter" => stage::<PnCounter>(count),
-        "lww-register" => stage::<LwwRegister<String>>(count),
-        "mv-register" => stage::<MvRegister<String>>(count),
-        "enable-wins-flag" => stage::<EnableWinsFlag>(count),
-        "disable-wins-flag" => stage::<DisableWinsFlag>(count),
-        "or-set" => stage::<OrSet<String>>(count),
-        "or-map" => stage::<OrMap<String, DotMap<String, DotSet>>>(count),
+        "g-counter" => harness::<GCounter>(count),
+        "pn-counter" => harness::<PnCounter>(count),
+        "lww-register" => harness::<LwwRegister<String>>(count),
+        "mv-register" => harness::<MvRegister<String>>(count),
+        "enable-wins-flag" => harness::<EnableWinsFlag>(count),
+        "disable-wins-flag" => harness::<DisableWinsFlag>(count),
+        "or-set" => harness::<OrSet<String>>(count),
+        "or-map" => harness::<OrMap<String, DotMap<String, DotSet>>>(count),
         other => return Err(format!("no type {other}")),
     })
 }
@@ -285,10 +285,10 @@ fn begin(line: &str) -> Result<Box<dyn Play>, String> {
 fn scripts() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/crdt");
     run_files(folder, |text| {
-        let mut stage: Option<Box<dyn Play>> = None;
-        replay_lines(text, |line, out| match &mut stage {
-            Some(stage) => stage.tell(line, out),
-            None => begin(line).map(|begun| stage = Some(begun)),
+        let mut harness: Option<Box<dyn Script>> = None;
+        replay_lines(text, |line, out| match &mut harness {
+            Some(harness) => harness.run_line(line, out),
+            None => begin(line).map(|begun| harness = Some(begun)),
         })
     });
 }
