@@ -114,7 +114,9 @@ impl Entry {
         Ok(Entry { header, bytes: bytes.split_to(4 + length) })
     }
 
-    /// The decoded header.
+    /// Its header.
+    ///
+    /// This holds the entry's term, index, timestamp, seed and kind, already decoded.
     #[must_use]
     #[inline]
     pub fn header(&self) -> &EntryHeader {

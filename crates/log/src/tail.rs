@@ -7,7 +7,9 @@ use keypact_protocol::{Lsn, RequestId};
 
 use crate::Entry;
 
-/// Identifies a log entry by its index and term. The default is the position before the first entry.
+/// A place in a log.
+///
+/// It identifies an entry by its index and term. The default is the position before the first entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Position {
     /// The entry's index; 0 before the first entry.
