@@ -20,7 +20,7 @@ const COUNT_MAX: u64 = 1 << 62;
 pub struct CheckpointMeta {
     /// The position of the last entry that the checkpoint includes.
     pub position: Position,
-    /// That entry's timestamp in Unix milliseconds.
+    /// The timestamp of the checkpoint's last entry, in Unix milliseconds.
     pub stamp_ms: u64,
 }
 
@@ -94,7 +94,8 @@ impl CheckpointMeta {
     }
 }
 
-/// What the sender must do with a chunk that the host has read; the result of [`Outgoing::read`].
+/// The result of [`Outgoing::read`]: whether the sender sends the chunk, discards it, restarts the transfer
+/// or needs a newer checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChunkRead {
     /// Send the chunk to the peer.
@@ -150,8 +151,8 @@ impl Outgoing {
         self.begun.as_ref().map(|(_, index)| *index)
     }
 
-    /// Handles a chunk that the host has read, and returns what to do with it. A checkpoint that ends before
-    /// `needed_index` is not sent.
+    /// Handles a chunk that the host has read, and returns what to do with it. The transfer restarts from
+    /// chunk 0 if the checkpoint was replaced, and a checkpoint that ends before `needed_index` is not sent.
     ///
     /// # Panics
     /// If the expected chunk's metadata is not an encoded [`CheckpointMeta`].

@@ -44,7 +44,7 @@ struct Inner<S> {
 }
 
 impl<S: Clone> Clone for Inner<S> {
-    /// Readiness belongs to one instance of a service.
+    /// Clones the service but not its `poll_ready` result, which holds only for the instance that was polled.
     fn clone(&self) -> Self {
         Inner::new(self.service.clone())
     }

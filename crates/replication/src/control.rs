@@ -37,11 +37,11 @@ impl Lease {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Phase {
-    /// It must catch up before any replica is removed.
+    /// The replica must catch up before any other is removed.
     Joining,
-    /// It is a current member and remains one.
+    /// The replica is a current member and remains one.
     Active,
-    /// It is removed once all joining replicas have caught up.
+    /// The replica is removed once all joining replicas have caught up.
     Leaving,
 }
 

@@ -272,8 +272,8 @@ impl StateMachine for Kv {
     }
 }
 
-/// Calls `mark` with the key that an encoded [`KvCommand`] writes, in the form of [`StateMachine::key_of`],
-/// for protocols that track keys. Does nothing for an invalid encoding.
+/// Calls `mark` with the key that an encoded [`KvCommand`] writes, widened to `u64` as in
+/// [`StateMachine::key_of`], for protocols that track keys. Does nothing for an invalid encoding.
 pub fn key_of_command(command: &[u8], mark: &mut dyn FnMut(u64)) {
     if let Ok(command) = decode_command(command) {
         mark(u64::from(command.key()));

@@ -10,7 +10,7 @@ pub(crate) struct Network {
     cuts: Vec<u16>,
     /// Like `cuts`, for faults that block only one traffic class.
     class_cuts: Vec<[u16; 2]>,
-    /// Which classes the processes have used.
+    /// For each traffic class, whether any process has sent a message in it.
     classes_used: [bool; 2],
     /// The latest arrival time for each direction and traffic class, to keep ordered connections FIFO.
     last_arrival_ns: Vec<[u64; 2]>,

@@ -213,9 +213,9 @@ fn replay_frame(frame: &Bytes, header: &FrameHeader, replay: &mut impl FnMut(Rec
 /// A summary of the frame headers found after a given offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct LaterHeaders {
-    /// The highest durable LSN among them.
+    /// The highest LSN that any of the frame headers records as durable.
     pub(crate) durable: Lsn,
-    /// The end of the last sector that has one; 0 if there is none.
+    /// The end of the last sector that has a frame header; 0 if there is none.
     pub(crate) end: u64,
 }
 

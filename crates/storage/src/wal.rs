@@ -231,9 +231,9 @@ impl<D: Disk> Wal<D> {
         self.fail_on_error(|wal| wal.prepare_some(budget_bytes))
     }
 
-    /// Like [`Wal::prepare_ahead`], for use between batches. Zero-filling halves a busy log's throughput, so
-    /// it is deferred until the current segment is half full. By then the log may have been idle, or a
-    /// dropped segment, which needs no filling, may be available.
+    /// Like [`Wal::prepare_ahead`], for use between batches; returns `true` if no work is due now.
+    /// Zero-filling halves a busy log's throughput, so it is deferred until the current segment is half full.
+    /// By then the log may have been idle, or a dropped segment, which needs no filling, may be available.
     pub fn prepare_while_busy(&mut self, budget_bytes: u64) -> Result<bool, StorageError> {
         if self.is_half_empty() && self.droppable() == 0 {
             self.check_alive()?;
@@ -311,8 +311,8 @@ impl<D: Disk> Wal<D> {
             .write(&self.disk)
     }
 
-    /// Like `write_extent`, but ignores a full disk. The log can continue on recycled files, and the earlier
-    /// extent remains a valid lower bound.
+    /// Records how far the log is synced, like `write_extent`, but ignores a full disk. The log can continue
+    /// on recycled files, and the earlier record remains a valid lower bound.
     fn raise_extent(&self) -> Result<(), StorageError> {
         match self.write_extent() {
             Err(StorageError::NoSpace { .. }) => Ok(()),

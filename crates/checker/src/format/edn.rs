@@ -14,9 +14,9 @@ pub const MAX_DEPTH: usize = 32;
 /// An EDN value, or *form*.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Edn {
-    /// `nil`
+    /// The literal `nil`.
     Nil,
-    /// `true`, `false`
+    /// The literal `true` or `false`.
     Boolean(bool),
     /// A 64-bit integer.
     Integer(i64),

@@ -28,7 +28,8 @@ const ENTRY_WORK_BYTES: usize = 256;
 pub(super) struct Checkpoint {
     /// The index of the last entry in the checkpoint.
     pub(super) index: u64,
-    /// That entry's LSN; `ZERO` if the checkpoint was loaded at startup or installed from a snapshot.
+    /// The LSN of the checkpoint's last entry; `ZERO` if the checkpoint was loaded at startup or installed
+    /// from a snapshot.
     lsn: Lsn,
     /// The total size of the entries after the checkpoint that have been evicted from memory.
     evicted_bytes: usize,

@@ -26,7 +26,7 @@ pub(super) struct Leader {
     pub(super) appended_bytes: u64,
     /// Decides whether new entries wait to be batched.
     pub(super) group_commit: GroupCommit,
-    /// The deadline of [`Timer::Gather`]; `u64::MAX` if it is not set.
+    /// When [`Timer::Gather`] ends the batching delay of new entries; `u64::MAX` if the timer is not set.
     pub(super) gather_due_ns: u64,
     /// See [`Raft::log_may_wait`].
     pub(super) log_may_wait: bool,

@@ -112,25 +112,25 @@ pub enum ChangeRefusal {
     Nothing,
     /// The node to add is already a member, or the transfer target is already the leader.
     AlreadyMember {
-        /// The id of that node.
+        /// The node that is already a member or the leader.
         node: u64,
     },
     /// The node to promote, remove or transfer leadership to is not a member.
     NotMember {
-        /// The id of that node.
+        /// The node that is not a member.
         node: u64,
     },
     /// The node to promote is not a learner, or the transfer target is not a voter.
     WrongSeat {
-        /// The id of that node.
+        /// The node that has the wrong role.
         node: u64,
     },
     /// The node to promote or transfer leadership to is unresponsive, or lacks entries that the leader had
     /// one heartbeat ago.
     NotCaughtUp {
-        /// The id of that node.
+        /// The unresponsive or lagging node.
         node: u64,
-        /// The number of those entries that it lacks.
+        /// How many of the entries that the leader had one heartbeat ago the node lacks.
         missing: u64,
     },
     /// Fewer than a majority of the new configuration's voters are responsive, or it would have no voters.

@@ -41,7 +41,7 @@ pub enum Record {
     Reset {
         /// The position of the snapshot's last entry.
         position: Position,
-        /// That entry's timestamp in Unix milliseconds.
+        /// The timestamp of the snapshot's last entry, in Unix milliseconds.
         stamp_ms: u64,
     },
     /// A lower bound on the commit index, so that recovery can apply entries without waiting for a leader.

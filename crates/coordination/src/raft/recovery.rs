@@ -85,7 +85,9 @@ impl Recovering {
         Ok(())
     }
 
-    /// Replays an entry record, ignoring entries that the checkpoint covers or contradicts.
+    /// Appends a logged entry to the tail, replacing any entries at or after its index. Entries that the
+    /// checkpoint covers or contradicts are skipped. Fails on a gap, a decreasing term, an invalid
+    /// configuration or a missing checkpoint.
     fn replay_entry(&mut self, lsn: Lsn, entry: Entry) -> Result<(), RecoveryError> {
         let base = self.tail.base();
         let place = Position { index: entry.index(), term: entry.term() };

@@ -123,7 +123,8 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> DotMap<K, S> {
         changed
     }
 
-    /// Joins all keys of both maps in one ordered pass. O(keys of both).
+    /// Joins all keys of both maps in one ordered pass, and returns whether this map changed. O(keys of
+    /// both).
     fn join_all(&mut self, other: DotMap<K, S>, sides: &Sides<'_>) -> bool {
         let mut changed = false;
         self.entries = mem::take(&mut self.entries).merged(other.entries, |entry| {

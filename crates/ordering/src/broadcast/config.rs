@@ -76,7 +76,7 @@ impl fmt::Display for ConfigError {
 impl core::error::Error for ConfigError {}
 
 impl Config {
-    /// The default configuration for founding member `id` of `members`, in incarnation 1.
+    /// The default configuration for initial member `id` of `members`, in incarnation 1.
     ///
     /// The status base is 50 ms and requests are repeated after 100 ms. The window and the hold-back buffer
     /// hold 4,096 messages each. Batches carry up to 256 KiB, a payload may have 16 MiB, and a checkpoint

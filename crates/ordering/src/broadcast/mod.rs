@@ -22,7 +22,7 @@
 //! ```text
 //!            ┌─────────┐  Welcome: starting clock ┌────────┐  a view excludes it  ┌─────┐
 //!  joins ───▶│ joining │ ───────────────────────▶ │ member │ ───────────────────▶ │ out │
-//!            └─────────┘              founder ──▶ └────────┘ ◀─────────────────── └─────┘
+//!            └─────────┘       initial member ──▶ └────────┘ ◀─────────────────── └─────┘
 //!                                                             a view includes it
 //! ```
 //!
@@ -121,7 +121,7 @@ pub struct Broadcast<O: Order> {
     view: View,
     /// Members that repair does not wait for; see [`Broadcast::set_members`].
     absent: Vec<NodeId>,
-    /// Whether this member has a starting clock: it is a founder, or was welcomed.
+    /// Whether this member has a starting clock: it is an initial member, or was welcomed.
     joined: bool,
     delivered: VectorClock,
     /// The sequence number of this member's latest broadcast.

@@ -147,8 +147,9 @@ impl<O: Order> Broadcast<O> {
         self.delivered.iter().any(|(other, _)| later(other))
     }
 
-    /// Whether another message of this stream can be delivered within the stream limit and the limit on
-    /// retained messages.
+    /// Whether another message of this stream can be delivered: the stream is within the stream limit, and
+    /// fewer than two windows of its messages are retained. At that limit, it first discards the messages
+    /// that every peer holds.
     fn has_capacity(&mut self, replica: ReplicaId) -> bool {
         let limit = self.config.window.saturating_mul(2);
         if self.store.count(replica) >= limit {

@@ -71,7 +71,7 @@ impl<O: Order> Broadcast<O> {
         &self.view
     }
 
-    /// Whether this member has a starting clock: it is a founder, or an existing member has welcomed it.
+    /// Whether this member has a starting clock: it is an initial member, or another has welcomed it.
     #[must_use]
     pub fn has_joined(&self) -> bool {
         self.joined

@@ -32,9 +32,9 @@ pub(super) struct Admission {
 /// The leader's decision about a submitted message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Admitted {
-    /// It is its sender's next message, and should be proposed.
+    /// The message is its sender's next, and should be proposed.
     Next,
-    /// It was already delivered or proposed, or its session is not open.
+    /// The message was already delivered or proposed, or its session is not open.
     Dropped,
     /// An earlier message of its sender has not arrived yet.
     Early,

@@ -24,13 +24,13 @@ pub(super) struct Session {
 /// The table's decision about a committed message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// It is its sender's next message, and is delivered.
+    /// The message is its sender's next, and is delivered.
     Next,
-    /// It was already delivered.
+    /// The message was already delivered.
     Duplicate,
     /// An earlier message is missing. The sender resubmits both.
     Gap,
-    /// Its session is not open.
+    /// The message's session is not open.
     Closed,
 }
 

@@ -67,7 +67,7 @@ impl Scan {
         self.rest.is_none()
     }
 
-    /// Returns the number of legs answered so far.
+    /// Returns the number of per-partition requests (legs) answered so far.
     #[must_use]
     pub fn legs(&self) -> u64 {
         self.legs

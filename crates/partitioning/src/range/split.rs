@@ -25,9 +25,9 @@ impl Default for SplitPolicy {
 /// Why a slice should split.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SplitReason {
-    /// Its size exceeds [`SplitPolicy::bytes_max`].
+    /// The slice's size exceeds [`SplitPolicy::bytes_max`].
     Size,
-    /// Its request rate exceeds [`SplitPolicy::requests_per_s_max`].
+    /// The slice's request rate exceeds [`SplitPolicy::requests_per_s_max`].
     Load,
 }
 

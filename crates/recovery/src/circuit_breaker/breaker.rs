@@ -93,13 +93,13 @@ pub struct Counts {
     pub probes: u64,
     /// Calls that were not admitted.
     pub rejected: u64,
-    /// Calls recorded as successful, excluding late ones.
+    /// Calls recorded as successful, unless the state changed after their admission.
     pub successes: u64,
-    /// Calls recorded as failed, excluding late ones.
+    /// Calls recorded as failed, unless the state changed after their admission.
     pub errors: u64,
     /// Successes and errors that exceeded [`Config::slow_call_ns`].
     pub slow: u64,
-    /// Calls that were ignored or cancelled, excluding late ones.
+    /// Calls that were ignored or cancelled, unless the state changed after their admission.
     pub ignored: u64,
     /// Calls whose result was disregarded because the state changed after their admission.
     pub late: u64,

@@ -226,7 +226,8 @@ impl SharedBreaker {
         // Otherwise the published state is still current.
     }
 
-    /// Counts a success without the lock if its generation is steady. Returns whether it was counted.
+    /// Counts a success without the lock, and returns whether it did. This requires a permit of the current
+    /// generation, and a closed breaker whose state no number of successes can change.
     #[inline]
     fn try_batch(&self, permit: &Permit) -> bool {
         let mut batch = self.batch.load(Ordering::Relaxed);
@@ -262,7 +263,9 @@ impl SharedBreaker {
         inner
     }
 
-    /// Starts a new batch, after the steady generation changed or the counter grew too large.
+    /// Records the pending lock-free successes and resets their counter. Lock-free counting stays on only if
+    /// no number of successes can change the breaker's state. Called when that condition or the generation
+    /// changes, or the counter grows too large.
     #[inline(never)]
     fn restart_batch(&self, Inner { breaker, recorded }: &mut Inner) {
         let batch = self.batch.swap(0, Ordering::Relaxed);

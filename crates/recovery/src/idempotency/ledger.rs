@@ -172,7 +172,8 @@ pub struct Ledger<W> {
     in_flight: usize,
     sessions: BTreeMap<u64, Session<W>>,
     next_session: u64,
-    /// The sessions evicted since the last open. Bounded by the number of sessions at that time.
+    /// The ids of the sessions evicted since a session was last opened. The next `open` returns them, so that
+    /// its record can list them. Bounded by the number of sessions at the last `open`.
     dropped: Vec<u64>,
     now_ms: u64,
     counts: Counts,

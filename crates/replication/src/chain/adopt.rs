@@ -164,7 +164,7 @@ impl Chain {
         }
         let renew = self.message(Body::Renew { life: self.life, sent_ns: now_ns });
         if self.disk.life <= self.disk.durable {
-            // Early: the message only announces this life, whose record is durable.
+            // Early: the message only announces this process lifetime, whose record is durable.
             out.send_early(CATALOG, renew);
         } else {
             out.send(CATALOG, renew);

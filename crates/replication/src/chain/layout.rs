@@ -78,7 +78,7 @@ pub struct Member {
 /// An event that can change one member's [`MemberState`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Event {
-    /// Its lease expired on the catalog's clock, or it otherwise cannot hold one.
+    /// The member's lease expired on the catalog's clock, or the member otherwise cannot hold one.
     Missed,
     /// A message arrived from the process lifetime that the layout names.
     Returned,
@@ -88,7 +88,7 @@ pub enum Event {
     Replaced,
     /// The tail reported that the member has every committed entry, and that commits now wait for it.
     Synced,
-    /// Its turn to sync has come: some member serves, none syncs, and it is the first waiting member.
+    /// The member may start to sync: some member serves, none syncs, and it is the first waiting member.
     Turn,
     /// No member serves any longer.
     Orphaned,
@@ -240,7 +240,7 @@ impl Layout {
         if planted(Plant::LastServerDropped) && nobody_serves {
             next = MemberState::Serving;
         }
-        // Keep the recorded life if it is still in the chain or may hold the only copy of the data.
+        // Keep the recorded process lifetime if it is still in the chain or may hold the only copy of the data.
         let keeps = event == Event::Replaced && next != MemberState::Waiting;
         let new_life = life != known && !keeps;
         if new_life {
@@ -291,7 +291,7 @@ impl Layout {
         self.members.iter().all(|member| member.life.copy == 0)
     }
 
-    /// Starts a new chain with every member whose life is known. Empty logs need no sync.
+    /// Starts a new chain with every member whose process lifetime is known. Empty logs need no sync.
     pub(super) fn start(&mut self, life_of: impl Fn(NodeId) -> Option<Life>) {
         assert!(self.is_new(), "only empty members serve without syncing");
         for member in &mut self.members {

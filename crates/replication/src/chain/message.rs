@@ -96,7 +96,7 @@ pub enum Body {
     Synced {
         /// The syncing member.
         node: NodeId,
-        /// Its process lifetime.
+        /// The syncing member's process lifetime.
         life: Life,
     },
 }
@@ -121,8 +121,8 @@ struct Header {
     body: HeaderBody,
 }
 
-/// A [`Body`] without its payload. A position is (index, epoch), a life is (copy, start), and a member is
-/// (node, copy, start, state).
+/// A [`Body`] without its payload. A position is (index, epoch), a process lifetime is (copy, start), and a
+/// member is (node, copy, start, state).
 #[derive(Serialize, Deserialize)]
 enum HeaderBody {
     Forward { prev: (u64, u64), watermark: u64, commit: u64 },

@@ -132,7 +132,7 @@ pub struct Chain {
     epoch: u64,
     /// The layout of `epoch`.
     members: Vec<Member>,
-    /// This member's state in that layout.
+    /// This member's state in the layout of `epoch`.
     state: MemberState,
     predecessor: Option<NodeId>,
     /// The member that entries are forwarded to: the next serving member or, at the tail, the syncing member.
@@ -149,7 +149,7 @@ pub struct Chain {
     reordered: BTreeMap<u64, Vec<Entry>>,
     /// Whether the next flush sends an acknowledgement to the predecessor.
     ack_due: bool,
-    /// Whether that acknowledgement reports missing entries.
+    /// Whether the next acknowledgement to the predecessor reports missing entries.
     gap: bool,
     /// When the lease expires, on this member's clock; 0 if it has none.
     lease_until_ns: u64,
@@ -446,7 +446,7 @@ impl Chain {
         self.disk.life = self.append(Record::Life(self.life), out);
     }
 
-    /// Rewrites the life record so that older records become obsolete. They are dropped once it is durable.
+    /// Rewrites the `Life` record so that older records become obsolete. They are dropped once it is durable.
     fn shorten_log(&mut self, out: &mut impl Sink<Self>) {
         self.write_life(out);
         self.disk.drop_after = Some(self.disk.life);

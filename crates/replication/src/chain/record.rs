@@ -5,7 +5,7 @@
 //!      1  life    copy u64, start u64
 //! ```
 //! All numbers are little-endian. The epoch is not stored, because a restarted member takes no part in any
-//! epoch until the catalog names its new life.
+//! epoch until the catalog names its new process lifetime.
 
 use alloc::vec::Vec;
 

@@ -103,7 +103,7 @@ impl Recover<Chain> for Recovering {
         let (base, last) = (self.tail.base(), self.tail.last());
         assert!(self.tail.durable_index() == last.index, "replayed entries are durable");
         assert!(base.index <= last.index && base.term <= last.term, "the log continues from the checkpoint");
-        // Without a life record, this is a new data directory. Its ID must not be 0, which means unknown.
+        // Without a `Life` record, this is a new data directory. Its ID must not be 0, which means unknown.
         let life = match self.life {
             Some(Life { copy, start }) => Life { copy, start: start + 1 },
             None => Life { copy: self.seed.max(1), start: 1 },

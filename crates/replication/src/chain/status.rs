@@ -15,7 +15,8 @@ pub struct Counters {
     pub syncs: u64,
     /// Times that this member, as the tail, made commits wait for a syncing member.
     pub counted: u64,
-    /// The subset of `counted` in which uncommitted entries were in flight.
+    /// Times that this member, as the tail, made commits wait for a syncing member while it had uncommitted
+    /// entries. A subset of `counted`.
     pub counted_under_way: u64,
     /// [`Body::Synced`](super::Body::Synced) reports sent to the catalog.
     pub synced_reports: u64,

@@ -117,7 +117,8 @@ pub enum Change {
 }
 
 impl Change {
-    /// Applies this change to a copy of the state.
+    /// Applies this change to a copy of the state: joins a delta, resets the copy to its default, or
+    /// garbage-collects a retired replica's events.
     ///
     /// # Errors
     /// Returns an error if the delta is not a valid encoding for `L`. The copy is then unchanged.

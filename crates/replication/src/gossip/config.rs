@@ -27,8 +27,8 @@ pub struct Config {
     pub group: GroupId,
     /// The incarnation of the node's data directory. Increase it whenever the directory is lost and replaced.
     pub folder: Incarnation,
-    /// The group's initial view. A replica that it lists with a matching `folder` is a founder, and serves
-    /// immediately.
+    /// The group's initial view. A replica that it lists with a matching `folder` is an initial member, and
+    /// serves immediately.
     pub first_view: View,
     /// The number of random peers that receive a digest in each round.
     pub fan_out: usize,

@@ -12,7 +12,7 @@ use super::{Ask, Body, CATALOG, Gossip, Member, Progress, Record, Timer, View};
 /// A cached list of the retired replica IDs that have no live dots here.
 #[derive(Debug, Default)]
 pub(super) struct Spent {
-    /// The view number and version for which the list was computed.
+    /// The cache key: the view number and the replica's version when `replicas` was computed.
     of: Option<(u64, DotContext)>,
     replicas: Vec<ReplicaId>,
 }

@@ -25,7 +25,7 @@
 //!
 //! ```text
 //!                    a view includes it under a new ID                  has a serving member's version
-//!            ┌─────┐ ────────────────────────────────────▶ ┌─────────┐ ─────────────────────────────▶ ┌─────────┐◀── founder
+//!            ┌─────┐ ────────────────────────────────────▶ ┌─────────┐ ─────────────────────────────▶ ┌─────────┐◀── initial member
 //!   empty ──▶│ out │   (clears its state)                   │ joining │                                │ serving │
 //!            └─────┘ ◀──────────────────────────────────── └─────────┘                                └─────────┘
 //!               ▲                a view excludes it                                                       │ a view drains it
@@ -132,7 +132,7 @@ pub struct Gossip<L: Replicated> {
     /// The replica ID under which `state` was built. It is kept while the replica is outside the view, to
     /// count the events lost when a new ID is assigned.
     replica: Option<ReplicaId>,
-    /// Whether the replica is a founder or has caught up with a serving member.
+    /// Whether the replica is an initial member or has caught up with a serving member.
     serving: bool,
     state: L,
     version: DotContext,

@@ -11,10 +11,10 @@ use super::config::DELTAS_MAX;
 /// A cached delta.
 #[derive(Debug)]
 struct Kept {
-    /// The counter of its first event.
+    /// The counter of the delta's first event.
     first: u64,
     delta: Bytes,
-    /// Its insertion sequence number, for eviction.
+    /// The delta's insertion sequence number, for eviction.
     turn: u64,
 }
 

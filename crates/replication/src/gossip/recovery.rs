@@ -174,8 +174,8 @@ fn blank<L: Replicated>(config: Config, seed: u64) -> Gossip<L> {
 }
 
 impl<L: Replicated> Gossip<L> {
-    /// Makes this replica a serving founder if the first view lists it with its data directory. Otherwise it
-    /// starts without a view.
+    /// Makes this replica a serving initial member if the first view lists it with its data directory.
+    /// Otherwise it starts without a view.
     fn bootstrap(&mut self) {
         let first_view = &self.config.first_view;
         let row = first_view.row(self.config.id).filter(|row| row.folder == self.folder);

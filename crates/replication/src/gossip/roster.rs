@@ -90,7 +90,7 @@ pub struct Roster {
     pub expelled: u64,
     /// The number of members that left after draining.
     pub left: u64,
-    /// The number of admissions, not counting the founders.
+    /// The number of admissions, not counting the initial members.
     pub admitted: u64,
 }
 

@@ -97,8 +97,8 @@ impl<L: Replicated> Gossip<L> {
         self.row().map(|row| row.replica)
     }
 
-    /// Whether this replica answers requests: it is in the view, and is a founder or has caught up with a
-    /// serving member.
+    /// Whether this replica answers requests: it is in the view, and is an initial member or has caught up
+    /// with a serving member.
     #[must_use]
     pub fn serves(&self) -> bool {
         self.serving

@@ -229,7 +229,8 @@ impl<L: Replicated> Gossip<L> {
         !self.held.is_empty()
     }
 
-    /// Delivers held changes in order, up to the first that is neither acknowledged nor timed out.
+    /// Delivers held changes in order, up to the first that is neither acknowledged nor timed out. A write
+    /// that timed out is still delivered, but its request is answered `Uncertain`.
     fn release(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let before = self.held.len();
         while let Some(front) = self.held.front() {

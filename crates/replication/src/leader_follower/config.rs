@@ -54,11 +54,13 @@ pub struct Config {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Durability {
-    /// Once the entry is synced to disk.
+    /// A copy counts once the entry is synced to disk.
     Synced,
-    /// Immediately. The entry is appended to the write-ahead log, and the driver syncs it later.
+    /// A copy counts before it is synced. The entry is appended to the write-ahead log, and the driver syncs
+    /// it later.
     Deferred,
-    /// Immediately. The entry is not logged, so a restart returns to the last checkpoint.
+    /// A copy counts as soon as it is in memory. The entry is not logged, so a restart returns to the last
+    /// checkpoint.
     Unlogged,
 }
 

@@ -40,7 +40,7 @@ pub(super) struct Peer {
     /// Whether the leader is still searching for the index at which the logs match. It then has one append in
     /// flight at a time.
     probing: bool,
-    /// Whether that probe is in flight.
+    /// Whether a probing append is in flight.
     probe_sent: bool,
     /// The commit index last sent with entries or announced.
     sent_commit: u64,

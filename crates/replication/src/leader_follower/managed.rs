@@ -347,7 +347,7 @@ impl Managed {
         }
     }
 
-    /// The controller does not repeat assignments to members it has heard from, so a member that needs one asks.
+    /// The controller does not repeat assignments to members that have responded, so one that needs it asks.
     fn request_assignment(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let member = &self.member;
         if member.leader.is_some() && !member.diverged && self.configured_epoch == member.epoch() {

@@ -427,7 +427,8 @@ impl Succession {
         self.has_its_storage(report) && (report.intact || !self.volatile_logs)
     }
 
-    /// Whether it never lost its disk, or has caught up since.
+    /// Whether the reporting member never lost its disk, or has since received an entry of the epoch that
+    /// replaced it or a later one.
     pub(super) fn has_its_storage(&self, report: &Report) -> bool {
         report.last.term >= self.replaced_in(report.node)
     }

@@ -370,7 +370,8 @@ impl<S: Story> Cluster<S> {
         format!("{} > {} {}", message.from, message.to, self.story.message(&message.message))
     }
 
-    /// Delivers messages and completes disk writes until nothing is pending.
+    /// Delivers messages and completes disk writes until nothing is pending, except on held links and hung
+    /// disks. Fails if that takes more than `STEPS_LIMIT` rounds.
     pub(super) fn stabilize(&mut self) -> Result<(), String> {
         for _ in 0..STEPS_LIMIT {
             let mut progressed = false;

@@ -67,7 +67,7 @@ pub enum Why {
     Refused {
         /// The participant that refused.
         participant: GroupId,
-        /// Its reason.
+        /// The participant's reason for refusing.
         why: Refusal,
     },
     /// The votes or confirmations of the last attempt did not arrive in time.
@@ -139,7 +139,8 @@ struct Voted {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Member {
     participant: GroupId,
-    /// `None` if the commit was inherited from an earlier leader.
+    /// The locks and operations that this participant is asked to execute. `None` if the commit was inherited
+    /// from an earlier leader.
     work: Option<Work>,
     writes: bool,
     /// The participant's vote in the current attempt.
@@ -163,7 +164,7 @@ struct Active {
     members: Vec<Member>,
     /// The deadline for a decision. No attempt starts after it.
     deadline_ns: u64,
-    /// When the client is told `Uncertain` if it has no answer yet.
+    /// The deadline at which a client that has no answer yet is answered `Uncertain`.
     answer_by_ns: u64,
     resend_at_ns: u64,
 }

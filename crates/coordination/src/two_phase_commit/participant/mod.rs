@@ -33,7 +33,7 @@ pub struct ParticipantCounters {
     pub locked: u64,
     /// Attempts refused for any other reason.
     pub refused: u64,
-    /// Messages, proofs and records that were obsolete or misdirected.
+    /// Messages, leadership confirmations and log records that were ignored as obsolete or misdirected.
     pub stale: u64,
     /// Confirmation requests refused because the read locks were no longer held.
     pub not_held: u64,

@@ -39,7 +39,7 @@ pub enum End {
 pub struct Finished {
     /// The latest attempt that finished.
     pub attempt: Attempt,
-    /// Whether it committed or aborted.
+    /// Whether the attempt committed or aborted.
     pub end: End,
     /// Whether an operator made the decision.
     pub by_hand: bool,
@@ -73,7 +73,7 @@ pub enum Effect {
     Ran {
         /// The executed attempt.
         attempt: Attempt,
-        /// Its locks and operations.
+        /// The attempt's locks and operations.
         work: Work,
         /// The store's result.
         answer: Bytes,

@@ -26,7 +26,8 @@ impl Collection {
 }
 
 impl Sequencer {
-    /// Starts collecting in the current epoch.
+    /// Starts the view change of a newly assigned sequencer: asks every other member to reject older epochs
+    /// and report the end of its log.
     pub(super) fn collect(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         assert!(self.hard.sequencer == Some(self.config.id), "the assignment was recorded");
         assert!(self.disk.hard > Lsn::ZERO, "the promise was written");

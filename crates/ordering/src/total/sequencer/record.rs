@@ -110,7 +110,7 @@ impl fmt::Debug for Entry {
 pub struct HardState {
     /// The latest epoch that the member knows.
     pub epoch: u64,
-    /// The sequencer of that epoch; `None` before the first. A member that restarts and finds itself here
+    /// The sequencer of `epoch`; `None` before the first epoch. A member that restarts and finds itself here
     /// never resumes the epoch.
     pub sequencer: Option<NodeId>,
 }

@@ -26,17 +26,18 @@ pub(super) struct Peer {
     pub(super) id: NodeId,
     /// The next position to send.
     pub(super) next: u64,
-    /// The position up to which its log is durable and matches the sequencer's.
+    /// The position up to which the member's log is durable and matches the sequencer's.
     pub(super) held: u64,
-    /// Whether it has yet to confirm that `next` continues its log. Until then it gets only heartbeats.
+    /// Whether the member has yet to confirm that `next` continues its log. Until then it gets only
+    /// heartbeats.
     probing: bool,
-    /// The commit position last sent to it.
+    /// The commit position last sent to the member.
     sent_commit: u64,
-    /// When it was last sent a message that needs a reply.
+    /// When the member was last sent a message that needs a reply.
     sent_ns: u64,
-    /// When it last acknowledged new entries.
+    /// When the member last acknowledged new entries.
     progress_ns: u64,
-    /// When its latest message arrived.
+    /// When the member's latest message arrived.
     pub(super) last_contact_ns: u64,
     /// The snapshot chunk that it needs, and when that was last read.
     pub(super) snapshot: Option<(u32, u64)>,

@@ -8,11 +8,11 @@ use super::{Config, Entry, HardState, Sequencer, State, Viewstamp};
 /// A member's role in its current epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It follows the sequencer, or waits for one to be assigned.
+    /// The member follows the sequencer, or waits for one to be assigned.
     Member,
-    /// It was assigned the epoch, and is collecting the most advanced log from a majority.
+    /// The member was assigned the epoch, and is collecting the most advanced log from a majority.
     Collecting,
-    /// It has opened the epoch, and assigns positions to proposals.
+    /// The member has opened the epoch, and assigns positions to proposals.
     Sequencing,
 }
 

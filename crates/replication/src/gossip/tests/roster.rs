@@ -25,7 +25,7 @@ fn report(view: u64, folder: u64, replica: Option<ReplicaId>, version: DotContex
     Message { group: GROUP, view, body }
 }
 
-/// A founder reports its version in the current view.
+/// An initial member reports its version in the current view.
 fn founder_reports(roster: &mut Roster, node: u64, version: DotContext, now_ns: u64) -> bool {
     let message = report(roster.view().number, 0, Some(replica_id(node, 0)), version);
     roster.hear(NodeId(node), &message, now_ns)
