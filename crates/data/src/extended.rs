@@ -3,15 +3,15 @@
 //! Read, add and write round to nearest, ties to even, from exact intermediate results, so that text in and text out are
 //! those of C's `strtold`, `+` and `%.17Lf` there.
 
-mod natural;
-
 use core::cmp::Ordering;
 
-use natural::Natural;
+use num_bigint::BigUint;
 
 /// Longer text is no number, for Redis.
 const MAX_TEXT_BYTES: usize = 5 * 1024 - 1;
 const MANTISSA_BITS: i32 = 64;
+/// The minimum precision of a quotient: the mantissa and two more bits for rounding.
+const QUOTIENT_BITS: i32 = MANTISSA_BITS + 2;
 /// Weight of the lowest bit of the smallest numbers, and the first power of two that is too great.
 const LOWEST_BIT: i32 = -16_445;
 const OVERFLOW_AT: i32 = 16_384;
@@ -92,7 +92,7 @@ impl Extended {
     pub(crate) fn to_text(self) -> String {
         assert!(!self.infinite, "only finite numbers are stored");
         let digits = match u32::try_from(self.exponent) {
-            Ok(up) => Natural::from(self.mantissa).shifted_left(up).to_decimal(),
+            Ok(up) => (BigUint::from(self.mantissa) << up).to_string(),
             Err(_) => return self.fraction_text(),
         };
         if self.negative && self.mantissa != 0 { format!("-{digits}") } else { digits }
@@ -191,12 +191,29 @@ fn decimal(negative: bool, text: &[u8]) -> Option<Extended> {
     if !(-4_960..=4_940).contains(&magnitude) {
         return None;
     }
-    let number = Natural::from_decimal(digits);
-    let scale = Natural::power_of_ten(power.unsigned_abs() as u32);
+    let number = BigUint::parse_bytes(digits, 10).expect("only decimal digits were taken");
+    let scale = BigUint::from(10u32).pow(power.unsigned_abs() as u32);
     let (bits, more, exponent) =
-        if power >= 0 { number.times(&scale).top_bits() } else { number.quotient_bits(&scale) };
+        if power >= 0 { top_bits(number * scale) } else { quotient_bits(number, scale) };
     let number = round(negative, bits, more, exponent);
     (number.mantissa != 0).then_some(number)
+}
+
+/// Truncates `number` to its highest 128 bits. Returns them, whether a nonzero bit was dropped, and their binary exponent.
+fn top_bits(number: BigUint) -> (u128, bool, i32) {
+    let dropped = number.bits().saturating_sub(u64::from(u128::BITS));
+    let inexact = number.trailing_zeros().is_some_and(|zeros| zeros < dropped);
+    let bits = u128::try_from(number >> dropped).expect("at most 128 bits are left");
+    (bits, inexact, dropped as i32)
+}
+
+/// Divides two positive numbers to 66 or 67 bits. Returns them, whether there is a remainder, and their binary exponent.
+fn quotient_bits(dividend: BigUint, divisor: BigUint) -> (u128, bool, i32) {
+    assert!(dividend.bits() > 0 && divisor.bits() > 0, "neither operand is zero");
+    let exponent = dividend.bits() as i32 - divisor.bits() as i32 - QUOTIENT_BITS;
+    let (dividend, divisor) = (dividend << (-exponent).max(0), divisor << exponent.max(0));
+    let quotient = u128::try_from(&dividend / &divisor).expect("the quotient has at most 67 bits");
+    (quotient, divisor * quotient != dividend, exponent)
 }
 
 fn hexadecimal(negative: bool, text: &[u8]) -> Option<Extended> {

@@ -27,6 +27,22 @@ fn a_difference_may_cancel() {
     assert_eq!(sum("9223372036854775808", "-0.5").unwrap(), "9223372036854775807.5");
 }
 
+#[test]
+fn digits_beyond_128_bits_break_ties() {
+    // (2^64 + 1) x 2^100 is halfway between two representable numbers.
+    let tie = ((BigUint::from(1u32) << 64u32) + 1u32) << 100u32;
+    let (below, above) = (&tie - (BigUint::from(1u32) << 100u32), &tie + (BigUint::from(1u32) << 100u32));
+    let rows = [
+        (format!("{tie}"), &below),
+        (format!("{tie}.000"), &below),
+        (format!("{}", &tie + 1u32), &above),
+        (format!("{tie}.001"), &above),
+    ];
+    for (text, expected) in rows {
+        assert_eq!(sum(&text, "0").unwrap(), expected.to_string(), "{text}");
+    }
+}
+
 proptest! {
     /// A double is exact in 80 bits, and so is the sum of two whole numbers below 2^53.
     #[test]
