@@ -136,7 +136,10 @@ impl NodeClients {
     /// Clients with this work before them.
     #[must_use]
     pub fn new(workload: NodeWorkload) -> NodeClients {
-        assert!(workload.clients > 0 && workload.keys[0] > 0, "someone has something to do");
+        assert!(
+            workload.clients > 0 && workload.keys[0] > 0,
+            "the workload needs at least one client and one key"
+        );
         let clients = (0..workload.clients).map(|_| Client::default()).collect();
         NodeClients {
             workload,
@@ -179,7 +182,9 @@ impl NodeClients {
             Work::GetSet(value) => Call::GetSet(Told::text(&self.register(*value))),
             Work::Delete => Call::Delete,
             Work::Read => Call::Read,
-            Work::SetPassing(..) | Work::ReadPassing => unreachable!("these are no part of the history"),
+            Work::SetPassing(..) | Work::ReadPassing => {
+                unreachable!("operations on expiring keys are not recorded in the history")
+            }
         }
     }
 
@@ -312,7 +317,7 @@ impl NodeClients {
         };
         let mut parts: Vec<&[u8]> = vec![name.as_bytes(), key.as_bytes()];
         parts.extend(values.iter().map(|value| value.as_bytes()));
-        Command::parse(Arguments::from_parts(&parts)).expect("clients send commands that exist")
+        Command::parse(Arguments::from_parts(&parts)).expect("the workload generates only valid commands")
     }
 
     /// The connection is given up: what is under way on it stays unknown.
@@ -368,7 +373,7 @@ impl Clients<NodeProcess> for NodeClients {
 
     fn wake(&mut self, now_ns: u64, client: ClientId, token: u64, random: &mut Random, out: &mut Out) {
         if token != BEGIN {
-            let index = usize::try_from(token - 1).expect("an index");
+            let index = usize::try_from(token - 1).expect("a wake-up token encodes an operation's index");
             if !self.clients[client.0 as usize].under_way.contains(&index) {
                 return;
             }
@@ -392,9 +397,9 @@ impl Clients<NodeProcess> for NodeClients {
         }
         let found = state.under_way.iter().position(|index| self.asked[*index].place == reply.place);
         let Some(at) = found else { return };
-        let index = state.under_way.remove(at).expect("its position was just found");
+        let index = state.under_way.remove(at).expect("the position of the pending request was just found");
         let Some(outcome) = self.outcome_of(&self.asked[index].work, &reply.value) else {
-            let detail = format!("{:?} was answered {:?}", self.asked[index], reply.value);
+            let detail = format!("{:?} received the unexpected reply {:?}", self.asked[index], reply.value);
             self.unexpected = Some(Violation::new("answers-make-sense", detail));
             return;
         };
@@ -463,7 +468,7 @@ impl Clients<NodeProcess> for NodeClients {
         let waiting: Vec<String> = waiting
             .map(|(id, client)| {
                 let under_way: Vec<&Asked> = client.under_way.iter().map(|at| &self.asked[*at]).collect();
-                format!("c{id} at {} with {under_way:?}", self.nodes[client.target])
+                format!("client {id} at {} with pending requests {under_way:?}", self.nodes[client.target])
             })
             .collect();
         if waiting.is_empty() { "final reads".into() } else { waiting.join(", ") }
@@ -483,7 +488,7 @@ impl Clients<NodeProcess> for NodeClients {
 
     fn judge(&self, processes: &[&NodeProcess]) -> Result<(), Violation> {
         let Some(process) = processes.first() else {
-            return Err(Violation::new("liveness", "no process is left"));
+            return Err(Violation::new("liveness", "no node is running at the end"));
         };
         let partition = process.node().partition();
         self.judge_with(|key| {

@@ -89,7 +89,7 @@ pub(crate) struct World {
 
 /// Clients' connections are numbered by client and by the client's own count.
 fn session_of(client: ClientId, connection: u64) -> SessionId {
-    assert!(connection < 1 << 32, "a client makes fewer connections than that");
+    assert!(connection < 1 << 32, "a client's connection number fits in 32 bits");
     SessionId((u64::from(client.0) << 32) | connection)
 }
 
@@ -225,7 +225,11 @@ impl NodeDriver {
         out: &mut Effects<P>,
     ) {
         self.node.end_batch(context, &mut self.world);
-        assert!(self.node.fatal().is_none(), "no simulated fault justifies {:?}", self.node.fatal());
+        assert!(
+            self.node.fatal().is_none(),
+            "the node stopped with a fatal error that no simulated fault explains: {:?}",
+            self.node.fatal()
+        );
         self.world.keep_links(&self.node);
         if !self.node.log_may_wait() {
             self.world.start_write();

@@ -141,7 +141,7 @@ impl Process for NodeProcess {
         context: Context,
         out: &mut Effects<Self>,
     ) -> Result<Self, StartRefused> {
-        assert!(config.node.id == id, "each node has its own settings");
+        assert!(config.node.id == id, "a node starts with its own configuration");
         let mut options = NodeOptions::new(config.node.clone());
         options.log_limit_bytes = config.log_long_bytes;
         // Short enough that groups quiesce between operations.
@@ -270,7 +270,7 @@ impl NodeProcess {
             return;
         }
         let expiry = Command::from_parts(&[b"PEXPIRETIME", command.argument(1).unwrap_or_default()])
-            .expect("it is a command");
+            .expect("PEXPIRETIME with one key is a valid command");
         if let Value::Integer(at_ms @ 0..) = node.partition().read(0, &expiry)
             && let Some(late_ms @ 1..) = context.wall_ms.checked_sub(at_ms.unsigned_abs())
         {
@@ -285,10 +285,11 @@ impl NodeProcess {
         self.wall_ms = context.wall_ms;
         let ends = self.operator.act(&mut self.driver.node, context, &mut self.driver.world);
         let is_version_1 = self.node().options().highest_version < 2;
-        let plain = |frame: PeerFrame| frame.into_message().expect("version 1 has only messages");
+        let plain =
+            |frame: PeerFrame| frame.into_message().expect("a version 1 node sends only plain messages");
         self.driver.end_batch(context, if is_version_1 { plain } else { wrap }, out);
         if ends {
-            out.stop("an operator asked it to");
+            out.stop("the operator requested a shutdown");
         }
     }
 }

@@ -37,7 +37,10 @@ impl NodeWatch {
     /// cluster, others may join.
     #[must_use]
     pub fn new(nodes: usize, founders: usize, drift_max_ppm: u32) -> NodeWatch {
-        assert!((1..=nodes).contains(&founders), "a cluster has nodes");
+        assert!(
+            (1..=nodes).contains(&founders),
+            "the number of founding members is between 1 and the number of nodes"
+        );
         let members: Vec<NodeId> = (1..=nodes as u64).map(NodeId).collect();
         let founding: Vec<_> = members[..founders].iter().map(|id| (*id, Incarnation(1))).collect();
         let founding = Membership::founding(&founding);
@@ -64,7 +67,7 @@ impl NodeWatch {
         let state = partition.state_hash();
         let first = *self.states.entry(index).or_insert(state);
         if first != state {
-            let detail = format!("{node} has another state than others had at index {index}");
+            let detail = format!("{node}'s state differs from another replica's at index {index}");
             return Err(Violation::new("equal-states", detail));
         }
         Ok(())
@@ -83,7 +86,7 @@ impl Observer<NodeProcess> for NodeWatch {
         self.recovered += u64::from(disk.durable().0 > 0);
         if process.durable() < disk.durable() {
             let (has, had) = (process.durable(), disk.durable());
-            let detail = format!("{node} serves with its log up to {has:?}, of which {had:?} was durable");
+            let detail = format!("{node} recovered its log up to {has:?}, but it was durable up to {had:?}");
             return Err(Violation::new("acknowledged-is-durable", detail));
         }
         for (watch, group) in self.groups.iter_mut().zip(GROUPS) {

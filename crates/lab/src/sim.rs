@@ -139,7 +139,7 @@ impl fmt::Display for SimError {
                 f.write_str("this build has no injected bugs in it (feature `plant`)")
             }
             SimError::NoSeeds => f.write_str("no seeds to run"),
-            SimError::TraceOfMany => f.write_str("a trace is of one seed"),
+            SimError::TraceOfMany => f.write_str("a trace requires exactly one seed"),
         }
     }
 }
@@ -212,7 +212,7 @@ pub(crate) fn run_scenario<S: Scenario>(scenario: &S, seeds: Range<u64>, options
     };
     let wall_seconds = begun.elapsed().as_secs_f64().max(1e-9);
     let violations = violations(&report);
-    assert!(violations.len() == report.failures.len(), "every failure is told");
+    assert!(violations.len() == report.failures.len(), "every failed seed has one violation");
     summary(scenario, seeds.start, plant, violations, &report, wall_seconds)
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct StampWatch {
 
 impl StampWatch {
     pub(crate) fn new(nodes: usize, drift_ppm: u64) -> StampWatch {
-        assert!(nodes > 0, "a cluster has nodes");
+        assert!(nodes > 0, "a cluster has at least one node");
         StampWatch { errors_ms: vec![None; nodes], voters: Vec::new(), drift_ppm, beyond: 0 }
     }
 
@@ -57,7 +57,7 @@ impl StampWatch {
             signed(process.partition().applied_stamp_ms()) - signed(process.partition().clock_offset_ms());
         if stamp_ms > latest_ms {
             let detail = format!(
-                "{node} applied an entry stamped {} ms later than a majority of clocks and the bound allow",
+                "{node} applied an entry whose timestamp is {} ms later than the majority's clocks and the skew bound allow",
                 stamp_ms - latest_ms
             );
             return Err(Violation::new("stamps-within-a-majority", detail));

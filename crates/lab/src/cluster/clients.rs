@@ -96,10 +96,10 @@ impl ClusterClients {
     fn send(&mut self, id: ClientId, text: String, awaited: Awaited, out: &mut Out) {
         let client = &mut self.clients[id.0 as usize];
         let words: Vec<&[u8]> = text.split_whitespace().map(str::as_bytes).collect();
-        let command =
-            Command::parse(Arguments::from_parts(&words)).expect("clients send commands that exist");
+        let command = Command::parse(Arguments::from_parts(&words))
+            .expect("the workload generates only valid commands");
         let request = NodeRequest { place: client.next_place, connection: client.connection, command };
-        out.request(id, client.node.expect("it connects before it sends"), request);
+        out.request(id, client.node.expect("a client connects before it sends"), request);
         client.awaited.insert(client.next_place, awaited);
         client.next_place += 1;
         client.last_command = text;
@@ -244,8 +244,10 @@ impl Clients<ClusterProcess> for ClusterClients {
             return;
         }
         let Some(awaited) = client.awaited.remove(&reply.place) else {
-            self.unexpected
-                .get_or_insert(Violation::new("answered-once", format!("{from} to {id}: {reply:?}")));
+            self.unexpected.get_or_insert(Violation::new(
+                "answered-once",
+                format!("{from} sent {id} a reply that matches no pending request: {reply:?}"),
+            ));
             return;
         };
         if let Some((at, key, index)) = awaited.operation {
@@ -254,7 +256,7 @@ impl Clients<ClusterProcess> for ClusterClients {
             match key.outcome(key.operations[index].element.is_some(), &reply.value) {
                 None if is_active => {
                     let detail = format!(
-                        "{from} answered {:?} of {} with {:?}",
+                        "{from} answered {:?} on key {} with the unexpected reply {:?}",
                         key.operations[index], key.name, reply.value
                     );
                     self.unexpected.get_or_insert(Violation::new("expected-reply", detail));

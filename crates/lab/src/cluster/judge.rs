@@ -17,12 +17,18 @@ pub(super) fn check_integrity(key: &Key) -> Result<(), Violation> {
         if let Some(element) = elements.iter().find(|element| !sent.get(element).is_some_and(was_sent)) {
             return Err(Violation::new(
                 "refused-is-not-applied",
-                format!("{} has element {element}", key.name),
+                format!(
+                    "a read of {} returned element {element}, whose write was refused or not yet sent",
+                    key.name
+                ),
             ));
         }
         let repeats = elements.iter().collect::<BTreeSet<_>>().len() < elements.len();
         if repeats || size > sent.values().filter(|sent_ns| was_sent(sent_ns)).count() as u64 {
-            return Err(Violation::new("applied-once", format!("{}: {read:?}", key.name)));
+            return Err(Violation::new(
+                "applied-once",
+                format!("a read of {} shows a write applied more than once: {read:?}", key.name),
+            ));
         }
     }
     Ok(())
@@ -43,7 +49,8 @@ fn ranks(key: &Key) -> Result<BTreeMap<u64, u64>, Violation> {
         for (rank, element) in (1..).zip(elements) {
             let next = ranks.len() as u64 + 1;
             if *ranks.entry(element).or_insert(next) != rank {
-                let detail = format!("{}: {read:?} does not extend what another read saw", key.name);
+                let detail =
+                    format!("two reads of {} disagree on the order of writes; one is {read:?}", key.name);
                 return Err(Violation::new("linearizable", detail));
             }
         }
@@ -57,8 +64,12 @@ pub(super) fn check_linearizable(key: &Key) -> Result<(), Violation> {
     let mut placed = Vec::new();
     let mut last_on_connection = BTreeMap::new();
     for operation in &key.operations {
-        let wrong =
-            |property| Err(Violation::new(property, format!("{}: {operation:?} is out of place", key.name)));
+        let wrong = |property| {
+            Err(Violation::new(
+                property,
+                format!("{}: {operation:?} contradicts the order of writes", key.name),
+            ))
+        };
         let rank = operation.element.and_then(|element| ranks.get(&element).copied());
         let position = match (&operation.outcome, rank) {
             (Outcome::Written(Some(size)), Some(rank)) if *size != rank => return wrong("linearizable"),
@@ -83,7 +94,8 @@ pub(super) fn check_linearizable(key: &Key) -> Result<(), Violation> {
 
 /// Every acknowledged write that is missing must be listed in the reply of `KEYSPACE LOSSES`, or fit into its count of unlisted entries.
 pub(super) fn check_losses(keys: &[Key], report: &Value) -> Result<(), Violation> {
-    let malformed = || Violation::new("expected-reply", format!("KEYSPACE LOSSES: {report:?}"));
+    let malformed =
+        || Violation::new("expected-reply", format!("malformed reply to KEYSPACE LOSSES: {report:?}"));
     let (mut listed, mut unlisted) = parse_losses(report).ok_or_else(malformed)?;
     for key in keys {
         for command in key.missing().into_iter().map(|element| key.write_command(element)) {
@@ -92,7 +104,9 @@ pub(super) fn check_losses(keys: &[Key], report: &Value) -> Result<(), Violation
             } else if unlisted > 0 {
                 unlisted -= 1;
             } else {
-                let detail = format!("{command} was acknowledged and is lost; reported: {report:?}");
+                let detail = format!(
+                    "the acknowledged write {command} is lost, but KEYSPACE LOSSES omits it: {report:?}"
+                );
                 return Err(Violation::new("losses-are-reported", detail));
             }
         }

@@ -171,7 +171,7 @@ impl Observer<ClusterProcess> for ClusterWatch {
         if has < had {
             return Err(Violation::new(
                 "acknowledged-is-durable",
-                format!("{node} recovered {has} of {had}"),
+                format!("{node} recovered its log up to {has}, but it was durable up to {had}"),
             ));
         }
         Ok(())
@@ -193,7 +193,7 @@ impl Observer<ClusterProcess> for ClusterWatch {
                 if *self.states.entry((group, index)).or_insert(state) != state {
                     return Err(Violation::new(
                         "equal-states",
-                        format!("{node} differs in {group} at index {index}"),
+                        format!("{node}'s state of {group} differs from another replica's at index {index}"),
                     ));
                 }
             }

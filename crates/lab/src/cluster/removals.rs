@@ -64,7 +64,7 @@ impl Removal {
             _ => {
                 return Err(Violation::new(
                     "removal-is-final",
-                    format!("{step:?} of {self:?} got {reply:?}"),
+                    format!("unexpected reply {reply:?} to {step:?} of {self:?}"),
                 ));
             }
         }

@@ -27,7 +27,10 @@ impl NodeClients {
             end += element.len() as u64;
             let number: u64 = element.trim_end_matches(['x', ',']).parse().unwrap_or(0);
             if ends.insert(number, end).is_some() {
-                return Err(Violation::new("applied-once", format!("{key} has element {number} twice")));
+                return Err(Violation::new(
+                    "applied-once",
+                    format!("list {key} contains element {number} twice"),
+                ));
             }
         }
         let list = List { content, ends, is_final: state.is_some() };
@@ -44,7 +47,8 @@ impl NodeClients {
                 *of_answered = position.max(*of_answered);
             }
             if before > position {
-                let detail = format!("{} overtook one of its connection", asked.name());
+                let detail =
+                    format!("{} took effect before an earlier command of its connection", asked.name());
                 return Err(Violation::new("connection-order", detail));
             }
             placed.push(Placed {
@@ -73,7 +77,7 @@ impl Asked {
     /// Who asked for what, without the answer: a list may be long.
     fn name(&self) -> String {
         let Asked { client, connection, place, key, work, .. } = self;
-        format!("c{client}'s command {place} on connection {connection}, {work:?} of {key},")
+        format!("client {client}'s command {place} on connection {connection} ({work:?} on {key})")
     }
 }
 
@@ -83,12 +87,14 @@ impl List<'_> {
         let wrong = |property, what| Err(Violation::new(property, format!("{} {what}", asked.name())));
         match (&asked.work, &asked.outcome) {
             (Work::Append(element), outcome) => match (outcome, self.ends.get(element)) {
-                (Outcome::Ok(_), None) if self.is_final => wrong("acknowledged-is-kept", "is lost"),
-                (Outcome::Failed, Some(_)) => wrong("refused-is-not-applied", "is there"),
+                (Outcome::Ok(_), None) if self.is_final => {
+                    wrong("acknowledged-is-kept", "was acknowledged but is lost")
+                }
+                (Outcome::Failed, Some(_)) => wrong("refused-is-not-applied", "was refused but took effect"),
                 (Outcome::Ok(Answer::Integer(length)), found) => {
                     let length = u64::try_from(*length).unwrap_or_default();
                     if found.map_or(length <= self.content.len() as u64, |end| *end != length) {
-                        return wrong("linearizable", "is elsewhere in the list");
+                        return wrong("linearizable", "returned a length that contradicts the list");
                     }
                     Ok(Some(length))
                 }
@@ -97,7 +103,7 @@ impl List<'_> {
             (Work::Read, Outcome::Ok(Answer::Value(value))) => {
                 let seen = if let Told::Text(text) = value { &**text } else { "" };
                 if !self.content.starts_with(seen) {
-                    return wrong("linearizable", "saw what is no beginning of the list");
+                    return wrong("linearizable", "returned a value that is not a prefix of the list");
                 }
                 Ok(Some(seen.len() as u64))
             }

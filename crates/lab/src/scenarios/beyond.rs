@@ -53,7 +53,7 @@ impl Scenario for BeyondScenario {
         if random.chance(250_000) {
             rot(&mut swarm);
         }
-        assert!(swarm.beyond, "a mix is within its limits, these too");
+        assert!(swarm.beyond, "the fault mix keeps the `beyond` setting of its limits");
         let mut configs = draw_setups(swarm.nodes, 0, random);
         for config in &mut configs {
             config.node.reads = Reads::ReadIndex;

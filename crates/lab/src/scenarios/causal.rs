@@ -118,7 +118,8 @@ impl CausalWatch {
         let member = process.protocol().member();
         self.newest = self.newest.max(member.view().number);
         if member.counters().jumps > 0 && !self.views.take_out_any(self.newest) {
-            let detail = format!("{node} took undelivered messages for delivered, and nobody was ever out");
+            let detail =
+                format!("{node} skipped undelivered messages, although no member ever left the view");
             return Err(Violation::new("nobody-jumps-while-all-stay", detail));
         }
         if let Some(jump) = member.last_jump() {

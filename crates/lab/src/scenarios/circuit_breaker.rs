@@ -75,7 +75,7 @@ impl Scenario for CircuitBreakerScenario {
             config.queue_max = config.queue_max.max(16);
         }
         let healthy = configs.iter().map(|config| config.healthy_ns(&swarm, 12)).max();
-        let healthy_ns = healthy.expect("there is a service");
+        let healthy_ns = healthy.expect("the scenario has at least one service");
         let disks = (0..swarm.nodes).map(|_| RecordLog::default()).collect();
         let reached = Reached::default();
         let clients = BreakerClients::draw(swarm.nodes, healthy_ns, reached.clone(), random);
@@ -148,7 +148,7 @@ impl BreakerClients {
             timeout_ns: healthy_ns.max(random.pick(&[20, 100, 400]) * MILLISECOND_NS),
             invalid_ppm: random.pick(&[0, 50_000]),
             cancel_ppm: random.pick(&[0, 20_000]),
-            breakers: Breakers::new(config, nodes).expect("only settings that hold are drawn"),
+            breakers: Breakers::new(config, nodes).expect("the generated breaker configuration is valid"),
             referees: (0..nodes).map(|_| Referee::new(config, reached.clone())).collect(),
             clients: (0..clients).map(|_| Client::default()).collect(),
             nodes: Vec::new(),
@@ -209,7 +209,7 @@ impl BreakerClients {
     }
 
     fn end(&mut self, now_ns: u64, id: ClientId, outcome: Outcome, random: &mut Random, out: &mut Out) {
-        let call = self.clients[id.0 as usize].call.take().expect("a call is under way");
+        let call = self.clients[id.0 as usize].call.take().expect("the client has a call in flight");
         // Its caller has lost interest: that says nothing about the service.
         let outcome =
             if !self.finishing && random.chance(self.cancel_ppm) { Outcome::Ignored } else { outcome };
@@ -304,7 +304,10 @@ impl Clients<Service> for BreakerClients {
 
     fn waiting_for(&self) -> String {
         let waiting = (0..self.served.len()).filter(|node| !self.well(*node));
-        waiting.map(|node| format!("n{} {} ", node + 1, self.state(node))).collect()
+        waiting
+            .map(|node| format!("the service on n{} (breaker {})", node + 1, self.state(node)))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     fn tally(&self) -> Tally {

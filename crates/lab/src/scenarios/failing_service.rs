@@ -27,7 +27,7 @@ impl Wire for Silence {
     }
 
     fn decode(_bytes: Bytes) -> Result<Silence, DecodeError> {
-        Err(DecodeError::new("a message between services, of which there is none"))
+        Err(DecodeError::new("a peer message: services send none"))
     }
 }
 
@@ -344,19 +344,20 @@ impl Service {
             Kind::Number => Some((self.effects.len() + self.appended.len() + 1).to_string().into_bytes()),
         };
         let effect = ask.operation.to_le_bytes().to_vec();
-        let position = self.once.append(ask.ticket, answer.clone(), effect).expect("memory does not fail");
+        let position =
+            self.once.append(ask.ticket, answer.clone(), effect).expect("the in-memory store cannot fail");
         self.appended.insert(position, (client, ask, Told::Done(answer), answers));
     }
 
     /// What was appended is durable up to here: it is applied, and answered.
     fn durable(&mut self, upto: u64, out: &mut Effects<Service>) {
-        let finished = self.once.durable(upto).expect("memory does not fail");
+        let finished = self.once.durable(upto).expect("the in-memory store cannot fail");
         let mut waiting = finished.into_iter();
         while let Some(entry) = self.appended.first_entry().filter(|entry| *entry.key() <= upto) {
             let (client, ask, told, answers) = entry.remove();
             if let Told::Done(_) = told {
                 self.effects.push(ask.operation);
-                let finished = waiting.next().expect("what is done was appended");
+                let finished = waiting.next().expect("each durable operation has a waiting request");
                 for (client, operation, attempt) in finished.waiters {
                     out.reply(
                         client,
@@ -389,9 +390,9 @@ impl Service {
             return;
         }
         let state = self.effects.iter().flat_map(|operation| operation.to_le_bytes()).collect();
-        self.once.compact(state).expect("memory does not fail");
+        self.once.compact(state).expect("the in-memory store cannot fail");
         let store = self.once.store_mut();
-        disk.records = store.replaced.take().expect("it was replaced");
+        disk.records = store.replaced.take().expect("compaction replaces the stored records");
         disk.synced = disk.records.len();
         // Positions go on; so they begin before the new log.
         self.disk_base = disk.synced.wrapping_sub(store.position as usize);
@@ -405,7 +406,7 @@ fn tell(client: ClientId, ask: &Ask, told: Told, out: &mut Effects<Service>) {
 
 fn take_numbers(bytes: &[u8], effects: &mut Vec<u64>) {
     for number in bytes.chunks_exact(8) {
-        effects.push(u64::from_le_bytes(number.try_into().expect("eight bytes")));
+        effects.push(u64::from_le_bytes(number.try_into().expect("the slice has eight bytes")));
     }
 }
 
@@ -460,7 +461,7 @@ impl Process for Service {
                 ProcessInput::Client { client, request } => self.arrive(client, request, out),
                 ProcessInput::DiskDone { ok: false, .. } => return out.stop("fsync failed"),
                 ProcessInput::DiskDone { ok: true, .. } => {
-                    let upto = self.syncing.take().expect("a job was under way");
+                    let upto = self.syncing.take().expect("a sync is in flight");
                     disk.synced = self.disk_base.wrapping_add(upto as usize);
                     self.durable(upto, out);
                 }
@@ -512,7 +513,7 @@ impl EffectWatch {
             let times = times.entry(*operation).or_default();
             *times += 1;
             if *times > 1 {
-                let detail = format!("operation {operation} had its effect {times} times on {node}");
+                let detail = format!("operation {operation} took effect {times} times on {node}");
                 return Err(Violation::new("effect-at-most-once", detail));
             }
         }

@@ -129,10 +129,7 @@ impl FifoWatch {
     fn look(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
         let member = process.protocol();
         if member.counters().jumps > 0 {
-            return Err(Violation::new(
-                "nobody-jumps",
-                format!("{node} took undelivered messages for delivered"),
-            ));
+            return Err(Violation::new("nobody-jumps", format!("{node} skipped undelivered messages")));
         }
         self.recorder.deliver::<Enveloped>(node, process.delivered())?;
         self.invariants

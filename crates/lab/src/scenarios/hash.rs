@@ -39,9 +39,11 @@ impl HashScheme {
             replicas: map.map_or_else(Vec::new, |map| map.find(low).replicas.clone()),
         };
         let units: Vec<Unit> = lows.iter().map(unit).collect();
-        let placed = balance(&units, &members, self.replicas).expect("enough hosts have a weight");
+        let placed = balance(&units, &members, self.replicas).expect("enough hosts have a nonzero weight");
         let version = map.map_or(1, Map::version);
-        Map::from_lows(version, lows.into_iter().zip(placed).collect()).expect("all slots").coalesced()
+        Map::from_lows(version, lows.into_iter().zip(placed).collect())
+            .expect("the ranges cover all slots")
+            .coalesced()
     }
 }
 
@@ -55,7 +57,7 @@ impl Scheme for HashScheme {
     fn first_map(&self) -> Map<Slot> {
         let nodes: Vec<NodeId> = self.members.iter().map(|member| member.node).collect();
         match self.replicas {
-            1 => SlotTable::even(&nodes).expect("a node at least").map().clone(),
+            1 => SlotTable::even(&nodes).expect("the cluster has at least one node").map().clone(),
             _ => self.placed(None, &vec![1; nodes.len()]),
         }
     }

@@ -224,7 +224,7 @@ impl TokenClients {
 
     fn send(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
         let client = &mut self.clients[id.0 as usize];
-        let number = client.current.expect("an operation is under way");
+        let number = client.current.expect("the client has an operation in flight");
         let operation = &mut self.asked[number as usize];
         let ask = Ask {
             operation: number,
@@ -254,7 +254,7 @@ impl TokenClients {
 
     fn again(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
         let client = &self.clients[id.0 as usize];
-        let number = client.current.expect("an operation is under way");
+        let number = client.current.expect("the client has an operation in flight");
         if self.asked[number as usize].attempts >= ATTEMPTS_MAX && !self.finishing {
             self.tally.unknown += 1;
             self.lose_session(id, number);
@@ -275,7 +275,8 @@ impl TokenClients {
             None => operation.answer = Some(answer),
             Some(first) if *first == answer => {}
             Some(first) => {
-                let detail = format!("operation {number} was answered {first:?}, and then {answer:?}");
+                let detail =
+                    format!("operation {number} returned {first:?}, but a repeat returned {answer:?}");
                 self.violation.get_or_insert(Violation::new("same-answer", detail));
             }
         }
@@ -379,7 +380,10 @@ impl Clients<Service> for TokenClients {
 
     fn waiting_for(&self) -> String {
         let waiting = self.clients.iter().enumerate().filter(|(_, client)| !client.served);
-        waiting.map(|(id, client)| format!("c{id} {:?} ", client.current)).collect()
+        waiting
+            .map(|(id, client)| format!("client {id} with operation {:?}", client.current))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     fn tally(&self) -> Tally {
@@ -395,8 +399,9 @@ impl Clients<Service> for TokenClients {
             let node = self.nodes[operation.node];
             let Some(times) = Service::times(processes, node, number as u64) else { continue };
             if times != 1 {
-                let detail =
-                    format!("operation {number} was answered {answer:?} and had its effect {times} times");
+                let detail = format!(
+                    "operation {number} was acknowledged with {answer:?} but took effect {times} times"
+                );
                 return Err(Violation::new("acknowledged-is-kept", detail));
             }
         }

@@ -22,5 +22,5 @@ pub(crate) fn check_history(
 }
 
 fn explain(witness: &Witness) -> String {
-    format!("key {}: {:?} can't be explained", witness.key, witness.operation)
+    format!("key {}: no linearization includes {:?}", witness.key, witness.operation)
 }

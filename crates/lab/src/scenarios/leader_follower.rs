@@ -260,10 +260,14 @@ pub(super) fn judge_lossy(clients: &KvClients, machine: &Kv) -> Result<(), Viola
         let mut seen = BTreeSet::new();
         for element in machine.list(key) {
             if !seen.insert(*element) {
-                return Err(Violation::new("applied-once", format!("list {key} has {element} twice")));
+                return Err(Violation::new(
+                    "applied-once",
+                    format!("list {key} contains element {element} twice"),
+                ));
             }
             if refused.contains(element) || !asked.contains(element) {
-                let detail = format!("list {key} has {element}, which nobody was let to append");
+                let detail =
+                    format!("list {key} contains element {element}, whose append was refused or never sent");
                 return Err(Violation::new("refused-is-not-applied", detail));
             }
         }
@@ -343,9 +347,9 @@ impl Clients<Process> for LeaderFollowerClients {
 
     fn judge(&self, processes: &[&Process]) -> Result<(), Violation> {
         let Some(process) = processes.first() else {
-            return Err(Violation::new("liveness", "no process is left"));
+            return Err(Violation::new("liveness", "no node is running at the end"));
         };
-        assert!(self.sessions.satisfied(), "all clients were served");
+        assert!(self.sessions.satisfied(), "all session clients are served before the final check");
         let never_promoted = processes.iter().all(|p| p.protocol().member().epoch() == self.first_epoch);
         if self.keeps_all || never_promoted {
             return self.inner.judge(processes);

@@ -130,7 +130,12 @@ impl Steered for chain::Controller {
 
     fn open(schedule: &Schedule, saved: Option<Bytes>, now_ns: u64) -> Self {
         let layout = saved.map_or_else(|| Ok(chain::Layout::new(&schedule.steps[0].0)), Wire::decode);
-        Self::new(GROUP, layout.expect("the controller saved it"), schedule.lease(), now_ns)
+        Self::new(
+            GROUP,
+            layout.expect("the controller's saved state is well-formed"),
+            schedule.lease(),
+            now_ns,
+        )
     }
 
     fn save(&self, out: &mut Vec<u8>) {
@@ -191,7 +196,7 @@ impl Steered for leader_follower::Controller {
         let (members, acks) = schedule.steps[0].clone();
         let group =
             saved.map_or_else(|| Ok(Succession::new(SuccessionConfig::new(members, acks))), Wire::decode);
-        Self::new(group.expect("the controller saved it"), schedule.lease(), now_ns)
+        Self::new(group.expect("the controller's saved state is well-formed"), schedule.lease(), now_ns)
     }
 
     fn save(&self, out: &mut Vec<u8>) {
@@ -237,7 +242,7 @@ impl Wire for Saved {
     }
 
     fn decode(mut bytes: Bytes) -> Result<Saved, DecodeError> {
-        Ok(Saved(bytes.try_get_u8().map_err(|_| DecodeError::new("a step"))?, bytes))
+        Ok(Saved(bytes.try_get_u8().map_err(|_| DecodeError::new("a schedule's step number"))?, bytes))
     }
 }
 

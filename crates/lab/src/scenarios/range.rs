@@ -77,10 +77,11 @@ impl Scheme for RangeScheme {
         let unit =
             |part: &Assigned<RangeKey>| Unit { size: size(&part.slice), replicas: part.replicas.clone() };
         let units: Vec<Unit> = map.parts().iter().map(unit).collect();
-        let placed = even_out(&units, &members, self.replicas, 10, 8).expect("enough hosts have a weight");
+        let placed =
+            even_out(&units, &members, self.replicas, 10, 8).expect("enough hosts have a nonzero weight");
         let parts = map.parts().iter().zip(placed);
         let parts = parts.map(|(part, replicas)| Assigned { slice: part.slice.clone(), replicas });
-        Map::new(map.version(), parts.collect()).expect("the same slices")
+        Map::new(map.version(), parts.collect()).expect("the slices come from a valid map")
     }
 
     fn members(&self) -> &[Member] {
@@ -139,7 +140,7 @@ fn draw_scheme(nodes: usize, random: &mut Random) -> (RangeScheme, Vec<Vec<u8>>)
     let owners = (0..=points.len()).map(|at| {
         (0..replicas).map(|more| members[(at + more) % members.len()].node).collect::<Vec<NodeId>>()
     });
-    let first = RangeMap::new(order, &points, owners.collect()).expect("split points rise");
+    let first = RangeMap::new(order, &points, owners.collect()).expect("split points are in ascending order");
     let policy = SplitPolicy {
         bytes_max: random.pick(&[200, 1_000, 100_000]),
         requests_per_s_max: random.pick(&[5, 30, 1_000]),

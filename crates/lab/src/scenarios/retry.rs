@@ -80,7 +80,7 @@ impl Scenario for RetryScenario {
             configs[0].moods.push((Mood::Failing(1_000_000), 2_000 * MILLISECOND_NS));
         }
         let healthy = configs.iter().map(|config| config.healthy_ns(&swarm, 12)).max();
-        clients.timeout_ns = clients.timeout_ns.max(healthy.expect("there is a service"));
+        clients.timeout_ns = clients.timeout_ns.max(healthy.expect("the scenario has at least one service"));
         Setup { swarm, configs, disks, clients, observer: (EffectWatch::default(), reached) }
     }
 
@@ -214,7 +214,7 @@ impl RetryClients {
 
     fn send(&mut self, now_ns: u64, id: ClientId, out: &mut Out) {
         let client = &mut self.clients[id.0 as usize];
-        let current = client.current.as_mut().expect("an operation is under way");
+        let current = client.current.as_mut().expect("the client has an operation in flight");
         let ask = Ask {
             operation: current.number,
             attempt: current.attempt,
@@ -233,7 +233,7 @@ impl RetryClients {
 
     fn failed(&mut self, now_ns: u64, id: ClientId, failure: Failure, random: &mut Random, out: &mut Out) {
         let client = &mut self.clients[id.0 as usize];
-        let current = client.current.as_mut().expect("an operation is under way");
+        let current = client.current.as_mut().expect("the client has an operation in flight");
         current.asking = false;
         self.referee.failed(now_ns, current.number, failure);
         let granted = current.retry.failed(failure, self.budget.as_mut(), now_ns, random.bits());
@@ -362,7 +362,10 @@ impl Clients<Service> for RetryClients {
 
     fn waiting_for(&self) -> String {
         let waiting = self.clients.iter().enumerate().filter(|(_, client)| !client.served);
-        waiting.map(|(id, client)| format!("c{id} {:?} ", client.current)).collect()
+        waiting
+            .map(|(id, client)| format!("client {id} with operation {:?}", client.current))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     fn tally(&self) -> Tally {
@@ -373,7 +376,7 @@ impl Clients<Service> for RetryClients {
         self.referee.verdict()?;
         for (number, node) in &self.acknowledged {
             if Service::times(processes, self.nodes[*node], *number) == Some(0) {
-                let detail = format!("operation {number} was answered and had no effect");
+                let detail = format!("operation {number} was acknowledged but never took effect");
                 return Err(Violation::new("acknowledged-is-kept", detail));
             }
         }

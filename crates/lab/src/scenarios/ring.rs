@@ -33,11 +33,15 @@ pub(crate) struct RingScheme {
 impl RingScheme {
     /// The ring after so many changes.
     fn ring(&self, round: u64) -> Ring {
-        let mut ring = Ring::of(self.config, &self.members[..self.first]).expect("members are different");
+        let mut ring = Ring::of(self.config, &self.members[..self.first]).expect("ring members are distinct");
         for node in &self.changes[..round as usize] {
-            let member = self.members.iter().find(|member| member.node == *node).expect("one of them");
+            let member = self
+                .members
+                .iter()
+                .find(|member| member.node == *node)
+                .expect("a membership change names a known node");
             if ring.join(*member).is_err() {
-                ring.leave(*node).expect("who can't join is there");
+                ring.leave(*node).expect("a node that cannot join is already a member");
             }
         }
         ring
@@ -60,7 +64,7 @@ impl Scheme for RingScheme {
     }
 
     fn first_map(&self) -> Map<Point> {
-        self.ring(0).map(1, self.replicas).expect("somebody is there")
+        self.ring(0).map(1, self.replicas).expect("the ring is not empty")
     }
 
     fn rounds(&self) -> u64 {
@@ -68,7 +72,7 @@ impl Scheme for RingScheme {
     }
 
     fn wanted(&self, round: u64, map: &Map<Point>, _reports: &[Report<Point>]) -> Map<Point> {
-        self.ring(round).map(map.version(), self.replicas).expect("somebody is there")
+        self.ring(round).map(map.version(), self.replicas).expect("the ring is not empty")
     }
 
     fn members(&self) -> &[Member] {
@@ -82,12 +86,17 @@ impl Scheme for RingScheme {
         for probe in &self.probes {
             let (from, to) = (before.find(probe).owner(), after.find(probe).owner());
             if is.owner(*probe) != Some(to) {
-                return Err(format!("{to} owns {probe:?}, the ring says {:?}", is.owner(*probe)));
+                return Err(format!(
+                    "the map assigns {probe:?} to {to}, but the ring assigns it to {:?}",
+                    is.owner(*probe)
+                ));
             }
             // A plan that was cancelled leaves behind what the next one moves, too.
             let in_place = was.owner(*probe) == Some(from);
             if in_place && from != to && from != changed && to != changed {
-                return Err(format!("{probe:?} moved from {from} to {to} because of {changed}"));
+                return Err(format!(
+                    "{probe:?} moved from {from} to {to}, although only {changed} joined or left"
+                ));
             }
         }
         Ok(())

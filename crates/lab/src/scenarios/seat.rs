@@ -73,8 +73,15 @@ impl<C: Catalog> Wishes<C> {
     /// A controller's decisions for a fixed group, whose members exchange plain messages.
     pub(super) fn unframed(decisions: &Decisions<Message<C>>, state: impl FnOnce() -> C::Kept) -> Self {
         let orders = decisions.orders.iter();
-        let messages =
-            orders.map(|(to, frame)| (*to, frame.message().expect("a fixed group gets no signals").clone()));
+        let messages = orders.map(|(to, frame)| {
+            (
+                *to,
+                frame
+                    .message()
+                    .expect("a group with fixed membership receives only protocol messages")
+                    .clone(),
+            )
+        });
         Wishes { record: decisions.save.then(state), messages: messages.collect() }
     }
 }
@@ -123,7 +130,7 @@ impl<M: Wire, K: Wire> Wire for SeatRecord<M, K> {
         match bytes.first() {
             Some(0) => Ok(SeatRecord::Member(M::decode(bytes.slice(1..))?)),
             Some(1) => Ok(SeatRecord::Catalog(K::decode(bytes.slice(1..))?)),
-            _ => Err(DecodeError::new("whose record it is")),
+            _ => Err(DecodeError::new("a record's type tag")),
         }
     }
 }
@@ -202,7 +209,7 @@ impl<C: Catalog> Seat<C> {
                 self.grant(wishes, out);
             }
             Way::FromCatalog => {
-                assert!(from == self.wiring.catalog_at, "only the catalog says so");
+                assert!(from == self.wiring.catalog_at, "only the catalog's node sends catalog messages");
                 self.give_member(Input::Message { from: C::NODE, message }, context, out);
             }
             Way::Between => self.give_member(Input::Message { from, message }, context, out),
@@ -211,7 +218,7 @@ impl<C: Catalog> Seat<C> {
 
     fn hear_local(&mut self, context: Context, out: &mut impl Sink<Self>) {
         while self.wiring.local.front().is_some_and(|(lsn, _)| *lsn <= self.wiring.durable) {
-            let (_, message) = self.wiring.local.pop_front().expect("front was there");
+            let (_, message) = self.wiring.local.pop_front().expect("the queue is not empty");
             self.hear(self.wiring.id, message, context, out);
         }
     }
@@ -278,7 +285,10 @@ impl<C: Catalog> Protocol for Seat<C> {
 
     fn assert_invariants(&self) {
         self.member.assert_invariants();
-        assert!(self.wiring.local.len() < 10_000, "what waits for the disk is bounded by time");
+        assert!(
+            self.wiring.local.len() < 10_000,
+            "the queue of local messages that wait for the disk is bounded"
+        );
     }
 }
 
@@ -300,7 +310,7 @@ impl<C: Catalog> Recover<Seat<C>> for SeatRecovering<C> {
                 Ok(())
             }
             (SeatRecord::Catalog(_), None) => {
-                Err(RecoveryError { what: "a catalog's record elsewhere", lsn })
+                Err(RecoveryError { what: "a catalog record on a node without the catalog", lsn })
             }
         }
     }

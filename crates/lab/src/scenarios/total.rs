@@ -362,7 +362,9 @@ impl<K: Kind> TotalWatch<K> {
     fn look(&mut self, id: NodeId, process: &Process<K>) -> Result<(), Violation> {
         K::check(&mut self.invariants, id, process.protocol())?;
         if K::total(process.protocol()).counters().usurped > 0 {
-            let detail = format!("{id} broadcasts in the session of its present life, and it is closed");
+            let detail = format!(
+                "a broadcast by {id} was dropped because the session of its current incarnation is closed"
+            );
             return Err(Violation::new("newest-session-stays-open", detail));
         }
         self.recorder.deliver(id, process.delivered(), process.applied_index())
@@ -393,7 +395,7 @@ impl<K: Kind> Observer<Process<K>> for TotalWatch<K> {
     fn ended(&mut self, _id: NodeId, process: &Process<K>) {
         let node = process.protocol();
         let life: Vec<u64> = order_reached(K::total(node)).into_iter().chain(K::reached(node)).collect();
-        assert!(life.len() == self.reached.len(), "each name has its number");
+        assert!(life.len() == self.reached.len(), "there is one value per counter name");
         for (sum, life) in self.reached.iter_mut().zip(life) {
             *sum += life;
         }

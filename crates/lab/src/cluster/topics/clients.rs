@@ -72,9 +72,9 @@ pub(crate) struct TopicClients {
 impl Connection {
     fn send(&mut self, id: ClientId, text: &str, awaited: Awaited, out: &mut Out) {
         let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
-        let command = Command::from_parts(&words).expect("clients send commands that exist");
+        let command = Command::from_parts(&words).expect("the workload generates only valid commands");
         let request = NodeRequest { place: self.next_place, connection: self.number, command };
-        out.request(id, self.node.expect("it connects before it sends"), request);
+        out.request(id, self.node.expect("a client connects before it sends"), request);
         self.awaited.insert(self.next_place, awaited);
         self.next_place += 1;
     }
@@ -215,7 +215,7 @@ impl TopicClients {
             let subscription = &topic.subscriptions[connection.subscription?];
             let missing = topic.missing(subscription, fragile_ns)?;
             Some(format!(
-                "a subscriber of {} at {} lacks {missing}: {:?}",
+                "a subscriber of topic {} at {} has not received message {missing}: {:?}",
                 topic.order.name(),
                 subscription.node,
                 topic.messages[missing]
@@ -284,8 +284,10 @@ impl Clients<ClusterProcess> for TopicClients {
             None => self.answered(id, reply.place, &reply.value, now_ns),
         };
         if understood.is_none() {
-            self.unexpected
-                .get_or_insert(Violation::new("expected-reply", format!("{from} to {id}: {reply:?}")));
+            self.unexpected.get_or_insert(Violation::new(
+                "expected-reply",
+                format!("{from} sent {id} an unexpected reply: {reply:?}"),
+            ));
         }
         if reply.place < PUSH && self.parts(id).0.awaited.is_empty() {
             self.schedule(id, now_ns, random, out);

@@ -73,7 +73,7 @@ impl Topic {
                 let other = *successors.entry(pair[0]).or_insert(pair[1]);
                 if other != pair[1] {
                     let detail = format!(
-                        "{} is followed by {} at {}, and by {other} elsewhere",
+                        "message {} is followed by {} at {}, but by {other} for another subscriber",
                         pair[0], pair[1], subscription.node
                     );
                     return Err(Violation::new("total", detail));
@@ -87,17 +87,17 @@ impl Topic {
         let wrong = |detail: String| {
             Err(Violation::new(
                 self.order.name(),
-                format!("a subscriber at {} received {detail}", subscription.node),
+                format!("a subscriber at {} received message {detail}", subscription.node),
             ))
         };
         // Messages that were received, or precede one that was.
         let mut past = BTreeSet::new();
         for &id in &subscription.received {
             if self.messages[id].outcome == Outcome::Refused {
-                return wrong(format!("{id}, which was refused"));
+                return wrong(format!("{id}, whose PUBLISH was refused"));
             }
             if !past.insert(id) {
-                return wrong(format!("{id} twice, or after a message that follows it"));
+                return wrong(format!("{id} twice, or after one of its successors"));
             }
             let mut stack = vec![id];
             while let Some(message) = stack.pop().map(|id| &self.messages[id]) {
@@ -105,7 +105,7 @@ impl Topic {
                     message.causes.iter().filter(|(node, _)| !replaced.contains(node)).map(|cause| cause.1);
                 for earlier in causes.chain(message.previous).filter(|earlier| past.insert(*earlier)) {
                     if self.is_owed(subscription, earlier) {
-                        return wrong(format!("{id} without {earlier}, which precedes it"));
+                        return wrong(format!("{id} without its predecessor {earlier}"));
                     }
                     stack.push(earlier);
                 }

@@ -130,10 +130,10 @@ impl TransactionClients {
                 self.is_audited |= is_quiet && items(&reply).is_some_and(<[Value]>::is_empty);
             }
             None => {
-                _ = self
-                    .workload
-                    .violation
-                    .get_or_insert(Violation::new("answered-once", format!("{id}: {reply:?}")))
+                _ = self.workload.violation.get_or_insert(Violation::new(
+                    "answered-once",
+                    format!("{id} received a reply that matches no pending request: {reply:?}"),
+                ))
             }
         }
         // A new connection also ends a watch that no `EXEC` follows.
@@ -189,7 +189,8 @@ impl Clients<ClusterProcess> for TransactionClients {
             });
             for text in commands {
                 let words: Vec<&[u8]> = text.split_whitespace().map(str::as_bytes).collect();
-                let command = Command::from_parts(&words).expect("clients send commands that exist");
+                let command =
+                    Command::from_parts(&words).expect("the workload generates only valid commands");
                 out.request(
                     id,
                     node,
@@ -255,7 +256,7 @@ impl Clients<ClusterProcess> for TransactionClients {
             (_, Some(client)) => {
                 format!("a transaction over all partitions; the last reply was {:?}", client.last_reply)
             }
-            _ => format!("TXN LIST to be empty; it is {:?}", self.clients[0].last_reply),
+            _ => format!("TXN LIST is not empty; the last reply was {:?}", self.clients[0].last_reply),
         }
     }
 

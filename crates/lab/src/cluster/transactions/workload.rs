@@ -201,7 +201,10 @@ impl Workload {
 
     fn require(&mut self, holds: bool, property: &'static str, commands: &[String], reply: &Value) {
         if !holds {
-            self.violation.get_or_insert(Violation::new(property, format!("{commands:?} got {reply:?}")));
+            self.violation.get_or_insert(Violation::new(
+                property,
+                format!("unexpected reply to {commands:?}: {reply:?}"),
+            ));
         }
     }
 
@@ -283,7 +286,7 @@ impl Workload {
 
     pub(super) fn judge(&self) -> Result<(), Violation> {
         self.violation.clone().map_or(Ok(()), Err)?;
-        let checked = check_list(&self.history).expect("every element is appended once");
+        let checked = check_list(&self.history).expect("the workload appends each element only once");
         checked.anomalies.first().map_or(Ok(()), |anomaly| {
             Err(Violation::new("strictly-serializable", format!("{}: {}", anomaly.name, anomaly.text)))
         })

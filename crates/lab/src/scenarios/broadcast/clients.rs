@@ -262,7 +262,12 @@ where
         let waiting: Vec<String> = (0..)
             .zip(&self.clients)
             .filter(|(_, client)| !client.to_do.is_empty())
-            .map(|(number, client)| format!("client {number} at {:?}", client.to_do))
+            .map(|(number, client)| {
+                format!(
+                    "client {number}, which has yet to broadcast at the nodes with indexes {:?}",
+                    client.to_do
+                )
+            })
             .collect();
         waiting.join(", ")
     }
@@ -273,7 +278,7 @@ where
 
     fn judge(&self, processes: &[&ProtocolProcess<P, Inbox<K>>]) -> Result<(), Violation> {
         if processes.is_empty() {
-            return Err(Violation::new("liveness", "no process is left"));
+            return Err(Violation::new("liveness", "no node is running at the end"));
         }
         Ok(())
     }

@@ -36,7 +36,7 @@ impl Note {
 
     fn decode(mut bytes: &[u8]) -> Result<Note, DecodeError> {
         if bytes.len() != 16 {
-            return Err(DecodeError::new("a note of 16 bytes"));
+            return Err(DecodeError::new("a 16-byte broadcast payload"));
         }
         Ok(Note { client: bytes.get_u32_le(), number: bytes.get_u32_le(), node: NodeId(bytes.get_u64_le()) })
     }

@@ -46,26 +46,33 @@ impl Recorder {
         deliveries: &[Delivery],
     ) -> Result<(), Violation> {
         for delivery in deliveries.iter().filter(|delivery| !delivery.command.is_empty()) {
-            let opened = K::open(&delivery.command)
-                .map_err(|error| Violation::new("delivers-what-was-sent", format!("{node}: {error}")))?;
+            let opened = K::open(&delivery.command).map_err(|error| {
+                Violation::new(
+                    "delivers-what-was-sent",
+                    format!("{node} delivered a malformed message: {error}"),
+                )
+            })?;
             self.take(node, delivery.index, opened)?;
         }
         Ok(())
     }
 
     fn take(&mut self, node: NodeId, index: u64, opened: Opened) -> Result<(), Violation> {
-        let seen = self.seen.get_mut(&node).expect("only members deliver");
-        let place = usize::try_from(index).expect("few deliveries") - 1;
+        let seen = self.seen.get_mut(&node).expect("only members deliver messages");
+        let place = usize::try_from(index).expect("a delivery index fits in usize") - 1;
         if let Some(before) = seen.notes.get(place) {
             self.redelivered += 1;
             if before.note == opened.note {
                 return Ok(());
             }
-            let detail = format!("{node} delivered {:?} at {index}, and then {:?}", before.note, opened.note);
+            let detail = format!(
+                "{node} delivered {:?} at index {index}, and later {:?} at the same index",
+                before.note, opened.note
+            );
             return Err(Violation::new("delivers-again-what-it-did", detail));
         }
         if place > seen.notes.len() {
-            let detail = format!("{node} delivers {index} after {}", seen.notes.len());
+            let detail = format!("{node} delivered index {index} directly after index {}", seen.notes.len());
             return Err(Violation::new("leaves-no-gap", detail));
         }
         let Opened { stream, number, note } = opened;
@@ -76,7 +83,8 @@ impl Recorder {
         if note.node == node {
             let last = seen.sessions.insert(note.client, note.number).unwrap_or(0);
             if last > note.number {
-                let detail = format!("{node} broadcasts {note:?} after the client's {last}");
+                let detail =
+                    format!("{node} broadcast {note:?} after the same client's later message {last}");
                 return Err(Violation::new("broadcasts-in-session-order", detail));
             }
             self.history
@@ -91,13 +99,13 @@ impl Recorder {
 
     /// A member begins a new life: a jump that did not reach the disk was none. `counted` says how far it counts a stream as delivered.
     pub(crate) fn restarted(&mut self, node: NodeId, counted: impl Fn(u64) -> u64) {
-        let jumps = &mut self.seen.get_mut(&node).expect("only members live").jumps;
+        let jumps = &mut self.seen.get_mut(&node).expect("only members restart").jumps;
         jumps.retain(|(_, to)| to.iter().all(|(stream, upto)| counted(*stream) >= *upto));
     }
 
     /// A member takes everything up to `to` for delivered, pairs of a stream and a number, after the delivery at `after_index`.
     pub(crate) fn jump(&mut self, node: NodeId, after_index: u64, to: impl Iterator<Item = (u64, u64)>) {
-        let jumps = &mut self.seen.get_mut(&node).expect("only members jump").jumps;
+        let jumps = &mut self.seen.get_mut(&node).expect("only members skip messages").jumps;
         let to: Vec<_> = to.collect();
         if jumps.last().is_none_or(|(index, last)| *index != after_index || *last != to) {
             jumps.push((after_index, to));
@@ -135,11 +143,16 @@ impl Recorder {
         let broadcast: std::collections::BTreeSet<Note> =
             self.seen.keys().flat_map(|node| own(node).filter(|note| note.node == *node)).collect();
         if let Some(note) = clients.done().difference(&broadcast).next() {
-            return Err(Violation::new("acknowledged-is-delivered", format!("{note:?} is nowhere")));
+            return Err(Violation::new(
+                "acknowledged-is-delivered",
+                format!("{note:?} was acknowledged, but its sender never delivered it"),
+            ));
         }
         match clients.refused_notes().intersection(&broadcast).next() {
             None => Ok(()),
-            Some(note) => Err(Violation::new("refused-is-not-delivered", format!("{note:?} was refused"))),
+            Some(note) => {
+                Err(Violation::new("refused-is-not-delivered", format!("{note:?} was refused but delivered")))
+            }
         }
     }
 }

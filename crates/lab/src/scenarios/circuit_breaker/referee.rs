@@ -101,21 +101,35 @@ impl Referee {
         let open_for_ns = now_ns - self.since_ns;
         if before != after {
             if (before, after) != (State::Open, State::HalfOpen) {
-                self.object("no-other-change", format!("{before} to {after} by letting a call through"));
+                self.object(
+                    "no-other-change",
+                    format!("admitting a call changed the breaker from {before} to {after}"),
+                );
             }
             if open_for_ns < self.config.cool_down_ns {
-                self.object("open-until-cooled-down", format!("half-open after {open_for_ns} ns"));
+                self.object(
+                    "open-until-cooled-down",
+                    format!(
+                        "the breaker became half-open after {open_for_ns} ns, before its cool-down ended"
+                    ),
+                );
             }
             self.change(now_ns);
         }
         if after == State::Open {
-            self.object("open-lets-nothing-through", format!("{open_for_ns} ns after it opened"));
+            self.object(
+                "open-lets-nothing-through",
+                format!("the open breaker admitted a call {open_for_ns} ns after it opened"),
+            );
         }
         if after == State::HalfOpen {
             self.probes += 1;
             self.probe_ns = now_ns;
             if self.probes > self.config.probes {
-                let detail = format!("{} calls, {} probes allowed", self.probes, self.config.probes);
+                let detail = format!(
+                    "the half-open breaker admitted {} probes, but the limit is {}",
+                    self.probes, self.config.probes
+                );
                 self.object("probes-only", detail);
             }
         }
@@ -125,7 +139,10 @@ impl Referee {
     /// A call was not.
     pub(super) fn rejected(&mut self, now_ns: u64, before: State, after: State) {
         if before == State::Closed || after == State::Closed {
-            self.object("closed-lets-through", format!("rejected when {before}, then {after}"));
+            self.object(
+                "closed-lets-through",
+                format!("a closed breaker rejected a call (state before: {before}, after: {after})"),
+            );
         }
         if (before, after) == (State::HalfOpen, State::Open) {
             self.reached.add("probes-timed-out");
@@ -133,20 +150,29 @@ impl Referee {
             if waited_ns < self.config.probe_timeout_ns || self.probes as usize == self.results.len() {
                 self.object(
                     "probes-have-their-time",
-                    format!("{waited_ns} ns after the last of {}", self.probes),
+                    format!("the breaker reopened {waited_ns} ns after the last of {} probes, although none had timed out", self.probes),
                 );
             }
             return self.change(now_ns);
         }
         if before != after {
-            self.object("no-other-change", format!("{before} to {after} by rejecting a call"));
+            self.object(
+                "no-other-change",
+                format!("rejecting a call changed the breaker from {before} to {after}"),
+            );
         }
         let open_for_ns = now_ns - self.since_ns;
         if after == State::Open && open_for_ns >= self.config.cool_down_ns {
-            self.object("half-open-after-cool-down", format!("rejected {open_for_ns} ns after it opened"));
+            self.object(
+                "half-open-after-cool-down",
+                format!("the breaker rejected a call {open_for_ns} ns after it opened, past its cool-down"),
+            );
         }
         if after == State::HalfOpen && self.probes < self.config.probes {
-            self.object("probes-are-let-through", format!("rejected with {} under way", self.probes));
+            self.object(
+                "probes-are-let-through",
+                format!("the half-open breaker rejected a call after only {} probes", self.probes),
+            );
         }
     }
 
@@ -167,7 +193,10 @@ impl Referee {
                 self.probes -= u32::from(before == State::HalfOpen);
             }
             if before != after {
-                self.object("no-other-change", format!("{before} to {after} by what does not count"));
+                self.object(
+                    "no-other-change",
+                    format!("a late or ignored result changed the breaker from {before} to {after}"),
+                );
             }
             return;
         }
@@ -176,7 +205,10 @@ impl Referee {
         match before {
             State::Closed => self.recorded_closed(now_ns, after),
             State::HalfOpen => self.recorded_probe(now_ns, after),
-            State::Open => self.object("open-lets-nothing-through", String::from("a result of its own time")),
+            State::Open => self.object(
+                "open-lets-nothing-through",
+                String::from("a result arrived for a call admitted while the breaker was open"),
+            ),
         }
     }
 
@@ -189,7 +221,7 @@ impl Referee {
     /// Whether no rate was too high at some time between the last two results, because calls had left the window.
     fn dipped(&self, now_ns: u64) -> bool {
         let WindowKind::Time { buckets, bucket_ns } = self.config.window else { return false };
-        let (_, earlier) = self.results.split_last().expect("a result has come in");
+        let (_, earlier) = self.results.split_last().expect("at least one result is recorded");
         let Some(last) = earlier.last() else { return true };
         let from = last.at_ns / bucket_ns + 1;
         // With so many buckets gone, nothing is left.
@@ -215,8 +247,9 @@ impl Referee {
         if after != expected {
             let property = if must_open { "opens-in-time" } else { "opens-with-cause-only" };
             let (calls, errors, slow) = counted;
-            let detail =
-                format!("{after}: of {calls} calls {errors} failed and {slow} were slow, {above_ns:?}");
+            let detail = format!(
+                "the breaker is {after}, expected {expected}: of {calls} calls, {errors} failed and {slow} were slow; ns at or above a threshold: {above_ns:?}"
+            );
             self.object(property, detail);
         }
         if after != State::Closed {
@@ -243,7 +276,10 @@ impl Referee {
         };
         if after != expected {
             let property = if expected == State::Closed { "closes-again" } else { "probes-decide" };
-            self.object(property, format!("{after} after {calls} probes, not {expected}"));
+            self.object(
+                property,
+                format!("the breaker is {after} after {calls} probes, expected {expected}"),
+            );
         }
         if after != State::HalfOpen {
             self.reached.add(if after == State::Closed { "closed-again" } else { "probe-failed" });

@@ -245,17 +245,17 @@ fn put_parts(parts: &[Put<'_>], out: &mut Vec<u8>) {
 
 fn take_part_of<T: Wire>(bytes: &mut Bytes) -> Result<T, DecodeError> {
     if bytes.len() < 4 {
-        return Err(DecodeError::new("a length"));
+        return Err(DecodeError::new("a length prefix"));
     }
     let len = bytes.get_u32_le() as usize;
     if len > bytes.len() {
-        return Err(DecodeError::new("a whole part"));
+        return Err(DecodeError::new("a length-prefixed field"));
     }
     T::decode(bytes.split_to(len))
 }
 
 fn end(bytes: &Bytes) -> Result<(), DecodeError> {
-    if bytes.is_empty() { Ok(()) } else { Err(DecodeError::new("nothing behind a board")) }
+    if bytes.is_empty() { Ok(()) } else { Err(DecodeError::new("a replica state with trailing bytes")) }
 }
 
 impl Wire for Board {

@@ -181,7 +181,8 @@ impl Clients<Replica> for BoardClients {
     }
 
     fn waiting_for(&self) -> String {
-        format!("{:?}", self.clients.iter().enumerate().find(|(_, client)| !client.served))
+        let waiting = self.clients.iter().enumerate().find(|(_, client)| !client.served);
+        waiting.map(|(id, client)| format!("client {id}: {client:?}")).unwrap_or_default()
     }
 
     fn tally(&self) -> Tally {
@@ -194,7 +195,10 @@ impl Clients<Replica> for BoardClients {
         for (index, process) in processes.iter().enumerate() {
             ledger.check_end(process.replica().life().0, process.board(), &present)?;
             if process.board() != processes[0].board() {
-                return Err(Violation::new("convergence", format!("{index} differs from the first")));
+                return Err(Violation::new(
+                    "convergence",
+                    format!("the final state of running replica {index} differs from that of replica 0"),
+                ));
             }
         }
         Ok(())

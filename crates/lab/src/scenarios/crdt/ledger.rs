@@ -112,7 +112,7 @@ impl Ledger {
             let (stamp, token, action) = (made.stamp, made.token, made.action);
             let event = Event { stamp, token, makes, part, supersedes, action };
             if self.events.insert(own, event).is_some() {
-                return violation("one-event-one-name", format!("{own} is the name of two events"));
+                return violation("one-event-one-name", format!("two events have the same dot {own}"));
             }
         }
         self.lives.entry(made.replica).or_default().made.push(made.clone());
@@ -144,7 +144,10 @@ impl Ledger {
         for made in life.made.drain((kept as usize).min(life.made.len())..) {
             self.reached.forgotten += 1;
             if self.acknowledged.contains(&made.token) {
-                return violation("acknowledged-survives", format!("{replica} forgot {made:?}"));
+                return violation(
+                    "acknowledged-survives",
+                    format!("{replica} lost the acknowledged update {made:?} in a crash"),
+                );
             }
             self.writes.remove(&made.token);
             if made.counter > 0 {
@@ -183,7 +186,8 @@ impl Ledger {
         self.reached.evaluated += 1;
         let known = self.events.keys().filter(|dot| version.contains(**dot)).count() as u64;
         if known != version.dot_count() {
-            let detail = format!("{node} has applied {version}, of which {known} were made");
+            let detail =
+                format!("{node} has applied {version}, but only {known} of these events were ever created");
             return violation("events-are-known", detail);
         }
         let mut shown = Shown::default();
@@ -229,7 +233,10 @@ impl Ledger {
             self.check_counters(*replica, life, board)?;
             for made in life.made.iter().filter(|made| made.counter > 0 && !life.lost) {
                 if !version.contains(Dot::new(*replica, made.counter)) {
-                    return violation("events-spread", format!("nobody has {made:?}, {version}"));
+                    return violation(
+                        "events-spread",
+                        format!("update {made:?} is missing from the final version {version}"),
+                    );
                 }
             }
         }
@@ -237,7 +244,10 @@ impl Ledger {
         if let Some(stranger) =
             version.spans().map(|span| span.replica).find(|replica| !made.contains(replica))
         {
-            return violation("events-are-known", format!("{stranger} has never done anything"));
+            return violation(
+                "events-are-known",
+                format!("the final version has events of the unknown replica {stranger}"),
+            );
         }
         self.check_register(board)
     }
@@ -270,7 +280,10 @@ impl Ledger {
         }
         violation(
             "counted-once",
-            format!("{replica} has counted {sum:?}, shown is {shown:?}, lost: {}", life.lost),
+            format!(
+                "{replica}'s updates sum to {sum:?}, but the counters show {shown:?} (replica lost: {})",
+                life.lost
+            ),
         )
     }
 
@@ -280,17 +293,22 @@ impl Ledger {
         for life in self.lives.values().filter(|life| !life.lost) {
             for made in life.made.iter().filter(|made| made.action == Action::Write) {
                 let Some(winner) = winner else {
-                    return violation("last-write-wins", format!("nothing is left of {made:?}"));
+                    return violation(
+                        "last-write-wins",
+                        format!("the register is empty despite the write {made:?}"),
+                    );
                 };
                 if self.writes[&made.token].contains(winner) {
-                    let detail = format!("{made:?} lost against {winner}, which its writer had seen");
+                    let detail = format!(
+                        "write {made:?} lost to the earlier write {winner}, which its writer had seen"
+                    );
                     return violation("last-write-wins", detail);
                 }
             }
         }
         match winner {
             Some(winner) if !self.writes.contains_key(winner) => {
-                violation("last-write-wins", format!("nobody wrote {winner}"))
+                violation("last-write-wins", format!("the register holds {winner}, which no client wrote"))
             }
             _ => Ok(()),
         }
@@ -354,7 +372,9 @@ impl Shown {
                 field.6.iter().map(|(item, tally)| (*item, tally.value())).collect::<Vec<_>>(),
             );
             if expected != shown {
-                let detail = format!("{node} shows under {key} {shown:?}, its events say {expected:?}");
+                let detail = format!(
+                    "{node} has {shown:?} under key {key}, but its applied events imply {expected:?}"
+                );
                 return violation("shows-what-its-events-say", detail);
             }
         }

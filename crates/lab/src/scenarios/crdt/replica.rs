@@ -149,7 +149,8 @@ impl ReplicaDisk {
 
     /// The identity of the node that it belongs to, in the present incarnation.
     pub fn replica(&self, node: NodeId) -> ReplicaId {
-        ReplicaId::of_life(node, Incarnation(self.incarnation)).expect("small numbers fit")
+        ReplicaId::of_life(node, Incarnation(self.incarnation))
+            .expect("simulated node ids and incarnations fit in a replica id")
     }
 
     /// Whether its content can't be read any more.
@@ -301,7 +302,7 @@ impl Replica {
     fn learn(&mut self, parts: Vec<Bytes>, wall_ms: u64, disk: &mut ReplicaDisk) {
         let decoded: Vec<BoardDelta> = parts
             .iter()
-            .map(|bytes| BoardDelta::decode(bytes.clone()).expect("peers send what they encoded"))
+            .map(|bytes| BoardDelta::decode(bytes.clone()).expect("a delta from a peer is well-formed"))
             .collect();
         for stamp in decoded.iter().filter_map(|delta| delta.latest.stamp()) {
             if self.clock.observe(stamp, wall_ms).is_err() {
@@ -328,7 +329,7 @@ impl Replica {
     }
 
     fn answer(&mut self, from: NodeId, asker: ReplicaId, digest: Bytes, back: bool, disk: &ReplicaDisk) {
-        let digest = Digest::decode(digest).expect("peers send what they encoded");
+        let digest = Digest::decode(digest).expect("a digest from a peer is well-formed");
         let delta = self.board.delta_since(&digest);
         if !delta.is_empty() {
             let parts = delta.split(self.config.part_bytes_max);
@@ -359,14 +360,14 @@ impl Replica {
             return;
         }
         self.lacks_all = false;
-        let parts = self.transfers.remove(&from).expect("it is there").parts;
+        let parts = self.transfers.remove(&from).expect("the completed transfer is in the table").parts;
         self.counts[3] += u64::from(count > 1);
         // In the order of their numbers: the last is applied last.
         self.learn(parts.into_values().collect(), wall_ms, disk);
     }
 
     fn synced(&mut self, disk: &mut ReplicaDisk, out: &mut Effects<Replica>) {
-        let upto = self.syncing.take().expect("a sync was under way");
+        let upto = self.syncing.take().expect("a sync is in flight");
         disk.synced = upto;
         let mut waits = Vec::new();
         for (place, held) in self.held.drain(..) {
@@ -425,13 +426,14 @@ impl Process for Replica {
         for record in &disk.records {
             match record {
                 Record::Snapshot { board: bytes, clock, .. } => {
-                    board = Board::decode(bytes.clone()).expect("a snapshot is what was encoded");
+                    board = Board::decode(bytes.clone()).expect("a stored snapshot is well-formed");
                     last = *clock;
                     counts[6] += 1;
                 }
                 Record::Deltas { deltas, clock, .. } => {
                     for delta in deltas {
-                        board.apply(BoardDelta::decode(delta.clone()).expect("a record is what was encoded"));
+                        board
+                            .apply(BoardDelta::decode(delta.clone()).expect("a stored delta is well-formed"));
                     }
                     last = *clock;
                 }

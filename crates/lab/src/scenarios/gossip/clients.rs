@@ -242,7 +242,8 @@ impl Clients<Process> for GossipClients {
     }
 
     fn waiting_for(&self) -> String {
-        format!("{:?}", self.clients.iter().enumerate().find(|(_, client)| !client.to_do.is_empty()))
+        let waiting = self.clients.iter().enumerate().find(|(_, client)| !client.to_do.is_empty());
+        waiting.map(|(id, client)| format!("client {id}: {client:?}")).unwrap_or_default()
     }
 
     fn tally(&self) -> Tally {
@@ -251,7 +252,7 @@ impl Clients<Process> for GossipClients {
 
     fn judge(&self, processes: &[&Process]) -> Result<(), Violation> {
         let Some(first) = processes.first() else {
-            return Err(Violation::new("liveness", "no process is left"));
+            return Err(Violation::new("liveness", "no node is running at the end"));
         };
         let mut book = self.book.borrow_mut();
         for process in processes {
@@ -260,7 +261,8 @@ impl Clients<Process> for GossipClients {
             book.check_end(node, process)?;
             // A write that still waits for its acknowledgements is in one replica's state, and not yet given to its parent.
             if process.machine() != first.machine() {
-                let detail = format!("{node} differs from {}", first.protocol().member().config().id);
+                let detail =
+                    format!("{node}'s final state differs from {}'s", first.protocol().member().config().id);
                 return Err(Violation::new("convergence", detail));
             }
         }

@@ -48,7 +48,7 @@ impl Wire for RollRecord {
     }
 
     fn decode(mut bytes: Bytes) -> Result<RollRecord, DecodeError> {
-        let step = bytes.try_get_u64_le().map_err(|_| DecodeError::new("a plan's step"))?;
+        let step = bytes.try_get_u64_le().map_err(|_| DecodeError::new("a membership plan's step number"))?;
         Ok(RollRecord { step, roster: RosterRecord::decode(bytes)? })
     }
 }

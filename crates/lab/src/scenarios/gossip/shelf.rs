@@ -29,7 +29,9 @@ impl Command {
             Action::Remove { key } => (0, key, Kind::Tally, 0, 0),
             Action::Put { key, kind, item, by } => (1, key, kind, item, by),
             Action::Take { key, kind, item } => (2, key, kind, item, 0),
-            Action::Grow(_) | Action::Level(_) | Action::Write => unreachable!("not on the map"),
+            Action::Grow(_) | Action::Level(_) | Action::Write => {
+                unreachable!("the gossip workload has only map operations")
+            }
         };
         out.put_u64_le(self.token);
         out.put_u8(what);
@@ -136,7 +138,9 @@ impl Replicated for Shelf {
                 self.map.update(key, replica, |held, event| take_part(kind, item, held, event))
             }
             Action::Remove { key } => self.map.remove(&key, replica),
-            Action::Grow(_) | Action::Level(_) | Action::Write => unreachable!("not on the map"),
+            Action::Grow(_) | Action::Level(_) | Action::Write => {
+                unreachable!("the gossip workload has only map operations")
+            }
         };
         let counter = self.map.context().max(replica);
         let counter = if counter == before { 0 } else { counter };

@@ -48,7 +48,7 @@ impl Book {
         for (token, dot) in &self.acknowledged {
             // A session that has seen it reads everywhere in the end, also if its name was dropped.
             if !member.has_seen(&[*dot].into_iter().collect()) && !self.copies.is_lost(*dot) {
-                let detail = format!("{node} has not seen {dot} of acknowledged write {token}");
+                let detail = format!("{node} is missing event {dot} of the acknowledged write {token}");
                 return Err(Violation::new("acknowledged-survives", detail));
             }
         }
@@ -187,7 +187,8 @@ impl GossipWatch {
             // What the catalog's own node reports is no message: what it has applied counts.
             let missing = only.difference(process.protocol().member().version());
             if !missing.is_empty() {
-                let detail = format!("{} leaves with {missing:?}, which nobody else has", row.node);
+                let detail =
+                    format!("{} left the group with events that no other replica has: {missing:?}", row.node);
                 return Err(Violation::new("drained-is-covered", detail));
             }
         }
@@ -199,7 +200,8 @@ impl GossipWatch {
         let stays = before.members.iter().filter(|row| view.row(row.node).is_some());
         let served = stays.filter(|row| self.served.contains(&row.replica)).count();
         if served < self.serving_min.max(1) {
-            let detail = format!("{served} of those who stay have served: {:?}", view.members);
+            let detail =
+                format!("only {served} of the remaining members have ever served: {:?}", view.members);
             return Err(Violation::new("enough-serve-on", detail));
         }
         Ok(())
@@ -210,7 +212,8 @@ impl GossipWatch {
         let member = process.protocol().member();
         let Some((view, version)) = self.said.remove(&node) else { return Ok(()) };
         if member.view().number == view && !member.version().contains_all(&version) {
-            let detail = format!("{node} said that it has {version}, and has {}", member.version());
+            let detail =
+                format!("{node} advertised version {version}, but recovered only {}", member.version());
             return Err(Violation::new("said-is-durable", detail));
         }
         Ok(())
@@ -237,7 +240,11 @@ impl GossipWatch {
                 book.copies.durable(node, member.version());
             }
             if member.held_len() == 0 && process.machine() != member.state() {
-                let detail = format!("{node}: {:?} and {:?}", process.machine().map(), member.state().map());
+                let detail = format!(
+                    "{node}'s host has the state {:?}, but its gossip instance has {:?}",
+                    process.machine().map(),
+                    member.state().map()
+                );
                 return Err(Violation::new("the-parent-has-the-same", detail));
             }
         }
@@ -317,7 +324,7 @@ impl Observer<Process> for GossipWatch {
         book.copies.acknowledged(node, dot);
         let copies = book.copies.count(dot);
         if copies <= self.acks {
-            let detail = format!("{node} acknowledges {dot}, which is on {copies} disks");
+            let detail = format!("{node} acknowledged event {dot}, which is durable on only {copies} disks");
             return Err(Violation::new("acknowledged-is-copied", detail));
         }
         Ok(())

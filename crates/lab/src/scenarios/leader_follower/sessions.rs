@@ -197,7 +197,7 @@ impl Sessions {
             (Doing::Writing(element), MachineOutcome::Done(KvAnswer::List { length, .. })) => {
                 let command = encoded(&self.command(at, element));
                 let placed = self.board.borrow().placed.get(&command).copied();
-                let token = placed.expect("what was acknowledged was delivered before");
+                let token = placed.expect("a write is delivered before it is acknowledged");
                 let written = &mut self.sessions[at].written;
                 written.push_back((token, *length));
                 if written.len() == WRITTEN_MAX {
@@ -208,7 +208,7 @@ impl Sessions {
             (Doing::Reading(token, wrote), MachineOutcome::Done(KvAnswer::List { length, .. })) => {
                 if *length < wrote && self.broken.is_none() {
                     let detail = format!(
-                        "c{} read {length} elements with token {token:?}, and had written {wrote}",
+                        "client {} read {length} elements with session token {token:?}, but its own write had made the length {wrote}",
                         client.0
                     );
                     self.broken = Some(Violation::new("own-writes-are-read", detail));

@@ -38,7 +38,7 @@ impl Spans {
                 if delivery.index == span.applied + 1 && delivery.index <= span.start {
                     span.applied += 1;
                     if !delivery.command.is_empty() {
-                        span.machine.apply(delivery).expect("the group keeps commands as they were proposed");
+                        span.machine.apply(delivery).expect("replication delivers commands unchanged");
                     }
                 }
             }

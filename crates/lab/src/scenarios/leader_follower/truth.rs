@@ -42,7 +42,7 @@ impl Truth {
         let of_this_epoch = |index: &u64| tail.term_at(*index) == Some(last.term);
         let first = (tail.base().index + 1..=last.index).rev().take_while(of_this_epoch).last();
         let Some(index) = first.map(|first| first - 1) else { return };
-        let term = tail.term_at(index).expect("the base, or behind it");
+        let term = tail.term_at(index).expect("the index is at or after the log's base");
         self.began(last.term, Position { index, term });
     }
 
@@ -113,7 +113,7 @@ impl Truth {
                 && !catalog.losses().iter().any(|loss| self.covers(loss, *entry))
             {
                 let detail = format!(
-                    "{by} answered for {} of epoch {}; it is lost, and no report says so",
+                    "{by} acknowledged entry {} of epoch {}, which is lost but in no loss report",
                     entry.1, entry.0
                 );
                 return Err(Violation::new("loss-is-reported", detail));
@@ -128,13 +128,15 @@ impl Truth {
                     met.listed += listed.len() as u64;
                     let shared = self.shared(kept, *last);
                     if shared > loss.after {
-                        let detail = format!("`{loss}`, of which the group has up to {shared}");
+                        let detail = format!(
+                            "the loss report `{loss}` covers entries that the group still has, up to index {shared}"
+                        );
                         return Err(Violation::new("reported-is-lost", detail));
                     }
                     if let Some(entry) = listed.iter().find(|e| self.has(kept, (e.term(), e.index()))) {
                         return Err(Violation::new(
                             "reported-is-lost",
-                            format!("{entry:?} is listed, and is kept"),
+                            format!("{entry:?} is reported as lost, but the group still has it"),
                         ));
                     }
                 }

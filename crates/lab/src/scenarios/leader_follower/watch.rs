@@ -154,8 +154,10 @@ impl LeaderFollowerWatch {
         if self.reported.as_ref().is_none_or(|reported| reported.iter().any(has_it)) {
             return Ok(());
         }
-        let detail =
-            format!("{node} cut {} of epoch {} off, and no report says so", before.index, before.term);
+        let detail = format!(
+            "{node} truncated entry {} of epoch {}, which is in no loss report",
+            before.index, before.term
+        );
         Err(Violation::new("cut-is-reported", detail))
     }
 
@@ -170,7 +172,7 @@ impl LeaderFollowerWatch {
             None => Ok(()),
             Some((epoch, index)) => {
                 let detail = format!(
-                    "{node} says that it is {stale_ns} ns behind, and lacks {index} of epoch {epoch}, acknowledged before"
+                    "{node} reports a staleness of {stale_ns} ns, but lacks entry {index} of epoch {epoch}, acknowledged longer ago"
                 );
                 Err(Violation::new("staleness-is-a-bound", detail))
             }
@@ -195,7 +197,9 @@ impl LeaderFollowerWatch {
         self.shown.insert(node, Shown { epoch, leads: member.leads() });
         let own = process.delivered().iter().filter(|delivery| delivery.request.is_some());
         // By the entry's epoch: the same step may have brought a newer one.
-        let place = |delivery: &Delivery| member.token(delivery.index).expect("it was delivered just now");
+        let place = |delivery: &Delivery| {
+            member.token(delivery.index).expect("an entry that was just delivered has a session token")
+        };
         let places: Vec<(Bytes, Token)> =
             own.map(|delivery| (delivery.command.clone(), place(delivery))).collect();
         for (_, (epoch, index)) in &places {
@@ -253,10 +257,12 @@ impl Observer<Process> for LeaderFollowerWatch {
             }
             MachineOutcome::Refused(Refusal::Lost) => {
                 let asked = board.asked.get(&(client, reply.token)).copied();
-                let (epoch, index) = asked.expect("only sessions are told so");
+                let (epoch, index) = asked.expect("only a read with a session token is refused as lost");
                 if self.truth.keeps(shown.epoch, (epoch, index)) {
-                    let detail =
-                        format!("{node} says in epoch {} that {index} of epoch {epoch} is lost", shown.epoch);
+                    let detail = format!(
+                        "{node} reported in epoch {} that entry {index} of epoch {epoch} is lost, but it survived",
+                        shown.epoch
+                    );
                     return Err(Violation::new("told-lost-is-lost", detail));
                 }
             }

@@ -162,7 +162,8 @@ impl<S: Scheme> Catalog<S> {
             reports.iter().filter(|report| slice.contains(&report.low)).map(|report| report.bytes).sum()
         };
         let plan = Plan::between(map, &wanted, size);
-        let record = self.executor.begin(round, plan).expect("a plan between this map and another fits it");
+        let record =
+            self.executor.begin(round, plan).expect("a plan computed from the current map is valid for it");
         self.counts.plans += 1;
         done.records.push(Record::Executor(record));
         self.active.clear();
@@ -195,7 +196,7 @@ impl<S: Scheme> Catalog<S> {
         // Where the owner stays nothing is copied here. Of a restart, too: the crash may have come between the two records.
         let staying: Vec<MoveId> = self.executor.started().filter(|id| self.pair(*id).is_none()).collect();
         for id in staying {
-            let record = self.executor.switch(id).expect("it is under way");
+            let record = self.executor.switch(id).expect("the move is in progress");
             done.records.push(Record::Executor(record));
         }
         self.counts.throttled += u64::from(self.executor.next_start_ms() > now_ns / MILLISECOND_NS);

@@ -169,7 +169,10 @@ impl<S: Scheme> PartitionClients<S> {
             }
             Task::Range { rest, asked } => {
                 let part = client.map.find(rest.low());
-                let leg = part.slice.intersection(rest).expect("the part has the rest's beginning");
+                let leg = part
+                    .slice
+                    .intersection(rest)
+                    .expect("the partition contains the start of the remaining range");
                 *asked = Some(leg.clone());
                 (Ask::Range { slice: leg }, part.owner())
             }
@@ -374,7 +377,7 @@ impl<S: Scheme> Clients<Shard<S>> for PartitionClients<S> {
 
     fn waiting_for(&self) -> String {
         let due = self.clients.iter().flat_map(|client| &client.due);
-        due.map(|key| key.escape_ascii().to_string()).collect::<Vec<_>>().join(" ")
+        due.map(|key| format!("key {}", key.escape_ascii())).collect::<Vec<_>>().join(", ")
     }
 
     fn tally(&self) -> Tally {
@@ -383,13 +386,16 @@ impl<S: Scheme> Clients<Shard<S>> for PartitionClients<S> {
 
     fn judge(&self, processes: &[&Shard<S>]) -> Result<(), Violation> {
         if let Some(keys) = &self.crossing {
-            return Err(Violation::new("one-tag-one-slot", format!("{keys} have one tag, and lie apart")));
+            return Err(Violation::new(
+                "one-tag-one-slot",
+                format!("keys {keys} share a hash tag but are in different partitions"),
+            ));
         }
         let pairs = self.workload.pairs.iter().flatten();
         for key in self.workload.keys.iter().chain(pairs) {
             let mut lists = processes.iter().filter_map(|process| process.owner().list(key));
             let Some(list) = lists.next() else {
-                let detail = format!("nobody serves {}", key.escape_ascii());
+                let detail = format!("no node serves key {}", key.escape_ascii());
                 return Err(Violation::new("every-key-is-served", detail));
             };
             self.history.judge(key, list)?;

@@ -24,7 +24,10 @@ impl<R> PlainDisk<R> {
 
     /// A sync that covered the first `count` records has ended.
     pub(crate) fn synced(&mut self, count: usize) {
-        assert!(count >= self.durable && count <= self.records.len(), "what was written is synced, in order");
+        assert!(
+            count >= self.durable && count <= self.records.len(),
+            "syncs complete in order and cover only written records"
+        );
         self.durable = count;
     }
 

@@ -59,7 +59,10 @@ impl ListHistory {
         let mut places = BTreeMap::new();
         for (at, element) in last.iter().enumerate() {
             if places.insert(*element, at).is_some() {
-                return Err(Violation::new("applied-once", format!("{name} has {element} twice")));
+                return Err(Violation::new(
+                    "applied-once",
+                    format!("list {name} contains element {element} twice"),
+                ));
             }
         }
         let known: BTreeSet<u64> = appends
@@ -68,7 +71,8 @@ impl ListHistory {
             .map(|append| append.element)
             .collect();
         if let Some(stranger) = last.iter().find(|element| !known.contains(element)) {
-            let detail = format!("{name} has {stranger}, which nobody was let to append");
+            let detail =
+                format!("list {name} contains element {stranger}, whose append was refused or never sent");
             return Err(Violation::new("refused-is-not-applied", detail));
         }
         judge_appends(&name, appends, &places)?;
@@ -83,7 +87,7 @@ fn judge_appends(name: &str, appends: &[Append], places: &BTreeMap<u64, usize>) 
         let place = places.get(&append.element);
         if let Fate::Done(returned_ns) = append.fate {
             let Some(place) = place else {
-                let detail = format!("{name} has lost {}, which was acknowledged", append.element);
+                let detail = format!("list {name} lost the acknowledged element {}", append.element);
                 return Err(Violation::new("no-key-lost", detail));
             };
             done.push((append.invoked_ns, returned_ns, *place));
@@ -93,7 +97,9 @@ fn judge_appends(name: &str, appends: &[Append], places: &BTreeMap<u64, usize>) 
         if let Some((_, _, later)) =
             done.iter().find(|(invoked, _, later)| invoked > returned_ns && later < place)
         {
-            let detail = format!("{name}: place {later} was asked for after place {place} was there");
+            let detail = format!(
+                "list {name}: the append at position {later} began after the one at position {place} had completed"
+            );
             return Err(Violation::new("appends-in-order", detail));
         }
     }
@@ -117,12 +123,18 @@ fn judge_reads(
     lengths.extend(reads.iter().map(|read| (read.returned_ns, read.list.len())));
     for read in reads {
         if !last.starts_with(&read.list) {
-            let detail = format!("{name} was read as {:?}, and is {last:?} in the end", read.list);
+            let detail = format!(
+                "a read of list {name} returned {:?}, which is not a prefix of the final list {last:?}",
+                read.list
+            );
             return Err(Violation::new("reads-are-prefixes", detail));
         }
         let least = lengths.iter().filter(|(at, _)| *at < read.invoked_ns).map(|(_, len)| *len).max();
         if least.is_some_and(|least| read.list.len() < least) {
-            let detail = format!("{name} was read with {} elements, after it had {least:?}", read.list.len());
+            let detail = format!(
+                "a read of list {name} returned {} elements, but it had {least:?} before the read began",
+                read.list.len()
+            );
             return Err(Violation::new("reads-are-fresh", detail));
         }
         let early = appends.iter().find(|append| {
@@ -130,7 +142,8 @@ fn judge_reads(
                 && places.get(&append.element).is_some_and(|place| *place < read.list.len())
         });
         if let Some(append) = early {
-            let detail = format!("{name} was read with {} before it was asked for", append.element);
+            let detail =
+                format!("a read of list {name} returned element {} before its append began", append.element);
             return Err(Violation::new("reads-are-past", detail));
         }
     }

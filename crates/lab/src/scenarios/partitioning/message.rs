@@ -120,7 +120,7 @@ fn number(bytes: &mut Bytes) -> Result<u64, DecodeError> {
 fn part(bytes: &mut Bytes) -> Result<Bytes, DecodeError> {
     let len = number(bytes)? as usize;
     if len > bytes.len() {
-        return Err(DecodeError::new("a part of its length"));
+        return Err(DecodeError::new("a length-prefixed field"));
     }
     Ok(bytes.split_to(len))
 }
@@ -155,7 +155,7 @@ fn list<T>(
 ) -> Result<Vec<T>, DecodeError> {
     let count = number(bytes)?;
     if count > bytes.len() as u64 {
-        return Err(DecodeError::new("a list of its length"));
+        return Err(DecodeError::new("a length-prefixed list"));
     }
     (0..count).map(|_| one(bytes)).collect()
 }
@@ -253,8 +253,8 @@ impl<A: Position> Wire for Message<A> {
                 let split_at = if has { Some(A::decode(from)?) } else { None };
                 Ok(Report { low, bytes, requests, split_at })
             })?),
-            _ => return Err(DecodeError::new("a kind of message")),
+            _ => return Err(DecodeError::new("a message of an unknown type")),
         };
-        if bytes.is_empty() { Ok(message) } else { Err(DecodeError::new("the message's end")) }
+        if bytes.is_empty() { Ok(message) } else { Err(DecodeError::new("a message with trailing bytes")) }
     }
 }

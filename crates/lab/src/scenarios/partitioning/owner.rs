@@ -59,7 +59,8 @@ impl<S: Scheme> Owner<S> {
     pub(crate) fn new(id: NodeId, scheme: S) -> Owner<S> {
         let map = scheme.first_map();
         let mine = map.parts().iter().filter(|part| part.owner() == id).map(|part| part.slice.clone());
-        let holdings = Holdings::begin(mine, map.version(), HOLDINGS_MAX).expect("a map's slices are apart");
+        let holdings =
+            Holdings::begin(mine, map.version(), HOLDINGS_MAX).expect("a map's slices are disjoint");
         Owner {
             scheme,
             holdings,
@@ -76,11 +77,11 @@ impl<S: Scheme> Owner<S> {
         match record {
             Record::Append { keys, element } => self.append(keys, *element),
             Record::Gave { id, slice, to } => {
-                self.holdings.give(*id, slice).expect("it was given before");
+                self.holdings.give(*id, slice).expect("a logged handoff of a slice replays without error");
                 self.giving.insert(*id, (slice.clone(), *to));
             }
             Record::Took { id, slice, rows } => {
-                self.holdings.take(*id, slice).expect("it was taken before");
+                self.holdings.take(*id, slice).expect("a logged takeover of a slice replays without error");
                 self.insert(rows);
             }
             Record::Activated { id, version } => {

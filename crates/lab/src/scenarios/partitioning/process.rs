@@ -147,7 +147,7 @@ impl<S: Scheme> Shard<S> {
     /// Lets go what the disk has, and has it write what it has not. What is for this node itself is heard at once.
     fn pump(&mut self, now_ns: u64, disk: &mut PlainDisk<Record<S::At>>, out: &mut Effects<Self>) {
         while self.held.front().is_some_and(|(records, _)| *records <= disk.durable()) {
-            match self.held.pop_front().expect("just seen").1 {
+            match self.held.pop_front().expect("the queue is not empty").1 {
                 Held::Send(to, message) if to == self.id => self.hear(to, message, now_ns, disk),
                 Held::Send(to, message) => out.send(to, Traffic::Bulk, message),
                 Held::Reply(client, reply) => out.reply(client, reply),
@@ -217,7 +217,7 @@ impl<S: Scheme> Process for Shard<S> {
                 ProcessInput::Client { client, request } => self.serve(client, request, disk),
                 ProcessInput::WakeUp => self.tick(context.now_ns, disk, out),
                 ProcessInput::DiskDone { ok: true, .. } => {
-                    let synced = self.syncing.take().expect("one sync is under way");
+                    let synced = self.syncing.take().expect("a sync is in flight");
                     disk.synced(synced);
                 }
                 ProcessInput::DiskDone { ok: false, .. } => return out.stop("a sync failed"),

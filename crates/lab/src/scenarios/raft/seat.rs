@@ -59,11 +59,12 @@ impl Wire for MemberMessage {
         match (bytes.first(), bytes.get(1..9)) {
             (Some(0), _) => Ok(MemberMessage::Raft(Message::decode(bytes.slice(1..))?)),
             (Some(1), Some(life)) => {
-                let incarnation = Incarnation(u64::from_le_bytes(life.try_into().expect("eight bytes")));
+                let incarnation =
+                    Incarnation(u64::from_le_bytes(life.try_into().expect("the slice has eight bytes")));
                 Ok(MemberMessage::Asks { incarnation })
             }
             (Some(2), _) => Ok(MemberMessage::Outside),
-            _ => Err(DecodeError::new("what a node says")),
+            _ => Err(DecodeError::new("a member's message")),
         }
     }
 }
@@ -95,10 +96,10 @@ impl Wire for MemberRecord {
         match (bytes.first(), bytes.get(1..9)) {
             (Some(0), _) => Ok(MemberRecord::Raft(Record::decode(bytes.slice(1..))?)),
             (Some(1), Some(life)) => {
-                let life = u64::from_le_bytes(life.try_into().expect("eight bytes"));
+                let life = u64::from_le_bytes(life.try_into().expect("the slice has eight bytes"));
                 Ok(MemberRecord::Born(Incarnation(life)))
             }
-            _ => Err(DecodeError::new("whose record it is")),
+            _ => Err(DecodeError::new("a record's type tag")),
         }
     }
 }
@@ -316,7 +317,10 @@ impl Protocol for Member {
 
     fn assert_invariants(&self) {
         self.raft.assert_invariants();
-        assert!(self.operator.asked.len() <= self.operator.nodes.len(), "only nodes ask");
+        assert!(
+            self.operator.asked.len() <= self.operator.nodes.len(),
+            "there is at most one join request per node"
+        );
     }
 }
 
@@ -335,7 +339,7 @@ impl MemberRecovering {
             let begun = Raft::begin(self.config.raft.clone(), self.checkpoint.take(), self.seed)?;
             self.recovering = Some(begun);
         }
-        Ok(self.recovering.as_mut().expect("it has just begun"))
+        Ok(self.recovering.as_mut().expect("recovery has been started"))
     }
 }
 
@@ -347,14 +351,16 @@ impl Recover<Member> for MemberRecovering {
                 self.config.raft.members.clear();
                 Ok(())
             }
-            MemberRecord::Born(_) => Err(RecoveryError { what: "born twice", lsn }),
+            MemberRecord::Born(_) => {
+                Err(RecoveryError { what: "an incarnation record after recovery began", lsn })
+            }
             MemberRecord::Raft(record) => self.recovering()?.replay(lsn, record),
         }
     }
 
     fn finish(mut self) -> Member {
         let seed = self.seed;
-        self.recovering().expect("the configuration and the checkpoint's meta were understood before");
+        self.recovering().expect("the configuration and the checkpoint's metadata were already validated");
         let operator = Operator {
             nodes: self.config.nodes,
             tick_ns: self.config.operator_ms * MILLISECOND_NS,
@@ -363,7 +369,7 @@ impl Recover<Member> for MemberRecovering {
             outside: false,
             counts: OperatorCounts::default(),
         };
-        Member { raft: self.recovering.expect("begun above").finish(), operator }
+        Member { raft: self.recovering.expect("recovery has been started").finish(), operator }
     }
 }
 

@@ -69,7 +69,7 @@ impl Referee {
 
     /// The service is asked.
     pub(super) fn tried(&mut self, now_ns: u64, number: u64, attempt: u32) {
-        let known = self.known.get_mut(&number).expect("what is tried was begun");
+        let known = self.known.get_mut(&number).expect("an operation is registered before its first attempt");
         known.tries += 1;
         let (token, begun_ns) = (known.token, known.begun_ns);
         let Some((failure, failed_ns)) = known.failure.take() else { return };
@@ -81,20 +81,31 @@ impl Referee {
         }
         match failure {
             Failure::Permanent => {
-                self.object("permanent-is-final", format!("operation {number} was tried again"));
+                self.object(
+                    "permanent-is-final",
+                    format!("operation {number} was retried after a permanent failure"),
+                );
             }
             Failure::Uncertain if !token => {
-                let detail = format!("operation {number} may have been applied, and was tried again");
+                let detail = format!(
+                    "operation {number} was retried without an idempotency token, although it may have been applied"
+                );
                 self.object("uncertain-needs-a-token", detail);
             }
             Failure::Uncertain => self.reached.add("retried-uncertain"),
             Failure::NotApplied => {}
         }
         if self.policy.deadline_ns.is_some_and(|deadline_ns| now_ns > begun_ns + deadline_ns) {
-            self.object("nothing-after-the-deadline", format!("operation {number}, {}", now_ns - begun_ns));
+            self.object(
+                "nothing-after-the-deadline",
+                format!("operation {number} was retried after {} ns, past its deadline", now_ns - begun_ns),
+            );
         }
         if attempt > self.policy.retries_max {
-            self.object("retries-are-limited", format!("operation {number}, try {attempt}"));
+            self.object(
+                "retries-are-limited",
+                format!("retry {attempt} of operation {number} exceeds the retry limit"),
+            );
         }
         self.check_wait(number, attempt - 1, wait_ns, previous_ns);
         self.check_budget(now_ns);
@@ -119,7 +130,8 @@ impl Referee {
             }
         };
         if !(low..=high).contains(&u128::from(wait_ns)) {
-            let detail = format!("operation {number}, retry {attempt}: {wait_ns} ns, not {low}..={high}");
+            let detail =
+                format!("retry {attempt} of operation {number} waited {wait_ns} ns, expected {low}..={high}");
             self.object("waits-by-the-formula", detail);
         }
     }
@@ -129,14 +141,16 @@ impl Referee {
         let allowed = u128::from(self.first_tries) * u128::from(budget.ratio_ppm)
             + u128::from(now_ns) * u128::from(budget.minimum_per_s) / 1_000;
         if u128::from(self.retries) * 1_000_000 > allowed {
-            let detail =
-                format!("{} first tries, {} retries after {now_ns} ns", self.first_tries, self.retries);
+            let detail = format!(
+                "the retry budget is exceeded: {} first attempts and {} retries after {now_ns} ns",
+                self.first_tries, self.retries
+            );
             self.object("amplification", detail);
         }
     }
 
     pub(super) fn failed(&mut self, now_ns: u64, number: u64, failure: Failure) {
-        let known = self.known.get_mut(&number).expect("what failed was begun");
+        let known = self.known.get_mut(&number).expect("an operation is registered before it fails");
         known.failure = Some((failure, now_ns));
         let (since_ns, count) = self.failing.get_or_insert((now_ns, 0));
         *count += 1;
@@ -159,7 +173,10 @@ impl Referee {
             return;
         }
         let Some(budget) = self.budget else {
-            return self.object("budget-refuses", String::from("there is no budget"));
+            return self.object(
+                "budget-refuses",
+                String::from("a retry was refused for lack of budget, but no budget is configured"),
+            );
         };
         // Whatever it held at the last refusal: this much went in since then, and this much out.
         let (first_tries, granted, at_ns) = self.refused;
@@ -169,7 +186,9 @@ impl Referee {
         let level = paid_in.min(u128::from(budget.capacity) * 1_000_000);
         // One millionth may be lost in each rounding, of which there is one for each retry that is granted or refused.
         if level >= taken_out + 1_000_000 + u128::from(self.granted - granted) + 2 {
-            let detail = format!("refused although {level} went in and at most {taken_out} out");
+            let detail = format!(
+                "the budget refused a retry, although it gained {level} and spent at most {taken_out} millionths of a retry since its last refusal"
+            );
             self.object("budget-grants-what-it-has", detail);
         }
         self.refused = (self.first_tries, self.granted, now_ns);

@@ -39,8 +39,10 @@ impl Wire for Appointed {
     }
 
     fn decode(bytes: Bytes) -> Result<Appointed, DecodeError> {
-        let body: &[u8; 16] = bytes.as_ref().try_into().map_err(|_| DecodeError::new("an appointment"))?;
-        let number = |at: usize| u64::from_le_bytes(body[at..at + 8].try_into().expect("eight bytes"));
+        let body: &[u8; 16] =
+            bytes.as_ref().try_into().map_err(|_| DecodeError::new("a sequencer appointment"))?;
+        let number =
+            |at: usize| u64::from_le_bytes(body[at..at + 8].try_into().expect("the slice has eight bytes"));
         Ok(Appointed { epoch: number(0), sequencer: NodeId(number(8)) })
     }
 }
@@ -116,7 +118,7 @@ impl Catalog for Appointer {
             (self.now, self.heard_ns, self.since_ns) = (Some(next), now_ns, now_ns);
             wishes.record = Some(next);
         }
-        let Appointed { epoch, sequencer } = self.now.expect("somebody was appointed");
+        let Appointed { epoch, sequencer } = self.now.expect("a sequencer has been appointed");
         let assign = Message::Log(sequencer::Message { epoch, body: Body::Assign });
         wishes.messages.push((sequencer, assign));
         wishes

@@ -64,7 +64,10 @@ impl Recorder {
                 false => Some(
                     Enveloped::open(&delivery.command)
                         .map_err(|error| {
-                            Violation::new("delivers-what-was-sent", format!("{node}: {error}"))
+                            Violation::new(
+                                "delivers-what-was-sent",
+                                format!("{node} delivered a malformed message: {error}"),
+                            )
                         })?
                         .note,
                 ),
@@ -85,7 +88,8 @@ impl Recorder {
         while self.seen[&node].index < index {
             let next = self.seen[&node].index + 1;
             let Some(note) = self.order.get(&next).copied() else {
-                let detail = format!("{node} passes over {next}, which nobody has delivered");
+                let detail =
+                    format!("a snapshot at {node} covers index {next}, which no member has delivered");
                 return Err(Violation::new("passes-over-what-was-delivered", detail));
             };
             self.passed_over += 1;
@@ -96,7 +100,7 @@ impl Recorder {
 
     /// The next index of a member.
     fn take(&mut self, node: NodeId, note: Option<Note>, passed_over: bool) -> Result<(), Violation> {
-        let seen = self.seen.get_mut(&node).expect("only members deliver");
+        let seen = self.seen.get_mut(&node).expect("only members deliver messages");
         seen.index += 1;
         let Some(note) = note else { return Ok(()) };
         let count = seen.counts.entry(note.node).or_default();
@@ -105,7 +109,8 @@ impl Recorder {
         if note.node == node {
             let last = seen.sessions.insert(note.client, note.number).unwrap_or(0);
             if last > note.number {
-                let detail = format!("{node} broadcasts {note:?} after the client's {last}");
+                let detail =
+                    format!("{node} broadcast {note:?} after the same client's later message {last}");
                 return Err(Violation::new("broadcasts-in-session-order", detail));
             }
             self.history
@@ -130,11 +135,16 @@ impl Recorder {
         }
         let delivered: BTreeSet<Note> = self.order.values().copied().flatten().collect();
         if let Some(note) = clients.done().difference(&delivered).next() {
-            return Err(Violation::new("acknowledged-is-delivered", format!("{note:?} is nowhere")));
+            return Err(Violation::new(
+                "acknowledged-is-delivered",
+                format!("{note:?} was acknowledged but never delivered"),
+            ));
         }
         match clients.refused_notes().intersection(&delivered).next() {
             None => Ok(Judged::all_right(2)),
-            Some(note) => Err(Violation::new("refused-is-not-delivered", format!("{note:?} was refused"))),
+            Some(note) => {
+                Err(Violation::new("refused-is-not-delivered", format!("{note:?} was refused but delivered")))
+            }
         }
     }
 }

@@ -181,7 +181,7 @@ impl ListClients {
     /// Sends what the client waits for to some replica of some coordinator.
     fn send(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
         let state = &mut self.clients[client.0 as usize];
-        let index = state.waits.expect("there is something to ask");
+        let index = state.waits.expect("the client has a transaction in flight");
         state.token = self.next_token;
         self.next_token += 1;
         let mut parts: Vec<(GroupId, Vec<ListOperation>)> = Vec::new();
@@ -211,7 +211,7 @@ impl ListClients {
     ) {
         let returned = self.moment(now_ns);
         let state = &mut self.clients[client.0 as usize];
-        let index = state.waits.take().expect("it waited");
+        let index = state.waits.take().expect("the client has a transaction in flight");
         state.token = 0;
         if outcome == ListOutcome::Unknown {
             // What it asked may still happen, so this client goes on as another one.
@@ -255,14 +255,17 @@ fn fill(
             order.push(group);
         }
     }
-    assert!(order.len() == answers.len(), "one answer from each participant");
+    assert!(order.len() == answers.len(), "each participant returns one result");
     let mut read: Vec<Option<std::vec::IntoIter<Vec<u64>>>> =
         answers.into_iter().map(|answer| answer.map(|bytes| lists(bytes).into_iter())).collect();
     for (micro, operation) in transaction.operations.iter_mut().zip(asked) {
         let MicroOperation::Read { list, .. } = micro else { continue };
-        let at = order.iter().position(|group| *group == owner(operation)).expect("it was listed");
+        let at = order
+            .iter()
+            .position(|group| *group == owner(operation))
+            .expect("every operation's participant is in the list");
         *list = read[at].as_mut().map(|lists| {
-            let list = lists.next().expect("one list for each read");
+            let list = lists.next().expect("each read returns one list");
             list.into_iter().map(|element| Value::Integer(element as i64)).collect()
         });
     }
@@ -317,7 +320,7 @@ impl Clients<MachineProcess> for ListClients {
             Outcome::NotApplied { .. } => {
                 self.end(now_ns, client, ListOutcome::Aborted, Vec::new(), random, out)
             }
-            Outcome::ByHand { .. } => unreachable!("nobody decides by hand here"),
+            Outcome::ByHand { .. } => unreachable!("this scenario has no manual resolution of transactions"),
             Outcome::Uncertain => self.end(now_ns, client, ListOutcome::Unknown, Vec::new(), random, out),
         }
     }
@@ -355,7 +358,7 @@ impl Clients<MachineProcess> for ListClients {
 
     fn waiting_for(&self) -> String {
         let unserved = self.clients.iter().filter(|client| !client.served).count();
-        format!("{unserved} clients, and {} keys unread", self.unread.len())
+        format!("{unserved} clients, and the final reads of {} keys", self.unread.len())
     }
 
     fn tally(&self) -> Tally {

@@ -181,7 +181,7 @@ impl Ledger {
             out.push((to, Mail { group, body }));
         }
         let before = self.durable;
-        assert!(self.syncing_entries >= before, "what is durable stays so");
+        assert!(self.syncing_entries >= before, "the durable prefix never shrinks");
         self.durable = self.syncing_entries;
         if self.durable > before
             && let Some(body) = self.entries_from(before)

@@ -134,7 +134,7 @@ impl Wire for Mail {
     }
 
     fn decode(mut bytes: Bytes) -> Result<Mail, DecodeError> {
-        let wrong = |_| DecodeError::new("a mail's header");
+        let wrong = |_| DecodeError::new("a message header");
         let kind = bytes.try_get_u8().map_err(wrong)?;
         let group = GroupId(bytes.try_get_u64_le().map_err(wrong)?);
         let one = bytes.try_get_u64_le().map_err(wrong)?;
@@ -150,7 +150,7 @@ impl Wire for Mail {
             7 => Body::Proven { epoch: one, token: two },
             8 => Body::Entries { first: one, records: take_list(&mut bytes)? },
             9 => Body::TwoPhase { from: GroupId(one), message: Message::decode(bytes)? },
-            _ => return Err(DecodeError::new("a kind of mail")),
+            _ => return Err(DecodeError::new("a message of an unknown type")),
         };
         Ok(Mail { group, body })
     }

@@ -113,7 +113,10 @@ impl MachineProcess {
             Part { participant, work: Work { locks, operations: encode(&operations) } }
         };
         let parts = request.parts.into_iter().map(part).collect();
-        let replica = self.replicas.get_mut(&request.coordinator).expect("clients ask where replicas are");
+        let replica = self
+            .replicas
+            .get_mut(&request.coordinator)
+            .expect("clients contact only nodes that host the coordinator");
         replica.begin(id, parts, now_ns, given);
     }
 
@@ -134,7 +137,7 @@ impl MachineProcess {
             body => {
                 self.deposed += u64::from(matches!(body, Body::Deposed { .. }));
                 if let Some(replica) = self.replicas.get_mut(&group) {
-                    replica.hear(body, now_ns, given).expect("the log gives back what was appended");
+                    replica.hear(body, now_ns, given).expect("the log returns only well-formed records");
                 }
             }
         }
@@ -163,7 +166,7 @@ impl MachineProcess {
                 }
             }
             for (id, outcome) in given.answers.drain(..) {
-                let (client, token) = self.requests.remove(&id).expect("a request is answered once");
+                let (client, token) = self.requests.remove(&id).expect("a request is answered only once");
                 out.reply(client, Reply { token, outcome });
             }
             self.applied.append(&mut given.applied);
@@ -176,7 +179,7 @@ impl MachineProcess {
         let mut given = Given::default();
         let groups: Vec<GroupId> = self.replicas.keys().copied().collect();
         for group in groups {
-            let replica = self.replicas.get_mut(&group).expect("it lives here");
+            let replica = self.replicas.get_mut(&group).expect("this node hosts a replica of the group");
             replica.tick(now_ns, &mut given);
             if let Some(kept) = replica.checkpoint() {
                 disk.checkpoints.insert(group, kept);
@@ -275,7 +278,7 @@ impl Process for MachineProcess {
                     return;
                 }
                 ProcessInput::DiskDone { .. } => {
-                    disk.durable = self.syncing.take().expect("a sync was under way");
+                    disk.durable = self.syncing.take().expect("a sync is in flight");
                     for ledger in self.ledgers.values_mut() {
                         ledger.synced(&mut given.mail);
                     }

@@ -203,7 +203,7 @@ impl Replica {
         let mut gathered = Gathered::default();
         match &mut self.machine {
             Machine::Coordinator(coordinator) => coordinator.begin(request, parts, now_ns, &mut gathered),
-            Machine::Participant(..) => unreachable!("clients ask coordinators"),
+            Machine::Participant(..) => unreachable!("clients send transactions only to coordinators"),
         }
         self.give(gathered, now_ns, given, CoordinatorRecord::encode);
     }
@@ -217,7 +217,9 @@ impl Replica {
     }
 
     fn coordinate(&mut self, input: Input<CoordinatorRecord>, now_ns: u64, given: &mut Given) {
-        let Machine::Coordinator(coordinator) = &mut self.machine else { unreachable!("it coordinates") };
+        let Machine::Coordinator(coordinator) = &mut self.machine else {
+            unreachable!("the replica is a coordinator")
+        };
         let mut gathered = Gathered::default();
         let _: keypact_coordination::two_phase_commit::Decision =
             coordinator.handle(input, now_ns, &mut gathered);
@@ -227,7 +229,7 @@ impl Replica {
 
     fn take_part(&mut self, input: Input<ParticipantRecord>, now_ns: u64, given: &mut Given) {
         let Machine::Participant(participant, store) = &mut self.machine else {
-            unreachable!("it takes part")
+            unreachable!("the replica is a participant")
         };
         let mut gathered = Gathered::default();
         let _: keypact_coordination::two_phase_commit::Effect =

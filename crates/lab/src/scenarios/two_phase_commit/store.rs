@@ -60,7 +60,7 @@ fn decode(mut bytes: &[u8]) -> Vec<ListOperation> {
             element => ListOperation::Append { key, element, at_most },
         });
     }
-    assert!(bytes.is_empty(), "operations were encoded above");
+    assert!(bytes.is_empty(), "encoded operations have no trailing bytes");
     operations
 }
 

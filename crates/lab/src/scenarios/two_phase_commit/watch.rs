@@ -79,11 +79,11 @@ impl Observer<MachineProcess> for TwoPhaseWatch {
         _disk: &MachineDisk,
     ) -> Result<(), Violation> {
         for (group, index, record) in process.applied() {
-            let (next, copy) = self.copies.get_mut(group).expect("all groups are watched");
+            let (next, copy) = self.copies.get_mut(group).expect("the observer knows every group");
             if *index < *next {
                 continue;
             }
-            assert!(*index == *next, "somebody applies each record first");
+            assert!(*index == *next, "records are applied without gaps");
             *next += 1;
             match (copy, record.clone()) {
                 (Copy::Coordinator(table), AnyRecord::Coordinator(record)) => {
