@@ -1,8 +1,8 @@
-//! Scenario `causal`: a group whose members come and go, every one of which broadcasts.
+//! Scenario `causal` (library only, without the node). A group with changing membership in which every member broadcasts.
 //!
-//! One node has the catalog beside it, which takes others out of the view and in again; who was out and comes back begins where the others
-//! are. Checked: as in `fifo`, and causal order. Nobody jumps unless somebody was out: what only a member had that left, or that
-//! passed over it, is lost to who lacked it.
+//! A catalog on one node removes other members from the view and readmits them; a readmitted member starts from the others'
+//! position. The checks are those of `fifo`, plus causal order. A member may skip messages only after some member has left the
+//! view: a message is lost if the only members that had it left or skipped it.
 
 use keypact_checker::DeliveryOrder;
 use keypact_ordering::broadcast::{BroadcastInvariants, Config};

@@ -1,7 +1,8 @@
-//! Scenario `chain`: the protocol alone, with a small catalog on one of the nodes that resplices the chain as the real one will.
+//! Scenario `chain` (library only, without the node). Chain replication, with a minimal catalog on one node that repairs the
+//! chain.
 //!
-//! Every history must be linearizable, reads at every member included, and nothing acknowledged may be lost. Disks are lost within the
-//! contract only: of members that do not serve, so that one that does always lives.
+//! Every history must be linearizable, including reads at any member, and no acknowledged write may be lost. Only members that
+//! are not serving lose their disks, so a serving member always survives.
 
 mod catalog;
 

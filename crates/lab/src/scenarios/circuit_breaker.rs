@@ -1,9 +1,10 @@
-//! Scenario `circuit-breaker`: clients of one caller that ask each service through its breaker, while services fail, are slow, fall silent and
-//! crash.
+//! Scenario `circuit-breaker` (library only, without the node). The clients of one caller reach each service through its breaker,
+//! while services fail, slow down, hang and crash.
 //!
-//! Checked, from what happened, by a referee for each service that keeps every result and counts anew each time: a breaker opens when, and
-//! only when, a rate was at or above its threshold for the duration; open, it lets nothing through before the cool-down is over; half-open,
-//! no more than its probes; their results decide, and nothing else; in the end, with the services well, all breakers are closed.
+//! A reference model for each service keeps every result and recomputes the rates. A breaker must open if and only if a rate was
+//! at or above its threshold for the configured duration. While open, it admits no call until the cool-down ends. While
+//! half-open, it admits at most its probes, and only their results decide the next state. All breakers must close once the
+//! services are healthy.
 
 mod referee;
 

@@ -1,8 +1,9 @@
-//! Scenario `crdt`: replicas with one of every conflict-free type, which anybody may change anywhere at any time.
+//! Scenario `crdt` (library only, without the node). Each replica holds one CRDT of every type, and clients update any replica at
+//! any time.
 //!
-//! Deltas travel over a network that loses, doubles and reorders them; a small anti-entropy finds out what was missed, and sends it in parts.
-//! Replicas crash and come back with what their disk kept; some lose their disk, and come back under a new identity. After every few
-//! changes, and at the end, each state is compared with what the events that made it say (`crdt/ledger.rs`).
+//! The network loses, duplicates and reorders deltas; a minimal anti-entropy protocol finds the missing ones and sends them in
+//! chunks. Replicas crash and recover from their disks, or lose the disk and return with a new identity. Every few updates, and
+//! in the end, each state is compared with the one that its events imply (`crdt/ledger.rs`).
 
 pub(super) mod board;
 mod clients;

@@ -1,7 +1,8 @@
-//! Scenario `fifo`: a group of fixed members, every one of which broadcasts.
+//! Scenario `fifo` (library only, without the node). A group with fixed membership in which every member broadcasts.
 //!
-//! Checked at each step: one message per name, nothing delivered is forgotten, what is delivered again after a crash is the same, nobody
-//! jumps. In the end, by the checker: validity, no duplication, FIFO, agreement; and that every member serves and holds the same.
+//! Checked at each step: a message id names one message, no delivery is forgotten, redelivery after a crash repeats the same
+//! messages, and no member skips any. Checked in the end: validity, no duplication, FIFO order and agreement, and that all
+//! members serve and have equal states.
 
 use keypact_checker::DeliveryOrder;
 use keypact_ordering::broadcast::{BroadcastInvariants, Config, Counters as MemberCounters};

@@ -1,10 +1,11 @@
-//! Scenario `gossip`: replicas that all take writes, with a small catalog on one of the nodes that lets them leave and come back.
+//! Scenario `gossip` (library only, without the node). Replicas that all accept writes, with a minimal catalog on one node that
+//! removes and readmits them.
 //!
-//! Clients write and delete at any replica. Replicas crash, are cut off, lose their disks, are drained and admitted again, and are expelled when they
-//! are silent for too long. Checked: what each replica shows, against the events that it has applied and what each of these had seen
-//! (`crdt/ledger.rs`); equal versions, equal states; that a write is on as many disks as its acknowledgement says; and in the end
-//! that all are equal, and that no acknowledged write is missing but those of which every copy was lost with a disk, or dropped by who came
-//! back too late.
+//! Clients write and delete at any replica. Replicas crash, are partitioned, lose their disks, are drained and readmitted, and
+//! are expelled after a long silence. Each replica's state must match the events that it has applied (`crdt/ledger.rs`), equal
+//! versions must have equal states, and a write must be on as many disks as its acknowledgement promises. In the end, the
+//! replicas must converge and keep every acknowledged write, unless all its copies were lost with disks or discarded by replicas
+//! that returned too late.
 
 mod clients;
 mod copies;

@@ -1,6 +1,8 @@
-//! Scenario `hash`: slots move under crashes while clients write and read, two keys of one tag at a time among them.
+//! Scenario `hash` (library only, without the node). Slots move under crashes while clients write and read. Some writes have two
+//! keys with the same hash tag.
 //!
-//! One linearizable order for each key, no key lost; keys of one tag lie together; each key with one owner at each version of the map.
+//! Each key must be linearizable, never lost, and have one owner in each version of the map. Keys with the same tag must stay
+//! together.
 
 use keypact_partitioning::hash::{SLOTS, Slot, SlotTable};
 use keypact_partitioning::placement::{Unit, balance};

@@ -1,8 +1,8 @@
-//! Scenario `idempotency`: clients that send each operation again until they know what came of it, and sometimes long after; a service that
-//! crashes between effect and answer and loses answers.
+//! Scenario `idempotency` (library only, without the node). Clients repeat each operation until they know its outcome, and
+//! sometimes long afterwards. The service loses replies and crashes between an effect and its reply.
 //!
-//! Checked, from what happened: no operation has its effect twice; what was acknowledged has had its effect, exactly once, on the disk in the
-//! end; every answer to an operation is the same; a ticket used for another operation is not answered with the first one's result.
+//! No operation may take effect twice, every acknowledged operation must be on disk exactly once in the end, and all replies to
+//! an operation must be equal. A ticket reused for a different operation must not return the first one's result.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,10 @@
-//! Scenario `leader-follower`: the protocol alone, with a small catalog on one of the nodes that changes leaders as the real one will.
+//! Scenario `leader-follower` (library only, without the node). Leader-follower replication, with a minimal catalog on one node
+//! that promotes leaders.
 //!
-//! With acknowledgements (`acks` > 0) clients must see one linearizable order, and nothing acknowledged may be lost, though as many disks as there are
-//! acknowledgements are. Without, a promotion may
-//! lose what was acknowledged; what is checked then: equal entries at equal places of an epoch on all members, nothing applied twice,
-//! nothing applied that was refused, and that all become equal in the end. If no promotion was needed, everything is checked.
+//! With `acks` > 0, histories must be linearizable and keep every acknowledged write, even if `acks` disks are lost. With `acks`
+//! = 0, a promotion may lose acknowledged writes. The checks are then that all members have equal entries at equal positions of
+//! an epoch, that no write is applied twice, that no refused write is applied, and that the members converge. A run without a
+//! promotion gets the full checks.
 
 mod assigner;
 mod board;

@@ -1,6 +1,9 @@
-//! The scenarios, one file each, and the list of them.
+//! The simulator's scenarios and their registry.
 //!
-//! A new one is a file here, a line in [`ENTRIES`], and nothing else: `keypact sim`, the tests and `cargo xtask verify` read the list.
+//! A *whole-node* scenario runs the `node` and `storage` crates as the server does. A *library-only* scenario runs one pattern library in a
+//! test harness, so it does not cover the node's use of that library.
+//!
+//! To add a scenario, write its module and add it to [`ENTRIES`], which `keypact sim`, the tests and `cargo xtask verify` read.
 
 mod beyond;
 mod broadcast;
@@ -90,15 +93,17 @@ const fn entry(
 
 /// All of them.
 pub(crate) static ENTRIES: &[Entry] = &[
-    entry("raft", "the protocol alone, with all its invariants", |seeds, options| {
-        run_scenario(&RaftScenario::default(), seeds, options)
-    }),
+    entry(
+        "raft",
+        "library only: Raft with membership changes, checked against all its invariants",
+        |seeds, options| run_scenario(&RaftScenario::default(), seeds, options),
+    ),
     entry("node", "whole nodes with clients, on simulated disks", |seeds, options| {
         run_scenario(&NodeScenario, seeds, options)
     }),
     entry(
         "cluster",
-        "whole nodes with keyspaces of every replication, which are created, moved, split and dropped",
+        "whole nodes while keyspaces of every replication are created, moved, split and dropped",
         |seeds, options| run_scenario(&ClusterScenario, seeds, options),
     ),
     entry(
@@ -116,72 +121,76 @@ pub(crate) static ENTRIES: &[Entry] = &[
     ),
     entry(
         "leader-follower",
-        "leader-follower alone, with a small catalog that changes leaders",
+        "library only: leader-follower replication with a minimal catalog that promotes leaders",
         |seeds, options| run_scenario(&LeaderFollowerScenario, seeds, options),
     ),
-    entry("chain", "chain replication alone, with a small catalog that repairs it", |seeds, options| {
+    entry("chain", "library only: chain replication with chain repair", |seeds, options| {
         run_scenario(&ChainScenario, seeds, options)
     }),
     entry(
         "leader-follower-moves",
-        "leader-follower while members, acks and the leader are changed",
+        "library only: leader-follower replication while members, acks and the leader change",
         |seeds, options| run_scenario(&moves::LEADER_FOLLOWER_MOVES, seeds, options),
     ),
-    entry("chain-moves", "a chain while members and the head are changed", |seeds, options| {
-        run_scenario(&moves::CHAIN_MOVES, seeds, options)
-    }),
+    entry(
+        "chain-moves",
+        "library only: chain replication while members and the head change",
+        |seeds, options| run_scenario(&moves::CHAIN_MOVES, seeds, options),
+    ),
     entry(
         "gossip",
-        "gossip alone, with a small catalog; replicas leave, return and lose their disks",
+        "library only: gossip replication while replicas leave, rejoin and lose their disks",
         |seeds, options| run_scenario(&GossipScenario, seeds, options),
     ),
-    entry("range", "ordered slices split, merge and move under crashes; range queries", |seeds, options| {
-        run_scenario(&RangeScenario, seeds, options)
-    }),
-    entry("hash", "slots move under crashes; keys with one tag stay together", |seeds, options| {
+    entry(
+        "range",
+        "library only: range partitioning with splits, merges, moves and range queries",
+        |seeds, options| run_scenario(&RangeScenario, seeds, options),
+    ),
+    entry("hash", "library only: hash partitioning with slot moves and hash tags", |seeds, options| {
         run_scenario(&HashScenario, seeds, options)
     }),
-    entry("ring", "nodes join and leave a ring under crashes", |seeds, options| {
+    entry("ring", "library only: consistent hashing while nodes join and leave", |seeds, options| {
         run_scenario(&RingScenario, seeds, options)
     }),
-    entry("fifo", "FIFO broadcast: each sender's messages in order", |seeds, options| {
+    entry("fifo", "library only: FIFO broadcast in a fixed group", |seeds, options| {
         run_scenario(&FifoScenario, seeds, options)
     }),
-    entry("causal", "causal broadcast while members change", |seeds, options| {
+    entry("causal", "library only: causal broadcast while members change", |seeds, options| {
         run_scenario(&CausalScenario, seeds, options)
     }),
-    entry("total", "total order broadcast by a sequencer that a small catalog replaces", |seeds, options| {
+    entry("total", "library only: total order broadcast with sequencer failover", |seeds, options| {
         run_scenario(&TotalScenario::<SequencerKind>::default(), seeds, options)
     }),
-    entry("total-raft", "total order broadcast over Raft", |seeds, options| {
+    entry("total-raft", "library only: total order broadcast over Raft", |seeds, options| {
         run_scenario(&TotalScenario::<RaftKind>::default(), seeds, options)
     }),
     entry(
         "beyond",
-        "whole nodes under more faults than a majority survives: none may serve wrong data",
+        "whole nodes under faults beyond the fault model; none may serve wrong data",
         |seeds, options| run_scenario(&BeyondScenario, seeds, options),
     ),
     entry(
         "two-phase-commit",
-        "coordinators and participants, each over a replicated log, with transactions over lists",
+        "library only: two-phase commit with replicated coordinators and participants",
         |seeds, options| run_scenario(&TwoPhaseCommitScenario, seeds, options),
     ),
     entry(
         "idempotency",
-        "tokens and sessions, against a service that crashes between effect and reply",
+        "library only: idempotency tokens and sessions, against a service that crashes before replying",
         |seeds, options| run_scenario(&IdempotencyScenario, seeds, options),
     ),
     entry(
         "retry",
-        "policy, jitter and budget, against a service that fails in many ways",
+        "library only: retry policies, jitter and budgets, against a failing service",
         |seeds, options| run_scenario(&RetryScenario, seeds, options),
     ),
     entry(
         "circuit-breaker",
-        "a breaker for each service, while services fail, slow down, hang and crash",
+        "library only: circuit breakers, against services that fail, slow down, hang and crash",
         |seeds, options| run_scenario(&CircuitBreakerScenario, seeds, options),
     ),
-    entry("crdt", "conflict-free types on replicas that are all written concurrently", |seeds, options| {
+    entry("crdt", "library only: CRDTs under concurrent updates at every replica", |seeds, options| {
         run_scenario(&CrdtScenario, seeds, options)
     }),
 ];

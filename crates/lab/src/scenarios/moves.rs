@@ -1,5 +1,6 @@
-//! Scenarios `chain-moves` and `leader-follower-moves`: managed replicas and their controller, as a node runs them. While faults strike,
-//! members are added and removed, `acks` changes, and leadership is moved by hand.
+//! Scenarios `chain-moves` and `leader-follower-moves` (library only, without the node). Managed replicas and their controller,
+//! the types that the node uses. During the faults, members are added and removed, `acks` changes, and leadership is transferred
+//! manually.
 //!
 //! Histories must be linearizable and keep every acknowledged write. Seeds whose policy may lose writes only check that the group
 //! recovers, converges, and applies no write twice and no refused one.

@@ -1,7 +1,8 @@
-//! Scenario `raft`: the protocol alone, behind the gate, with a small state machine, under all faults and all of its invariants.
+//! Scenario `raft` (library only, without the node). Raft with a small state machine, under all faults and checked against all
+//! its invariants.
 //!
-//! In two of five seeds operators change the members all the time; in one of them nodes lose their disks, too, one at a time until it has
-//! caught up.
+//! In two of five seeds, operators change the membership continually. In one of those two, nodes also lose their disks, one at a
+//! time: the next loss waits until the previous node has caught up.
 
 mod seat;
 

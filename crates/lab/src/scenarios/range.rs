@@ -1,6 +1,7 @@
-//! Scenario `range`: slices of ordered keys split, merge and move under crashes while clients write, read and ask for ranges.
+//! Scenario `range` (library only, without the node). Key ranges split, merge and move under crashes while clients write, read
+//! and query ranges.
 //!
-//! One linearizable order for each key, no key lost, each range query complete; each key with one owner at each version of the map.
+//! Each key must be linearizable, never lost, and have one owner in each version of the map. Each range query must be complete.
 
 use keypact_partitioning::placement::{Unit, even_out};
 use keypact_partitioning::range::{

@@ -1,8 +1,9 @@
-//! Scenario `retry`: clients that retry by policy and budget, before a service that refuses, overloads, is slow, loses answers and crashes.
+//! Scenario `retry` (library only, without the node). Clients retry under a policy and a budget, against a service that refuses
+//! requests, is overloaded or slow, loses replies and crashes.
 //!
-//! Checked, from what happened, by a referee that shares no code with the policy: waits are what the formula says; what is uncertain and has
-//! no token is not tried again, and so has its effect at most once; nothing permanent is tried again; no try after the deadline; retries
-//! never exceed the budget's bound, and are not refused while it must have some left.
+//! A reference model that shares no code with the policy checks that delays follow the backoff formula, and that there is no
+//! retry after a permanent failure, after the deadline, or after an uncertain outcome without a token. Retries must stay within
+//! the budget, and must not be refused while it has capacity.
 
 mod referee;
 

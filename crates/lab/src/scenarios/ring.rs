@@ -1,7 +1,8 @@
-//! Scenario `ring`: nodes join a ring and leave it, and their arcs move, under crashes while clients write and read.
+//! Scenario `ring` (library only, without the node). Nodes join and leave a consistent-hashing ring under crashes while clients
+//! write and read.
 //!
-//! One linearizable order for each key, no key lost; each key with one owner at each version of the map; a node that joins or leaves moves
-//! its own keys only, and in the end every key lies where the ring says; replicas stand on distinct hosts.
+//! Each key must be linearizable, never lost, and have one owner in each version of the map. A node that joins or leaves moves
+//! only its own keys, every key ends where the ring places it, and replicas are on distinct hosts.
 
 use keypact_partitioning::ring::{Point, Ring, RingConfig, Tokens};
 use keypact_partitioning::{Map, Member};

@@ -1,8 +1,9 @@
-//! Scenarios `total` and `total-raft`: a group that delivers all messages in one order, by a sequencer whom a small catalog on one of the nodes
-//! appoints, and over the real Raft.
+//! Scenarios `total` and `total-raft` (library only, without the node). Total order broadcast, by a sequencer that a minimal
+//! catalog on one node appoints, and over Raft.
 //!
-//! Checked at each step: the same delivery at each index, in every life; by sequencer also one sequencer an epoch and one entry a position.
-//! In the end, by the checker: validity, no duplication, total order, FIFO, agreement; and that every member serves, and all are at one index.
+//! Checked at each step: every incarnation of every member delivers the same message at each index; with a sequencer, there is
+//! also one sequencer per epoch and one entry per position. Checked in the end: validity, no duplication, total order, FIFO order
+//! and agreement, and that all members serve and are at the same index.
 
 mod appointer;
 mod recorder;

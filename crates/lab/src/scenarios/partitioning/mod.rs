@@ -1,8 +1,9 @@
-//! What the scenarios `range`, `hash` and `ring` share: nodes that own slices of keys, one of which also keeps the catalog and carries out
-//! plans; clients that write, read and ask for ranges; and who watches them.
+//! The harness of the library-only scenarios `range`, `hash` and `ring`: simplified nodes that own slices of the key space,
+//! clients, and an observer. It does not run the `node` crate.
 //!
-//! The catalog is on one node only and its disk is sound: it stands for a replicated one. Each slice is moved with one copy, its owner's; how
-//! further copies are moved is the replication's business, here only their places are checked.
+//! One node also holds the catalog and executes migration plans. Its disk never fails, so it stands in for a replicated catalog.
+//! Only the owner's copy of a slice is migrated. Moving other replicas is the job of replication, so only their placement is
+//! checked here.
 
 mod catalog;
 mod clients;

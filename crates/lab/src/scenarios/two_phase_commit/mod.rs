@@ -1,5 +1,7 @@
-//! Scenario `two-phase-commit`: several coordinators and participants, each a group over a replicated log of its own, leaders that come, go and
-//! overlap, and clients with transactions over lists. Judged by the list-append checker, and by invariants over all logs at once.
+//! Scenario `two-phase-commit` (library only, without the node). Several coordinators and participants, each a group with its own
+//! replicated log, whose leaders change and overlap. Clients run list-append transactions.
+//!
+//! The list-append checker judges the history, and invariants are checked across all logs.
 
 mod clients;
 mod copies;
