@@ -14,12 +14,7 @@ pub mod calibration;
 pub mod claims;
 mod cluster;
 pub mod comparison;
-mod node_clients;
-mod node_disk;
-mod node_driver;
-mod node_operator;
-mod node_process;
-mod node_watch;
+mod node;
 mod plants;
 pub mod report;
 mod scenarios;
@@ -28,9 +23,9 @@ mod stamps;
 pub mod testbed;
 mod watch;
 
-pub use node_clients::{NodeClients, NodeWorkload};
-pub use node_process::{NodeDisk, NodeProcess, NodeReply, NodeRequest, NodeSetup};
-pub use node_watch::NodeWatch;
+pub use node::clients::{NodeClients, NodeWorkload};
+pub use node::process::{NodeDisk, NodeProcess, NodeReply, NodeRequest, NodeSetup};
+pub use node::watch::NodeWatch;
 pub use plants::{PLANTS_BUILT_IN, PlantInfo, plants};
 pub use scenarios::{
     Assigner, BeyondScenario, BoardClients, BoardWatch, BoardWork, BreakerClients, BroadcastClients,

@@ -14,7 +14,7 @@ use super::admin::{Admin, Task, unfinished};
 use super::history::{Operation, Outcome};
 use super::keyspace::{Keyspace, Replication, State};
 use super::removals;
-use crate::node_process::{NodeReply, NodeRequest};
+use crate::node::process::{NodeReply, NodeRequest};
 
 type Out = ClientEffects<ClusterProcess>;
 

@@ -30,7 +30,7 @@ use keypact_simulator::{
 };
 use keypact_storage::WalOptions;
 
-use crate::node_disk::NodeDisk;
+use crate::node::disk::NodeDisk;
 use crate::scenarios::members;
 use admin::Admin;
 use clients::{ClusterClients, Workload};

@@ -10,9 +10,9 @@ use keypact_simulator::{
 };
 use keypact_storage::WalOptions;
 
-use crate::node_disk::NodeDisk;
-use crate::node_driver::NodeDriver;
-use crate::node_process::{NodeReply, NodeRequest};
+use crate::node::disk::NodeDisk;
+use crate::node::driver::NodeDriver;
+use crate::node::process::{NodeReply, NodeRequest};
 use crate::scenarios::members;
 
 /// States are compared at applied indices that are multiples of this.

@@ -12,9 +12,9 @@ use keypact_simulator::{
 
 use super::judge::check_history;
 use super::node::{FAULTS, draw_disks, draw_setups};
-use crate::node_clients::{NodeClients, NodeWorkload};
-use crate::node_process::NodeProcess;
-use crate::node_watch::NodeWatch;
+use crate::node::clients::{NodeClients, NodeWorkload};
+use crate::node::process::NodeProcess;
+use crate::node::watch::NodeWatch;
 
 /// Whole nodes under more than they must bear.
 #[derive(Clone, Copy, Debug, Default)]

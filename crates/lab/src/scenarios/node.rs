@@ -10,9 +10,9 @@ use keypact_simulator::{
 use keypact_storage::WalOptions;
 
 use super::judge::check_history;
-use crate::node_clients::{NodeClients, NodeWorkload};
-use crate::node_process::{NodeDisk, NodeProcess, NodeSetup};
-use crate::node_watch::NodeWatch;
+use crate::node::clients::{NodeClients, NodeWorkload};
+use crate::node::process::{NodeDisk, NodeProcess, NodeSetup};
+use crate::node::watch::NodeWatch;
 
 /// Whole nodes with clients.
 #[derive(Clone, Copy, Debug, Default)]

@@ -7,8 +7,8 @@ use keypact_simulator::{ClientEffects, ClientId, Clients, Random, Tally, Violati
 
 use super::process::TimedNode;
 use super::{Client, Sample};
-use crate::node_driver::PUSH;
-use crate::node_process::{NodeReply, NodeRequest};
+use crate::node::driver::PUSH;
+use crate::node::process::{NodeReply, NodeRequest};
 
 type Out = ClientEffects<TimedNode>;
 

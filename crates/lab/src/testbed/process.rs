@@ -6,9 +6,9 @@ use keypact_simulator::{Effects, Process, ProcessInput, StartRefused};
 use keypact_storage::WalOptions;
 
 use super::Model;
-use crate::node_disk::NodeDisk;
-use crate::node_driver::NodeDriver;
-use crate::node_process::{NodeReply, NodeRequest};
+use crate::node::disk::NodeDisk;
+use crate::node::driver::NodeDriver;
+use crate::node::process::{NodeReply, NodeRequest};
 
 /// Smaller than the server's, because simulated disks are held in memory.
 const SEGMENT_BYTES: u64 = 256 << 10;

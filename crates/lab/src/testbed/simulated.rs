@@ -8,7 +8,7 @@ use keypact_simulator::{ClientId, Loss, Setup, Work, World};
 use super::connections::{BEGIN, Connection, Connections};
 use super::process::TimedNode;
 use super::{Client, Cluster, Error, MS, Model, Result, SECOND, Sample, admin, ensure, workload};
-use crate::node_disk::NodeDisk;
+use crate::node::disk::NodeDisk;
 use crate::scenarios::members;
 
 pub(crate) struct Testbed {

@@ -13,8 +13,8 @@ use keypact_simulator::{
 
 use super::history::{Message, Outcome, Subscription, Topic};
 use super::{ClusterProcess, DISCONNECTED, RECEIVED};
-use crate::node_driver::PUSH;
-use crate::node_process::{NodeReply, NodeRequest};
+use crate::node::driver::PUSH;
+use crate::node::process::{NodeReply, NodeRequest};
 
 type Out = ClientEffects<ClusterProcess>;
 type Causes = Vec<(NodeId, usize)>;

@@ -14,7 +14,7 @@ use crate::cluster::ClusterProcess;
 use crate::cluster::admin::{Admin, Task, unfinished};
 use crate::cluster::history::items;
 use crate::cluster::keyspace::{Keyspace, State};
-use crate::node_process::{NodeReply, NodeRequest};
+use crate::node::process::{NodeReply, NodeRequest};
 
 type Out = ClientEffects<ClusterProcess>;
 

@@ -7,7 +7,7 @@ use keypact_node::GROUPS;
 use keypact_protocol::{Incarnation, NodeId};
 use keypact_simulator::{Counters, Observer, Violation};
 
-use crate::node_process::{NodeDisk, NodeProcess};
+use crate::node::process::{NodeDisk, NodeProcess};
 use crate::stamps::StampWatch;
 use crate::watch::RaftWatch;
 

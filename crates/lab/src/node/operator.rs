@@ -8,7 +8,7 @@ use keypact_node::{CATALOG, DEFAULT, GROUPS, Member, Node, NodeIo, Order, PeerMe
 use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_simulator::{Counters, MILLISECOND_NS, Random};
 
-use crate::node_process::NodeSetup;
+use crate::node::process::NodeSetup;
 
 /// Fewer voters than this nobody leaves behind.
 const VOTERS_MIN: usize = 3;

@@ -14,7 +14,7 @@ use keypact_simulator::{
     ClientEffects, ClientId, Clients, MILLISECOND_NS, Random, SECOND_NS, Tally, Violation,
 };
 
-use crate::node_process::{NodeProcess, NodeReply, NodeRequest};
+use crate::node::process::{NodeProcess, NodeReply, NodeRequest};
 
 /// What clients do in one seed.
 #[derive(Clone, Debug)]

@@ -16,8 +16,8 @@ use keypact_storage::{
     Appender, Batch, CheckpointReader, CheckpointWriter, Checkpoints, MemoryDisk, MemoryFile, Wal, WalOptions,
 };
 
-use crate::node_disk::NodeDisk;
-use crate::node_process::{NodeReply, NodeRequest};
+use crate::node::disk::NodeDisk;
+use crate::node::process::{NodeReply, NodeRequest};
 
 /// The place of a connection's first push; later ones count up from it. A pushed error ends the connection.
 pub(crate) const PUSH: u64 = 1 << 63;

@@ -11,9 +11,9 @@ use keypact_simulator::{
 };
 use keypact_storage::WalOptions;
 
-pub use crate::node_disk::NodeDisk;
-use crate::node_driver::NodeDriver;
-use crate::node_operator::Operator;
+pub use crate::node::disk::NodeDisk;
+use crate::node::driver::NodeDriver;
+use crate::node::operator::Operator;
 
 /// What a client of the simulation asks: one command.
 #[derive(Clone, Debug)]
