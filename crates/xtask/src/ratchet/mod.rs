@@ -214,7 +214,9 @@ fn measure_crate(
     let mut counted = Vec::new();
     let mut test_paths = Vec::new();
     for path in rust_files(&package.folder().join("src"))? {
-        let counts = scan::count(&read_file(&path)?);
+        let counts = scan::count(&read_file(&path)?).map_err(|error| {
+            Failure::found(format!("{}:{}: {error}", repository.shown(&path), error.span().start().line))
+        })?;
         let modules = children_folder(&path);
         for module in &counts.test_modules {
             test_paths.push(modules.join(format!("{module}.rs")));

@@ -1,280 +1,230 @@
-//! Counting in Rust source without parsing it: strings and comments are masked, test items cut out, braces matched.
+//! Measures one Rust source file, without its tests.
+//!
+//! The syntax tree gives the functions and the test-only items. Lines and calls are counted on the tokens, because `syn` does not
+//! parse the bodies of macros.
 
-/// What one file has outside its tests.
+use std::collections::{BTreeMap, BTreeSet};
+
+use proc_macro2::{Delimiter, Ident, LineColumn, Span, TokenStream, TokenTree};
+use syn::ext::IdentExt;
+use syn::spanned::Spanned;
+use syn::visit::{self, Visit};
+use syn::{Attribute, Block, ImplItem, Item, Meta, Signature, TraitItem};
+
+/// The figures of one file, excluding its tests.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
-    /// Lines, with comments and empty ones.
+    /// All lines, including comments and blank lines.
     pub(crate) lines: usize,
-    /// Lines with code on them.
+    /// Lines that contain code.
     pub(crate) code_lines: usize,
     /// Calls of `unwrap`.
     pub(crate) unwraps: usize,
-    /// `assert!`, `assert_eq!`, `assert_ne!`: those that stay in release.
+    /// Uses of `assert!`, `assert_eq!` and `assert_ne!`, the assertions that remain in release builds.
     pub(crate) assertions: usize,
-    /// Functions: name, and lines from `fn` to the closing brace.
+    /// Each function's name, and its length in lines from `fn` to the closing brace.
     pub(crate) functions: Vec<(String, usize)>,
-    /// Modules declared for tests only, whose files are tests.
+    /// The test-only modules that this file declares and that have their own files.
     pub(crate) test_modules: Vec<String>,
 }
 
-/// Counts one file.
-pub(crate) fn count(source: &str) -> Counts {
-    let mut text = mask(source);
-    let total = source.lines().count();
-    let (test_lines, test_modules) = cut_tests(&mut text);
-    let is_code = |line: &&[u8]| line.iter().any(|byte| !byte.is_ascii_whitespace());
-    Counts {
-        lines: total - test_lines,
-        code_lines: text.split(|&byte| byte == b'\n').filter(is_code).count(),
-        unwraps: occurrences(&text, b".unwrap()").count(),
-        assertions: [&b"assert!"[..], b"assert_eq!", b"assert_ne!"]
-            .into_iter()
-            .map(|name| occurrences(&text, name).filter(|&at| starts_word(&text, at)).count())
-            .sum(),
-        functions: functions(&text),
-        test_modules,
-    }
+/// Measures one file.
+///
+/// # Errors
+///
+/// If `source` is not valid Rust syntax.
+pub(crate) fn count(source: &str) -> syn::Result<Counts> {
+    let tokens: TokenStream = source.parse()?;
+    let mut scanner = Scanner {
+        counts: Counts { lines: source.lines().count(), ..Counts::default() },
+        test_items: BTreeMap::new(),
+        code_lines: BTreeSet::new(),
+    };
+    scanner.visit_file(&syn::parse2(tokens.clone())?);
+    scanner.count_tokens(tokens);
+    let is_code =
+        |(line, number): &(&str, usize)| scanner.code_lines.contains(number) && !line.trim().is_empty();
+    let code_lines = source.lines().zip(1..).filter(is_code).count();
+    Ok(Counts { code_lines, ..scanner.counts })
 }
 
-/// The source with comments blanked, and strings and character literals filled with quotes, byte for byte as long.
-fn mask(source: &str) -> Vec<u8> {
-    let bytes = source.as_bytes();
-    let mut text = bytes.to_vec();
-    let mut at = 0;
-    while at < bytes.len() {
-        let (end, filler) = match bytes[at] {
-            b'/' if bytes[at..].starts_with(b"//") => (line_end(bytes, at), b' '),
-            b'/' if bytes[at..].starts_with(b"/*") => (block_comment_end(bytes, at), b' '),
-            b'"' => (string_end(bytes, at), b'"'),
-            b'r' if starts_literal_prefix(bytes, at) => match raw_string_end(bytes, at) {
-                Some(end) => (end, b'"'),
-                None => (at + 1, b'r'),
-            },
-            b'\'' => match character_end(source, at) {
-                Some(end) => (end, b'\''),
-                None => (at + 1, b'\''),
-            },
-            byte => (at + 1, byte),
+struct Scanner {
+    counts: Counts,
+    /// The start and end of each test-only item.
+    test_items: BTreeMap<LineColumn, LineColumn>,
+    /// The numbers of the lines that a token touches.
+    code_lines: BTreeSet<usize>,
+}
+
+impl Scanner {
+    /// Excludes `item` from the figures if it is test-only, and returns whether it is.
+    fn exclude_if_test(&mut self, attributes: &[Attribute], item: &impl Spanned) -> bool {
+        let Some(attribute) = attributes.iter().find(|attribute| is_test_only(attribute)) else {
+            return false;
         };
-        for byte in text[at..end].iter_mut().filter(|byte| **byte != b'\n') {
-            *byte = filler;
-        }
-        at = end;
+        let (start, end) = (attribute.pound_token.span.start(), item.span().end());
+        self.test_items.insert(start, end);
+        self.counts.lines = self.counts.lines.saturating_sub(end.line - start.line + 1);
+        true
     }
-    text
-}
 
-fn line_end(bytes: &[u8], at: usize) -> usize {
-    bytes[at..].iter().position(|&byte| byte == b'\n').map_or(bytes.len(), |length| at + length)
-}
-
-fn block_comment_end(bytes: &[u8], mut at: usize) -> usize {
-    let mut depth = 0;
-    while at < bytes.len() {
-        if bytes[at..].starts_with(b"/*") {
-            depth += 1;
-            at += 2;
-        } else if bytes[at..].starts_with(b"*/") {
-            depth -= 1;
-            at += 2;
-            if depth == 0 {
-                return at;
-            }
-        } else {
-            at += 1;
-        }
+    fn add_function(&mut self, keyword: Span, name: &Ident, body: Span) {
+        self.counts.functions.push((name.unraw().to_string(), body.end().line - keyword.start().line + 1));
     }
-    bytes.len()
-}
 
-fn string_end(bytes: &[u8], start: usize) -> usize {
-    let mut at = start + 1;
-    while at < bytes.len() {
-        match bytes[at] {
-            b'\\' => at += 2,
-            b'"' => return at + 1,
-            _ => at += 1,
-        }
+    fn add_parsed_function(&mut self, signature: &Signature, body: &Block) {
+        self.add_function(signature.fn_token.span, &signature.ident, body.brace_token.span.close());
     }
-    bytes.len()
-}
 
-/// Whether the `r` at `at` can begin a raw literal: alone, or behind the `b` or `c` that begins one.
-fn starts_literal_prefix(bytes: &[u8], at: usize) -> bool {
-    let before = if at > 0 && matches!(bytes[at - 1], b'b' | b'c') { at - 1 } else { at };
-    starts_word(bytes, before)
-}
-
-/// The end of `r"..."`, `r#"..."#` and so on; `None` for anything else that begins with `r`.
-fn raw_string_end(bytes: &[u8], at: usize) -> Option<usize> {
-    let hashes = bytes[at + 1..].iter().take_while(|&&byte| byte == b'#').count();
-    let open = at + 1 + hashes;
-    if bytes.get(open) != Some(&b'"') {
-        return None;
-    }
-    let close: Vec<u8> = std::iter::once(b'"').chain(std::iter::repeat_n(b'#', hashes)).collect();
-    let length = bytes[open + 1..].windows(close.len()).position(|window| window == close);
-    Some(length.map_or(bytes.len(), |length| open + 1 + length + close.len()))
-}
-
-/// The end of a character literal; `None` if the quote begins a lifetime or label.
-fn character_end(source: &str, at: usize) -> Option<usize> {
-    let mut inside = source[at + 1..].chars();
-    let first = inside.next()?;
-    let after = at + 1 + first.len_utf8();
-    if first == '\\' {
-        // The escaped character may itself be a quote.
-        let rest = source.as_bytes().get(after + 1..)?;
-        return rest.iter().position(|&byte| byte == b'\'').map(|length| after + 1 + length + 1);
-    }
-    (inside.next() == Some('\'')).then_some(after + 1)
-}
-
-fn is_word(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
-}
-
-fn starts_word(text: &[u8], at: usize) -> bool {
-    at == 0 || !is_word(text[at - 1])
-}
-
-fn occurrences<'a>(text: &'a [u8], wanted: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
-    (0..text.len()).filter(move |&at| text[at..].starts_with(wanted))
-}
-
-fn word_at(text: &[u8], at: usize) -> &[u8] {
-    let length = text[at..].iter().take_while(|&&byte| is_word(byte)).count();
-    &text[at..at + length]
-}
-
-fn after_blanks(text: &[u8], at: usize) -> usize {
-    at + text[at..].iter().take_while(|byte| byte.is_ascii_whitespace()).count()
-}
-
-/// Where the item, statement or block that begins at `at` ends: behind its `;`, or behind the brace that closes its body.
-fn item_end(text: &[u8], at: usize) -> usize {
-    let mut depth = 0_usize;
-    let mut braces = 0_usize;
-    for (offset, byte) in text[at..].iter().enumerate() {
-        match byte {
-            b'(' | b'[' => depth += 1,
-            b')' | b']' => depth = depth.saturating_sub(1),
-            // Inside brackets a brace is a constant expression: `[u8; { N }]`.
-            b'{' if depth == 0 => braces += 1,
-            b'}' if depth == 0 => {
-                braces = braces.saturating_sub(1);
-                if braces == 0 {
-                    return at + offset + 1;
+    /// Finds `fn name ... { ... }` in the body of a macro.
+    fn add_macro_functions(&mut self, tokens: TokenStream) {
+        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+        for at in 0..tokens.len() {
+            match &tokens[at..] {
+                [TokenTree::Group(group), ..] => self.add_macro_functions(group.stream()),
+                [TokenTree::Ident(keyword), TokenTree::Ident(name), rest @ ..] if keyword == "fn" => {
+                    let mut rest = rest.iter().take_while(|token| !is_punct(token, ';'));
+                    if let Some(body) = rest.find(|token| is_group(token, Delimiter::Brace)) {
+                        self.add_function(keyword.span(), name, body.span());
+                    }
                 }
+                _ => {}
             }
-            b';' if depth == 0 && braces == 0 => return at + offset + 1,
-            _ => {}
         }
     }
-    text.len()
-}
 
-/// Words that begin an item; an attribute before anything else (a field, an arm) cuts nothing out.
-const ITEM_WORDS: [&[u8]; 16] = [
-    b"pub",
-    b"mod",
-    b"fn",
-    b"use",
-    b"impl",
-    b"struct",
-    b"enum",
-    b"const",
-    b"static",
-    b"type",
-    b"trait",
-    b"extern",
-    b"unsafe",
-    b"async",
-    b"macro_rules",
-    b"union",
-];
-
-/// Blanks every item that only tests have; returns how many lines that were, and the test modules in files of their own.
-fn cut_tests(text: &mut [u8]) -> (usize, Vec<String>) {
-    let mut lines = 0;
-    let mut modules = Vec::new();
-    let mut at = 0;
-    while at < text.len() {
-        if !text[at..].starts_with(b"#[") {
-            at += 1;
-            continue;
-        }
-        let attribute_end = bracket_end(text, at + 1);
-        let attribute: Vec<u8> =
-            text[at + 2..attribute_end].iter().copied().filter(|b| !b.is_ascii_whitespace()).collect();
-        let for_tests = [&b"cfg(test)"[..], b"cfg(all(test,", b"test]"];
-        if !for_tests.iter().any(|start| attribute.starts_with(start)) {
-            at = attribute_end;
-            continue;
-        }
-        let mut item = after_blanks(text, attribute_end);
-        while text[item..].starts_with(b"#[") {
-            item = after_blanks(text, bracket_end(text, item + 1));
-        }
-        if !ITEM_WORDS.contains(&word_at(text, item)) {
-            at = attribute_end;
-            continue;
-        }
-        let mut end = item_end(text, item);
-        if text.get(after_blanks(text, end)) == Some(&b';') {
-            // `use a::{b, c};`
-            end = after_blanks(text, end) + 1;
-        }
-        modules.extend(module_in_own_file(&text[item..end]));
-        lines += 1 + text[at..end].iter().filter(|&&byte| byte == b'\n').count();
-        for byte in text[at..end].iter_mut().filter(|byte| **byte != b'\n') {
-            *byte = b' ';
-        }
-        at = end;
-    }
-    (lines, modules)
-}
-
-/// Behind the bracket that closes the one at `open`.
-fn bracket_end(text: &[u8], open: usize) -> usize {
-    let mut depth = 0_usize;
-    for (offset, byte) in text[open..].iter().enumerate() {
-        match byte {
-            b'[' => depth += 1,
-            b']' => depth = depth.saturating_sub(1),
-            _ => {}
-        }
-        if depth == 0 {
-            return open + offset + 1;
+    /// Counts code lines, `unwrap` calls and assertions outside test-only items and doc comments.
+    fn count_tokens(&mut self, tokens: TokenStream) {
+        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+        let mut skip_until = LineColumn { line: 0, column: 0 };
+        for (at, token) in tokens.iter().enumerate() {
+            let (start, end) = (token.span().start(), token.span().end());
+            if let Some(&item_end) = self.test_items.get(&start) {
+                skip_until = item_end;
+            } else if is_punct(token, '#') && end != (LineColumn { column: start.column + 1, ..start }) {
+                // A doc comment becomes `#[doc = "..."]`, in which every token spans the whole comment.
+                skip_until = skip_until.max(end);
+            }
+            if start < skip_until {
+                continue;
+            }
+            if let TokenTree::Group(group) = token {
+                self.code_lines.extend([start.line, end.line]);
+                self.count_tokens(group.stream());
+            } else {
+                self.code_lines.extend(start.line..=end.line);
+                self.counts.unwraps += usize::from(starts_with_unwrap(&tokens[at..]));
+                self.counts.assertions += usize::from(starts_with_assertion(&tokens[at..]));
+            }
         }
     }
-    text.len()
 }
 
-/// The name in `mod name;`, with or without `pub`.
-fn module_in_own_file(item: &[u8]) -> Option<String> {
-    let item = String::from_utf8_lossy(item);
-    let mut words = item.strip_suffix(';')?.split_whitespace();
-    words.find(|word| *word == "mod")?;
-    words.next().map(str::to_string)
-}
-
-/// Names and lengths of all functions with a body, in order.
-fn functions(text: &[u8]) -> Vec<(String, usize)> {
-    let mut found = Vec::new();
-    for at in occurrences(text, b"fn").filter(|&at| starts_word(text, at)) {
-        let behind = after_blanks(text, at + 2);
-        let name_at = if text[behind..].starts_with(b"r#") { behind + 2 } else { behind };
-        let name = word_at(text, name_at);
-        // `fn(u8)` is a type, and `fnord` a word.
-        if behind == at + 2 || name.is_empty() {
-            continue;
+impl Visit<'_> for Scanner {
+    fn visit_item(&mut self, item: &Item) {
+        if self.exclude_if_test(item_attributes(item), item) {
+            if let Item::Mod(module) = item
+                && module.content.is_none()
+            {
+                self.counts.test_modules.push(module.ident.unraw().to_string());
+            }
+            return;
         }
-        let end = item_end(text, at);
-        if text[end - 1] == b'}' {
-            let lines = 1 + text[at..end].iter().filter(|&&byte| byte == b'\n').count();
-            found.push((String::from_utf8_lossy(name).into_owned(), lines));
+        if let Item::Fn(function) = item {
+            self.add_parsed_function(&function.sig, &function.block);
         }
+        visit::visit_item(self, item);
     }
-    found
+
+    fn visit_impl_item(&mut self, item: &ImplItem) {
+        let attributes = match item {
+            ImplItem::Const(item) => &item.attrs[..],
+            ImplItem::Fn(item) => &item.attrs,
+            ImplItem::Macro(item) => &item.attrs,
+            ImplItem::Type(item) => &item.attrs,
+            _ => &[],
+        };
+        if self.exclude_if_test(attributes, item) {
+            return;
+        }
+        if let ImplItem::Fn(function) = item {
+            self.add_parsed_function(&function.sig, &function.block);
+        }
+        visit::visit_impl_item(self, item);
+    }
+
+    fn visit_trait_item(&mut self, item: &TraitItem) {
+        let attributes = match item {
+            TraitItem::Const(item) => &item.attrs[..],
+            TraitItem::Fn(item) => &item.attrs,
+            TraitItem::Macro(item) => &item.attrs,
+            TraitItem::Type(item) => &item.attrs,
+            _ => &[],
+        };
+        if self.exclude_if_test(attributes, item) {
+            return;
+        }
+        if let TraitItem::Fn(function) = item
+            && let Some(body) = &function.default
+        {
+            self.add_parsed_function(&function.sig, body);
+        }
+        visit::visit_trait_item(self, item);
+    }
+
+    fn visit_macro(&mut self, invocation: &syn::Macro) {
+        self.add_macro_functions(invocation.tokens.clone());
+    }
+}
+
+fn item_attributes(item: &Item) -> &[Attribute] {
+    match item {
+        Item::Const(item) => &item.attrs,
+        Item::Enum(item) => &item.attrs,
+        Item::ExternCrate(item) => &item.attrs,
+        Item::Fn(item) => &item.attrs,
+        Item::ForeignMod(item) => &item.attrs,
+        Item::Impl(item) => &item.attrs,
+        Item::Macro(item) => &item.attrs,
+        Item::Mod(item) => &item.attrs,
+        Item::Static(item) => &item.attrs,
+        Item::Struct(item) => &item.attrs,
+        Item::Trait(item) => &item.attrs,
+        Item::Type(item) => &item.attrs,
+        Item::Union(item) => &item.attrs,
+        Item::Use(item) => &item.attrs,
+        _ => &[],
+    }
+}
+
+/// Whether `attribute` is `#[test]`, `#[cfg(test)]` or `#[cfg(all(test, ...))]`.
+fn is_test_only(attribute: &Attribute) -> bool {
+    if !attribute.path().is_ident("cfg") {
+        return attribute.path().is_ident("test");
+    }
+    match attribute.parse_args() {
+        Ok(Meta::Path(path)) => path.is_ident("test"),
+        Ok(Meta::List(list)) if list.path.is_ident("all") => {
+            list.tokens.into_iter().any(|token| matches!(token, TokenTree::Ident(name) if name == "test"))
+        }
+        _ => false,
+    }
+}
+
+fn starts_with_unwrap(tokens: &[TokenTree]) -> bool {
+    matches!(tokens, [dot, TokenTree::Ident(name), TokenTree::Group(arguments), ..]
+        if is_punct(dot, '.') && name == "unwrap" && arguments.stream().is_empty())
+}
+
+fn starts_with_assertion(tokens: &[TokenTree]) -> bool {
+    matches!(tokens, [TokenTree::Ident(name), bang, ..]
+        if is_punct(bang, '!') && (name == "assert" || name == "assert_eq" || name == "assert_ne"))
+}
+
+fn is_punct(token: &TokenTree, character: char) -> bool {
+    matches!(token, TokenTree::Punct(punct) if punct.as_char() == character)
+}
+
+fn is_group(token: &TokenTree, delimiter: Delimiter) -> bool {
+    matches!(token, TokenTree::Group(group) if group.delimiter() == delimiter)
 }

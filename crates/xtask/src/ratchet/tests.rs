@@ -3,8 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::scan::{Counts, count};
+use super::scan::Counts;
 use super::*;
+
+fn count(source: &str) -> Counts {
+    scan::count(source).unwrap_or_else(|error| panic!("{source}: {error}"))
+}
 
 fn functions(of: &[(&str, usize)]) -> Vec<(String, usize)> {
     of.iter().map(|(name, lines)| ((*name).to_string(), *lines)).collect()
@@ -12,7 +16,7 @@ fn functions(of: &[(&str, usize)]) -> Vec<(String, usize)> {
 
 #[test]
 fn functions_are_measured_from_fn_to_brace() {
-    let rows: [(&str, &[(&str, usize)]); 12] = [
+    let rows: [(&str, &[(&str, usize)]); 14] = [
         ("fn a() {}", &[("a", 1)]),
         ("fn a() {\n    if x {\n    }\n}\nfn b() {}\n", &[("a", 4), ("b", 1)]),
         ("pub(crate) const fn a(\n    x: u8,\n) -> u8 {\n    x\n}", &[("a", 5)]),
@@ -20,10 +24,15 @@ fn functions_are_measured_from_fn_to_brace() {
         ("fn a(f: fn(u8) -> u8) {\n}", &[("a", 2)]),
         ("fn a() {\n    fn b() {\n    }\n}", &[("a", 4), ("b", 2)]),
         ("fn a(x: [u8; { 3 }]) -> [u8; 3] {\n}\nfn b() {}", &[("a", 2), ("b", 1)]),
-        ("struct Fnord;\nlet fnord = 1;", &[]),
+        ("struct Fnord;\nconst fnord: u8 = 1;", &[]),
         ("fn a() {\n    let s = \"}\";\n    // }\n}", &[("a", 4)]),
         ("fn a() {\n    let c = '}';\n    let d = '\\'';\n    let e = b'{';\n}", &[("a", 5)]),
         ("fn a<'x>(s: &'x str) {\n    let r = r#\"}\" {\"#;\n    /* } /* } */ } */\n}", &[("a", 4)]),
+        ("impl A {\n    fn a() {\n    }\n    #[cfg(test)]\n    fn b() {}\n}", &[("a", 2)]),
+        (
+            "macro_rules! m {\n    ($t:ty) => {\n        fn a(x: $t);\n        fn b(x: $t) {\n        }\n    };\n}",
+            &[("b", 2)],
+        ),
         ("fn r#type() {\n}", &[("type", 2)]),
     ];
     for (source, expected) in rows {
@@ -40,6 +49,7 @@ fn unwraps_and_assertions_are_counted_in_code_only() {
         ("// a.unwrap()\n\"b.unwrap()\"; /* .unwrap() */ r\".unwrap()\";", 0, 0),
         ("assert!(x); assert_eq!(a, b); assert_ne!(a, b);", 0, 3),
         ("debug_assert!(x); debug_assert_eq!(a, b); self.assert_invariants();", 0, 0),
+        ("println!(\"{}\", a.unwrap()); m! { assert!(x) }", 1, 1),
         ("core::assert!(x); \"assert!(y)\"; // assert!(z)", 0, 1),
         ("b\"\\\".unwrap()\"; br##\"\"#.unwrap()\"##; 'x'.unwrap();", 1, 0),
         ("let quote = '\"'; a.unwrap(); let quote = '\"';", 1, 0),
@@ -47,7 +57,7 @@ fn unwraps_and_assertions_are_counted_in_code_only() {
         ("let x = 'é'; y.unwrap(); '\\u{7d}'; assert!(z)", 1, 1),
     ];
     for (source, unwraps, assertions) in rows {
-        let counts = count(source);
+        let counts = count(&format!("fn f() {{\n{source}\n}}"));
         assert_eq!((counts.unwraps, counts.assertions), (unwraps, assertions), "{source}");
     }
 }
@@ -90,13 +100,21 @@ fn b() {}
 }
 
 #[test]
+fn comments_and_blank_lines_are_not_code() {
+    let source =
+        "//! a\n\n/// b\n/** c\n*/\n#[doc = \"d\"]\nfn e() { // f\n    // g\n    \"h\n\n    i\n    \"\n}\n";
+    let counts = count(source);
+    assert_eq!((counts.lines, counts.code_lines), (13, 6));
+}
+
+#[test]
 fn an_attribute_on_a_field_cuts_nothing() {
     let counts = count("struct A {\n    #[cfg(test)]\n    probe: u8,\n}\nfn a() {\n    b.unwrap();\n}\n");
     assert_eq!((counts.lines, counts.unwraps, counts.functions.len()), (7, 1, 1));
 }
 
 #[test]
-fn broken_source_is_counted_without_panic() {
+fn invalid_source_is_an_error() {
     for source in [
         "\"",
         "'",
@@ -113,7 +131,7 @@ fn broken_source_is_counted_without_panic() {
         "b'",
         "é'",
     ] {
-        count(source);
+        assert!(scan::count(source).is_err(), "{source}");
     }
 }
 
