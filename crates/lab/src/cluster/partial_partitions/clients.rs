@@ -9,7 +9,7 @@ use keypact_simulator::{
 
 use super::ClusterProcess;
 use super::topology::Topology;
-use crate::node_process::{NodeReply, NodeRequest};
+use crate::node::process::{NodeReply, NodeRequest};
 
 type Out = ClientEffects<ClusterProcess>;
 
