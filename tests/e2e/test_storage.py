@@ -51,6 +51,13 @@ def test_any_deleted_or_truncated_file_is_named(make_cluster, tmp_path, end):
     assert node.start().wait_ready()("GET", "n") == b"203"
 
 
+def test_an_identity_replaced_by_another_intact_file_is_refused(node):
+    node.stop()
+    for name in ("format", "inventory", "log.created", "witness"):
+        shutil.copy(node.data / name, node.data / "identity")
+        assert_refused(node, "identity")
+
+
 def test_a_write_leaves_synced_pages_alone_and_may_be_torn(make_cluster):
     node = make_cluster(1, segment_bytes=1 << 20).nodes[0]
     increment(node, 20)
