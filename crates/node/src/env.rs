@@ -131,6 +131,39 @@ impl Shared {
         }
     }
 
+    /// The group's number in its keyspace, and how many partitions that has. A split's target has none until keys are routed to it.
+    pub(crate) fn partition_number(&self, group: GroupId) -> Option<(usize, usize)> {
+        let groups = &self.catalog.keyspace(self.catalog.group(group)?.keyspace)?.groups;
+        // The ids ascend unless partitions were split.
+        let number =
+            groups.binary_search(&group).ok().or_else(|| groups.iter().position(|id| *id == group))?;
+        Some((number, groups.len()))
+    }
+
+    /// How messages name a group, such as `orders/5`.
+    pub(crate) fn partition_name(&self, group: GroupId) -> String {
+        let keyspace = self.keyspace_name(group);
+        match self.partition_number(group) {
+            Some((number, count)) => crate::health::partition_name(keyspace, number, count),
+            None if self.catalog.group(group).is_some() => format!("{keyspace}/new"),
+            None => keyspace.to_owned(),
+        }
+    }
+
+    /// A line for the log. One about a group begins with the partition's name.
+    pub(crate) fn log_event(
+        &self,
+        level: LogLevel,
+        kind: &'static str,
+        group: Option<GroupId>,
+        mut message: String,
+    ) -> LogEvent {
+        if let Some(group) = group {
+            message.insert_str(0, &format!("{}: ", self.partition_name(group)));
+        }
+        LogEvent { level, kind, group, message }
+    }
+
     /// Whether keys cannot be routed yet, because the node has not learned how the cluster was founded.
     pub(crate) fn awaits_catalog(&self) -> bool {
         Feature::Keyspaces.is_in(self.options.format) && !self.catalog.is_founded()
@@ -180,17 +213,16 @@ impl Env<'_> {
         group: Option<GroupId>,
         message: String,
     ) {
-        self.io.log(LogEvent { level, kind, group, message });
+        self.io.log(self.shared.log_event(level, kind, group, message));
     }
 
-    /// Logs a message about a group, prefixed with its keyspace.
+    /// Logs a message about a group.
     pub(crate) fn log_group(
         &mut self,
         kind: &'static str,
         group: GroupId,
         message: core::fmt::Arguments<'_>,
     ) {
-        let message = format!("{}: {message}", self.shared.keyspace_name(group));
-        self.log(LogLevel::Info, kind, Some(group), message);
+        self.log(LogLevel::Info, kind, Some(group), message.to_string());
     }
 }

@@ -25,9 +25,13 @@ pub(crate) fn no_leader(shared: &mut Shared, group: GroupId) -> Value {
     shared.counters.no_quorum += 1;
     let name = shared.keyspace_name(group);
     let kind = if group == crate::CATALOG { "the" } else { "keyspace" };
+    let partition = match shared.partition_number(group) {
+        Some((number, 2..)) => format!(" (partition {number})"),
+        _ => String::new(),
+    };
     Value::error(
         "CLUSTERDOWN",
-        format!("NOQUORUM no leader for {kind} {name} in time; nothing was applied; try again"),
+        format!("NOQUORUM no leader for {kind} {name} in time{partition}; nothing was applied; try again"),
     )
 }
 

@@ -12,6 +12,7 @@
 //! | `groups` | which replicas exist here, and their share of the log |
 //! | `catalog`, `controller` | which keyspaces exist and where; failover, moves, splits |
 //! | `capacity` | memory limits and eviction; nodes with a full disk |
+//! | `health` | what is wrong with nodes and partitions, and whether a node can stop |
 //! | `wire`, `peers` | frames between nodes; liveness and versions |
 //!
 //! Invariant: a write is acknowledged only after its group committed it, and reported as not applied only if it had no effect. Every other
@@ -28,7 +29,8 @@ mod data_plane;
 mod env;
 mod errors;
 mod groups;
-
+#[doc(hidden)]
+mod health;
 mod node;
 mod overlay;
 mod peers;
@@ -70,6 +72,10 @@ pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::capacity::disks::DiskSpace;
+
+    pub mod health {
+        pub use crate::health::*;
+    }
 }
 
 use keypact_protocol::GroupId;

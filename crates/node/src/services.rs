@@ -254,6 +254,10 @@ impl<'a> Services<'a> {
         self.env.shared.timers.cancel(TimerKey::Module(self.module, tag));
     }
 
+    pub(crate) fn partition_name(&self, group: GroupId) -> String {
+        self.env.shared.partition_name(group)
+    }
+
     pub(crate) fn log(
         &mut self,
         level: LogLevel,

@@ -166,6 +166,8 @@ pub struct ReplicaReport {
     pub group: u64,
     /// The keyspace's name, or `catalog`.
     pub keyspace: String,
+    /// The partition's number in its keyspace, as `KEYSPACE INFO` counts. `None` for the catalog and for a partition that is being split off.
+    pub partition: Option<u32>,
     /// The database that the keyspace belongs to.
     pub database: u8,
     /// The replication protocol.

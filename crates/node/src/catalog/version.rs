@@ -58,6 +58,8 @@ features! {
     Relaying = 3,
     /// Reports of memory usage and full disks between nodes, requests to evict, and groups that continue without a full node.
     CapacityReports = 3,
+    /// Servers send each other their observations of health, and their use of disk and CPU.
+    HealthReports = 3,
 }
 
 impl Feature {

@@ -225,7 +225,8 @@ impl Lifecycle {
                 && self.manifest.entry(group) == Some(entry)
                 && let Err(reason) = start(group, entry, groups, env)
             {
-                env.shared.fatal = Some(format!("cannot create a replica of group {}: {reason}", group.0));
+                let name = env.shared.partition_name(group);
+                env.shared.fatal = Some(format!("cannot create a replica of {name}: {reason}"));
             }
         }
     }

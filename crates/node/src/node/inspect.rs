@@ -6,6 +6,7 @@ use keypact_protocol::{Context, GroupId, Incarnation, NodeId};
 
 use super::Node;
 use crate::catalog::{DEFAULT_KEYSPACE, Feature, PlacementState};
+use crate::health::Quorum;
 use crate::replica::Replica;
 use crate::{
     CATALOG, Catalog, Counters, DEFAULT, GoneStatus, Member, NodeConfig, NodeOptions, NodeStatus,
@@ -213,7 +214,8 @@ impl Node {
     }
 
     /// Whether clients should be sent here: the node is a member, reaches keyspace `default`, and none of its replicas has stalled. Other
-    /// keyspaces need no leader, or one unavailable partition would take every node out of service.
+    /// keyspaces need no leader, or one unavailable partition would take every node out of service. For the same reason, a node that reaches
+    /// most of the cluster stays ready when `default` has lost its quorum, if another keyspace can serve.
     ///
     /// # Errors
     /// The reason why the node is not ready.
@@ -235,7 +237,10 @@ impl Node {
             (!self.is_gone(), "this node was removed from the cluster"),
             (self.catalog().is_founded(), "the catalog has no leader yet"),
             (self.is_admitted(), "this node has not been admitted to the cluster yet"),
-            (self.default_groups().iter().any(is_served), "keyspace default has no reachable leader"),
+            (
+                self.default_groups().iter().any(is_served) || self.serves_without_default(),
+                "keyspace default has no reachable leader",
+            ),
             (!is_upgrading, "the cluster is moving to version 2"),
         ];
         let failed = self.fatal().or(checks.into_iter().find(|(holds, _)| !holds).map(|(_, reason)| reason));
@@ -243,6 +248,33 @@ impl Node {
             self.plane.groups.iter().find_map(|replica| replica.unready_reason(&self.shared, context.now_ns))
         };
         failed.map(str::to_owned).or_else(stalled).map_or(Ok(()), Err)
+    }
+
+    /// Whether `default` lacks a quorum because of other nodes' failures, while some other keyspace has one.
+    fn serves_without_default(&self) -> bool {
+        let is_up = |node: NodeId| node == self.id() || self.shared.peers.is_alive(node);
+        let has_quorum = |group: &GroupId| {
+            self.catalog().group(*group).is_some_and(|group| {
+                let holders =
+                    group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
+                let quorum = Quorum::of(
+                    group.policy.replication.name(),
+                    group.policy.acks.into(),
+                    group.staying().count(),
+                );
+                holders.clone().filter(|placement| is_up(placement.node)).count()
+                    >= quorum.size(holders.count())
+            })
+        };
+        let nodes = self.roster().nodes();
+        2 * nodes.iter().filter(|member| is_up(member.node_id())).count() > nodes.len()
+            && !self.default_groups().iter().any(has_quorum)
+            && self
+                .catalog()
+                .topology()
+                .user_keyspaces()
+                .flat_map(|keyspace| &keyspace.groups)
+                .any(has_quorum)
     }
 
     /// The state of each local replica, by group.

@@ -24,7 +24,7 @@ use crate::{Event, LogLevel, MANIFEST, Member, NodeIo, Order, OrderRefusal};
 
 /// One node of a cluster. See the crate's documentation.
 pub struct Node {
-    shared: Shared,
+    pub(crate) shared: Shared,
     pub(crate) plane: DataPlane,
     sessions: Sessions,
     controller: Controller,

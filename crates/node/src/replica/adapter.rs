@@ -15,7 +15,7 @@ use crate::env::{Call, Shared};
 use crate::services::{Module, Notice};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::Frame;
-use crate::{LogEvent, LogLevel, NodeIo, NodeOptions, PeerFrame, Traffic};
+use crate::{LogLevel, NodeIo, NodeOptions, PeerFrame, Traffic};
 
 /// What a protocol is built from, both at recovery and when a replica is created.
 pub(crate) struct Setup<'a> {
@@ -259,15 +259,13 @@ impl Effects<'_> {
         self.shared.timers.set(TimerKey::Replica(self.group, ReplicaTimer::Adapter), at_ns);
     }
 
-    pub(crate) fn log(&mut self, level: LogLevel, kind: &'static str, mut message: String) {
-        message.insert_str(0, &format!("{}: ", self.shared.keyspace_name(self.group)));
-        self.io.log(LogEvent { level, kind, group: Some(self.group), message });
+    pub(crate) fn log(&mut self, level: LogLevel, kind: &'static str, message: String) {
+        self.io.log(self.shared.log_event(level, kind, Some(self.group), message));
     }
 
     /// Stops the node.
     pub(crate) fn fatal(&mut self, mut message: String) {
-        message
-            .insert_str(0, &format!("{} (group {}): ", self.shared.keyspace_name(self.group), self.group.0));
+        message.insert_str(0, &format!("{}: ", self.shared.partition_name(self.group)));
         self.shared.fatal.get_or_insert(message);
     }
 }

@@ -40,9 +40,9 @@ impl Replica {
             self.stalled_ms(shared, now_ns) >= STALL_TIMEOUTS * shared.options.config.election_timeout_ms;
         let is_member = self.raft().is_none_or(|raft| raft.seat().is_some()) && self.tracks_leader();
         (is_stalled && is_member && !self.is_bypassed).then(|| {
-            let (name, group) = (shared.keyspace_name(self.group), self.group.0);
+            let name = shared.partition_name(self.group);
             let state = if self.is_installing() { "its snapshot has stalled" } else { "is not catching up" };
-            format!("the replica of {name} (group {group}) is behind and {state}")
+            format!("the replica of {name} is behind and {state}")
         })
     }
 
@@ -70,6 +70,7 @@ impl Replica {
         ReplicaReport {
             group: self.group.0,
             keyspace: shared.keyspace_name(self.group).to_owned(),
+            partition: shared.partition_number(self.group).map(|(number, _)| number as u32),
             database: keyspace.map_or(0, |keyspace| keyspace.database),
             replication: keyspace.map_or(founding, |keyspace| keyspace.policy.replication.name()),
             role: view.role,

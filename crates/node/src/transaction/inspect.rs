@@ -172,7 +172,7 @@ impl Survey {
         if !self.awaited.is_empty() && self.ticks <= SURVEY_TICKS {
             return false;
         }
-        let mut described = self.rows.values().filter_map(|rows| describe(rows, self.wanted.is_some()));
+        let mut described = self.rows.values().filter_map(|rows| describe(cx, rows, self.wanted.is_some()));
         let reply = match self.wanted {
             Some(_) => {
                 described.next().unwrap_or(Value::error("ERR", "no such transaction; it may have finished"))
@@ -184,7 +184,7 @@ impl Survey {
     }
 }
 
-fn describe(rows: &BTreeMap<Option<u64>, Row>, with_keys: bool) -> Option<Value> {
+fn describe(cx: &Services<'_>, rows: &BTreeMap<Option<u64>, Row>, with_keys: bool) -> Option<Value> {
     let first = rows.values().next()?;
     let mut fields = vec![
         field("id", Value::bulk(first.name())),
@@ -198,5 +198,8 @@ fn describe(rows: &BTreeMap<Option<u64>, Row>, with_keys: bool) -> Option<Value>
         let names = rows.values().flat_map(|row| &row.key_names).take(KEY_NAMES_MAX);
         fields.push(field("key_names", Value::Array(names.cloned().map(Value::bulk).collect())));
     }
+    let name = |group: &u64| Value::bulk(cx.partition_name(GroupId(*group)));
+    fields.push(field("partitions", Value::Array(first.writers.iter().map(name).collect())));
+    fields.push(field("pending_partitions", Value::Array(rows.keys().flatten().map(name).collect())));
     Some(Value::Map(fields))
 }

@@ -146,8 +146,11 @@ impl Splits {
             }
             false => Step::PrepareTarget,
         });
-        let state = if switched { "was split off" } else { "is being split off" };
-        cx.log(LogLevel::Info, "split", Some(source), format!("group {} {state}", target.0));
+        let message = match switched {
+            true => format!("{} was split off", cx.partition_name(target)),
+            false => "a new partition is being split off".to_owned(),
+        };
+        cx.log(LogLevel::Info, "split", Some(source), message);
         shared.transfers.restore(cx, &shared.nodes, target);
         self.history.remove(&source);
     }

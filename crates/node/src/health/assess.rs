@@ -1,0 +1,288 @@
+//! Derives the conditions from the layout and the nodes' observations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Condition, Fault, Health, KeyspaceLayout, Kind, Layout, Observation, PartitionLayout, Quorum};
+use crate::CATALOG;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum NodeState {
+    /// With the error of the attempt to ask it, if there was one.
+    Down(Option<String>),
+    /// Up, but its own view is not known. Its replicas count as current unless their leaders say otherwise.
+    Unobserved,
+    Observed(Observation),
+}
+
+/// The cluster as one node or one run of the command line sees it.
+#[derive(Debug)]
+pub struct Snapshot {
+    pub(super) layout: Layout,
+    nodes: BTreeMap<u64, NodeState>,
+    /// By group and node.
+    faults: BTreeSet<(u64, u64, Fault)>,
+}
+
+/// A condition of a partition: its kind, the node at fault, and the message after the partition's name.
+type Verdict = (Kind, Option<u64>, String);
+
+impl Snapshot {
+    /// A member that `nodes` lacks counts as down.
+    pub fn new(layout: Layout, mut nodes: BTreeMap<u64, NodeState>) -> Snapshot {
+        let state = |id: &u64| (*id, nodes.remove(id).unwrap_or(NodeState::Down(None)));
+        let nodes = layout.nodes.iter().map(state).collect();
+        let mut snapshot = Snapshot { layout, nodes, faults: BTreeSet::new() };
+        let findings = snapshot.observations().flat_map(|(_, observation)| &observation.findings);
+        snapshot.faults = findings.map(|finding| (finding.group, finding.node, finding.fault)).collect();
+        snapshot
+    }
+
+    pub fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    pub(super) fn observations(&self) -> impl Iterator<Item = (u64, &Observation)> {
+        self.nodes.keys().filter_map(|id| Some((*id, self.observation(*id)?)))
+    }
+
+    pub(super) fn observation(&self, node: u64) -> Option<&Observation> {
+        if let NodeState::Observed(observation) = self.nodes.get(&node)? { Some(observation) } else { None }
+    }
+
+    pub(super) fn is_up(&self, node: u64) -> bool {
+        self.nodes.get(&node).is_some_and(|state| !matches!(state, NodeState::Down(_)))
+    }
+
+    fn has(&self, partition: &PartitionLayout, node: u64, fault: Fault) -> bool {
+        self.faults.contains(&(partition.group, node, fault))
+    }
+
+    fn is_disk_full(&self, node: u64) -> bool {
+        self.observation(node).is_some_and(|observation| observation.is_disk_full)
+    }
+
+    /// O(replicas).
+    pub fn assess(&self) -> Health {
+        let mut health = Health { conditions: self.node_conditions(), ..Health::default() };
+        let mut grants_leases = true;
+        for (keyspace, at, partition) in self.layout.partitions() {
+            health.partitions += 1;
+            let verdicts = match self.outage(partition, grants_leases) {
+                Some(outage) => {
+                    grants_leases &= partition.group != CATALOG.0 || outage.0 == Kind::NoSpace;
+                    health.unavailable_partitions += 1;
+                    vec![outage]
+                }
+                None => {
+                    let mut verdicts = self.shortfall(partition);
+                    health.under_replicated_partitions += usize::from(!verdicts.is_empty());
+                    verdicts.extend(self.memory_limits(partition));
+                    verdicts
+                }
+            };
+            health.conditions.extend(verdicts.into_iter().map(|(kind, node, text)| Condition {
+                keyspace: Some(keyspace.name.clone()),
+                partition: keyspace.number(at),
+                ..Condition::new(kind, node, format!("{} {text}", keyspace.partition_name(at)))
+            }));
+        }
+        health.conditions.extend(self.layout.keyspaces.iter().filter_map(reduced_by_draining));
+        health.conditions.sort_by_key(|condition| condition.kind);
+        health
+    }
+
+    fn node_conditions(&self) -> Vec<Condition> {
+        let mut conditions = Vec::new();
+        if self.observations().any(|(_, observation)| observation.is_restoring) {
+            let text = "a restore is unfinished, so data commands are refused; if it was interrupted, run \
+                        `keypact restore` again, or `keypact restore --abort`";
+            conditions.push(Condition::new(Kind::Restoring, None, text.to_owned()));
+        }
+        for (id, state) in &self.nodes {
+            let texts = match state {
+                NodeState::Down(error) => {
+                    let cause = error.as_ref().map_or(String::new(), |error| format!(": {error}"));
+                    vec![(
+                        Kind::NodeDown,
+                        format!("does not answer{cause}; start it, or replace it if it is lost"),
+                    )]
+                }
+                NodeState::Unobserved => Vec::new(),
+                NodeState::Observed(observation) => self.own_conditions(observation),
+            };
+            let condition = |(kind, text)| Condition::new(kind, Some(*id), format!("node {id} {text}"));
+            conditions.extend(texts.into_iter().map(condition));
+        }
+        conditions
+    }
+
+    fn own_conditions(&self, observation: &Observation) -> Vec<(Kind, String)> {
+        let flags = [
+            (
+                observation.is_disk_full,
+                Kind::DiskFull,
+                "has a nearly full disk, so its replicas take no writes; free space or enlarge the volume",
+            ),
+            (
+                observation.is_disk_low && !observation.is_disk_full,
+                Kind::DiskLow,
+                "is low on disk space; free space or enlarge the volume before it is full",
+            ),
+            (
+                observation.is_open,
+                Kind::NoPassword,
+                "listens beyond loopback and needs no password, so anyone who reaches it has the rights of user \
+                 default; run `ACL SETUSER default resetpass >PASSWORD`",
+            ),
+        ];
+        let flagged = flags.into_iter().filter(|(holds, ..)| *holds);
+        let mut texts: Vec<_> = flagged.map(|(_, kind, text)| (kind, text.to_owned())).collect();
+        texts.extend(
+            observation.not_ready.iter().map(|why| (Kind::NodeNotReady, format!("is not ready: {why}"))),
+        );
+        for peer in observation.unreachable.iter().filter(|peer| self.is_up(**peer)) {
+            texts.push((Kind::LinkDown, format!("cannot reach node {peer}; check the network between them")));
+        }
+        for (peer, via) in &observation.relayed {
+            let text = format!("reaches node {peer} only through node {via}; check the network between them");
+            texts.push((Kind::LinkRelayed, text));
+        }
+        texts
+    }
+
+    /// Why the partition takes no writes, if it does not.
+    fn outage(&self, partition: &PartitionLayout, grants_leases: bool) -> Option<Verdict> {
+        let members = partition.holders().count();
+        let needed = partition.quorum.size(members);
+        let up = || partition.holders().filter(|node| self.is_up(*node));
+        let is_member = |node: &u64| !self.has(partition, *node, Fault::Rebuilding);
+        // A replica that is joining or leaving by the catalog may already or still be the one that leads.
+        let all = || up().chain(partition.joining.iter().copied().filter(|node| self.is_up(*node)));
+        let knows_none = |node: u64| self.has(partition, node, Fault::NoLeader);
+        let witnesses = || all().filter(is_member).filter(|node| !knows_none(*node));
+        let is_led = witnesses().any(|node| self.observation(node).is_some())
+            || (witnesses().count() >= needed && !partition.active.iter().any(|node| knows_none(*node)));
+        // Raft's own membership decides, which the catalog runs ahead of.
+        let is_short = match partition.quorum {
+            Quorum::Majority | Quorum::External => !is_led && up().count() < needed,
+            Quorum::Chain | Quorum::Leased(_) => all().count() < needed,
+            Quorum::Leaderless(_) => all().filter(is_member).count() < needed,
+        };
+        let stuck = all().find(|node| self.has(partition, *node, Fault::Stuck));
+        let (kind, text) = match partition.quorum {
+            _ if is_short => {
+                let serving = up().filter(is_member).count();
+                let text = format!(
+                    "has no quorum: it needs {needed} of its {members} replicas and has {serving}; start the nodes \
+                     that are down, or use `keypact recover` if they are lost"
+                );
+                (Kind::NoQuorum, text)
+            }
+            Quorum::Chain | Quorum::Leased(_) if !grants_leases => (
+                Kind::NoLeader,
+                "has no leader while the catalog grants no leases; repair the catalog".to_owned(),
+            ),
+            Quorum::External if !is_led => {
+                (Kind::NoLeader, "has no leader; check that etcd runs and that the nodes reach it".to_owned())
+            }
+            Quorum::Majority | Quorum::Chain | Quorum::Leased(_) if !is_led => {
+                let text =
+                    "has no leader; if that lasts, start the nodes that are down and check the network";
+                (Kind::NoLeader, text.to_owned())
+            }
+            _ if self.lacks_space(partition) => {
+                let text = "refuses writes, because too few of its nodes have disk space; free space on them";
+                (Kind::NoSpace, text.to_owned())
+            }
+            _ => {
+                let node = stuck?;
+                let text = format!(
+                    "is stuck: node {node} leads it but commits nothing; check the network between its replicas, \
+                     and their disks"
+                );
+                return Some((Kind::Stuck, Some(node), text));
+            }
+        };
+        Some((kind, None, text))
+    }
+
+    fn lacks_space(&self, partition: &PartitionLayout) -> bool {
+        let members = partition.holders().count();
+        let needed = match partition.quorum {
+            Quorum::External => 0,
+            _ if !self.layout.tolerates_full_disks => members,
+            Quorum::Chain => members.div_ceil(2),
+            quorum => quorum.size(members),
+        };
+        partition.holders().any(|node| self.is_disk_full(node))
+            && partition.holders().filter(|node| self.is_up(*node) && !self.is_disk_full(*node)).count()
+                < needed
+    }
+
+    /// Why a replica does not count towards its partition's redundancy: the kind, its state, and what to do.
+    pub(super) fn defect(&self, partition: &PartitionLayout, node: u64) -> Option<(Kind, &str, &str)> {
+        let has = |fault| self.has(partition, node, fault);
+        Some(if !self.is_up(node) {
+            (Kind::ReplicaDown, "is down", "start or replace that node")
+        } else if self.is_disk_full(node) && partition.quorum != Quorum::External {
+            (Kind::ReplicaLagging, "has no disk space", "free space on that node")
+        } else if has(Fault::Rebuilding) || partition.joining.contains(&node) {
+            (Kind::ReplicaRebuilding, "is being rebuilt", "wait for it before you stop a node")
+        } else if has(Fault::NoLeader) {
+            (Kind::ReplicaLagging, "reaches no leader", "if that lasts, check that node's network")
+        } else if has(Fault::Lagging) {
+            (Kind::ReplicaLagging, "is behind", "if that lasts, check that node's disk, CPU and network")
+        } else {
+            return None;
+        })
+    }
+
+    /// What an available partition lacks. A move is not a shortfall, since the leaving replica stays until it has been replaced.
+    fn shortfall(&self, partition: &PartitionLayout) -> Vec<Verdict> {
+        let current = partition.active.iter().filter(|node| self.defect(partition, **node).is_none()).count();
+        let leaving = partition.leaving.iter().filter(|node| self.is_up(**node)).count();
+        if current + leaving.min(partition.joining.len()) >= partition.wanted {
+            return Vec::new();
+        }
+        let placed = || partition.active.iter().chain(&partition.joining);
+        let verdict = |node: &u64| {
+            let (kind, state, advice) = self.defect(partition, *node)?;
+            Some((
+                kind,
+                Some(*node),
+                format!("is under-replicated: its replica on node {node} {state}; {advice}"),
+            ))
+        };
+        let mut verdicts: Vec<Verdict> = placed().filter_map(verdict).collect();
+        let (count, wanted) = (placed().count(), partition.wanted);
+        if count < wanted {
+            let advice = match self.layout.nodes.len() - self.layout.drained.len() < wanted {
+                true => "add a node, or lower REPLICAS",
+                false => "`KEYSPACE MOVES` shows the repair",
+            };
+            let text = format!("is under-replicated: it has {count} of {wanted} replicas; {advice}");
+            verdicts.push((Kind::ReplicaMissing, None, text));
+        }
+        verdicts
+    }
+
+    fn memory_limits(&self, partition: &PartitionLayout) -> impl Iterator<Item = Verdict> {
+        partition.holders().filter(|node| self.has(partition, *node, Fault::MemoryFull)).map(|node| {
+            let text = format!(
+                "refuses writes at a memory limit on node {node}; delete keys, choose an EVICTION policy, or raise \
+                 the node's maxmemory or the keyspace's MAXMEMORY"
+            );
+            (Kind::MemoryFull, Some(node), text)
+        })
+    }
+}
+
+fn reduced_by_draining(keyspace: &KeyspaceLayout) -> Option<Condition> {
+    let KeyspaceLayout { name, replicas, partitions } = keyspace;
+    let kept = partitions.iter().map(|partition| partition.wanted).min().filter(|kept| kept < replicas)?;
+    let message = format!(
+        "keyspace {name} keeps only {kept} of its {replicas} replicas, because nodes are drained; add a node, or \
+         run `keypact node drain --cancel`"
+    );
+    Some(Condition { keyspace: Some(name.clone()), ..Condition::new(Kind::ReplicasReduced, None, message) })
+}

@@ -1,0 +1,195 @@
+//! What the catalog says should exist, as far as health depends on it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::{
+    Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, PlacementState, Replication,
+};
+use crate::{CATALOG, DEFAULT, Node};
+
+/// What `REPLICAS auto` means in a cluster with enough nodes.
+const AUTO_REPLICAS: usize = 3;
+
+/// How people name a partition: `orders/5`, or `orders` if the keyspace has no other.
+pub fn partition_name(keyspace: &str, partition: usize, partitions: usize) -> String {
+    if partitions > 1 { format!("{keyspace}/{partition}") } else { keyspace.to_owned() }
+}
+
+/// What a partition needs in order to take a write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Quorum {
+    /// Raft: a leader and a majority.
+    Majority,
+    /// Chain: one replica, with a lease from the catalog.
+    Chain,
+    /// Leader-follower: this many replicas, one of which has a lease from the catalog.
+    Leased(usize),
+    /// Gossip: this many replicas.
+    Leaderless(usize),
+    /// The catalog in etcd: any node can lead it, and none stores it.
+    External,
+}
+
+impl Quorum {
+    /// For a protocol as [`Replication::name`] or a replica's report names it.
+    pub fn of(replication: &str, acks: usize, replicas: usize) -> Quorum {
+        match Replication::from_name(replication) {
+            Some(Replication::Raft) => Quorum::Majority,
+            Some(Replication::Chain) => Quorum::Chain,
+            // A leader waits only for followers that exist.
+            Some(Replication::LeaderFollower) => Quorum::Leased((acks + 1).min(replicas.max(1))),
+            Some(Replication::Gossip) => Quorum::Leaderless(acks + 1),
+            None => Quorum::External,
+        }
+    }
+
+    pub(crate) fn size(self, members: usize) -> usize {
+        match self {
+            Quorum::Majority => members / 2 + 1,
+            Quorum::Leased(size) | Quorum::Leaderless(size) => size,
+            Quorum::Chain | Quorum::External => 1,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PartitionLayout {
+    pub group: u64,
+    pub quorum: Quorum,
+    /// How many replicas it should have.
+    pub wanted: usize,
+    pub active: Vec<u64>,
+    /// Nodes that are receiving its data.
+    pub joining: Vec<u64>,
+    /// Nodes whose replicas serve until the joining ones have caught up.
+    pub leaving: Vec<u64>,
+}
+
+impl PartitionLayout {
+    /// The nodes that hold its data.
+    pub(super) fn holders(&self) -> impl Iterator<Item = u64> + Clone {
+        self.active.iter().chain(&self.leaving).copied()
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KeyspaceLayout {
+    pub name: String,
+    /// Its `REPLICAS`, or what `auto` would mean if no node were drained. 0 for the catalog.
+    pub replicas: usize,
+    /// A partition's number is its position here.
+    pub partitions: Vec<PartitionLayout>,
+}
+
+impl KeyspaceLayout {
+    pub fn partition_name(&self, partition: usize) -> String {
+        partition_name(&self.name, partition, self.partitions.len())
+    }
+
+    /// The partition's number; the catalog has none.
+    pub fn number(&self, partition: usize) -> Option<u32> {
+        (self.partitions[partition].group != CATALOG.0).then_some(partition as u32)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Layout {
+    /// Of two layouts, the one with the higher revision is newer.
+    pub revision: u64,
+    pub nodes: Vec<u64>,
+    pub drained: Vec<u64>,
+    /// Whether partitions continue without replicas whose disks are full.
+    pub tolerates_full_disks: bool,
+    /// The catalog, then the active keyspaces.
+    pub keyspaces: Vec<KeyspaceLayout>,
+}
+
+impl Layout {
+    /// Each partition with its keyspace and its position there.
+    pub fn partitions(&self) -> impl Iterator<Item = (&KeyspaceLayout, usize, &PartitionLayout)> {
+        self.keyspaces.iter().flat_map(|keyspace| {
+            keyspace.partitions.iter().enumerate().map(move |(at, partition)| (keyspace, at, partition))
+        })
+    }
+
+    /// A warning for each keyspace that could not keep its replicas if `node` were drained or removed.
+    pub fn warnings_without(&self, node: u64) -> Vec<String> {
+        let remaining = self.nodes.iter().filter(|id| **id != node && !self.drained.contains(id)).count();
+        let short = self.keyspaces.iter().filter(|keyspace| keyspace.replicas > remaining);
+        let warning = |KeyspaceLayout { name, replicas, .. }: &KeyspaceLayout| {
+            format!(
+                "without node {node}, keyspace {name} keeps only {remaining} of its {replicas} replicas and \
+                 tolerates fewer failures; add a node"
+            )
+        };
+        short.filter(|_| self.nodes.contains(&node)).map(warning).collect()
+    }
+}
+
+impl Node {
+    /// The layout by this node's catalog. O(partitions).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn health_layout(&self) -> Layout {
+        let catalog = self.catalog();
+        let ids = || self.roster().nodes().iter().map(|member| member.node_id());
+        let nodes: Vec<u64> = ids().map(|id| id.0).collect();
+        let drained: Vec<u64> =
+            ids().filter(|id| catalog.topology().is_draining(*id)).map(|id| id.0).collect();
+        let founding = |name: &str, group: u64, quorum: Quorum| {
+            let is_member = |id: &_| quorum == Quorum::External || catalog.is_voter(*id);
+            let active: Vec<u64> = ids().filter(is_member).map(|id| id.0).collect();
+            let wanted = if quorum == Quorum::External { 0 } else { active.len() };
+            let partition =
+                PartitionLayout { group, quorum, wanted, active, joining: Vec::new(), leaving: Vec::new() };
+            KeyspaceLayout { name: name.to_owned(), replicas: 0, partitions: vec![partition] }
+        };
+        let quorum = if self.options().external_catalog { Quorum::External } else { Quorum::Majority };
+        let mut keyspaces = vec![founding("catalog", CATALOG.0, quorum)];
+        // Before cluster version 2 the catalog describes no groups.
+        if catalog.groups().len() == 0 && self.raft(DEFAULT).is_some() {
+            keyspaces.push(founding("default", DEFAULT.0, Quorum::Majority));
+        }
+        let describe = |keyspace: &KeyspaceDescriptor| {
+            let replicas = |nodes: usize| {
+                let automatic = AUTO_REPLICAS.min(nodes).max(usize::from(keyspace.policy.acks) + 1);
+                keyspace.policy.replicas.map_or(automatic, usize::from)
+            };
+            let groups = keyspace.groups.iter().filter_map(|group| catalog.group(*group));
+            KeyspaceLayout {
+                name: keyspace.name.clone(),
+                replicas: replicas(nodes.len()),
+                partitions: groups
+                    .map(|group| partition(group, replicas(nodes.len() - drained.len())))
+                    .collect(),
+            }
+        };
+        let active =
+            catalog.topology().keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
+        keyspaces.extend(active.map(describe));
+        Layout {
+            revision: catalog.revision(),
+            nodes,
+            drained,
+            tolerates_full_disks: catalog.supports(Feature::HealthReports),
+            keyspaces,
+        }
+    }
+}
+
+fn partition(group: &GroupDescriptor, replicas: usize) -> PartitionLayout {
+    let nodes = |state: PlacementState| {
+        let placements = group.replicas.iter().filter(|placement| placement.state == state);
+        placements.map(|placement| placement.node.0).collect()
+    };
+    let staying = group.staying().count();
+    PartitionLayout {
+        group: group.id.0,
+        quorum: Quorum::of(group.policy.replication.name(), group.policy.acks.into(), staying),
+        wanted: replicas.max(staying),
+        active: nodes(PlacementState::Active),
+        joining: nodes(PlacementState::Joining),
+        leaving: nodes(PlacementState::Leaving),
+    }
+}

@@ -1,0 +1,19 @@
+//! The model of the cluster's health, from which status, readiness, metrics and the console are all derived.
+//!
+//! Each node describes itself in an [`Observation`], which lists only what is wrong. A [`Snapshot`] combines the observations that its
+//! holder could collect with the catalog's [`Layout`], and [`Snapshot::assess`] turns it into a list of [`Condition`]s. Servers collect
+//! observations from their peers, and the command line from each node. Neither needs a leader or a quorum.
+
+mod assess;
+mod condition;
+mod layout;
+mod observe;
+mod stop;
+#[cfg(test)]
+mod tests;
+
+pub use assess::{NodeState, Snapshot};
+pub use condition::{Condition, Health, Kind, Severity, Summary};
+pub use layout::{KeyspaceLayout, Layout, PartitionLayout, Quorum, partition_name};
+pub use observe::{Fault, Finding, Observation, Observer, is_rebuilding_role};
+pub use stop::Obstacle;

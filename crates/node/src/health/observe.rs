@@ -1,0 +1,214 @@
+//! What one node can tell about itself and its groups. Nodes send observations to each other, encoded by position: only append variants.
+
+use std::collections::BTreeMap;
+
+use keypact_protocol::{Context, GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::Feature;
+use crate::env::{MS, Shared};
+use crate::replica::Replica;
+use crate::replica::adapter::PeerProgress;
+use crate::{CATALOG, Node};
+
+/// A replica lags once it lacks an entry that was committed this many election timeouts ago. A group is stuck after the same time.
+const LIMIT_TIMEOUTS: u64 = 10;
+/// A lagging replica has caught up once it has what was committed this long ago.
+const CAUGHT_UP_NS: u64 = 1_000 * MS;
+/// A replica that lacks this many entries lags however recent they are.
+const LAG_ENTRIES_MAX: u64 = 100_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fault {
+    /// The replica knows no leader that it can reach, or leads without a majority.
+    NoLeader,
+    /// It is receiving the group's data, and commits do not count on it.
+    Rebuilding,
+    Lagging,
+    /// It leads, but commits nothing.
+    Stuck,
+    /// It leads, and refuses writes at a memory limit.
+    MemoryFull,
+}
+
+/// A fault of the replica on `node`, seen by that node or by the group's leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Finding {
+    pub group: u64,
+    pub node: u64,
+    pub fault: Fault,
+}
+
+/// Everything that is wrong in one node's view. A healthy node's is the default, however many replicas it has.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Observation {
+    pub not_ready: Option<String>,
+    pub is_stopping: bool,
+    pub is_restoring: bool,
+    pub is_disk_low: bool,
+    pub is_disk_full: bool,
+    /// It listens beyond loopback, and clients need no password.
+    pub is_open: bool,
+    pub unreachable: Vec<u64>,
+    /// Peers that it reaches only through another node, each with that node.
+    pub relayed: Vec<(u64, u64)>,
+    pub findings: Vec<Finding>,
+}
+
+/// Whether a replica with this role, in any protocol's terms, has yet to become a full member of its group.
+pub fn is_rebuilding_role(role: &str) -> bool {
+    matches!(role, "learner" | "syncing" | "waiting" | "joining")
+}
+
+/// An index that a replica has yet to reach.
+#[derive(Clone, Copy, Debug)]
+struct Goal {
+    index: u64,
+    set_ns: u64,
+    is_lagging: bool,
+}
+
+/// Replicas that are behind, and groups that wait for a commit. Under load some always are; what matters is for how long.
+#[derive(Debug, Default)]
+struct Waits {
+    goals: BTreeMap<(GroupId, NodeId), Goal>,
+    /// The commit index, and since when the leader has been waiting at it.
+    commits: BTreeMap<GroupId, (u64, u64)>,
+}
+
+/// Observes a node. To detect lag it must be used about once a second.
+#[derive(Debug, Default)]
+pub struct Observer {
+    waits: Waits,
+}
+
+impl Observer {
+    /// Leaves what only the driver knows at its default: readiness, the disk and the listeners. O(local replicas).
+    pub fn observe(&mut self, node: &Node, context: Context) -> Observation {
+        let shared = &node.shared;
+        let before = core::mem::take(&mut self.waits);
+        let mut pass =
+            Pass { shared, now_ns: context.now_ns, before, after: &mut self.waits, findings: Vec::new() };
+        // A node without a vote is no member of the catalog's Raft group.
+        let follows_catalog = shared.options.external_catalog || shared.catalog.is_voter(node.id());
+        for replica in
+            node.plane.groups.iter().filter(|replica| replica.group() != CATALOG || follows_catalog)
+        {
+            pass.replica(replica);
+        }
+        for (group, _) in shared.catalog.placed_on(node.id(), node.config().incarnation) {
+            pass.report_if(node.plane.groups.get(group.id).is_none(), group.id, node.id(), Fault::Rebuilding);
+        }
+        let unreachable = shared.peers.others().filter(|peer| !shared.peers.is_alive(*peer));
+        Observation {
+            is_restoring: node.is_restoring(),
+            unreachable: unreachable.map(|peer| peer.0).collect(),
+            findings: pass.findings,
+            ..Observation::default()
+        }
+    }
+}
+
+impl Node {
+    /// Whether all peers understand observations.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shares_health(&self) -> bool {
+        self.catalog().supports(Feature::HealthReports)
+    }
+}
+
+struct Pass<'a> {
+    shared: &'a Shared,
+    now_ns: u64,
+    before: Waits,
+    after: &'a mut Waits,
+    findings: Vec<Finding>,
+}
+
+impl Pass<'_> {
+    fn is_up(&self, node: NodeId) -> bool {
+        node == self.shared.options.config.id || self.shared.peers.is_alive(node)
+    }
+
+    fn is_isolated(&self) -> bool {
+        let nodes = self.shared.peers.roster().nodes();
+        2 * nodes.iter().filter(|member| self.is_up(member.node_id())).count() <= nodes.len()
+    }
+
+    fn is_overdue(&self, since_ns: u64) -> bool {
+        self.now_ns.saturating_sub(since_ns) / MS
+            >= LIMIT_TIMEOUTS * self.shared.options.config.election_timeout_ms
+    }
+
+    fn report_if(&mut self, holds: bool, group: GroupId, node: NodeId, fault: Fault) {
+        self.findings.extend(holds.then_some(Finding { group: group.0, node: node.0, fault }));
+    }
+
+    fn replica(&mut self, replica: &Replica) {
+        let (group, own, view) = (replica.group(), self.shared.options.config.id, replica.view());
+        let (peers, is_gossip) = (replica.adapter().peers(), replica.adapter().own_state().is_some());
+        let is_external = group == CATALOG && replica.raft().is_none();
+        let has_leader = match replica.raft() {
+            Some(_) if replica.leads() => self.reaches_majority(&peers),
+            // The others have probably replaced a leader that has lost its lease and most of its peers.
+            None if replica.leads() && view.paused && self.is_isolated() => false,
+            _ => view.leader.is_some_and(|leader| self.is_up(leader)) && !(is_external && view.paused),
+        };
+        self.report_if(!has_leader && !is_gossip, group, own, Fault::NoLeader);
+        if is_external {
+            return;
+        }
+        let is_rebuilding = is_rebuilding_role(view.role) || replica.is_installing();
+        self.report_if(is_rebuilding, group, own, Fault::Rebuilding);
+        let is_lagging = self.is_lagging((group, own), view.applied, view.commit) || !view.serves_stale;
+        self.report_if(is_lagging && !is_gossip, group, own, Fault::Lagging);
+        if !replica.leads() || !has_leader {
+            return;
+        }
+        for peer in &peers {
+            // Each gossip replica sees only its own writes confirmed, and cannot tell which side of a cut link is at fault.
+            let is_lagging = self.is_lagging((group, peer.node), peer.matched, view.commit)
+                && (!is_gossip || self.is_up(peer.node));
+            self.report_if(is_lagging && peer.voter, group, peer.node, Fault::Lagging);
+            self.report_if(!peer.voter && !is_gossip, group, peer.node, Fault::Rebuilding);
+        }
+        // A chain commits nothing while any serving member is out of reach, whether or not a write is waiting.
+        let is_broken = view.role == "head" && peers.iter().any(|peer| peer.voter && !self.is_up(peer.node));
+        if view.paused || view.last > view.commit || is_broken {
+            let unchanged = self.before.commits.get(&group).filter(|(commit, _)| *commit == view.commit);
+            let since_ns = unchanged.map_or(self.now_ns, |(_, since_ns)| *since_ns);
+            self.after.commits.insert(group, (view.commit, since_ns));
+            self.report_if(self.is_overdue(since_ns), group, own, Fault::Stuck);
+        }
+        self.report_if(
+            group != CATALOG && replica.is_out_of_memory(self.shared),
+            group,
+            own,
+            Fault::MemoryFull,
+        );
+    }
+
+    fn reaches_majority(&self, peers: &[PeerProgress]) -> bool {
+        let voters = || peers.iter().filter(|peer| peer.voter);
+        2 * (1 + voters().filter(|peer| self.is_up(peer.node)).count()) > 1 + voters().count()
+    }
+
+    /// A replica that fell behind while its node was down lags from the moment it returns.
+    fn is_lagging(&mut self, key: (GroupId, NodeId), reached: u64, committed: u64) -> bool {
+        if reached >= committed {
+            return false;
+        }
+        let fresh = Goal { index: committed, set_ns: self.now_ns, is_lagging: false };
+        let mut goal =
+            self.before.goals.get(&key).copied().filter(|goal| reached < goal.index).unwrap_or(fresh);
+        goal.is_lagging |=
+            !self.is_up(key.1) || self.is_overdue(goal.set_ns) || committed - reached > LAG_ENTRIES_MAX;
+        if goal.is_lagging && self.now_ns.saturating_sub(goal.set_ns) >= CAUGHT_UP_NS {
+            goal = Goal { is_lagging: true, ..fresh };
+        }
+        self.after.goals.insert(key, goal);
+        goal.is_lagging
+    }
+}

@@ -1,0 +1,79 @@
+//! Whether a node can stop without making a partition unavailable.
+
+use serde::Serialize;
+
+use super::{PartitionLayout, Snapshot};
+
+/// A partition that cannot do without the node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct Obstacle {
+    pub keyspace: String,
+    pub partition: Option<u32>,
+    /// The partition has too few replicas to do without any of them, so waiting does not help.
+    pub permanent: bool,
+    pub message: String,
+}
+
+impl Snapshot {
+    /// The partitions that would lack a quorum of current, connected replicas without `node`. O(replicas).
+    pub fn obstacles_to_stopping(&self, node: u64) -> Vec<Obstacle> {
+        let is_stopped = !self.is_up(node)
+            && self.observations().all(|(_, observation)| observation.unreachable.contains(&node));
+        let obstacles =
+            self.layout.partitions().filter(|_| !is_stopped).filter_map(|(keyspace, at, partition)| {
+                let (permanent, text) = self.obstacle(partition, node)?;
+                let message = format!("{} {text}", keyspace.partition_name(at));
+                Some(Obstacle {
+                    keyspace: keyspace.name.clone(),
+                    partition: keyspace.number(at),
+                    permanent,
+                    message,
+                })
+            });
+        obstacles.collect()
+    }
+
+    fn obstacle(&self, partition: &PartitionLayout, node: u64) -> Option<(bool, String)> {
+        let placed = || partition.active.iter().chain(&partition.joining).copied();
+        if !partition.holders().chain(placed()).any(|id| id == node) {
+            return None;
+        }
+        // Raft may count a lost replica as a voter until it is rebuilt, or may have promoted a joining one.
+        let needed = partition.quorum.size(partition.holders().count().max(placed().count()));
+        let state = |id: u64| match self.observation(id) {
+            Some(observation) if observation.is_stopping => Some("is stopping"),
+            _ => self.defect(partition, id).map(|(_, state, _)| state),
+        };
+        let current: Vec<u64> =
+            partition.holders().filter(|id| *id != node && state(*id).is_none()).collect();
+        let connected_to = |a: &u64| current.iter().filter(|b| self.are_linked(*a, **b, node)).count();
+        let remaining = current.iter().map(connected_to).max().unwrap_or(0);
+        if remaining >= needed {
+            return None;
+        }
+        let others = || placed().chain(partition.leaving.iter().copied()).filter(|id| *id != node);
+        let mut causes: Vec<String> =
+            others().filter_map(|id| Some(format!("the replica on node {id} {}", state(id)?))).collect();
+        causes.extend((remaining < current.len()).then(|| "the others do not reach each other".to_owned()));
+        let size = partition.wanted.max(others().count() + 1);
+        let permanent = size <= partition.quorum.size(size);
+        if permanent {
+            causes.push("it has none to spare; add replicas, or drain the node".to_owned());
+        } else if causes.is_empty() {
+            causes.push("replicas are missing".to_owned());
+        }
+        let noun = if needed == 1 { "replica" } else { "replicas" };
+        Some((
+            permanent,
+            format!("needs {needed} current {noun} and would have {remaining}: {}", causes.join(", ")),
+        ))
+    }
+
+    /// Whether two nodes reach each other without the help of `stopped`.
+    fn are_linked(&self, a: u64, b: u64, stopped: u64) -> bool {
+        [(a, b), (b, a)].into_iter().all(|(from, to)| {
+            self.observation(from)
+                .is_none_or(|seen| !seen.unreachable.contains(&to) && !seen.relayed.contains(&(to, stopped)))
+        })
+    }
+}

@@ -1,0 +1,173 @@
+//! The model's verdicts on described clusters. `tests/e2e/test_health.py` checks the observations.
+
+use super::*;
+
+const GROUP: u64 = 7;
+const RAFT: Quorum = Quorum::Majority;
+
+/// Five nodes that all vote in the catalog, and keyspace `k` with partitions on nodes 1 to 3.
+struct Cluster {
+    layout: Layout,
+    nodes: Vec<NodeState>,
+}
+
+fn cluster(quorum: Quorum) -> Cluster {
+    let keyspace = |name: &str, group, quorum, active: Vec<u64>| KeyspaceLayout {
+        name: name.to_owned(),
+        replicas: 3,
+        partitions: vec![PartitionLayout {
+            group,
+            quorum,
+            wanted: active.len(),
+            active,
+            joining: Vec::new(),
+            leaving: Vec::new(),
+        }],
+    };
+    let nodes: Vec<u64> = (1..=5).collect();
+    let keyspaces =
+        vec![keyspace("catalog", 1, RAFT, nodes.clone()), keyspace("k", GROUP, quorum, vec![1, 2, 3])];
+    Cluster {
+        layout: Layout { revision: 1, nodes, drained: Vec::new(), tolerates_full_disks: true, keyspaces },
+        nodes: vec![NodeState::Observed(Observation::default()); 5],
+    }
+}
+
+impl Cluster {
+    fn state(mut self, nodes: &[u64], state: &NodeState) -> Cluster {
+        nodes.iter().for_each(|node| self.nodes[*node as usize - 1] = state.clone());
+        self
+    }
+
+    fn down(self, nodes: &[u64]) -> Cluster {
+        let mut cluster = self.state(nodes, &NodeState::Down(None));
+        for state in &mut cluster.nodes {
+            if let NodeState::Observed(observation) = state {
+                observation.unreachable.extend(nodes);
+            }
+        }
+        cluster
+    }
+
+    fn observing(mut self, node: u64, change: impl FnOnce(&mut Observation)) -> Cluster {
+        let NodeState::Observed(observation) = &mut self.nodes[node as usize - 1] else {
+            panic!("it is down")
+        };
+        change(observation);
+        self
+    }
+
+    fn fault_in(self, group: u64, nodes: &[u64], fault: Fault) -> Cluster {
+        nodes.iter().fold(self, |cluster, &node| {
+            cluster.observing(node, |seen| seen.findings.push(Finding { group, node, fault }))
+        })
+    }
+
+    fn fault(self, nodes: &[u64], fault: Fault) -> Cluster {
+        self.fault_in(GROUP, nodes, fault)
+    }
+
+    fn full(self, node: u64) -> Cluster {
+        self.observing(node, |seen| seen.is_disk_full = true)
+    }
+
+    fn placed(mut self, wanted: usize, active: &[u64], joining: &[u64], leaving: &[u64]) -> Cluster {
+        let partition = &mut self.layout.keyspaces[1].partitions[0];
+        (partition.wanted, partition.active) = (wanted, active.to_vec());
+        (partition.joining, partition.leaving) = (joining.to_vec(), leaving.to_vec());
+        self
+    }
+
+    fn snapshot(self) -> Snapshot {
+        Snapshot::new(self.layout, (1..).zip(self.nodes).collect())
+    }
+}
+
+#[test]
+fn each_state_of_a_partition_has_its_conditions_and_decides_whether_node_1_can_stop() {
+    use Fault::{Lagging, MemoryFull, NoLeader, Rebuilding, Stuck};
+    let (raft, chain) = (|| cluster(RAFT), || cluster(Quorum::Chain));
+    let gossip = |size| cluster(Quorum::Leaderless(size));
+    let rows = [
+        (raft(), "", true),
+        (raft().down(&[4]), "", true),
+        (raft().down(&[1]), "replica_down 1", true),
+        (raft().down(&[3]), "replica_down 3", false),
+        (raft().down(&[2, 3]).fault(&[1], NoLeader), "no_quorum", false),
+        (raft().fault(&[1, 2, 3], NoLeader), "no_leader", false),
+        (raft().fault(&[3], NoLeader), "replica_lagging 3", false),
+        (raft().fault(&[1], Lagging), "replica_lagging 1", true),
+        (raft().fault(&[2], Lagging), "replica_lagging 2", false),
+        (raft().fault(&[1], MemoryFull), "memory_full 1", true),
+        (raft().full(3), "replica_lagging 3", false),
+        (raft().full(2).full(3), "no_space", false),
+        (raft().observing(2, |seen| seen.is_stopping = true), "", false),
+        (raft().observing(2, |seen| seen.unreachable = vec![3]), "", false),
+        (raft().observing(2, |seen| seen.relayed = vec![(3, 1)]), "", false),
+        (raft().observing(2, |seen| seen.relayed = vec![(3, 4)]), "", true),
+        // A lost disk; a move; a removed node; growth from one replica.
+        (raft().placed(3, &[1, 2], &[3], &[]), "replica_rebuilding 3", false),
+        (raft().placed(3, &[1, 2], &[4], &[3]).fault(&[4], Rebuilding), "", true),
+        (raft().placed(3, &[1, 2], &[], &[]), "replica_missing", false),
+        (raft().placed(3, &[1], &[2, 3], &[]), "replica_rebuilding 2, replica_rebuilding 3", false),
+        // The asked node has no replica, and the others are of a release that sends no observations.
+        (raft().state(&[1, 2, 3], &NodeState::Unobserved), "", true),
+        (raft().state(&[1], &NodeState::Unobserved).down(&[2, 3]), "no_quorum", false),
+        (chain().down(&[2]), "replica_down 2", true),
+        (chain().down(&[2]).fault(&[3], Rebuilding), "replica_down 2, replica_rebuilding 3", false),
+        (chain().fault(&[1, 2, 3], Rebuilding), "no_leader", false),
+        (chain().full(2).full(3), "no_space", false),
+        (chain().fault(&[1], Stuck), "stuck 1", true),
+        (chain().fault_in(1, &[1, 2, 3, 4, 5], NoLeader), "no_leader", true),
+        (cluster(Quorum::Leased(2)).down(&[2, 3]), "no_quorum", false),
+        (gossip(1).down(&[2, 3]), "replica_down 2, replica_down 3", false),
+        (gossip(2).down(&[2]).fault(&[3], Rebuilding), "no_quorum", false),
+    ];
+    for (row, (cluster, expected, can_stop)) in rows.into_iter().enumerate() {
+        let snapshot = cluster.snapshot();
+        let conditions = snapshot.assess().conditions.into_iter();
+        let found: Vec<String> = conditions
+            .filter(|condition| condition.keyspace.as_deref() == Some("k"))
+            .map(|c| c.kind.name().to_owned() + &c.node.map_or(String::new(), |node| format!(" {node}")))
+            .collect();
+        assert_eq!(found.join(", "), expected, "row {row}");
+        let obstacles = snapshot.obstacles_to_stopping(1);
+        assert_eq!(obstacles.iter().all(|obstacle| obstacle.keyspace != "k"), can_stop, "row {row}");
+        assert!(obstacles.iter().all(|obstacle| !obstacle.permanent), "row {row}");
+    }
+}
+
+#[test]
+fn a_partition_without_a_spare_replica_is_a_permanent_obstacle() {
+    for nodes in [&[1][..], &[1, 2]] {
+        let snapshot = cluster(RAFT).placed(nodes.len(), nodes, &[], &[]).snapshot();
+        assert!(matches!(snapshot.obstacles_to_stopping(1)[..], [Obstacle { permanent: true, .. }]));
+        assert_eq!(snapshot.obstacles_to_stopping(3), []);
+    }
+}
+
+#[test]
+fn warnings_leave_a_cluster_healthy() {
+    let warned = cluster(RAFT).placed(2, &[1, 2], &[], &[]).observing(1, |seen| {
+        (seen.is_open, seen.is_disk_low, seen.relayed) = (true, true, vec![(2, 3)]);
+    });
+    let health = warned.snapshot().assess();
+    let kinds: Vec<&str> = health.conditions.iter().map(|condition| condition.kind.name()).collect();
+    assert_eq!(kinds, ["no_password", "disk_low", "link_relayed", "replicas_reduced"]);
+    assert!(health.is_healthy());
+    assert!(!cluster(RAFT).down(&[5]).snapshot().assess().is_healthy());
+    assert!(Kind::ALL.is_sorted_by_key(|kind| kind.severity()), "the worst conditions are listed first");
+}
+
+#[test]
+fn a_thousand_partitions_are_one_summary() {
+    let mut wide = cluster(RAFT).down(&[3]);
+    let partitions = &mut wide.layout.keyspaces[1].partitions;
+    *partitions = vec![partitions[0].clone(); 1_000];
+    partitions[5].active = vec![1, 2, 4];
+    let health = wide.snapshot().assess();
+    assert_eq!((health.unavailable_partitions, health.under_replicated_partitions), (0, 1_000));
+    let [_node, _catalog, keyspace] = &health.summaries()[..] else { panic!("{:?}", health.summaries()) };
+    assert!(keyspace.message.starts_with("k/0 is under-replicated"), "{}", keyspace.message);
+    assert!(keyspace.message.ends_with("(also 998 more partitions: 1-4, 6-999)"), "{}", keyspace.message);
+}
