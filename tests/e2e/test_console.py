@@ -73,6 +73,32 @@ def test_plots_cover_every_node_and_a_killed_node_shows_within_two_seconds(clust
     expect(page.get_by_role("alert")).to_have_text("")
 
 
+def test_a_full_disk_shows_on_every_page_and_on_the_page_of_its_node(make_cluster, visit):
+    cluster = make_cluster()
+    server, _, full = cluster.nodes
+    assert server("KEYSPACE", "CREATE", "orders", "PARTITIONS", 4) == "OK"
+    page = visit(server)
+    tiles = page.locator(".tiles div")
+    expect(tiles.filter(has_text="Under-replicated")).to_have_text("Under-replicated0")
+    full.stop()
+    full.env = {"KEYPACT_DISK_RESERVE": "1000000gb"}
+    full.start()
+    expect(page.get_by_role("status")).to_contain_text("node 3 has a nearly full disk")
+    expect(tiles.filter(has_text="Under-replicated")).to_have_text("Under-replicated6 of 6")
+    expect(tiles.filter(has_text="Unavailable")).to_have_text("Unavailable0")
+    expect(card(page, "Keyspaces")).to_contain_text("4 under-replicated")
+    screenshot(page, "disk-full")
+    card(page, "Nodes").get_by_role("link", name="n3").click()
+    expect(page.get_by_role("heading", level=1)).to_contain_text("Node 3disk full")
+    expect(page.get_by_role("status")).to_contain_text("node 3 has a nearly full disk")
+    expect(card(page, "Conditions")).to_contain_text("orders/0 is under-replicated")
+    expect(card(page, "Replicas").locator("tbody tr")).to_have_count(5)
+    expect(tiles.filter(has_text="CPU")).to_have_text(re.compile(r"CPU\d+%"))
+    expect(tiles.filter(has_text="Disk free")).to_have_text(re.compile(r"Disk free, of .*B[\d.]+ .iB"))
+    screenshot(page, "node")
+    expect(visit(server, f"view=nodes&name={MARKUP}").get_by_role("heading", level=1)).to_have_text(f"Node {MARKUP}")
+
+
 def test_each_policy_is_drawn_and_keys_stay_text(cluster, visit):
     node = cluster.nodes[0]
     page = visit(node)

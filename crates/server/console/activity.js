@@ -5,6 +5,8 @@ import { bytes, clock, count, heading, UNKNOWN } from "./format.js";
 import { read } from "./store.js";
 
 const COMMANDS_SHOWN = 5;
+/** Other fields of a transaction give the same partitions by name. */
+const GROUP_ID_FIELDS = new Set(["groups", "pending"]);
 /** @type {Map<string, string[]>} */
 const EVENT_KINDS = new Map([["elections", ["election", "failover"]], ["moves", ["move", "split", "membership", "snapshot"]]]);
 
@@ -44,7 +46,7 @@ function plain(value) {
 /** A table with one column for each field of the reply. @param {string} title @param {"transactions" | "topics"} kind @param {string} empty */
 export function listCard(title, kind, empty) {
   return card(title, "", loaded(read(kind), (rows) => {
-    const fields = Object.keys(rows[0] ?? {});
+    const fields = Object.keys(rows[0] ?? {}).filter((field) => kind !== "transactions" || !GROUP_ID_FIELDS.has(field));
     return table(kind, fields.map(heading), rows, (row) => fields.map((field) => plain(row[field])), empty);
   }));
 }
@@ -65,13 +67,13 @@ function mergedEvents(cluster) {
 }
 
 /** @param {Cluster} cluster */
-function eventCard(cluster) {
+export function eventCard(cluster) {
   const filter = parameter("kind") ?? "all";
   const events = mergedEvents(cluster).filter(({ kind, warning }) => (filter === "warnings" ? warning : (EVENT_KINDS.get(filter)?.includes(kind) ?? true)));
   return card("Events", tabs("kind", [["all", "All"], ["elections", "Elections"], ["moves", "Moves"], ["warnings", "Warnings"]]),
-    table("events", ["Time", "Kind", "#Group", "Event", "Logged by"], events, (event) => [
+    table("events", ["Time", "Kind", "Event", "Logged by"], events, (event) => [
       [cluster.now_ms - event.time_ms > 43200000 && `${new Date(event.time_ms).toLocaleDateString()} `, clock(event.time_ms)],
-      badge({ tone: event.warning ? "warn" : "plain", label: event.kind }), event.group ?? UNKNOWN, event.message,
+      badge({ tone: event.warning ? "warn" : "plain", label: event.kind }), event.message,
       [...event.nodes].toSorted((a, b) => a - b).map((node) => nodeLabel(node)),
     ], "No events."));
 }

@@ -86,6 +86,11 @@ export function nodeLabel(id, detail = "") {
   return html("span", { class: `node ${colour(id)}` }, `n${id}`, detail && html("small", {}, detail));
 }
 
+/** @param {number} id @param {string} [detail] */
+export function nodeLink(id, detail) {
+  return html("a", { href: `#view=nodes&name=${id}` }, nodeLabel(id, detail));
+}
+
 /** Links that set one parameter; the first is the default. @param {string} name @param {[value: string, label: string][]} choices */
 export function tabs(name, choices) {
   const chosen = parameter(name) ?? choices[0][0];

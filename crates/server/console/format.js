@@ -22,6 +22,11 @@ export const compact = scaled(1000, ["", "k", "M", "G"]);
 export const bytes = scaled(1024, [" B", " KiB", " MiB", " GiB", " TiB"]);
 export const microseconds = scaled(1000, [" µs", " ms", " s"]);
 
+/** @param {number | null | undefined} value */
+export function percent(value) {
+  return typeof value === "number" ? `${WHOLE.format(value)}%` : UNKNOWN;
+}
+
 /** @param {number | undefined} seconds */
 export function duration(seconds) {
   if (seconds === undefined) return UNKNOWN;

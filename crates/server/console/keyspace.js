@@ -1,6 +1,7 @@
 // The list of keyspaces, and the page of one.
 
 import { lossCard } from "./activity.js";
+import { conditionCard } from "./conditions.js";
 import { badge, card, html, keyspaceLink, linkWith, loaded, nodeLabel, parameter, table, tabs, tiles } from "./dom.js";
 import { bytes, count, heading, UNKNOWN } from "./format.js";
 import { keyspaceHealth, partitionHealth } from "./health.js";
@@ -37,13 +38,13 @@ function partitionTable(keyspace) {
   const show = parameter("show");
   const rows = keyspace.layout.filter((partition) => show !== "unhealthy" || partitionHealth(keyspace, partition).tone !== "good");
   if (show === "largest") rows.sort((a, b) => (b.bytes ?? 0) - (a.bytes ?? 0));
-  const headings = ["Partition", "Status", keyspace.partitioning === "range" ? "Range" : "Slots", "Replicas", "#Group", "#Term", "#Lag", "#Keys", "#Size"];
+  const headings = ["Partition", "Status", keyspace.partitioning === "range" ? "Range" : "Slots", "Replicas", "#Term", "#Lag", "#Keys", "#Size"];
   return card("Partitions", tabs("show", [["all", "All"], ["largest", "Largest first"], ["unhealthy", "Unhealthy"]]),
     table("page", headings, rows, (partition) => {
       const lags = partition.replicas.flatMap(({ lag }) => lag ?? []);
       return [
         html("a", { href: linkWith({ partition: partition.partition }) }, partition.partition), badge(partitionHealth(keyspace, partition)),
-        html("code", {}, span(keyspace, partition)), partition.replicas.map(({ node, role }) => nodeLabel(node, role)), partition.group,
+        html("code", {}, span(keyspace, partition)), partition.replicas.map(({ node, role }) => nodeLabel(node, role)),
         count(partition.term), lags.length > 0 ? count(Math.max(...lags)) : UNKNOWN, count(partition.keys), bytes(partition.bytes),
       ];
     }, "All partitions are healthy."));
@@ -73,6 +74,7 @@ export function keyspacePage(name) {
         ["Partitions", `${count(keyspace.partitions)} ${keyspace.partitioning}`], ["Reads", keyspace.reads],
         ["Durability", keyspace.durability], ["Keys", count(keyspace.keys)], ["Size", bytes(keyspace.bytes)],
       ]),
+      conditionCard((condition) => condition.keyspace === name),
       drawings(keyspace), contract(name), partitionTable(keyspace), keyspace.replication === "leader-follower" && lossCard([keyspace]),
     ]),
   ];

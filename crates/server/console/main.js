@@ -1,11 +1,13 @@
 // The page frame and navigation.
 
 import { activityPage, listCard } from "./activity.js";
+import { conditionBanner } from "./conditions.js";
 import { badge, html, loaded, parameter, patch } from "./dom.js";
 import { clock, heading } from "./format.js";
 import { keyspaceList, keyspacePage } from "./keyspace.js";
+import { nodeList, nodePage, resourcePlots } from "./node.js";
 import { metricsPage, overviewPage } from "./overview.js";
-import { followPointer } from "./plot.js";
+import { followPointer, windowTabs } from "./plot.js";
 import { start, track } from "./store.js";
 
 /** @returns {Child} */
@@ -14,8 +16,17 @@ function keyspacesPage() {
   return name ? keyspacePage(name) : [html("h1", {}, "Keyspaces"), keyspaceList(), listCard("Topics", "topics", "No ordered topics.")];
 }
 
+/** @param {Cluster} cluster @returns {Child} */
+function nodesPage(cluster) {
+  const name = parameter("name");
+  if (name) return nodePage(cluster, name);
+  return [html("h1", {}, "Nodes", windowTabs()), nodeList(cluster), html("div", { class: "grid" }, resourcePlots(cluster))];
+}
+
 /** @type {Map<string, (cluster: Cluster) => Child>} */
-const PAGES = new Map([["overview", overviewPage], ["keyspaces", keyspacesPage], ["metrics", metricsPage], ["activity", activityPage]]);
+const PAGES = new Map([
+  ["overview", overviewPage], ["nodes", nodesPage], ["keyspaces", keyspacesPage], ["metrics", metricsPage], ["activity", activityPage],
+]);
 
 /** @param {Cluster} cluster @param {string | undefined} error */
 function problem(cluster, error) {
@@ -39,6 +50,7 @@ function render({ value: cluster, error }) {
       cluster && html("p", {}, `cluster ${cluster.cluster.slice(0, 8)} · v${cluster.version}`,
         badge(error ? { tone: "bad", label: "disconnected" } : { tone: "good", label: `connected to n${cluster.node}` }))),
     html("div", { role: "alert" }, alert && html("p", { class: "banner bad" }, alert)),
+    html("div", { role: "status" }, !error && conditionBanner()),
     html("main", { class: cluster && error && "stale" }, cluster ? page(cluster) : loaded({ error }, page))));
 }
 

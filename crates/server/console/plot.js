@@ -25,7 +25,7 @@ export function windowTabs() {
 /** The smallest round step of which four reach `peak`. @param {number} peak */
 function axisStep(peak) {
   const decade = 10 ** Math.floor(Math.log10(Math.max(peak / 4, 1)));
-  return decade * ([1, 2, 5].find((factor) => 4 * factor * decade >= peak) ?? 10);
+  return decade * ((decade > 1 ? [1, 2, 2.5, 5] : [1, 2, 5]).find((factor) => 4 * factor * decade >= peak) ?? 10);
 }
 
 /**

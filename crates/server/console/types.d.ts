@@ -6,7 +6,23 @@ interface Sample {
   commands_per_second: number; errors_per_second: number; p50_us: number | null; p99_us: number | null; lag: number;
   replicas: number; leaders: number; keys: number; data_bytes: number; resident_bytes: number | null;
   connections: number; uptime_s: number; not_ready: string | null;
+  /** Absent from other nodes' samples until every node is upgraded. */
+  resources?: Resources;
 }
+
+interface Resources {
+  cpu_percent: number | null; disk_available_bytes: number | null; disk_total_bytes: number | null; disk_reserve_bytes: number;
+  maxmemory_bytes: number;
+}
+
+/** Stands for the same condition in each of `partitions`. */
+interface Condition {
+  kind: string; severity: "critical" | "degraded" | "warning"; node: number | null; keyspace: string | null; partitions: number[];
+  message: string;
+}
+
+/** The worst conditions come first. */
+interface ClusterHealth { partitions: number; unavailable_partitions: number; under_replicated_partitions: number; conditions: Condition[] }
 
 interface LogEvent { kind: string; warning: boolean; group: number | null; message: string }
 
@@ -21,7 +37,7 @@ interface Keyspace {
   partitions: number; replicas: number; acks: number | null; reads: string; durability: string;
 }
 
-interface Replica { node: number; role: string; state: string; lag: number | null; position?: number | null }
+interface Replica { node: number; role: string; state: string; lag: number | null; keys: number | null; position?: number | null }
 
 interface Partition {
   partition: number; group: number; start: string | number | null; end: string | number | null; leader: number | null;
@@ -36,7 +52,7 @@ interface Loss { partition: number; epoch: number; node: number; count: string; 
 
 interface Replies {
   keyspaces: Keyspace[]; nodes: Placement[]; moves: Move[]; transactions: Record<string, unknown>[]; topics: Record<string, unknown>[];
-  info: KeyspaceInfo; contract: Record<string, string>; losses: Loss[];
+  info: KeyspaceInfo; contract: Record<string, string>; losses: Loss[]; health: ClusterHealth;
 }
 
 /** The latest reply, and the error of the latest attempt if that failed. */

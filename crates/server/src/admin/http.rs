@@ -1,7 +1,7 @@
 //! Admin HTTP, on a thread and runtime of its own: it asks the node over a bounded channel and can never hold it up.
 //!
-//! `GET` only: `/health` (the process is alive), `/ready` (it can serve and is not behind), `/metrics` (Prometheus), `/status` (JSON).
-//! All but the first two need the `metrics` permission.
+//! `GET` only: `/health` (the process is alive), `/ready` (it can serve and is not behind), `/ready/cluster` (the whole cluster is healthy),
+//! `/metrics` (Prometheus), `/status` (JSON). All but the first two need the `metrics` permission.
 
 mod guard;
 mod listener;
@@ -18,9 +18,11 @@ use axum::http::{StatusCode, header};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use keypact_node::internal::health::Summary;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::guard::Guard;
+use super::operator::AssessedStatus;
 use super::report::Report;
 use crate::Shutdown;
 use crate::access::Users;
@@ -72,7 +74,11 @@ pub(crate) fn spawn(
 }
 
 fn router(questions: Questions, console: Router, guard: Guard) -> Router {
-    let guarded = console.with_state(()).route("/metrics", get(metrics)).route("/status", get(status));
+    let guarded = console
+        .with_state(())
+        .route("/ready/cluster", get(cluster_ready))
+        .route("/metrics", get(metrics))
+        .route("/status", get(status));
     // The probes of load balancers carry no credentials.
     Router::new()
         .route("/health", get(async || "alive\n"))
@@ -98,14 +104,29 @@ async fn ask(questions: &Questions) -> Result<Box<Report>, Response> {
     }
 }
 
-async fn ready(State(questions): State<Questions>) -> Response {
-    match ask(&questions).await {
-        Ok(report) => match report.full.not_ready {
-            None => "ready\n".into_response(),
-            Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n").into_response(),
-        },
-        Err(response) => response,
-    }
+/// The status code is about this node alone, or one partition's trouble would take every node out of a load balancer. A header names the
+/// kinds of the cluster's conditions; the details need credentials.
+async fn ready(State(questions): State<Questions>) -> Result<Response, Response> {
+    let report = ask(&questions).await?;
+    let mut kinds: Vec<&str> =
+        report.health.conditions.iter().map(|condition| condition.kind.name()).collect();
+    kinds.dedup();
+    let conditions = (!kinds.is_empty()).then(|| [("keypact-conditions", kinds.join(", "))]);
+    Ok(match report.full.not_ready {
+        None => (conditions, "ready\n").into_response(),
+        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, conditions, reason + "\n").into_response(),
+    })
+}
+
+/// Fails whenever `keypact status --check` would, by this node's view.
+async fn cluster_ready(State(questions): State<Questions>) -> Result<Response, Response> {
+    let health = ask(&questions).await?.health;
+    let (code, verdict) = match health.is_healthy() {
+        true => (StatusCode::OK, "healthy\n"),
+        false => (StatusCode::SERVICE_UNAVAILABLE, "not healthy\n"),
+    };
+    let line = |row: &Summary| format!("{} {}: {}\n", row.severity.name(), row.kind.name(), row.message);
+    Ok((code, verdict.to_owned() + &health.summaries().iter().map(line).collect::<String>()).into_response())
 }
 
 async fn metrics(State(questions): State<Questions>) -> Response {
@@ -120,10 +141,12 @@ async fn metrics(State(questions): State<Questions>) -> Response {
 
 async fn status(State(questions): State<Questions>) -> Response {
     match ask(&questions).await {
-        Ok(report) => match serde_json::to_vec(&report.full) {
-            Ok(text) => ([(header::CONTENT_TYPE, "application/json")], text).into_response(),
-            Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
-        },
+        Ok(report) => {
+            match serde_json::to_vec(&AssessedStatus { full: &report.full, health: &report.health }) {
+                Ok(text) => ([(header::CONTENT_TYPE, "application/json")], text).into_response(),
+                Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+            }
+        }
         Err(response) => response,
     }
 }
@@ -189,6 +212,7 @@ mod tests {
         let rows = [
             ("/health", "", 200),
             ("/ready", "", 503),
+            ("/ready/cluster", "", 401),
             ("/metrics", "", 401),
             ("/status", "", 401),
             ("/status", "Authorization: Bearer guess\r\n", 401),

@@ -5,6 +5,7 @@ mod auth;
 mod clients;
 mod config;
 pub(crate) mod console;
+mod health;
 mod histogram;
 pub(crate) mod http;
 mod info;
@@ -25,6 +26,7 @@ use keypact_resp::{ErrorReply, Value, Version};
 
 pub(crate) use clients::describe as describe_client;
 pub(crate) use config::Tunables;
+pub(crate) use health::HealthMonitor;
 pub(crate) use histogram::Log2;
 pub(crate) use monitor::{feed_monitors, may_hold_secret, redacted, report_script_commands};
 pub(crate) use statistics::Statistics;

@@ -2,6 +2,7 @@
 
 use keypact_coordination::raft::ChangeRefusal;
 use keypact_data::Command;
+use keypact_node::internal::health::{Health, Layout, Observation};
 use keypact_node::{CATALOG, DEFAULT, GroupStatus, Member, Order, OrderRefusal, ReplicaReport, Status};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
@@ -17,6 +18,22 @@ const NODE_USAGE: &str =
     "try KEYPACT NODE ADD id incarnation resp peer http, REMOVE id, TRANSFER group id, or TOKEN";
 
 /// The JSON of `KEYPACT STATUS` and `/status`.
+#[derive(Serialize)]
+pub(super) struct AssessedStatus<'a> {
+    #[serde(flatten)]
+    pub(super) full: &'a FullStatus,
+    pub(super) health: &'a Health,
+}
+
+/// The JSON of `KEYPACT STATUS OBSERVED`, from which the command line assesses health itself. The two additions are not a stable interface.
+#[derive(Serialize)]
+struct ObservedStatus {
+    #[serde(flatten)]
+    full: FullStatus,
+    observation: Observation,
+    layout: Layout,
+}
+
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct FullStatus {
     #[serde(flatten)]
@@ -43,13 +60,6 @@ impl FullStatus {
 }
 
 impl Core {
-    pub(super) fn readiness(&self) -> Result<(), String> {
-        match self.is_stopping {
-            true => Err("the node is stopping".to_owned()),
-            false => self.node.readiness(clock::context()),
-        }
-    }
-
     pub(super) fn full_status(&self) -> FullStatus {
         FullStatus {
             status: self.node.status(),
@@ -64,7 +74,7 @@ impl Core {
 
 pub(super) fn execute(core: &mut Core, command: &Command) -> Reply {
     match keyword(command, 1).as_str() {
-        "status" => serde_json::to_vec(&core.full_status())
+        "status" => status_json(core, command)
             .map(Value::bulk)
             .map_err(|error| ErrorReply::err(format!("cannot encode the status: {error}"))),
         "verify" => {
@@ -82,6 +92,18 @@ pub(super) fn execute(core: &mut Core, command: &Command) -> Reply {
         }
         _ => Err(ErrorReply::err("unknown subcommand. Try KEYPACT STATUS, VERIFY or NODE.")),
     }
+}
+
+fn status_json(core: &Core, command: &Command) -> serde_json::Result<Vec<u8>> {
+    let full = core.full_status();
+    if keyword(command, 2) == "observed" {
+        return serde_json::to_vec(&ObservedStatus {
+            full,
+            observation: core.observe(),
+            layout: core.node.health_layout(),
+        });
+    }
+    serde_json::to_vec(&AssessedStatus { full: &full, health: &core.health() })
 }
 
 /// `KEYPACT NODE ADD id incarnation resp peer http | REMOVE id | TRANSFER group id`

@@ -1,8 +1,11 @@
 //! A node's figures at one moment, as Prometheus wants them.
 
+mod health;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
+use keypact_node::internal::health::Health;
 use keypact_node::{Counters, Role, TransactionStats};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
@@ -39,6 +42,7 @@ const ERRORS: [&str; 11] = [
 #[derive(Clone, Debug)]
 pub(crate) struct Report {
     pub(super) full: FullStatus,
+    pub(super) health: Health,
     counters: Counters,
     clients: statistics::Counters,
     key_counters: KeyCounters,
@@ -69,6 +73,7 @@ impl Core {
         }
         Report {
             full: self.full_status(),
+            health: self.health(),
             counters: self.node.counters(),
             clients: statistics.counters.clone(),
             key_counters: info::key_counters(&self.node),
@@ -136,6 +141,10 @@ impl Report {
         out.gauge("cluster_version", "The cluster version in effect", self.full.cluster_version.into())?;
         if let Some(usage) = platform::usage() {
             out.gauge("resident_bytes", "Resident memory of the process", usage.resident_bytes)?;
+            let seconds = ConstCounter::new(usage.user_seconds + usage.system_seconds);
+            out.metric("cpu_seconds", "CPU time of the process", MetricType::Counter, |encoder| {
+                seconds.encode(encoder)
+            })?;
         }
         out.gauge("keys", "Keys in keyspace default, as applied here", self.full.status.keys)?;
         out.gauge("data_bytes", "Bytes of keys and values, as applied here", self.full.status.memory_bytes)
@@ -320,6 +329,7 @@ impl Collector for Report {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let out = &mut Out { encoder: &mut encoder };
         self.encode_node(out)?;
+        self.encode_health(out)?;
         self.encode_groups(out)?;
         self.encode_keyspaces(out)?;
         self.encode_transactions(out)?;

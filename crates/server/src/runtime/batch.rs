@@ -14,7 +14,7 @@ use keypact_storage::{FileDisk, StorageError, Witness};
 
 use super::World;
 use crate::access::{Access, Users, hex};
-use crate::admin::Tunables;
+use crate::admin::{HealthMonitor, Tunables};
 use crate::client::Classes;
 use crate::disk::LogThread;
 use crate::disk::space::Space;
@@ -40,6 +40,7 @@ pub(crate) struct Core {
     pub(crate) access: Access,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) space: Space,
+    pub(crate) health: HealthMonitor,
     pub(crate) directory: String,
     pub(crate) started_ns: u64,
     /// Identifies this run in `INFO`.
@@ -83,6 +84,7 @@ impl Core {
             tunables: Tunables::default(),
             tls: None,
             space: Space::default(),
+            health: HealthMonitor::default(),
             directory: settings.folder.display().to_string(),
             started_ns: clock::now_ns(),
             run_id: hex(&random::bytes::<20>()),

@@ -150,13 +150,13 @@ impl NodeIo for World {
 
     fn log(&mut self, event: LogEvent) {
         self.console.record(&event);
-        let LogEvent { level, kind, group, message, .. } = event;
+        let LogEvent { level, kind, message, .. } = event;
         // A message may quote a client, who must not be able to forge a line.
-        let (group, message) = (group.map(|group| group.0), message.replace(char::is_control, " "));
+        let message = message.replace(char::is_control, " ");
         match level {
-            LogLevel::Error => tracing::error!(target: "keypact_node", kind, group, "{message}"),
-            LogLevel::Warn => tracing::warn!(target: "keypact_node", kind, group, "{message}"),
-            _ => tracing::info!(target: "keypact_node", kind, group, "{message}"),
+            LogLevel::Error => tracing::error!(target: "keypact_node", kind, "{message}"),
+            LogLevel::Warn => tracing::warn!(target: "keypact_node", kind, "{message}"),
+            _ => tracing::info!(target: "keypact_node", kind, "{message}"),
         }
     }
 

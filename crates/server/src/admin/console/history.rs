@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use keypact_node::{LogEvent, LogLevel};
 use serde::{Deserialize, Serialize};
 
-use super::sampler::Sample;
+use super::sampler::{Resources, Sample};
 
 /// Ten minutes.
 const SAMPLES_MAX: usize = 600;
@@ -70,6 +70,20 @@ impl History {
             samples: self.samples.iter().filter(|entry| entry.sequence > cursor).cloned().collect(),
             events: self.events.iter().filter(|entry| entry.sequence > cursor).cloned().collect(),
         }
+    }
+
+    /// Leaves the samples in the form in which they are sent to peers.
+    pub(super) fn take_resources(&mut self) -> Vec<Option<Resources>> {
+        self.samples.iter_mut().map(|entry| entry.data.resources.take()).collect()
+    }
+
+    /// Undoes [`History::take_resources`].
+    pub(super) fn with_resources(mut self, resources: Vec<Option<Resources>>) -> History {
+        self.samples
+            .iter_mut()
+            .zip(resources)
+            .for_each(|(entry, resources)| entry.data.resources = resources);
+        self
     }
 
     /// Appends what is new in a peer's history. Adding `skew_ms`, with wrapping, converts its times to the local clock.

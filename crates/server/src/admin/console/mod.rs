@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keypact_data::Command;
+use keypact_node::internal::health::{Health, Observation};
 use keypact_node::{Event, LogEvent, PeerFrame, SessionId, Traffic};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
@@ -24,7 +25,7 @@ use crate::platform::clock;
 use crate::runtime::{Core, Engine};
 use history::History;
 pub(crate) use routes::routes;
-use sampler::Sampler;
+use sampler::{Resources, Sampler};
 
 /// Set in the session ids of the console's commands, and in no connection's.
 const SESSION_BIT: u64 = 1 << 63;
@@ -33,10 +34,13 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL_NS: u64 = 400_000_000;
 /// The most commands in flight.
 const QUERIES_MAX: usize = 256;
+/// Longer messages take the bulk connection, so that they delay no vote.
+const CONTROL_BYTES_MAX: usize = 32 << 10;
 
 pub(crate) enum Request {
     /// Each node's history after the given sequence number.
     Cluster(BTreeMap<u64, u64>, oneshot::Sender<Overview>),
+    Health(oneshot::Sender<Health>),
     Command(Command, oneshot::Sender<Value>),
 }
 
@@ -58,11 +62,23 @@ struct NodeOverview {
     history: History,
 }
 
-/// Between the consoles of two nodes. Variants are encoded by position: only append.
+/// Between the servers of two nodes. Variants are encoded by position: only append.
 #[derive(Serialize, Deserialize)]
 enum Message {
-    Poll { after: u64 },
-    History { now_ms: u64, history: History },
+    Poll {
+        after: u64,
+    },
+    History {
+        now_ms: u64,
+        history: History,
+    },
+    /// Replaces `History` once [`Node::shares_health`](keypact_node::Node::shares_health). `resources` has an item for each sample.
+    HistoryWithResources {
+        now_ms: u64,
+        history: History,
+        resources: Vec<Option<Resources>>,
+    },
+    Observation(Observation),
 }
 
 pub(crate) struct Console {
@@ -122,7 +138,9 @@ impl Engine {
                 None => {
                     let sample = sampler.sample(core);
                     core.world.console.own.add_sample(clock::wall_ms(), sample);
+                    core.share_observation();
                 }
+                Some(Request::Health(answer)) => _ = answer.send(core.health()),
                 Some(Request::Cluster(cursors, answer)) => _ = answer.send(overview(core, &cursors)),
                 Some(Request::Command(command, answer)) => submit(core, command, answer),
             }
@@ -177,23 +195,49 @@ fn overview(core: &mut Core, cursors: &BTreeMap<u64, u64>) -> Overview {
     }
 }
 
-fn send(core: &mut Core, to: NodeId, message: &Message) {
-    let bytes = postcard::to_allocvec(message).expect("a vector takes any length");
-    core.node.send_to_peer(to, Traffic::Bulk, PeerFrame::for_driver(Bytes::from(bytes)), &mut core.world);
+fn encode(message: &Message) -> Bytes {
+    postcard::to_allocvec(message).expect("a vector takes any length").into()
 }
 
-/// Takes a message from a peer's console.
+fn send(core: &mut Core, to: NodeId, message: &Message) {
+    core.node.send_to_peer(to, Traffic::Bulk, PeerFrame::for_driver(encode(message)), &mut core.world);
+}
+
+pub(super) fn broadcast_observation(core: &mut Core, observation: &Observation) {
+    let bytes = encode(&Message::Observation(observation.clone()));
+    // The bulk connection may be busy with the very snapshot that the observation is about.
+    let traffic = if bytes.len() <= CONTROL_BYTES_MAX { Traffic::Control } else { Traffic::Bulk };
+    let peers = core.node.roster().nodes().iter().filter(|member| member.node_id() != core.node.id());
+    for peer in peers.filter(|member| !observation.unreachable.contains(&member.id)) {
+        core.node.send_to_peer(
+            peer.node_id(),
+            traffic,
+            PeerFrame::for_driver(bytes.clone()),
+            &mut core.world,
+        );
+    }
+}
+
+/// Takes a message from a peer's server.
 #[cold]
 pub(crate) fn receive(core: &mut Core, from: NodeId, payload: &[u8]) {
-    match postcard::from_bytes(payload) {
+    let (now_ms, history) = match postcard::from_bytes(payload) {
         Ok(Message::Poll { after }) => {
-            let history = core.world.console.own.after(after);
-            send(core, from, &Message::History { now_ms: clock::wall_ms(), history });
+            let (now_ms, mut history) = (clock::wall_ms(), core.world.console.own.after(after));
+            let resources = history.take_resources();
+            let reply = match core.node.shares_health() {
+                true => Message::HistoryWithResources { now_ms, history, resources },
+                false => Message::History { now_ms, history },
+            };
+            return send(core, from, &reply);
         }
-        Ok(Message::History { now_ms, history }) => {
-            let skew_ms = clock::wall_ms().wrapping_sub(now_ms);
-            core.world.console.peers.entry(from).or_default().merge(history, skew_ms);
+        Ok(Message::History { now_ms, history }) => (now_ms, history),
+        Ok(Message::HistoryWithResources { now_ms, history, resources }) => {
+            (now_ms, history.with_resources(resources))
         }
-        Err(error) => tracing::debug!(peer = from.0, %error, "ignored a console message"),
-    }
+        Ok(Message::Observation(observation)) => return core.health.receive(from, observation),
+        Err(error) => return tracing::debug!(peer = from.0, %error, "ignored a console message"),
+    };
+    let skew_ms = clock::wall_ms().wrapping_sub(now_ms);
+    core.world.console.peers.entry(from).or_default().merge(history, skew_ms);
 }

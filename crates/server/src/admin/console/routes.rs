@@ -36,6 +36,8 @@ const FILES: &[(&str, &str)] = files!(
     "topology.js",
     "partitions.js",
     "overview.js",
+    "node.js",
+    "conditions.js",
     "keyspace.js",
     "activity.js"
 );
@@ -53,6 +55,7 @@ pub(crate) fn routes() -> (Router, mpsc::Receiver<Request>) {
         )
         .route("/console/{file}", get(file))
         .route("/console/api/cluster", get(cluster))
+        .route("/console/api/health", get(health))
         .route("/console/api/{list}", get(list))
         .route("/console/api/{view}/{keyspace}", get(keyspace))
         .with_state(requests);
@@ -105,6 +108,16 @@ async fn cluster(State(requests): State<Requests>, RawQuery(query): RawQuery) ->
         query.unwrap_or_default().split_terminator('&').map(cursor).collect();
     let cursors = cursors.ok_or((StatusCode::BAD_REQUEST, "expected NODE=SEQUENCE pairs\n".to_owned()))?;
     Ok(respond_json(&ask(&requests, |answer| Request::Cluster(cursors, answer)).await?))
+}
+
+async fn health(State(requests): State<Requests>) -> Result<Response, Failure> {
+    let health = ask(&requests, Request::Health).await?;
+    Ok(respond_json(&serde_json::json!({
+        "partitions": health.partitions,
+        "unavailable_partitions": health.unavailable_partitions,
+        "under_replicated_partitions": health.under_replicated_partitions,
+        "conditions": health.summaries(),
+    })))
 }
 
 async fn execute(requests: &Requests, words: &[&str]) -> Result<serde_json::Value, Failure> {

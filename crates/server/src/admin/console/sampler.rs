@@ -25,6 +25,25 @@ pub(super) struct Sample {
     connections: usize,
     uptime_s: u64,
     not_ready: Option<String>,
+    /// Travels apart from the sample, whose positional encoding earlier releases read.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub(super) resources: Option<Resources>,
+}
+
+/// `None` where the system does not report a figure.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Resources {
+    /// Of one core, since the previous sample.
+    cpu_percent: Option<u64>,
+    disk_available_bytes: Option<u64>,
+    disk_total_bytes: Option<u64>,
+    disk_reserve_bytes: u64,
+    /// 0 means no limit.
+    maxmemory_bytes: u64,
+}
+
+fn cpu_seconds(usage: platform::Usage) -> f64 {
+    usage.user_seconds + usage.system_seconds
 }
 
 /// The counters at the previous sample. `CONFIG RESETSTAT` can lower them.
@@ -32,12 +51,19 @@ pub(super) struct Sampler {
     time_ns: u64,
     commands: u64,
     errors: u64,
+    cpu_seconds: Option<f64>,
     latency_us: BTreeMap<u64, u64>,
 }
 
 impl Sampler {
     pub(super) fn new() -> Sampler {
-        Sampler { time_ns: clock::now_ns(), commands: 0, errors: 0, latency_us: BTreeMap::new() }
+        Sampler {
+            time_ns: clock::now_ns(),
+            commands: 0,
+            errors: 0,
+            cpu_seconds: None,
+            latency_us: BTreeMap::new(),
+        }
     }
 
     /// O(groups + commands).
@@ -50,10 +76,12 @@ impl Sampler {
         let buckets = latency_us
             .cumulative()
             .scan(0, |before, (bound, seen)| Some((bound, seen - std::mem::replace(before, seen))));
+        let usage = platform::usage();
         let now = Sampler {
             time_ns: context.now_ns,
             commands: statistics.lifetime_commands,
             errors: statistics.counters.error_replies,
+            cpu_seconds: usage.map(cpu_seconds),
             latency_us: buckets.collect(),
         };
         let before = std::mem::replace(self, now);
@@ -63,6 +91,7 @@ impl Sampler {
             (*bound, count.saturating_sub(*before.latency_us.get(bound).unwrap_or(&0)))
         };
         let buckets: Vec<(u64, u64)> = self.latency_us.iter().map(added).collect();
+        let cpu_used = self.cpu_seconds.zip(before.cpu_seconds).map(|(now, before)| now - before);
         let mut replicas = core.node.replica_reports(context);
         replicas.retain(|replica| replica.group != keypact_node::CATALOG.0);
         Sample {
@@ -75,10 +104,17 @@ impl Sampler {
             leaders: replicas.iter().filter(|replica| matches!(replica.role, "leader" | "head")).count(),
             keys: replicas.iter().map(|replica| replica.keys).sum(),
             data_bytes: core.node.used_memory(),
-            resident_bytes: platform::usage().map(|usage| usage.resident_bytes),
+            resident_bytes: usage.map(|usage| usage.resident_bytes),
             connections: core.world.clients.len(),
             uptime_s: (context.now_ns - core.started_ns) / 1_000_000_000,
             not_ready: core.readiness().err(),
+            resources: Some(Resources {
+                cpu_percent: cpu_used.map(|used| (100.0 * used / seconds).round() as u64),
+                disk_available_bytes: core.space.usage.map(|usage| usage.available_bytes),
+                disk_total_bytes: core.space.usage.map(|usage| usage.total_bytes),
+                disk_reserve_bytes: core.space.reserve_bytes,
+                maxmemory_bytes: core.node.options().maxmemory_bytes,
+            }),
         }
     }
 }
