@@ -108,6 +108,10 @@ def test_an_interrupted_restore_serves_nothing_and_can_be_rerun(make_cluster, tm
             assert node(*command.split()).startswith("LOADING"), command
     done = second.cli("status", "--check", "--json", check=False)
     assert done.returncode == 1 and json.loads(done.stdout)["restoring"]
+    assert (
+        "restoring" in second.http("/ready/cluster")[1]
+        and 'kind="restoring",severity="critical",node_id="",keyspace="",partition=""} 1' in second.http("/metrics")[1]
+    )
     assert "a restore is unfinished" in second.cli("status", check=False).stderr
     for node in cluster.nodes:
         node.kill()

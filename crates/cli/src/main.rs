@@ -13,6 +13,7 @@ mod connect;
 mod default_keyspace;
 mod failure;
 mod fleet;
+mod health;
 mod load;
 mod migrate;
 mod output;

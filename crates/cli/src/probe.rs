@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use keypact_client::{Connection, Timeouts, Value};
+use keypact_node::internal::health::{Layout, Observation};
 use serde::{Deserialize, Serialize};
 
 use crate::config::PASSWORD_VARIABLE;
@@ -46,6 +47,9 @@ pub(crate) struct Answer {
     /// The details of `groups`, in the same order.
     #[serde(default)]
     pub(crate) replicas: Vec<Replica>,
+    /// Present, like the next, if [`Asking::observing`] asked and the node's release has it.
+    pub(crate) observation: Option<Observation>,
+    pub(crate) layout: Option<Layout>,
     /// The address at which it answered.
     #[serde(skip)]
     pub(crate) address: String,
@@ -56,7 +60,9 @@ pub(crate) struct Answer {
 pub(crate) struct Replica {
     pub(crate) group: u64,
     pub(crate) keyspace: String,
+    pub(crate) partition: Option<u32>,
     pub(crate) replication: String,
+    pub(crate) role: String,
     pub(crate) applied: u64,
     /// At the leader, the other members.
     pub(crate) peers: Vec<Progress>,
@@ -86,6 +92,8 @@ pub(crate) struct Member {
     pub(crate) peer: String,
     /// Its admin HTTP.
     pub(crate) http: String,
+    /// Whether the answering node hears it.
+    pub(crate) alive: bool,
     /// Its part in group `default`: its own word only in its own answer.
     pub(crate) role: String,
 }
@@ -169,6 +177,12 @@ impl Answer {
         Some(self.replicas.get(at).map_or("raft", |replica| &replica.replication))
     }
 
+    /// The local groups with their ids. A node of version 1 has the catalog and `default`, and reports no ids.
+    pub(crate) fn groups_by_id(&self) -> impl Iterator<Item = (u64, &Group)> {
+        let id = |at: usize| self.replicas.get(at).map_or(at as u64 + 1, |replica| replica.group);
+        self.groups.iter().enumerate().map(move |(at, group)| (id(at), group))
+    }
+
     /// A group by its name.
     pub(crate) fn group(&self, name: &str) -> Option<&Group> {
         self.groups.iter().find(|group| group.name == name)
@@ -181,6 +195,7 @@ pub(crate) struct Asking {
     credentials: Credentials,
     /// For connecting, and for each reply.
     timeout: Duration,
+    is_observing: bool,
 }
 
 impl std::ops::Deref for Asking {
@@ -193,7 +208,12 @@ impl std::ops::Deref for Asking {
 
 impl Asking {
     pub(crate) fn new(credentials: Credentials, timeout: Duration) -> Asking {
-        Asking { credentials, timeout }
+        Asking { credentials, timeout, is_observing: false }
+    }
+
+    /// Also asks for what the model of health needs. Earlier releases ignore the request.
+    pub(crate) fn observing(self) -> Asking {
+        Asking { is_observing: true, ..self }
     }
 
     /// Asks one node.
@@ -202,7 +222,11 @@ impl Asking {
     /// Why there is no answer, in words.
     pub(crate) fn ask(&self, address: &str) -> Result<Answer, String> {
         let mut connection = self.open(address)?;
-        match connection.call(&[b"KEYPACT", b"STATUS"]).map_err(|error| error.to_string())? {
+        let words: &[&[u8]] = &[b"KEYPACT", b"STATUS", b"OBSERVED"];
+        match connection
+            .call(&words[..2 + usize::from(self.is_observing)])
+            .map_err(|error| error.to_string())?
+        {
             Value::Bulk(json) => serde_json::from_slice(&json)
                 .map(|answer| Answer { address: address.to_owned(), ..answer })
                 .map_err(|error| format!("not a Keypact status reply: {error}")),
@@ -217,7 +241,14 @@ impl Asking {
     /// Why there is none, in words.
     pub(crate) fn open(&self, address: &str) -> Result<Connection, String> {
         let timeouts = Timeouts { connect: self.timeout, answer: self.timeout };
-        self.credentials.open(address, timeouts).map_err(|error| error.to_string())
+        match self.credentials.open(address, timeouts).map_err(|error| error.to_string()) {
+            // A cluster that has lost its password must still be able to report that.
+            Err(error) if self.is_observing && error.contains("without any password configured") => {
+                let anonymous = Credentials { password: None, ..self.credentials.clone() };
+                anonymous.open(address, timeouts).map_err(|error| error.to_string())
+            }
+            result => result,
+        }
     }
 
     /// The answer of the node at `host:port`, or else of one whose port is near.
@@ -364,6 +395,7 @@ pub(crate) mod tests {
             peer: format!("127.0.0.1:{}", 7100 + id),
             http: format!("127.0.0.1:{}", 7200 + id),
             incarnation: 1,
+            alive: true,
             role: if id == node { role.to_owned() } else { "follower".to_owned() },
         };
         let seat = |node| Seat { node, incarnation: 1, seat: "voter".to_owned(), missing: None };
@@ -386,6 +418,8 @@ pub(crate) mod tests {
             disk_full: false,
             restoring: false,
             replicas: Vec::new(),
+            observation: None,
+            layout: None,
             address: String::new(),
             nodes: (1..=3).map(member).collect(),
             groups: vec![group("catalog"), group(DEFAULT_GROUP)],

@@ -7,7 +7,7 @@ use super::node::Target;
 use crate::failure::Failure;
 use crate::output::{say, say_json};
 
-pub(super) mod render;
+pub(crate) mod render;
 
 const AFTER: &str = "\
 Examples:

@@ -9,10 +9,12 @@ use super::rebalance::MoveArgs;
 use crate::failure::Failure;
 use crate::output::{say, say_json};
 use add::Add;
+use can_stop::CanStop;
 pub(super) use target::Target;
 use view::{GROUPS, View};
 
 mod add;
+mod can_stop;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -24,6 +26,7 @@ Examples:
   keypact node token                         for `keypact serve --join`
   keypact node add --dir keypact-data        creates DIR/node-4, which `keypact up` starts
   keypact node transfer 2                    makes node 2 the leader
+  keypact node can-stop 2 --wait 600         succeeds once the others can do without it
   keypact node drain 4                       moves its replicas to other nodes
   keypact node remove 4
 
@@ -91,6 +94,9 @@ enum Action {
     /// Create a directory for a new node and add it to the cluster
     #[command(after_help = ADD_AFTER)]
     Add(Add),
+    /// Check that every partition stays available if a node stops
+    #[command(after_help = can_stop::AFTER)]
+    CanStop(CanStop),
     /// Move all replicas off a node and keep new ones away
     #[command(after_help = DRAIN_AFTER)]
     Drain(Drain),
@@ -145,6 +151,7 @@ impl Node {
             Action::List(target) => target.view()?.tell(target.json),
             Action::Token(target) => print_token(&target),
             Action::Add(add) => add.run(),
+            Action::CanStop(can_stop) => can_stop.run(),
             Action::Drain(drain) => drain.run(),
             Action::Remove(remove) => remove.run(),
             Action::Transfer(transfer) => transfer.run(),
@@ -175,6 +182,7 @@ impl Drain {
         if self.moves.target.view().is_ok_and(|view| view.was_removed(node)) {
             return self.moves.finish("done", &[], &done);
         }
+        self.moves.target.warn_of_lost_replicas(node);
         self.moves.run(&command, |row| items(&row["remove"]).contains(&node.into()), &done)
     }
 }
@@ -183,6 +191,7 @@ impl Remove {
     fn run(self) -> Result<(), Failure> {
         let (node, target) = (self.node, &self.target);
         if !target.view()?.was_removed(node) {
+            target.warn_of_lost_replicas(node);
             self.dismiss(deadline(self.timeout.max(COMMIT_SECONDS)))
                 .map_err(|failure| self.explain(failure))?;
         }

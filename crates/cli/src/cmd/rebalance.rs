@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use super::keyspace::render::{items, rows, size};
 use super::node::Target;
 use crate::failure::Failure;
-use crate::output::{note, say, say_json};
+use crate::output::{note, say};
 
 const AFTER: &str = "\
 Examples:
@@ -130,7 +130,7 @@ impl MoveArgs {
 
     pub(super) fn finish(&self, result: &str, plan: &[Json], text: &str) -> Result<(), Failure> {
         if self.target.json {
-            return say_json(&json!({ "result": result, "moves": plan, "bytes": bytes(plan) }));
+            return self.target.say_json(&json!({ "result": result, "moves": plan, "bytes": bytes(plan) }));
         }
         say(text);
         Ok(())

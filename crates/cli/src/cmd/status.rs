@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
+use keypact_node::internal::health::{Health, Layout, Severity, Snapshot};
 use serde::Serialize;
 
 use crate::connect::Connect;
 use crate::failure::Failure;
-use crate::output::{grouped, note, say, say_json, table};
+use crate::health::{self, Answers};
+use crate::output::{grouped, say, say_json, table};
 use crate::probe::{Answer, Asking, DEFAULT_GROUP, Group, best_view};
 
 const AFTER: &str = "\
@@ -19,10 +21,7 @@ Examples:
   KEYPACT_PASSWORD=... keypact status --host db1
 
 Gets the members from one node, then queries each. If the first is down, adjacent ports are tried.
-Exit code 1: no node answers, or a partition of `default` has no leader; with --check, any problem.";
-
-const UNFINISHED_RESTORE: &str = "a restore is unfinished, so data commands are refused; if it was interrupted, \
-    run `keypact restore` again, or `keypact restore --abort`";
+Exit code 1: no node answers, or a partition of `default` has no leader; with --check, any condition worse than a warning.";
 
 /// How long a node may take.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -33,8 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub(crate) struct Status {
     #[command(flatten)]
     target: Target,
-    /// Exit with 1 if a node is down, not ready or out of disk space, a voter is stuck, a group has no leader,
-    /// or a restore is unfinished
+    /// Exit with 1 if anything refuses commands or reduces redundancy
     #[arg(long)]
     check: bool,
     /// Print JSON
@@ -51,7 +49,7 @@ pub(super) struct Target {
 impl Target {
     /// The answer of the named node or a neighbour.
     pub(super) fn connect(&self) -> Result<(Asking, Answer), Failure> {
-        let asking = self.connect.asking(PATIENCE)?;
+        let asking = self.connect.asking(PATIENCE)?.observing();
         self.connect.nearest_answer(&asking).map(|first| (asking, first))
     }
 }
@@ -67,6 +65,7 @@ struct View {
     restoring: bool,
     /// What `--check` fails on.
     problems: Vec<String>,
+    health: Health,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -74,6 +73,13 @@ struct GroupRow {
     #[serde(flatten)]
     group: Group,
     replication: String,
+    #[serde(rename = "group")]
+    id: u64,
+    keyspace: String,
+    partition: Option<u32>,
+    /// The partition's name for people.
+    #[serde(skip)]
+    label: String,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -103,20 +109,18 @@ impl Status {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let (asking, first) = self.target.connect()?;
         let mut answers = asking.ask_cluster(&first);
-        name_partitions(&mut answers);
-        let view = View::new(&first, &answers);
+        let snapshot = health::snapshot(&asking, &answers);
+        name_groups(&mut answers);
+        let view = View::new(&first, &answers, &snapshot);
         match self.json {
             true => say_json(&view)?,
             false => view.say(),
         }
-        let mut default = view
-            .groups
-            .iter()
-            .map(|row| &row.group)
-            .filter(|group| group.name.split('/').next() == Some(DEFAULT_GROUP));
+        let mut default =
+            view.groups.iter().filter(|row| row.keyspace == DEFAULT_GROUP).map(|row| &row.group);
         if default.clone().next().is_none() || default.any(|group| group.leader.is_none()) {
             return Err(Failure::wrong(format!(
-                "group {DEFAULT_GROUP} has no leader: {} of {} nodes answer, and a majority must reach each other to elect one",
+                "keyspace {DEFAULT_GROUP} has no leader: {} of {} nodes answer, and a majority must reach each other to elect one",
                 view.nodes.iter().filter(|node| node.alive).count(),
                 view.nodes.len()
             )));
@@ -128,8 +132,8 @@ impl Status {
     }
 }
 
-/// Partitions share their keyspace's name. Where there are several, appends the group id.
-fn name_partitions(answers: &mut BTreeMap<u64, Result<Answer, String>>) {
+/// Partitions share their keyspace's name. Where there are several, appends the group id, as the JSON field `name` always has.
+fn name_groups(answers: &mut Answers) {
     let mut ids: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
     for replica in answers.values().flatten().flat_map(|answer| &answer.replicas) {
         ids.entry(replica.keyspace.clone()).or_default().insert(replica.group);
@@ -143,6 +147,31 @@ fn name_partitions(answers: &mut BTreeMap<u64, Result<Answer, String>>) {
     }
 }
 
+/// The rows in the order of the layout, each with its partition's number.
+fn group_rows(told: &[&Answer], layout: &Layout) -> Vec<GroupRow> {
+    let places: BTreeMap<u64, _> = layout
+        .partitions()
+        .enumerate()
+        .map(|(rank, (keyspace, at, partition))| (partition.group, (rank, keyspace, at)))
+        .collect();
+    let names: BTreeMap<u64, &str> = told
+        .iter()
+        .flat_map(|answer| answer.groups_by_id())
+        .map(|(id, group)| (id, group.name.as_str()))
+        .collect();
+    let row = |(id, name): (u64, &str)| {
+        let mut row = GroupRow::new(name, told)?;
+        row.id = id;
+        if let Some((_, keyspace, at)) = places.get(&id) {
+            (row.partition, row.label) = (keyspace.number(*at), keyspace.partition_name(*at));
+        }
+        Some(row)
+    };
+    let mut rows: Vec<GroupRow> = names.into_iter().filter_map(row).collect();
+    rows.sort_by_key(|row| places.get(&row.id).map_or(usize::MAX, |(rank, ..)| *rank));
+    rows
+}
+
 impl GroupRow {
     /// The group as its leader sees it, checked against what the members report.
     fn new(name: &str, told: &[&Answer]) -> Option<GroupRow> {
@@ -153,7 +182,10 @@ impl GroupRow {
         };
         group.leader = group.leader.filter(|_| told.iter().any(leads));
         let replication = told.iter().find_map(|answer| answer.replication(name))?.to_owned();
-        let mut row = GroupRow { group, replication };
+        let keyspace = name.split('/').next().unwrap_or(name).to_owned();
+        // A partition that is being created or split off has no number yet.
+        let label = format!("{keyspace}/new");
+        let mut row = GroupRow { group, replication, id: 0, keyspace, partition: None, label };
         row.group.lag = told.iter().map(|answer| row.lag_of(answer)).fold(row.group.lag, u64::max);
         Some(row)
     }
@@ -169,53 +201,12 @@ impl GroupRow {
     }
 }
 
-fn is_restoring(answers: &BTreeMap<u64, Result<Answer, String>>) -> bool {
-    answers.values().flatten().any(|answer| answer.restoring)
-}
-
-fn problems(answers: &BTreeMap<u64, Result<Answer, String>>, groups: &[GroupRow]) -> Vec<String> {
-    let mut problems = Vec::new();
-    for (id, answer) in answers {
-        match answer {
-            Err(error) => problems.push(format!("node {id} does not answer: {error}")),
-            Ok(answer) => {
-                problems.extend(
-                    answer
-                        .disk_full
-                        .then(|| format!("node {id} has a nearly full disk, so writes are refused")),
-                );
-                problems.extend(answer.not_ready.iter().map(|why| format!("node {id} is not ready: {why}")))
-            }
-        }
-    }
-    let is_alive = |node: u64| answers.get(&node).is_some_and(Result::is_ok);
-    for (group, replica) in
-        answers.values().flatten().flat_map(|answer| answer.groups.iter().zip(&answer.replicas))
-    {
-        for peer in replica.peers.iter().filter(|peer| peer.voter && peer.stalled && is_alive(peer.node)) {
-            problems.push(format!(
-                "node {} is stuck {} entries behind in group {}",
-                peer.node, peer.lag, group.name
-            ));
-        }
-    }
-    let leaderless = groups.iter().filter(|row| row.group.leader.is_none());
-    problems.extend(leaderless.map(|row| format!("group {} has no leader", row.group.name)));
-    problems.extend(is_restoring(answers).then(|| UNFINISHED_RESTORE.to_owned()));
-    problems
-}
-
 impl View {
-    fn new(first: &Answer, answers: &BTreeMap<u64, Result<Answer, String>>) -> View {
+    fn new(first: &Answer, answers: &Answers, snapshot: &Snapshot) -> View {
         let told: Vec<&Answer> = answers.values().flatten().collect();
         let default = best_view(DEFAULT_GROUP, &told).or_else(|| best_view("catalog", &told));
-        let mut seen = BTreeSet::new();
-        let names = told
-            .iter()
-            .flat_map(|answer| &answer.groups)
-            .map(|group| &group.name)
-            .filter(|name| seen.insert(*name));
-        let groups: Vec<GroupRow> = names.filter_map(|name| GroupRow::new(name, &told)).collect();
+        let (groups, health) = (group_rows(&told, snapshot.layout()), snapshot.assess());
+        let problems = health.summaries().into_iter().filter(|row| row.severity != Severity::Warning);
         let nodes = first.nodes.iter().map(|member| {
             let seats = default.into_iter().flat_map(|group| &group.members);
             let mut seats = seats.filter(|s| s.node == member.id && s.incarnation == member.incarnation);
@@ -239,9 +230,10 @@ impl View {
         View {
             cluster: first.cluster.clone(),
             cluster_version: told.iter().filter_map(|answer| answer.cluster_version).max().unwrap_or(1),
-            restoring: is_restoring(answers),
+            restoring: told.iter().any(|answer| answer.restoring),
             nodes: nodes.collect(),
-            problems: problems(answers, &groups),
+            problems: problems.map(|row| row.message).collect(),
+            health,
             groups,
         }
     }
@@ -277,12 +269,12 @@ impl View {
         let rows: Vec<Vec<String>> = self
             .groups
             .iter()
-            .map(|GroupRow { group, replication }| {
+            .map(|GroupRow { group, replication, label, .. }| {
                 let leader =
                     group.leader.filter(|_| replication != "gossip").map_or_else(dash, |id| id.to_string());
                 let numbers = [group.commit, group.applied, group.lag].map(grouped);
                 [
-                    vec![group.name.clone(), group.term.to_string(), leader],
+                    vec![label.clone(), group.term.to_string(), leader],
                     numbers.to_vec(),
                     vec![replication.clone()],
                 ]
@@ -290,9 +282,9 @@ impl View {
             })
             .collect();
         say("");
-        let header = ["group", "term", "leader", "commit", "applied", "lag", "replication"];
+        let header = ["partition", "term", "leader", "commit", "applied", "lag", "replication"];
         say(table(&header, &["term", "leader", "commit", "applied", "lag"], &rows));
-        self.problems.iter().for_each(note);
+        health::say(&self.health);
     }
 }
 
@@ -301,6 +293,10 @@ mod tests {
     use super::*;
     use crate::probe::tests::answer;
 
+    fn view(first: &Answer, answers: &Answers) -> View {
+        View::new(first, answers, &health::legacy::snapshot(answers, &[]))
+    }
+
     #[test]
     fn each_node_speaks_for_itself() {
         let first = answer(2, "follower", 4, Some(3));
@@ -308,7 +304,7 @@ mod tests {
         answers.insert(1, Err("connection refused".to_owned()));
         answers.insert(3, Ok(answer(3, "leader", 4, Some(3))));
         answers.insert(2, Ok(first.clone()));
-        let view = View::new(&first, &answers);
+        let view = view(&first, &answers);
         let seen: Vec<_> = view.nodes.iter().map(|node| (node.alive, node.role.as_deref())).collect();
         assert_eq!(seen, [(false, None), (true, Some("follower")), (true, Some("leader"))]);
         assert_eq!(view.nodes[0].error.as_deref(), Some("connection refused"));
@@ -319,8 +315,11 @@ mod tests {
         let (leader, mut follower) = (answer(3, "leader", 4, Some(3)), answer(2, "follower", 4, Some(3)));
         follower.groups[1].applied = 2;
         assert_eq!(GroupRow::new(DEFAULT_GROUP, &[&leader, &follower]).unwrap().group.lag, 7);
-        let view = View::new(&follower, &[(2, Ok(follower.clone()))].into());
-        assert_eq!(view.problems, ["group catalog has no leader", "group default has no leader"]);
+        let view = view(&follower, &[(2, Ok(follower.clone()))].into());
+        assert!(view.groups.iter().all(|row| row.group.leader.is_none()));
+        let outages: Vec<_> =
+            view.problems.iter().filter_map(|text| text.split_once(" has no quorum")).collect();
+        assert!(matches!(outages[..], [("catalog", _), ("default", _)]), "{:?}", view.problems);
     }
 
     #[test]

@@ -50,6 +50,7 @@ enum Verdict {
 struct Comparison {
     group: u64,
     keyspace: String,
+    partition: Option<u32>,
     /// 0 for gossip.
     index: u64,
     /// By node.
@@ -101,7 +102,8 @@ fn compare(group: u64, replicas: &[(u64, &Replica)], stale: u64) -> Comparison {
         true if hashes.values().all(Option::is_some) => Verdict::Equal,
         _ => Verdict::Incomplete,
     };
-    Comparison { group, keyspace: replicas[0].1.keyspace.clone(), index, hashes, result }
+    let partition = replicas.iter().find_map(|(_, replica)| replica.partition);
+    Comparison { group, keyspace: replicas[0].1.keyspace.clone(), partition, index, hashes, result }
 }
 
 /// Asks every node to start hashing in the groups that it leads. A node that does not answer is reported by the polling.
@@ -130,12 +132,12 @@ impl Verify {
         match different {
             _ if report.ok => Ok(()),
             0 => Err(Failure::cannot(format!(
-                "not everything was compared: {incomplete} of {total} groups are incomplete and {} of {} nodes do not answer; see `keypact status --check`, or raise --timeout",
+                "not everything was compared: {incomplete} of {total} partitions are incomplete and {} of {} nodes do not answer; see `keypact status --check`, or raise --timeout",
                 report.unreachable.len(),
                 first.nodes.len()
             ))),
             _ => Err(Failure::wrong(format!(
-                "replicas differ in {different} of {total} groups: keep copies of the data directories, then replace the node that differs from the others"
+                "replicas differ in {different} of {total} partitions: keep copies of the data directories, then replace the node that differs from the others"
             ))),
         }
     }
@@ -178,7 +180,7 @@ impl Verify {
                 });
             }
             if began.elapsed() >= progress_at {
-                note(format!("compared {done} of {} groups", groups.len()));
+                note(format!("compared {done} of {} partitions", groups.len()));
                 progress_at += PROGRESS_INTERVAL;
             }
         }
@@ -201,7 +203,7 @@ impl Report {
             let result = format!("{:?}", group.result).to_lowercase();
             vec![
                 group.keyspace.clone(),
-                group.group.to_string(),
+                group.partition.map_or("-".to_owned(), |number| number.to_string()),
                 grouped(group.index),
                 nodes.join(" "),
                 result,
@@ -209,7 +211,11 @@ impl Report {
             ]
         };
         let rows: Vec<_> = self.comparisons().map(row).collect();
-        say(table(&["keyspace", "group", "index", "nodes", "result", "hash"], &["group", "index"], &rows));
+        say(table(
+            &["keyspace", "partition", "index", "nodes", "result", "hash"],
+            &["partition", "index"],
+            &rows,
+        ));
         for (node, error) in &self.unreachable {
             note(format!("node {node} does not answer: {error}"));
         }

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use keypact_client::{Connection, Timeouts, Value};
+use keypact_node::internal::health::Snapshot;
+use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::deadline;
@@ -13,6 +15,7 @@ use super::view::View;
 use crate::cmd::keyspace::render::to_json;
 use crate::connect::Connect;
 use crate::failure::Failure;
+use crate::health;
 use crate::output::{note, say, say_json};
 use crate::probe::{Answer, Asking};
 
@@ -36,6 +39,9 @@ pub(crate) struct Target {
     /// The cluster's nodes as last reported, the one that answered first
     #[arg(skip)]
     known: RefCell<Vec<String>>,
+    /// Those that were printed, for the JSON output
+    #[arg(skip)]
+    warnings: RefCell<Vec<String>>,
 }
 
 /// What became of one attempt at a membership change.
@@ -70,6 +76,45 @@ impl Target {
         let asking = self.connect.asking(STATUS_TIMEOUT)?;
         let first = self.first_answer(&asking)?;
         Ok(View::new(&first, asking.ask_cluster(&first)))
+    }
+
+    /// The cluster's health as it is now.
+    pub(super) fn snapshot(&self) -> Result<Snapshot, Failure> {
+        let asking = self.connect.asking(STATUS_TIMEOUT)?.observing();
+        let first = self.first_answer(&asking)?;
+        Ok(health::snapshot(&asking, &asking.ask_cluster(&first)))
+    }
+
+    /// The id of the one node that the flags name. No other node is asked in its place.
+    pub(super) fn named_node(&self) -> Result<u64, Failure> {
+        let [address] = &self.connect.addresses()[..] else {
+            return Err(Failure::cannot("several endpoints are given; name the node by its id"));
+        };
+        let answer = self.connect.asking(STATUS_TIMEOUT)?.ask(address);
+        answer
+            .map(|answer| answer.node)
+            .map_err(|error| Failure::cannot(format!("{address} does not answer: {error}")))
+    }
+
+    /// Warns of the keyspaces that would have fewer replicas without the node.
+    pub(super) fn warn_of_lost_replicas(&self, node: u64) {
+        // If no node answers, the change itself fails and says so.
+        let warnings =
+            self.snapshot().map(|snapshot| snapshot.layout().warnings_without(node)).unwrap_or_default();
+        warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
+        self.warnings.replace(warnings);
+    }
+
+    /// Prints a JSON object, with the field `warnings` if there were any.
+    pub(crate) fn say_json(&self, object: &impl Serialize) -> Result<(), Failure> {
+        #[derive(Serialize)]
+        struct Warned<'a, T> {
+            #[serde(flatten)]
+            object: &'a T,
+            #[serde(skip_serializing_if = "Vec::is_empty")]
+            warnings: Vec<String>,
+        }
+        say_json(&Warned { object, warnings: self.warnings.take() })
     }
 
     /// Once a node has answered, only members of its cluster are asked: an adjacent port may belong to another cluster.
@@ -217,7 +262,7 @@ impl Target {
 
     pub(super) fn done(&self, view: &View, text: &str) -> Result<(), Failure> {
         if self.json {
-            return say_json(view);
+            return self.say_json(view);
         }
         say(text);
         Ok(())

@@ -1,0 +1,88 @@
+//! `keypact node can-stop`: whether every partition stays available without a node.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use keypact_node::internal::health::Obstacle;
+use serde_json::json;
+
+use super::{Target, deadline};
+use crate::failure::Failure;
+use crate::output::{note, say, say_json};
+
+pub(super) const AFTER: &str = "\
+Examples:
+  keypact node can-stop 2
+  keypact node can-stop 2 --wait 600 && ssh db2 systemctl restart keypact
+  keypact node can-stop --host db2 --json     the node at that address
+
+A node can stop if the catalog and each of its partitions keep a quorum of replicas that are running, current, connected and have disk space. \
+The answer reserves nothing, so stop one node at a time.
+Exit codes: 0 it can stop; 1 it cannot; 2 no node answers, or the node is not a member.";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// Further reasons are only counted, except in JSON.
+const REASONS_SHOWN: usize = 10;
+
+#[derive(Args)]
+pub(super) struct CanStop {
+    #[command(flatten)]
+    target: Target,
+    /// The node's id [default: the node at --host and --port]
+    node: Option<u64>,
+    /// Wait up to this long for the answer to become yes
+    #[arg(long, default_value_t = 0, value_name = "SECONDS")]
+    wait: u64,
+    /// Accept an outage of partitions that tolerate no failure even when healthy, such as those with REPLICAS 1
+    #[arg(long)]
+    allow_unreplicated: bool,
+}
+
+impl CanStop {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let node = self.node.map_or_else(|| self.target.named_node(), Ok)?;
+        let obstacles = self.wait_for(node)?;
+        if self.target.json {
+            say_json(&json!({ "node": node, "can_stop": obstacles.is_empty(), "reasons": obstacles }))?;
+        } else if obstacles.is_empty() {
+            say(format!("node {node} can stop"));
+        } else {
+            obstacles.iter().take(REASONS_SHOWN).for_each(|obstacle| say(&obstacle.message));
+            if obstacles.len() > REASONS_SHOWN {
+                say(format!("and {} more; --json lists all", obstacles.len() - REASONS_SHOWN));
+            }
+        }
+        let count = match obstacles.len() {
+            0 => return Ok(()),
+            1 => "1 partition".to_owned(),
+            count => format!("{count} partitions"),
+        };
+        let hint = match obstacles.iter().all(|obstacle| obstacle.permanent) {
+            true => "; --allow-unreplicated accepts that",
+            false => "",
+        };
+        Err(Failure::wrong(format!("node {node} cannot stop: {count} would be unavailable{hint}")))
+    }
+
+    /// The obstacles at the deadline, or as soon as waiting would remove none of them.
+    fn wait_for(&self, node: u64) -> Result<Vec<Obstacle>, Failure> {
+        let (until, mut next_note) = (deadline(self.wait), Instant::now());
+        loop {
+            let snapshot = self.target.snapshot().map_err(|failure| Failure::cannot(failure.text))?;
+            if !snapshot.layout().nodes.contains(&node) {
+                return Err(Failure::cannot(format!("node {node} is not a member; see `keypact node list`")));
+            }
+            let mut obstacles = snapshot.obstacles_to_stopping(node);
+            obstacles.retain(|obstacle| !(obstacle.permanent && self.allow_unreplicated));
+            let awaited = obstacles.iter().find(|obstacle| !obstacle.permanent);
+            let Some(awaited) = awaited.filter(|_| Instant::now() < until) else { return Ok(obstacles) };
+            if Instant::now() >= next_note {
+                note(format!("  waiting: {}", awaited.message));
+                next_note = Instant::now() + PROGRESS_INTERVAL;
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+}
