@@ -2,6 +2,31 @@
 groups:
   - name: keypact
     rules:
+      # These three cover every kind of condition in docs/health.md. Their value is the number of partitions affected.
+      - alert: KeypactCommandsRefused
+        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{severity="critical"}) > 0)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Commands are refused: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }}
+            in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do.
+      - alert: KeypactRedundancyReduced
+        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{severity="degraded"}) > 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Redundancy is reduced: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }}
+            in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do.
+      - alert: KeypactHealthWarning
+        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{severity="warning"}) > 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The cluster needs attention: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }}
+            in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do.
       - alert: KeypactNodeDown
         expr: up{job="keypact"} == 0
         for: 1m

@@ -49,7 +49,8 @@ spec:
       # Service links would set KEYPACT_PORT, which Keypact reads.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 60
+      # The preStop hook's wait, and a minute to stop.
+      terminationGracePeriodSeconds: 300
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -101,6 +102,10 @@ spec:
             httpGet: {path: /ready, port: admin}
             periodSeconds: 2
             timeoutSeconds: 3
+          lifecycle:
+            preStop:
+              exec:
+                command: [keypact, node, can-stop, --wait=240, --allow-unreplicated]
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}

@@ -51,6 +51,24 @@ def test_every_query_parses_and_names_metrics_that_exist(tmp_path):
     assert named - set(re.findall(r"^\w+", metrics, re.MULTILINE)) == set()
 
 
+def test_a_condition_raises_one_alert_however_many_nodes_and_partitions_report_it(tmp_path):
+    labels = {"job": "keypact", "kind": "stuck", "node_id": "2", "keyspace": "orders", "severity": "critical"}
+    selector = ",".join(f'{name}="{value}"' for name, value in labels.items())
+    series = [f'keypact_health_conditions{{{selector},instance="{n}",partition="{p}"}}' for n in "ab" for p in "01"]
+    absent = 'keypact_health_conditions{job="keypact",kind="no_quorum",severity="critical"}'
+    summary = "Commands are refused: stuck on node 2 in keyspace orders. `keypact status` names the partitions and says what to do."
+    alert = {"exp_labels": labels, "exp_annotations": {"summary": summary}}
+    case = {
+        "interval": "1m",
+        "input_series": [
+            {"series": name, "values": "0 0 0" if name == absent else "1 1 1"} for name in [*series, absent]
+        ],
+        "alert_rule_test": [{"eval_time": "2m", "alertname": "KeypactCommandsRefused", "exp_alerts": [alert]}],
+    }
+    (tmp_path / "test.yaml").write_text(json.dumps({"rule_files": [str(DEPLOY / "alerts.yaml")], "tests": [case]}))
+    run("promtool", "test", "rules", tmp_path / "test.yaml")
+
+
 class Pod:
     """The StatefulSet's container, in namespaces whose /etc/hosts stands in for the headless Service."""
 
@@ -73,9 +91,18 @@ class Pod:
         mount = self.container["volumeMounts"][0]["mountPath"]
         args = [re.sub(r"\$\((\w+)\)", lambda name: env[name[1]], arg) for arg in self.container["args"]]
         args = [arg.replace(mount, str(self.volume)) for arg in args]
+        self.env = env | {"PATH": os.environ["PATH"]}
+        self.process = subprocess.Popen(self.command(args), env=self.env)
+
+    def command(self, args):
         with_hosts = ["unshare", "-m", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', self.hosts]
-        command = [*self.prefix, *with_hosts, BINARY, *args]
-        self.process = subprocess.Popen(command, env=env | {"PATH": os.environ["PATH"]})
+        return [*self.prefix, *with_hosts, BINARY, *args]
+
+    def pre_stop(self):
+        """Starts the hook."""
+        program, *args = self.container["lifecycle"]["preStop"]["exec"]["command"]
+        assert program == "keypact"
+        return subprocess.Popen(self.command(args), env=self.env, stderr=subprocess.PIPE, text=True)
 
     def kill(self):
         if self.process:
@@ -126,6 +153,12 @@ def test_pods_form_one_cluster_and_survive_a_lost_volume(pods):
         pod.kill()
         if loses_volume:
             shutil.rmtree(pod.volume)
-        pod.start()
+        with pods[2].pre_stop() as hook:
+            try:
+                assert "waiting" in hook.stderr.readline()
+                pod.start()
+                assert hook.wait(60) == 0
+            finally:
+                hook.kill()
         settle()
         assert pod("GET", "k") == b"kept"
