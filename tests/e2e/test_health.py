@@ -7,6 +7,7 @@ import shutil
 from http.client import HTTPConnection
 
 import pytest
+from etcd import Etcd
 from harness import wait_for
 from ports import HTTP_OFFSET
 from test_disk_space import MIB, leave_free, on_small_disk  # noqa: F401
@@ -183,6 +184,15 @@ def test_an_isolated_node_and_a_missing_password_are_reported(network, make_clus
     assert one("ACL", "SETUSER", "default", "nopass") == "OK"
     wait_reported(cluster.nodes, *[("no_password", n, None, None) for n in (1, 2, 3)], is_healthy=True)
     assert "warning: node 1 listens beyond loopback and needs no password" in one.cli("status").stderr
+
+
+def test_without_etcd_the_catalog_and_chains_have_no_leader(make_cluster, tmp_path):
+    with Etcd(tmp_path / "etcd") as etcd:
+        cluster = make_cluster(init=["--catalog", etcd.url])
+        create(cluster.nodes[0], "c", "REPLICATION chain")
+        wait_healthy(cluster.nodes)
+        assert can_stop(cluster.nodes[0], "--wait", 30)["can_stop"]
+    wait_reported(cluster.nodes, ("no_leader", None, "catalog", None), ("no_leader", None, "c", 0))
 
 
 def test_draining_or_removing_below_replicas_warns(cluster):
