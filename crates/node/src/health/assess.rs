@@ -131,8 +131,8 @@ impl Snapshot {
             (
                 observation.is_open,
                 Kind::NoPassword,
-                "listens beyond loopback and needs no password, so anyone who reaches it has the rights of user \
-                 default; run `ACL SETUSER default resetpass >PASSWORD`",
+                "listens beyond loopback and needs no password for some user; `ACL LIST` marks such users nopass, and \
+                 `ACL SETUSER NAME >PASSWORD` closes them",
             ),
         ];
         let flagged = flags.into_iter().filter(|(holds, ..)| *holds);

@@ -48,7 +48,7 @@ pub struct Observation {
     pub is_restoring: bool,
     pub is_disk_low: bool,
     pub is_disk_full: bool,
-    /// It listens beyond loopback, and clients need no password.
+    /// It listens beyond loopback, and some user needs no password.
     pub is_open: bool,
     pub unreachable: Vec<u64>,
     /// Peers that it reaches only through another node, each with that node.

@@ -29,6 +29,11 @@ impl Exposure {
         exposure
     }
 
+    /// Whether other machines can log in as some user without a password.
+    pub(crate) fn is_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// Logs any change in the users that need no password.
     pub(super) fn review(&mut self, users: &Users) {
         let Some(address) = self.address else { return };

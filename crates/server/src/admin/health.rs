@@ -18,8 +18,6 @@ const EXPIRY_NS: u64 = 3 * REFRESH_NS;
 
 #[derive(Default)]
 pub(crate) struct HealthMonitor {
-    /// Whether the client port is bound to an address other than loopback.
-    pub(crate) is_exposed: bool,
     observer: RefCell<Observer>,
     /// Whether this process has been ready with all of its replicas current.
     has_caught_up: Cell<bool>,
@@ -67,7 +65,7 @@ impl Core {
             is_stopping: self.is_stopping,
             is_disk_low: self.space.level >= Level::Low,
             is_disk_full: self.space.level == Level::Full,
-            is_open: self.health.is_exposed && self.access.users.anonymous().is_some(),
+            is_open: self.access.exposure.is_open(),
             ..observed
         }
     }

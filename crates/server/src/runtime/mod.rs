@@ -136,7 +136,6 @@ fn serve(
     let mut core = Core::new(node, identity, world, log, witness, settings, options);
     core.tls.clone_from(&tls);
     core.access.exposure = Exposure::new(&listeners, &core.access.users);
-    core.health.is_exposed = listeners.resp.local_addr().is_ok_and(|address| !address.ip().is_loopback());
     let http =
         http::spawn(listeners.http, questions, console, core.access.subscribe(), tls, http_shutdown.clone());
     let http = http.map_err(system("start the admin HTTP server"))?;
