@@ -169,12 +169,15 @@ def test_full_disks_are_reported_with_the_partitions_that_they_stop(make_cluster
     wait_healthy(cluster.nodes)
 
 
-def test_an_isolated_node_and_a_missing_password_are_reported(network, make_cluster):
+def test_cut_links_and_a_missing_password_are_reported(network, make_cluster):
     cluster = make_cluster(network=network)
     one, two, three = cluster.nodes
     create_each_replication(one)
     wait_healthy(cluster.nodes)
-    network.partition([three], [one, two])
+    network.partition([three], [one])
+    wait_reported(cluster.nodes, ("link_relayed", 1, None, None), ("link_relayed", 3, None, None), is_healthy=True)
+    assert "r" in blocking(one, 2)
+    network.partition([three], [two])
     # The command line reaches all three, so it finds the links at fault instead of a node.
     wait_for(lambda: {("link_down", 3, None, None), ("replica_lagging", 3, "r", 0)} <= subjects(status(one)["health"]))
     wait_for(lambda: {"r", "l", "g"} <= blocking(one, 2), "reasons not to stop node 2")

@@ -104,6 +104,7 @@ impl Observer {
         Observation {
             is_restoring: node.is_restoring(),
             unreachable: unreachable.map(|peer| peer.0).collect(),
+            relayed: node.relayed_peers().into_iter().map(|(peer, via)| (peer.0, via.0)).collect(),
             findings: pass.findings,
             ..Observation::default()
         }
