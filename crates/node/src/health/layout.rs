@@ -172,7 +172,7 @@ impl Node {
             revision: catalog.revision(),
             nodes,
             drained,
-            tolerates_full_disks: catalog.supports(Feature::HealthReports),
+            tolerates_full_disks: catalog.supports(Feature::CapacityReports),
             keyspaces,
         }
     }
