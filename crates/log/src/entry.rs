@@ -114,6 +114,11 @@ impl Entry {
         Ok(Entry { header, bytes: bytes.split_to(4 + length) })
     }
 
+    /// Takes a copy of this entry's bytes off the front of `copies`, and releases the original.
+    pub(crate) fn move_to(&mut self, copies: &mut Bytes) {
+        self.bytes = copies.split_to(self.bytes.len());
+    }
+
     /// Its header.
     ///
     /// This holds the entry's term, index, timestamp, seed and kind, already decoded.

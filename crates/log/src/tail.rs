@@ -7,6 +7,8 @@ use keypact_protocol::{Lsn, RequestId};
 
 use crate::Entry;
 
+mod memory;
+
 /// A place in a log.
 ///
 /// It identifies an entry by its index and term. The default is the position before the first entry.
@@ -57,6 +59,7 @@ pub struct Tail {
     limit_bytes: usize,
     /// The highest index up to which all entries are on disk.
     durable_index: u64,
+    controls: memory::Controls,
 }
 
 impl Tail {
@@ -71,6 +74,7 @@ impl Tail {
             len_bytes: 0,
             limit_bytes,
             durable_index: base.index,
+            controls: memory::Controls::default(),
         }
     }
 
@@ -119,8 +123,8 @@ impl Tail {
     /// # Errors
     /// [`TailFull`] if the entry does not fit.
     pub fn has_room(&self, bytes: usize) -> Result<(), TailFull> {
-        let fits = self.slots.is_empty() || self.len_bytes.saturating_add(bytes) <= self.limit_bytes;
-        if fits { Ok(()) } else { Err(TailFull) }
+        let fits = !self.controls.is_closed && self.len_bytes.saturating_add(bytes) <= self.limit_bytes;
+        if fits || self.slots.is_empty() { Ok(()) } else { Err(TailFull) }
     }
 
     /// The timestamp for the next entry: the later of `wall_ms` and the last entry's timestamp.

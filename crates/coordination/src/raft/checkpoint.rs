@@ -166,7 +166,7 @@ impl Raft {
         // A new checkpoint would restart a snapshot transfer in progress, so postpone it while the log has
         // capacity.
         let room = self.log_bytes() < self.config.tail_limit_bytes / 4 * 3;
-        if self.sends_snapshot(now_ns) && room {
+        if room && self.tail.is_retained_or(self.sends_snapshot(now_ns)) {
             return;
         }
         let slot = self.tail.slot(self.delivered).expect("the last delivered entry is in memory");

@@ -53,6 +53,7 @@ pub mod invariants;
 mod leader;
 mod lease;
 mod membership;
+mod memory;
 mod message;
 mod quiesce;
 mod read;

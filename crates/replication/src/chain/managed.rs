@@ -145,6 +145,19 @@ impl Managed {
         &self.member
     }
 
+    /// For the tail's memory controls. Its entries must not be changed.
+    #[doc(hidden)]
+    pub fn tail_mut(&mut self) -> &mut keypact_log::Tail {
+        &mut self.member.tail
+    }
+
+    /// The successor, and the last index that it has received.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn successor_progress(&self) -> Option<(keypact_protocol::NodeId, u64)> {
+        self.member.successor.as_ref().map(|successor| (successor.id, successor.received()))
+    }
+
     /// See [`Chain::weigh_state`].
     pub fn weigh_state(&mut self, bytes: u64) {
         self.member.weigh_state(bytes);

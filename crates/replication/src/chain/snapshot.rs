@@ -49,7 +49,8 @@ impl Chain {
         // capacity.
         let room = self.tail.len_bytes() < self.config.tail_limit_bytes / 4 * 3;
         let sends = |outgoing: &Option<Outgoing>| outgoing.as_ref().is_some_and(Outgoing::has_begun);
-        if room && self.successor.as_ref().is_some_and(|successor| sends(&successor.outgoing)) {
+        let is_sending = self.successor.as_ref().is_some_and(|successor| sends(&successor.outgoing));
+        if room && self.tail.is_retained_or(is_sending) {
             return;
         }
         let slot = self.tail.slot(self.delivered).expect("delivered entries after the base are in the log");

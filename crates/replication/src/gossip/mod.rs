@@ -247,6 +247,21 @@ impl<L: Replicated> Gossip<L> {
         self.config.checkpoint_after_bytes = bytes.max(1);
     }
 
+    /// Changes [`Config::recent_bytes_max`], and returns how much of it is used.
+    #[doc(hidden)]
+    pub fn limit_recent_bytes(&mut self, bytes: usize) -> usize {
+        self.config.recent_bytes_max = bytes;
+        self.recent.set_limit(bytes);
+        self.recent.len_bytes()
+    }
+
+    /// Whether a streamed repair is being received into a staged copy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_being_repaired(&self) -> bool {
+        self.streams.source().is_some()
+    }
+
     /// Lends the state for work that does not change its value, such as freeing discarded copies.
     ///
     /// # Panics

@@ -60,7 +60,13 @@ impl Recent {
         let key = (span.replica, span.last);
         self.remove(key);
         self.turns.insert(turn, key);
-        self.kept.insert(key, Kept { first: span.first, delta, turn });
+        // A copy, because a received delta shares its buffer with other messages.
+        self.kept.insert(key, Kept { first: span.first, delta: Bytes::copy_from_slice(&delta), turn });
+        self.set_limit(self.bytes_max);
+    }
+
+    pub(super) fn set_limit(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
         while self.bytes > self.bytes_max {
             let Some((_, oldest)) = self.turns.first_key_value() else { break };
             self.remove(*oldest);

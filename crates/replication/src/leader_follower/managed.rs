@@ -190,6 +190,12 @@ impl Managed {
         &self.member
     }
 
+    /// For the tail's memory controls. Its entries must not be changed.
+    #[doc(hidden)]
+    pub fn tail_mut(&mut self) -> &mut keypact_log::Tail {
+        &mut self.member.tail
+    }
+
     /// See [`LeaderFollower::weigh_state`].
     pub fn weigh_state(&mut self, bytes: u64) {
         self.member.weigh_state(bytes);

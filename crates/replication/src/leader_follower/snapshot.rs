@@ -92,7 +92,9 @@ impl LeaderFollower {
         // capacity.
         let room = self.tail.len_bytes() < self.config.tail_limit_bytes / 4 * 3;
         let patience_ns = self.config.resend_ns() * 4;
-        if room && self.leading.as_ref().is_some_and(|leader| leader.sends_snapshot(now_ns, patience_ns)) {
+        let is_sending =
+            self.leading.as_ref().is_some_and(|leader| leader.sends_snapshot(now_ns, patience_ns));
+        if room && self.tail.is_retained_or(is_sending) {
             return;
         }
         // If nothing was delivered, this checkpoints the empty state. Followers that share no entry with this
