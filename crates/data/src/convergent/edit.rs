@@ -267,4 +267,33 @@ impl Store {
         }
         edit.finish()
     }
+
+    /// Like [`Store::sweep`], but removes only expired keys of which `seen` contains no item. A replica at that version cannot have
+    /// extended their deadlines.
+    ///
+    /// Continues behind `cursor`, a deadline's time and dot. Returns whether more deadlines are due.
+    #[doc(hidden)]
+    pub fn sweep_unseen(
+        &mut self,
+        origin: Origin,
+        before_ms: u64,
+        seen: &DotContext,
+        cursor: &mut Option<(u64, Dot)>,
+    ) -> (bool, Delta) {
+        let (mut edit, mut visited) = (Edit::new(self, origin), 0);
+        while visited < SWEEP_ITEMS {
+            let deadlines = edit.items().deadlines();
+            let rank = deadlines.rank(|entry| Some((entry.order.0, entry.item.dot)) <= *cursor);
+            let Some(due) = deadlines.get(rank).filter(|due| due.order.0 < before_ms).cloned() else { break };
+            *cursor = Some((due.order.0, due.item.dot));
+            let key = due.item.key();
+            let mut items = edit.items().of_key(key, Section::Deadline).inspect(|_| visited += 1);
+            let is_unseen = items.all(|item| !seen.contains(item.dot));
+            drop(items);
+            if is_unseen && let Some(deadline) = edit.items().passed_deadline(key, before_ms) {
+                edit.expire(key, &deadline);
+            }
+        }
+        (visited >= SWEEP_ITEMS, edit.finish())
+    }
 }

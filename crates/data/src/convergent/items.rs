@@ -22,7 +22,7 @@ pub(super) struct Entry {
 /// Approximate bytes per item besides its key, field and value: the allocation and its index entries.
 const ITEM_OVERHEAD: usize = size_of::<Item>() + 16 + 3 * size_of::<Entry>();
 
-/// All fields are functions of the seed and the set of live items.
+/// All fields but `removed_bytes` are functions of the seed and the set of live items.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Items {
     seed: u64,
@@ -40,6 +40,8 @@ pub(super) struct Items {
     keys: usize,
     bytes: usize,
     checksum: u64,
+    /// The total size of the items removed so far.
+    pub(super) removed_bytes: u64,
 }
 
 fn dot_order(dot: Dot) -> (u64, u64) {
@@ -84,7 +86,7 @@ impl Items {
 
     /// No items, under the same seed.
     pub(super) fn emptied(&self) -> Items {
-        Items::new(self.seed)
+        Items { removed_bytes: self.removed_bytes + self.bytes as u64, ..Items::new(self.seed) }
     }
 
     pub(super) fn into_indexes(self) -> [Index<Entry>; 5] {
@@ -289,6 +291,7 @@ impl Items {
         }
         self.keys -= usize::from(was_only_value);
         self.bytes -= ITEM_OVERHEAD + item.bytes.len();
+        self.removed_bytes += (ITEM_OVERHEAD + item.bytes.len()) as u64;
         self.resets -= usize::from(item.section > Section::Set);
         self.update_secondary(&item, false);
         item

@@ -73,6 +73,13 @@ impl Store {
         self.items.bytes()
     }
 
+    /// The total size of the items removed so far. A clone keeps those that were removed after it was made.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn removed_bytes(&self) -> u64 {
+        self.items.removed_bytes
+    }
+
     /// A hash of the live items, equal on replicas that have converged. O(1).
     #[must_use]
     pub fn state_hash(&self) -> u64 {

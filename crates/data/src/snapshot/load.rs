@@ -76,6 +76,8 @@ pub struct Loader {
     rest: BytesMut,
     last_seen: bool,
     watches: Watches,
+    /// The number of entries that were checked and dropped; `None` if entries are loaded.
+    verified: Option<u64>,
 }
 
 impl Default for Loader {
@@ -93,7 +95,14 @@ impl Loader {
             rest: BytesMut::new(),
             last_seen: false,
             watches: Watches::default(),
+            verified: None,
         }
+    }
+
+    /// A loader that checks the order, count and checksums of the entries without keeping them. Its partition has no keys.
+    #[doc(hidden)]
+    pub fn verifying() -> Loader {
+        Loader { verified: Some(0), ..Loader::new() }
     }
 
     /// What state the snapshot has, once its first chunk is in.
@@ -178,7 +187,8 @@ impl Loader {
                         return Ok(());
                     }
                     let said = self.rest.split_to(END_BYTES).freeze().slice(1..).get_u64_le();
-                    if said != *hash_sum || store.contents.len() as u64 != *expected {
+                    if said != *hash_sum || self.verified.unwrap_or(store.contents.len() as u64) != *expected
+                    {
                         return Err(LoadError::Contents);
                     }
                     let State::Entries { meta, store, .. } =
@@ -193,6 +203,9 @@ impl Loader {
                     let Some(record) = Record::parse(&self.rest) else { return Ok(()) };
                     if record.tag == SECTION {
                         sections::load(store, &mut self.watches, record).ok_or(LoadError::Version)?;
+                    } else if let Some(verified) = &mut self.verified {
+                        *verified += u64::from(!record.is_continuation());
+                        *hash_sum = hash_sum.wrapping_add(record.hash());
                     } else if (record.tag == STRING || store.changed_index.is_some()) && record.load(store) {
                         *hash_sum = hash_sum.wrapping_add(record.hash());
                     } else {
