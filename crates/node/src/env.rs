@@ -13,6 +13,7 @@ use crate::capacity::limits::Limits;
 use crate::capacity::usage::Usage;
 use crate::catalog::Feature;
 use crate::groups::budgets::Budgets;
+use crate::memory::Memory;
 use crate::peers::Peers;
 use crate::replica::requests::{Completion, Origin};
 use crate::services::{Module, Notice};
@@ -63,6 +64,7 @@ pub(crate) struct Shared {
     pub(crate) timers: Timers,
     pub(crate) counters: Counters,
     pub(crate) budgets: Budgets,
+    pub(crate) memory: Memory,
     pub(crate) holds: Holds,
     pub(crate) arena: DraftArena,
     /// The memory used by all replicas' data, as of their last flush.
@@ -85,6 +87,7 @@ impl Shared {
     pub(crate) fn new(options: NodeOptions, boot_id: u64, catalog: Catalog, roster: Roster) -> Shared {
         Shared {
             peers: Peers::new(&options, boot_id, roster),
+            memory: Memory::new(&options),
             options,
             boot_id,
             catalog,

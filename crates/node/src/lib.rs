@@ -10,6 +10,7 @@
 //! | `transaction` | locking and two-phase commit across partitions |
 //! | `replica` | one group's protocol and data |
 //! | `groups` | which replicas exist here, and their share of the log |
+//! | `memory` | the budget for logs, snapshots and buffers; pacing of writes |
 //! | `catalog`, `controller` | which keyspaces exist and where; failover, moves, splits |
 //! | `capacity` | memory limits and eviction; nodes with a full disk |
 //! | `health` | what is wrong with nodes and partitions, and whether a node can stop |
@@ -31,6 +32,7 @@ mod errors;
 mod groups;
 #[doc(hidden)]
 mod health;
+mod memory;
 mod node;
 mod overlay;
 mod peers;
@@ -72,6 +74,7 @@ pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::capacity::disks::DiskSpace;
+    pub use crate::memory::{Budget, MemoryReport};
 
     pub mod health {
         pub use crate::health::*;

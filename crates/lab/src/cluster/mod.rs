@@ -43,7 +43,7 @@ type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
 const DAMAGE: FaultSet =
     FaultSet::of(&[FaultKind::BitRot, FaultKind::DiskLost, FaultKind::MisdirectedWrite, FaultKind::DiskFull]);
 
-const SOMETIMES: [&str; 25] = [
+const SOMETIMES: [&str; 28] = [
     Replication::Raft.counter(),
     Replication::Chain.counter(),
     Replication::Synchronous.counter(),
@@ -63,6 +63,9 @@ const SOMETIMES: [&str; 25] = [
     "drained",
     "forwarded",
     "snapshot-installed",
+    "snapshot-reloaded",
+    "checkpoint-for-memory",
+    "paced-for-memory",
     "quiesced",
     "lost-disk-rebuilt",
     "full-disk-bypassed",
@@ -90,6 +93,11 @@ fn draw_upgrade(disks: &mut [NodeDisk], random: &mut Random) {
             *disk = NodeDisk::released(2, (at == 0).then_some(2));
         }
     }
+}
+
+/// In half of the seeds, a budget that forces checkpoints, paces writes, and leaves no room to load a snapshot beside the old data.
+fn draw_memory_budget(random: &mut Random) -> Option<u64> {
+    random.pick(&[None, None, Some(4_000), Some(16_000)])
 }
 
 /// One seed's faults, and the replications whose contracts hold under them.
@@ -188,6 +196,7 @@ impl Scenario for ClusterScenario {
         let founders = swarm.nodes - usize::from(has_joiner);
         // A bypassed node leaves fewer copies than a lost disk needs.
         let may_fill_disks = !admin.loses_disks;
+        let memory_budget_bytes = draw_memory_budget(random);
         let mut setup = assemble(swarm, ClusterClients::new(workload, admin, vec![Keyspace::initial()]));
         draw_upgrade(&mut setup.disks, random);
         let full_disks = if may_fill_disks { random.pick(&[0, 0, 0, 1, 1, 2]) } else { 0 };
@@ -200,6 +209,7 @@ impl Scenario for ClusterScenario {
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;
             (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
             options.log_limit_bytes = log_limit_bytes;
+            options.memory_budget_bytes = memory_budget_bytes;
             options.quiesce_after_ms = quiesce_after_ms;
             options.quiesce_all_above_groups = quiesce_all_above_groups;
             options.config.founder = options.config.id.0 <= founders as u64;

@@ -23,6 +23,8 @@ pub(crate) struct ClusterProcess {
     /// The clocks at its last step.
     context: Context,
     started_ns: u64,
+    /// Steps after which writes had to wait for the memory budget.
+    paced_steps: u64,
 }
 
 impl ClusterProcess {
@@ -73,7 +75,7 @@ impl Process for ClusterProcess {
         let mut driver = NodeDriver::start(options.clone(), *wal, disk, seed, context)
             .map_err(|why| StartRefused { why })?;
         driver.end_batch(context, |frame| frame, out);
-        Ok(ClusterProcess { driver, context, started_ns: context.now_ns })
+        Ok(ClusterProcess { driver, context, started_ns: context.now_ns, paced_steps: 0 })
     }
 
     fn step(
@@ -103,6 +105,7 @@ impl Process for ClusterProcess {
             }
         }
         self.driver.end_batch(context, |frame| frame, out);
+        self.paced_steps += u64::from(self.node().memory_report().is_pacing);
     }
 
     fn connection_of(request: &NodeRequest) -> Option<u64> {
@@ -142,6 +145,10 @@ impl Process for ClusterProcess {
         counters.add("checkpoint", node.checkpoints);
         counters.add("snapshot-installed", node.snapshots_installed);
         counters.add("full-disk-bypassed", self.driver.logged("disk"));
+        let memory = self.node().memory_report();
+        counters.add("snapshot-reloaded", memory.reloads);
+        counters.add("checkpoint-for-memory", memory.forced_checkpoints);
+        counters.add("paced-for-memory", self.paced_steps);
         let is_replaced = self.node().config().incarnation.0 > 1;
         counters.add("lost-disk-rebuilt", u64::from(is_replaced && self.node().is_settled()));
         let has_joined = !is_replaced && !self.node().config().founder && self.data_replicas().count() > 1;

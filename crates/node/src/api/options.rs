@@ -22,6 +22,12 @@ pub struct NodeOptions {
     pub maxmemory_bytes: u64,
     /// The eviction policy of keyspaces that chose no `EVICTION`. Gossip keyspaces never evict.
     pub maxmemory_policy: Eviction,
+    /// The memory that the process may use in all, such as its cgroup's limit; 0 means unknown.
+    #[doc(hidden)]
+    pub memory_limit_bytes: u64,
+    /// Replaces the memory budget that is derived from the two limits, for tests and simulations.
+    #[doc(hidden)]
+    pub memory_budget_bytes: Option<u64>,
     /// The size from which a partition's `ONCE` table refuses new tokens from this node's clients.
     pub once_max_bytes: u64,
     /// Whether `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` cover only the partitions that this node leads, as cluster clients expect.
@@ -59,6 +65,8 @@ impl NodeOptions {
             highest_version: CLUSTER_VERSION,
             maxmemory_bytes: 0,
             maxmemory_policy: Eviction::NoEviction,
+            memory_limit_bytes: 0,
+            memory_budget_bytes: None,
             once_max_bytes: 256 << 20,
             local_scans: false,
             log_limit_bytes: 1 << 30,

@@ -5,6 +5,7 @@
 
 pub(crate) mod budgets;
 pub(crate) mod lifecycle;
+mod log_budget;
 pub(crate) mod manifest;
 pub(crate) mod move_throttle;
 
@@ -57,6 +58,8 @@ pub(crate) struct Groups {
     last_lsn: Lsn,
     leading: usize,
     with_long_log: usize,
+    /// The time, or the excess of the logs, at which groups are next chosen for checkpoints.
+    next_shortening: (u64, u64),
 }
 
 impl Groups {
@@ -104,6 +107,7 @@ impl Groups {
         let slot = self.slots.get_mut(&group)?;
         if !core::mem::replace(&mut slot.is_active, true) {
             self.active.push_back(group);
+            slot.replica.follow_budget(&shared.memory);
         }
         slot.replica.refresh_clocks(shared);
         Some(&mut slot.replica)
@@ -210,6 +214,8 @@ impl Groups {
                 log_bytes > env.config().tail_limit_bytes / 2,
             );
         }
+        env.shared.memory.end_flush();
+        self.shorten_logs(env);
     }
 
     pub(crate) fn on_durable(&mut self, lsn: Lsn, env: &mut Env<'_>) {

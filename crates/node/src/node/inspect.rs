@@ -169,6 +169,13 @@ impl Node {
         self.shared.counted_memory()
     }
 
+    /// The memory budget, and what the replicas use of it. O(1).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory_report(&self) -> crate::internal::MemoryReport {
+        self.shared.memory.report()
+    }
+
     /// Requests in flight at the local replicas.
     #[must_use]
     pub fn in_flight(&self) -> usize {
@@ -187,10 +194,10 @@ impl Node {
         !self.plane.groups.leads_any()
     }
 
-    /// Whether a group's log has passed half of its limit, so that checkpoints should not be throttled.
+    /// Whether a group's log has passed half of its limit, or memory is short, so that checkpoints should not be throttled.
     #[must_use]
     pub fn wants_checkpoint(&self) -> bool {
-        self.plane.groups.has_long_log()
+        self.plane.groups.has_long_log() || self.shared.memory.needs_fast_disk()
     }
 
     /// How far this node's wall clock is ahead of the latest time that a majority of the voters have reached.

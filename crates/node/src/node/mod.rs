@@ -291,6 +291,20 @@ impl Node {
     pub fn set_maxmemory(&mut self, bytes: u64) {
         self.shared.options.maxmemory_bytes = bytes;
         self.shared.limits.set_maxmemory(bytes, self.shared.counted_memory());
+        self.follow_memory_limits();
+    }
+
+    /// Changes the memory that the process may use in all; 0 means unknown.
+    #[doc(hidden)]
+    pub fn set_memory_limit(&mut self, bytes: u64) {
+        if core::mem::replace(&mut self.shared.options.memory_limit_bytes, bytes) != bytes {
+            self.follow_memory_limits();
+        }
+    }
+
+    fn follow_memory_limits(&mut self) {
+        self.shared.memory.resize(&self.shared.options, self.shared.used_memory);
+        self.plane.groups.schedule_flush(&self.shared, &|_| true);
     }
 
     /// Changes [`NodeOptions::local_scans`](crate::NodeOptions::local_scans).

@@ -162,6 +162,16 @@ pub(crate) trait Adapter: Any + Send {
         None
     }
 
+    /// For the tail's memory controls.
+    fn tail_mut(&mut self) -> Option<&mut keypact_log::Tail> {
+        None
+    }
+
+    /// The last index that a peer has confirmed, if this replica sends entries to it.
+    fn matched(&self, peer: NodeId) -> Option<u64> {
+        self.peers().into_iter().find(|progress| progress.node == peer).map(|progress| progress.matched)
+    }
+
     /// The data of a gossip replica.
     fn convergent_store(&self) -> Option<&keypact_data::convergent::Store> {
         None
@@ -189,6 +199,9 @@ pub(crate) trait OwnState {
     fn expires(&self) -> u64;
 
     fn bytes(&self) -> u64;
+
+    /// What it uses of the memory budget besides its data.
+    fn usage(&self, now_ns: u64) -> crate::memory::Usage;
 
     fn state_hash(&self) -> u64;
 }

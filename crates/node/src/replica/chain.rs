@@ -119,6 +119,14 @@ impl Adapter for ChainAdapter {
         Some(self.member().tail())
     }
 
+    fn tail_mut(&mut self) -> Option<&mut keypact_log::Tail> {
+        Some(self.host.protocol_mut().tail_mut())
+    }
+
+    fn matched(&self, peer: NodeId) -> Option<u64> {
+        self.host.protocol().successor_progress().filter(|(id, _)| *id == peer).map(|(_, index)| index)
+    }
+
     fn view(&self) -> View {
         let member = self.member();
         let serves = member.state() == MemberState::Serving;

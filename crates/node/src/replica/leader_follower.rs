@@ -126,6 +126,10 @@ impl Adapter for LeaderFollowerAdapter {
         Some(self.member().tail())
     }
 
+    fn tail_mut(&mut self) -> Option<&mut keypact_log::Tail> {
+        Some(self.host.protocol_mut().tail_mut())
+    }
+
     fn view(&self) -> View {
         let (managed, member) = (self.host.protocol(), self.member());
         let leads = member.leader() == Some(member.config().id);

@@ -164,6 +164,7 @@ impl Replica {
     }
 
     fn run_slice(&mut self, env: &mut Env<'_>) {
+        self.retry_reload(env);
         let Some(partition) = &mut self.partition else { return };
         partition.reclaim(FREE_ENTRIES);
         if partition.is_hashing() {
@@ -195,6 +196,7 @@ impl Replica {
     /// Stops the replica for good. Returns its data, which the caller frees incrementally.
     pub(crate) fn stop(mut self, env: &mut Env<'_>) -> Option<Box<Partition>> {
         self.fail_all(env);
+        self.set_usage(crate::memory::Usage::default(), env);
         self.account(0, env.shared);
         for timer in
             [ReplicaTimer::Protocol, ReplicaTimer::Adapter, ReplicaTimer::Expiry, ReplicaTimer::Background]

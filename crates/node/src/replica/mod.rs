@@ -4,6 +4,7 @@
 
 pub(crate) mod adapter;
 mod bypass;
+mod catch_up;
 mod chain;
 mod clocks;
 mod eviction;
@@ -14,8 +15,10 @@ pub(crate) mod host;
 pub(crate) mod leader_follower;
 mod locks;
 mod maintenance;
+mod memory;
 pub(crate) mod raft;
 mod redundant;
+mod reload;
 mod reply_expiry;
 mod report;
 pub(crate) mod requests;
@@ -118,6 +121,9 @@ pub(crate) struct Replica {
     /// Until then, reads need not go through the protocol to keep it from going idle.
     direct_reads_until_ns: u64,
     snapshots: Snapshots,
+    /// While this is set, `partition` is an empty placeholder.
+    reload: Option<Box<reload::Reload>>,
+    account: memory::Account,
     maintenance: Maintenance,
     evictions: eviction::Evictions,
     is_bypassed: bool,
@@ -160,6 +166,8 @@ impl Replica {
             held_writes: 0,
             direct_reads_until_ns: 0,
             snapshots: Snapshots::new(start_lsn),
+            reload: None,
+            account: memory::Account::default(),
             maintenance: Maintenance::default(),
             evictions: eviction::Evictions::default(),
             is_bypassed: false,
@@ -346,6 +354,9 @@ impl Replica {
             Effects { group: self.group, context, io: env.io, shared: env.shared, output: &mut self.output };
         let result = call(&mut *self.adapter, &mut fx);
         self.view = self.adapter.view();
+        if self.reload.is_some() {
+            self.view = self.without_service(self.view);
+        }
         result
     }
 
@@ -425,12 +436,15 @@ impl Replica {
         if let Some(partition) = &self.partition {
             self.adapter.weigh_state(partition.memory_bytes());
         }
+        self.manage_log(env);
         self.drive(env, |adapter, fx| adapter.flush(fx));
         self.follow_voters();
         self.refresh_clocks(env.shared);
         self.publish_changes(env);
         let has_resumed = self.advance_locks(env);
-        self.maintain(env) || has_resumed
+        let has_proposed = self.maintain(env);
+        self.account_memory(env);
+        has_proposed || has_resumed
     }
 
     /// Tells the other modules and the operator what changed since the last flush.

@@ -183,6 +183,10 @@ impl Adapter for RaftAdapter {
         Some(self.raft().tail())
     }
 
+    fn tail_mut(&mut self) -> Option<&mut keypact_log::Tail> {
+        Some(self.host.protocol_mut().tail_mut())
+    }
+
     fn view(&self) -> View {
         let raft = self.raft();
         let last = raft.last().index;

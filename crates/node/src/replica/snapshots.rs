@@ -11,6 +11,7 @@ use super::Replica;
 use super::adapter::{Step, StorageRequest};
 use crate::catalog::CatalogLoader;
 use crate::env::Env;
+use crate::memory::{Usage, remaining_work};
 use crate::services::Notice;
 use crate::{CATALOG, Catalog, LogLevel};
 
@@ -67,6 +68,8 @@ struct Checkpoint {
     log_bytes: usize,
     /// Entries written, and entries in total.
     progress: (u64, u64),
+    /// The size of the data at capture.
+    data_bytes: u64,
 }
 
 struct Install {
@@ -77,6 +80,15 @@ struct Install {
     next_chunk: u32,
     /// The chunk that is being written to disk.
     writing: Option<u32>,
+    old: OldData,
+}
+
+/// The data that a snapshot will replace.
+#[derive(Clone, Copy)]
+struct OldData {
+    bytes: u64,
+    /// Whether it stays until the snapshot is loaded. If not, see [`super::reload`].
+    is_kept: bool,
 }
 
 #[derive(Default)]
@@ -95,25 +107,58 @@ impl Snapshots {
         Snapshots { oldest_needed_lsn: start_lsn, ..Snapshots::default() }
     }
 
+    /// What the checkpoint and the snapshot in progress use of the memory budget, given the current size of the log.
+    pub(super) fn usage(&self, log_bytes: usize) -> Usage {
+        let mut usage = Usage::default();
+        if let Some(checkpoint) = &self.checkpoint {
+            let (size, (done, total)) = (checkpoint.data_bytes, checkpoint.progress);
+            // A write replaces about as many bytes as it logs.
+            usage.replaced = (log_bytes.saturating_sub(checkpoint.log_bytes) as u64).min(size);
+            // The eighth stands for the final sync. Gossip does not count its entries.
+            usage.work = CHUNK_BYTES as u64
+                + match total {
+                    0 => remaining_work(size, checkpoint.written_bytes as u64),
+                    _ => {
+                        size / 8
+                            + (u128::from(size) * u128::from(total.saturating_sub(done)) / u128::from(total))
+                                as u64
+                    }
+                };
+        }
+        match &self.install {
+            Some(Install { old: OldData { bytes, is_kept: true }, .. }) => usage.duplicated = *bytes,
+            Some(Install { old, loader, writing, .. }) => {
+                usage.outdated = old.bytes;
+                usage.dropped = if loader.is_none() && writing.is_none() { old.bytes } else { 0 };
+            }
+            None => {}
+        }
+        usage
+    }
+
     fn abandon_install(&mut self) {
         self.abandoned_writes +=
             u32::from(self.install.take().is_some_and(|install| install.writing == Some(0)));
     }
 
     /// Decodes a chunk before it is written, so that a bad snapshot never becomes a checkpoint.
-    fn decode(&mut self, group: GroupId, chunk: &SnapshotChunk) -> Result<(), String> {
+    fn decode(&mut self, group: GroupId, chunk: &SnapshotChunk, old: OldData) -> Result<(), String> {
         if chunk.chunk == 0 {
             self.abandon_install();
             if self.abandoned_writes > ABANDONED_WRITES_MAX {
                 return Err(String::from("the disk has not finished earlier writes"));
             }
-            let loader = Some(StateLoader::new(group));
+            let loader = Some(match old.is_kept {
+                true => StateLoader::new(group),
+                false => StateLoader::Data(Box::new(Loader::verifying())),
+            });
             self.install = Some(Install {
                 meta: chunk.meta.clone(),
                 loader,
                 loaded: None,
                 next_chunk: 0,
                 writing: None,
+                old,
             });
         }
         let is_next =
@@ -154,7 +199,7 @@ impl Replica {
             let allowed = || (room as u128 * u128::from(done.min(total)) / u128::from(total.max(1))) as usize;
             free > 0 && self.view.log_bytes > free && self.view.log_bytes > checkpoint.log_bytes + allowed()
         };
-        self.snapshots.checkpoint.as_ref().is_some_and(is_log_ahead)
+        self.snapshots.checkpoint.as_ref().is_some_and(is_log_ahead) || self.account.is_paced
     }
 
     pub(super) fn on_storage_request(&mut self, request: StorageRequest, env: &mut Env<'_>) {
@@ -163,26 +208,46 @@ impl Replica {
                 self.snapshots.oldest_needed_lsn = lsn;
                 env.shared.budgets.note_log_released();
             }
+            // While memory is tight, one checkpoint follows another.
+            StorageRequest::SnapshotOut(SnapshotRead { to, chunk: 0 })
+                if self.snapshots.checkpoint.is_some() && env.shared.memory.is_tight() =>
+            {
+                self.send_after_checkpoint(to)
+            }
             StorageRequest::SnapshotOut(SnapshotRead { to, chunk }) => {
                 if !env.shared.withholds(self.group, to)
                     && env.shared.budgets.may_send_snapshot(self.group, to, env.context.now_ns)
                 {
+                    if chunk == 0 {
+                        self.expect_transfer(to, env.now_ns());
+                    }
                     crate::groups::move_throttle::read(self.group, SnapshotRead { to, chunk }, env);
                 } else {
                     self.step(Step::Snapshot(SnapshotInput::ReadFailed { to }), env);
                 }
             }
-            StorageRequest::SnapshotIn(chunk) => match self.snapshots.decode(self.group, &chunk) {
-                Ok(()) => env.io.incoming_chunk(self.group, chunk),
-                Err(reason) => {
-                    self.snapshots.abandon_install();
-                    self.drive(env, |adapter, fx| {
-                        fx.log(LogLevel::Warn, "snapshot", format!("abandoned a snapshot: {reason}"));
-                        adapter.step(Step::Snapshot(SnapshotInput::InstallFailed), fx);
-                    });
+            StorageRequest::SnapshotIn(chunk) => {
+                match self.snapshots.decode(self.group, &chunk, self.old_data(env)) {
+                    Ok(()) => {
+                        env.io.incoming_chunk(self.group, chunk);
+                        // At once, because other snapshots may begin in the same batch.
+                        self.account_memory(env);
+                    }
+                    Err(reason) => {
+                        self.snapshots.abandon_install();
+                        self.drive(env, |adapter, fx| {
+                            fx.log(LogLevel::Warn, "snapshot", format!("abandoned a snapshot: {reason}"));
+                            adapter.step(Step::Snapshot(SnapshotInput::InstallFailed), fx);
+                        });
+                    }
                 }
-            },
+            }
         }
+    }
+
+    fn old_data(&self, env: &Env<'_>) -> OldData {
+        let bytes = self.memory_bytes();
+        OldData { bytes, is_kept: bytes == 0 || env.shared.memory.may_duplicate(bytes) }
     }
 
     /// The gate may still hold deliveries that belong in the checkpoint, so it is captured when its index is applied.
@@ -226,7 +291,8 @@ impl Replica {
             captured_ns: env.now_ns(),
             written_bytes: 0,
             log_bytes: self.view.log_bytes,
-            progress: (0, 1),
+            progress: (0, self.partition.is_some().into()),
+            data_bytes: self.memory_bytes(),
         });
         env.shared.counters.checkpoints += 1;
         env.shared.budgets.queue_checkpoint(self.group, meta, env.io);
@@ -268,9 +334,14 @@ impl Replica {
             format_args!("wrote a checkpoint at index {index}: {written_bytes} bytes in {took_ms} ms"),
         );
         self.step(Step::Snapshot(SnapshotInput::Checkpointed { meta }), env);
+        self.begin_awaited_transfers(env);
     }
 
     pub(crate) fn on_checkpoint_read(&mut self, to: NodeId, chunk: Option<SnapshotChunk>, env: &mut Env<'_>) {
+        if to == self.node {
+            return self.on_reload_chunk(chunk, env);
+        }
+        self.follow_transfer(to, chunk.as_ref(), env.now_ns());
         if chunk.as_ref().is_none_or(|chunk| chunk.last) {
             env.shared.budgets.end_snapshot(self.group, to);
         }
@@ -297,17 +368,25 @@ impl Replica {
         match install.loaded.take() {
             None => return self.step(Step::Snapshot(SnapshotInput::Taken { chunk }), env),
             Some(Loaded::Catalog(catalog)) => env.shared.catalog.adopt(*catalog),
-            Some(Loaded::Data(mut partition)) => {
-                partition.replace(*self.partition.take().expect("only log-based protocols send snapshots"));
-                self.partition = Some(partition);
-            }
+            Some(Loaded::Data(partition)) if install.old.is_kept => self.replace_partition(partition, env),
+            Some(Loaded::Data(_)) => return self.begin_reload(meta, env),
         }
+        self.finish_install(meta, env);
+    }
+
+    /// The old data is freed incrementally.
+    pub(super) fn replace_partition(&mut self, mut partition: Box<Partition>, env: &mut Env<'_>) {
+        partition.replace(*self.partition.take().expect("only log-based protocols send snapshots"));
+        self.partition = Some(partition);
+        self.abandon_listings(env);
+    }
+
+    pub(super) fn finish_install(&mut self, meta: Bytes, env: &mut Env<'_>) {
         assert!(
             self.snapshots.checkpoint.is_none(),
             "a replica never installs a snapshot during a checkpoint"
         );
         self.snapshots.install = None;
-        self.abandon_listings(env);
         self.retry_queued_reads(env);
         env.shared.counters.snapshots_installed += 1;
         env.notify_all(Notice::Leadership { group: self.group });

@@ -11,6 +11,7 @@ mod groups;
 mod limits;
 mod listing;
 mod members;
+mod memory;
 mod pipelines;
 mod reads;
 mod recovery;

@@ -58,11 +58,13 @@ impl Scenario for TransactionsScenario {
         };
         let (checkpoint_after_bytes, quiesce_after_ms) =
             (random.pick(&[4_000, 40_000]), random.pick(&[100, 1_000]));
+        let memory_budget_bytes = super::draw_memory_budget(random);
         let mut setup = assemble(swarm, TransactionClients::new(pace, admin, keyspaces));
         super::draw_upgrade(&mut setup.disks, random);
         for (options, _) in &mut setup.configs {
             (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;
+            options.memory_budget_bytes = memory_budget_bytes;
             (options.quiesce_after_ms, options.command_timeout_ms) = (quiesce_after_ms, 4_000);
         }
         setup

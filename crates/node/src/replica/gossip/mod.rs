@@ -3,6 +3,8 @@
 //! A write reaches peers only after it is synced, whatever the durability setting: a crash could otherwise give its dot to another write.
 //! `everysec` and `none` only let the reply leave earlier.
 
+mod expiry;
+mod memory;
 mod peers;
 mod recovery;
 mod replies;
@@ -13,7 +15,7 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use keypact_crdt::clock::{DotContext, ReplicaId};
+use keypact_crdt::clock::DotContext;
 use keypact_data::Command;
 use keypact_data::convergent::{CheckpointWriter, Delta, KeyListing, Origin, Store};
 use keypact_protocol::{Input, Lsn, NodeId, Refusal, RequestId, Wire};
@@ -70,6 +72,8 @@ struct GossipAdapter {
     /// Takes them because this node's disk is full, or was until this wall-clock time.
     bypass: Option<(NodeId, u64)>,
     repairs_logged: u64,
+    retained: memory::Retained,
+    silence: expiry::Silence,
     /// When the replica last had something to do.
     active_ns: u64,
     /// Timers are postponed until then.
@@ -88,6 +92,8 @@ impl GossipAdapter {
             substitute: None,
             bypass: None,
             repairs_logged: 0,
+            retained: memory::Retained::default(),
+            silence: expiry::Silence::default(),
             active_ns: 0,
             quiesced_until_ns: None,
             host: Host::new(protocol, durable),
@@ -133,6 +139,12 @@ impl GossipAdapter {
             }
             self.peers.record(from, message.view, *serving, version, protocol.version(), fx.context());
         }
+        // A repair keeps the values that it replaces until it ends. One that must wait for memory is offered again each round.
+        let begins_repair =
+            matches!(message.body, Body::Part { index: 0, count: 2.., .. }) && !protocol.is_being_repaired();
+        if begins_repair && !fx.shared.memory.admit_repair(self.bytes()) {
+            return;
+        }
         self.host.input(Input::Message { from, message }, fx);
     }
 
@@ -160,17 +172,6 @@ impl GossipAdapter {
             );
             self.host.with(fx, |protocol, _, sink| protocol.serve_without_copy(sink));
         }
-    }
-
-    /// Returns whether anything was removed.
-    fn sweep(&mut self, fx: &mut Effects<'_>) -> bool {
-        let (view, own) = (self.host.protocol().view().clone(), self.host.protocol().replica());
-        let before_ms = self.peers.expiry_horizon_ms(&view, fx.context());
-        let is_settled = |replica: ReplicaId| Some(replica) == own || !view.has_replica(replica);
-        self.store().needs_sweep(before_ms, &is_settled)
-            && self
-                .mutate(None, fx, |store, origin| ((), store.sweep(origin, before_ms, &is_settled)))
-                .is_ok_and(|((), changed)| changed)
     }
 
     /// Whether every peer is known to hold exactly what this replica holds.
@@ -246,6 +247,8 @@ impl Adapter for GossipAdapter {
         if has_work || !self.is_converged() {
             self.resume(fx);
         }
+        let recent_bytes = fx.shared.memory.recent_bytes();
+        self.retained.update(self.host.protocol_mut(), self.checkpoint.is_some(), recent_bytes, now_ns);
     }
 
     fn view(&self) -> View {
@@ -356,6 +359,10 @@ impl OwnState for GossipAdapter {
 
     fn bytes(&self) -> u64 {
         self.store().memory_bytes() as u64
+    }
+
+    fn usage(&self, now_ns: u64) -> crate::memory::Usage {
+        self.retained.usage(self.host.protocol(), now_ns)
     }
 
     fn state_hash(&self) -> u64 {

@@ -7,7 +7,7 @@ use keypact_protocol::{Context, NodeId};
 use keypact_replication::gossip::{Member, View};
 
 /// Expired keys are deleted this long after their deadline even if a peer that might have extended it stays silent.
-const EXPIRY_GRACE_MS: u64 = 10 * 60 * 1_000;
+pub(super) const EXPIRY_GRACE_MS: u64 = 10 * 60 * 1_000;
 /// Commands are not redirected to a peer that has been silent for this long.
 const SILENCE_NS: u64 = 3_000_000_000;
 
@@ -67,19 +67,29 @@ impl Peers {
         }
     }
 
+    pub(super) fn uptime_ns(&self, now_ns: u64) -> u64 {
+        now_ns.saturating_sub(self.started_ns)
+    }
+
+    /// The time up to which this replica has the writes of all peers but the `ignored` ones.
+    pub(super) fn all_synced_ms(&self, view: &View, ignored: &[NodeId], now: Context) -> u64 {
+        let awaited = self.others(view).filter(|row| !ignored.contains(&row.node));
+        awaited
+            .map(|row| self.known.get(&row.node).map_or(0, |peer| peer.synced_ms))
+            .fold(now.wall_ms, u64::min)
+    }
+
     /// Deadlines before this time may be enforced: any extension made before it has arrived, or the grace period is over.
-    pub(super) fn expiry_horizon_ms(&self, view: &View, now: Context) -> u64 {
-        let synced = self.others(view).map(|row| self.known.get(&row.node).map_or(0, |peer| peer.synced_ms));
-        let synced_ms = synced.fold(now.wall_ms, u64::min);
+    pub(super) fn expiry_horizon_ms(&self, view: &View, grace_ms: u64, now: Context) -> u64 {
         // A replica in the minority is more likely the stale one, so it waits for as long as it takes.
         let mut times: Vec<u64> =
             self.others(view).filter_map(|row| Some(self.known.get(&row.node)?.synced_ms)).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         let majority_ms = (view.members.len() / 2).checked_sub(1).and_then(|at| times.get(at).copied());
-        let has_waited = now.now_ns.saturating_sub(self.started_ns) / 1_000_000 >= EXPIRY_GRACE_MS;
-        let grace_ms =
-            majority_ms.filter(|_| has_waited).unwrap_or(0).min(now.wall_ms.saturating_sub(EXPIRY_GRACE_MS));
-        synced_ms.max(grace_ms)
+        let has_waited = self.uptime_ns(now.now_ns) / 1_000_000 >= grace_ms;
+        let overdue_ms =
+            majority_ms.filter(|_| has_waited).unwrap_or(0).min(now.wall_ms.saturating_sub(grace_ms));
+        self.all_synced_ms(view, &[], now).max(overdue_ms)
     }
 
     /// This replica holds everything that the peer held at this time.

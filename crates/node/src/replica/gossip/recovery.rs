@@ -37,7 +37,8 @@ pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Re
         push_to: MEMBERS_MAX,
         report_ms: 500,
         budget_bytes: 128 << 10,
-        recent_bytes_max: 4 << 20,
+        // Until the first flush, which applies the memory budget.
+        recent_bytes_max: 128 << 10,
         transfer_timeout_ms: 10_000,
         ack_timeout_ms: 3_000,
         held_max: 1 << 17,

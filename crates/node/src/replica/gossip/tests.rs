@@ -10,7 +10,7 @@ use keypact_protocol::{
 };
 use keypact_replication::gossip::{Config, Gossip, Message, Record, Timer, View};
 
-use super::peers::Peers;
+use super::peers::{EXPIRY_GRACE_MS, Peers};
 use super::state::State;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -156,9 +156,9 @@ fn expiry_waits_for_all_peers_or_for_a_majority_and_the_grace_period() {
     let (view, mut peers, version) =
         (View::of_founders(&NODES), Peers::new(NODES[0]), State::default().version());
     let minute = |minutes: u64| Context { now_ns: minutes * 60_000_000_000, wall_ms: minutes * 60_000 };
-    assert_eq!(peers.expiry_horizon_ms(&view, minute(30)), 0);
+    assert_eq!(peers.expiry_horizon_ms(&view, EXPIRY_GRACE_MS, minute(30)), 0);
     peers.record(NODES[1], 1, true, &version, &version, minute(30));
-    assert_eq!(peers.expiry_horizon_ms(&view, minute(30)), minute(20).wall_ms);
+    assert_eq!(peers.expiry_horizon_ms(&view, EXPIRY_GRACE_MS, minute(30)), minute(20).wall_ms);
     peers.record(NODES[2], 1, true, &version, &version, minute(31));
-    assert_eq!(peers.expiry_horizon_ms(&view, minute(32)), minute(30).wall_ms);
+    assert_eq!(peers.expiry_horizon_ms(&view, EXPIRY_GRACE_MS, minute(32)), minute(30).wall_ms);
 }

@@ -1,0 +1,51 @@
+//! How much memory a node may use besides its data, and for what.
+
+use crate::NodeOptions;
+
+const MIB: u64 = 1 << 20;
+/// The budget of a node at `maxmemory` is this plus a quarter of `maxmemory`. Another quarter and 64 MiB are left for the allocator's
+/// overhead and the program, which keeps the process within 1.5 x `maxmemory` + 256 MiB.
+const BASE_BYTES: u64 = 192 * MIB;
+/// Stands for "no limit", and leaves room for arithmetic.
+const UNLIMITED: u64 = 1 << 56;
+
+/// A node's memory budget and its shares, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Budget {
+    /// Everything besides the data.
+    pub total: u64,
+    /// For the logs of all groups, and the old values that checkpoints keep.
+    pub logs: u64,
+    /// For snapshots that are loaded beside the data that they replace.
+    pub snapshots: u64,
+    /// For client buffers and commands in flight.
+    pub clients: u64,
+    /// For the send queues to peers.
+    pub peers: u64,
+    /// How much data the node can hold: `maxmemory`, or less if the process's limit calls for it.
+    pub data: u64,
+}
+
+impl Budget {
+    /// The budget of a node that holds `data_bytes`. It includes the memory that the data may use and does not.
+    pub(crate) fn new(options: &NodeOptions, data_bytes: u64) -> Budget {
+        let or_unlimited = |bytes: u64| if bytes == 0 { UNLIMITED } else { bytes.min(UNLIMITED) };
+        let (maxmemory, limit) =
+            (or_unlimited(options.maxmemory_bytes), or_unlimited(options.memory_limit_bytes));
+        let by_maxmemory = BASE_BYTES + maxmemory / 4 + maxmemory.saturating_sub(data_bytes);
+        let by_limit = (limit / 4 * 3).saturating_sub(data_bytes).max(limit / 8);
+        let total = options.memory_budget_bytes.unwrap_or(by_maxmemory.min(by_limit));
+        // Checkpoints begin at a third of the logs' share. A log that is longer than the data saves little, however much memory is free.
+        let useful_log =
+            (options.config.checkpoint_after_bytes as u64).clamp(64 * MIB, UNLIMITED) + data_bytes;
+        Budget {
+            total,
+            logs: (total / 4 * 3).min(3 * useful_log),
+            snapshots: total / 8,
+            clients: total / 16,
+            peers: total / 16,
+            data: maxmemory.min(limit / 8 * 5),
+        }
+    }
+}

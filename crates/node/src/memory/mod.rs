@@ -1,0 +1,200 @@
+//! The node's memory budget: what the replicas use of it, and when their logs must be shortened or paced.
+//!
+//! Only a checkpoint shortens a log, so the logs' share is enforced in two steps. From a third of it on, groups are checkpointed
+//! (`groups/log_budget.rs`). While checkpoints or snapshot transfers are in progress, the [`Pacer`] limits further growth.
+
+mod budget;
+mod pacer;
+
+pub use budget::Budget;
+pub(crate) use pacer::Pacer;
+
+use crate::NodeOptions;
+
+/// The most that one gossip replica keeps of its recent deltas.
+const RECENT_BYTES_MAX: u64 = 4 << 20;
+
+/// What one replica, or all together, use of the budget. Sizes are in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Usage {
+    /// Log entries and gossip deltas in memory.
+    pub(crate) resident: u64,
+    /// What counts against the logs' share and can be released by a checkpoint.
+    pub(crate) charged: u64,
+    /// The part of `charged` that work in progress will release.
+    pub(crate) releasing: u64,
+    /// An estimate of the bytes that this work has yet to write or send.
+    pub(crate) work: u64,
+    /// Old values that are kept for a checkpoint or a gossip repair.
+    pub(crate) replaced: u64,
+    /// Data that exists twice while a snapshot is loaded.
+    pub(crate) duplicated: u64,
+    /// The part of it that belongs to gossip repairs.
+    pub(crate) repairing: u64,
+    /// Data that a snapshot too large for that will replace, and the part of it that was already dropped.
+    pub(crate) outdated: u64,
+    pub(crate) dropped: u64,
+    pub(crate) replicas: u64,
+    pub(crate) gossip_replicas: u64,
+}
+
+impl Usage {
+    fn replace(&mut self, old: &Usage, new: &Usage) {
+        self.resident = self.resident - old.resident + new.resident;
+        self.charged = self.charged - old.charged + new.charged;
+        self.releasing = self.releasing - old.releasing + new.releasing;
+        self.work = self.work - old.work + new.work;
+        self.replaced = self.replaced - old.replaced + new.replaced;
+        self.duplicated = self.duplicated - old.duplicated + new.duplicated;
+        self.repairing = self.repairing - old.repairing + new.repairing;
+        self.outdated = self.outdated - old.outdated + new.outdated;
+        self.dropped = self.dropped - old.dropped + new.dropped;
+        self.replicas = self.replicas - old.replicas + new.replicas;
+        self.gossip_replicas = self.gossip_replicas - old.gossip_replicas + new.gossip_replicas;
+    }
+}
+
+/// The budget and the replicas' use of it, for the driver.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct MemoryReport {
+    /// The budget at the current size of the data.
+    pub budget: Budget,
+    /// Log entries and gossip deltas in memory.
+    pub log_bytes: u64,
+    /// Old values kept for checkpoints and repairs, and data that exists twice while a snapshot is loaded.
+    pub snapshot_bytes: u64,
+    /// Whether writes are waiting for checkpoints or snapshot transfers.
+    pub is_pacing: bool,
+    /// Checkpoints requested to keep the budget.
+    pub forced_checkpoints: u64,
+    /// Snapshots that were loaded from disk after the old data was dropped.
+    pub reloads: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Memory {
+    budget: Budget,
+    usage: Usage,
+    pacer: Pacer,
+    /// The data of the gossip replicas whose repairs began since the last flush, and are not in `usage` yet.
+    admitted_bytes: u64,
+    pub(crate) forced_checkpoints: u64,
+    pub(crate) reloads: u64,
+}
+
+impl Memory {
+    pub(crate) fn new(options: &NodeOptions) -> Memory {
+        Memory {
+            budget: Budget::new(options, 0),
+            usage: Usage::default(),
+            pacer: Pacer::default(),
+            admitted_bytes: 0,
+            forced_checkpoints: 0,
+            reloads: 0,
+        }
+    }
+
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    /// Follows a change of the limits.
+    pub(crate) fn resize(&mut self, options: &NodeOptions, data_bytes: u64) {
+        self.pacer = Pacer::default();
+        self.account(&Usage::default(), &Usage::default(), options, data_bytes);
+    }
+
+    /// Replaces one replica's usage.
+    pub(crate) fn account(&mut self, old: &Usage, new: &Usage, options: &NodeOptions, data_bytes: u64) {
+        self.usage.replace(old, new);
+        self.budget = Budget::new(options, data_bytes + self.usage.dropped);
+        let done = old.work.saturating_sub(new.work);
+        self.pacer.update(self.log_limit(), self.usage.charged, self.usage.work, done);
+    }
+
+    /// The logs' share, less what is set aside for gossip deltas.
+    fn log_limit(&self) -> u64 {
+        self.budget.logs - self.usage.gossip_replicas * self.recent_bytes()
+    }
+
+    /// How much of its recent deltas each gossip replica may keep.
+    pub(crate) fn recent_bytes(&self) -> u64 {
+        (self.budget.logs / 8 / self.usage.gossip_replicas.max(1)).min(RECENT_BYTES_MAX)
+    }
+
+    /// How much log should be released by checkpoints that have not begun.
+    pub(crate) fn excess_log_bytes(&self) -> u64 {
+        let limit = self.log_limit();
+        let idle = self.usage.charged - self.usage.releasing;
+        // While most of the log is retained for a peer, a checkpoint must still be worth its cost.
+        let allowed = (limit / 3).saturating_sub(self.usage.releasing).max(limit / 8);
+        idle.saturating_sub(allowed)
+    }
+
+    /// Whether the logs are so long that the work which shortens them must not be throttled or wait for a stalled peer.
+    pub(crate) fn is_tight(&self) -> bool {
+        self.usage.charged > self.log_limit() / 3
+    }
+
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.usage.charged > self.log_limit() / 4 * 3
+    }
+
+    /// Whether pacing has failed to hold the limit, so that no log may be retained for a peer.
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.usage.charged > self.log_limit() / 8 * 9
+    }
+
+    /// Whether checkpoints and received snapshots should be written at the disk's full speed.
+    pub(crate) fn needs_fast_disk(&self) -> bool {
+        self.is_tight() || self.usage.outdated > 0
+    }
+
+    /// Whether a replica with this usage must take no new entries.
+    #[inline]
+    pub(crate) fn holds_back(&self, replica: &Usage, is_leader: bool) -> bool {
+        self.usage.work > 0
+            && self.pacer.holds_back(self.log_limit(), self.usage.charged, is_leader)
+            && self.is_long(replica)
+    }
+
+    /// Short logs are neither paced nor checkpointed early. Together they take a sixteenth of the share at most.
+    pub(crate) fn is_long(&self, replica: &Usage) -> bool {
+        replica.charged > self.log_limit() / 16 / self.usage.replicas.max(1)
+    }
+
+    /// Whether this much more data may exist twice.
+    pub(crate) fn may_duplicate(&self, bytes: u64) -> bool {
+        self.usage.duplicated + self.admitted_bytes + bytes <= self.budget.snapshots
+    }
+
+    /// Whether a gossip replica of this size may begin to receive a repair. One that is larger than the share has it alone.
+    pub(crate) fn admit_repair(&mut self, bytes: u64) -> bool {
+        let is_admitted = self.may_duplicate(bytes) || self.usage.repairing + self.admitted_bytes == 0;
+        self.admitted_bytes += if is_admitted { bytes } else { 0 };
+        is_admitted
+    }
+
+    /// Every replica that had input has reported its usage.
+    pub(crate) fn end_flush(&mut self) {
+        self.admitted_bytes = 0;
+    }
+
+    pub(crate) fn report(&self) -> MemoryReport {
+        MemoryReport {
+            budget: self.budget,
+            log_bytes: self.usage.resident,
+            snapshot_bytes: self.usage.replaced + self.usage.duplicated,
+            is_pacing: self.pacer.holds_back(self.log_limit(), self.usage.charged, true),
+            forced_checkpoints: self.forced_checkpoints,
+            reloads: self.reloads,
+        }
+    }
+}
+
+/// The work that remains of a job whose size is only known to be about `size`. It halves when that much is `done`, and never ends, so
+/// the job earns room for as long as it makes progress.
+pub(crate) fn remaining_work(size: u64, done: u64) -> u64 {
+    (4 * u128::from(size) * u128::from(size) / u128::from((size + done).max(1))) as u64
+}
