@@ -84,7 +84,7 @@ spec:
             - name: KEYPACT_JOIN_TOKEN
               valueFrom:
                 secretKeyRef: {name: keypact, key: join-token}
-            # Half of the memory limit: logs, snapshots and client buffers need the rest.
+            # The memory limit must be at least 1.5 times this plus 256 MiB.
             - {name: KEYPACT_MAXMEMORY, value: 1gb}
           ports:
             - {name: client, containerPort: 7001}

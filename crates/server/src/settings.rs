@@ -192,6 +192,7 @@ impl Settings {
         node.command_timeout_ms = options.command_timeout_ms;
         node.maxmemory_bytes = options.maxmemory_bytes;
         node.maxmemory_policy = options.maxmemory_policy;
+        node.memory_limit_bytes = crate::platform::memory::limit_bytes().unwrap_or(0);
         node.local_scans = options.local_scans;
         node.log_limit_bytes = self.limits.log_bytes;
         node.log_segment_bytes = self.limits.segment_bytes;

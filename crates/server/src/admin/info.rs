@@ -150,6 +150,15 @@ fn memory(info: &mut Info<'_>) {
     info.put("once_tokens", &partitions().map(|figures| figures.tokens).sum::<u64>());
     info.put("once_bytes", &partitions().map(|figures| figures.token_bytes).sum::<u64>());
     info.put("log_tail_bytes", &tails);
+    let figures = super::memory::MemoryFigures::of(core);
+    info.put_bytes("memory_limit", figures.limit_bytes);
+    info.put_bytes("memory_budget", figures.node.budget.total);
+    info.put_bytes("memory_budget_used", figures.used_bytes());
+    for share in figures.shares {
+        info.put(&format!("memory_budget_{}", share.name), &share.budget_bytes);
+        info.put(&format!("memory_budget_{}_used", share.name), &share.used_bytes);
+    }
+    info.put("memory_budget_pacing", &u8::from(figures.node.is_pacing));
 }
 
 fn persistence(info: &mut Info<'_>) {
@@ -174,6 +183,7 @@ fn stats(info: &mut Info<'_>) {
     info.put("instantaneous_input_kbps", &format_args!("{:.2}", input / 1024.0));
     info.put("instantaneous_output_kbps", &format_args!("{:.2}", output / 1024.0));
     info.put("rejected_connections", &counters.rejected_connections);
+    info.put("evicted_clients", &counters.evicted_clients);
     let names = ["keyspace_hits", "keyspace_misses", "expired_keys", "evicted_keys"];
     for (name, count) in names.into_iter().zip(key_counters(&core.node)) {
         info.put(name, &count);

@@ -10,6 +10,7 @@ mod histogram;
 pub(crate) mod http;
 mod info;
 mod latency;
+mod memory;
 mod monitor;
 mod operator;
 mod report;

@@ -14,6 +14,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
+use super::memory::MemoryFigures;
 use super::operator::FullStatus;
 use super::statistics::{self, KeyCounters};
 use super::{Log2, info};
@@ -60,6 +61,7 @@ pub(crate) struct Report {
     space: Space,
     transactions: TransactionStats,
     once: (u64, u64),
+    memory: MemoryFigures,
     certificate_expiry: Option<u64>,
 }
 
@@ -79,6 +81,7 @@ impl Core {
             key_counters: info::key_counters(&self.node),
             commands: statistics.commands().map(|(spec, counts)| (spec.name, counts.calls)).collect(),
             latency_us,
+            memory: MemoryFigures::of(self),
             once: self
                 .node
                 .partitions()
@@ -201,6 +204,40 @@ impl Report {
         out.counter("key_misses", "Reads that did not find their key", misses)?;
         out.counter("keys_expired", "Keys removed because they expired", expired)?;
         out.counter("keys_evicted", "Keys removed to free memory", evicted)
+    }
+
+    fn encode_memory(&self, out: &mut Out<'_, '_>) -> fmt::Result {
+        let MemoryFigures { node, limit_bytes, shares } = self.memory;
+        out.gauge(
+            "memory_limit_bytes",
+            "The cgroup's memory limit or physical memory, 0 if unknown",
+            limit_bytes,
+        )?;
+        out.gauge("memory_budget_bytes", "Memory that the node may use besides its data", node.budget.total)?;
+        let budgets = shares.iter().map(|share| (share.name.to_owned(), share.budget_bytes));
+        out.gauges("memory_share_bytes", "Shares of the memory budget", "share", budgets)?;
+        let used = shares.iter().map(|share| (share.name.to_owned(), share.used_bytes));
+        out.gauges("memory_share_used_bytes", "Memory in use for each share", "share", used)?;
+        out.gauge(
+            "memory_pacing",
+            "1 while writes wait to keep the logs within their share",
+            node.is_pacing.into(),
+        )?;
+        out.counter(
+            "memory_checkpoints",
+            "Checkpoints requested to keep the memory budget",
+            node.forced_checkpoints,
+        )?;
+        out.counter(
+            "snapshots_reloaded",
+            "Snapshots loaded from disk after the old data was dropped",
+            node.reloads,
+        )?;
+        out.counter(
+            "connections_evicted",
+            "Client connections closed to keep the memory budget",
+            self.clients.evicted_clients,
+        )
     }
 
     fn encode_transactions(&self, out: &mut Out<'_, '_>) -> fmt::Result {
@@ -334,6 +371,7 @@ impl Collector for Report {
         self.encode_keyspaces(out)?;
         self.encode_transactions(out)?;
         self.encode_clients(out)?;
+        self.encode_memory(out)?;
         self.encode_log(out)?;
         self.encode_links(out)
     }

@@ -25,6 +25,8 @@ pub(crate) struct Counters {
     pub(crate) protocol_errors: u64,
     pub(crate) input_limit_disconnections: u64,
     pub(crate) output_limit_disconnections: u64,
+    /// Clients that were disconnected to keep the memory budget.
+    pub(crate) evicted_clients: u64,
     pub(super) commands: u64,
     pub(super) error_replies: u64,
     pub(super) errors: BTreeMap<String, u64>,

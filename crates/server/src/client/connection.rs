@@ -150,6 +150,8 @@ pub(crate) struct Connection {
     is_broken: bool,
     pub(super) watcher: Option<AbortHandle>,
     pub(super) waiter: Option<AbortHandle>,
+    /// Its part of the buffered bytes of all clients.
+    pub(super) accounted_bytes: usize,
     /// Number of the first slot.
     first: u64,
     slots: VecDeque<Slot>,
@@ -196,6 +198,7 @@ impl Connection {
             is_broken: false,
             watcher: None,
             waiter: None,
+            accounted_bytes: 0,
             first: 0,
             slots: VecDeque::new(),
             running_bytes: 0,

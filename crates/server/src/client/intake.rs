@@ -62,7 +62,9 @@ impl Core {
                 continue;
             };
             // Input that is already here goes first, or a fast client would fill the memory.
-            if connection.is_waiting && connection.held.is_none() && connection.can_dispatch(&self.limits, 0)
+            if connection.is_waiting
+                && connection.held.is_none()
+                && connection.can_dispatch(&self.client_limits, 0)
             {
                 continue;
             }
@@ -130,10 +132,10 @@ impl Core {
             let clients = &mut self.world.clients;
             let (all_bytes, now_ns) = (clients.in_flight_bytes, clients.now_ns);
             let Some(connection) = clients.get_mut(id) else { return true };
-            connection.prepare_dispatch(&self.limits);
+            connection.prepare_dispatch(&self.client_limits);
             connection.is_waiting = connection.phase != Phase::Closing;
             if !connection.is_waiting
-                || !connection.can_dispatch(&self.limits, all_bytes)
+                || !connection.can_dispatch(&self.client_limits, all_bytes)
                 || (connection.held.is_some() && !is_first)
             {
                 return true;
@@ -175,6 +177,7 @@ impl Core {
     }
 
     fn after_dispatch(&mut self, id: SessionId) {
+        self.world.clients.account(id);
         let Some(connection) = self.world.clients.get_mut(id) else { return };
         let is_drained = connection.phase == Phase::Draining
             && !connection.is_readable
@@ -219,11 +222,12 @@ impl Core {
             }
             let is_finished = connection.is_finished();
             let must_read = connection.is_readable && connection.wants_input();
-            let can_resume = connection.is_waiting && connection.can_dispatch(&self.limits, all_bytes);
+            let can_resume = connection.is_waiting && connection.can_dispatch(&self.client_limits, all_bytes);
             if must_read || (can_resume && !clients.get(id).is_some_and(|c| clients.is_paused(c))) {
                 clients.schedule(id);
             }
             clients.statistics.counters.output_bytes += bytes as u64;
+            clients.account(id);
             match written {
                 Written::Done if is_finished => self.close_gracefully(id),
                 Written::Done => {}

@@ -1,5 +1,6 @@
 //! Client connections: reading, parsing, dispatch to the node, and replies in request order.
 
+mod budget;
 mod connection;
 mod dispatch;
 mod input;

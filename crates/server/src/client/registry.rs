@@ -48,6 +48,9 @@ pub(crate) struct Clients {
     pub(crate) monitors: Vec<SessionId>,
     pub(super) pause: Option<Pause>,
     pub(crate) in_flight_bytes: usize,
+    /// Unparsed input and unsent replies, as of each connection's last turn.
+    pub(crate) buffered_bytes: usize,
+    pub(super) next_eviction_ns: u64,
     /// A recent reading of the monotonic clock.
     pub(crate) now_ns: u64,
     replies: u32,
@@ -123,9 +126,18 @@ impl Clients {
 
     pub(super) fn remove(&mut self, id: SessionId) -> Option<Box<Connection>> {
         self.in_flight_bytes -= self.get(id)?.in_flight_bytes();
+        self.buffered_bytes -= self.get(id)?.accounted_bytes;
         self.monitors.retain(|monitor| *monitor != id);
         self.free.push(index_of(id));
         self.table[index_of(id)].take()
+    }
+
+    /// Counts a connection's buffers again.
+    #[inline]
+    pub(super) fn account(&mut self, id: SessionId) {
+        if let Some(connection) = find(&mut self.table, id) {
+            connection.account(&mut self.buffered_bytes);
+        }
     }
 
     /// Has a connection read and dispatched by the next batch.

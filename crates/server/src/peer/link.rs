@@ -64,6 +64,8 @@ pub(super) struct Link {
     /// Counted in ticks rather than read from the clock, so that a pause of this process is not held against the peer.
     pub(super) silent_ms: u64,
     has_sent_since_tick: bool,
+    /// Ticks since the socket last took anything of a queue that was not empty.
+    blocked_ticks: u32,
     announced: Lsn,
     /// Complete segments, sent before `tail`.
     segments: VecDeque<Vec<u8>>,
@@ -93,6 +95,8 @@ pub(crate) struct Links {
     refusal: Refusal,
     frame_bytes: usize,
     queue_bytes: [usize; 2],
+    /// The share of the memory budget for all queues together.
+    pub(crate) budget_bytes: usize,
     /// How far this node's log is synced. Announced ahead of any message that may rest on it.
     pub(crate) synced: Lsn,
     /// Connections that need a task to wait for their full socket.
@@ -117,6 +121,7 @@ impl Links {
             refusal: Refusal::Nothing,
             frame_bytes: limits.frame_bytes,
             queue_bytes: [limits.control_bytes, limits.bulk_bytes],
+            budget_bytes: usize::MAX,
             synced: Lsn::ZERO,
             newly_full: Vec::new(),
             figures: LinkFigures::default(),
@@ -194,6 +199,11 @@ impl Links {
         self.peers.iter().any(|other| other.id == peer && other.links[index(traffic)].is_some())
     }
 
+    /// Bytes in all send queues.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.peers.iter().flat_map(|peer| peer.links.iter().flatten()).map(Link::queued_bytes).sum()
+    }
+
     /// Peers to which both connections are up.
     pub(crate) fn connected(&self) -> usize {
         self.peers.iter().filter(|peer| peer.links.iter().all(Option::is_some)).count()
@@ -220,6 +230,7 @@ impl Links {
             has_probes,
             silent_ms: 0,
             has_sent_since_tick: false,
+            blocked_ticks: 0,
             announced: Lsn::ZERO,
             segments: VecDeque::new(),
             segment_bytes: 0,
@@ -290,6 +301,7 @@ impl Links {
                     silent.push(link.id);
                 }
                 link.silent_ms += elapsed_ms;
+                link.blocked_ticks = link.blocked_ticks.saturating_add(link.is_full.into());
             }
         }
         silent
@@ -297,7 +309,7 @@ impl Links {
 
     /// Queues a message.
     pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, message: &PeerFrame) {
-        let figures = &mut self.figures;
+        let (figures, share_bytes) = (&mut self.figures, self.budget_bytes / self.peers.len().max(1));
         let peer = self.peers.iter_mut().find(|peer| peer.id == to);
         let Some((Some(link), is_touched)) =
             peer.map(|peer| (&mut peer.links[index(traffic)], &mut peer.is_touched))
@@ -306,7 +318,10 @@ impl Links {
             return;
         };
         let factor = if message.is_reply() { REPLY_FACTOR } else { 1 };
-        if link.queued_bytes() >= self.queue_bytes[index(traffic)].saturating_mul(factor) {
+        // A peer that reads may borrow from the others' shares: what is dropped would have to be sent again.
+        let budget_bytes =
+            if link.blocked_ticks > 1 { share_bytes } else { self.budget_bytes.saturating_mul(4) };
+        if link.queued_bytes() >= self.queue_bytes[index(traffic)].min(budget_bytes).saturating_mul(factor) {
             figures.dropped_full += 1;
             return;
         }
@@ -427,6 +442,9 @@ impl Link {
     }
 
     fn advance(&mut self, bytes: usize) {
+        if bytes > 0 {
+            self.blocked_ticks = 0;
+        }
         let Some(tls) = &mut self.tls else { return self.dequeue(bytes) };
         tls.advance(bytes);
         self.encrypt();

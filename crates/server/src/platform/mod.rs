@@ -8,6 +8,7 @@ pub(crate) mod descriptors;
 #[cfg(target_os = "linux")]
 mod linux;
 pub(crate) mod listen;
+pub(crate) mod memory;
 pub(crate) mod random;
 #[cfg(target_os = "linux")]
 mod ring;

@@ -35,6 +35,8 @@ pub(crate) struct Core {
     pub(crate) context: Context,
     pub(crate) classes: Classes,
     pub(crate) limits: Limits,
+    /// `limits` as lowered by the memory budget.
+    pub(crate) client_limits: Limits,
     pub(crate) options: Options,
     pub(crate) tunables: Tunables,
     pub(crate) access: Access,
@@ -79,6 +81,7 @@ impl Core {
             context: clock::context(),
             classes: Classes::new(),
             files: descriptors::raise_limit(settings.limits.connections),
+            client_limits: settings.limits.clone(),
             limits: settings.limits,
             options,
             tunables: Tunables::default(),
@@ -112,6 +115,9 @@ impl Core {
     /// The log or the node has failed: nothing more may be acknowledged.
     pub(super) fn batch(&mut self) -> Result<(), ServeError> {
         let durable = self.poll_log()?;
+        let budget = self.node.memory_report().budget;
+        self.budget_clients(&budget);
+        self.world.links.budget_bytes = usize::try_from(budget.peers).unwrap_or(usize::MAX);
         let readable = self.read_clients();
         self.context = clock::context();
         self.world.clients.now_ns = self.context.now_ns;

@@ -150,6 +150,10 @@ impl Engine {
             let core = &mut *self.core.borrow_mut();
             let now_ns = clock::now_ns();
             core.sweep_clients(now_ns);
+            // A container can be resized while it runs.
+            if let Some(bytes) = crate::platform::memory::limit_bytes() {
+                core.node.set_memory_limit(bytes);
+            }
             core.world.clients.statistics.sample(now_ns, core.node.used_memory());
             core.inbox.shrink_to(1_024);
             if let Some(release_memory) = core.options.release_memory {

@@ -1,0 +1,63 @@
+//! Keeps the buffers of all clients together within their share of the node's memory budget.
+//!
+//! Above the share, a client that does not read its replies runs no more commands. That does not stop messages to subscribers, or a client
+//! that goes on sending, so above half of the whole budget such clients are disconnected, largest first.
+
+use keypact_node::internal::Budget;
+
+use super::Connection;
+use crate::runtime::Core;
+
+/// The unread replies that a client may have while the share is exceeded.
+const MIN_OUTPUT_BYTES: usize = 64 << 10;
+/// A client that has been idle for this long with a full socket is not reading.
+const IDLE_NS: u64 = 1_000_000_000;
+/// So is one that has sent this much more meanwhile.
+const BACKLOG_BYTES: usize = 1 << 20;
+/// The least time between two searches for clients to disconnect.
+const SEARCH_INTERVAL_NS: u64 = 50_000_000;
+
+impl Connection {
+    /// Updates this connection's part of `total`.
+    #[inline]
+    pub(super) fn account(&mut self, total: &mut usize) {
+        let bytes = self.input.len() + self.output_bytes();
+        *total = *total - std::mem::replace(&mut self.accounted_bytes, bytes) + bytes;
+    }
+
+    fn is_evictable(&self, now_ns: u64) -> bool {
+        let has_backlog = self.is_waiting && self.wants_input() && self.input.len() >= BACKLOG_BYTES;
+        let is_idle = now_ns.saturating_sub(self.active_ns) >= IDLE_NS;
+        !self.profile.no_evict && (has_backlog || (self.is_full && is_idle))
+    }
+}
+
+impl Core {
+    /// Sets the limits for the coming batch.
+    pub(crate) fn budget_clients(&mut self, budget: &Budget) {
+        let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let (share, used) = (size(budget.clients), self.world.clients.buffered_bytes);
+        self.client_limits.all_in_flight_bytes = self.limits.all_in_flight_bytes.min(share);
+        self.client_limits.output_bytes =
+            self.limits.output_bytes.min(if used > share { MIN_OUTPUT_BYTES } else { share });
+        if used > size(budget.total / 2) && self.context.now_ns >= self.world.clients.next_eviction_ns {
+            self.world.clients.next_eviction_ns = self.context.now_ns + SEARCH_INTERVAL_NS;
+            self.evict_clients(size(budget.total / 2));
+        }
+    }
+
+    fn evict_clients(&mut self, limit_bytes: usize) {
+        let evictable =
+            self.world.clients.iter().filter(|connection| connection.is_evictable(self.context.now_ns));
+        let mut evictable: Vec<_> = evictable.map(|c| (c.accounted_bytes, c.id, c.address)).collect();
+        evictable.sort_unstable_by_key(|(bytes, ..)| *bytes);
+        while self.world.clients.buffered_bytes > limit_bytes
+            && let Some((buffered_bytes, id, client)) =
+                evictable.pop_if(|(bytes, ..)| *bytes > MIN_OUTPUT_BYTES)
+        {
+            tracing::warn!(%client, buffered_bytes, limit_bytes, "closing a client: it does not read its replies, and the clients' buffers exceed the memory budget");
+            self.world.clients.statistics.counters.evicted_clients += 1;
+            self.close(id);
+        }
+    }
+}
