@@ -119,9 +119,7 @@ impl Entry {
         self.bytes = copies.split_to(self.bytes.len());
     }
 
-    /// Its header.
-    ///
-    /// This holds the entry's term, index, timestamp, seed and kind, already decoded.
+    /// The entry's decoded header: its term, index, timestamp, seed and kind.
     #[must_use]
     #[inline]
     pub fn header(&self) -> &EntryHeader {

@@ -9,9 +9,7 @@ use crate::Entry;
 
 mod memory;
 
-/// A place in a log.
-///
-/// It identifies an entry by its index and term. The default is the position before the first entry.
+/// Identifies a log entry by its index and term. The default is the position before the first entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Position {
     /// The entry's index; 0 before the first entry.
