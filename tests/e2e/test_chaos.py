@@ -189,7 +189,9 @@ def test_every_keyspace_keeps_its_contract(network, make_cluster):
     "faults",
     [
         pytest.param(["kill", "kill etcd"], id="kills"),
-        pytest.param([*NODE_FAULTS, *LINK_FAULTS, "kill etcd", "isolate from etcd"], id="all faults", marks=pytest.mark.long),
+        pytest.param(
+            [*NODE_FAULTS, *LINK_FAULTS, "kill etcd", "isolate from etcd"], id="all faults", marks=pytest.mark.long
+        ),
     ],
 )
 def test_contracts_hold_with_the_catalog_in_etcd(network, make_cluster, tmp_path, faults):
