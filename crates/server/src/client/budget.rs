@@ -28,7 +28,8 @@ impl Connection {
     fn is_evictable(&self, now_ns: u64) -> bool {
         let has_backlog = self.is_waiting && self.wants_input() && self.input.len() >= BACKLOG_BYTES;
         let is_idle = now_ns.saturating_sub(self.active_ns) >= IDLE_NS;
-        !self.profile.no_evict && (has_backlog || (self.is_full && is_idle))
+        // A subscriber's output grows at the publishers' pace, so it cannot be given time to resume reading.
+        !self.profile.no_evict && (has_backlog || (self.is_full && (is_idle || self.profile.is_subscribed)))
     }
 }
 
