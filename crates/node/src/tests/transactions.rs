@@ -117,6 +117,15 @@ fn a_session_sees_its_transaction_after_the_coordinator_is_lost() {
 }
 
 #[test]
+fn a_commit_request_that_was_lost_on_a_cut_link_is_repeated_through_the_relay() {
+    let Roles { mut cluster, coordinator, client, .. } = Roles::new("raft");
+    cluster.loses = Box::new(move |from, to, _| [from, to] == [client, coordinator]);
+    let began_ns = cluster.now_ns;
+    assert_eq!(cluster.call(client, SESSION, "MSET a:k new b:k new"), Value::ok());
+    assert!(cluster.now_ns - began_ns < 2_000_000_000, "it does not wait for the forwarding timeout");
+}
+
+#[test]
 fn a_commit_that_a_partition_cannot_apply_is_not_acknowledged() {
     for policy in POLICIES {
         let mut roles = Roles::new(policy);

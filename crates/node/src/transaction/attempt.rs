@@ -24,6 +24,9 @@ use crate::env::MS;
 use crate::services::{Module, Notice, Services};
 use crate::{SessionId, errors};
 
+/// How long a participant has to answer a `Cancel` after its report may have been lost.
+const LOST_REPORT_NS: u64 = 1_000 * MS;
+
 struct Part {
     node: NodeId,
     /// One of the keys that are locked there.
@@ -36,6 +39,8 @@ struct Part {
     calls: u32,
     is_awaited: bool,
     is_reserved: bool,
+    /// When frames from its node were lost during the commit. Its report may have been among them.
+    lost_ns: Option<u64>,
 }
 
 impl Part {
@@ -102,7 +107,17 @@ impl Attempt {
             let (node, (commands, replies)) = (live_leader(cx, group).ok_or(group)?, Default::default());
             parts.insert(
                 group,
-                Part { node, key, claim, commands, replies, calls: 0, is_awaited: false, is_reserved: false },
+                Part {
+                    node,
+                    key,
+                    claim,
+                    commands,
+                    replies,
+                    calls: 0,
+                    is_awaited: false,
+                    is_reserved: false,
+                    lost_ns: None,
+                },
             );
         }
         let mut attempt = Attempt {
@@ -290,7 +305,10 @@ impl Attempt {
                 live_leader(cx, *coordinator) != Some(*node) || waited_ms > config.forward_timeout_ms
             });
             let is_over = is_late || waited_ms > config.forward_timeout_ms + config.hold_ms;
-            let may_report = |(_, part): (_, &Part)| part.node == cx.id() || cx.is_reachable(part.node);
+            let may_report = |(_, part): (_, &Part)| {
+                (part.node == cx.id() || cx.is_reachable(part.node))
+                    && part.lost_ns.is_none_or(|lost_ns| cx.now_ns() < lost_ns + LOST_REPORT_NS)
+            };
             if is_over || (node.is_none() && (self.is_committed || !reserved.clone().any(may_report))) {
                 return if self.is_committed { self.committed(cx) } else { Some(Ending::Uncertain) };
             }
@@ -303,6 +321,17 @@ impl Attempt {
             link.send(cx, part.node, Message::Call(*group, self.id, call));
         }
         None
+    }
+
+    /// Frames to or from `peer` were lost. If it coordinates, the next tick asks the participants instead of waiting for its answer.
+    pub(super) fn frames_lost(&mut self, peer: NodeId, now_ns: u64) {
+        if let Phase::Committing { node, .. } = &mut self.phase {
+            node.take_if(|node| *node == peer);
+            self.parts
+                .values_mut()
+                .filter(|part| part.node == peer)
+                .for_each(|part| part.lost_ns = Some(now_ns));
+        }
     }
 
     /// Whether the coordinator was asked to commit.

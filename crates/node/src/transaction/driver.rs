@@ -1,7 +1,7 @@
 //! Runs one client's transaction at the client's node: plans attempts, retries them, and enforces the deadline.
 
 use keypact_data::transaction::Request;
-use keypact_protocol::GroupId;
+use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::attempt::Attempt;
@@ -160,6 +160,12 @@ impl Driver {
             _ => None,
         };
         self.end(cx, common, ending);
+    }
+
+    pub(super) fn frames_lost(&mut self, peer: NodeId, now_ns: u64) {
+        if let State::Locked(attempt) = &mut self.state {
+            attempt.frames_lost(peer, now_ns);
+        }
     }
 
     fn is_late(&self, cx: &Services<'_>) -> bool {

@@ -184,6 +184,7 @@ impl Transactions {
             Notice::Unreachable(peer) => {
                 self.deliver(cx);
                 self.sites.values_mut().for_each(|site| site.reservations.end_all_of(cx, peer));
+                self.for_each_driver(&mut |driver, _| driver.frames_lost(peer, cx.now_ns()));
             }
             _ => {}
         }
