@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
-use keypact_node::internal::health::{Health, Layout, Severity, Snapshot};
+use keypact_node::internal::health::{Health, Kind, Layout, Severity, Snapshot};
 use serde::Serialize;
 
 use crate::connect::Connect;
@@ -206,7 +206,10 @@ impl View {
         let told: Vec<&Answer> = answers.values().flatten().collect();
         let default = best_view(DEFAULT_GROUP, &told).or_else(|| best_view("catalog", &told));
         let (groups, health) = (group_rows(&told, snapshot.layout()), snapshot.assess());
-        let problems = health.summaries().into_iter().filter(|row| row.severity != Severity::Warning);
+        let mut summaries = health.summaries();
+        // `--check` names the first problem, and a node that is down usually explains the others.
+        summaries.sort_by_key(|row| row.kind != Kind::NodeDown);
+        let problems = summaries.into_iter().filter(|row| row.severity != Severity::Warning);
         let nodes = first.nodes.iter().map(|member| {
             let seats = default.into_iter().flat_map(|group| &group.members);
             let mut seats = seats.filter(|s| s.node == member.id && s.incarnation == member.incarnation);
