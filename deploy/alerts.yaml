@@ -62,7 +62,7 @@ groups:
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses writes until disk space is freed."
+          summary: "{{ $labels.instance }} stores no new writes until disk space is freed."
       - alert: KeypactDiskFilling
         expr: predict_linear(keypact_disk_available_bytes[1h], 4 * 3600) < 0
         for: 15m

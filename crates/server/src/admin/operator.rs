@@ -41,7 +41,7 @@ pub(super) struct FullStatus {
     pub(super) cluster_version: u32,
     /// Why `/ready` fails, if it does.
     pub(super) not_ready: Option<String>,
-    /// Whether this node's disk makes the cluster refuse writes.
+    /// Whether this node's disk is below its reserve.
     disk_full: bool,
     /// Whether a restore is running or was interrupted.
     restoring: bool,

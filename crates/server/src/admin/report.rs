@@ -310,7 +310,7 @@ impl Report {
             out.gauge("disk_total_bytes", "Size of that file system", usage.total_bytes)?;
             out.gauge(
                 "disk_reserve_bytes",
-                "Free space below which writes are refused",
+                "Free space below which the disk counts as full",
                 self.space.reserve_bytes,
             )?;
         }
@@ -321,7 +321,7 @@ impl Report {
         )?;
         out.gauge(
             "disk_full",
-            "1 if this node's disk makes the cluster refuse writes",
+            "1 if this node's disk is below its reserve",
             (self.space.level == Level::Full).into(),
         )?;
         out.gauge("log_durable_lsn", "Log sequence number up to which the log is on disk", self.durable_lsn)?;
