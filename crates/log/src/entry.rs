@@ -116,7 +116,9 @@ impl Entry {
 
     /// Takes a copy of this entry's bytes off the front of `copies`, and releases the original.
     pub(crate) fn move_to(&mut self, copies: &mut Bytes) {
-        self.bytes = copies.split_to(self.bytes.len());
+        let copy = copies.split_to(self.bytes.len());
+        assert!(copy[..TERM_AT] == self.bytes[..TERM_AT], "the copies are in the order of their entries");
+        self.bytes = copy;
     }
 
     /// The entry's decoded header: its term, index, timestamp, seed and kind.

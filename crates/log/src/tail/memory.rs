@@ -57,6 +57,7 @@ impl Tail {
             self.slots.range(start..stop).for_each(|slot| buffer.extend_from_slice(slot.entry.bytes()));
             let mut buffer = Bytes::from(buffer);
             self.slots.range_mut(start..stop).for_each(|slot| slot.entry.move_to(&mut buffer));
+            assert!(buffer.is_empty(), "every copied byte belongs to an entry");
             start = stop.max(start + 1);
         }
         if self.slots.capacity() > 4 * self.slots.len().max(64) {
