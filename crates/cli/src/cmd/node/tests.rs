@@ -26,7 +26,7 @@ struct Leader {
 
 impl Leader {
     fn status(&self, address: &str) -> String {
-        let node = |id: u64, resp: &str| serde_json::json!({ "id": id, "incarnation": 1, "resp": resp, "peer": "p", "http": "h", "role": "leader" });
+        let node = |id: u64, resp: &str| serde_json::json!({ "id": id, "incarnation": 1, "resp": resp, "peer": "p", "http": "h", "alive": true, "role": "leader" });
         let seat = serde_json::json!([{ "node": 1, "incarnation": 1, "seat": "voter", "missing": 0 }]);
         let group = |name: &str| serde_json::json!({ "name": name, "term": 1, "leader": 1, "commit": 1, "applied": 1, "lag": 0, "members": seat });
         let mut nodes = vec![node(1, address)];
