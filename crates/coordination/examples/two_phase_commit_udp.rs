@@ -1,9 +1,5 @@
-//! A coordinator and two participants over UDP, each with its log in a file.
-//!
-//! `cargo run -p keypact-coordination --example two_phase_commit_udp`
-//!
-//! Each transaction stores a note at both participants or at neither. The second aborts, because g3 already
-//! has that note and rejects duplicates. The notes persist across runs.
+//! A coordinator and two participants over UDP, with logs in files: `cargo run -p keypact-coordination --example two_phase_commit_udp`.
+//! Each transaction stores a note at both participants or at neither. The second aborts, because g3 has that note and rejects duplicates.
 
 use keypact_coordination::protocol::{GroupId, RequestId, Wire, bytes::Bytes};
 use keypact_coordination::two_phase_commit::*;
@@ -11,8 +7,7 @@ use std::{error::Error, fs::File, io::Write, net::UdpSocket, time::Duration, tim
 
 const PORT: u16 = 47_310; // plus the group's number
 type Ended = Result<(), Box<dyn Error>>;
-/// The host of a single-member group. A replicated group would use a shared log, such as Raft's, instead of
-/// the file.
+/// The host of a single-member group. A replicated group would use a shared log, such as Raft's, instead of the file.
 struct Host<R> {
     socket: UdpSocket,
     records: Vec<R>, // Not yet written.
@@ -31,8 +26,7 @@ impl<R: Wire> Outlet<R> for Host<R> {
         self.answered += 1;
     }
 }
-/// Runs a state machine until it has reported two outcomes, which participants never do. `step` passes it an
-/// input.
+/// Runs a state machine until it has reported two outcomes, which participants never do. `step` passes it an input.
 fn drive<R: Wire>(group: u64, mut step: impl FnMut(Input<R>, u64, &mut Host<R>)) -> Ended {
     let path = std::env::temp_dir().join(format!("two-phase-commit-udp-{group}.log"));
     let mut log = File::options().append(true).create(true).open(&path)?;
