@@ -54,4 +54,5 @@ pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::store::eviction::Cohort;
+    pub use crate::table::owner::Owner;
 }

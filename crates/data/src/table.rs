@@ -4,6 +4,7 @@
 
 mod family;
 pub(crate) mod keys;
+pub(crate) mod owner;
 
 use core::ops::BitOr;
 

@@ -10,6 +10,7 @@ use crate::partition::{Reply, View, Write, argument};
 use crate::store::slot::Slot;
 use crate::table::Handler::{Mutate, Node, Read};
 use crate::table::keys::Movable;
+use crate::table::owner::Owner;
 use crate::table::{CommandId, Family, Flags, Spec, Support};
 use crate::types::Kind;
 use crate::types::collection::Collection;
@@ -113,6 +114,14 @@ pub(crate) mod stream;
 pub(crate) mod string;
 pub(crate) mod topic;
 pub(crate) mod txn;
+
+/// The rows that a module of the node answers, except those that run on a partition.
+pub(crate) const OWNERS: &[(Owner, &[Spec])] = &[
+    (Owner::Controller, cluster::ROWS),
+    (Owner::Transactions, txn::ROWS),
+    (Owner::Backup, backup::ROWS),
+    (Owner::Acl, acl::ROWS),
+];
 
 /// All rows, by family.
 pub(crate) const FAMILIES: &[&[Spec]] = &[
