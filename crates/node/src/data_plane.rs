@@ -7,15 +7,15 @@ use keypact_protocol::{GroupId, NodeId};
 
 use crate::capacity;
 use crate::catalog::Feature;
+use crate::completion::{Completion, Origin};
 use crate::env::{Env, MS, Resume};
-use crate::groups::Groups;
 use crate::groups::lifecycle::Lifecycle;
+use crate::groups::{self, Groups};
+use crate::notices::{Module, Notice};
 use crate::replica::Replica;
 use crate::replica::adapter::Step;
-use crate::replica::requests::{Completion, Origin};
 use crate::router::inbound::Inbound;
 use crate::router::{Input, Router};
-use crate::services::{Module, Notice};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::overlay::OverlayFrame;
 use crate::wire::{Frame, Signal, Token};
@@ -125,7 +125,7 @@ impl DataPlane {
             Frame::Reply { group, token, reply } => self.receive_reply(from, group, token, reply, env),
             Frame::Overlay(OverlayFrame::PathChanged) => self.on_frames_lost(from, env),
             Frame::Driver(_) | Frame::Overlay(_) => {}
-            Frame::Capacity(message) => capacity::receive(from, message, &mut self.groups, env),
+            Frame::Capacity(message) => groups::capacity::receive(from, message, &mut self.groups, env),
             Frame::Part(part) => {
                 if let Some(frame) = env.shared.peers.assemble(from, &part, env.context.now_ns) {
                     self.receive(from, frame, env);
@@ -320,7 +320,7 @@ impl DataPlane {
         for group in env.shared.budgets.next_campaigns() {
             self.with_replica(group, env, |replica, env| replica.on_timer(ReplicaTimer::Protocol, env));
         }
-        capacity::tick(&mut self.groups, env);
+        groups::capacity::tick(&mut self.groups, env);
         if !Feature::PeerFrames.is_in(version) || !is_on_time {
             return;
         }

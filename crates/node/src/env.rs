@@ -7,16 +7,16 @@ use std::collections::VecDeque;
 
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId};
 
-use crate::backup::Holds;
+use crate::budgets::Budgets;
 use crate::capacity::disks::Disks;
 use crate::capacity::limits::Limits;
 use crate::capacity::usage::Usage;
 use crate::catalog::Feature;
-use crate::groups::budgets::Budgets;
+use crate::completion::{Completion, Origin};
+use crate::holds::Holds;
 use crate::memory::Memory;
+use crate::notices::{Module, Notice};
 use crate::peers::Peers;
-use crate::replica::requests::{Completion, Origin};
-use crate::services::{Module, Notice};
 use crate::timers::Timers;
 use crate::wire::Frame;
 use crate::{
@@ -147,7 +147,7 @@ impl Shared {
     pub(crate) fn partition_name(&self, group: GroupId) -> String {
         let keyspace = self.keyspace_name(group);
         match self.partition_number(group) {
-            Some((number, count)) => crate::health::partition_name(keyspace, number, count),
+            Some((number, count)) => crate::catalog::partition_name(keyspace, number, count),
             None if self.catalog.group(group).is_some() => format!("{keyspace}/new"),
             None => keyspace.to_owned(),
         }

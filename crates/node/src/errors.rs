@@ -82,3 +82,10 @@ pub(crate) fn needs_upgrade() -> Value {
 pub(crate) fn has_code(value: &Value, code: &str) -> bool {
     matches!(value, Value::Error(error) if error.code == code)
 }
+
+pub(crate) fn loading() -> Value {
+    Value::error(
+        "LOADING",
+        "a restore is unfinished; if it was interrupted, run `keypact restore` again or with --abort",
+    )
+}

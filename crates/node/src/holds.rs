@@ -1,9 +1,7 @@
 //! What a backup or a restore asks the rest of the node to put off.
 
-use keypact_resp::Value;
-
 use crate::SessionId;
-use crate::services::{Module, Services};
+use crate::notices::Module;
 
 /// The deadlines are advisory and expire by themselves. A backup checks afterwards that nothing interfered.
 #[derive(Clone, Copy, Debug, Default)]
@@ -14,7 +12,7 @@ pub(crate) struct Holds {
     pub(crate) splits_until_ns: u64,
     /// No move drops a replica before this.
     pub(crate) moves_until_ns: u64,
-    /// Clients' data commands are refused with [`loading`].
+    /// Clients' data commands are refused with `LOADING`.
     pub(crate) is_restoring: bool,
 }
 
@@ -25,17 +23,4 @@ impl Holds {
         self.is_restoring
             && ![Module::Session, Module::Controller, Module::Backup].map(Module::session).contains(&session)
     }
-}
-
-impl Services<'_> {
-    pub(crate) fn holds(&self) -> Holds {
-        self.env.shared.holds
-    }
-}
-
-pub(crate) fn loading() -> Value {
-    Value::error(
-        "LOADING",
-        "a restore is unfinished; if it was interrupted, run `keypact restore` again or with --abort",
-    )
 }

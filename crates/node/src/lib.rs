@@ -22,9 +22,11 @@
 mod acl;
 mod api;
 pub mod backup;
+mod budgets;
 mod capacity;
 mod catalog;
 mod compat;
+mod completion;
 mod controller;
 mod data_plane;
 mod env;
@@ -32,8 +34,10 @@ mod errors;
 mod groups;
 #[doc(hidden)]
 mod health;
+mod holds;
 mod memory;
 mod node;
+mod notices;
 mod overlay;
 mod peers;
 mod pubsub;

@@ -11,7 +11,7 @@ use keypact_resp::{ErrorReply, Value};
 use crate::catalog::{Catalog, RecordChange, Table, Update};
 use crate::services::{Module, Notice, Services};
 use crate::session::{put, require_upgrade};
-use crate::{Node, SessionId, Traffic};
+use crate::{SessionId, Traffic};
 
 const USERS_MAX: usize = 4_096;
 /// How often a change is planned again after another one came first.
@@ -74,6 +74,10 @@ impl Acl {
         }
     }
 
+    pub(crate) fn pop_denial(&mut self) -> Option<(SessionId, Denial)> {
+        self.denials.pop_front()
+    }
+
     fn route_denial(&mut self, cx: &mut Services<'_>, message: Bytes) {
         let Some((mut header, denial)) = message.split_at_checked(16) else { return };
         let (node, session) = (NodeId(header.get_u64_le()), SessionId(header.get_u64_le()));
@@ -127,30 +131,4 @@ fn delete_users(catalog: &Catalog, command: &Command) -> Plan {
     changes
         .extend(found.iter().map(|name| RecordChange::Delete { table, key: Bytes::copy_from_slice(name) }));
     Ok((changes, Value::Integer(found.len() as i64)))
-}
-
-impl Node {
-    /// The users in this node's copy of the catalog. One that cannot be decoded is off and may do nothing.
-    pub fn users(&self) -> impl Iterator<Item = (&[u8], User)> {
-        self.catalog()
-            .records(Table::Users)
-            .map(|(name, record)| (name, User::decode(record).unwrap_or_default()))
-    }
-
-    /// Changes whenever [`Node::users`] does.
-    pub fn users_revision(&self) -> u64 {
-        self.catalog().table_revision(Table::Users)
-    }
-
-    /// Whether this names a keyspace that owns the keys `name:*`, rather than a whole database.
-    pub fn is_prefix_keyspace(&self, name: &[u8]) -> bool {
-        let mut keyspaces = self.catalog().topology().keyspaces();
-        name != b"default"
-            && keyspaces.any(|keyspace| keyspace.database == 0 && keyspace.name.as_bytes() == name)
-    }
-
-    /// The oldest unreported command that a script of one of this node's clients was denied.
-    pub fn pop_script_denial(&mut self) -> Option<(SessionId, Denial)> {
-        self.acl.denials.pop_front()
-    }
 }

@@ -214,7 +214,7 @@ impl NodeConfig {
         if let Some((_, what)) = checks.into_iter().find(|(holds, _)| !holds) {
             return Err(ConfigError { what });
         }
-        crate::replica::raft::founding_config(self)
+        super::raft_config::founding_config(self)
             .validate()
             .map_err(|error| ConfigError { what: error.what() })
     }

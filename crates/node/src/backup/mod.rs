@@ -3,7 +3,6 @@
 //! A backup or restore belongs to one client connection, whose node coordinates it, and ends when that closes.
 
 mod capture;
-mod holds;
 mod layout;
 mod message;
 mod restore;
@@ -20,15 +19,14 @@ use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
 use self::capture::Capture;
-pub(crate) use self::holds::{Holds, loading};
 pub use self::layout::KeyspaceSummary;
 use self::message::Message;
 use self::restore::Restore;
+pub(crate) use self::restore::is_unfinished as is_restore_unfinished;
 pub use self::salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
 use self::sources::Sources;
 use crate::catalog::Feature;
-use crate::services::{Module, Notice, Services};
-use crate::timers::TimerKey;
+use crate::services::{Notice, Services};
 use crate::{LogLevel, SessionId, errors};
 
 /// Names the record stream that this release reads and writes.
@@ -41,7 +39,7 @@ const PAGE_BYTES: usize = 64 << 10;
 const BACKUPS_MAX: usize = 4;
 
 fn wake_at(cx: &mut Services<'_>, at_ns: u64) {
-    cx.env.shared.timers.set_no_later(TimerKey::Module(Module::Backup, 0), at_ns);
+    cx.set_timer_no_later(0, at_ns);
 }
 
 enum Job {
@@ -63,7 +61,7 @@ impl Backups {
             "backup|help" => describe::help("backup"),
             _ if !cx.catalog().supports(Feature::Backups) => errors::needs_upgrade(),
             "backup|info" => info(cx),
-            "backup|begin" if cx.holds().is_restoring => loading(),
+            "backup|begin" if cx.holds().is_restoring => errors::loading(),
             _ => match self.start(cx, session, &command) {
                 Ok(()) => {
                     self.jobs.entry(session).and_modify(|(_, pending)| *pending = Some(seq));
@@ -200,17 +198,9 @@ impl Backups {
     }
 }
 
-impl crate::Node {
-    /// Whether a restore is running or was interrupted, so that data commands are refused.
-    #[must_use]
-    pub fn is_restoring(&self) -> bool {
-        restore::is_unfinished(self.catalog())
-    }
-}
-
 fn follow_marker(cx: &mut Services<'_>) {
     let is_restoring = restore::is_unfinished(cx.catalog());
-    if core::mem::replace(&mut cx.env.shared.holds.is_restoring, is_restoring) != is_restoring {
+    if core::mem::replace(&mut cx.holds_mut().is_restoring, is_restoring) != is_restoring {
         let message = match is_restoring {
             true => "a restore has started; data commands are refused until it finishes",
             false => "the restore has ended; data commands are served again",

@@ -97,7 +97,7 @@ pub(super) struct Restore {
     pub(super) reply: Option<Value>,
 }
 
-pub(super) fn is_unfinished(catalog: &Catalog) -> bool {
+pub(crate) fn is_unfinished(catalog: &Catalog) -> bool {
     catalog.record(Table::Backup, MARKER).is_some()
 }
 

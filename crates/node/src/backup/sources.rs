@@ -58,10 +58,6 @@ pub(super) struct Sources {
     garbage: convergent::Store,
 }
 
-fn gossip_store<'a>(cx: &'a Services<'_>, group: GroupId) -> Option<&'a convergent::Store> {
-    cx.plane.groups.get(group)?.adapter().convergent_store()
-}
-
 fn has_reached(store: &convergent::Store, version: &[u8]) -> bool {
     DotContext::decode(version.to_vec().into()).is_ok_and(|version| store.version().contains_all(&version))
 }
@@ -104,7 +100,7 @@ impl Sources {
         let latest = |hold, until_ns: fn(&Lease) -> u64| {
             self.leases.values().filter(|lease| lease.hold >= hold).map(until_ns).max().unwrap_or(0)
         };
-        let holds = &mut cx.env.shared.holds;
+        let holds = cx.holds_mut();
         holds.transactions_until_ns =
             latest(Hold::Transactions, |lease| lease.held_since_ns + TRANSACTION_HOLD_NS);
         holds.splits_until_ns = latest(Hold::Splits, |lease| lease.until_ns);
@@ -123,12 +119,12 @@ impl Sources {
         } else if let Some(partition) = cx.partition_mut(group) {
             partition.end_export(job);
             // The replica's next flush starts freeing what the export kept.
-            cx.plane.groups.activate(group, cx.env.shared);
+            cx.schedule_flush(group);
         }
     }
 
     pub(super) fn ask(&mut self, cx: &mut Services<'_>, from: NodeId, subject: Subject, question: Question) {
-        let (group, store) = (subject.group, gossip_store(cx, subject.group));
+        let (group, store) = (subject.group, cx.gossip_store(subject.group));
         let answer = match &question {
             Question::Position => {
                 let version = encode_version(store.map(convergent::Store::version));
@@ -187,7 +183,7 @@ impl Sources {
         if cx.catalog().revision() < revision {
             return None;
         }
-        let (data, keys) = if let Some(store) = gossip_store(cx, group) {
+        let (data, keys) = if let Some(store) = cx.gossip_store(group) {
             let export = has_reached(store, &version)
                 .then(|| convergent::Export::new(store, cx.group_wall_ms(group)))?;
             (Data::Gossip(Box::new(export)), store.key_count() as u64)

@@ -1,5 +1,7 @@
 //! Node-wide limits on elections, checkpoints and snapshot transfers.
 
+pub(crate) mod move_throttle;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -8,6 +10,8 @@ use keypact_protocol::{GroupId, NodeId};
 use crate::NodeIo;
 use crate::env::MS;
 
+/// The size of a chunk of a checkpoint or snapshot.
+pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 /// Checkpoints written at once. The others are captured and wait.
 const CHECKPOINTS_MAX: usize = 4;
 /// Snapshots sent to one peer at once.
@@ -20,7 +24,7 @@ const CAMPAIGNS_MAX: usize = 32;
 
 #[derive(Debug, Default)]
 pub(crate) struct Budgets {
-    pub(crate) moves: super::move_throttle::MoveThrottle,
+    pub(crate) moves: move_throttle::MoveThrottle,
     writing: Vec<GroupId>,
     queued: VecDeque<(GroupId, Bytes)>,
     /// When each transfer last read a chunk.
@@ -90,7 +94,7 @@ impl Budgets {
         self.is_log_released = true;
     }
 
-    pub(super) fn take_log_released(&mut self) -> bool {
+    pub(crate) fn take_log_released(&mut self) -> bool {
         core::mem::take(&mut self.is_log_released)
     }
 }

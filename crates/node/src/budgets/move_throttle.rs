@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use keypact_protocol::{GroupId, SnapshotRead};
 
+use super::CHUNK_BYTES;
 use crate::catalog::PlacementState;
 use crate::env::{Env, MS};
-use crate::replica::snapshots::CHUNK_BYTES;
 use crate::timers::TimerKey;
 
 /// Unused bandwidth is kept for this long, which makes up for late timers.

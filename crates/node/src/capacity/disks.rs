@@ -12,16 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Message;
 use crate::catalog::{GroupDescriptor, PlacementState, Replication};
-use crate::env::{Env, MS, Shared};
-use crate::groups::Groups;
-use crate::replica::Replica;
-use crate::replica::adapter::Step;
+use crate::env::{Env, Shared};
 
-/// A peer counts as having space once it has not reported a full disk for this many election timeouts.
-const REPORT_LASTS_TIMEOUTS: u64 = 5;
-/// A full node catches up with a group that has become a ninth and this much smaller than its own replica.
-const SHRUNK_BYTES: u64 = 16 << 10;
-const SHRUNK_GROUPS_MAX: usize = 1_024;
 /// A message of this size is taken even by an exhausted disk: elections and `FLUSHALL` need no more.
 const SMALL_MESSAGE_BYTES: u64 = 4 << 10;
 /// An incoming snapshot leaves this much of the disk free.
@@ -41,28 +33,28 @@ pub enum DiskSpace {
 }
 
 #[derive(Debug)]
-struct FullPeer {
-    space: DiskSpace,
-    shrunk_groups: BTreeSet<GroupId>,
-    heard_ns: u64,
+pub(crate) struct FullPeer {
+    pub(crate) space: DiskSpace,
+    pub(crate) shrunk_groups: BTreeSet<GroupId>,
+    pub(crate) heard_ns: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Disks {
-    own: DiskSpace,
+    pub(crate) own: DiskSpace,
     /// As last measured, less the snapshot chunks taken since.
-    available_bytes: u64,
+    pub(crate) available_bytes: u64,
     /// The size of the entries taken since the disk became exhausted.
     overdraft_bytes: u64,
     /// Bypassing groups from which this node takes data nevertheless, because catching up frees space.
-    shrunk_groups: BTreeSet<GroupId>,
+    pub(crate) shrunk_groups: BTreeSet<GroupId>,
     /// `own` has changed since the last tick.
     has_changed: bool,
     /// What the peers were last told.
-    announced: DiskSpace,
+    pub(crate) announced: DiskSpace,
     /// Some local replica has yet to rejoin its group.
-    has_bypassed_replicas: bool,
-    peers: BTreeMap<NodeId, FullPeer>,
+    pub(crate) has_bypassed_replicas: bool,
+    pub(crate) peers: BTreeMap<NodeId, FullPeer>,
 }
 
 impl Disks {
@@ -74,11 +66,11 @@ impl Disks {
     }
 
     #[inline]
-    pub(super) fn take_change(&mut self) -> bool {
+    pub(crate) fn take_change(&mut self) -> bool {
         core::mem::take(&mut self.has_changed)
     }
 
-    pub(super) fn is_own_full(&self) -> bool {
+    pub(crate) fn is_own_full(&self) -> bool {
         self.own != DiskSpace::Ample
     }
 
@@ -134,7 +126,7 @@ impl Shared {
         members.map(|placement| self.disk_space(placement.node)).max().unwrap_or_default()
     }
 
-    fn bypasses(&self, group: GroupId, node: NodeId) -> bool {
+    pub(crate) fn bypasses(&self, group: GroupId, node: NodeId) -> bool {
         self.disk_space(node) != DiskSpace::Ample
             && self.catalog.group(group).is_some_and(|descriptor| self.has_quorum_with_space(descriptor))
     }
@@ -165,27 +157,6 @@ impl Shared {
     }
 }
 
-pub(super) fn on_report(
-    from: NodeId,
-    space: DiskSpace,
-    shrunk: Vec<u64>,
-    groups: &mut Groups,
-    env: &mut Env<'_>,
-) {
-    let known = env.shared.disks.peers.remove(&from).map(|peer| peer.shrunk_groups).unwrap_or_default();
-    if space == DiskSpace::Ample {
-        return;
-    }
-    let shrunk_groups: BTreeSet<GroupId> = shrunk.into_iter().take(SHRUNK_GROUPS_MAX).map(GroupId).collect();
-    for &group in shrunk_groups.difference(&known) {
-        // A snapshot holds what is left. The log also holds what was deleted, which may not fit at the peer.
-        if let Some(replica) = groups.activate(group, env.shared) {
-            replica.step(Step::Compact, env);
-        }
-    }
-    env.shared.disks.peers.insert(from, FullPeer { space, shrunk_groups, heard_ns: env.context.now_ns });
-}
-
 /// Tells a peer that has just connected, before it starts to send what this node has missed.
 pub(crate) fn greet(peer: NodeId, env: &mut Env<'_>) {
     if env.shared.disks.is_own_full() && super::is_supported(&env.shared.catalog) {
@@ -193,61 +164,7 @@ pub(crate) fn greet(peer: NodeId, env: &mut Env<'_>) {
     }
 }
 
-fn report(shared: &Shared) -> Message {
+pub(crate) fn report(shared: &Shared) -> Message {
     let shrunk_groups = shared.disks.shrunk_groups.iter().map(|group| group.0).collect();
     Message::Disk { space: shared.disks.own, shrunk_groups }
-}
-
-/// Expires the peers' reports, repeats this node's, and has its replicas leave or rejoin their groups. O(1) while all have space.
-pub(super) fn tick(groups: &mut Groups, env: &mut Env<'_>) {
-    let (now_ns, lasts_ns) = (env.now_ns(), REPORT_LASTS_TIMEOUTS * env.config().election_timeout_ms * MS);
-    let disks = &mut env.shared.disks;
-    disks.peers.retain(|_, peer| now_ns < peer.heard_ns + lasts_ns);
-    if !super::is_supported(&env.shared.catalog) {
-        return;
-    }
-    let was_full = core::mem::replace(&mut disks.announced, disks.own) != DiskSpace::Ample;
-    let (is_full, has_bypassed_replicas) = (disks.is_own_full(), disks.has_bypassed_replicas);
-    if is_full || was_full {
-        env.shared.disks.shrunk_groups = shrunk_groups(groups, env.shared);
-        let alive: Vec<NodeId> =
-            env.shared.peers.others().filter(|peer| env.shared.peers.is_alive(*peer)).collect();
-        alive.into_iter().for_each(|peer| report(env.shared).send(peer, env));
-    }
-    if is_full || has_bypassed_replicas {
-        groups.for_each(env, &|_| true, &mut follow_disk);
-        env.shared.disks.has_bypassed_replicas = groups.iter().any(Replica::is_bypassed);
-    }
-}
-
-fn shrunk_groups(groups: &Groups, shared: &Shared) -> BTreeSet<GroupId> {
-    let has_shrunk = |replica: &&Replica| {
-        let Some(bytes) = shared.usage.bytes(replica.group()) else { return false };
-        // A snapshot that has begun to arrive already takes some of the space.
-        let fits =
-            bytes < shared.disks.available_bytes || shared.disks.shrunk_groups.contains(&replica.group());
-        fits && bytes.saturating_add(bytes / 8 + SHRUNK_BYTES) < replica.memory_bytes()
-    };
-    let bypassed = groups.iter().filter(|replica| replica.is_bypassed());
-    bypassed.filter(has_shrunk).map(Replica::group).take(SHRUNK_GROUPS_MAX).collect()
-}
-
-fn follow_disk(replica: &mut Replica, env: &mut Env<'_>) {
-    let (group, shared) = (replica.group(), &*env.shared);
-    if group == crate::CATALOG {
-        // The node keeps following the catalog, which is small and which it needs for routing.
-        if shared.disks.is_own_full() && replica.leads() {
-            let successors: Vec<NodeId> =
-                shared.peers.others().filter(|peer| shared.can_store(*peer)).collect();
-            replica.transfer_leadership(&successors, env);
-        }
-    } else if let Some(descriptor) = shared.catalog.group(group).filter(|_| shared.bypasses(group, env.id()))
-    {
-        let established = descriptor.replicas.iter().filter(|each| each.state != PlacementState::Joining);
-        let substitutes: Vec<NodeId> =
-            established.map(|placement| placement.node).filter(|node| shared.can_store(*node)).collect();
-        replica.bypass(&substitutes, shared.disks.shrunk_groups.contains(&group), env);
-    } else if replica.is_bypassed() && !shared.is_leaving {
-        replica.rejoin(env);
-    }
 }

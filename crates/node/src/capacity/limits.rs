@@ -2,18 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use keypact_protocol::GroupId;
-
-use crate::catalog::{KeyspaceDescriptor, KeyspaceId};
-use crate::env::{Env, Shared};
-use crate::groups::Groups;
+use crate::catalog::KeyspaceId;
 
 /// Usage may exceed a limit by this much, or by an eighth of the limit, before writes are paced.
 const SLACK_BYTES: u64 = 1 << 20;
 
 /// What a limit applies to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Scope {
+pub(crate) enum Scope {
     /// All local replicas.
     Node,
     /// One copy of each of its partitions.
@@ -36,12 +32,12 @@ pub(crate) struct Limit {
 }
 
 impl Limit {
-    fn set(&mut self, limit_bytes: u64, target_bytes: u64) {
+    pub(crate) fn set(&mut self, limit_bytes: u64, target_bytes: u64) {
         (self.limit_bytes, self.target_bytes) = (limit_bytes, target_bytes);
         self.observe(self.used_bytes);
     }
 
-    fn observe(&mut self, used_bytes: u64) {
+    pub(crate) fn observe(&mut self, used_bytes: u64) {
         let growth =
             used_bytes.wrapping_sub(core::mem::replace(&mut self.used_bytes, used_bytes)).cast_signed();
         let slack_bytes = SLACK_BYTES.max(self.limit_bytes / 8);
@@ -61,16 +57,16 @@ impl Limit {
     }
 
     /// How much is to be evicted.
-    pub(super) fn surplus_bytes(&self) -> u64 {
+    pub(crate) fn surplus_bytes(&self) -> u64 {
         if self.limit_bytes == 0 { 0 } else { self.used_bytes.saturating_sub(self.target_bytes) }
     }
 
     /// Whether eviction may have to start soon.
-    pub(super) fn is_near(&self) -> bool {
+    pub(crate) fn is_near(&self) -> bool {
         self.limit_bytes > 0 && self.used_bytes >= self.limit_bytes / 4 * 3
     }
 
-    pub(super) fn set_evictable(&mut self, bytes: u64) {
+    pub(crate) fn set_evictable(&mut self, bytes: u64) {
         self.evictable_bytes = Some(bytes);
     }
 
@@ -96,11 +92,11 @@ impl Limit {
 pub(crate) struct Limits {
     node: Limit,
     /// The keyspaces that have a limit and a local replica.
-    keyspaces: BTreeMap<KeyspaceId, Limit>,
-    is_recount_due: bool,
+    pub(crate) keyspaces: BTreeMap<KeyspaceId, Limit>,
+    pub(crate) is_recount_due: bool,
     /// Usage or the partitions' readiness to evict changed since eviction was last planned.
-    pub(super) is_plan_due: bool,
-    pub(super) next_plan_ns: u64,
+    pub(crate) is_plan_due: bool,
+    pub(crate) next_plan_ns: u64,
 }
 
 impl Limits {
@@ -152,64 +148,17 @@ impl Limits {
     }
 
     /// Keyspaces come first: what they evict relieves the node too.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (Scope, &Limit)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Scope, &Limit)> {
         let keyspaces = self.keyspaces.iter().map(|(id, limit)| (Scope::Keyspace(*id), limit));
         keyspaces.chain([(Scope::Node, &self.node)])
     }
 
-    pub(super) fn get_mut(&mut self, scope: Scope) -> Option<&mut Limit> {
+    pub(crate) fn get_mut(&mut self, scope: Scope) -> Option<&mut Limit> {
         match scope {
             Scope::Node => Some(&mut self.node),
             Scope::Keyspace(id) => self.keyspaces.get_mut(&id),
         }
     }
-}
-
-/// The partitions whose sizes add up to the keyspace's. During a split the moving keys exist twice, and count at the source.
-pub(super) fn counted_groups<'a>(
-    keyspace: &'a KeyspaceDescriptor,
-    shared: &Shared,
-) -> impl Iterator<Item = GroupId> + use<'a> {
-    let copy = shared.catalog.topology().split().map(|split| split.target);
-    keyspace.groups.iter().copied().filter(move |group| Some(*group) != copy)
-}
-
-/// The size of a partition that has no current replica here. Without reports, it is taken to use an equal share of the limit.
-pub(super) fn remote_bytes(group: GroupId, keyspace: &KeyspaceDescriptor, shared: &Shared) -> u64 {
-    match super::is_supported(&shared.catalog) {
-        true => shared.usage.bytes(group).unwrap_or(0),
-        false => keyspace.policy.max_memory / keyspace.groups.len() as u64,
-    }
-}
-
-/// Adds up each limited keyspace anew. Between recounts, local replicas report their changes through [`Limits::account`].
-pub(super) fn recount_if_due(groups: &mut Groups, env: &mut Env<'_>) {
-    let shared = &mut *env.shared;
-    if !core::mem::take(&mut shared.limits.is_recount_due) {
-        return;
-    }
-    let mut previous = core::mem::take(&mut shared.limits.keyspaces);
-    if !previous.is_empty() {
-        groups.unordered_mut().for_each(|replica| _ = replica.count_towards(None));
-    }
-    for keyspace in shared.catalog.topology().user_keyspaces().filter(|each| each.policy.max_memory > 0) {
-        if keyspace.groups.iter().all(|group| groups.get(*group).is_none()) {
-            continue;
-        }
-        let mut used_bytes = 0_u64;
-        for group in counted_groups(keyspace, shared) {
-            used_bytes =
-                used_bytes.saturating_add(match groups.get_mut(group).filter(|each| each.is_current()) {
-                    Some(replica) => replica.count_towards(Some(keyspace.id)),
-                    None => remote_bytes(group, keyspace, shared),
-                });
-        }
-        let mut limit = previous.remove(&keyspace.id).unwrap_or_default();
-        limit.observe(used_bytes);
-        limit.set(keyspace.policy.max_memory, keyspace.policy.max_memory);
-        shared.limits.keyspaces.insert(keyspace.id, limit);
-    }
-    shared.limits.set_maxmemory(shared.options.maxmemory_bytes, shared.counted_memory());
 }
 
 #[cfg(test)]

@@ -206,3 +206,8 @@ pub(crate) struct Split {
     /// The copy is complete and keys are routed to `target`.
     pub(crate) switched: bool,
 }
+
+/// How people name a partition: `orders/5`, or `orders` if the keyspace has no other.
+pub fn partition_name(keyspace: &str, partition: usize, partitions: usize) -> String {
+    if partitions > 1 { format!("{keyspace}/{partition}") } else { keyspace.to_owned() }
+}

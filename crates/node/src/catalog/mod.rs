@@ -29,6 +29,7 @@ use keypact_resp::Value;
 
 pub use command::{CatalogCommand, Keyspace};
 pub use descriptor::Location;
+pub use descriptor::partition_name;
 pub(crate) use descriptor::{
     DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Placement,
     PlacementState, Span, Split,

@@ -3,14 +3,14 @@
 //! Invariant: no two directories get the same id and incarnation. The entry that admits a node records the random ticket of the process
 //! that asked, and only that process is told that it was admitted.
 
-use keypact_protocol::{Context, NodeId};
+use keypact_protocol::NodeId;
 
 use super::members::{admission, check_addresses};
 use super::message::Message;
 use super::{Controller, SECOND_NS};
+use crate::Member;
 use crate::catalog::{Catalog, Feature, GroupDescriptor, PlacementState, Replication};
 use crate::services::Services;
-use crate::{Member, Node, NodeIo};
 
 /// A refusal ends the joining process, so it needs a catalog that was current at most this long ago.
 const CONFIRMED_WITHIN_NS: u64 = SECOND_NS;
@@ -28,29 +28,15 @@ pub enum JoinProgress {
     Refused(String),
 }
 
-impl Node {
-    /// Takes one step towards admitting `member`, whose id is 0 until one is offered. A member at the same address is replaced if it is
-    /// down. `ticket` is random, and the same in all requests of one process. Repeating an old request changes nothing.
-    pub fn join(
-        &mut self,
-        member: &Member,
-        ticket: u128,
-        context: Context,
-        io: &mut dyn NodeIo,
-    ) -> JoinProgress {
-        self.with_controller(context, io, |controller, cx| controller.join(cx, member, ticket))
-    }
-}
-
 impl Controller {
-    fn join(&mut self, cx: &mut Services<'_>, member: &Member, ticket: u128) -> JoinProgress {
+    pub(crate) fn join(&mut self, cx: &mut Services<'_>, member: &Member, ticket: u128) -> JoinProgress {
         if let Some(admitted) = cx.catalog().joined_with(ticket) {
             return JoinProgress::Admitted(admitted.clone());
         }
         let Some(leader) = self.uplink.leader() else {
             return JoinProgress::Waiting("the catalog has no leader".to_owned());
         };
-        let confirmed_ns = cx.env.shared.catalog_confirmed_ns;
+        let confirmed_ns = cx.catalog_confirmed_ns();
         match obstacle(cx, member) {
             Some(JoinProgress::Refused(reason))
                 if confirmed_ns.is_none_or(|at_ns| at_ns + CONFIRMED_WITHIN_NS < cx.now_ns()) =>

@@ -128,8 +128,7 @@ impl Requests {
             let is_reached =
                 matches!(pending.stage, Stage::Answered { index, .. } if cx.catalog().applied_index() >= index);
             if pending.origin == Origin::Confirmation && is_reached {
-                cx.env.shared.catalog_confirmed_ns = Some(pending.began_ns);
-                cx.env.shared.routes_changed = true;
+                cx.set_catalog_confirmed(pending.began_ns);
             }
             pending.origin.answer(cx, value);
             false

@@ -109,16 +109,16 @@ impl Surveys {
 }
 
 pub(super) fn local_statuses(cx: &Services<'_>, groups: &[GroupId]) -> Vec<ReplicaStatus> {
-    let reports = groups.iter().filter_map(|group| cx.report(*group).zip(cx.plane.groups.get(*group)));
-    let statuses = reports.map(|(report, replica)| ReplicaStatus {
+    let reports = groups.iter().filter_map(|group| cx.report(*group));
+    let statuses = reports.map(|report| ReplicaStatus {
         group: GroupId(report.group),
         role: report.role.to_owned(),
         leads: report.leader == Some(cx.id().0),
         term: report.term,
         applied: report.applied,
         staleness_ms: report.staleness_ms,
-        chain_position: replica.chain_position(),
-        events: replica.gossip_events(),
+        chain_position: cx.chain_position(GroupId(report.group)),
+        events: cx.gossip_events(GroupId(report.group)),
         keys: report.keys,
         bytes: report.bytes,
     });

@@ -5,26 +5,32 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 use keypact_ordering::broadcast::Record;
 use keypact_protocol::{GroupId, Lsn, Wire};
+use serde::{Deserialize, Serialize};
 
-use super::definitions::Order;
-use crate::services::Services;
+/// The delivery order of a topic. Totally ordered topics use a group instead of the journal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Order {
+    Fifo,
+    Causal,
+    Total,
+}
 
 /// The catalog never allocates this id.
 pub(crate) const JOURNAL: GroupId = GroupId(u32::MAX as u64);
 
-const RECORD: u8 = 0;
-const CHECKPOINT: u8 = 1;
+pub(crate) const RECORD: u8 = 0;
+pub(crate) const CHECKPOINT: u8 = 1;
 /// A message is kept for an absent node during this many compactions, each of which follows one more log segment.
 const RETAINED_ROUNDS: usize = 2;
 
 /// What the log held for one order.
 #[derive(Default)]
-pub(super) struct Recovered {
-    pub(super) checkpoint: Option<Bytes>,
-    pub(super) records: VecDeque<(Lsn, Record)>,
+pub(crate) struct Recovered {
+    pub(crate) checkpoint: Option<Bytes>,
+    pub(crate) records: VecDeque<(Lsn, Record)>,
 }
 
 /// Arrays are indexed by [`Order`].
@@ -66,54 +72,24 @@ impl Journal {
         self.rounds.rotate_left(1);
     }
 
-    pub(super) fn take_compaction(&mut self) -> Option<Lsn> {
+    pub(crate) fn take_compaction(&mut self) -> Option<Lsn> {
         self.discard_before.take()
     }
 
-    pub(super) fn is_used(&self, order: Order) -> bool {
+    pub(crate) fn is_used(&self, order: Order) -> bool {
         self.needed[order as usize].is_some()
     }
 
-    pub(super) fn take_recovered(&mut self, order: Order) -> Recovered {
+    /// Keeps the order's records from `lsn` on, unless it keeps some already.
+    pub(crate) fn begin(&mut self, order: Order, lsn: Lsn) {
+        self.needed[order as usize].get_or_insert(lsn);
+    }
+
+    pub(crate) fn release(&mut self, order: Order, before: Lsn) {
+        self.needed[order as usize] = Some(before);
+    }
+
+    pub(crate) fn take_recovered(&mut self, order: Order) -> Recovered {
         std::mem::take(&mut self.recovered[order as usize])
-    }
-}
-
-impl Services<'_> {
-    pub(super) fn journal(&mut self) -> &mut Journal {
-        &mut self.plane.groups.journal
-    }
-
-    pub(super) fn journal_synced(&self) -> Lsn {
-        self.plane.groups.durable()
-    }
-
-    pub(super) fn journal_record(&mut self, order: Order, record: &Record) -> Lsn {
-        self.journal_append(order, RECORD, &|out| record.encode(out))
-    }
-
-    /// Returns the checkpoint's position, and the oldest record that is needed once it is synced.
-    pub(super) fn journal_checkpoint(&mut self, order: Order, state: &[u8], kept: Option<Lsn>) -> (Lsn, Lsn) {
-        let lsn = self.journal_append(order, CHECKPOINT, &|out| {
-            out.put_u64(kept.map_or(u64::MAX, |lsn| lsn.0));
-            out.extend_from_slice(state);
-        });
-        self.journal().needed[order as usize].get_or_insert(lsn);
-        (lsn, kept.unwrap_or(lsn))
-    }
-
-    pub(super) fn journal_release(&mut self, order: Order, before: Lsn) {
-        assert!(before <= self.journal_synced(), "records are released only behind a synced checkpoint");
-        self.journal().needed[order as usize] = Some(before);
-        self.env.shared.budgets.note_log_released();
-    }
-
-    fn journal_append(&mut self, order: Order, kind: u8, encode: &dyn Fn(&mut Vec<u8>)) -> Lsn {
-        let lsn = self.env.io.append(JOURNAL, &|out| {
-            out.extend([order as u8, kind]);
-            encode(out);
-        });
-        self.plane.groups.on_journal_append(lsn, kind == RECORD);
-        lsn
     }
 }

@@ -15,9 +15,9 @@ use keypact_protocol::{GroupId, Incarnation, Lsn};
 use super::Groups;
 use super::manifest::{Entry, Manifest};
 use crate::env::{Env, MS};
+use crate::notices::Notice;
 use crate::replica::adapter::{Setup, Step};
 use crate::replica::{self, Replica};
-use crate::services::Notice;
 use crate::timers::TimerKey;
 use crate::{CATALOG, MANIFEST};
 

@@ -3,18 +3,19 @@
 //! A batch costs time in proportion to its active groups: only replicas that had input are flushed, and only those with unsynced records
 //! hear of a sync.
 
-pub(crate) mod budgets;
+pub(crate) mod capacity;
+pub(crate) mod journal;
 pub(crate) mod lifecycle;
 mod log_budget;
 pub(crate) mod manifest;
-pub(crate) mod move_throttle;
 
 use std::collections::{BTreeSet, VecDeque};
 
+use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn, NodeId};
 
+use self::journal::Journal;
 use crate::env::{Env, MS, Shared, Table};
-use crate::pubsub::Journal;
 use crate::replica::Replica;
 use crate::replica::adapter::{Step, SyncNeed};
 use crate::timers::TimerKey;
@@ -119,6 +120,14 @@ impl Groups {
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = GroupId> {
         self.ids.iter().copied()
+    }
+
+    /// The local partitions that no other node leads, by id.
+    pub(crate) fn partitions_not_led_elsewhere(&self) -> impl Iterator<Item = (GroupId, &Partition)> {
+        self.ids()
+            .filter_map(|group| self.get(group))
+            .filter(|replica| replica.leads() || replica.view().leader.is_none())
+            .filter_map(|replica| Some((replica.group(), replica.partition()?)))
     }
 
     /// Members of local Raft groups that are not in the roster, with the incarnation of their directory.

@@ -3,17 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{
-    Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, PlacementState, Replication,
+    Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, PlacementState, Replication, partition_name,
 };
 use crate::{CATALOG, DEFAULT, Node};
 
 /// What `REPLICAS auto` means in a cluster with enough nodes.
 const AUTO_REPLICAS: usize = 3;
-
-/// How people name a partition: `orders/5`, or `orders` if the keyspace has no other.
-pub fn partition_name(keyspace: &str, partition: usize, partitions: usize) -> String {
-    if partitions > 1 { format!("{keyspace}/{partition}") } else { keyspace.to_owned() }
-}
 
 /// What a partition needs in order to take a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -14,6 +14,8 @@ mod tests;
 
 pub use assess::{NodeState, Snapshot};
 pub use condition::{Condition, Health, Kind, Severity, Summary};
-pub use layout::{KeyspaceLayout, Layout, PartitionLayout, Quorum, partition_name};
+pub use layout::{KeyspaceLayout, Layout, PartitionLayout, Quorum};
 pub use observe::{Fault, Finding, Observation, Observer, is_rebuilding_role};
 pub use stop::Obstacle;
+
+pub use crate::catalog::partition_name;

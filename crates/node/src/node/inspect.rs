@@ -172,7 +172,7 @@ impl Node {
     /// The memory budget, and what the replicas use of it. O(1).
     #[doc(hidden)]
     #[must_use]
-    pub fn memory_report(&self) -> crate::internal::MemoryReport {
+    pub fn memory_report(&self) -> crate::memory::MemoryReport {
         self.shared.memory.report()
     }
 

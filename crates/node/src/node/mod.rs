@@ -1,8 +1,11 @@
 //! [`Node`]: dispatches events to the modules.
 
+mod backup;
 mod capacity;
 mod inspect;
 mod relay;
+mod sessions;
+mod users;
 
 use keypact_protocol::{Context, NodeId};
 
@@ -20,7 +23,7 @@ use crate::services::{Module, Notice, Services};
 use crate::session::{Caller, Sessions};
 use crate::timers::TimerKey;
 use crate::transaction::{TransactionStats, Transactions};
-use crate::{Event, LogLevel, MANIFEST, Member, NodeIo, Order, OrderRefusal};
+use crate::{Event, JoinProgress, LogLevel, MANIFEST, Member, NodeIo, Order, OrderRefusal};
 
 /// One node of a cluster. See the crate's documentation.
 pub struct Node {
@@ -29,8 +32,8 @@ pub struct Node {
     sessions: Sessions,
     controller: Controller,
     transactions: Transactions,
-    pub(crate) backups: Backups,
-    pub(crate) acl: Acl,
+    backups: Backups,
+    acl: Acl,
     /// The catalog's applied index and cluster version when the modules were last told of a change.
     announced_catalog: (u64, u32),
     /// The clocks at the end of the last batch.
@@ -91,7 +94,7 @@ impl Node {
             }
             self.with_sessions(context, io, |sessions, cx| sessions.flush(cx));
             self.with_controller(context, io, |controller, cx| controller.flush(cx));
-            crate::capacity::flush(
+            crate::groups::capacity::flush(
                 &mut self.plane.groups,
                 &mut Env { shared: &mut self.shared, io, context },
             );
@@ -202,14 +205,6 @@ impl Node {
         }
     }
 
-    pub(crate) fn sessions(&self) -> &Sessions {
-        &self.sessions
-    }
-
-    pub(crate) fn sessions_mut(&mut self) -> &mut Sessions {
-        &mut self.sessions
-    }
-
     pub(crate) fn controller(&self) -> &Controller {
         &self.controller
     }
@@ -250,6 +245,18 @@ impl Node {
         io: &mut dyn NodeIo,
     ) -> Result<(), OrderRefusal> {
         self.with_controller(context, io, |controller, cx| controller.execute_order(cx, order))
+    }
+
+    /// Takes one step towards admitting `member`, whose id is 0 until one is offered. A member at the same address is replaced if it is
+    /// down. `ticket` is random, and the same in all requests of one process. Repeating an old request changes nothing.
+    pub fn join(
+        &mut self,
+        member: &Member,
+        ticket: u128,
+        context: Context,
+        io: &mut dyn NodeIo,
+    ) -> JoinProgress {
+        self.with_controller(context, io, |controller, cx| controller.join(cx, member, ticket))
     }
 
     /// Hands every group that this node leads to another member, where the others can continue without it. Returns whether that is still
@@ -314,7 +321,10 @@ impl Node {
 
     /// Figures for transactions across partitions. O(local groups + prepared transactions).
     pub fn transaction_stats(&self) -> TransactionStats {
-        self.transactions.stats(&self.plane.groups, self.last_context.map_or(0, |context| context.wall_ms))
+        self.transactions.stats(
+            self.plane.groups.partitions_not_led_elsewhere(),
+            self.last_context.map_or(0, |context| context.wall_ms),
+        )
     }
 
     /// Resets the hit, miss, expiry and eviction counts of all local partitions.
@@ -391,7 +401,7 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
             TimerKey::SweepInbound => plane.inbound.sweep(env),
             TimerKey::Ping => plane.ping_round(env),
             TimerKey::LazySync => plane.groups.on_lazy_sync_due(),
-            TimerKey::MoveThrottle => crate::groups::move_throttle::release(env),
+            TimerKey::MoveThrottle => crate::budgets::move_throttle::release(env),
             TimerKey::Eviction => env.shared.limits.request_plan(),
             TimerKey::Free => plane.lifecycle.free_garbage(env),
         }

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::notifications::Notifications;
 use self::subscriptions::{Kind, Subscriptions};
+pub(crate) use self::topics::is_totally_ordered;
 use self::topics::{Delay, Topics};
-pub(crate) use self::topics::{JOURNAL, Journal, is_totally_ordered};
 use crate::services::{Notice, Services};
 use crate::session::message::Message;
 use crate::session::{Caller, Completion, Started, require_upgrade, tag};

@@ -12,7 +12,7 @@ use keypact_resp::Value;
 
 use crate::catalog::GroupDescriptor;
 use crate::env::{Call, Shared};
-use crate::services::{Module, Notice};
+use crate::notices::{Module, Notice};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::Frame;
 use crate::{LogLevel, NodeIo, NodeOptions, PeerFrame, Traffic};

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use keypact_protocol::{NodeId, SnapshotChunk};
 
-use super::snapshots::CHUNK_BYTES;
+use crate::budgets::CHUNK_BYTES;
 use crate::env::MS;
 use crate::memory::remaining_work;
 

@@ -11,9 +11,9 @@ use super::adapter::Step;
 use super::requests::{Completion, Ending, Origin, Pending, Read, Ticket};
 use crate::catalog::ReadPolicy;
 use crate::env::{Env, MS, Resume};
-use crate::services::{Module, Notice, Outcome};
+use crate::errors;
+use crate::notices::{Module, Notice, Outcome};
 use crate::wire::{Token, value};
-use crate::{errors, session};
 
 /// How often a read goes through the protocol although it need not, so that a group that is only read keeps its lease.
 const KEEP_AWAKE_NS: u64 = 100 * MS;
@@ -165,7 +165,7 @@ impl Replica {
             let ending = Ending::Reply(errors::out_of_memory(), None);
             return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
         }
-        let is_held = has_log && (self.held_writes > 0 || session::intercepts(&command));
+        let is_held = has_log && (self.held_writes > 0 || keypact_data::script::is_call(&command));
         let (id, previous) = self.requests.begin_write(
             ticket.origin,
             Pending::Write { ticket, term: self.view.term, reads: Vec::new(), is_held },

@@ -17,7 +17,7 @@ use super::requests::Origin;
 use super::{Freshness, Replica};
 use crate::catalog::Feature;
 use crate::env::{Env, Resume, Table};
-use crate::services::{Module, Notice};
+use crate::notices::{Module, Notice};
 
 enum Waiter {
     Stream(Origin),

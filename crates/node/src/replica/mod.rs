@@ -37,7 +37,7 @@ use keypact_resp::Value;
 
 use crate::catalog::{Fences, GroupDescriptor, PlacementState, ReadPolicy, Replication, Span};
 use crate::env::{Env, Shared};
-use crate::services::{Module, Notice};
+use crate::notices::{Module, Notice};
 use crate::{CATALOG, DEFAULT, NodeConfig};
 use adapter::{Adapter, Effects, Output, Recovering, Setup, Step, View};
 use clocks::Clocks;

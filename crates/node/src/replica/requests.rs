@@ -7,48 +7,11 @@
 use std::collections::VecDeque;
 
 use keypact_data::Command;
-use keypact_protocol::{GroupId, RequestId};
-use keypact_resp::Value;
+use keypact_protocol::RequestId;
 
-use crate::SessionId;
+pub(crate) use crate::completion::{Completion, Ending, Origin, Ticket};
 use crate::env::Table;
-use crate::services::Module;
-use crate::wire::Token;
-
-/// The stream that a command belongs to.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Origin {
-    Local(SessionId),
-    /// One generation of a stream forwarded by another node.
-    Remote(u64),
-}
-
-/// Identifies a command to whoever submitted it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Ticket {
-    pub(crate) origin: Origin,
-    pub(crate) number: u64,
-}
-
-/// How a command ended at a replica.
-#[derive(Debug)]
-pub(crate) enum Ending {
-    /// The reply, and the log position of a write.
-    Reply(Value, Option<Token>),
-    /// Not applied, and no later write of its stream was either: it may go to another node.
-    Retry(Box<Command>),
-    /// Not applied, because the partition does not own the keys.
-    WrongPartition(Box<Command>),
-    Overloaded,
-    Uncertain,
-}
-
-#[derive(Debug)]
-pub(crate) struct Completion {
-    pub(crate) group: GroupId,
-    pub(crate) ticket: Ticket,
-    pub(crate) ending: Ending,
-}
+use crate::notices::Module;
 
 pub(super) type Read = (Ticket, Command);
 

@@ -9,13 +9,13 @@ use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk, SnapshotInput, Snaps
 
 use super::Replica;
 use super::adapter::{Step, StorageRequest};
+use crate::budgets::CHUNK_BYTES;
 use crate::catalog::CatalogLoader;
 use crate::env::Env;
 use crate::memory::{Usage, remaining_work};
-use crate::services::Notice;
+use crate::notices::Notice;
 use crate::{CATALOG, Catalog, LogLevel};
 
-pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 /// While the disk hangs, successive leaders may each start a snapshot. This bounds the writes queued for abandoned ones.
 const ABANDONED_WRITES_MAX: u32 = 8;
 
@@ -221,7 +221,7 @@ impl Replica {
                     if chunk == 0 {
                         self.expect_transfer(to, env.now_ns());
                     }
-                    crate::groups::move_throttle::read(self.group, SnapshotRead { to, chunk }, env);
+                    crate::budgets::move_throttle::read(self.group, SnapshotRead { to, chunk }, env);
                 } else {
                     self.step(Step::Snapshot(SnapshotInput::ReadFailed { to }), env);
                 }

@@ -1,5 +1,6 @@
 //! Assigns a connection's commands to groups, in order.
 
+use keypact_data::internal::Owner;
 use keypact_data::{Command, Partition, Place, transaction};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -8,22 +9,21 @@ use super::consistency::{self, Wait};
 use super::fan_out::{FanOut, Progress};
 use super::queue::{Header, Queue, Queued, Recipient, Request};
 use super::stream::Stream;
-use super::{Input, SWEEP_NS, Scope};
+use super::{Input, Routing, SWEEP_NS, Scope};
 use crate::catalog::Feature;
 use crate::env::{Call, Env, Resume, Shared};
-use crate::services::{Module, Notice, Routing};
+use crate::notices::{Module, Notice};
 use crate::wire::Token;
 use crate::{CATALOG, DEFAULT, SessionId, errors};
 
 /// The module that answers a command, if the router does not.
 fn module_of(command: &Command) -> Option<Module> {
-    match command.id().0 {
-        640..768 => Some(Module::Controller),
-        768..800 => Some(Module::Transactions),
-        832..864 => Some(Module::Backup),
-        864..896 => Some(Module::Acl),
-        _ => matches!(command.spec().name, "acl|setuser" | "acl|deluser").then_some(Module::Acl),
-    }
+    command.spec().owner().map(|owner| match owner {
+        Owner::Controller => Module::Controller,
+        Owner::Transactions => Module::Transactions,
+        Owner::Backup => Module::Backup,
+        Owner::Acl => Module::Acl,
+    })
 }
 
 /// What to do with a command.
@@ -414,7 +414,7 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
         return Plan::Group(group);
     }
     if shared.holds.is_restoring {
-        return Plan::Refuse(crate::backup::loading);
+        return Plan::Refuse(errors::loading);
     }
     // Checked here too, so that it is never forwarded.
     let limit = shared.options.config.command_limit_bytes();

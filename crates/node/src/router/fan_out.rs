@@ -71,7 +71,7 @@ impl FanOut {
 
     /// Whether the command may be divided by key: only where a keyspace's contract rules out atomicity across partitions anyway.
     pub(super) fn may_go_key_by_key(command: &Command, database: u8, catalog: &Catalog) -> bool {
-        crate::transaction::goes_key_by_key(command)
+        goes_key_by_key(command)
             && command
                 .keys()
                 .filter_map(|key| catalog.keyspace_of(database, key))
@@ -336,4 +336,9 @@ fn concatenate(lists: Vec<Value>) -> Value {
         }
     }
     Value::Bulks(Bulks::of_text(count, &text))
+}
+
+/// Whether a keyspace without transactions still serves the command across partitions.
+pub(crate) fn goes_key_by_key(command: &Command) -> bool {
+    matches!(command.spec().name, "mget" | "del" | "unlink" | "exists" | "touch")
 }

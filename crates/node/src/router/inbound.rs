@@ -130,7 +130,7 @@ impl Stream {
         if env.shared.holds.refuses(SessionId(self.sender.key.session))
             && conditions.revision <= env.shared.catalog.revision()
         {
-            self.sender.reply(place, Resolution::Value(crate::backup::loading()), None, env);
+            self.sender.reply(place, Resolution::Value(errors::loading()), None, env);
         } else if conditions.revision < replica.span_revision() && command.covers_keyspace() {
             self.sender.reply(place, Resolution::Value(errors::wrong_partition()), None, env);
         } else if !is_write

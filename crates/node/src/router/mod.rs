@@ -20,10 +20,10 @@ mod stream;
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 
+pub(crate) use self::fan_out::goes_key_by_key;
 use crate::env::{Env, MS, Shared, Table};
 use crate::groups::Groups;
 use crate::replica::requests::Ending;
-use crate::services::Routing;
 use crate::timers::TimerKey;
 use crate::wire::Token;
 use crate::{ForwardReply, SessionId};
@@ -71,6 +71,16 @@ impl Scope<'_, '_> {
     fn is_past_deadline(&self, arrived_ns: u64) -> bool {
         self.has_passed(arrived_ns, self.env.shared.options.command_timeout_ms)
     }
+}
+
+/// How a client's command is routed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Routing {
+    pub(crate) database: u8,
+    /// `None` routes by keys. With a group, `WRONGPARTITION` is the reply rather than a reason to route again.
+    pub(crate) group: Option<GroupId>,
+    /// The reply comes as `Notice::ClientReply` instead of going to the client.
+    pub(crate) capture: bool,
 }
 
 /// An input to one connection, other than a command.

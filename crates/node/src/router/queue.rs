@@ -7,7 +7,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use crate::env::{Env, Resume};
-use crate::services::{Module, Notice};
+use crate::notices::{Module, Notice};
 use crate::{SessionId, errors};
 
 const MAX_RESENDS: u8 = 4;

@@ -171,7 +171,7 @@ impl Stream {
         }
         if scope.env.shared.holds.refuses(queue.session) {
             // It was routed before the restore began.
-            queue.answer(self.group, &request.header, crate::backup::loading(), scope.env);
+            queue.answer(self.group, &request.header, errors::loading(), scope.env);
             return None;
         }
         if !scope.env.shared.completions.is_empty() {

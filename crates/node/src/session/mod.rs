@@ -19,7 +19,6 @@ mod watch;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-pub(crate) use keypact_data::script::is_call as intercepts;
 use keypact_data::transaction::{Request, Trial};
 use keypact_data::{Command, Family, Flags, Place};
 use keypact_protocol::{GroupId, NodeId};

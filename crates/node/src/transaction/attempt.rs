@@ -253,7 +253,7 @@ impl Attempt {
         if let Phase::Committing { coordinator, node, .. } = &mut self.phase {
             match response {
                 Response::Applied(position) => {
-                    cx.plane.router.note_write(self.session, group, Some(position));
+                    cx.note_write(self.session, group, Some(position));
                     self.parts.remove(&group);
                     self.is_committed = true;
                 }
@@ -263,7 +263,7 @@ impl Attempt {
                 Response::Committed(positions) => {
                     for (group, position) in self.order.drain(..).zip(positions) {
                         if position.is_some() {
-                            cx.plane.router.note_write(self.session, group, position);
+                            cx.note_write(self.session, group, position);
                             self.parts.remove(&group);
                         }
                     }

@@ -13,7 +13,7 @@ use keypact_resp::Value;
 use super::driver::Ending;
 use super::shares::POSITION_BITS;
 use crate::SessionId;
-use crate::services::{Module, Services};
+use crate::services::Services;
 
 /// A partition in which the transaction's position is unknown.
 pub(super) struct Barrier {
@@ -84,8 +84,8 @@ impl Barriers {
         let barrier = &mut self.barriers[(tag % (1 << POSITION_BITS)) as usize];
         assert!(barrier.progress == Progress::InFlight, "each barrier is answered once");
         barrier.progress = if matches!(reply, Value::Array(_)) {
-            let position = cx.plane.router.last_write(Module::Transactions.session(), barrier.group);
-            cx.plane.router.note_write(session, barrier.group, position);
+            let position = cx.last_submitted_write(barrier.group);
+            cx.note_write(session, barrier.group, position);
             Progress::Applied
         } else if cx.catalog().group(barrier.group).is_none() {
             // The keyspace was dropped, and its share with it.

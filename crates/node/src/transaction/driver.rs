@@ -12,7 +12,7 @@ use super::plan::{Obstacle, plan};
 use super::shares::Shares;
 use super::{Common, tag};
 use crate::catalog::System;
-use crate::env::{Call, MS};
+use crate::env::MS;
 use crate::services::{Module, Notice, Services};
 use crate::session::Caller;
 use crate::{CATALOG, errors};
@@ -100,18 +100,18 @@ impl Driver {
         self.wait(cx, cx.now_ns() + 10 * MS);
         // Creating a database or the coordinator takes several commits and an election, so only the deadline limits that.
         let is_late = group != CATALOG && cx.now_ns() > since_ns + cx.options().config.hold_ms * MS;
-        is_late.then(|| Ending::Aborted(errors::no_leader(cx.env.shared, group)))
+        is_late.then(|| Ending::Aborted(cx.no_leader_error(group)))
     }
 
     /// The error is a group that must have a leader first.
     fn start(&mut self, cx: &mut Services<'_>, common: &mut Common) -> Result<Option<Ending>, GroupId> {
         let plan = match plan(&self.request, cx.catalog()) {
-            _ if cx.holds().is_restoring => return Ok(Some(Ending::Aborted(crate::backup::loading()))),
+            _ if cx.holds().is_restoring => return Ok(Some(Ending::Aborted(errors::loading()))),
             _ if self.id.attempt == u16::MAX => return Ok(Some(self.time_out(cx))),
             Ok(plan) => plan,
             Err(Obstacle::Refused(error)) => return Ok(Some(Ending::Aborted(error))),
             Err(Obstacle::NoDatabase(database)) => {
-                cx.env.shared.calls.push_back(Call::EnsureDatabase(database));
+                cx.ensure_database(database);
                 return Err(CATALOG);
             }
         };
@@ -184,7 +184,7 @@ impl Driver {
             }
             _ if !is_late => None,
             State::Applying(_) => Some(unapplied(cx)),
-            State::Divided(_) => Some(Ending::Aborted(errors::write_timed_out(cx.env.shared))),
+            State::Divided(_) => Some(Ending::Aborted(cx.write_timeout_error())),
             _ => Some(self.time_out(cx)),
         };
         self.end(cx, common, ending);
@@ -192,7 +192,7 @@ impl Driver {
 
     fn time_out(&self, cx: &mut Services<'_>) -> Ending {
         Ending::Aborted(match self.leaderless {
-            Some((group, _)) => errors::no_leader(cx.env.shared, group),
+            Some((group, _)) => cx.no_leader_error(group),
             _ => Value::error(
                 "TRYAGAIN",
                 "the transaction's keys stayed locked or unavailable until the timeout; nothing was applied; see TXN LIST",

@@ -9,7 +9,6 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
-use crate::groups::Groups;
 use crate::services::Services;
 use crate::session::Caller;
 
@@ -50,9 +49,13 @@ fn integer(number: u64) -> Value {
 }
 
 impl TransactionStats {
-    pub(super) fn with_doubts(mut self, groups: &Groups, wall_ms: u64) -> TransactionStats {
+    pub(super) fn with_doubts<'a>(
+        mut self,
+        partitions: impl Iterator<Item = (GroupId, &'a Partition)>,
+        wall_ms: u64,
+    ) -> TransactionStats {
         let mut ids = BTreeSet::new();
-        for prepared in partitions(groups).flat_map(|(_, partition)| partition.prepared()) {
+        for prepared in partitions.flat_map(|(_, partition)| partition.prepared()) {
             ids.insert(prepared.attempt.transaction);
             self.oldest_in_doubt_ms = self
                 .oldest_in_doubt_ms
@@ -74,14 +77,6 @@ impl TransactionStats {
         ];
         Value::Map(fields.map(|(name, number)| field(name, integer(number))).into())
     }
-}
-
-/// The local partitions that no other node leads.
-fn partitions(groups: &Groups) -> impl Iterator<Item = (GroupId, &Partition)> {
-    let replicas = groups.ids().filter_map(|group| groups.get(group));
-    replicas
-        .filter(|replica| replica.leads() || replica.view().leader.is_none())
-        .filter_map(|replica| Some((replica.group(), replica.partition()?)))
 }
 
 /// What one group knows of an unfinished transaction.
@@ -111,7 +106,7 @@ impl Row {
 }
 
 pub(super) fn local_rows(cx: &Services<'_>, ended: &BTreeSet<TransactionId>) -> Vec<Row> {
-    let rows = partitions(&cx.plane.groups).flat_map(|(group, partition)| {
+    let rows = cx.partitions_not_led_elsewhere().flat_map(|(group, partition)| {
         let prepared = partition.prepared().map(move |prepared| {
             let keys =
                 prepared.work.locks.iter().map(|lock| &lock.key).filter(|key| !key.starts_with(b"\0("));

@@ -7,10 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use keypact_protocol::{GroupId, NodeId};
 
 use super::message::{AttemptId, Message, Response};
-use crate::services::{Module, Services};
-use crate::wire::Frame;
-use crate::wire::parts::{self, PART_BYTES};
-use crate::{PeerFrame, Traffic};
+use crate::services::Services;
 
 /// Peer processes whose frames are tracked.
 const PROCESSES_MAX: usize = 1_024;
@@ -83,34 +80,21 @@ impl Link {
     #[inline]
     pub(super) fn flush(&mut self, cx: &mut Services<'_>) {
         while let Some((to, messages)) = self.outbox.pop_first() {
-            let Some(receiver) = cx.env.shared.peers.boot_id(to) else { continue };
+            let Some(receiver) = cx.peers().boot_id(to) else { continue };
             let number = self.sent.entry(to).or_default();
             *number += 1;
             let bytes = postcard::to_allocvec(&([cx.boot_id(), receiver, *number], messages))
                 .expect("a vector takes any length");
-            let (size, frame) =
-                (bytes.len(), Frame::Module { module: Module::Transactions, bytes: bytes.into() });
-            if size <= PART_BYTES {
-                cx.env.send(to, Traffic::Bulk, frame);
-                continue;
-            }
-            cx.announce_load(size);
-            parts::split(&PeerFrame(frame), size, cx.boot_id() ^ *number)
-                .for_each(|part| cx.env.send(to, Traffic::Bulk, part));
+            cx.send_in_parts(to, cx.boot_id() ^ *number, bytes.into());
         }
     }
 }
 
 /// The group's leader, if a message sent now would probably reach it.
 pub(super) fn live_leader(cx: &Services<'_>, group: GroupId) -> Option<NodeId> {
-    let peers = &cx.env.shared.peers;
+    let peers = cx.peers();
     cx.leader_of(group)
         .filter(|node| *node == cx.id() || (peers.is_alive(*node) && peers.boot_id(*node).is_some()))
-}
-
-/// Improves the router's guess at the leader of a group: `from` named `leader`.
-pub(super) fn learn_leader(cx: &mut Services<'_>, group: GroupId, from: NodeId, leader: Option<NodeId>) {
-    cx.plane.router.redirected(group, from, leader, cx.env.shared);
 }
 
 #[cfg(test)]

@@ -21,24 +21,21 @@ mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keypact_data::Command;
 use keypact_data::transaction::Request;
+use keypact_data::{Command, Partition};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use self::driver::Driver;
 use self::inspect::Survey;
 pub use self::inspect::TransactionStats;
-use self::link::{Link, learn_leader};
+use self::link::Link;
 use self::message::{Call, Message, Response};
-pub(crate) use self::plan::goes_key_by_key;
 use self::site::Site;
 use crate::catalog::{Feature, System};
 use crate::env::MS;
-use crate::groups::Groups;
-use crate::services::{Module, Notice, Outcome, Services};
+use crate::services::{Notice, Outcome, Services};
 use crate::session::{Caller, Sessions};
-use crate::timers::TimerKey;
 use crate::{Member, errors};
 
 /// The distinct keys of one transaction.
@@ -86,14 +83,14 @@ fn coordinator(cx: &Services<'_>) -> Option<GroupId> {
 }
 
 fn wake_by(cx: &mut Services<'_>, tag: u64, at_ns: u64) {
-    cx.env.shared.timers.set_no_later(TimerKey::Module(Module::Transactions, tag), at_ns);
+    cx.set_timer_no_later(tag, at_ns);
 }
 
 impl Transactions {
     /// Takes a `TXN` command, or one that the router found to span partitions.
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, caller: Caller, database: u8, command: Command) {
         let reply = match (command.spec().name, command.arguments().len()) {
-            ("txn|info", 2) => self.stats(&cx.plane.groups, cx.wall_ms()).to_value(),
+            ("txn|info", 2) => self.stats(cx.partitions_not_led_elsewhere(), cx.wall_ms()).to_value(),
             ("txn|info", 4..) => Value::error("ERR", "wrong number of arguments for 'txn|info' command"),
             _ if !cx.catalog().supports(Feature::Transactions) => errors::needs_upgrade(),
             ("txn|list" | "txn|info", _) => return self.survey(cx, caller, command.argument(2)),
@@ -110,15 +107,18 @@ impl Transactions {
         cx.reply(caller.session, caller.seq, reply);
     }
 
-    pub(crate) fn stats(&self, groups: &Groups, wall_ms: u64) -> TransactionStats {
+    pub(crate) fn stats<'a>(
+        &self,
+        partitions: impl Iterator<Item = (GroupId, &'a Partition)>,
+        wall_ms: u64,
+    ) -> TransactionStats {
         TransactionStats { active: self.drivers.len() as u64, ..self.common.stats }
-            .with_doubts(groups, wall_ms)
+            .with_doubts(partitions, wall_ms)
     }
 
     fn survey(&mut self, cx: &mut Services<'_>, caller: Caller, wanted: Option<&[u8]>) {
         let members = cx.roster().nodes().iter().map(Member::node_id);
-        let nodes: Vec<NodeId> =
-            members.filter(|node| *node == cx.id() || cx.env.shared.peers.is_alive(*node)).collect();
+        let nodes: Vec<NodeId> = members.filter(|node| *node == cx.id() || cx.is_alive(*node)).collect();
         self.last_tag += 1;
         nodes.iter().for_each(|node| self.common.link.send(cx, *node, Message::Survey(self.last_tag)));
         self.surveys.insert(self.last_tag, Survey::new(caller, wanted, nodes));
@@ -142,7 +142,7 @@ impl Transactions {
 
     /// Drops the group's site if it is out of date. Returns the generation of the current one, if this node leads.
     fn check_site(&mut self, cx: &mut Services<'_>, group: GroupId) -> Option<u64> {
-        let generation = cx.plane.groups.get_mut(group).and_then(|replica| replica.lock_generation());
+        let generation = cx.lock_generation(group);
         if self.sites.get(&group).is_some_and(|site| Some(site.generation) != generation) {
             self.sites.remove(&group)?.stop(cx, &mut self.common.link);
         }
@@ -192,7 +192,7 @@ impl Transactions {
 
     fn done(&mut self, cx: &mut Services<'_>, group: GroupId, tag: u64, outcome: &Outcome) {
         if self.site(cx, group).is_some_and(|(site, link)| !site.done(cx, link, tag, outcome)) {
-            cx.plane.with_replica(group, &mut cx.env, |replica, _| replica.drop_reservations());
+            cx.drop_reservations(group);
             self.suspended.insert(group);
             self.check_site(cx, group);
         }
@@ -236,13 +236,13 @@ impl Transactions {
                 self.with_driver(id.driver, |driver, common| driver.respond(cx, common, group, id, response));
             }
             Message::Protocol { from, to, message } => {
-                learn_leader(cx, from, peer, Some(peer));
+                cx.learn_leader(from, peer, Some(peer));
                 match self.site(cx, to) {
                     Some((site, _)) => site.receive(from, message),
                     None => self.redirect(cx, peer, to),
                 }
             }
-            Message::NotLeader(group, leader) => learn_leader(cx, group, peer, leader),
+            Message::NotLeader(group, leader) => cx.learn_leader(group, peer, leader),
             Message::Survey(tag) => {
                 let ended = self.sites.values().flat_map(Site::ended).collect();
                 self.common.link.send(cx, peer, Message::Rows(tag, inspect::local_rows(cx, &ended)));

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use keypact_coordination::two_phase_commit::{Lock, Mode};
-use keypact_data::Command;
 use keypact_data::transaction::{Layout, Program, Request};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -11,6 +10,7 @@ use keypact_resp::Value;
 use super::message::Claim;
 use super::{DEPENDENT_COMMANDS_MAX, LOCKS_MAX, PARTITIONS_MAX};
 use crate::catalog::{Atomicity, DATABASES, GroupDescriptor};
+use crate::router::goes_key_by_key;
 use crate::{Catalog, MANIFEST, Partitioning, Replication};
 
 pub(super) struct Plan {
@@ -50,11 +50,6 @@ impl Layout for Routes<'_> {
             .and_then(|group| self.catalog.keyspace(group.keyspace))
             .is_some_and(|keyspace| keyspace.groups.len() > 1)
     }
-}
-
-/// Whether a keyspace without transactions still serves the command across partitions.
-pub(crate) fn goes_key_by_key(command: &Command) -> bool {
-    matches!(command.spec().name, "mget" | "del" | "unlink" | "exists" | "touch")
 }
 
 pub(super) fn plan(request: &Request, catalog: &Catalog) -> Result<Plan, Obstacle> {

@@ -39,11 +39,11 @@ struct Reservation {
 impl Reservation {
     /// Checks what must hold before the first round.
     fn begin(&self, cx: &Services<'_>, group: GroupId) -> Result<Trial, Response> {
-        let replica = cx.plane.groups.get(group).ok_or(Response::Failed)?;
+        let span_revision = cx.span_revision(group).ok_or(Response::Failed)?;
         let (partition, claim, keys) =
-            (replica.partition().ok_or(Response::Failed)?, &self.claim, &self.claim.keys);
+            (cx.partition(group).ok_or(Response::Failed)?, &self.claim, &self.claim.keys);
         if !keys.iter().all(|lock| partition.owns(&lock.key))
-            || (claim.is_whole && claim.revision < replica.span_revision())
+            || (claim.is_whole && claim.revision < span_revision)
             || cx.holds().is_restoring
         {
             return Err(Response::Failed);
@@ -73,10 +73,8 @@ impl Reservation {
         seed: u64,
     ) -> Result<Response, Response> {
         let mut trial = self.trial.take().map_or_else(|| self.begin(cx, group), Ok)?;
-        let replica = cx.plane.groups.get(group).ok_or(Response::Failed)?;
-        if !trial.is_valid(cx.group_wall_ms(group))
-            || self.commands.iter().any(|command| replica.is_fenced(command))
-        {
+        let is_fenced = cx.is_any_fenced(group, &self.commands).ok_or(Response::Failed)?;
+        if !trial.is_valid(cx.group_wall_ms(group)) || is_fenced {
             return Err(Response::Failed);
         }
         let commands = core::mem::take(&mut self.commands);
@@ -94,9 +92,7 @@ impl Reservation {
         };
         let Value::Array(each) = &replies else { return Err(Response::Refused(Reply(replies))) };
         let (writes, config) = (trial.bytes() > 0, &cx.options().config);
-        let is_backpressured =
-            cx.plane.groups.get(group).is_some_and(|replica| replica.is_backpressured_now(cx.env.shared));
-        if each.iter().any(entry::is_wrong_partition) || (writes && is_backpressured) {
+        if each.iter().any(entry::is_wrong_partition) || (writes && cx.is_backpressured(group)) {
             return Err(Response::Failed);
         }
         let bytes = trial.bytes()
@@ -171,8 +167,7 @@ impl Reservations {
         locks.extend(
             claim.token.as_ref().map(token_lock).into_iter().chain(claim.is_whole.then(partition_lock)),
         );
-        let replica = cx.plane.groups.activate(self.group, cx.env.shared);
-        if !replica.is_some_and(|replica| replica.reserve(id.owner(), &locks, claim.may_wait)) {
+        if !cx.reserve_locks(self.group, id.owner(), &locks, claim.may_wait) {
             return link.respond(cx, self.group, id, Response::Conflict);
         }
         let reservation =
@@ -187,8 +182,7 @@ impl Reservations {
         sessions: &mut Sessions,
         last_tag: &mut u64,
     ) {
-        let granted =
-            cx.plane.groups.get_mut(self.group).map(|replica| replica.take_granted()).unwrap_or_default();
+        let granted = cx.take_granted_locks(self.group);
         for owner in granted.into_iter().chain(core::mem::take(&mut self.to_evaluate)) {
             let Some(reservation) = self.by_owner.get_mut(&owner) else { continue };
             *last_tag += 1;
@@ -247,9 +241,7 @@ impl Reservations {
     }
 
     pub(super) fn unlock(&self, cx: &mut Services<'_>, owner: TransactionId) {
-        if let Some(replica) = cx.plane.groups.activate(self.group, cx.env.shared) {
-            replica.release(owner);
-        }
+        cx.release_locks(self.group, owner);
     }
 
     fn end(&mut self, cx: &mut Services<'_>, owner: TransactionId) {

@@ -9,7 +9,7 @@ use keypact_resp::Value;
 
 use super::driver::Ending;
 use super::plan::Plan;
-use crate::services::{Module, Services};
+use crate::services::Services;
 use crate::{SessionId, errors};
 
 /// A submitted share's tag is its driver's number, followed by this many bits of its position.
@@ -80,8 +80,8 @@ impl Shares {
         match reply {
             Value::Array(replies) => {
                 self.replies.insert(group, replies.into_iter());
-                let position = cx.plane.router.last_write(Module::Transactions.session(), group);
-                cx.plane.router.note_write(session, group, position);
+                let position = cx.last_submitted_write(group);
+                cx.note_write(session, group, position);
             }
             failure if self.failure.is_none() || errors::has_code(&failure, "UNCERTAIN") => {
                 self.failure = Some(failure)

@@ -14,7 +14,7 @@ use keypact_coordination::two_phase_commit::{
 use keypact_data::transaction::{Record, TABLE_LIMITS, records_entry};
 use keypact_protocol::{GroupId, Incarnation, NodeId, RequestId};
 
-use super::link::{Link, learn_leader};
+use super::link::Link;
 use super::message::{AttemptId, Call, Message, Response};
 use super::reservations::Reservations;
 use super::{LOCKS_MAX, PARTITIONS_MAX};
@@ -153,7 +153,7 @@ impl Site {
                 link.respond(cx, self.group, id, Response::Failed)
             }
             Call::Commit(writers) => {
-                writers.iter().for_each(|&(group, node)| learn_leader(cx, group, node, Some(node)));
+                writers.iter().for_each(|&(group, node)| cx.learn_leader(group, node, Some(node)));
                 self.backlog
                     .push_back(Task::Commit(id, writers.into_iter().map(|(group, _)| group).collect()));
             }
@@ -298,8 +298,9 @@ impl Site {
 
     /// Builds the state machine, once the records of all earlier sites are applied or lost.
     fn start(&mut self, cx: &Services<'_>) {
-        let replica = cx.plane.groups.get(self.group).filter(|replica| !replica.is_recovering());
-        let Some(partition) = replica.and_then(|replica| replica.partition()) else { return };
+        let Some(partition) = cx.partition(self.group).filter(|_| !cx.is_recovering_locks(self.group)) else {
+            return;
+        };
         let Some(keyspace) =
             cx.catalog().group(self.group).and_then(|group| cx.catalog().keyspace(group.keyspace))
         else {

@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 use keypact_protocol::{DecodeError, GroupId, NodeId, Wire};
 use serde::{Deserialize, Serialize};
 
-use crate::services::Module;
+use crate::notices::Module;
 use message::{Forward, ForwardReply, PeerMessage, encode_head, take_head, take_u64};
 
 const SIGNAL: u8 = 5;

@@ -19,7 +19,7 @@ use serde::Serialize;
 pub use self::transactions::TransactionReport;
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
 use crate::catalog::{Change, Feature, GroupDescriptor, PlacementState, Update};
-use crate::{CATALOG, Catalog, Durability, Member, Node, Partitioning, Replication};
+use crate::{CATALOG, Catalog, Durability, Member, Partitioning, Replication};
 
 /// What a partition may have lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -113,29 +113,39 @@ fn undecodable(group: GroupId, entry: &Entry) -> String {
 }
 
 impl Salvage {
-    /// Takes what a recovered node, which was never started, holds beyond the nodes before it.
-    pub fn add(&mut self, mut node: Node) {
-        let id = node.id();
-        self.catalog.adopt(node.catalog().clone());
-        for replica in node.plane.groups.unordered_mut() {
-            let group = replica.group();
-            self.replicas.insert((group, id, replica.generation()));
-            if let Some(store) = replica.adapter().convergent_store() {
-                let merged = self.stores.entry(group).or_insert_with(|| store.clone());
-                merged.apply(&store.repair_part(merged.version(), None, usize::MAX).0);
-            }
-            let Some(tail) = replica.adapter().tail() else { continue };
-            let last = (tail.last().term, tail.last().index);
-            if self.logs.get(&group).is_none_or(|best| best.last < last) {
-                let slots = tail.slots_from(tail.base().index + 1).into_iter().flatten();
-                let entries = slots.map(|slot| slot.entry.clone()).collect();
-                let mut partition = Partition::new([0; 16]);
-                if let Some(own) = replica.partition_mut() {
-                    core::mem::swap(own, &mut partition);
-                }
-                self.logs.insert(group, Log { last, partition, entries, discarded: 0 });
-            }
+    /// Keeps the newer catalog.
+    pub(crate) fn add_catalog(&mut self, catalog: Catalog) {
+        self.catalog.adopt(catalog);
+    }
+
+    /// Records a surviving replica, and merges its data if it is a gossip replica.
+    pub(crate) fn add_replica(
+        &mut self,
+        group: GroupId,
+        node: NodeId,
+        generation: Incarnation,
+        store: Option<&convergent::Store>,
+    ) {
+        self.replicas.insert((group, node, generation));
+        if let Some(store) = store {
+            let merged = self.stores.entry(group).or_insert_with(|| store.clone());
+            merged.apply(&store.repair_part(merged.version(), None, usize::MAX).0);
         }
+    }
+
+    /// Whether a log that ends at this term and index is the group's most advanced so far.
+    pub(crate) fn prefers(&self, group: GroupId, last: (u64, u64)) -> bool {
+        self.logs.get(&group).is_none_or(|best| best.last < last)
+    }
+
+    pub(crate) fn set_log(
+        &mut self,
+        group: GroupId,
+        last: (u64, u64),
+        partition: Partition,
+        entries: Vec<Entry>,
+    ) {
+        self.logs.insert(group, Log { last, partition, entries, discarded: 0 });
     }
 
     /// Applies the logs and settles the transactions. `now_ms` is the Unix time.

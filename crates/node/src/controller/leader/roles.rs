@@ -213,7 +213,7 @@ fn context<'a>(cx: &'a Services<'_>, group: GroupId) -> Option<GroupContext<'a>>
         descriptor: cx.catalog().group(group)?,
         config: &cx.options().config,
         now_ns: cx.now_ns(),
-        peers: &cx.env.shared.peers,
+        peers: cx.peers(),
         effects: GroupEffects::default(),
     })
 }

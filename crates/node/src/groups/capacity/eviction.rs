@@ -7,9 +7,10 @@ use core::cmp::Reverse;
 
 use keypact_protocol::{GroupId, NodeId};
 
-use super::Message;
-use super::limits::{self, Scope};
-use super::usage::Sample;
+use super::limits;
+use crate::capacity::limits::Scope;
+use crate::capacity::usage::Sample;
+use crate::capacity::{self, Message};
 use crate::catalog::Eviction;
 use crate::env::Env;
 use crate::groups::Groups;
@@ -103,8 +104,8 @@ fn survey(members: &[(GroupId, u64)], groups: &mut Groups, env: &mut Env<'_>) ->
                 (sample.clone(), Some(*leader), env.shared.usage.requested_bytes(group), true)
             } else {
                 survey.unknown_bytes = survey.unknown_bytes.saturating_add(bytes);
-                survey.awaits_sample |=
-                    super::is_supported(&env.shared.catalog) && env.shared.usage.awaits_sample(group, now_ns);
+                survey.awaits_sample |= capacity::is_supported(&env.shared.catalog)
+                    && env.shared.usage.awaits_sample(group, now_ns);
                 continue;
             };
         survey.evictable_bytes = survey.evictable_bytes.saturating_add(total(&sample));
@@ -117,7 +118,7 @@ fn survey(members: &[(GroupId, u64)], groups: &mut Groups, env: &mut Env<'_>) ->
 
 fn plan(scope: Scope, mut surplus_bytes: u64, survey: Survey, groups: &mut Groups, env: &mut Env<'_>) {
     let Survey { candidates, evictable_bytes, unknown_bytes, awaits_sample } = survey;
-    let has_reports = super::is_supported(&env.shared.catalog);
+    let has_reports = capacity::is_supported(&env.shared.catalog);
     if let Some(limit) = env.shared.limits.get_mut(scope) {
         let expected_bytes = if awaits_sample { unknown_bytes } else { 0 };
         limit.set_evictable(evictable_bytes.saturating_add(expected_bytes));

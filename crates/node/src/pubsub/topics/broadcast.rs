@@ -14,9 +14,9 @@ use keypact_protocol::{
 };
 
 use super::definitions::Order;
-use super::journal::Recovered;
 use super::wire::Frame;
 use super::{Output, batch_bytes, retention_bytes, takes_broadcasts};
+use crate::groups::journal::Recovered;
 use crate::services::Services;
 use crate::{Member, Traffic};
 
@@ -75,7 +75,7 @@ fn recover<O: broadcast::Order>(cx: &Services<'_>, log: Recovered) -> Result<Bro
 
 impl Broadcaster {
     pub(super) fn start(cx: &mut Services<'_>, order: Order) -> Result<Broadcaster, RecoveryError> {
-        let log = cx.journal().take_recovered(order);
+        let log = cx.take_recovered_journal(order);
         let core = match order {
             Order::Fifo => Core::Fifo(recover(cx, log)?),
             _ => Core::Causal(recover(cx, log)?),
@@ -86,7 +86,7 @@ impl Broadcaster {
         this.follow_roster(cx);
         this.drive(
             cx,
-            |core, out| with_core!(core, member => member.handle(Input::Start, out.cx.env.context, out)),
+            |core, out| with_core!(core, member => member.handle(Input::Start, out.cx.clocks(), out)),
         );
         Ok(this)
     }
@@ -110,7 +110,7 @@ impl Broadcaster {
     pub(super) fn publish(&mut self, cx: &mut Services<'_>, id: u64, batch: &[u8]) {
         self.follow_roster(cx);
         let request = Request::Propose { id: RequestId(id), command: Draft::copy_of(batch) };
-        let context = cx.env.context;
+        let context = cx.clocks();
         self.drive(
             cx,
             |core, out| with_core!(core, member => member.handle(Input::Request(request), context, out)),
@@ -119,7 +119,7 @@ impl Broadcaster {
 
     pub(super) fn receive(&mut self, cx: &mut Services<'_>, from: NodeId, message: Body) {
         self.follow_roster(cx);
-        let context = cx.env.context;
+        let context = cx.clocks();
         self.drive(cx, |core, out| {
             with_core!(core, member => member.handle(Input::Message { from, message }, context, out));
         });
@@ -134,7 +134,7 @@ impl Broadcaster {
     }
 
     pub(super) fn flush(&mut self, cx: &mut Services<'_>, outputs: &mut Vec<Output>) {
-        let context = cx.env.context;
+        let context = cx.clocks();
         if context.now_ns >= self.gate.timer_ns {
             self.follow_roster(cx);
             self.drive(cx, |core, out| {
@@ -219,7 +219,7 @@ struct Effects<'a, 'b> {
 
 impl<O: broadcast::Order> Sink<Broadcast<O>> for Effects<'_, '_> {
     fn append(&mut self, record: Record) -> Lsn {
-        assert!(self.cx.journal().is_used(self.order), "a checkpoint precedes the first record");
+        assert!(self.cx.is_journaled(self.order), "a checkpoint precedes the first record");
         self.gate.last_lsn = self.cx.journal_record(self.order, &record);
         self.gate.last_lsn
     }

@@ -1,17 +1,10 @@
 //! Topic names and orders, as the catalog stores them.
 
 use keypact_data::Command;
-use serde::{Deserialize, Serialize};
 
 use crate::Catalog;
 use crate::catalog::Table;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Order {
-    Fifo,
-    Causal,
-    Total,
-}
+pub(super) use crate::groups::journal::Order;
 
 impl Order {
     pub(super) const ALL: [Order; 3] = [Order::Fifo, Order::Causal, Order::Total];

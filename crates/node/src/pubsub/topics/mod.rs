@@ -8,7 +8,6 @@ mod admin;
 mod broadcast;
 mod definitions;
 mod delivery;
-mod journal;
 mod publishes;
 mod tokens;
 mod total;
@@ -28,7 +27,6 @@ use self::broadcast::Broadcaster;
 use self::definitions::Order;
 pub(super) use self::definitions::order_of;
 use self::delivery::Deliveries;
-pub(crate) use self::journal::{JOURNAL, Journal};
 use self::publishes::Publishes;
 use self::tokens::Tokens;
 use self::total::TotalOrder;
@@ -277,7 +275,7 @@ impl Topics {
             Notice::Start => {
                 self.starting_until_ns = deadline_ns(cx).min(cx.now_ns() + STARTUP_NS);
                 for order in [Order::Fifo, Order::Causal] {
-                    if cx.journal().is_used(order) {
+                    if cx.is_journaled(order) {
                         self.start(cx, order);
                     }
                 }
@@ -331,7 +329,7 @@ impl Topics {
         if slot.is_none() && is_supported(cx) {
             match Broadcaster::start(cx, order) {
                 Ok(broadcaster) => *slot = Some(Box::new(broadcaster)),
-                Err(error) => cx.env.shared.fatal = Some(format!("{} topics: {error}", order.name())),
+                Err(error) => cx.stop_node(format!("{} topics: {error}", order.name())),
             }
         }
         slot.as_deref_mut()
@@ -371,7 +369,7 @@ impl Topics {
         subscriptions: &mut Subscriptions,
         has_delayed: bool,
     ) -> Option<Vec<Completion>> {
-        let compaction = cx.journal().take_compaction();
+        let compaction = cx.take_journal_compaction();
         for broadcaster in self.broadcasters.iter_mut().flatten() {
             compaction.into_iter().for_each(|lsn| broadcaster.compact(cx, lsn));
             self.has_input |= broadcaster.is_due(cx.journal_synced());
@@ -467,7 +465,7 @@ fn is_removed(cx: &Services<'_>) -> bool {
 }
 
 fn is_alive(cx: &Services<'_>, node: NodeId) -> bool {
-    node == cx.id() || cx.env.shared.peers.is_alive(node)
+    node == cx.id() || cx.is_alive(node)
 }
 
 /// Whether the node takes FIFO and causal messages now. It logs them, so with a full disk it fetches them later, as if it were down.
@@ -480,12 +478,7 @@ pub(crate) fn is_totally_ordered(catalog: &crate::Catalog, publish: &Command) ->
 }
 
 fn live_peers(cx: &Services<'_>) -> Vec<NodeId> {
-    cx.roster()
-        .nodes()
-        .iter()
-        .map(Member::node_id)
-        .filter(|node| cx.env.shared.peers.is_alive(*node))
-        .collect()
+    cx.roster().nodes().iter().map(Member::node_id).filter(|node| cx.is_alive(*node)).collect()
 }
 
 /// When a command that starts now gives up.

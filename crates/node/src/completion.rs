@@ -1,0 +1,43 @@
+//! How a replica tells the router that a command has ended.
+
+use keypact_data::Command;
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use crate::SessionId;
+use crate::wire::Token;
+
+/// The stream that a command belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Origin {
+    Local(SessionId),
+    /// One generation of a stream forwarded by another node.
+    Remote(u64),
+}
+
+/// Identifies a command to whoever submitted it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ticket {
+    pub(crate) origin: Origin,
+    pub(crate) number: u64,
+}
+
+/// How a command ended at a replica.
+#[derive(Debug)]
+pub(crate) enum Ending {
+    /// The reply, and the log position of a write.
+    Reply(Value, Option<Token>),
+    /// Not applied, and no later write of its stream was either: it may go to another node.
+    Retry(Box<Command>),
+    /// Not applied, because the partition does not own the keys.
+    WrongPartition(Box<Command>),
+    Overloaded,
+    Uncertain,
+}
+
+#[derive(Debug)]
+pub(crate) struct Completion {
+    pub(crate) group: GroupId,
+    pub(crate) ticket: Ticket,
+    pub(crate) ending: Ending,
+}

@@ -1,0 +1,94 @@
+//! Has replicas leave their groups while this node's disk is full, and rejoin them afterwards.
+
+use std::collections::BTreeSet;
+
+use keypact_protocol::{GroupId, NodeId};
+
+use crate::capacity;
+use crate::capacity::disks::{DiskSpace, FullPeer, report};
+use crate::catalog::PlacementState;
+use crate::env::{Env, MS, Shared};
+use crate::groups::Groups;
+use crate::replica::Replica;
+use crate::replica::adapter::Step;
+
+/// A peer counts as having space once it has not reported a full disk for this many election timeouts.
+const REPORT_LASTS_TIMEOUTS: u64 = 5;
+/// A full node catches up with a group that has become a ninth and this much smaller than its own replica.
+const SHRUNK_BYTES: u64 = 16 << 10;
+const SHRUNK_GROUPS_MAX: usize = 1_024;
+
+pub(super) fn on_report(
+    from: NodeId,
+    space: DiskSpace,
+    shrunk: Vec<u64>,
+    groups: &mut Groups,
+    env: &mut Env<'_>,
+) {
+    let known = env.shared.disks.peers.remove(&from).map(|peer| peer.shrunk_groups).unwrap_or_default();
+    if space == DiskSpace::Ample {
+        return;
+    }
+    let shrunk_groups: BTreeSet<GroupId> = shrunk.into_iter().take(SHRUNK_GROUPS_MAX).map(GroupId).collect();
+    for &group in shrunk_groups.difference(&known) {
+        // A snapshot holds what is left. The log also holds what was deleted, which may not fit at the peer.
+        if let Some(replica) = groups.activate(group, env.shared) {
+            replica.step(Step::Compact, env);
+        }
+    }
+    env.shared.disks.peers.insert(from, FullPeer { space, shrunk_groups, heard_ns: env.context.now_ns });
+}
+
+/// Expires the peers' reports, repeats this node's, and has its replicas leave or rejoin their groups. O(1) while all have space.
+pub(super) fn tick(groups: &mut Groups, env: &mut Env<'_>) {
+    let (now_ns, lasts_ns) = (env.now_ns(), REPORT_LASTS_TIMEOUTS * env.config().election_timeout_ms * MS);
+    let disks = &mut env.shared.disks;
+    disks.peers.retain(|_, peer| now_ns < peer.heard_ns + lasts_ns);
+    if !capacity::is_supported(&env.shared.catalog) {
+        return;
+    }
+    let was_full = core::mem::replace(&mut disks.announced, disks.own) != DiskSpace::Ample;
+    let (is_full, has_bypassed_replicas) = (disks.is_own_full(), disks.has_bypassed_replicas);
+    if is_full || was_full {
+        env.shared.disks.shrunk_groups = shrunk_groups(groups, env.shared);
+        let alive: Vec<NodeId> =
+            env.shared.peers.others().filter(|peer| env.shared.peers.is_alive(*peer)).collect();
+        alive.into_iter().for_each(|peer| report(env.shared).send(peer, env));
+    }
+    if is_full || has_bypassed_replicas {
+        groups.for_each(env, &|_| true, &mut follow_disk);
+        env.shared.disks.has_bypassed_replicas = groups.iter().any(Replica::is_bypassed);
+    }
+}
+
+fn shrunk_groups(groups: &Groups, shared: &Shared) -> BTreeSet<GroupId> {
+    let has_shrunk = |replica: &&Replica| {
+        let Some(bytes) = shared.usage.bytes(replica.group()) else { return false };
+        // A snapshot that has begun to arrive already takes some of the space.
+        let fits =
+            bytes < shared.disks.available_bytes || shared.disks.shrunk_groups.contains(&replica.group());
+        fits && bytes.saturating_add(bytes / 8 + SHRUNK_BYTES) < replica.memory_bytes()
+    };
+    let bypassed = groups.iter().filter(|replica| replica.is_bypassed());
+    bypassed.filter(has_shrunk).map(Replica::group).take(SHRUNK_GROUPS_MAX).collect()
+}
+
+fn follow_disk(replica: &mut Replica, env: &mut Env<'_>) {
+    let (group, shared) = (replica.group(), &*env.shared);
+    if group == crate::CATALOG {
+        // The node keeps following the catalog, which is small and which it needs for routing.
+        if shared.disks.is_own_full() && replica.leads() {
+            let successors: Vec<NodeId> =
+                shared.peers.others().filter(|peer| shared.can_store(*peer)).collect();
+            replica.transfer_leadership(&successors, env);
+        }
+    } else if let Some(descriptor) = shared.catalog.group(group).filter(|_| shared.bypasses(group, env.id()))
+    {
+        let established = descriptor.replicas.iter().filter(|each| each.state != PlacementState::Joining);
+        let substitutes: Vec<NodeId> =
+            established.map(|placement| placement.node).filter(|node| shared.can_store(*node)).collect();
+        replica.bypass(&substitutes, shared.disks.shrunk_groups.contains(&group), env);
+    } else if replica.is_bypassed() && !shared.is_leaving {
+        replica.rejoin(env);
+    }
+}

@@ -1,0 +1,51 @@
+//! Applies the node's [memory and disk limits](crate::capacity) to its replicas, and exchanges the reports with peers.
+
+mod disks;
+mod eviction;
+mod limits;
+mod usage;
+
+use keypact_protocol::{GroupId, NodeId};
+
+use super::Groups;
+use crate::capacity::{Message, is_supported};
+use crate::env::Env;
+
+pub(crate) fn receive(from: NodeId, message: Message, groups: &mut Groups, env: &mut Env<'_>) {
+    if !env.shared.peers.is_reachable(from) {
+        return;
+    }
+    match message {
+        Message::AskUsage { .. } if !is_supported(&env.shared.catalog) => {}
+        Message::AskUsage { groups: asked, wants_cohorts } => {
+            usage::answer(from, &asked, wants_cohorts, groups, env)
+        }
+        Message::Usage(reports) => {
+            env.shared.usage.record(from, reports, env.context.now_ns);
+            env.shared.limits.request_recount();
+        }
+        Message::Evict { group, target_bytes } => {
+            if let Some(replica) = groups.activate(GroupId(group), env.shared) {
+                replica.evict_down_to(target_bytes, env);
+            }
+        }
+        Message::Disk { space, shrunk_groups } => disks::on_report(from, space, shrunk_groups, groups, env),
+    }
+}
+
+/// The periodic work, once per round of pings.
+pub(crate) fn tick(groups: &mut Groups, env: &mut Env<'_>) {
+    env.shared.limits.request_recount();
+    usage::poll(groups, env);
+    disks::tick(groups, env);
+}
+
+/// Acts on the changes of a batch. O(1) unless a limit is exceeded, a report has arrived or the disk's state has changed.
+#[inline]
+pub(crate) fn flush(groups: &mut Groups, env: &mut Env<'_>) {
+    if env.shared.disks.take_change() {
+        disks::tick(groups, env);
+    }
+    limits::recount_if_due(groups, env);
+    eviction::plan_if_due(groups, env);
+}

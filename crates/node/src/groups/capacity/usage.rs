@@ -1,0 +1,91 @@
+//! Polls other leaders for their partitions' sizes and key ages, and answers their polls.
+
+use std::collections::BTreeMap;
+
+use keypact_protocol::{GroupId, NodeId};
+
+use crate::capacity::limits::Scope;
+use crate::capacity::usage::GroupUsage;
+use crate::capacity::{self, Message};
+use crate::catalog::Eviction;
+use crate::env::{Env, Shared};
+use crate::groups::Groups;
+use crate::replica::Replica;
+
+const GROUPS_PER_MESSAGE: usize = 256;
+
+/// The groups whose figures this node needs, and for each whether it needs a sample too.
+fn needed(groups: &Groups, shared: &Shared) -> BTreeMap<GroupId, bool> {
+    let mut needed = BTreeMap::new();
+    if shared.disks.is_own_full() {
+        needed.extend(groups.iter().filter(|each| each.is_bypassed()).map(|each| (each.group(), false)));
+    }
+    for (scope, limit) in shared.limits.iter() {
+        match scope {
+            Scope::Node if limit.is_near() => {
+                needed.extend(
+                    groups.iter().filter(|each| each.evicts(shared)).map(|each| (each.group(), true)),
+                );
+            }
+            Scope::Node => {}
+            Scope::Keyspace(id) => {
+                let Some(keyspace) = shared.catalog.keyspace(id) else { continue };
+                let wants_sample = limit.is_near() && shared.eviction_of(keyspace) != Eviction::NoEviction;
+                for &group in &keyspace.groups {
+                    if wants_sample || !groups.get(group).is_some_and(Replica::is_current) {
+                        *needed.entry(group).or_default() |= wants_sample;
+                    }
+                }
+            }
+        }
+    }
+    needed.retain(|group, _| !groups.get(*group).is_some_and(Replica::leads));
+    needed
+}
+
+/// Asks for the figures that this node needs, and forgets the others.
+pub(super) fn poll(groups: &Groups, env: &mut Env<'_>) {
+    if !env.shared.usage.is_poll_due(env.now_ns()) || !capacity::is_supported(&env.shared.catalog) {
+        return;
+    }
+    let needed = needed(groups, env.shared);
+    let Shared { usage, catalog, peers, .. } = &mut *env.shared;
+    usage.begin_poll(&needed, env.context.now_ns);
+    let mut asked: BTreeMap<(NodeId, bool), Vec<u64>> = BTreeMap::new();
+    for (group, wants_cohorts) in needed {
+        let leader = groups.get(group).and_then(|replica| replica.view().leader);
+        let members = catalog.group(group).into_iter().flat_map(|descriptor| &descriptor.replicas);
+        for node in members.map(|placement| placement.node) {
+            if leader.is_none_or(|leader| leader == node) && peers.is_alive(node) {
+                asked.entry((node, wants_cohorts)).or_default().push(group.0);
+            }
+        }
+    }
+    for ((node, wants_cohorts), groups) in asked {
+        for chunk in groups.chunks(GROUPS_PER_MESSAGE) {
+            Message::AskUsage { groups: chunk.to_vec(), wants_cohorts }.send(node, env);
+        }
+    }
+}
+
+pub(super) fn answer(to: NodeId, asked: &[u64], wants_cohorts: bool, groups: &mut Groups, env: &mut Env<'_>) {
+    let mut reports = Vec::new();
+    for &group in asked.iter().take(GROUPS_PER_MESSAGE) {
+        let Some(replica) = groups.get_mut(GroupId(group)).filter(|replica| replica.leads()) else {
+            continue;
+        };
+        let cohorts = wants_cohorts.then(|| match replica.can_evict(env) {
+            true => replica
+                .sample(env)
+                .cohorts
+                .iter()
+                .map(|each| [each.bytes, each.age_ms, each.ttl_ms])
+                .collect(),
+            false => Vec::new(),
+        });
+        reports.push(GroupUsage { group, bytes: replica.memory_bytes(), cohorts });
+    }
+    if !reports.is_empty() {
+        Message::Usage(reports).send(to, env);
+    }
+}

@@ -1,0 +1,74 @@
+//! What a driver can ask about, and do to, client sessions.
+
+use keypact_data::script::Called;
+use keypact_data::{Command, EventClasses};
+use keypact_protocol::Context;
+use keypact_resp::ErrorReply;
+
+use super::Node;
+use crate::{ClientState, NodeIo, SessionId, SessionStats};
+
+impl Node {
+    /// The state of a connection. O(log connections).
+    pub fn client_state(&self, session: SessionId) -> ClientState {
+        self.sessions.client_state(session)
+    }
+
+    /// A connection's channels and patterns, each with whether it is a pattern.
+    pub fn subscriptions(&self, session: SessionId) -> impl Iterator<Item = (&[u8], bool)> {
+        self.sessions.subscriptions_of(session)
+    }
+
+    /// Whether a `PUBLISH` goes to an ordered topic.
+    pub fn publishes_to_topic(&self, publish: &keypact_data::Command) -> bool {
+        crate::pubsub::check_script_publish(self.catalog(), publish).is_err()
+    }
+
+    /// Counts over all connections. O(blocked connections + scripts).
+    pub fn session_stats(&self) -> SessionStats {
+        self.sessions.stats(self.catalog())
+    }
+
+    /// Ends a connection's blocking command as its timeout would, or with an `UNBLOCKED` error. An element that is
+    /// already being taken is still delivered. Returns whether there was such a command.
+    pub fn unblock(
+        &mut self,
+        session: SessionId,
+        with_error: bool,
+        context: Context,
+        io: &mut dyn NodeIo,
+    ) -> bool {
+        self.with_sessions(context, io, |sessions, cx| sessions.unblock(cx, session, with_error))
+    }
+
+    /// Whether the command calls a script or function with the `no-writes` flag.
+    pub fn is_read_only_script(&self, command: &Command) -> bool {
+        self.sessions.is_read_only_script(self.catalog(), command)
+    }
+
+    /// The commands that committed scripts ran on this node since the last call, for statistics and `MONITOR`.
+    /// Collection starts with the first call, and includes arguments while `is_monitored`.
+    pub fn take_script_commands(&mut self, is_monitored: bool) -> Vec<Called> {
+        self.sessions.take_script_commands(is_monitored)
+    }
+
+    /// The value of `notify-keyspace-events`.
+    pub fn notifications(&self) -> String {
+        self.sessions.notification_classes().to_string()
+    }
+
+    /// Sets `notify-keyspace-events` for the whole cluster.
+    ///
+    /// # Errors
+    /// An unknown event class, or a cluster below version 2. Nothing changes.
+    pub fn set_notifications(
+        &mut self,
+        classes: &str,
+        context: Context,
+        io: &mut dyn NodeIo,
+    ) -> Result<(), ErrorReply> {
+        let classes = EventClasses::parse(classes.as_bytes())
+            .ok_or(ErrorReply::err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."))?;
+        self.with_sessions(context, io, |sessions, cx| sessions.set_notifications(cx, classes))
+    }
+}

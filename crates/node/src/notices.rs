@@ -1,0 +1,106 @@
+//! The names of the feature modules, and the inputs that lower layers queue for them.
+
+use bytes::Bytes;
+use keypact_data::Command;
+use keypact_protocol::{GroupId, NodeId, RequestId};
+use keypact_resp::Value;
+use serde::{Deserialize, Serialize};
+
+use crate::{Member, Roster, SessionId};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum Module {
+    Session,
+    Controller,
+    Backup,
+    Acl,
+    Transactions,
+}
+
+impl Module {
+    /// The router's connection for the commands that the module submits.
+    pub(crate) fn session(self) -> SessionId {
+        SessionId(u64::MAX - self as u64)
+    }
+}
+
+/// How a proposal or read barrier ended.
+#[derive(Clone, Debug)]
+pub(crate) enum Outcome {
+    Applied(Value),
+    NotApplied,
+    Uncertain,
+}
+
+/// An input to a module.
+#[derive(Clone, Debug)]
+pub(crate) enum Notice {
+    Start,
+    Timer(u64),
+    /// From the same module on another node.
+    Message {
+        from: NodeId,
+        bytes: Bytes,
+    },
+    /// The peer disconnected, restarted or was removed.
+    Unreachable(NodeId),
+    /// The catalog's applied index changed.
+    CatalogChanged,
+    /// A local replica's leader or term changed, or it was created, dropped, or replaced by a snapshot.
+    Leadership {
+        group: GroupId,
+    },
+    /// The reply to `Services::submit` or `Services::change_catalog`.
+    Reply {
+        tag: u64,
+        value: Value,
+    },
+    /// The end of a proposal or read barrier.
+    Done {
+        group: GroupId,
+        tag: u64,
+        outcome: Outcome,
+    },
+    /// Controller: a message from a local replica.
+    Report {
+        group: GroupId,
+        bytes: Bytes,
+    },
+    /// Controller: a peer's view of the members.
+    Roster {
+        from: NodeId,
+        roster: Roster,
+        joins: Option<Member>,
+    },
+    /// Controller: a module called `Services::change_catalog`.
+    CatalogRequest {
+        module: Module,
+        tag: u64,
+        bytes: Bytes,
+    },
+    /// Session: the connection closed.
+    Closed(SessionId),
+    /// Session: the reply to a command with `Routing::capture`.
+    ClientReply {
+        session: SessionId,
+        seq: u64,
+        value: Value,
+    },
+    /// Session: see `Services::notify_when_idle`.
+    Idle(SessionId),
+    /// Session: a script in a committed cross-partition transaction published this.
+    Publish(Command),
+    /// Session: the connection's next reply comes from a `ONCE` token, and nothing was executed.
+    Repeated(SessionId),
+    /// Session: a group applied entries, and is observed or has keyspace events. Transactions: locks were granted, or a new leader caught up.
+    Applied {
+        group: GroupId,
+    },
+    /// Session: a write that this leader holds back. It must be ended by `finish`, `resume` or `give_back`; until then all later writes
+    /// to the group are intercepted too.
+    Intercepted {
+        group: GroupId,
+        id: RequestId,
+        command: Command,
+    },
+}

@@ -1,0 +1,49 @@
+//! Reading and changing the catalog.
+
+use bytes::Bytes;
+use keypact_protocol::Draft;
+
+use super::{Module, Notice, Services};
+use crate::env::Call;
+use crate::{CATALOG, Catalog};
+
+impl Services<'_> {
+    pub(crate) fn catalog(&self) -> &Catalog {
+        &self.env.shared.catalog
+    }
+
+    pub(crate) fn catalog_mut(&mut self) -> &mut Catalog {
+        &mut self.env.shared.catalog
+    }
+
+    /// The revision that this node has stored and created its replicas for.
+    pub(crate) fn persisted_revision(&self) -> u64 {
+        self.plane.lifecycle.persisted_revision()
+    }
+
+    /// Proposes an entry, at the catalog's leader.
+    pub(crate) fn propose_catalog(&mut self, tag: u64, entry: &[u8]) {
+        self.request(CATALOG, tag, Some(Draft::copy_of(entry)));
+    }
+
+    /// Has the controller take an entry to the catalog's leader.
+    pub(crate) fn change_catalog(&mut self, tag: u64, bytes: Bytes) {
+        self.env.notify(Module::Controller, Notice::CatalogRequest { module: self.module, tag, bytes });
+    }
+
+    /// Has the controller create the database's keyspace if it does not exist.
+    pub(crate) fn ensure_database(&mut self, database: u8) {
+        self.env.shared.calls.push_back(Call::EnsureDatabase(database));
+    }
+
+    /// The catalog holds every change that was committed before this time.
+    pub(crate) fn catalog_confirmed_ns(&self) -> Option<u64> {
+        self.env.shared.catalog_confirmed_ns
+    }
+
+    /// Sets [`Services::catalog_confirmed_ns`], and resumes the commands that wait for it.
+    pub(crate) fn set_catalog_confirmed(&mut self, at_ns: u64) {
+        self.env.shared.catalog_confirmed_ns = Some(at_ns);
+        self.env.shared.routes_changed = true;
+    }
+}

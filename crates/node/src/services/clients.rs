@@ -1,0 +1,106 @@
+//! Replies to clients, and the routing of commands.
+
+use keypact_data::Command;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::{Module, Routing, Services};
+use crate::router::Recipient;
+use crate::wire::Token;
+use crate::{SessionId, errors};
+
+impl Services<'_> {
+    pub(crate) fn reply(&mut self, session: SessionId, seq: u64, value: Value) {
+        match self.module {
+            Module::Session => self.env.io.reply(session, seq, value),
+            _ => self.plane.router.admin_reply(session, seq, value, &mut self.env),
+        }
+    }
+
+    pub(crate) fn push(&mut self, session: SessionId, value: Value) {
+        self.env.io.push(session, value);
+    }
+
+    /// Gives a client's command to the router.
+    #[inline]
+    pub(crate) fn execute(&mut self, session: SessionId, seq: u64, command: Command, routing: Routing) {
+        let recipient = if routing.capture { Recipient::Session } else { Recipient::Client };
+        self.plane.router.execute(
+            (session, seq),
+            command,
+            routing,
+            recipient,
+            &mut self.plane.groups,
+            &mut self.env,
+        );
+    }
+
+    /// Executes a command in a group, wherever that is served. Commands for one group keep their order.
+    pub(crate) fn submit(&mut self, group: GroupId, tag: u64, command: Command) {
+        let (session, recipient) = (self.module.session(), Recipient::Module(self.module));
+        let routing = Routing { group: Some(group), ..Routing::default() };
+        self.plane.router.execute(
+            (session, tag),
+            command,
+            routing,
+            recipient,
+            &mut self.plane.groups,
+            &mut self.env,
+        );
+    }
+
+    /// Whether the router has answered all of the connection's commands.
+    pub(crate) fn is_idle(&self, session: SessionId) -> bool {
+        self.plane.router.is_idle(session)
+    }
+
+    /// Asks for one [`Notice::Idle`](super::Notice::Idle).
+    pub(crate) fn notify_when_idle(&mut self, session: SessionId) {
+        self.plane.router.notify_when_idle(session, &mut self.env);
+    }
+
+    /// Ends `READONLY` and forgets the session token.
+    pub(crate) fn reset_connection(&mut self, session: SessionId) {
+        self.plane.router.reset(session);
+    }
+
+    /// `None` if the database does not exist yet.
+    pub(crate) fn locate(&self, database: u8, key: &[u8]) -> Option<GroupId> {
+        self.catalog().resolve(database, key)
+    }
+
+    /// The node that takes the group's writes. Without a local replica it is a guess, which every routed command improves.
+    pub(crate) fn leader_of(&self, group: GroupId) -> Option<NodeId> {
+        self.plane.router.leader_of(group, &self.plane.groups, self.env.shared)
+    }
+
+    /// Improves the guess at a group's leader: `from` refused a request and named `leader`.
+    pub(crate) fn learn_leader(&mut self, group: GroupId, from: NodeId, leader: Option<NodeId>) {
+        self.plane.router.redirected(group, from, leader, self.env.shared);
+    }
+
+    /// The log position of the last write that this module submitted to the group.
+    pub(crate) fn last_submitted_write(&mut self, group: GroupId) -> Option<Token> {
+        self.plane.router.last_write(self.module.session(), group)
+    }
+
+    /// Records a write made for the connection, for `WAIT` and session tokens.
+    pub(crate) fn note_write(&mut self, session: SessionId, group: GroupId, position: Option<Token>) {
+        self.plane.router.note_write(session, group, position);
+    }
+
+    /// Sends an error and closes the connection.
+    pub(crate) fn disconnect(&mut self, session: SessionId, error: Value) {
+        self.env.io.disconnect(session, error);
+    }
+
+    /// Counts a command that found no leader, and returns its error.
+    pub(crate) fn no_leader_error(&mut self, group: GroupId) -> Value {
+        errors::no_leader(self.env.shared, group)
+    }
+
+    /// Counts a write whose outcome was unknown at its deadline, and returns its error.
+    pub(crate) fn write_timeout_error(&mut self) -> Value {
+        errors::write_timed_out(self.env.shared)
+    }
+}

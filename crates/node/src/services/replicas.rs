@@ -1,0 +1,170 @@
+//! The local replicas: their state, proposals and read barriers, and intercepted writes.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use keypact_coordination::raft::{Body, ChangeRefusal, Raft};
+use keypact_data::{Command, Partition, convergent};
+use keypact_protocol::{Draft, GroupId, Incarnation, NodeId, RequestId};
+use keypact_resp::Value;
+
+use super::{Notice, Outcome, Services};
+use crate::replica::adapter::{Step, View};
+use crate::replica::{self, Replica};
+use crate::{Catalog, ReplicaReport};
+
+impl Services<'_> {
+    pub(super) fn replica(&self, group: GroupId) -> Option<&Replica> {
+        self.plane.groups.get(group)
+    }
+
+    /// Including the catalog's, by id.
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.plane.groups.ids().collect()
+    }
+
+    /// See [`Node::needed`](crate::Node::needed).
+    pub(crate) fn needed(&self) -> Vec<(NodeId, Incarnation)> {
+        self.plane.groups.removed_members(self.roster())
+    }
+
+    pub(crate) fn generation(&self, group: GroupId) -> Option<Incarnation> {
+        self.replica(group).map(Replica::generation)
+    }
+
+    pub(crate) fn view(&self, group: GroupId) -> Option<View> {
+        self.replica(group).map(Replica::view)
+    }
+
+    pub(crate) fn report(&self, group: GroupId) -> Option<ReplicaReport> {
+        Some(self.replica(group)?.report(self.env.shared, self.now_ns()))
+    }
+
+    /// A serving chain member's distance from the head.
+    pub(crate) fn chain_position(&self, group: GroupId) -> Option<u64> {
+        self.replica(group)?.chain_position()
+    }
+
+    pub(crate) fn gossip_events(&self, group: GroupId) -> BTreeMap<u64, u64> {
+        self.replica(group).map(Replica::gossip_events).unwrap_or_default()
+    }
+
+    pub(crate) fn gossip_store(&self, group: GroupId) -> Option<&convergent::Store> {
+        self.replica(group)?.adapter().convergent_store()
+    }
+
+    /// The local partitions that no other node leads.
+    pub(crate) fn partitions_not_led_elsewhere(&self) -> impl Iterator<Item = (GroupId, &Partition)> {
+        self.plane.groups.partitions_not_led_elsewhere()
+    }
+
+    /// Has the replica flushed at the end of the batch.
+    pub(crate) fn schedule_flush(&mut self, group: GroupId) {
+        self.plane.groups.activate(group, self.env.shared);
+    }
+
+    pub(crate) fn raft(&self, group: GroupId) -> Option<&Raft> {
+        self.replica(group)?.raft()
+    }
+
+    pub(crate) fn partition(&self, group: GroupId) -> Option<&Partition> {
+        self.replica(group)?.partition()
+    }
+
+    pub(crate) fn partition_mut(&mut self, group: GroupId) -> Option<&mut Partition> {
+        self.plane.groups.get_mut(group)?.partition_mut()
+    }
+
+    pub(crate) fn partition_and_catalog(&mut self, group: GroupId) -> Option<(&mut Partition, &Catalog)> {
+        Some((self.plane.groups.get_mut(group)?.partition_mut()?, &self.env.shared.catalog))
+    }
+
+    /// The stamp that the group's next entry would get.
+    pub(crate) fn group_wall_ms(&self, group: GroupId) -> u64 {
+        let wall_ms =
+            self.replica(group).map_or(self.wall_ms(), |replica| replica.context(self.env.context).wall_ms);
+        wall_ms.max(self.partition(group).map_or(0, Partition::applied_stamp_ms))
+    }
+
+    pub(crate) fn is_out_of_memory(&self, group: GroupId) -> bool {
+        self.replica(group).is_some_and(|replica| replica.is_out_of_memory(self.env.shared))
+    }
+
+    /// The keyspace's own `EVICTION`, or else this node's `maxmemory_policy`.
+    pub(crate) fn eviction_of(&self, keyspace: &crate::catalog::KeyspaceDescriptor) -> crate::Eviction {
+        self.env.shared.configured_eviction(keyspace)
+    }
+
+    /// Whether the node is this one or a live peer, and has a full disk. Its replicas then fall behind.
+    pub(crate) fn has_full_disk(&self, node: NodeId) -> bool {
+        crate::capacity::is_supported(self.catalog())
+            && self.env.shared.disk_space(node) != crate::capacity::disks::DiskSpace::Ample
+    }
+
+    /// Turns [`Notice::Applied`] on or off.
+    pub(crate) fn observe(&mut self, group: GroupId, is_observed: bool) {
+        if let Some(replica) = self.plane.groups.get_mut(group) {
+            replica.observe(is_observed);
+        }
+    }
+
+    /// Delivers a controller's message to the local replica.
+    pub(crate) fn order(&mut self, group: GroupId, bytes: Bytes) {
+        self.plane.with_replica(group, &mut self.env, |replica, env| replica.step(Step::Order(bytes), env));
+    }
+
+    /// Requests a membership change or a leadership transfer.
+    pub(crate) fn ask_raft(&mut self, group: GroupId, body: Body) -> Result<(), ChangeRefusal> {
+        let answer =
+            self.plane.with_replica(group, &mut self.env, |replica, env| replica.ask_raft(body, env));
+        answer.flatten().unwrap_or(Err(ChangeRefusal::NotLeader { leader: 0 }))
+    }
+
+    /// Proposes at the local replica, ahead of intercepted writes.
+    pub(crate) fn propose(&mut self, group: GroupId, tag: u64, command: &Command) {
+        let draft = replica::draft(command, &mut self.env);
+        self.request(group, tag, Some(draft));
+    }
+
+    /// Confirms that the local replica's state is current.
+    pub(crate) fn read_barrier(&mut self, group: GroupId, tag: u64) {
+        self.request(group, tag, None);
+    }
+
+    /// Proposes an encoded entry; without one, passes a read barrier.
+    pub(crate) fn request(&mut self, group: GroupId, tag: u64, draft: Option<Draft>) {
+        let replica = self.plane.groups.activate(group, self.env.shared);
+        match (replica.filter(|replica| replica.adapter().own_state().is_none()), draft) {
+            (Some(replica), Some(draft)) => replica.propose_for(self.module, tag, draft, &mut self.env),
+            (Some(replica), None) => replica.read_barrier_for(self.module, tag, &mut self.env),
+            (None, _) => {
+                self.env.notify(self.module, Notice::Done { group, tag, outcome: Outcome::NotApplied })
+            }
+        }
+    }
+
+    /// Whether reads of the same connection wait for this intercepted write.
+    pub(crate) fn has_reads_behind(&mut self, group: GroupId, id: RequestId) -> bool {
+        self.plane.groups.get_mut(group).is_some_and(|replica| replica.has_reads_behind(id))
+    }
+
+    /// Answers an intercepted write.
+    pub(crate) fn finish(&mut self, group: GroupId, id: RequestId, value: Value) {
+        self.plane.with_replica(group, &mut self.env, |replica, env| replica.finish(id, value, env));
+    }
+
+    /// Proposes an intercepted write, or a replacement for it.
+    pub(crate) fn resume(&mut self, group: GroupId, id: RequestId, command: &Command) {
+        self.plane.with_replica(group, &mut self.env, |replica, env| replica.resume(id, command, env));
+    }
+
+    /// Ends an intercepted write that the partition refused with `WRONGPARTITION`.
+    pub(crate) fn reroute(&mut self, group: GroupId, id: RequestId, command: Command) {
+        self.plane.with_replica(group, &mut self.env, |replica, env| replica.reroute(id, command, env));
+    }
+
+    /// Has an intercepted write routed again. Unless the partition does not own its keys, all later ones must be given back too.
+    pub(crate) fn give_back(&mut self, group: GroupId, id: RequestId, command: Command) {
+        self.plane.with_replica(group, &mut self.env, |replica, env| replica.give_back(id, command, env));
+    }
+}
