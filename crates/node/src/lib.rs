@@ -3,18 +3,17 @@
 //! A [`Node`] is deterministic and has no clock, socket, thread or file (`clippy.toml` enforces that). A driver, either the server or the
 //! simulator, builds it with [`NodeRecovery`], gives it batches of [`Event`]s, and carries out its requests through [`NodeIo`].
 //!
-//! | module | job |
-//! |---|---|
-//! | `session` | connection state: `SELECT`, `MULTI`, blocking commands, scripts, subscriptions |
-//! | `router` | key to group to node; ordering, forwarding, fan-out, deadlines |
-//! | `transaction` | locking and two-phase commit across partitions |
-//! | `replica` | one group's protocol and data |
-//! | `groups` | which replicas exist here, and their share of the log |
-//! | `memory` | the budget for logs, snapshots and buffers; pacing of writes |
-//! | `catalog`, `controller` | which keyspaces exist and where; failover, moves, splits |
-//! | `capacity` | memory limits and eviction; nodes with a full disk |
-//! | `health` | what is wrong with nodes and partitions, and whether a node can stop |
-//! | `wire`, `peers` | frames between nodes; liveness and versions |
+//! A module imports only from its own layer and the ones below it:
+//!
+//! | layer | main modules | job |
+//! |---|---|---|
+//! | node | `node`, `recovery`, `health` | event dispatch, start-up, inspection |
+//! | features | `session`, `pubsub`, `transaction`, `controller`, `backup`, `acl` | connection state, commits across partitions, administration |
+//! | services | `services` | a feature's only access to the state below |
+//! | router | `router`, `data_plane` | key to group to node; ordering, forwarding, fan-out, deadlines |
+//! | groups | `groups` | which replicas exist here, and their share of the log, memory and disk |
+//! | replica | `replica` | one group's protocol and data |
+//! | base | `catalog`, `wire`, `peers`, `env`, `memory`, `capacity` | keyspaces and placement, frames, liveness, shared state and limits |
 //!
 //! Invariant: a write is acknowledged only after its group committed it, and reported as not applied only if it had no effect. Every other
 //! outcome is `UNCERTAIN`.

@@ -86,7 +86,7 @@ const STEPS: &[Step] = &[
         run: purity::alone,
     },
     Step { name: "edges", about: "crates use only what the layout allows", run: edges },
-    Step { name: "tasks", about: "the tests of these tasks pass", run: tasks },
+    Step { name: "tasks", about: "the tests of these tasks pass; the node keeps to its layers", run: tasks },
     Step { name: "peers", about: "what measures us beside others compiles, by its own lockfile", run: peers },
     Step { name: "docs", about: "documentation builds without a warning", run: docs },
     Step {

@@ -1,0 +1,210 @@
+//! The layers of `crates/node`: a module imports only from its own layer and lower ones, and a feature reaches the state below it only
+//! through `Services`. To fix a failure, move the shared type down or add a method to `Services` (`docs/decisions/0054-node-layers.md`).
+
+mod paths;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use syn::{Item, Visibility};
+
+/// Each layer with its top-level modules, lowest first.
+const LAYERS: &[(&str, &str)] = &[
+    (
+        "base",
+        "api budgets capacity catalog completion env errors holds jobs memory notices overlay peers roster timers wire",
+    ),
+    ("replica", "replica"),
+    ("groups", "groups"),
+    ("router", "data_plane router"),
+    ("services", "services"),
+    ("features", "acl backup controller pubsub session transaction"),
+    ("node", "compat health internal node recovery tests"),
+];
+
+/// The types that own the state below `Services`. A feature may not name them.
+const STATE_OWNERS: &[&str] =
+    &["DataPlane", "Env", "Groups", "Inbound", "Journal", "Lifecycle", "Replica", "Router", "Shared"];
+
+/// Source text by its path below `src`.
+type Sources = BTreeMap<String, String>;
+
+/// The height and name of a top-level module's layer.
+fn layer_of(module: &str) -> Option<(usize, &'static str)> {
+    let height = LAYERS.iter().position(|(_, modules)| modules.split(' ').any(|each| each == module))?;
+    Some((height, LAYERS[height].0))
+}
+
+/// What `lib.rs` declares.
+#[derive(Default)]
+struct Root {
+    modules: Vec<String>,
+    /// These belong to the base.
+    constants: BTreeSet<String>,
+    /// The path behind each re-exported name.
+    exports: BTreeMap<String, Vec<String>>,
+}
+
+impl Root {
+    fn parse(source: &str) -> Root {
+        let mut root = Root::default();
+        for item in syn::parse_file(source).expect("lib.rs is Rust").items {
+            match item {
+                Item::Mod(module) => root.modules.push(module.ident.to_string()),
+                Item::Const(constant) => _ = root.constants.insert(constant.ident.to_string()),
+                _ => {}
+            }
+        }
+        for mention in paths::mentions(source, &[]).into_iter().filter(|each| each.module.is_empty()) {
+            let path =
+                mention.segments.into_iter().filter(|each| each != "crate" && each != "self").collect();
+            root.exports.extend(mention.binding.map(|name| (name, path)));
+        }
+        root
+    }
+
+    /// Why a module in layer `from` may not name `path`.
+    fn objection(&self, from: (usize, &str), path: &[String]) -> Option<String> {
+        let Some((first, rest)) = path.split_first() else { return Some("imports the crate's root".into()) };
+        if self.constants.contains(first) {
+            return None;
+        }
+        let path = self.exports.get(first).map_or_else(|| path.to_vec(), |export| [export, rest].concat());
+        let Some(to) = layer_of(&path[0]) else {
+            return Some(format!("imports `{}`, which is in no layer", path[0]));
+        };
+        if to.0 > from.0 {
+            return Some(format!("{} imports `{}` from the higher layer {}", from.1, path[0], to.1));
+        }
+        let item = path.iter().find(|segment| !segment.starts_with(char::is_lowercase))?;
+        (from.1 == "features" && to.0 < from.0 && (item == "*" || STATE_OWNERS.contains(&item.as_str())))
+            .then(|| format!("a feature imports `{item}` from `{}`; add a method to `Services`", path[0]))
+    }
+}
+
+/// Every violation, once per file and reason.
+fn violations(sources: &Sources) -> Vec<String> {
+    let root = Root::parse(&sources["lib.rs"]);
+    let unplaced = root.modules.iter().filter(|module| layer_of(module).is_none());
+    let mut found: Vec<String> =
+        unplaced.map(|module| format!("lib.rs: `{module}` is in no layer")).collect();
+    for (file, source) in sources {
+        let name = file.trim_end_matches(".rs").trim_end_matches("/mod");
+        let module: Vec<String> = name.split('/').map(String::from).collect();
+        let Some(layer) = layer_of(&module[0]) else { continue };
+        let mut reported = BTreeSet::new();
+        for (line, path) in paths::crate_paths(source, &module) {
+            let objection = root.objection(layer, &path).filter(|reason| reported.insert(reason.clone()));
+            found.extend(objection.map(|reason| format!("{file}:{line}: {reason}")));
+        }
+    }
+    found
+}
+
+fn read_sources(directory: &Path, prefix: &str, sources: &mut Sources) {
+    for entry in std::fs::read_dir(directory).expect("a source directory") {
+        let path = entry.expect("a directory entry").path();
+        let name = format!("{prefix}{}", path.file_name().expect("an entry has a name").display());
+        if path.is_dir() {
+            read_sources(&path, &format!("{name}/"), sources);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            sources.insert(name, std::fs::read_to_string(&path).expect("a source file"));
+        }
+    }
+}
+
+fn node_sources() -> Sources {
+    let mut sources = Sources::new();
+    read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/src"), "", &mut sources);
+    sources
+}
+
+#[test]
+fn the_modules_of_node_keep_to_their_layers() {
+    let sources = node_sources();
+    assert!(sources.len() > 100, "only {} files were read", sources.len());
+    let found = violations(&sources);
+    assert!(found.is_empty(), "in crates/node/src:\n{}", found.join("\n"));
+}
+
+#[test]
+fn the_fields_of_services_are_private() {
+    let file = syn::parse_file(&node_sources()["services.rs"]).expect("services.rs is Rust");
+    let fields = file.items.iter().find_map(|item| match item {
+        Item::Struct(item) if item.ident == "Services" => Some(&item.fields),
+        _ => None,
+    });
+    for field in fields.expect("services.rs defines `Services`") {
+        assert!(matches!(field.vis, Visibility::Inherited), "{:?} is not private", field.ident);
+    }
+}
+
+/// The violations in a small crate that has this one file besides `lib.rs`.
+fn check(file: &str, source: &str) -> String {
+    let root = "mod wire; mod node; pub use node::Node; pub use api::{io::NodeIo, Event as Input}; pub const CATALOG: u8 = 1;";
+    let sources = [("lib.rs", root), (file, source)].map(|(file, source)| (file.into(), source.into()));
+    violations(&Sources::from(sources)).join("\n")
+}
+
+#[test]
+fn an_upward_import_is_found_however_it_is_written() {
+    let cases = [
+        ("wire.rs", "use crate::node::Node;"),
+        ("wire.rs", "use crate::{CATALOG, peers::Peers, node::{self as above}};"),
+        ("wire.rs", "use {std::mem, crate::node};"),
+        ("wire.rs", "use crate::Node;"),
+        ("wire.rs", "impl crate::Node {}"),
+        ("wire.rs", "fn f() { crate::node::start::<u8>() }"),
+        ("wire.rs", "fn f() { assert!(crate::node::is_up()) }"),
+        ("wire.rs", "fn f() -> impl Sized + use<> { crate::node::start() }"),
+        ("wire.rs", "use super::node;"),
+        ("wire.rs", "mod inner { use super::super::Node; }"),
+        ("wire/mod.rs", "use super::node;"),
+        ("wire/parts.rs", "use super::super::node;"),
+    ];
+    for (file, source) in cases {
+        assert_eq!(
+            check(file, source),
+            format!("{file}:1: base imports `node` from the higher layer node"),
+            "{source}"
+        );
+    }
+}
+
+#[test]
+fn imports_from_the_same_or_a_lower_layer_pass() {
+    let cases = [
+        ("wire.rs", "use crate::{CATALOG, Input, NodeIo, peers::Peers};"),
+        ("wire.rs", "/// See [`crate::Node`].\nconst NAME: &str = \"crate::node\";"),
+        ("wire.rs", "mod node {} mod tests { use super::*; use super::node; }"),
+        ("wire/parts.rs", "use super::node;"),
+        ("services.rs", "use crate::replica::Replica;"),
+        ("session/mod.rs", "use crate::{backup::Router, env::MS, replica::adapter::View};"),
+    ];
+    for (file, source) in cases {
+        assert_eq!(check(file, source), "", "{source}");
+    }
+}
+
+#[test]
+fn a_feature_may_not_name_the_state_below_services() {
+    let cases = [
+        ("use crate::groups::Groups as Registry;", "`Groups` from `groups`"),
+        ("use crate::env; fn f(shared: &env::Shared) {}", "`Shared` from `env`"),
+        ("use crate::replica::{self}; fn f() { replica::Replica::new() }", "`Replica` from `replica`"),
+        ("use crate::router::*;", "`*` from `router`"),
+    ];
+    for (source, what) in cases {
+        assert_eq!(
+            check("acl.rs", source),
+            format!("acl.rs:1: a feature imports {what}; add a method to `Services`")
+        );
+    }
+}
+
+#[test]
+fn whatever_is_in_no_layer_is_found() {
+    assert_eq!(check("lib.rs", "mod wire; mod cache;"), "lib.rs: `cache` is in no layer");
+    assert_eq!(check("wire.rs", "use crate::*;"), "wire.rs:1: imports `*`, which is in no layer");
+    assert_eq!(check("wire.rs", "use crate as root;"), "wire.rs:1: imports the crate's root");
+}
