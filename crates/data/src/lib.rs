@@ -18,6 +18,7 @@ pub mod blocking;
 mod command;
 mod commands;
 pub mod convergent;
+mod cost;
 pub mod describe;
 pub mod entry;
 mod events;

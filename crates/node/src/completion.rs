@@ -16,7 +16,7 @@ pub(crate) enum Origin {
 }
 
 /// Identifies a command to whoever submitted it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Ticket {
     pub(crate) origin: Origin,
     pub(crate) number: u64,

@@ -14,6 +14,7 @@ use crate::capacity::usage::Usage;
 use crate::catalog::Feature;
 use crate::completion::{Completion, Origin};
 use crate::holds::Holds;
+use crate::jobs::Jobs;
 use crate::memory::Memory;
 use crate::notices::{Module, Notice};
 use crate::peers::Peers;
@@ -65,6 +66,7 @@ pub(crate) struct Shared {
     pub(crate) counters: Counters,
     pub(crate) budgets: Budgets,
     pub(crate) memory: Memory,
+    pub(crate) jobs: Jobs,
     pub(crate) holds: Holds,
     pub(crate) arena: DraftArena,
     /// The memory used by all replicas' data, as of their last flush.
@@ -88,6 +90,7 @@ impl Shared {
         Shared {
             peers: Peers::new(&options, boot_id, roster),
             memory: Memory::new(&options),
+            jobs: Jobs::new(&options),
             options,
             boot_id,
             catalog,

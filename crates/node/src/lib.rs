@@ -34,6 +34,7 @@ mod groups;
 #[doc(hidden)]
 mod health;
 mod holds;
+mod jobs;
 mod memory;
 mod node;
 mod notices;
@@ -76,7 +77,9 @@ pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::api::job::{Job, JobId};
     pub use crate::capacity::disks::DiskSpace;
+    pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
 
     pub mod health {

@@ -6,6 +6,7 @@ use keypact_protocol::{GroupId, NodeId, RequestId};
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::Output;
 use crate::{Member, Roster, SessionId};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -60,6 +61,15 @@ pub(crate) enum Notice {
         group: GroupId,
         tag: u64,
         outcome: Outcome,
+    },
+    /// A local partition is back from a job. It stays until the groups are next flushed.
+    Returned {
+        group: GroupId,
+    },
+    /// The result of a job that the module submitted.
+    JobDone {
+        tag: u64,
+        output: Output,
     },
     /// Controller: a message from a local replica.
     Report {

@@ -38,6 +38,8 @@ pub(crate) enum ReplicaTimer {
     Expiry,
     /// Incremental work: listing, hashing, freeing.
     Background,
+    /// The job that has the partition is overdue.
+    Loan,
 }
 
 /// Timers that are set. Setting one replaces its earlier setting. O(log n) each.

@@ -3,6 +3,7 @@
 use keypact_data::Command;
 use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk};
 
+use super::job::JobId;
 use crate::{PeerFrame, StoreEvent};
 
 /// A client connection. The driver never reuses an id within one boot. The 16 highest ids are reserved.
@@ -74,4 +75,7 @@ pub enum Event {
         /// The new size.
         bytes: u64,
     },
+    /// A job that was given to [`NodeIo::spawn`](crate::NodeIo::spawn) has run.
+    #[doc(hidden)]
+    JobDone(JobId),
 }

@@ -7,6 +7,7 @@ use keypact_coordination::raft;
 use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk};
 use keypact_resp::Value;
 
+use super::job::Job;
 use crate::{PeerFrame, Roster, SessionId, StoreRequest};
 
 /// Which of the two connections to a peer carries a frame. Frames of one class stay in order unless the connection breaks.
@@ -88,6 +89,11 @@ pub trait NodeIo {
     fn raise_format(&mut self, version: u32);
     /// Sends a request to the store of an [external catalog](crate::NodeOptions::external_catalog). Answered by `CatalogStore`.
     fn catalog_store(&mut self, _term: u64, _request: StoreRequest) {}
+    /// Runs a job on another thread, at once. Answered by `JobDone`. A driver without threads returns the job, and the node runs it.
+    #[doc(hidden)]
+    fn spawn(&mut self, job: Job) -> Option<Job> {
+        Some(job)
+    }
     /// Writes a line to the operator's log.
     fn log(&mut self, event: LogEvent);
 }

@@ -3,6 +3,7 @@
 pub(crate) mod config;
 pub(crate) mod event;
 pub(crate) mod io;
+pub(crate) mod job;
 pub(crate) mod options;
 pub(crate) mod raft_config;
 pub(crate) mod status;

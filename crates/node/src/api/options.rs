@@ -50,6 +50,15 @@ pub struct NodeOptions {
     pub default_policy: Option<Policy>,
     /// How long a script may run: half the election timeout by default.
     pub script_limits: keypact_data::script::Limits,
+    /// How many jobs run at once. A keyspace without a running job may start one beyond that.
+    #[doc(hidden)]
+    pub workers: usize,
+    /// The estimated time that one batch may spend on commands that are not trivial. The rest runs in jobs.
+    #[doc(hidden)]
+    pub inline_budget_ns: u64,
+    /// A job that takes this much longer than expected is presumed stuck, and its replica gives up leading.
+    #[doc(hidden)]
+    pub job_timeout_ms: u64,
 }
 
 impl NodeOptions {
@@ -77,6 +86,9 @@ impl NodeOptions {
             quiesce_all_above_groups: 100,
             location: Location::new("", ""),
             default_policy: None,
+            workers: 4,
+            inline_budget_ns: 2_000_000,
+            job_timeout_ms: 60_000,
         }
     }
 

@@ -129,6 +129,7 @@ impl Backups {
             Notice::Start | Notice::CatalogChanged => follow_marker(cx),
             Notice::Timer(_) => self.sources.tick(cx),
             Notice::Closed(session) => self.end(cx, session),
+            Notice::Done { group, .. } if cx.is_lent(group) => return cx.postpone(group, notice),
             Notice::Done { group, tag, outcome } => self.sources.on_barrier(cx, group, tag, &outcome),
             Notice::Message { from, bytes } => self.receive(cx, from, &bytes),
             Notice::Reply { tag, value } => {
@@ -147,6 +148,9 @@ impl Backups {
         match Message::decode(bytes) {
             Some((Message::Lease { job, hold }, _)) => self.sources.renew(cx, job, hold),
             Some((Message::Release { job }, _)) => self.sources.release(cx, job),
+            Some((Message::Ask(subject, _), _)) if cx.is_lent(subject.group) => {
+                cx.postpone(subject.group, Notice::Message { from, bytes: bytes.clone() })
+            }
             Some((Message::Ask(subject, question), _)) => self.sources.ask(cx, from, subject, question),
             Some((Message::Answer(subject, answer), page)) => {
                 for (job, _) in self.jobs.values_mut() {

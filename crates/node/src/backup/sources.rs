@@ -116,8 +116,8 @@ impl Sources {
         if let Data::Gossip(export) = source.data {
             self.garbage.discard(export.into_snapshot());
             wake_at(cx, cx.now_ns() + MS);
-        } else if let Some(partition) = cx.partition_mut(group) {
-            partition.end_export(job);
+        } else {
+            cx.adjust(group, move |partition| partition.end_export(job));
             // The replica's next flush starts freeing what the export kept.
             cx.schedule_flush(group);
         }

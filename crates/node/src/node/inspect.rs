@@ -151,6 +151,26 @@ impl Node {
         self.plane.groups.iter().filter_map(|replica| Some((replica.group(), replica.partition()?)))
     }
 
+    /// The figures of the local partitions, including those that are lent to jobs.
+    #[doc(hidden)]
+    pub fn partition_statistics(&self) -> impl Iterator<Item = (GroupId, keypact_data::Statistics)> {
+        self.plane.groups.iter().filter_map(|replica| Some((replica.group(), replica.statistics()?)))
+    }
+
+    /// Whether a job has the group's partition, which [`Node::partition`] and [`Node::partitions`] then leave out.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_lent(&self, group: GroupId) -> bool {
+        self.plane.groups.get(group).is_some_and(Replica::is_lent)
+    }
+
+    /// The node's jobs. O(1).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn job_report(&self) -> crate::internal::JobReport {
+        self.shared.jobs.report()
+    }
+
     /// A hash of a local replica's data as applied now. O(data): for tests and simulations.
     #[must_use]
     pub fn state_hash(&self, group: GroupId) -> Option<u64> {

@@ -7,9 +7,11 @@ mod relay;
 mod sessions;
 mod users;
 
+use keypact_data::Partition;
 use keypact_protocol::{Context, NodeId};
 
 use crate::acl::Acl;
+use crate::api::job::JobId;
 use crate::backup::Backups;
 use crate::catalog::Feature;
 use crate::controller::Controller;
@@ -17,6 +19,7 @@ use crate::data_plane::DataPlane;
 use crate::env::{Call, Env, MS, Shared};
 use crate::groups::Groups;
 use crate::groups::lifecycle::Lifecycle;
+use crate::jobs::Owner;
 use crate::replica::Replica;
 use crate::replica::adapter::Step;
 use crate::services::{Module, Notice, Services};
@@ -71,6 +74,7 @@ impl Node {
             Event::Command { session, seq, command } => {
                 self.with_sessions(context, io, |sessions, cx| sessions.command(cx, session, seq, command));
             }
+            Event::JobDone(job) => self.finish_job(job, context, io),
             event => {
                 dispatch(event, &mut self.plane, &mut Env { shared: &mut self.shared, io, context });
                 self.settle(context, io);
@@ -98,6 +102,7 @@ impl Node {
                 &mut self.plane.groups,
                 &mut Env { shared: &mut self.shared, io, context },
             );
+            self.start_jobs(context, io);
             let is_announced = self.announced_catalog.0 == self.shared.catalog.applied_index();
             if !self.plane.groups.has_active()
                 && !self.shared.routes_changed
@@ -110,6 +115,27 @@ impl Node {
             self.plane.groups.flush(&mut Env { shared: &mut self.shared, io, context });
             self.settle(context, io);
         }
+    }
+
+    fn start_jobs(&mut self, context: Context, io: &mut dyn NodeIo) {
+        while let Some(job) = self.shared.jobs.start_next() {
+            if let Some(job) = io.spawn(job) {
+                self.finish_job(job.run(), context, io);
+            }
+        }
+    }
+
+    fn finish_job(&mut self, job: JobId, context: Context, io: &mut dyn NodeIo) {
+        let env = &mut Env { shared: &mut self.shared, io, context };
+        match env.shared.jobs.finish(job) {
+            (Owner::Nobody, _) => {}
+            (Owner::Module(module, tag), output) => env.notify(module, Notice::JobDone { tag, output }),
+            (Owner::Replica(group), output) => match self.plane.groups.activate(group, env.shared) {
+                Some(replica) => replica.on_job_done(job, output, env),
+                None => env.shared.jobs.discard(output),
+            },
+        }
+        self.settle(context, io);
     }
 
     fn detect_clock_jump(&mut self, context: Context, io: &mut dyn NodeIo) {
@@ -162,6 +188,7 @@ impl Node {
             env.shared.completions.is_empty() && env.shared.calls.is_empty(),
             "a batch leaves no work queued"
         );
+        env.shared.jobs.end_turn();
         self.plane.announce_large_payload(env);
         self.plane.groups.release_log(|| self.plane.lifecycle.oldest_needed_lsn(), env);
         env.shared.peers.send_heartbeats(context.wall_ms, env.io);
@@ -329,14 +356,13 @@ impl Node {
 
     /// Resets the hit, miss, expiry and eviction counts of all local partitions.
     pub fn reset_statistics(&mut self) {
-        let partitions = self.plane.groups.unordered_mut().filter_map(Replica::partition_mut);
-        partitions.for_each(|partition| partition.reset_statistics());
+        self.plane.groups.unordered_mut().for_each(|replica| replica.adjust(Partition::reset_statistics));
     }
 }
 
 fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
     match event {
-        Event::Command { .. } => unreachable!("commands go to the session module"),
+        Event::Command { .. } | Event::JobDone(_) => unreachable!("the node handles these itself"),
         Event::Peer { from, frame } => plane.receive_from_link(from, frame.0, env),
         Event::Durable(lsn) => plane.groups.on_durable(lsn, env),
         Event::Wake => fire_timers(plane, env),

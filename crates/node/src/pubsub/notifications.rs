@@ -74,9 +74,7 @@ impl Notifications {
 
     pub(crate) fn configure(&self, cx: &mut Services<'_>, group: GroupId) {
         let classes = if leads(cx, group) { self.classes } else { EventClasses::default() };
-        if let Some(partition) = cx.partition_mut(group) {
-            partition.set_notifications(classes);
-        }
+        cx.adjust(group, move |partition| partition.set_notifications(classes));
     }
 
     pub(crate) fn publish(&self, cx: &mut Services<'_>, group: GroupId, pubsub: &PubSub) {

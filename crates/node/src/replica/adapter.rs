@@ -1,6 +1,7 @@
 //! The interface between a replica and its replication protocol.
 
 use core::any::Any;
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_data::Command;
@@ -217,7 +218,8 @@ pub(super) enum StorageRequest {
 /// What a step leaves for the replica to do.
 #[derive(Debug, Default)]
 pub(super) struct Output {
-    pub(super) deliveries: Vec<Delivery>,
+    /// They stay here while they wait for a job.
+    pub(super) deliveries: VecDeque<Delivery>,
     pub(super) replies: Vec<Reply>,
     pub(super) answers: Vec<(RequestId, Value)>,
     pub(super) storage: Vec<StorageRequest>,

@@ -66,10 +66,9 @@ impl Replica {
         let Some(keyspace) = shared.keyspace_of_group(self.group) else { return };
         self.evictions.limited = (keyspace.policy.max_memory > 0).then_some(keyspace.id);
         self.evictions.sample = None;
-        if let Some(partition) = &mut self.partition {
-            let policy = EvictionPolicy::parse(shared.configured_eviction(keyspace).name().as_bytes());
-            partition.set_eviction_policy(policy.expect("both enums use Redis's names"));
-        }
+        let policy = EvictionPolicy::parse(shared.configured_eviction(keyspace).name().as_bytes());
+        let policy = policy.expect("both enums use Redis's names");
+        self.adjust(move |partition| partition.set_eviction_policy(policy));
     }
 
     /// Records that the replica now uses this much memory.
@@ -111,13 +110,14 @@ impl Replica {
     /// At the leader, what it could evict.
     pub(crate) fn sample(&mut self, env: &Env<'_>) -> &Sample {
         let (now_ns, wall_ms) = (env.now_ns(), self.context(env.context).wall_ms);
-        self.evictions
-            .sample
-            .take_if(|sample| now_ns >= sample.at_ns + SAMPLE_LASTS_NS || sample.cohorts.is_empty());
+        let is_lent = self.is_lent();
+        let is_outdated =
+            |sample: &Sample| now_ns >= sample.at_ns + SAMPLE_LASTS_NS || sample.cohorts.is_empty();
+        self.evictions.sample.take_if(|sample| !is_lent && is_outdated(sample));
         self.evictions.sample.get_or_insert_with(|| Sample {
             cohorts: self
                 .partition
-                .as_ref()
+                .here()
                 .map_or_else(Vec::new, |partition| partition.eviction_cohorts(wall_ms)),
             at_ns: now_ns,
         })
@@ -165,7 +165,7 @@ impl Replica {
     /// Proposes the next part of what is owed. Returns whether the protocol accepted an entry.
     pub(super) fn evict(&mut self, env: &mut Env<'_>) -> bool {
         let owed_bytes = self.evictions.owed_bytes;
-        let Some(partition) = self.partition.as_ref().filter(|_| owed_bytes > 0) else { return false };
+        let Some(partition) = self.partition.here().filter(|_| owed_bytes > 0) else { return false };
         let average_bytes = partition.memory_bytes().div_ceil(partition.len().max(1) as u64);
         let entry = partition.plan_eviction(partition.memory_bytes().saturating_sub(owed_bytes));
         let entry = entry.and_then(|entry| match self.has_locks() {

@@ -8,12 +8,13 @@ use keypact_resp::Value;
 
 use super::Replica;
 use super::adapter::Step;
-use super::requests::{Completion, Ending, Origin, Pending, Read, Ticket};
+use super::apply::Applied;
+use super::requests::{Completion, Ending, Origin, Pending, Ticket};
 use crate::catalog::ReadPolicy;
 use crate::env::{Env, MS, Resume};
 use crate::errors;
 use crate::notices::{Module, Notice, Outcome};
-use crate::wire::{Token, value};
+use crate::wire::Token;
 
 /// How often a read goes through the protocol although it need not, so that a group that is only read keeps its lease.
 const KEEP_AWAKE_NS: u64 = 100 * MS;
@@ -111,6 +112,12 @@ impl Replica {
         is_strong && self.partition().is_some_and(meets_deadline) && !Bug::ExpiredReadWithoutTick.is_planted()
     }
 
+    /// The partition, if it has applied all that the protocol has delivered. A protocol's checks for reads assume that.
+    #[inline]
+    pub(super) fn delivered_state(&self) -> Option<&Partition> {
+        self.partition().filter(|_| self.output.deliveries.is_empty())
+    }
+
     /// Answers a read at once if nothing has to be waited for. Its stream must have nothing in flight.
     #[inline]
     pub(crate) fn read_directly(
@@ -120,12 +127,13 @@ impl Replica {
         env: &mut Env<'_>,
     ) -> Option<Value> {
         let now_ns = env.now_ns();
-        let partition = self.partition.as_ref().filter(|_| now_ns < self.direct_reads_until_ns)?;
+        let partition = self.delivered_state().filter(|_| now_ns < self.direct_reads_until_ns)?;
         let wall_ms = self.context(env.context).wall_ms;
         if !self.adapter.can_read_now(self.read_level(freshness), now_ns)
             || is_listing(command)
             || self.fences.block(command)
             || partition.read_meets_deadline(command, wall_ms)
+            || !env.shared.jobs.admit_inline(partition.cost_ns(command))
         {
             return None;
         }
@@ -134,7 +142,6 @@ impl Replica {
             return None;
         }
         self.operations += 1;
-        env.shared.note_payload(value::size(&value));
         env.shared.counters.reads_answered += 1;
         Some(value)
     }
@@ -152,7 +159,7 @@ impl Replica {
             let ending = Ending::WrongPartition(Box::new(command));
             return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
         }
-        let has_log = self.partition.is_some();
+        let has_log = self.partition.exists();
         if has_log && !command.spec().is_write() {
             return self.begin_read(ticket, command, freshness, env);
         }
@@ -242,7 +249,7 @@ impl Replica {
     }
 
     pub(crate) fn has_reads_behind(&mut self, id: RequestId) -> bool {
-        matches!(self.requests.at(id), Some(Pending::Write { reads, .. }) if !reads.is_empty())
+        self.requests.has_reads_behind(id)
     }
 
     /// Proposes an intercepted write after all.
@@ -263,10 +270,10 @@ impl Replica {
 
     /// Answers a write that has no entry of its own.
     pub(crate) fn finish(&mut self, id: RequestId, value: Value, env: &mut Env<'_>) {
-        if errors::has_code(&value, "UNCERTAIN") && self.partition.is_some() {
+        if errors::has_code(&value, "UNCERTAIN") && self.partition.exists() {
             return self.fail(id, Some(Ending::Uncertain), env);
         }
-        self.on_applied(id, value, None, env);
+        self.on_applied(id, Applied { index: self.applied_index(), value, command: None }, env);
     }
 
     /// Returns a write that the partition refused. Later writes of its stream may have been applied.
@@ -292,17 +299,11 @@ impl Replica {
         }
     }
 
-    pub(super) fn on_applied(
-        &mut self,
-        id: RequestId,
-        value: Value,
-        command: Option<Command>,
-        env: &mut Env<'_>,
-    ) {
+    pub(super) fn on_applied(&mut self, id: RequestId, applied: Applied, env: &mut Env<'_>) {
+        let Applied { index, value, command } = applied;
         let reads = match self.take(id) {
             Some(Pending::Write { ticket, term, reads, .. }) => {
-                let token =
-                    self.partition().map(|partition| Token { term, index: partition.applied_index() });
+                let token = self.partition.exists().then_some(Token { term, index });
                 env.shared.counters.writes_applied += u64::from(token.is_some());
                 let ending = match command {
                     Some(command) if entry::is_wrong_partition(&value) => {
@@ -334,7 +335,7 @@ impl Replica {
 
     pub(super) fn on_reply(&mut self, reply: Reply, env: &mut Env<'_>) {
         match reply {
-            Reply::ReadFrom { id, index } if index <= self.applied_index() => self.confirm_read(id, env),
+            Reply::ReadFrom { id, index } if self.can_read_at(index) => self.confirm_read(id, env),
             Reply::ReadFrom { id, index } => _ = self.read_queue.insert((index, id)),
             Reply::Uncertain { id } => self.fail(id, Some(Ending::Uncertain), env),
             Reply::Refused { id, why } => {
@@ -349,9 +350,12 @@ impl Replica {
         }
     }
 
+    fn can_read_at(&self, index: u64) -> bool {
+        index <= self.applied_index() && !self.is_lent()
+    }
+
     pub(super) fn answer_queued_reads(&mut self, env: &mut Env<'_>) {
-        while let Some(&(_, id)) = self.read_queue.first().filter(|(index, _)| *index <= self.applied_index())
-        {
+        while let Some(&(_, id)) = self.read_queue.first().filter(|(index, _)| self.can_read_at(*index)) {
             self.read_queue.pop_first();
             self.confirm_read(id, env);
         }
@@ -365,7 +369,7 @@ impl Replica {
 
     fn confirm_read(&mut self, id: RequestId, env: &mut Env<'_>) {
         let Some(&mut Pending::Read { read: (Ticket { origin, .. }, _), .. }) = self.requests.at(id) else {
-            return self.on_applied(id, Value::ok(), None, env);
+            return self.finish(id, Value::ok(), env);
         };
         while let Some((read, is_relaxed)) = self.requests.pop_with_freshness(origin, id) {
             if let Some(reads) = self.requests.reads_behind_write(origin) {
@@ -382,28 +386,6 @@ impl Replica {
         if self.requests.unblock(origin) {
             self.resume_stream(origin, env);
         }
-    }
-
-    fn answer_read(&mut self, (ticket, command): Read, env: &mut Env<'_>) {
-        let wall_ms = self.context(env.context).wall_ms;
-        let partition = self.partition.as_mut().expect("reads wait only at replicas with a partition");
-        if is_listing(&command) && partition.len() > env.config().keys_at_once && !partition.is_splitting() {
-            return match partition.begin_listing(partition.applied_stamp_ms(), &command) {
-                Some(id) => {
-                    assert!(self.listings.insert(id, ticket).is_none(), "each listing has its own id")
-                }
-                None => self.complete(ticket, Ending::Overloaded, env),
-            };
-        }
-        env.shared.counters.reads_answered += 1;
-        let ending = match partition.read(wall_ms, &command) {
-            value if entry::is_wrong_partition(&value) => Ending::WrongPartition(Box::new(command)),
-            value => {
-                env.shared.note_payload(value::size(&value));
-                Ending::Reply(value, None)
-            }
-        };
-        self.complete(ticket, ending, env);
     }
 
     /// Ends a request that will not be applied or confirmed here. Without an `ending`, a read is routed again.
@@ -448,7 +430,9 @@ impl Replica {
             self.fail(id, Some(Ending::Uncertain), env);
         }
         self.abandon_listings(env);
+        self.abandon_reads(env);
         self.resume_lock_waiters(env);
+        self.resume_loan_waiters(env);
     }
 
     pub(super) fn abandon_listings(&mut self, env: &mut Env<'_>) {

@@ -104,7 +104,7 @@ impl ExternalCatalog {
             (self.is_compaction_due, self.log_bytes) = (true, 0);
         }
         let request = self.proposals.pop_front().map(|(id, _)| id);
-        fx.output.deliveries.push(Delivery { index, stamp_ms: 0, seed: 0, command, request });
+        fx.output.deliveries.push_back(Delivery { index, stamp_ms: 0, seed: 0, command, request });
     }
 
     fn on_state(&mut self, leader: Option<LeaseHolder>, term: u64, fx: &mut Effects<'_>) {

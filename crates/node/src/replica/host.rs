@@ -183,7 +183,7 @@ impl<P: Hosted> Outlet<P> for HostOutlet<'_, '_, P> {
     }
 
     fn deliver(&mut self, delivery: Delivery) {
-        self.fx.output.deliveries.push(delivery);
+        self.fx.output.deliveries.push_back(delivery);
     }
 
     fn set_timer(&mut self, timer: P::Timer, at_ns: u64) {

@@ -67,8 +67,15 @@ pub(super) struct LockQueue {
     examined_at: Option<u64>,
 }
 
+impl LockQueue {
+    /// Has the next flush examine the waiters.
+    pub(super) fn reexamine(&mut self) {
+        self.examined_at = None;
+    }
+}
+
 impl Replica {
-    /// Whether a command can start as far as locks go. If not, its stream is resumed later.
+    /// Whether a command can start as far as locks go. If not, its stream is resumed later. A job locks the whole partition.
     #[inline]
     pub(crate) fn is_unlocked(
         &mut self,
@@ -78,8 +85,9 @@ impl Replica {
         env: &Env<'_>,
     ) -> bool {
         self.follow_leadership();
-        (self.locks.recovery_index.is_none() && !self.has_locks())
-            || self.check_locks(origin, command, freshness, env)
+        !self.waits_for_return(origin)
+            && ((self.locks.recovery_index.is_none() && !self.has_locks())
+                || self.check_locks(origin, command, freshness, env))
     }
 
     #[inline]
@@ -115,7 +123,8 @@ impl Replica {
     }
 
     pub(super) fn is_locked(&self, locks: &[Lock]) -> bool {
-        conflicts(&self.locks.reserved, locks)
+        self.is_lent()
+            || conflicts(&self.locks.reserved, locks)
             || self.partition().is_some_and(|partition| conflicts(partition.prepared_locks(), locks))
     }
 
@@ -134,7 +143,7 @@ impl Replica {
 
     #[inline]
     fn follow_leadership(&mut self) {
-        let term = (self.leads() && self.partition.is_some()).then_some(self.view.term);
+        let term = (self.leads() && self.partition.exists()).then_some(self.view.term);
         if core::mem::replace(&mut self.locks.term, term) != term {
             self.drop_reservations();
         }

@@ -46,17 +46,14 @@ pub(super) struct Maintenance {
 
 impl Replica {
     pub(crate) fn memory_bytes(&self) -> u64 {
-        match &self.partition {
-            Some(partition) => partition.memory_bytes(),
-            None => self.adapter.own_state().map_or(0, |state| state.bytes()),
-        }
+        self.partition.memory_bytes().or_else(|| Some(self.adapter.own_state()?.bytes())).unwrap_or(0)
     }
 
     /// Sets the timers that the state calls for. Returns whether it proposed an entry.
     pub(super) fn maintain(&mut self, env: &mut Env<'_>) -> bool {
         self.account(self.memory_bytes(), env.shared);
         self.settle_evictions(env.shared);
-        let Some(partition) = &self.partition else { return false };
+        let Some(partition) = self.partition.here() else { return false };
         assert!(self.listings.is_empty() != partition.is_listing(), "each listing has a client");
         let is_urgent = partition.is_listing() || partition.is_hashing();
         if is_urgent || partition.has_discarded() {
@@ -108,7 +105,7 @@ impl Replica {
 
     /// Stamps never decrease, so after clocks that were ahead are corrected, nothing would expire until they caught up.
     fn rebase_clock(&mut self, env: &mut Env<'_>) -> bool {
-        let Some(partition) = &self.partition else { return false };
+        let Some(partition) = self.partition.here() else { return false };
         let time_ms = partition.applied_stamp_ms().saturating_sub(partition.clock_offset_ms());
         let ahead_ms = time_ms.saturating_sub(env.context.wall_ms);
         // Two successive leaders may be a bound away from the majority, in opposite directions.
@@ -132,7 +129,7 @@ impl Replica {
     }
 
     fn set_expiry_timer(&mut self, env: &mut Env<'_>) {
-        let Some(partition) = &self.partition else { return };
+        let Some(partition) = self.partition.here() else { return };
         let Some(deadline_ms) = partition.next_deadline_ms() else { return };
         if self.maintenance.expiry_timer_for_ms.is_some_and(|set_ms| set_ms <= deadline_ms) {
             return;
@@ -150,6 +147,7 @@ impl Replica {
         match timer {
             ReplicaTimer::Protocol | ReplicaTimer::Adapter => self.step(Step::Timer, env),
             ReplicaTimer::Background => self.run_slice(env),
+            ReplicaTimer::Loan => self.on_loan_overdue(env),
             ReplicaTimer::Expiry => {
                 self.maintenance.expiry_timer_for_ms = None;
                 let wall_ms = self.context(env.context).wall_ms;
@@ -165,7 +163,7 @@ impl Replica {
 
     fn run_slice(&mut self, env: &mut Env<'_>) {
         self.retry_reload(env);
-        let Some(partition) = &mut self.partition else { return };
+        let Some(partition) = self.partition.here_mut() else { return };
         partition.reclaim(FREE_ENTRIES);
         if partition.is_hashing() {
             partition.continue_hashing(HASH_BYTES);
@@ -188,21 +186,25 @@ impl Replica {
             let hash = digits.fold(0, |hash: u64, digit| hash << 4 | u64::from(digit));
             self.maintenance.own_hash = Some((catalog.applied_index(), hash));
         }
-        if self.leads() && self.partition.is_some() {
+        if self.leads() && self.partition.exists() {
             self.propose_maintenance(Some(&entry::state_hash()), env);
         }
     }
 
-    /// Stops the replica for good. Returns its data, which the caller frees incrementally.
+    /// Stops the replica for good. Returns its data, unless a job has that, for the caller to free.
     pub(crate) fn stop(mut self, env: &mut Env<'_>) -> Option<Box<Partition>> {
         self.fail_all(env);
         self.set_usage(crate::memory::Usage::default(), env);
         self.account(0, env.shared);
-        for timer in
-            [ReplicaTimer::Protocol, ReplicaTimer::Adapter, ReplicaTimer::Expiry, ReplicaTimer::Background]
-        {
+        for timer in [
+            ReplicaTimer::Protocol,
+            ReplicaTimer::Adapter,
+            ReplicaTimer::Expiry,
+            ReplicaTimer::Background,
+            ReplicaTimer::Loan,
+        ] {
             env.shared.timers.cancel(TimerKey::Replica(self.group, timer));
         }
-        self.partition
+        self.partition.take()
     }
 }

@@ -131,7 +131,7 @@ impl Replica {
             // Room must be left for the checkpoint that follows.
             usage.work += self.account.catch_up_work + self.memory_bytes();
         }
-        usage.releasing = if usage.work > 0 || self.partition.is_none() { usage.charged } else { 0 };
+        usage.releasing = if usage.work > 0 || !self.partition.exists() { usage.charged } else { 0 };
         usage
     }
 

@@ -3,6 +3,7 @@
 //! This is the only module that distinguishes between protocols.
 
 pub(crate) mod adapter;
+mod apply;
 mod bypass;
 mod catch_up;
 mod chain;
@@ -13,10 +14,12 @@ pub(crate) mod external;
 pub(crate) mod gossip;
 pub(crate) mod host;
 pub(crate) mod leader_follower;
+mod loan;
 mod locks;
 mod maintenance;
 mod memory;
 pub(crate) mod raft;
+mod reads;
 mod redundant;
 mod reload;
 mod reply_expiry;
@@ -29,11 +32,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keypact_coordination::raft::{Body, ChangeRefusal, Message, Raft};
-use keypact_data::{Command, ListingId, Partition, Place, entry};
+use keypact_data::{ListingId, Partition, entry};
 use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
-use keypact_protocol::{Context, Delivery, GroupId, Incarnation, Lsn, NodeId, RequestId};
-use keypact_resp::Value;
+use keypact_protocol::{Context, GroupId, Incarnation, Lsn, NodeId, RequestId};
 
 use crate::catalog::{Fences, GroupDescriptor, PlacementState, ReadPolicy, Replication, Span};
 use crate::env::{Env, Shared};
@@ -42,13 +44,11 @@ use crate::{CATALOG, DEFAULT, NodeConfig};
 use adapter::{Adapter, Effects, Output, Recovering, Setup, Step, View};
 use clocks::Clocks;
 pub(crate) use execute::{Admission, Freshness, draft};
+use loan::Holding;
 use maintenance::Maintenance;
 use raft::RaftAdapter;
 use requests::{Requests, Ticket};
 use snapshots::Snapshots;
-
-/// The keys of this many deliveries are prefetched together.
-const LOOK_AHEAD: usize = 16;
 
 /// Begins to build the protocol that the group's policy names.
 pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Recovering>, String> {
@@ -97,8 +97,7 @@ pub(crate) struct Replica {
     generation: Incarnation,
     node: NodeId,
     adapter: Box<dyn Adapter>,
-    /// `None` for the catalog and for protocols that keep their own state.
-    partition: Option<Box<Partition>>,
+    partition: Holding,
     /// `None` for the catalog, and at cluster version 1.
     descriptor: Option<GroupDescriptor>,
     /// A catalog revision from which on the group's key range has been what it is now.
@@ -116,6 +115,7 @@ pub(crate) struct Replica {
     /// Confirmed reads, by the index that must be applied first.
     read_queue: BTreeSet<(u64, RequestId)>,
     listings: BTreeMap<ListingId, Ticket>,
+    reads_at_work: reads::ReadsAtWork,
     /// Writes that the session module has intercepted and not yet ended.
     held_writes: usize,
     /// Until then, reads need not go through the protocol to keep it from going idle.
@@ -132,6 +132,8 @@ pub(crate) struct Replica {
     /// Since when committed entries have been waiting with none applied.
     behind_since_ns: Option<u64>,
     operations: u64,
+    /// The sum of the estimated costs of all entries applied in this boot; wraps around.
+    applied_cost_ns: u64,
     is_observed: bool,
 }
 
@@ -150,7 +152,7 @@ impl Replica {
             generation,
             node: config.id,
             adapter,
-            partition,
+            partition: partition.map_or(Holding::Absent, Holding::Here),
             descriptor: None,
             span_revision: 0,
             fences: Fences::default(),
@@ -163,6 +165,7 @@ impl Replica {
             locks: locks::LockQueue::default(),
             read_queue: BTreeSet::new(),
             listings: BTreeMap::new(),
+            reads_at_work: reads::ReadsAtWork::default(),
             held_writes: 0,
             direct_reads_until_ns: 0,
             snapshots: Snapshots::new(start_lsn),
@@ -174,6 +177,7 @@ impl Replica {
             first_led_term: None,
             behind_since_ns: None,
             operations: 0,
+            applied_cost_ns: 0,
             is_observed: false,
         };
         replica.follow_voters();
@@ -194,7 +198,11 @@ impl Replica {
     }
 
     fn applied_index(&self) -> u64 {
-        self.partition.as_ref().map_or(self.view.applied, |partition| partition.applied_index())
+        self.partition.applied_index().unwrap_or(self.view.applied)
+    }
+
+    pub(crate) fn applied_stamp_ms(&self) -> u64 {
+        self.partition.summary().map_or(0, |summary| summary.applied_stamp_ms)
     }
 
     /// Whether this replica takes writes.
@@ -240,12 +248,14 @@ impl Replica {
         raft_of(&*self.adapter)
     }
 
+    /// `None` also while the partition is lent.
+    #[inline]
     pub(crate) fn partition(&self) -> Option<&Partition> {
-        self.partition.as_deref()
+        self.partition.here()
     }
 
     pub(crate) fn partition_mut(&mut self) -> Option<&mut Partition> {
-        self.partition.as_deref_mut()
+        self.partition.here_mut()
     }
 
     pub(crate) fn observe(&mut self, is_observed: bool) {
@@ -262,7 +272,7 @@ impl Replica {
     #[inline]
     pub(crate) fn context(&self, own: Context) -> Context {
         let bounded = self.clocks.bound(own);
-        let offset_ms = self.partition.as_ref().map_or(0, |partition| partition.clock_offset_ms());
+        let offset_ms = self.partition.clock_offset_ms().unwrap_or(0);
         Context { wall_ms: bounded.wall_ms.saturating_add(offset_ms), ..bounded }
     }
 
@@ -367,7 +377,7 @@ impl Replica {
         if let Some(meta) = self.output.checkpoint.take() {
             self.request_checkpoint(meta, env);
         }
-        self.apply_deliveries(env);
+        self.advance(env);
         let mut replies = core::mem::take(&mut self.output.replies);
         replies.drain(..).for_each(|reply| self.on_reply(reply, env));
         self.output.replies = replies;
@@ -379,62 +389,10 @@ impl Replica {
         }
     }
 
-    fn apply_deliveries(&mut self, env: &mut Env<'_>) {
-        let mut deliveries = core::mem::take(&mut self.output.deliveries);
-        for together in deliveries.chunks(LOOK_AHEAD) {
-            if let Some(partition) = self.partition.as_ref().filter(|_| together.len() > 1) {
-                partition
-                    .look_ahead(together.iter().filter_map(|delivery| Command::first_key(&delivery.command)));
-            }
-            for delivery in together {
-                if let Err(reason) = self.apply(delivery, env) {
-                    let message = format!(
-                        "entry {} cannot be decoded ({reason}); it was probably written by a newer release: upgrade this node",
-                        delivery.index
-                    );
-                    self.output = Output::default();
-                    return self.call(env, |_, fx| fx.fatal(message));
-                }
-                self.capture_checkpoint_if_due(env);
-            }
-        }
-        deliveries.clear();
-        deliveries.shrink_to(4_096);
-        self.output.deliveries = deliveries;
-        self.answer_queued_reads(env);
-    }
-
-    #[inline]
-    fn apply(&mut self, delivery: &Delivery, env: &mut Env<'_>) -> Result<(), String> {
-        let Delivery { index, stamp_ms, seed, ref command, request } = *delivery;
-        let (value, command) = match &mut self.partition {
-            _ if env.shared.fatal.is_some() => return Ok(()),
-            Some(partition) if command.is_empty() => {
-                partition.skip(index, stamp_ms);
-                (Value::ok(), None)
-            }
-            Some(partition) => {
-                let command = Command::decode(command.clone()).map_err(|error| error.to_string())?;
-                if command.spec().place() != Place::Partition {
-                    return Err(format!("{} is not a data command", command.spec().name));
-                }
-                (partition.apply(index, stamp_ms, seed, &command), Some(command))
-            }
-            None if self.group == CATALOG => {
-                (env.shared.catalog.apply_entry(index, command).map_err(|error| error.to_string())?, None)
-            }
-            None => return Ok(()),
-        };
-        if let Some(id) = request {
-            self.on_applied(id, value, command, env);
-        }
-        Ok(())
-    }
-
     /// Ends a batch in which the replica had input. Returns whether it must be flushed again.
     pub(crate) fn flush(&mut self, env: &mut Env<'_>) -> bool {
-        if let Some(partition) = &self.partition {
-            self.adapter.weigh_state(partition.memory_bytes());
+        if let Some(bytes) = self.partition.memory_bytes() {
+            self.adapter.weigh_state(bytes);
         }
         self.manage_log(env);
         self.drive(env, |adapter, fx| adapter.flush(fx));
@@ -444,6 +402,9 @@ impl Replica {
         let has_resumed = self.advance_locks(env);
         let has_proposed = self.maintain(env);
         self.account_memory(env);
+        if self.has_backlog() {
+            self.lend_for_backlog(env);
+        }
         has_proposed || has_resumed
     }
 
@@ -462,7 +423,7 @@ impl Replica {
         if view.applied < view.commit {
             self.behind_since_ns.get_or_insert(env.now_ns());
         }
-        let has_events = self.partition.as_ref().is_some_and(|partition| partition.has_events());
+        let has_events = self.partition().is_some_and(Partition::has_events);
         if view.applied != before.applied && (self.is_observed || has_events) {
             env.notify(Module::Session, Notice::Applied { group });
         }
@@ -480,6 +441,7 @@ impl Replica {
         // The entries that they wait for may have been discarded.
         self.retry_queued_reads(env);
         self.resume_lock_waiters(env);
+        self.resume_loan_waiters(env);
         env.notify_all(Notice::Leadership { group });
         match (before.leader, self.view.leader) {
             _ if self.adapter.own_state().is_some() => {}

@@ -53,7 +53,7 @@ impl Replica {
     }
 
     pub(super) fn on_reload_chunk(&mut self, chunk: Option<SnapshotChunk>, env: &mut Env<'_>) {
-        let (Some(reload), Some(partition)) = (&mut self.reload, &mut self.partition) else { return };
+        let (Some(reload), Some(partition)) = (&mut self.reload, self.partition.here_mut()) else { return };
         let Some(chunk) = chunk else {
             reload.failures += 1;
             reload.retry_ns = Some(env.now_ns() + RETRY_NS);

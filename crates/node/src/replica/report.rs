@@ -20,15 +20,20 @@ impl Replica {
         }
     }
 
+    pub(crate) fn statistics(&self) -> Option<keypact_data::Statistics> {
+        self.partition.summary().map(|summary| summary.statistics)
+    }
+
     pub(crate) fn keys(&self) -> u64 {
-        match &self.partition {
-            Some(partition) => partition.len() as u64,
+        match self.statistics() {
+            Some(statistics) => statistics.keys,
             None => self.adapter.own_state().map_or(0, |state| state.keys()),
         }
     }
 
     fn stalled_ms(&self, shared: &Shared, now_ns: u64) -> u64 {
-        let since_ns = self.behind_since_ns.filter(|_| self.adapter.own_state().is_none());
+        let since_ns =
+            self.behind_since_ns.filter(|_| self.adapter.own_state().is_none() && !self.is_working(now_ns));
         let behind_ms = since_ns.map_or(0, |since_ns| now_ns.saturating_sub(since_ns) / MS);
         let is_starved = self.raft().is_some_and(|raft| raft.is_stalled(now_ns));
         behind_ms.max(u64::from(is_starved) * STALL_TIMEOUTS * shared.options.config.election_timeout_ms)
@@ -83,15 +88,15 @@ impl Replica {
             stalled_ms: self.stalled_ms(shared, now_ns),
             staleness_ms: self.adapter.staleness_ns(now_ns).map(|ns| ns / MS),
             keys: self.keys(),
-            expires: match &self.partition {
-                Some(partition) => partition.statistics().expires,
+            expires: match self.statistics() {
+                Some(statistics) => statistics.expires,
                 None => self.adapter.own_state().map_or(0, |state| state.expires()),
             },
             bytes: self.memory_bytes(),
             operations: self.operations,
             peers: peers.iter().map(peer_report).collect(),
-            state_hash: match &self.partition {
-                Some(partition) => partition.finished_hash(),
+            state_hash: match self.partition.summary() {
+                Some(summary) => summary.finished_hash,
                 None => self.maintenance.own_hash,
             },
         }

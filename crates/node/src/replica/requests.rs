@@ -130,6 +130,11 @@ impl Requests {
         self.lanes.get(&origin)?.last_write
     }
 
+    /// Whether reads must see the state right after this proposal.
+    pub(super) fn has_reads_behind(&mut self, id: RequestId) -> bool {
+        matches!(self.at(id), Some(Pending::Write { reads, .. } | Pending::Tick { reads }) if !reads.is_empty())
+    }
+
     /// The reads that wait for the stream's last proposal, if that is in flight.
     pub(super) fn reads_behind_write(&mut self, origin: Origin) -> Option<&mut Vec<Read>> {
         match self.at(self.last_write(origin)?)? {

@@ -9,6 +9,7 @@ use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk, SnapshotInput, Snaps
 
 use super::Replica;
 use super::adapter::{Step, StorageRequest};
+use super::loan::Holding;
 use crate::budgets::CHUNK_BYTES;
 use crate::catalog::CatalogLoader;
 use crate::env::Env;
@@ -96,7 +97,11 @@ pub(crate) struct Snapshots {
     /// A requested checkpoint and its index, until that index is applied.
     requested: Option<(Bytes, u64)>,
     checkpoint: Option<Checkpoint>,
+    /// The writer asked for a chunk while the partition was lent.
+    owes_chunk: bool,
     install: Option<Install>,
+    /// Incoming chunks that were written while the replica had other work.
+    written: VecDeque<u32>,
     /// Completions still to come for first chunks of abandoned snapshots. They look like that of the current one.
     abandoned_writes: u32,
     oldest_needed_lsn: Lsn,
@@ -105,6 +110,11 @@ pub(crate) struct Snapshots {
 impl Snapshots {
     pub(super) fn new(start_lsn: Lsn) -> Snapshots {
         Snapshots { oldest_needed_lsn: start_lsn, ..Snapshots::default() }
+    }
+
+    /// The index at which a requested checkpoint is to be captured.
+    pub(super) fn requested_index(&self) -> Option<u64> {
+        self.requested.as_ref().map(|(_, index)| *index)
     }
 
     /// What the checkpoint and the snapshot in progress use of the memory budget, given the current size of the log.
@@ -263,12 +273,12 @@ impl Replica {
 
     #[inline]
     pub(super) fn capture_checkpoint_if_due(&mut self, env: &mut Env<'_>) {
-        let applied = || {
-            self.partition
-                .as_ref()
-                .map_or(env.shared.catalog.applied_index(), |partition| partition.applied_index())
+        let is_due = |index: u64| match &self.partition {
+            Holding::Absent => index <= env.shared.catalog.applied_index(),
+            Holding::Here(partition) => index <= partition.applied_index(),
+            Holding::Lent(_) => false,
         };
-        if let Some((meta, index)) = self.snapshots.requested.take_if(|(_, index)| *index <= applied()) {
+        if let Some((meta, index)) = self.snapshots.requested.take_if(|(_, index)| is_due(*index)) {
             self.capture_checkpoint(meta, index, env);
         }
     }
@@ -276,7 +286,7 @@ impl Replica {
     fn capture_checkpoint(&mut self, meta: Bytes, index: u64, env: &mut Env<'_>) {
         // A protocol requests no checkpoint while it receives a snapshot, so it has given that up.
         self.snapshots.abandon_install();
-        if let Some(partition) = &mut self.partition {
+        if let Some(partition) = self.partition.here_mut() {
             partition.begin_snapshot();
         }
         self.snapshots.checkpoint = Some(Checkpoint {
@@ -291,20 +301,31 @@ impl Replica {
             captured_ns: env.now_ns(),
             written_bytes: 0,
             log_bytes: self.view.log_bytes,
-            progress: (0, self.partition.is_some().into()),
+            progress: (0, self.partition.exists().into()),
             data_bytes: self.memory_bytes(),
         });
         env.shared.counters.checkpoints += 1;
         env.shared.budgets.queue_checkpoint(self.group, meta, env.io);
     }
 
+    /// Writes the chunk that was asked for while the partition was lent.
+    pub(super) fn continue_checkpoint(&mut self, env: &mut Env<'_>) {
+        if self.snapshots.owes_chunk {
+            self.write_checkpoint_chunk(env);
+        }
+    }
+
     pub(crate) fn write_checkpoint_chunk(&mut self, env: &mut Env<'_>) {
+        self.snapshots.owes_chunk = self.is_lent();
+        if self.snapshots.owes_chunk {
+            return;
+        }
         let Some(checkpoint) =
             self.snapshots.checkpoint.as_mut().filter(|checkpoint| !checkpoint.is_finished)
         else {
             return;
         };
-        let chunk = match (&mut self.partition, self.adapter.own_state_mut()) {
+        let chunk = match (self.partition.here_mut(), self.adapter.own_state_mut()) {
             (Some(partition), _) => {
                 checkpoint.progress = partition.snapshot_progress().unwrap_or((1, 1));
                 partition.next_chunk(CHUNK_BYTES)
@@ -352,8 +373,25 @@ impl Replica {
         self.step(Step::Snapshot(input), env);
     }
 
-    /// A chunk of a peer's snapshot is on disk. After the last, the snapshot becomes the state.
+    /// A chunk of a peer's snapshot is on disk. The replica first finishes its other work, which to the protocol looks like a slow disk.
     pub(crate) fn on_incoming_written(&mut self, chunk: u32, env: &mut Env<'_>) {
+        self.snapshots.written.push_back(chunk);
+        self.continue_install(env);
+    }
+
+    #[inline]
+    pub(super) fn continue_install(&mut self, env: &mut Env<'_>) {
+        while !self.snapshots.written.is_empty()
+            && !self.is_lent()
+            && !self.has_backlog()
+            && let Some(chunk) = self.snapshots.written.pop_front()
+        {
+            self.take_written_chunk(chunk, env);
+        }
+    }
+
+    /// After the last chunk, the snapshot becomes the state.
+    fn take_written_chunk(&mut self, chunk: u32, env: &mut Env<'_>) {
         if chunk == 0 && self.snapshots.abandoned_writes > 0 {
             self.snapshots.abandoned_writes -= 1;
             return;
@@ -377,7 +415,7 @@ impl Replica {
     /// The old data is freed incrementally.
     pub(super) fn replace_partition(&mut self, mut partition: Box<Partition>, env: &mut Env<'_>) {
         partition.replace(*self.partition.take().expect("only log-based protocols send snapshots"));
-        self.partition = Some(partition);
+        self.partition = Holding::Here(partition);
         self.abandon_listings(env);
     }
 

@@ -67,6 +67,7 @@ impl Services<'_> {
         self.replica(group)?.raft()
     }
 
+    /// `None` also while the partition is lent to a job.
     pub(crate) fn partition(&self, group: GroupId) -> Option<&Partition> {
         self.replica(group)?.partition()
     }
@@ -83,7 +84,7 @@ impl Services<'_> {
     pub(crate) fn group_wall_ms(&self, group: GroupId) -> u64 {
         let wall_ms =
             self.replica(group).map_or(self.wall_ms(), |replica| replica.context(self.env.context).wall_ms);
-        wall_ms.max(self.partition(group).map_or(0, Partition::applied_stamp_ms))
+        wall_ms.max(self.replica(group).map_or(0, Replica::applied_stamp_ms))
     }
 
     pub(crate) fn is_out_of_memory(&self, group: GroupId) -> bool {

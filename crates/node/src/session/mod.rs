@@ -363,7 +363,7 @@ impl Sessions {
                 self.notifications.configure(cx, group);
                 self.waiters.leadership(cx, group);
             }
-            Notice::Applied { group } => {
+            Notice::Applied { group } | Notice::Returned { group } => {
                 self.notifications.publish(cx, group, &self.pubsub);
                 self.waiters.applied(cx, group);
             }

@@ -86,8 +86,7 @@ fn offset(status: &Status) -> u64 {
 }
 
 pub(super) fn key_counters(node: &Node) -> KeyCounters {
-    node.partitions().fold([0; 4], |[hits, misses, expired, evicted], (_, partition)| {
-        let more = partition.statistics();
+    node.partition_statistics().fold([0; 4], |[hits, misses, expired, evicted], (_, more)| {
         [hits + more.hits, misses + more.misses, expired + more.expired, evicted + more.evicted]
     })
 }
@@ -146,7 +145,7 @@ fn memory(info: &mut Info<'_>) {
     info.put("number_of_cached_scripts", &sessions.cached_scripts);
     info.put("number_of_functions", &sessions.functions);
     info.put("number_of_libraries", &sessions.libraries);
-    let partitions = || core.node.partitions().map(|(_, partition)| partition.statistics());
+    let partitions = || core.node.partition_statistics().map(|(_, figures)| figures);
     info.put("once_tokens", &partitions().map(|figures| figures.tokens).sum::<u64>());
     info.put("once_bytes", &partitions().map(|figures| figures.token_bytes).sum::<u64>());
     info.put("log_tail_bytes", &tails);
@@ -164,7 +163,7 @@ fn memory(info: &mut Info<'_>) {
 fn persistence(info: &mut Info<'_>) {
     // A node answers only after recovery, always writes its log, and stops when a write fails.
     info.put("loading", &0);
-    let changes: u64 = info.core.node.partitions().map(|(_, partition)| partition.statistics().changes).sum();
+    let changes: u64 = info.core.node.partition_statistics().map(|(_, figures)| figures.changes).sum();
     info.put("rdb_changes_since_last_save", &changes);
     info.put("aof_enabled", &1);
     info.put("aof_last_write_status", &"ok");
@@ -256,7 +255,7 @@ fn cluster(info: &mut Info<'_>) {
 fn keyspace(info: &mut Info<'_>) {
     let node = &info.core.node;
     let ttls: BTreeMap<u64, u64> =
-        node.partitions().map(|(group, p)| (group.0, p.statistics().average_ttl_ms)).collect();
+        node.partition_statistics().map(|(group, figures)| (group.0, figures.average_ttl_ms)).collect();
     let mut databases: BTreeMap<u8, (u64, u64, u128)> = BTreeMap::new();
     for replica in node.replica_reports(info.core.context).into_iter().filter(|replica| replica.keys > 0) {
         let (keys, expires, ttl_sum) = databases.entry(replica.database).or_default();

@@ -84,9 +84,8 @@ impl Core {
             memory: MemoryFigures::of(self),
             once: self
                 .node
-                .partitions()
-                .map(|(_, partition)| partition.statistics())
-                .fold((0, 0), |sum, each| (sum.0 + each.tokens, sum.1 + each.token_bytes)),
+                .partition_statistics()
+                .fold((0, 0), |sum, (_, each)| (sum.0 + each.tokens, sum.1 + each.token_bytes)),
             transactions: self.node.transaction_stats(),
             space: self.space,
             certificate_expiry: self.tls.as_ref().map(|tls| tls.configs().expiry),

@@ -1,0 +1,203 @@
+//! Decides which work runs on the main thread, and shares the workers among the rest.
+//!
+//! A turn may spend [`NodeOptions::inline_budget_ns`] on work that is not trivial. What does not fit becomes a job. Jobs wait in lanes,
+//! and the lane with the fewest running jobs goes next. A lane's first job does not wait for the other lanes, so slow work in one keyspace
+//! cannot delay another.
+
+use core::any::Any;
+use core::fmt;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, PoisonError};
+
+use keypact_protocol::GroupId;
+
+use crate::NodeOptions;
+use crate::api::job::{Job, JobId};
+use crate::catalog::KeyspaceId;
+use crate::notices::Module;
+
+/// The most jobs that run at once, and so the most threads that a driver needs.
+pub const JOBS_MAX: usize = 64;
+/// Work below this fraction of the budget is trivial: handing it over would cost as much as doing it.
+const TRIVIAL_DIVISOR: u64 = 40;
+
+/// Who receives a job's result.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Owner {
+    Nobody,
+    Replica(GroupId),
+    /// The module gets `Notice::JobDone` with this tag.
+    Module(Module, u64),
+}
+
+/// Jobs of one lane start in order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Lane {
+    /// Jobs that have borrowed a partition of this keyspace.
+    Loans(KeyspaceId),
+    /// Reads of cloned values. They have their own lane because nothing else waits for them.
+    Reads(KeyspaceId),
+    /// Compilation of scripts and libraries.
+    Compilation,
+    Freeing,
+}
+
+#[expect(clippy::disallowed_types, reason = "carries a result from a worker; never contended")]
+type Slot = std::sync::Mutex<Option<Box<dyn Any + Send>>>;
+
+/// The result of a job. Clones refer to the same result, which can be taken once.
+#[derive(Clone, Default)]
+pub(crate) struct Output(Arc<Slot>);
+
+impl Output {
+    pub(crate) fn of<T: Send + 'static>(value: T) -> Output {
+        let output = Output::default();
+        output.put(value);
+        output
+    }
+
+    fn put<T: Send + 'static>(&self, value: T) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(value));
+    }
+
+    /// `T` is the type that the job's closure returned.
+    pub(crate) fn take<T: 'static>(self) -> T {
+        let value = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        *value.expect("a result is taken once, after its job").downcast().expect("the owner knows the type")
+    }
+}
+
+impl fmt::Debug for Output {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Output")
+    }
+}
+
+struct Entry {
+    owner: Owner,
+    lane: Lane,
+    output: Output,
+}
+
+#[derive(Default)]
+struct Queue {
+    waiting: VecDeque<Job>,
+    running: usize,
+    /// The value of [`Jobs::started`] when a job of this lane last started.
+    served: u64,
+}
+
+/// Figures for `INFO` and metrics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct JobReport {
+    /// Jobs that wait for a worker.
+    pub waiting: u64,
+    /// Jobs at the workers.
+    pub running: u64,
+    /// Jobs handed to the workers since the node started.
+    pub started: u64,
+}
+
+pub(crate) struct Jobs {
+    workers: usize,
+    budget_ns: u64,
+    /// What this turn has left of the budget.
+    left_ns: u64,
+    lanes: BTreeMap<Lane, Queue>,
+    /// Waiting and running jobs.
+    entries: BTreeMap<JobId, Entry>,
+    running: usize,
+    started: u64,
+    last_id: u64,
+}
+
+impl Jobs {
+    pub(crate) fn new(options: &NodeOptions) -> Jobs {
+        Jobs {
+            workers: options.workers.clamp(1, JOBS_MAX),
+            budget_ns: options.inline_budget_ns,
+            left_ns: options.inline_budget_ns,
+            lanes: BTreeMap::new(),
+            entries: BTreeMap::new(),
+            running: 0,
+            started: 0,
+            last_id: 0,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_trivial(&self, cost_ns: u64) -> bool {
+        cost_ns <= self.budget_ns / TRIVIAL_DIVISOR
+    }
+
+    /// Whether work of this cost may run on the main thread now. If so, it is charged to the turn.
+    #[inline]
+    pub(crate) fn admit_inline(&mut self, cost_ns: u64) -> bool {
+        self.is_trivial(cost_ns) || self.try_charge(cost_ns)
+    }
+
+    /// Charges the turn, unless it has less left.
+    #[inline]
+    pub(crate) fn try_charge(&mut self, cost_ns: u64) -> bool {
+        self.left_ns.checked_sub(cost_ns).inspect(|left_ns| self.left_ns = *left_ns).is_some()
+    }
+
+    pub(crate) fn end_turn(&mut self) {
+        self.left_ns = self.budget_ns;
+    }
+
+    /// Queues a job. It starts at the end of the batch, or when its lane's turn comes.
+    pub(crate) fn submit<T: Send + 'static>(
+        &mut self,
+        owner: Owner,
+        lane: Lane,
+        cost_ns: u64,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> JobId {
+        self.last_id += 1;
+        let (id, output) = (JobId(self.last_id), Output::default());
+        self.entries.insert(id, Entry { owner, lane, output: output.clone() });
+        let work = Box::new(move || output.put(work()));
+        self.lanes.entry(lane).or_default().waiting.push_back(Job { id, cost_ns, work });
+        id
+    }
+
+    /// Frees something large on a worker.
+    pub(crate) fn discard(&mut self, garbage: impl Send + 'static) {
+        self.submit(Owner::Nobody, Lane::Freeing, 0, move || drop(garbage));
+    }
+
+    /// The next job that may start. O(lanes with jobs).
+    #[inline]
+    pub(crate) fn start_next(&mut self) -> Option<Job> {
+        if self.entries.len() == self.running || self.running == JOBS_MAX {
+            return None;
+        }
+        let ready = self.lanes.values_mut().filter(|queue| !queue.waiting.is_empty());
+        let queue = ready.min_by_key(|queue| (queue.running, queue.served))?;
+        if queue.running > 0 && self.running >= self.workers {
+            return None;
+        }
+        (self.running, self.started) = (self.running + 1, self.started + 1);
+        (queue.running, queue.served) = (queue.running + 1, self.started);
+        queue.waiting.pop_front()
+    }
+
+    /// Ends a job that has run.
+    pub(crate) fn finish(&mut self, id: JobId) -> (Owner, Output) {
+        let Entry { owner, lane, output } = self.entries.remove(&id).expect("a job finishes once");
+        let queue = self.lanes.get_mut(&lane).expect("a running job has a lane");
+        (queue.running, self.running) = (queue.running - 1, self.running - 1);
+        if queue.running == 0 && queue.waiting.is_empty() {
+            self.lanes.remove(&lane);
+        }
+        assert!(self.running <= self.entries.len(), "each running job has an entry");
+        (owner, output)
+    }
+
+    pub(crate) fn report(&self) -> JobReport {
+        let (running, started) = (self.running as u64, self.started);
+        JobReport { waiting: self.entries.len() as u64 - running, running, started }
+    }
+}

@@ -1,0 +1,56 @@
+//! Long work, and partitions that jobs have borrowed.
+
+use keypact_data::Partition;
+use keypact_protocol::GroupId;
+
+use super::Services;
+use crate::jobs::{Lane, Owner};
+use crate::notices::Notice;
+use crate::replica::Replica;
+
+impl Services<'_> {
+    /// Whether work of this cost may run on the main thread now. If so, it is charged to the turn's budget.
+    pub(crate) fn admit_inline(&mut self, cost_ns: u64) -> bool {
+        self.env.shared.jobs.admit_inline(cost_ns)
+    }
+
+    /// Runs `work` on a worker. Its result comes as [`Notice::JobDone`].
+    pub(crate) fn submit_job<T: Send + 'static>(
+        &mut self,
+        tag: u64,
+        lane: Lane,
+        cost_ns: u64,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) {
+        self.env.shared.jobs.submit(Owner::Module(self.module, tag), lane, cost_ns, work);
+    }
+
+    /// Whether a job has the group's partition. [`Notice::Returned`] follows, unless the replica is dropped.
+    pub(crate) fn is_lent(&self, group: GroupId) -> bool {
+        self.plane.groups.get(group).is_some_and(Replica::is_lent)
+    }
+
+    /// Runs `work` with a partition that is here, on a worker. Its result comes as [`Notice::JobDone`], unless the replica is dropped.
+    pub(crate) fn lend<T: Send + 'static>(
+        &mut self,
+        group: GroupId,
+        tag: u64,
+        cost_ns: u64,
+        work: impl FnOnce(&mut Partition) -> T + Send + 'static,
+    ) {
+        let replica = self.plane.groups.get_mut(group).expect("the caller has seen its partition");
+        replica.lend_for((self.module, tag), cost_ns, &mut self.env, work);
+    }
+
+    /// Has a notice delivered again once a partition that is lent may have returned.
+    pub(crate) fn postpone(&mut self, group: GroupId, notice: Notice) {
+        self.plane.groups.get_mut(group).expect("the caller found it lent").postpone(self.module, notice);
+    }
+
+    /// Changes a partition's local settings, now or when it returns from a job.
+    pub(crate) fn adjust(&mut self, group: GroupId, change: impl FnOnce(&mut Partition) + Send + 'static) {
+        if let Some(replica) = self.plane.groups.get_mut(group) {
+            replica.adjust(change);
+        }
+    }
+}
