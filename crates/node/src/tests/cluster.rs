@@ -8,6 +8,7 @@ use keypact_data::Command;
 use keypact_protocol::{Context, GroupId, Incarnation, Lsn, NodeId, SnapshotChunk, Wire};
 use keypact_resp::{Arguments, Value, Version};
 
+use crate::internal::Job;
 use crate::{
     DEFAULT, Event, LogEvent, Member, Node, NodeConfig, NodeInput, NodeIo, NodeOptions, NodeRecovery,
     Outside, PeerFrame, PeerMessage, Reads, Roster, SessionId, StartError, Traffic,
@@ -40,6 +41,8 @@ pub(super) struct World {
     pub(super) disk_hangs: bool,
     /// Answers about snapshots wait while this is set.
     pub(super) checkpoints_hang: bool,
+    /// The jobs that have started and not run, oldest first. With `None`, jobs run at once.
+    pub(super) held_jobs: Option<VecDeque<Job>>,
 }
 
 impl World {
@@ -148,6 +151,12 @@ impl NodeIo for World {
     fn raise_format(&mut self, version: u32) {
         self.format = version;
         self.answers.push_back(Event::FormatRaised(version));
+    }
+
+    fn spawn(&mut self, job: Job) -> Option<Job> {
+        let Some(held) = &mut self.held_jobs else { return Some(job) };
+        held.push_back(job);
+        None
     }
 
     fn log(&mut self, event: LogEvent) {

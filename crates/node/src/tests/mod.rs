@@ -26,3 +26,4 @@ mod transactions;
 mod upgrades;
 mod versions;
 mod wire;
+mod workers;
