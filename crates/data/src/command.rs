@@ -204,6 +204,12 @@ impl Command {
         encoded.get(end_of(index - 1)?..end_of(index)?)
     }
 
+    /// The number of arguments of an encoded command, without the name. O(1).
+    pub(crate) fn argument_count(encoded: &[u8]) -> usize {
+        let count = encoded.get(2..HEADER_BYTES).map_or(0, |mut field| field.get_u32_le());
+        (count as usize).min(encoded.len() / 4)
+    }
+
     /// How many bytes [`Command::encode`] adds. O(arguments).
     pub fn encoded_len(&self) -> usize {
         let count = self.arguments.len().saturating_sub(1);

@@ -54,6 +54,7 @@ pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::cost::{CostClass, cost_class};
     pub use crate::store::eviction::Cohort;
     pub use crate::table::owner::Owner;
 }

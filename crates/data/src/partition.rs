@@ -1,6 +1,7 @@
 //! One partition: the state that replicas agree on, and the two ways in.
 
 pub(crate) mod context;
+mod detach;
 pub(crate) mod evaluation;
 pub(crate) mod services;
 

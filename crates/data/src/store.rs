@@ -123,7 +123,24 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) fn new(hash_key: [u8; 16], limits: Limits) -> Store {
-        let hasher = KeyHasher::new(hash_key);
+        Store::with_hasher(hash_key, KeyHasher::new(hash_key), limits)
+    }
+
+    /// An empty store that owns every key, and otherwise answers reads as this one does.
+    pub(crate) fn empty_copy(&self) -> Store {
+        let mut copy = Store::with_hasher(self.hash_key, self.hasher.clone(), self.limits);
+        (copy.clock_offset_ms, copy.local.policy) = (self.clock_offset_ms, self.local.policy);
+        copy.local.access_ms.set(self.local.access_ms.get());
+        copy.local.random.set(self.local.random.get());
+        copy
+    }
+
+    /// Adds another store's entry with its access information, sharing its value. This is not a write.
+    pub(crate) fn share_entry(&mut self, slot: &Slot) {
+        self.contents.swap(self.locate(slot.key()), slot.key(), Some(slot.clone()), None);
+    }
+
+    fn with_hasher(hash_key: [u8; 16], hasher: KeyHasher, limits: Limits) -> Store {
         Store {
             hash_key,
             limits,

@@ -13,6 +13,7 @@ use keypact_resp::{Arguments, Value};
 use crate::partition::{Reply, View, Write};
 
 use crate::commands::FAMILIES;
+use crate::cost::Cost;
 pub use family::{Family, Support};
 use keys::Movable;
 
@@ -171,6 +172,7 @@ pub struct Spec {
     /// Hints for clients, as in `COMMAND INFO`.
     pub tips: &'static [&'static str],
     pub(crate) handler: Handler,
+    pub(crate) cost: Cost,
     pub(crate) family: Family,
     pub(crate) movable: Movable,
     /// Flags of the keys after the first, where they differ from `key_flags`.
@@ -318,6 +320,10 @@ const fn all_rows() -> ([Spec; row_count()], usize) {
     while family < FAMILIES.len() {
         let mut rest = FAMILIES[family];
         while let [row, others @ ..] = rest {
+            assert!(
+                matches!(row.handler, Handler::Node) == matches!(row.cost, Cost::Node),
+                "a row that a partition executes states its cost after its handler"
+            );
             if matches!(row.family, Family::Internal) {
                 back -= 1;
                 rows[back] = Spec { ..*row };

@@ -48,6 +48,11 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
+    /// The bytes so far of a record that a later entry completes.
+    pub(crate) fn incomplete_bytes(&self) -> usize {
+        self.reader.rest.len()
+    }
+
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         if self.attempt > 0 {
             let (position, mut value) = ([self.attempt, self.next].map(u64::to_be_bytes), Vec::new());

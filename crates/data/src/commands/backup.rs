@@ -3,6 +3,7 @@
 use super::internal::internal;
 use super::*;
 use crate::backup::restore;
+use crate::cost::entries;
 
 pub(crate) const RESTORE_CHECK: CommandId = CommandId(848);
 pub(crate) const RESTORE_CLEAR: CommandId = CommandId(849);
@@ -32,7 +33,10 @@ pub(crate) const ROWS: &[Spec] = &[
         "Deletes the keys of an unfinished restore and resumes service.", "", &[], Node),
     row!(840 "backup|help" 2, ALWAYS, NONE &[], Cluster "0.1.0" "O(1)",
         "Lists the subcommands of BACKUP.", "", &[], Node),
-    internal(RESTORE_CHECK, "entry-restore-check", 3, Flags::WRITE, NONE, Mutate(restore::apply_check)),
-    internal(RESTORE_CLEAR, "entry-restore-clear", 3, Flags::WRITE, NONE, Mutate(restore::apply_clear)),
-    internal(RESTORE_LOAD, "entry-restore-load", 3, GROW, NONE, Mutate(restore::apply_load)),
+    internal(RESTORE_CHECK, "entry-restore-check", 3, Flags::WRITE, NONE, Mutate(restore::apply_check),
+        Data(WORD, entries::restore_check)),
+    internal(RESTORE_CLEAR, "entry-restore-clear", 3, Flags::WRITE, NONE, Mutate(restore::apply_clear),
+        Data(WORD, entries::restore_clear)),
+    internal(RESTORE_LOAD, "entry-restore-load", 3, GROW, NONE, Mutate(restore::apply_load),
+        Data(WORD, entries::restore_load)),
 ];

@@ -13,23 +13,26 @@ const BAD_OFFSET: ErrorReply = error("bit offset is not an integer or out of ran
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(200 "setbit" 4, GROW, ONE STEP, Bitmap "2.2.0" "O(1)",
-        "Sets or clears a bit and returns its old value.", "key offset value", &[], Mutate(setbit)),
+        "Sets or clears a bit and returns its old value.", "key offset value", &[], Mutate(setbit),
+        Data(WORD, setbit_cost)),
     row!(201 "getbit" 3, READ_FAST, ONE LOOK, Bitmap "2.2.0" "O(1)",
-        "Returns a bit.", "key offset", &[], Read(getbit)),
+        "Returns a bit.", "key offset", &[], Read(getbit), CONSTANT),
     row!(202 "bitcount" -2, Flags::READONLY, ONE LOOK, Bitmap "2.6.0" "O(N)",
-        "Counts the set bits.", "key [start end [BYTE | BIT]]", &[], Read(bitcount)),
+        "Counts the set bits.", "key [start end [BYTE | BIT]]", &[], Read(bitcount), Data(WORD, bitcount_cost)),
     row!(203 "bitpos" -3, Flags::READONLY, ONE LOOK, Bitmap "2.8.7" "O(N)",
-        "Finds the first set or clear bit.", "key bit [start [end [BYTE | BIT]]]", &[], Read(bitpos)),
+        "Finds the first set or clear bit.", "key bit [start [end [BYTE | BIT]]]", &[], Read(bitpos),
+        Data(WORD, bitpos_cost)),
     row!(204 "bitop" -4, GROW, FROM_SECOND REPLACE, Bitmap "2.6.0" "O(N)",
         "Stores the AND, OR, XOR or NOT of strings.", "operation destkey key [key ...]",
-        &[], Mutate(bitop)).other_keys(LOOK),
+        &[], Mutate(bitop), Data(WORD, bitop_cost)).other_keys(LOOK),
     row!(205 "bitfield" -2, GROW, ONE &["RW", "access", "update", "variable_flags"], Bitmap "3.2.0" "O(1) per operation",
         "Reads and writes integers at bit offsets.",
         "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset value | INCRBY \
          encoding offset increment>> ...]",
-        &[], Mutate(field::bitfield)),
+        &[], Mutate(field::bitfield), Data(ITEM, field::cost)),
     row!(206 "bitfield_ro" -2, READ_FAST, ONE LOOK, Bitmap "6.0.0" "O(1) per operation",
-        "Reads integers at bit offsets.", "key [GET encoding offset ...]", &[], Read(field::bitfield_ro)),
+        "Reads integers at bit offsets.", "key [GET encoding offset ...]", &[], Read(field::bitfield_ro),
+        Cost::Arguments(ITEM)),
 ];
 
 /// An offset in bits, from one given in units of `width` bits.
@@ -169,4 +172,45 @@ fn bitop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         write.store.notify(Class::String, "set", key);
     }
     Ok(number(len))
+}
+
+fn setbit_cost(meter: &Meter<'_>) -> Estimate {
+    cost::extends_string(meter, non_negative(meter.argument(2))? / 8)
+}
+
+/// The bits that `[start [end [unit]]]` selects, from argument `at` on.
+fn selected(meter: &Meter<'_>, text: Text<'_>, at: usize) -> Result<Range<usize>, ErrorReply> {
+    let bound = |index, default| meter.arguments.get(index).map_or(Ok(default), integer_or_error);
+    Ok(bit_range(text, bound(at, 0)?, bound(at + 1, -1)?, unit_bits(meter.arguments.get(at + 2))?))
+}
+
+fn first_text<'a>(meter: &Meter<'a>) -> Text<'a> {
+    meter
+        .slot(meter.argument(1))
+        .filter(|slot| slot.kind() == Kind::String)
+        .map(Slot::text)
+        .unwrap_or_default()
+}
+
+fn bitcount_cost(meter: &Meter<'_>) -> Estimate {
+    Ok((selected(meter, first_text(meter), 2)?.len() / 8) as f64 * BYTE / 2.0)
+}
+
+fn bitpos_cost(meter: &Meter<'_>) -> Estimate {
+    let (text, skipped) = (first_text(meter), if meter.argument(2) == b"1" { 0 } else { u8::MAX });
+    let bits = selected(meter, text, 3)?;
+    let start = bits.start.div_ceil(8);
+    let is_near = meter.written_ns(meter.argument(1)) == 0.0
+        && text.read(start..start + cost::PROBED).iter().any(|byte| *byte != skipped);
+    Ok(if is_near { 0.0 } else { (bits.len() / 8) as f64 * BYTE })
+}
+
+/// The result is built, and then copied into its entry.
+fn bitop_cost(meter: &Meter<'_>) -> Estimate {
+    let mut longest = 0;
+    let sources = meter.each_key(3..meter.arguments.len(), |slot| {
+        longest = longest.max(slot.text().len());
+        slot.text().len() as f64 * if slot.paged().is_some() { BYTE } else { BYTE / 4.0 }
+    });
+    Ok(sources + longest as f64 * 2.0 * BYTE + meter.each_key(2..3, cost::free_ns))
 }

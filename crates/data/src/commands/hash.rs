@@ -7,39 +7,45 @@ use crate::extended::Extended;
 pub(crate) const ROWS: &[Spec] = &[
     row!(60 "hset" -4, GROW_FAST, ONE CHANGE, Hash "2.0.0" "O(log N) per field",
         "Sets fields and counts the new ones.", "key field value [field value ...]",
-        &[], Mutate(|write, arguments| set(write, arguments, "hset"))),
+        &[], Mutate(|write, arguments| set(write, arguments, "hset")), Cost::Arguments(TREE_READ)),
     row!(61 "hmset" -4, GROW_FAST, ONE CHANGE, Hash "2.0.0" "O(log N) per field",
         "Sets fields.", "key field value [field value ...]",
-        &[], Mutate(|write, arguments| set(write, arguments, "hmset").map(|_| Value::ok()))),
+        &[], Mutate(|write, arguments| set(write, arguments, "hmset").map(|_| Value::ok())),
+        Cost::Arguments(TREE_READ)),
     row!(62 "hsetnx" 4, GROW_FAST, ONE INSERT, Hash "2.0.0" "O(log N)",
-        "Sets a field unless it exists.", "key field value", &[], Mutate(hsetnx)),
+        "Sets a field unless it exists.", "key field value", &[], Mutate(hsetnx), Cost::Arguments(TREE_READ)),
     row!(63 "hget" 3, READ_FAST, ONE LOOK, Hash "2.0.0" "O(log N)",
-        "Returns a field's value.", "key field", &[], Read(hget)),
+        "Returns a field's value.", "key field", &[], Read(hget), Elements(TREE_READ, values_cost)),
     row!(64 "hmget" -3, READ_FAST, ONE LOOK, Hash "2.0.0" "O(log N) per field",
-        "Returns the values of several fields.", "key field [field ...]", &[], Read(hmget)),
+        "Returns the values of several fields.", "key field [field ...]", &[], Read(hmget),
+        Elements(TREE_READ, values_cost)),
     row!(65 "hdel" -3, WRITE_FAST, ONE DELETE, Hash "2.0.0" "O(log N) per field",
-        "Deletes fields.", "key field [field ...]", &[], Mutate(hdel)),
+        "Deletes fields.", "key field [field ...]", &[], Mutate(hdel), Cost::Arguments(TREE_WRITE)),
     row!(66 "hlen" 2, READ_FAST, ONE META, Hash "2.0.0" "O(1)",
-        "Counts the fields.", "key", &[], Read(hlen)),
+        "Counts the fields.", "key", &[], Read(hlen), CONSTANT),
     row!(67 "hstrlen" 3, READ_FAST, ONE META, Hash "3.2.0" "O(log N)",
-        "Returns the length of a field's value.", "key field", &[], Read(hstrlen)),
+        "Returns the length of a field's value.", "key field", &[], Read(hstrlen), Cost::Arguments(TREE_READ)),
     row!(68 "hexists" 3, READ_FAST, ONE META, Hash "2.0.0" "O(log N)",
-        "Tests whether a field exists.", "key field", &[], Read(hexists)),
+        "Tests whether a field exists.", "key field", &[], Read(hexists), Cost::Arguments(TREE_READ)),
     row!(69 "hkeys" 2, Flags::READONLY, ONE LOOK, Hash "2.0.0" "O(N)",
-        "Lists the fields.", "key", &[ORDER_VARIES], Read(hkeys)),
+        "Lists the fields.", "key", &[ORDER_VARIES], Read(hkeys), Data(WORD, |meter| whole_cost(meter, ITEM))),
     row!(70 "hvals" 2, Flags::READONLY, ONE LOOK, Hash "2.0.0" "O(N)",
-        "Lists the values.", "key", &[ORDER_VARIES], Read(hvals)),
+        "Lists the values.", "key", &[ORDER_VARIES], Read(hvals), Data(WORD, |meter| whole_cost(meter, ITEM))),
     row!(71 "hgetall" 2, Flags::READONLY, ONE LOOK, Hash "2.0.0" "O(N)",
-        "Lists the fields with their values.", "key", &[ORDER_VARIES], Read(hgetall)),
+        "Lists the fields with their values.", "key", &[ORDER_VARIES], Read(hgetall),
+        Data(WORD, |meter| whole_cost(meter, 2.0 * ITEM))),
     row!(72 "hincrby" 4, GROW_FAST, ONE STEP, Hash "2.0.0" "O(log N)",
-        "Adds to an integer field.", "key field increment", &[], Mutate(hincrby)),
+        "Adds to an integer field.", "key field increment", &[], Mutate(hincrby), Cost::Arguments(TREE_READ)),
     row!(73 "hincrbyfloat" 4, GROW_FAST, ONE STEP, Hash "2.6.0" "O(log N)",
-        "Adds to a decimal field.", "key field increment", &[], Mutate(hincrbyfloat)),
+        "Adds to a decimal field.", "key field increment", &[], Mutate(hincrbyfloat),
+        Cost::Arguments(10.0 * TREE_READ)),
     row!(74 "hrandfield" -2, Flags::READONLY, ONE LOOK, Hash "6.2.0" "O(M log N)",
-        "Picks fields at random.", "key [count [WITHVALUES]]", &[VARIES], Read(hrandfield)),
+        "Picks fields at random.", "key [count [WITHVALUES]]", &[VARIES], Read(hrandfield),
+        Data(WORD, |meter| random::cost(meter, Kind::Hash))),
     row!(75 "hscan" -3, Flags::READONLY, ONE LOOK, Hash "2.8.0" "O(log N + M)",
         "Lists fields incrementally.", "key cursor [MATCH pattern] [COUNT count]",
-        &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::Hash))),
+        &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::Hash)),
+        Data(WORD, |meter| scan::collection_cost(meter, Kind::Hash))),
 ];
 
 fn hash<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {
@@ -152,4 +158,18 @@ pub(super) fn random_fields(
         }
         Some(_) => array(picked.map(|(field, _)| view.bulk(field))),
     })
+}
+
+fn values_cost(meter: &Meter<'_>) -> Estimate {
+    let (hash, count) = (meter.first(Kind::Hash)?, meter.arguments.len() - 2);
+    let bound = count as f64 * hash.largest_item_bytes() as f64 * BYTE;
+    if bound <= count as f64 * TREE_READ || count > cost::PROBED {
+        return Ok(cost::sample_ns(&hash, count, 0.0).min(bound));
+    }
+    let values = meter.arguments.iter().skip(2).filter_map(|field| hash.field(field));
+    Ok(values.map(|value| value.len() as f64 * BYTE).sum())
+}
+
+fn whole_cost(meter: &Meter<'_>, each_ns: f64) -> Estimate {
+    Ok(cost::whole_ns(&meter.first(Kind::Hash)?, each_ns))
 }

@@ -10,13 +10,15 @@ const CORRUPT: ErrorReply = ErrorReply::fixed("INVALIDOBJ", "Corrupted HLL objec
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(210 "pfadd" -2, GROW_FAST, ONE INSERT, HyperLogLog "2.8.9" "O(1) per element",
-        "Adds elements to a HyperLogLog.", "key [element ...]", &[], Mutate(pfadd)),
+        "Adds elements to a HyperLogLog.", "key [element ...]", &[], Mutate(pfadd),
+        Elements(KEY, cost::reads_strings)),
     row!(211 "pfcount" -2, Flags::READONLY.and(Flags::MAY_REPLICATE), REST &["RW", "access"], HyperLogLog "2.8.9" "O(1) per key",
-        "Estimates the number of distinct elements.", "key [key ...]", &[], Read(pfcount))
+        "Estimates the number of distinct elements.", "key [key ...]", &[], Read(pfcount),
+        Elements(SKETCH, cost::reads_strings))
         .differs("Does not cache the estimate in the value."),
     row!(212 "pfmerge" -2, GROW, REST &["RW", "access", "insert"], HyperLogLog "2.8.9" "O(1) per key",
         "Merges HyperLogLogs into the first.", "destkey sourcekey [sourcekey ...]",
-        &[], Mutate(pfmerge)).other_keys(LOOK),
+        &[], Mutate(pfmerge), Elements(SKETCH, cost::reads_strings)).other_keys(LOOK),
 ];
 
 /// The merged registers of some keys, and whether any of them is dense.

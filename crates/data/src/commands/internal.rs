@@ -1,6 +1,7 @@
 //! Ids and rows of the internal entries, which [`crate::entry`] builds and executes.
 
 use super::*;
+use crate::cost::entries;
 use crate::entry::{self, range};
 use crate::once;
 use crate::table::Handler;
@@ -29,35 +30,40 @@ pub(crate) const ONCE_CALL: CommandId = CommandId(1042);
 pub(crate) const ONCE_RECORD: CommandId = CommandId(1043);
 pub(crate) const EXPIRE_REPLIES: CommandId = CommandId(1044);
 
+#[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
-    internal(BATCH, "entry-batch", -3, Flags::WRITE, COUNT_2, Mutate(entry::apply_batch)),
-    internal(GROWING_BATCH, "entry-growing-batch", -3, GROW, COUNT_2, Mutate(entry::apply_batch)),
-    internal(WATCH, "entry-watch", -3, Flags::WRITE, COUNT_2, Mutate(entry::apply_watch)),
-    internal(UNWATCH, "entry-unwatch", 2, Flags::WRITE, NONE, Mutate(entry::apply_unwatch)),
-    internal(EFFECTS, "entry-effects", -3, Flags::WRITE, NONE, Mutate(entry::apply_effects)),
-    internal(FENCE, "entry-fence", 3, Flags::WRITE, NONE, Mutate(entry::apply_fence)),
-    internal(UNFENCE, "entry-unfence", 3, Flags::WRITE, NONE, Mutate(entry::apply_unfence)),
-    internal(EVICT, "entry-evict", -3, Flags::WRITE, NONE, Mutate(entry::apply_evict)),
-    internal(REBASE_CLOCK, "entry-rebase-clock", 2, Flags::WRITE, NONE, Mutate(entry::apply_rebase_clock)),
-    internal(STATE_HASH, "entry-state-hash", 1, Flags::WRITE, NONE, Mutate(entry::apply_state_hash)),
-    internal(SET_RANGE, "entry-set-range", 4, Flags::WRITE, NONE, Mutate(range::apply_set_range)),
-    internal(IMPORT, "entry-import", -2, Flags::WRITE, NONE, Mutate(range::apply_import)),
-    internal(TRIM, "entry-trim", 2, Flags::WRITE, NONE, Mutate(range::apply_trim)),
-    internal(EXPORT, "entry-export", 3, Flags::READONLY, NONE, Read(range::read_export)),
-    internal(SPLIT_POINT, "entry-split-point", 1, Flags::READONLY, NONE, Read(range::read_split_point)),
-    internal(SET_SLOTS, "entry-set-slots", 2, Flags::WRITE, NONE, Mutate(entry::apply_set_slots)),
-    internal(ONCE, "entry-once", -4, Flags::WRITE, COUNT_2, Mutate(once::apply)),
-    internal(GROWING_ONCE, "entry-growing-once", -4, GROW, COUNT_2, Mutate(once::apply)),
-    internal(ONCE_CALL, "entry-once-call", -4, Flags::WRITE, COUNT_2, Mutate(once::apply)),
-    internal(ONCE_RECORD, "entry-once-record", -4, Flags::WRITE, COUNT_2, Mutate(once::apply_record)),
-    internal(
-        EXPIRE_REPLIES,
-        "entry-expire-replies",
-        2,
-        Flags::WRITE,
-        NONE,
-        Mutate(once::apply_expire_replies),
-    ),
+    internal(BATCH, "entry-batch", -3, Flags::WRITE, COUNT_2, Mutate(entry::apply_batch),
+        Data(KEY, entries::carrier)),
+    internal(GROWING_BATCH, "entry-growing-batch", -3, GROW, COUNT_2, Mutate(entry::apply_batch),
+        Data(KEY, entries::carrier)),
+    internal(WATCH, "entry-watch", -3, Flags::WRITE, COUNT_2, Mutate(entry::apply_watch),
+        Cost::Arguments(TREE_WRITE)),
+    internal(UNWATCH, "entry-unwatch", 2, Flags::WRITE, NONE, Mutate(entry::apply_unwatch),
+        Data(WORD, entries::unwatch)),
+    internal(EFFECTS, "entry-effects", -3, Flags::WRITE, NONE, Mutate(entry::apply_effects),
+        Data(KEY, entries::carrier)),
+    internal(FENCE, "entry-fence", 3, Flags::WRITE, NONE, Mutate(entry::apply_fence), Data(WORD, entries::fence)),
+    internal(UNFENCE, "entry-unfence", 3, Flags::WRITE, NONE, Mutate(entry::apply_unfence), CONSTANT),
+    internal(EVICT, "entry-evict", -3, Flags::WRITE, NONE, Mutate(entry::apply_evict),
+        Elements(2.0 * KEY, entries::evict)),
+    internal(REBASE_CLOCK, "entry-rebase-clock", 2, Flags::WRITE, NONE, Mutate(entry::apply_rebase_clock), CONSTANT),
+    internal(STATE_HASH, "entry-state-hash", 1, Flags::WRITE, NONE, Mutate(entry::apply_state_hash), CONSTANT),
+    internal(SET_RANGE, "entry-set-range", 4, Flags::WRITE, NONE, Mutate(range::apply_set_range),
+        Data(WORD, entries::checks_watches)),
+    internal(IMPORT, "entry-import", -2, Flags::WRITE, NONE, Mutate(range::apply_import),
+        Data(WORD, entries::import_page)),
+    internal(TRIM, "entry-trim", 2, Flags::WRITE, NONE, Mutate(range::apply_trim), Data(WORD, entries::trim_range)),
+    internal(EXPORT, "entry-export", 3, Flags::READONLY, NONE, Read(range::read_export),
+        Data(WORD, entries::export_page)),
+    internal(SPLIT_POINT, "entry-split-point", 1, Flags::READONLY, NONE, Read(range::read_split_point), CONSTANT),
+    internal(SET_SLOTS, "entry-set-slots", 2, Flags::WRITE, NONE, Mutate(entry::apply_set_slots),
+        Data(WORD, entries::checks_watches)),
+    internal(ONCE, "entry-once", -4, Flags::WRITE, COUNT_2, Mutate(once::apply), Data(WORD, entries::once)),
+    internal(GROWING_ONCE, "entry-growing-once", -4, GROW, COUNT_2, Mutate(once::apply), Data(WORD, entries::once)),
+    internal(ONCE_CALL, "entry-once-call", -4, Flags::WRITE, COUNT_2, Mutate(once::apply), CONSTANT),
+    internal(ONCE_RECORD, "entry-once-record", -4, Flags::WRITE, COUNT_2, Mutate(once::apply_record), CONSTANT),
+    internal(EXPIRE_REPLIES, "entry-expire-replies", 2, Flags::WRITE, NONE, Mutate(once::apply_expire_replies),
+        Data(WORD, entries::expire_replies)),
 ];
 
 /// The row of an entry that no client can name.
@@ -68,6 +74,7 @@ pub(super) const fn internal(
     flags: Flags,
     keys: Keys,
     handler: Handler,
+    cost: Cost,
 ) -> Spec {
-    Spec { id, name, arity, ..row!(0 "" 0, flags, keys &[], Internal "" "", "", "", &[], handler) }
+    Spec { id, name, arity, ..row!(0 "" 0, flags, keys &[], Internal "" "", "", "", &[], handler, cost) }
 }

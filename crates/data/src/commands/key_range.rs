@@ -10,7 +10,8 @@ use crate::types::{Joined, join};
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(255 "keyrange" -4, Flags::READONLY.and(WHOLE), NONE &[], Generic "0.1.0" "O(log N + M)",
-        "Lists the keys of a range keyspace between two bounds.", "keyspace min max [COUNT count] [REV]", &[], Read(keyrange)),
+        "Lists the keys of a range keyspace between two bounds.", "keyspace min max [COUNT count] [REV]", &[], Read(keyrange),
+        Data(WORD, keyrange_cost)),
 ];
 
 /// Greater than every position.
@@ -95,4 +96,14 @@ fn keyrange(view: &View<'_>, arguments: &Arguments) -> Reply {
         .map(|(position, _)| key_at(position))
         .filter(|key| view.store.find(key).is_some_and(|slot| slot.is_visible(view.at_ms)));
     Ok(array(keys.take(query.count).map(|key| view.bulk(key))))
+}
+
+fn keyrange_cost(meter: &Meter<'_>) -> Estimate {
+    let (Some(order), ordered) = (meter.store.scope.order, &meter.store.contents.ordered) else {
+        return Ok(0.0);
+    };
+    let query = KeyRangeQuery::of_arguments(meter.arguments, order)?;
+    let between = ordered.search(&query.end).0.saturating_sub(ordered.search(&query.start).0);
+    let average = meter.store.contents.key_bytes() as f64 / ordered.len().max(1) as f64;
+    Ok(between.min(query.count.saturating_add(meter.expiry_backlog())) as f64 * (KEY + ITEM + average * BYTE))
 }

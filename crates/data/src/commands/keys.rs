@@ -18,106 +18,116 @@ const MAX_EXPIRED_COUNTED: usize = 65_536;
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(40 "del" -2, Flags::WRITE, REST &["RM", "delete"], Generic "1.0.0" "O(N) in keys",
-        "Deletes keys.", "key ...", &[MULTI, SUM], Mutate(del)),
+        "Deletes keys.", "key ...", &[MULTI, SUM], Mutate(del), Elements(KEY, cost::drops_keys)),
     row!(41 "unlink" -2, WRITE_FAST, REST &["RM", "delete"], Generic "4.0.0" "O(N) in keys",
-        "Deletes keys, like DEL.", "key ...", &[MULTI, SUM], Mutate(del)),
+        "Deletes keys, like DEL.", "key ...", &[MULTI, SUM], Mutate(del), Elements(KEY, cost::drops_keys)),
     row!(42 "exists" -2, READ_FAST, REST META, Generic "1.0.0" "O(N) in keys",
-        "Counts which of the keys exist; one named twice counts twice.", "key ...", &[MULTI, SUM], Read(exists)),
+        "Counts which of the keys exist; one named twice counts twice.", "key ...", &[MULTI, SUM], Read(exists),
+        Cost::Arguments(KEY)),
     row!(43 "touch" -2, READ_FAST, REST META, Generic "3.2.1" "O(N) in keys",
-        "Marks keys as used and counts those that exist.", "key ...", &[MULTI, SUM], Read(touch)),
+        "Marks keys as used and counts those that exist.", "key ...", &[MULTI, SUM], Read(touch),
+        Cost::Arguments(KEY)),
     row!(44 "type" 2, READ_FAST, ONE META, Generic "1.0.0" "O(1)",
-        "Returns the type of a key's value.", "key", &[], Read(kind)),
+        "Returns the type of a key's value.", "key", &[], Read(kind), CONSTANT),
     row!(45 "expire" -3, WRITE_FAST, ONE CHANGE, Generic "1.0.0" "O(1)",
-        "Sets when a key expires, in seconds from now.", "key seconds [NX | XX | GT | LT]", &[], Mutate(expire::expire)),
+        "Sets when a key expires, in seconds from now.", "key seconds [NX | XX | GT | LT]", &[], Mutate(expire::expire),
+        CONSTANT),
     row!(46 "pexpire" -3, WRITE_FAST, ONE CHANGE, Generic "2.6.0" "O(1)",
         "Sets when a key expires, in milliseconds from now.", "key milliseconds [NX | XX | GT | LT]",
-        &[], Mutate(expire::pexpire)),
+        &[], Mutate(expire::pexpire), CONSTANT),
     row!(47 "expireat" -3, WRITE_FAST, ONE CHANGE, Generic "1.2.0" "O(1)",
         "Sets when a key expires, as a Unix time in seconds.", "key unix-time-seconds [NX | XX | GT | LT]",
-        &[], Mutate(expire::expireat)),
+        &[], Mutate(expire::expireat), CONSTANT),
     row!(48 "pexpireat" -3, WRITE_FAST, ONE CHANGE, Generic "2.6.0" "O(1)",
         "Sets when a key expires, as a Unix time in milliseconds.", "key unix-time-milliseconds [NX | XX | GT | LT]",
-        &[], Mutate(expire::pexpireat)),
+        &[], Mutate(expire::pexpireat), CONSTANT),
     row!(49 "ttl" 2, READ_FAST, ONE LOOK, Generic "1.0.0" "O(1)",
-        "Returns how many seconds a key has left.", "key", &[VARIES], Read(expire::ttl)),
+        "Returns how many seconds a key has left.", "key", &[VARIES], Read(expire::ttl), CONSTANT),
     row!(50 "pttl" 2, READ_FAST, ONE LOOK, Generic "2.6.0" "O(1)",
-        "Returns how many milliseconds a key has left.", "key", &[VARIES], Read(expire::pttl)),
+        "Returns how many milliseconds a key has left.", "key", &[VARIES], Read(expire::pttl), CONSTANT),
     row!(51 "expiretime" 2, READ_FAST, ONE LOOK, Generic "7.0.0" "O(1)",
-        "Returns when a key expires, as a Unix time in seconds.", "key", &[], Read(expire::expiretime)),
+        "Returns when a key expires, as a Unix time in seconds.", "key", &[], Read(expire::expiretime), CONSTANT),
     row!(52 "pexpiretime" 2, READ_FAST, ONE LOOK, Generic "7.0.0" "O(1)",
-        "Returns when a key expires, as a Unix time in milliseconds.", "key", &[], Read(expire::pexpiretime)),
+        "Returns when a key expires, as a Unix time in milliseconds.", "key", &[], Read(expire::pexpiretime),
+        CONSTANT),
     row!(53 "persist" 2, WRITE_FAST, ONE CHANGE, Generic "2.2.0" "O(1)",
-        "Removes a key's expiry.", "key", &[], Mutate(expire::persist)),
+        "Removes a key's expiry.", "key", &[], Mutate(expire::persist), CONSTANT),
     row!(54 "dbsize" 1, READ_FAST.and(WHOLE), NONE &[], Server "1.0.0" "O(1)",
-        "Counts all keys.", "", &[SHARDS, SUM], Read(dbsize)),
+        "Counts all keys.", "", &[SHARDS, SUM], Read(dbsize), Data(WORD, dbsize_cost)),
     row!(55 "flushall" -1, FLUSH, NONE &[], Server "1.0.0" "O(1), memory is freed later",
-        "Deletes all keys.", "[ASYNC | SYNC]", &[SHARDS, ALL_OK], Mutate(flush)),
+        "Deletes all keys.", "[ASYNC | SYNC]", &[SHARDS, ALL_OK], Mutate(flush),
+        Data(WORD, cost::entries::checks_watches)),
     row!(56 "flushdb" -1, FLUSH, NONE &[], Server "1.0.0" "O(1), memory is freed later",
-        "Deletes all keys.", "[ASYNC | SYNC]", &[SHARDS, ALL_OK], Mutate(flush)),
+        "Deletes all keys.", "[ASYNC | SYNC]", &[SHARDS, ALL_OK], Mutate(flush),
+        Data(WORD, cost::entries::checks_watches)),
     row!(57 "keys" 2, Flags::READONLY.and(Flags::DANGEROUS).and(WHOLE), NONE &[], Generic "1.0.0" "O(N) in all keys",
-        "Lists all keys that match a pattern.", "pattern", &[SHARDS, ORDER_VARIES], Read(scan::keys)),
+        "Lists all keys that match a pattern.", "pattern", &[SHARDS, ORDER_VARIES], Read(scan::keys),
+        Data(WORD, scan::keys_cost)),
     row!(58 "scan" -2, Flags::READONLY.and(WHOLE), NONE &[], Generic "2.8.0" "O(1) a call, O(N) for all keys",
         "Lists keys, some in each call.", "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-        &[VARIES, "request_policy:special"], Read(scan::scan)),
+        &[VARIES, "request_policy:special"], Read(scan::scan), Data(WORD, scan::scan_cost)),
     row!(59 "randomkey" 1, Flags::READONLY.and(WHOLE), NONE &[], Generic "1.0.0" "O(1)",
-        "Returns one of the keys.", "", &[SHARDS, VARIES], Read(scan::randomkey)),
+        "Returns one of the keys.", "", &[SHARDS, VARIES], Read(scan::randomkey), Data(WORD, scan::randomkey_cost)),
     row!(230 "rename" 3, Flags::WRITE, TWO TAKE, Generic "1.0.0" "O(1)",
         "Renames a key.", "key newkey",
-        &[], Mutate(|write, arguments| rename(write, arguments, true))).other_keys(REPLACE),
+        &[], Mutate(|write, arguments| rename(write, arguments, true)),
+        Data(KEY, duplicate_cost)).other_keys(REPLACE),
     row!(231 "renamenx" 3, WRITE_FAST, TWO TAKE, Generic "1.0.0" "O(1)",
         "Renames a key unless the new name exists.", "key newkey",
-        &[], Mutate(|write, arguments| rename(write, arguments, false))).other_keys(CREATE),
+        &[], Mutate(|write, arguments| rename(write, arguments, false)),
+        Data(KEY, duplicate_cost)).other_keys(CREATE),
     row!(232 "copy" -3, GROW, TWO LOOK, Generic "6.2.0" "O(1)",
         "Copies a key.", "source destination [DB destination-db] [REPLACE]",
-        &[], Mutate(copy)).other_keys(REPLACE)
+        &[], Mutate(copy), Data(KEY, duplicate_cost)).other_keys(REPLACE)
         .differs("The `DB` option is refused in scripts."),
     row!(233 "sort" -2, GROW.and(Flags::DANGEROUS), SORT_KEYS LOOK, Generic "1.0.0" "O(N log N)",
         "Sorts a list, set or sorted set.",
         "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]",
-        &[], Mutate(sort::sort)).other_keys(REPLACE)
+        &[], Mutate(sort::sort), Data(WORD, sort::cost)).other_keys(REPLACE)
         .differs(SORT_PATTERNS),
     row!(234 "sort_ro" -2, Flags::READONLY.and(Flags::DANGEROUS), ONE LOOK, Generic "7.0.0" "O(N log N)",
         "SORT without STORE.", "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]",
-        &[], Read(sort::sort_ro))
+        &[], Read(sort::sort_ro), Data(WORD, sort::cost))
         .differs(SORT_PATTERNS),
     row!(235 "object" -2, Flags::CONTAINER, NONE &[], Generic "2.2.3" "as its subcommands",
         "Inspects keys.", "", &[], Node),
     row!(236 "object|encoding" 3, Flags::READONLY, SECOND META, Generic "2.2.3" "O(1)",
-        "Names a value's representation.", "key", &[VARIES], Read(object::encoding))
+        "Names a value's representation.", "key", &[VARIES], Read(object::encoding), CONSTANT)
         .differs("Gives the closest Redis encoding. The thresholds differ."),
     row!(237 "object|refcount" 3, Flags::READONLY, SECOND META, Generic "2.2.3" "O(1)",
-        "Counts the references to a value.", "key", &[VARIES], Read(object::refcount))
+        "Counts the references to a value.", "key", &[VARIES], Read(object::refcount), CONSTANT)
         .differs("Always 1."),
     row!(238 "object|idletime" 3, Flags::READONLY, SECOND META, Generic "2.2.3" "O(1)",
-        "Returns the seconds since a key was used.", "key", &[VARIES], Read(object::idletime))
+        "Returns the seconds since a key was used.", "key", &[VARIES], Read(object::idletime), CONSTANT)
         .differs(LOCAL_ACCESSES),
     row!(239 "object|freq" 3, Flags::READONLY, SECOND META, Generic "4.0.0" "O(1)",
-        "Returns a key's logarithmic access counter.", "key", &[VARIES], Read(object::freq))
+        "Returns a key's logarithmic access counter.", "key", &[VARIES], Read(object::freq), CONSTANT)
         .differs(LOCAL_ACCESSES),
     row!(240 "object|help" 2, ALWAYS, NONE &[], Generic "6.2.0" "O(1)",
         "Lists the subcommands of OBJECT.", "", &[], Node),
     row!(241 "memory" -2, Flags::CONTAINER, NONE &[], Server "4.0.0" "as its subcommands",
         "Reports memory use.", "", &[], Node),
     row!(242 "memory|usage" -3, Flags::READONLY, SECOND META, Server "4.0.0" "O(1)",
-        "Estimates the bytes that a key takes.", "key [SAMPLES count]", &[], Read(object::memory_usage))
+        "Estimates the bytes that a key takes.", "key [SAMPLES count]", &[], Read(object::memory_usage), CONSTANT)
         .differs("The figure that counts towards memory limits. `SAMPLES` has no effect."),
     row!(243 "memory|help" 2, ALWAYS, NONE &[], Server "4.0.0" "O(1)",
         "Lists the subcommands of MEMORY.", "", &[], Node),
     row!(246 "dump" 2, Flags::READONLY, ONE LOOK, Generic "2.6.0" "O(N)",
-        "Serializes a value in Redis's format.", "key", &[VARIES], Read(dump::dump))
+        "Serializes a value in Redis's format.", "key", &[VARIES], Read(dump::dump), Data(WORD, dump::dump_cost))
         .differs("The payload is not compressed. Redis and Valkey restore it, except a stream with a field or value of exactly 16,378 or 2,097,146 bytes."),
     row!(247 "restore" -4, GROW.and(Flags::DANGEROUS), ONE REPLACE, Generic "2.6.0" "O(N log N)",
         "Creates a key from the result of DUMP.",
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-        &[], Mutate(dump::restore))
+        &[], Mutate(dump::restore), Data(WORD, dump::restore_cost))
         .differs("Reads payloads up to Redis 8.8 and Valkey 9, except ziplists, module values, and types added after Redis 7.2."),
     // The node runs it as a transaction, so only a script reaches the handler.
     row!(244 "move" 3, WRITE_FAST, ONE STEP, Generic "1.0.0" "O(N)",
-        "Moves a key to another database.", "key db", &[], Mutate(|_, _| Err(OTHER_DATABASE)))
+        "Moves a key to another database.", "key db", &[], Mutate(|_, _| Err(OTHER_DATABASE)), CONSTANT)
         .differs("Refused in scripts."),
     // Refused as a read, so that it costs no log entry.
     row!(245 "swapdb" 3, READ_FAST.and(WHOLE), NONE &[], Server "4.0.0" "O(1)",
-        "Exchanges two databases.", "index1 index2", &[], Read(across_databases)).unsupported(ACROSS_DATABASES),
+        "Exchanges two databases.", "index1 index2", &[], Read(across_databases),
+        CONSTANT).unsupported(ACROSS_DATABASES),
 ];
 
 fn del(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
@@ -191,4 +201,18 @@ fn copy(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 
 fn across_databases(_: &View<'_>, _: &Arguments) -> Reply {
     Err(ErrorReply::fixed("UNSUPPORTED", ACROSS_DATABASES))
+}
+
+fn dbsize_cost(meter: &Meter<'_>) -> Estimate {
+    Ok(meter.expiry_backlog().min(MAX_EXPIRED_COUNTED) as f64 * SCANNED_ITEM)
+}
+
+/// A paged value is shared, and any other is copied.
+fn duplicate_cost(meter: &Meter<'_>) -> Estimate {
+    let source = meter.each_key(1..2, |slot| {
+        let items = if slot.kind() == Kind::String { 0 } else { slot.collection().len() };
+        meter.share(items as f64 * SORTED_ITEM + slot.payload_bytes() as f64 * BYTE);
+        slot.inline_value().len() as f64 * BYTE
+    });
+    Ok(source + meter.each_key(2..3, cost::free_ns))
 }

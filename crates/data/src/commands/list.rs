@@ -12,64 +12,69 @@ const ENDS: [&str; 2] = ["left", "right"];
 pub(crate) const ROWS: &[Spec] = &[
     row!(80 "lpush" -3, GROW_FAST, ONE INSERT, List "1.0.0" "O(log N) per element",
         "Adds elements at the head.", "key element [element ...]",
-        &[], Mutate(|write, arguments| push(write, arguments, LEFT))),
+        &[], Mutate(|write, arguments| push(write, arguments, LEFT)), Cost::Arguments(ITEM)),
     row!(81 "rpush" -3, GROW_FAST, ONE INSERT, List "1.0.0" "O(log N) per element",
         "Adds elements at the tail.", "key element [element ...]",
-        &[], Mutate(|write, arguments| push(write, arguments, RIGHT))),
+        &[], Mutate(|write, arguments| push(write, arguments, RIGHT)), Cost::Arguments(ITEM)),
     row!(82 "lpushx" -3, GROW_FAST, ONE INSERT, List "2.2.0" "O(log N) per element",
         "Adds elements at the head of an existing list.", "key element [element ...]",
-        &[], Mutate(|write, arguments| push_existing(write, arguments, LEFT))),
+        &[], Mutate(|write, arguments| push_existing(write, arguments, LEFT)), Cost::Arguments(ITEM)),
     row!(83 "rpushx" -3, GROW_FAST, ONE INSERT, List "2.2.0" "O(log N) per element",
         "Adds elements at the tail of an existing list.", "key element [element ...]",
-        &[], Mutate(|write, arguments| push_existing(write, arguments, RIGHT))),
+        &[], Mutate(|write, arguments| push_existing(write, arguments, RIGHT)), Cost::Arguments(ITEM)),
     row!(84 "lpop" -2, WRITE_FAST, ONE TAKE, List "1.0.0" "O(log N + M)",
         "Takes elements from the head.", "key [count]",
-        &[], Mutate(|write, arguments| pop(write, arguments, LEFT))),
+        &[], Mutate(|write, arguments| pop(write, arguments, LEFT)),
+        Data(WORD, |meter| pop::cost(meter, Kind::List, LEFT))),
     row!(85 "rpop" -2, WRITE_FAST, ONE TAKE, List "1.0.0" "O(log N + M)",
         "Takes elements from the tail.", "key [count]",
-        &[], Mutate(|write, arguments| pop(write, arguments, RIGHT))),
+        &[], Mutate(|write, arguments| pop(write, arguments, RIGHT)),
+        Data(WORD, |meter| pop::cost(meter, Kind::List, RIGHT))),
     row!(86 "llen" 2, READ_FAST, ONE META, List "1.0.0" "O(1)",
-        "Counts the elements.", "key", &[], Read(llen)),
+        "Counts the elements.", "key", &[], Read(llen), CONSTANT),
     row!(87 "lindex" 3, Flags::READONLY, ONE LOOK, List "1.0.0" "O(log N)",
-        "Returns the element at an index.", "key index", &[], Read(lindex)),
+        "Returns the element at an index.", "key index", &[], Read(lindex), Elements(TREE_READ, lindex_cost)),
     row!(88 "lset" 4, GROW, ONE CHANGE, List "1.0.0" "O(log N)",
-        "Replaces the element at an index.", "key index element", &[], Mutate(lset)),
+        "Replaces the element at an index.", "key index element", &[], Mutate(lset), Cost::Arguments(TREE_READ)),
     row!(89 "lrange" 4, Flags::READONLY, ONE LOOK, List "1.0.0" "O(log N + M)",
-        "Returns the elements between two indexes.", "key start stop", &[], Read(lrange)),
+        "Returns the elements between two indexes.", "key start stop", &[], Read(lrange), Data(WORD, lrange_cost)),
     row!(90 "ltrim" 4, Flags::WRITE, ONE DELETE, List "1.0.0" "O(log N + M)",
-        "Keeps only the elements between two indexes.", "key start stop", &[], Mutate(ltrim)),
+        "Keeps only the elements between two indexes.", "key start stop", &[], Mutate(ltrim), Data(WORD, ltrim_cost)),
     row!(91 "linsert" 5, GROW, ONE INSERT, List "2.2.0" "O(N)",
-        "Adds an element next to another.", "key <BEFORE | AFTER> pivot element", &[], Mutate(linsert)),
+        "Adds an element next to another.", "key <BEFORE | AFTER> pivot element", &[], Mutate(linsert),
+        Data(WORD, linsert_cost)),
     row!(92 "lrem" 4, Flags::WRITE, ONE DELETE, List "1.0.0" "O(N + M log N)",
-        "Deletes occurrences of an element.", "key count element", &[], Mutate(lrem)),
+        "Deletes occurrences of an element.", "key count element", &[], Mutate(lrem), Data(WORD, lrem_cost)),
     row!(93 "lpos" -3, Flags::READONLY, ONE LOOK, List "6.0.6" "O(N)",
         "Finds the indexes of an element.", "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
-        &[], Read(lpos)),
+        &[], Read(lpos), Data(WORD, lpos_cost)),
     row!(94 "lmove" 5, GROW, TWO TAKE, List "6.2.0" "O(log N)",
         "Moves an element between the ends of two lists.", "source destination <LEFT | RIGHT> <LEFT | RIGHT>",
-        &[], Mutate(lmove)).other_keys(INSERT),
+        &[], Mutate(lmove), Elements(KEY, pop::end_cost)).other_keys(INSERT),
     row!(95 "rpoplpush" 3, GROW, TWO TAKE, List "1.2.0" "O(log N)",
         "Moves one list's last element to the head of another.", "source destination",
-        &[], Mutate(rpoplpush)).other_keys(INSERT),
+        &[], Mutate(rpoplpush), Elements(KEY, pop::end_cost)).other_keys(INSERT),
     row!(96 "lmpop" -4, Flags::WRITE, COUNT_1 TAKE, List "7.0.0" "O(log N + M)",
         "Takes elements from the first list that exists.",
         "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
-        &[], Mutate(|write, arguments| multi_pop(write, arguments, 1))),
+        &[], Mutate(|write, arguments| multi_pop(write, arguments, 1)),
+        Data(KEY, |meter| pop::multi_cost(meter, 1, ENDS))),
     row!(97 "blpop" -3, Flags::WRITE.and(Flags::NOSCRIPT).and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, List "2.0.0" "O(log N)",
         "Takes the head of the first list that exists, or waits.", "key [key ...] timeout",
-        &[], Mutate(|write, arguments| blocking_pop(write, arguments, LEFT))),
+        &[], Mutate(|write, arguments| blocking_pop(write, arguments, LEFT)), Elements(KEY, pop::end_cost)),
     row!(98 "brpop" -3, Flags::WRITE.and(Flags::NOSCRIPT).and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, List "2.0.0" "O(log N)",
         "Takes the tail of the first list that exists, or waits.", "key [key ...] timeout",
-        &[], Mutate(|write, arguments| blocking_pop(write, arguments, RIGHT))),
+        &[], Mutate(|write, arguments| blocking_pop(write, arguments, RIGHT)), Elements(KEY, pop::end_cost)),
     row!(99 "blmove" 6, GROW.and(Flags::NOSCRIPT).and(Flags::BLOCKING), TWO TAKE, List "6.2.0" "O(log N)",
         "LMOVE that waits for an element.", "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
-        &[], Mutate(lmove)).other_keys(INSERT),
+        &[], Mutate(lmove), Elements(KEY, pop::end_cost)).other_keys(INSERT),
     row!(100 "brpoplpush" 4, GROW.and(Flags::NOSCRIPT).and(Flags::BLOCKING), TWO TAKE, List "2.2.0" "O(log N)",
         "RPOPLPUSH that waits for an element.", "source destination timeout",
-        &[], Mutate(rpoplpush)).other_keys(INSERT),
+        &[], Mutate(rpoplpush), Elements(KEY, pop::end_cost)).other_keys(INSERT),
     row!(101 "blmpop" -5, Flags::WRITE.and(Flags::BLOCKING), COUNT_2 TAKE, List "7.0.0" "O(log N + M)",
         "LMPOP that waits for an element.", "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
-        &[], Mutate(|write, arguments| multi_pop(write, arguments, 2))),
+        &[], Mutate(|write, arguments| multi_pop(write, arguments, 2)),
+        Data(KEY, |meter| pop::multi_cost(meter, 2, ENDS))),
 ];
 
 fn list<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {
@@ -242,7 +247,8 @@ fn lrem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     })
 }
 
-fn lpos(view: &View<'_>, arguments: &Arguments) -> Reply {
+/// The `RANK`, `COUNT` and `MAXLEN` of `LPOS`.
+fn parse_lpos(arguments: &Arguments) -> Result<(i64, Option<usize>, usize), ErrorReply> {
     let (mut words, mut rank, mut count, mut limit) = (Words::new(arguments, 3), 1, None, 0);
     while !words.is_empty() {
         if words.keyword("rank", 1) {
@@ -258,12 +264,78 @@ fn lpos(view: &View<'_>, arguments: &Arguments) -> Reply {
             limit = at_least(words.option("maxlen").ok_or(SYNTAX)?, 0, "MAXLEN can't be negative")?;
         }
     }
-    let list = list(view, arguments)?;
-    let mut found = occurrences(&list, argument(arguments, 2), rank < 0, zero_is_all(limit))
+    Ok((rank, count, zero_is_all(limit)))
+}
+
+fn lpos(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let ((rank, count, limit), list) = (parse_lpos(arguments)?, list(view, arguments)?);
+    let mut found = occurrences(&list, argument(arguments, 2), rank < 0, limit)
         .skip(rank.unsigned_abs() as usize - 1)
         .map(number);
     Ok(match count {
         Some(count) => array(found.take(zero_is_all(count))),
         None => found.next().unwrap_or(Value::Null),
     })
+}
+
+fn lindex_cost(meter: &Meter<'_>) -> Estimate {
+    let list = meter.first(Kind::List)?;
+    Ok(index(&list, meter.arguments)?.map_or(0.0, |rank| cost::range_ns(&list, rank..rank + 1, ITEM)))
+}
+
+fn ranks_between(meter: &Meter<'_>, list: &Collection<'_>) -> Result<core::ops::Range<usize>, ErrorReply> {
+    Ok(rank_range(integer_at(meter.arguments, 2)?, integer_at(meter.arguments, 3)?, list.len()))
+}
+
+fn lrange_cost(meter: &Meter<'_>) -> Estimate {
+    let list = meter.first(Kind::List)?;
+    Ok(cost::range_ns(&list, ranks_between(meter, &list)?, ITEM))
+}
+
+fn ltrim_cost(meter: &Meter<'_>) -> Estimate {
+    let list = meter.first(Kind::List)?;
+    let kept = ranks_between(meter, &list)?;
+    Ok((list.bytes_in(0..kept.start) + list.bytes_in(kept.end..list.len())) as f64 * FREED_BYTE)
+}
+
+/// Searching `limit` elements for `count` occurrences, with `found_ns` for each. The search is short if they are
+/// near the end at which it starts; otherwise it may visit everything.
+fn search_ns(
+    meter: &Meter<'_>,
+    wanted: &[u8],
+    right: bool,
+    [count, limit]: [usize; 2],
+    found_ns: f64,
+) -> Estimate {
+    let list = meter.first(Kind::List)?;
+    let mut visited = limit.min(list.len());
+    let is_near = || occurrences(&list, wanted, right, cost::PROBED).nth(count - 1).is_some();
+    let can_probe =
+        count <= cost::PROBED && wanted.len() <= 1024 && meter.written_ns(meter.argument(1)) == 0.0;
+    if visited > 16 * cost::PROBED && can_probe && is_near() {
+        visited = cost::PROBED;
+    }
+    let compared = list.bytes_in(list.end(visited, right)).min(visited.saturating_mul(wanted.len()));
+    Ok(visited as f64 * SCANNED_ITEM + compared as f64 * FREED_BYTE + count.min(visited) as f64 * found_ns)
+}
+
+fn linsert_cost(meter: &Meter<'_>) -> Estimate {
+    search_ns(meter, meter.argument(3), LEFT, [1, usize::MAX], TREE_WRITE)
+}
+
+fn lrem_cost(meter: &Meter<'_>) -> Estimate {
+    let count = integer_at(meter.arguments, 2)?;
+    search_ns(
+        meter,
+        meter.argument(3),
+        count < 0,
+        [zero_is_all(count.unsigned_abs() as usize), usize::MAX],
+        ITEM / 2.0,
+    )
+}
+
+fn lpos_cost(meter: &Meter<'_>) -> Estimate {
+    let (rank, count, limit) = parse_lpos(meter.arguments)?;
+    let count = count.map_or(1, zero_is_all).saturating_add(rank.unsigned_abs() as usize - 1);
+    search_ns(meter, meter.argument(2), rank < 0, [count, limit], SCANNED_ITEM)
 }

@@ -4,6 +4,9 @@
 
 use keypact_resp::{Arguments, ErrorReply, Value};
 
+use crate::cost::Cost::{self, Data, Elements};
+use crate::cost::weights::*;
+use crate::cost::{self, Estimate, Meter};
 use crate::events::Class;
 use crate::integer::{integer, integer_or_error};
 use crate::partition::{Reply, View, Write, argument};
@@ -62,9 +65,17 @@ const REPLACE: &[&str] = &["OW", "update"];
 const CREATE: &[&str] = &["OW", "insert"];
 const CHANGE: &[&str] = &["RW", "update"];
 
+/// A fixed number of short arguments, or any number of words that need no lookup.
+const CONSTANT: Cost = Cost::Arguments(WORD);
+
 macro_rules! row {
     ($id:literal $name:literal $arity:literal, $flags:expr, $keys:ident $key_flags:expr, $group:ident $since:literal
      $complexity:literal, $summary:literal, $syntax:literal, $tips:expr, $handler:expr) => {
+        row!($id $name $arity, $flags, $keys $key_flags, $group $since $complexity, $summary, $syntax, $tips,
+            $handler, Cost::Node)
+    };
+    ($id:literal $name:literal $arity:literal, $flags:expr, $keys:ident $key_flags:expr, $group:ident $since:literal
+     $complexity:literal, $summary:literal, $syntax:literal, $tips:expr, $handler:expr, $cost:expr) => {
         Spec {
             id: CommandId($id),
             name: $name,
@@ -85,6 +96,7 @@ macro_rules! row {
             syntax: $syntax,
             tips: $tips,
             handler: $handler,
+            cost: $cost,
         }
     };
 }

@@ -50,3 +50,48 @@ impl MultiPop {
         Ok(None)
     }
 }
+
+/// Taking `count` elements from one end.
+fn take_ns(collection: &Collection<'_>, count: usize, from_tail: bool) -> f64 {
+    let each_ns = if collection.kind() == Kind::SortedSet { 2.0 * ITEM + SCORE + TREE_READ } else { ITEM };
+    cost::range_ns(collection, collection.end(count, from_tail), each_ns)
+}
+
+/// `key [count]`
+pub(super) fn cost(meter: &Meter<'_>, kind: Kind, from_tail: bool) -> Estimate {
+    let count = meter.arguments.get(2).map_or(Ok(1), non_negative)?;
+    Ok(if meter.is_few(count) { 0.0 } else { take_ns(&meter.first(kind)?, count, from_tail) })
+}
+
+/// The most that it costs to take from one of `keys`. Earlier commands of the entry may empty the first that exists.
+fn source_ns(
+    meter: &Meter<'_>,
+    keys: impl Iterator<Item = usize>,
+    take: impl Fn(&Collection<'_>) -> f64,
+) -> f64 {
+    let mut most_ns = 0.0f64;
+    for key in keys.map(|index| meter.argument(index)) {
+        let Some(slot) = meter.slot(key).filter(|slot| slot.kind() != Kind::String) else { continue };
+        most_ns = most_ns.max(take(&slot.collection()));
+        if meter.written_ns(key) == 0.0 {
+            break;
+        }
+    }
+    most_ns
+}
+
+/// For commands that take or move one element from either end.
+pub(super) fn end_cost(meter: &Meter<'_>) -> Estimate {
+    let ends = |source: &Collection<'_>| take_ns(source, 1, false) + take_ns(source, 1, true);
+    Ok(2.0 * source_ns(meter, meter.command.key_indices(), ends))
+}
+
+/// `LMPOP`, `ZMPOP` and their blocking forms.
+pub(super) fn multi_cost(meter: &Meter<'_>, at: usize, ends: [&str; 2]) -> Estimate {
+    let MultiPop { keys, from_tail, count } = MultiPop::counted(meter.arguments, at, ends)?;
+    Ok(if meter.is_few(count) {
+        0.0
+    } else {
+        source_ns(meter, keys, |source| take_ns(source, count, from_tail))
+    })
+}

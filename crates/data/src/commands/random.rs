@@ -43,3 +43,16 @@ pub(super) fn ranks(
     }
     Ok((0..wanted).map(|_| view.draw(len)).collect())
 }
+
+/// `SRANDMEMBER`, `HRANDFIELD` or `ZRANDMEMBER`.
+pub(super) fn cost(meter: &Meter<'_>, kind: Kind) -> Estimate {
+    let count = meter.arguments.get(2).map_or(Ok(1), symmetric)?;
+    let wanted = count.unsigned_abs() as usize;
+    if meter.is_few(wanted) {
+        return Ok(0.0);
+    }
+    let collection = meter.first(kind)?;
+    let picked = if count < 0 { wanted } else { wanted.min(collection.len()) };
+    let paired_ns = if meter.arguments.len() > 3 { SCORE } else { 0.0 };
+    Ok(cost::sample_ns(&collection, picked, TREE_READ + paired_ns))
+}

@@ -147,3 +147,35 @@ fn at_rank<'a>(view: &View<'a>, mut rank: usize) -> Option<&'a Slot> {
     }
     None
 }
+
+/// Visiting `count` keys and listing those that match.
+fn listing_ns(meter: &Meter<'_>, pattern: &[u8], count: usize) -> f64 {
+    let contents = &meter.store.contents;
+    let count = count.min(contents.len());
+    let bytes = count as f64 * contents.key_bytes() as f64 / contents.len().max(1) as f64;
+    count as f64 * (SCANNED_KEY + ITEM) + bytes * BYTE + cost::glob_ns(pattern, count, bytes)
+}
+
+pub(super) fn keys_cost(meter: &Meter<'_>) -> Estimate {
+    Ok(listing_ns(meter, meter.argument(1), usize::MAX))
+}
+
+pub(super) fn scan_cost(meter: &Meter<'_>) -> Estimate {
+    let options = ScanOptions::parse(meter.arguments, 2)?;
+    Ok(listing_ns(meter, options.pattern, options.count))
+}
+
+pub(super) fn collection_cost(meter: &Meter<'_>, kind: Kind) -> Estimate {
+    let (options, collection) = (ScanOptions::parse(meter.arguments, 3)?, meter.first(kind)?);
+    let count = if collection.is_packed() { collection.len() } else { options.count.min(collection.len()) };
+    let bytes = cost::sample_ns(&collection, count, 0.0) / BYTE;
+    let each_ns = 2.0 * ITEM + if kind == Kind::SortedSet { SCORE } else { 0.0 };
+    Ok(count as f64 * each_ns + bytes * BYTE + cost::glob_ns(options.pattern, count, bytes))
+}
+
+/// A draw walks the buckets and then one of them. Only if nearly all keys have expired does it take more than a few.
+pub(super) fn randomkey_cost(meter: &Meter<'_>) -> Estimate {
+    let (len, expired) = (meter.store.contents.len(), meter.expiry_backlog());
+    let draw = (BUCKETS + len / BUCKETS) as f64 * 2.0;
+    Ok(if expired * 10 < len * 9 { draw } else { draw * MAX_DRAWS as f64 + expired as f64 * SCANNED_ITEM })
+}

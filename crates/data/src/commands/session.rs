@@ -142,5 +142,5 @@ pub(crate) const ROWS: &[Spec] = &[
     // A script on its way to the partition's leader. Only its effects are logged.
     row!(639 "script-call" -4, Flags::WRITE, COUNT_1 STEP, Internal "0.2.0" "Depends on the script",
         "Runs a script, or a transaction with scripts.", "", &[],
-        Mutate(|_, _| Err(ErrorReply::fixed("UNSUPPORTED", "scripts need a keyspace with a leader")))),
+        Mutate(|_, _| Err(ErrorReply::fixed("UNSUPPORTED", "scripts need a keyspace with a leader"))), CONSTANT),
 ];

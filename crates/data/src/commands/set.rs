@@ -6,47 +6,58 @@ use Operation::{Difference, Intersection, Union};
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(110 "sadd" -3, GROW_FAST, ONE INSERT, Set "1.0.0" "O(log N) per member",
-        "Adds members and counts the new ones.", "key member [member ...]", &[], Mutate(sadd)),
+        "Adds members and counts the new ones.", "key member [member ...]", &[], Mutate(sadd),
+        Cost::Arguments(TREE_WRITE)),
     row!(111 "srem" -3, WRITE_FAST, ONE DELETE, Set "1.0.0" "O(log N) per member",
-        "Deletes members.", "key member [member ...]", &[], Mutate(srem)),
+        "Deletes members.", "key member [member ...]", &[], Mutate(srem), Cost::Arguments(TREE_WRITE)),
     row!(112 "scard" 2, READ_FAST, ONE META, Set "1.0.0" "O(1)",
-        "Counts the members.", "key", &[], Read(scard)),
+        "Counts the members.", "key", &[], Read(scard), CONSTANT),
     row!(113 "sismember" 3, READ_FAST, ONE META, Set "1.0.0" "O(log N)",
-        "Tests for a member.", "key member", &[], Read(sismember)),
+        "Tests for a member.", "key member", &[], Read(sismember), Cost::Arguments(TREE_READ)),
     row!(114 "smismember" -3, READ_FAST, ONE LOOK, Set "6.2.0" "O(log N) per member",
-        "Tests for several members.", "key member [member ...]", &[], Read(smismember)),
+        "Tests for several members.", "key member [member ...]", &[], Read(smismember), Cost::Arguments(TREE_READ)),
     row!(115 "smembers" 2, Flags::READONLY, ONE LOOK, Set "1.0.0" "O(N)",
-        "Lists the members.", "key", &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Union))),
+        "Lists the members.", "key", &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Union)),
+        Data(KEY, |meter| combine_cost(meter, Union, false))),
     row!(116 "smove" 4, WRITE_FAST, TWO TAKE, Set "1.0.0" "O(log N)",
-        "Moves a member to another set.", "source destination member", &[], Mutate(smove)).other_keys(INSERT),
+        "Moves a member to another set.", "source destination member", &[], Mutate(smove),
+        Cost::Arguments(TREE_WRITE)).other_keys(INSERT),
     row!(117 "spop" -2, WRITE_FAST, ONE TAKE, Set "1.0.0" "O(M log N)",
-        "Takes members at random.", "key [count]", &[VARIES], Mutate(spop)),
+        "Takes members at random.", "key [count]", &[VARIES], Mutate(spop), Data(WORD, spop_cost)),
     row!(118 "srandmember" -2, Flags::READONLY, ONE LOOK, Set "1.0.0" "O(M log N)",
-        "Picks members at random.", "key [count]", &[VARIES], Read(srandmember)),
+        "Picks members at random.", "key [count]", &[VARIES], Read(srandmember),
+        Data(WORD, |meter| random::cost(meter, Kind::Set))),
     row!(119 "sscan" -3, Flags::READONLY, ONE LOOK, Set "2.8.0" "O(log N + M)",
         "Lists members incrementally.", "key cursor [MATCH pattern] [COUNT count]",
-        &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::Set))),
+        &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::Set)),
+        Data(WORD, |meter| scan::collection_cost(meter, Kind::Set))),
     row!(120 "sinter" -2, Flags::READONLY, REST LOOK, Set "1.0.0" "O(N log N)",
         "Lists the members that all sets have.", "key [key ...]",
-        &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Intersection))),
+        &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Intersection)),
+        Data(KEY, |meter| combine_cost(meter, Intersection, false))),
     row!(121 "sunion" -2, Flags::READONLY, REST LOOK, Set "1.0.0" "O(N log N)",
         "Lists the members that any set has.", "key [key ...]",
-        &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Union))),
+        &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Union)),
+        Data(KEY, |meter| combine_cost(meter, Union, false))),
     row!(122 "sdiff" -2, Flags::READONLY, REST LOOK, Set "1.0.0" "O(N log N)",
         "Lists the members that only the first set has.", "key [key ...]",
-        &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Difference))),
+        &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Difference)),
+        Data(KEY, |meter| combine_cost(meter, Difference, false))),
     row!(123 "sinterstore" -3, GROW, REST CHANGE, Set "1.0.0" "O(N log N)",
         "Stores the result of SINTER.", "destination key [key ...]",
-        &[], Mutate(|write, arguments| store(write, arguments, Intersection, "sinterstore"))).other_keys(LOOK),
+        &[], Mutate(|write, arguments| store(write, arguments, Intersection, "sinterstore")),
+        Data(KEY, |meter| combine_cost(meter, Intersection, true))).other_keys(LOOK),
     row!(124 "sunionstore" -3, GROW, REST REPLACE, Set "1.0.0" "O(N log N)",
         "Stores the result of SUNION.", "destination key [key ...]",
-        &[], Mutate(|write, arguments| store(write, arguments, Union, "sunionstore"))).other_keys(LOOK),
+        &[], Mutate(|write, arguments| store(write, arguments, Union, "sunionstore")),
+        Data(KEY, |meter| combine_cost(meter, Union, true))).other_keys(LOOK),
     row!(125 "sdiffstore" -3, GROW, REST REPLACE, Set "1.0.0" "O(N log N)",
         "Stores the result of SDIFF.", "destination key [key ...]",
-        &[], Mutate(|write, arguments| store(write, arguments, Difference, "sdiffstore"))).other_keys(LOOK),
+        &[], Mutate(|write, arguments| store(write, arguments, Difference, "sdiffstore")),
+        Data(KEY, |meter| combine_cost(meter, Difference, true))).other_keys(LOOK),
     row!(126 "sintercard" -3, Flags::READONLY, COUNT_1 LOOK, Set "7.0.0" "O(N log N)",
         "Counts the members that all sets have.", "numkeys key [key ...] [LIMIT limit]",
-        &[], Read(sintercard)),
+        &[], Read(sintercard), Data(KEY, intersection_cost)),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -185,4 +196,65 @@ pub(super) fn parse_limit(mut words: Words<'_>) -> Result<usize, ErrorReply> {
         limit = at_least(text, 0, "LIMIT can't be negative")?;
     }
     words.finish().map(|()| zero_is_all(limit))
+}
+
+fn spop_cost(meter: &Meter<'_>) -> Estimate {
+    let count = meter.arguments.get(2).map_or(Ok(1), non_negative)?;
+    if meter.is_few(count) {
+        return Ok(0.0);
+    }
+    let set = meter.first(Kind::Set)?;
+    Ok(cost::sample_ns(&set, count.min(set.len()), TREE_WRITE))
+}
+
+/// The size of an input of a set operation.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Size {
+    pub(super) len: f64,
+    pub(super) bytes: f64,
+}
+
+impl Size {
+    /// Copying every member, with `each_ns` more for each.
+    pub(super) fn ns(self, each_ns: f64) -> f64 {
+        self.len * each_ns + self.bytes * BYTE
+    }
+}
+
+/// The sizes of the command's keys after the first `skipped`, with what earlier commands of the entry may add.
+pub(super) fn input_sizes(meter: &Meter<'_>, skipped: usize) -> Vec<Size> {
+    let size = |key| {
+        let set = meter.slot(key).filter(|slot| slot.kind() != Kind::String).map(Slot::collection);
+        let (len, bytes) = set.map_or((0, 0), |set| (set.len(), set.bytes_in(0..set.len())));
+        Size { len: len as f64 + meter.written_ns(key) / SORTED_ITEM, bytes: bytes as f64 }
+    };
+    meter.command.keys().skip(skipped).map(size).collect()
+}
+
+/// Finding the common members, by looking those of the smallest input up in the others; and that input.
+pub(super) fn common_ns(sizes: &[Size]) -> (f64, Size) {
+    let smallest = sizes.iter().copied().min_by(|a, b| a.len.total_cmp(&b.len)).unwrap_or_default();
+    (sizes.len().saturating_sub(1) as f64 * smallest.ns(TREE_READ), smallest)
+}
+
+/// `SINTERCARD` and `ZINTERCARD`. A `LIMIT` may never be reached.
+pub(super) fn intersection_cost(meter: &Meter<'_>) -> Estimate {
+    let (ns, smallest) = common_ns(&input_sizes(meter, 0));
+    Ok(ns + smallest.len * SCANNED_ITEM)
+}
+
+/// A union or difference starts as a clone of the first set.
+fn combine_cost(meter: &Meter<'_>, operation: Operation, stores: bool) -> Estimate {
+    let sizes = input_sizes(meter, stores.into());
+    let Some((first, others)) = sizes.split_first() else { return Ok(0.0) };
+    let ns = match operation {
+        Intersection if !others.is_empty() => {
+            let (ns, smallest) = common_ns(&sizes);
+            return Ok(ns + smallest.ns(2.0 * ITEM));
+        }
+        Difference => others.iter().map(|other| common_ns(&[*first, *other]).0).sum(),
+        _ => others.iter().map(|other| other.ns(TREE_READ)).sum::<f64>(),
+    };
+    meter.share(first.ns(SORTED_ITEM));
+    Ok(if stores { ns } else { ns + first.ns(ITEM) })
 }

@@ -20,71 +20,79 @@ pub(crate) const ROWS: &[Spec] = &[
         "Appends an entry.",
         "key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field \
          value ...]",
-        &[VARIES], Mutate(add::xadd))
+        &[VARIES], Mutate(add::xadd), Data(WORD, |meter| add::cost(meter, true)))
         .differs(APPROXIMATE),
     row!(171 "xtrim" -4, Flags::WRITE, ONE DELETE, Stream "5.0.0" "O(log N + M)",
         "Deletes the oldest entries.", "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]",
-        &[VARIES], Mutate(add::xtrim))
+        &[VARIES], Mutate(add::xtrim), Data(WORD, |meter| add::cost(meter, false)))
         .differs(APPROXIMATE),
     row!(172 "xlen" 2, READ_FAST, ONE META, Stream "5.0.0" "O(1)",
-        "Counts the entries.", "key", &[], Read(xlen)),
+        "Counts the entries.", "key", &[], Read(xlen), CONSTANT),
     row!(173 "xrange" -4, Flags::READONLY, ONE LOOK, Stream "5.0.0" "O(log N + M)",
         "Lists the entries between two ids.", "key start end [COUNT count]",
-        &[], Read(|view, arguments| range(view, arguments, false))),
+        &[], Read(|view, arguments| range(view, arguments, false)), Data(WORD, |meter| range_cost(meter, false))),
     row!(174 "xrevrange" -4, Flags::READONLY, ONE LOOK, Stream "5.0.0" "O(log N + M)",
         "Lists the entries between two ids, newest first.", "key end start [COUNT count]",
-        &[], Read(|view, arguments| range(view, arguments, true))),
+        &[], Read(|view, arguments| range(view, arguments, true)), Data(WORD, |meter| range_cost(meter, true))),
     row!(175 "xdel" -3, WRITE_FAST, ONE DELETE, Stream "5.0.0" "O(log N) per id",
-        "Deletes entries.", "key id [id ...]", &[], Mutate(xdel)),
+        "Deletes entries.", "key id [id ...]", &[], Mutate(xdel), Cost::Arguments(2.0 * TREE_WRITE)),
     row!(176 "xsetid" -3, GROW_FAST, ONE CHANGE, Stream "5.0.0" "O(log N)",
         "Sets the last id and the counters of a stream.",
-        "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-entry-id]", &[], Mutate(xsetid)),
+        "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-entry-id]", &[], Mutate(xsetid),
+        CONSTANT),
     row!(177 "xread" -4, Flags::READONLY.and(Flags::BLOCKING), STREAMS LOOK, Stream "5.0.0" "O(log N + M)",
         "Lists the entries after an id, or waits for one.",
-        "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]", &[], Read(read::xread)),
+        "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]", &[], Read(read::xread),
+        Data(KEY, read::xread_cost)),
     row!(178 "xreadgroup" -7, Flags::WRITE.and(Flags::BLOCKING), STREAMS LOOK, Stream "5.0.0" "O(M log N)",
         "Delivers entries to a consumer, or waits for one.",
         "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
-        &[], Mutate(read::xreadgroup)),
+        &[], Mutate(read::xreadgroup), Data(KEY, read::xreadgroup_cost)),
     row!(179 "xack" -4, WRITE_FAST, ONE CHANGE, Stream "5.0.0" "O(log N) per id",
-        "Acknowledges delivered entries.", "key group id [id ...]", &[], Mutate(group::xack)),
+        "Acknowledges delivered entries.", "key group id [id ...]", &[], Mutate(group::xack),
+        Cost::Arguments(2.0 * TREE_WRITE)),
     row!(180 "xpending" -3, Flags::READONLY, ONE LOOK, Stream "5.0.0" "O(M log N)",
         "Lists or counts unacknowledged entries.",
-        "key group [[IDLE min-idle-time] start end count [consumer]]", &[VARIES], Read(group::xpending)),
+        "key group [[IDLE min-idle-time] start end count [consumer]]", &[VARIES], Read(group::xpending),
+        Data(WORD, group::xpending_cost)),
     row!(181 "xclaim" -6, WRITE_FAST, ONE CHANGE, Stream "5.0.0" "O(log N) per id",
         "Hands unacknowledged entries to another consumer.",
         "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT \
          count] [FORCE] [JUSTID] [LASTID id]",
-        &[VARIES], Mutate(claim::xclaim)),
+        &[VARIES], Mutate(claim::xclaim), Data(TREE_WRITE, claim::xclaim_cost)),
     row!(182 "xautoclaim" -6, WRITE_FAST, ONE DELETE, Stream "6.2.0" "O(M log N)",
         "Finds idle unacknowledged entries and claims them.",
-        "key group consumer min-idle-time start [COUNT count] [JUSTID]", &[VARIES], Mutate(claim::xautoclaim)),
+        "key group consumer min-idle-time start [COUNT count] [JUSTID]", &[VARIES], Mutate(claim::xautoclaim),
+        Data(WORD, claim::xautoclaim_cost)),
     row!(183 "xgroup" -2, Flags::CONTAINER, NONE &[], Stream "5.0.0" "as its subcommands",
         "Manages consumer groups.", "", &[], Node),
     row!(184 "xgroup|create" -5, GROW, SECOND INSERT, Stream "5.0.0" "O(log N)",
         "Creates a group.", "key groupname <id | $> [MKSTREAM] [ENTRIESREAD entries-read]",
-        &[], Mutate(group::create)),
+        &[], Mutate(group::create), Cost::Arguments(TREE_READ)),
     row!(185 "xgroup|setid" -5, Flags::WRITE, SECOND CHANGE, Stream "5.0.0" "O(log N)",
         "Sets the id after which a group reads.", "key groupname <id | $> [ENTRIESREAD entries-read]",
-        &[], Mutate(group::setid)),
+        &[], Mutate(group::setid), Cost::Arguments(TREE_READ)),
     row!(186 "xgroup|destroy" 4, Flags::WRITE, SECOND DELETE, Stream "5.0.0" "O(N)",
-        "Deletes a group.", "key groupname", &[], Mutate(group::destroy)),
+        "Deletes a group.", "key groupname", &[], Mutate(group::destroy), Data(TREE_WRITE, group::destroy_cost)),
     row!(187 "xgroup|createconsumer" 5, GROW, SECOND INSERT, Stream "6.2.0" "O(log N)",
-        "Adds a consumer to a group.", "key groupname consumername", &[], Mutate(group::create_consumer)),
+        "Adds a consumer to a group.", "key groupname consumername", &[], Mutate(group::create_consumer),
+        Cost::Arguments(TREE_READ)),
     row!(188 "xgroup|delconsumer" 5, Flags::WRITE, SECOND DELETE, Stream "5.0.0" "O(M log N)",
         "Deletes a consumer and its unacknowledged deliveries.", "key groupname consumername",
-        &[], Mutate(group::delete_consumer)),
+        &[], Mutate(group::delete_consumer), Data(TREE_WRITE, group::delete_consumer_cost)),
     row!(189 "xgroup|help" 2, ALWAYS, NONE &[], Stream "5.0.0" "O(1)",
         "Lists the subcommands of XGROUP.", "", &[], Node),
     row!(190 "xinfo" -2, Flags::CONTAINER, NONE &[], Stream "5.0.0" "as its subcommands",
         "Inspects streams.", "", &[], Node),
     row!(191 "xinfo|stream" -3, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
-        "Describes a stream.", "key [FULL [COUNT count]]", &[], Read(info::stream_info))
+        "Describes a stream.", "key [FULL [COUNT count]]", &[], Read(info::stream_info),
+        Data(WORD, info::stream_cost))
         .differs("`radix-tree-keys` and `radix-tree-nodes` are estimates, from blocks of 100 entries."),
     row!(192 "xinfo|groups" 3, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
-        "Describes the groups of a stream.", "key", &[], Read(info::groups)),
+        "Describes the groups of a stream.", "key", &[], Read(info::groups), Data(WORD, info::groups_cost)),
     row!(193 "xinfo|consumers" 4, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
-        "Describes the consumers of a group.", "key groupname", &[VARIES], Read(info::consumers)),
+        "Describes the consumers of a group.", "key groupname", &[VARIES], Read(info::consumers),
+        Data(WORD, info::consumers_cost)),
     row!(194 "xinfo|help" 2, ALWAYS, NONE &[], Stream "5.0.0" "O(1)",
         "Lists the subcommands of XINFO.", "", &[], Node),
 ];
@@ -143,14 +151,19 @@ fn xlen(view: &View<'_>, arguments: &Arguments) -> Reply {
     Ok(number(view.collection(argument(arguments, 1), Kind::Stream)?.len()))
 }
 
-fn range(view: &View<'_>, arguments: &Arguments, reverse: bool) -> Reply {
+/// The first id, the last id and the count of `XRANGE` or `XREVRANGE`.
+fn parse_range(arguments: &Arguments, reverse: bool) -> Result<(Id, Id, usize), ErrorReply> {
     let [first, last] = if reverse { [3, 2] } else { [2, 3] }.map(|index| argument(arguments, index));
     let (first, last) = (start_id(first)?, end_id(last)?);
     let (mut words, mut count) = (Words::new(arguments, 4), usize::MAX);
     while words.keyword("count", 1) {
         count = words.integer()?.max(0) as usize;
     }
-    words.finish()?;
+    words.finish().map(|()| (first, last, count))
+}
+
+fn range(view: &View<'_>, arguments: &Arguments, reverse: bool) -> Reply {
+    let (first, last, count) = parse_range(arguments, reverse)?;
     let stream = view.collection(argument(arguments, 1), Kind::Stream)?;
     if count == 0 && stream.exists() {
         return Ok(Value::NullArray);
@@ -214,4 +227,35 @@ fn xsetid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         });
         Ok(Value::ok())
     })
+}
+
+/// Recording or changing one pending entry.
+const DELIVERY: f64 = 2.0 * TREE_WRITE;
+
+/// Putting `count` entries with `bytes` in all into a reply. The one at `rank` shows how many fields that is.
+fn entries_ns(stream: &Collection<'_>, rank: usize, count: usize, bytes: f64) -> f64 {
+    if count == 0 {
+        return 0.0;
+    }
+    let fields = Reader(stream.at(rank).map_or(&[], |(_, fields)| fields)).take(32);
+    let (sampled, sampled_bytes) = fields
+        .fold((0, 16), |(count, bytes), (field, value)| (count + 1, bytes + 2 + field.len() + value.len()));
+    count as f64 * 3.0 * ITEM + bytes * (BYTE + 2.0 * ITEM * f64::from(sampled) / sampled_bytes as f64)
+}
+
+/// The same for the first or last `count` entries at `ranks`.
+fn slice_ns(stream: &Collection<'_>, ranks: core::ops::Range<usize>, count: usize, reverse: bool) -> f64 {
+    let count = count.min(ranks.len());
+    let start = if reverse { ranks.end - count } else { ranks.start };
+    entries_ns(stream, start, count, stream.bytes_in(start..start + count) as f64)
+}
+
+/// The same for `count` entries that are not known yet.
+fn scattered_ns(stream: &Collection<'_>, count: usize) -> f64 {
+    entries_ns(stream, 0, count, cost::sample_ns(stream, count, 0.0) / BYTE)
+}
+
+fn range_cost(meter: &Meter<'_>, reverse: bool) -> Estimate {
+    let ((first, last, count), stream) = (parse_range(meter.arguments, reverse)?, meter.first(Kind::Stream)?);
+    Ok(slice_ns(&stream, stream.entry_ranks(first, last), count, reverse))
 }

@@ -13,56 +13,66 @@ use options::{Accepts, Condition, Options};
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(1 "get" 2, READ_FAST, ONE LOOK, String "1.0.0" "O(1)",
-        "Returns a key's value.", "key", &[], Read(get)),
+        "Returns a key's value.", "key", &[], Read(get), Elements(KEY, cost::reads_strings)),
     row!(2 "set" -3, GROW, ONE &["RW", "access", "update", "variable_flags"], String "1.0.0" "O(1)",
         "Sets a key's value, whatever the key held before.",
         "key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
-        &[], Mutate(set)),
+        &[], Mutate(set), Elements(KEY, cost::swaps_string)),
     row!(3 "mget" -2, READ_FAST, REST LOOK, String "1.0.0" "O(N) in keys",
-        "Returns the values of several keys.", "key ...", &[MULTI], Read(mget)),
+        "Returns the values of several keys.", "key ...", &[MULTI], Read(mget), Elements(KEY, cost::reads_strings)),
     row!(4 "mset" -3, GROW, PAIRS &["OW", "update"], String "1.0.1" "O(N) in keys",
-        "Sets several keys at once.", "key value ...", &[MULTI, ALL_OK], Mutate(mset)),
+        "Sets several keys at once.", "key value ...", &[MULTI, ALL_OK], Mutate(mset),
+        Elements(KEY, cost::drops_keys)),
     row!(5 "msetnx" -3, GROW, PAIRS &["OW", "insert"], String "1.0.1" "O(N) in keys",
         "Sets several keys at once if none of them exists.", "key value ...",
-        &[MULTI, "response_policy:agg_min"], Mutate(msetnx)),
+        &[MULTI, "response_policy:agg_min"], Mutate(msetnx), Cost::Arguments(KEY)),
     row!(6 "append" 3, GROW_FAST, ONE &["RW", "insert"], String "2.0.0" "O(N) in the bytes written",
-        "Adds to the end of a value; creates the key if there is none.", "key value", &[], Mutate(append)),
+        "Adds to the end of a value; creates the key if there is none.", "key value", &[], Mutate(append),
+        Elements(KEY, cost::edits_string)),
     row!(7 "strlen" 2, READ_FAST, ONE META, String "2.2.0" "O(1)",
-        "Returns the length of a value in bytes.", "key", &[], Read(strlen)),
+        "Returns the length of a value in bytes.", "key", &[], Read(strlen), CONSTANT),
     row!(8 "getrange" 4, Flags::READONLY, ONE LOOK, String "2.4.0" "O(1)",
-        "Returns a part of a value.", "key start end", &[], Read(getrange)),
+        "Returns a part of a value.", "key start end", &[], Read(getrange), Elements(KEY, getrange_cost)),
     row!(9 "substr" 4, Flags::READONLY, ONE LOOK, String "1.0.0" "O(1)",
-        "The old name of GETRANGE.", "key start end", &[], Read(getrange)),
+        "The old name of GETRANGE.", "key start end", &[], Read(getrange), Elements(KEY, getrange_cost)),
     row!(10 "setrange" 4, GROW, ONE CHANGE, String "2.2.0" "O(N) in the bytes written",
         "Overwrites a part of a value, padded with zero bytes up to the offset.", "key offset value",
-        &[], Mutate(setrange)),
+        &[], Mutate(setrange), Data(KEY, setrange_cost)),
     row!(11 "incr" 2, GROW_FAST, ONE STEP, String "1.0.0" "O(1)",
-        "Adds 1 to a whole number; a missing key counts as 0.", "key", &[], Mutate(numbers::incr)),
+        "Adds 1 to a whole number; a missing key counts as 0.", "key", &[], Mutate(numbers::incr),
+        Elements(KEY, cost::reads_strings)),
     row!(12 "decr" 2, GROW_FAST, ONE STEP, String "1.0.0" "O(1)",
-        "Takes 1 from a whole number; a missing key counts as 0.", "key", &[], Mutate(numbers::decr)),
+        "Takes 1 from a whole number; a missing key counts as 0.", "key", &[], Mutate(numbers::decr),
+        Elements(KEY, cost::reads_strings)),
     row!(13 "incrby" 3, GROW_FAST, ONE STEP, String "1.0.0" "O(1)",
-        "Adds to a whole number; a missing key counts as 0.", "key increment", &[], Mutate(numbers::incrby)),
+        "Adds to a whole number; a missing key counts as 0.", "key increment", &[], Mutate(numbers::incrby),
+        Elements(KEY, cost::reads_strings)),
     row!(14 "decrby" 3, GROW_FAST, ONE STEP, String "1.0.0" "O(1)",
-        "Takes from a whole number; a missing key counts as 0.", "key decrement", &[], Mutate(numbers::decrby)),
+        "Takes from a whole number; a missing key counts as 0.", "key decrement", &[], Mutate(numbers::decrby),
+        Elements(KEY, cost::reads_strings)),
     row!(15 "incrbyfloat" 3, GROW_FAST, ONE STEP, String "2.6.0" "O(1)",
-        "Adds to a decimal number; a missing key counts as 0.", "key increment", &[], Mutate(numbers::incrbyfloat)),
+        "Adds to a decimal number; a missing key counts as 0.", "key increment", &[], Mutate(numbers::incrbyfloat),
+        Elements(10.0 * KEY, cost::reads_strings)),
     row!(16 "getdel" 2, WRITE_FAST, ONE &["RW", "access", "delete"], String "6.2.0" "O(1)",
-        "Returns a key's value and deletes the key.", "key", &[], Mutate(getdel)),
+        "Returns a key's value and deletes the key.", "key", &[], Mutate(getdel), Elements(KEY, cost::swaps_string)),
     row!(17 "getex" -2, WRITE_FAST, ONE STEP, String "6.2.0" "O(1)",
         "Returns a key's value and changes when the key expires.",
         "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST]",
-        &[], Mutate(getex)),
+        &[], Mutate(getex), Elements(KEY, cost::reads_strings)),
     row!(18 "getset" 3, GROW_FAST, ONE STEP, String "1.0.0" "O(1)",
-        "Sets a key's value and answers the one before.", "key value", &[], Mutate(getset)),
+        "Sets a key's value and answers the one before.", "key value", &[], Mutate(getset),
+        Elements(KEY, cost::swaps_string)),
     row!(19 "setnx" 3, GROW_FAST, ONE &["OW", "insert"], String "1.0.0" "O(1)",
-        "Sets a key's value if the key does not exist.", "key value", &[], Mutate(setnx)),
+        "Sets a key's value if the key does not exist.", "key value", &[], Mutate(setnx), Cost::Arguments(KEY)),
     row!(20 "setex" 4, GROW, ONE &["OW", "update"], String "2.0.0" "O(1)",
-        "Sets a key's value, and its expiry in seconds.", "key seconds value", &[], Mutate(setex)),
+        "Sets a key's value, and its expiry in seconds.", "key seconds value", &[], Mutate(setex),
+        Elements(KEY, cost::drops_keys)),
     row!(21 "psetex" 4, GROW, ONE &["OW", "update"], String "2.6.0" "O(1)",
-        "Sets a key's value, and its expiry in milliseconds.", "key milliseconds value", &[], Mutate(psetex)),
+        "Sets a key's value, and its expiry in milliseconds.", "key milliseconds value", &[], Mutate(psetex),
+        Elements(KEY, cost::drops_keys)),
     row!(229 "lcs" -3, Flags::READONLY, TWO LOOK, String "7.0.0" "O(N * M)",
         "Finds the longest common subsequence of two strings.",
-        "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]", &[], Read(lcs::lcs)),
+        "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]", &[], Read(lcs::lcs), Data(WORD, lcs::cost)),
 ];
 
 impl Write<'_> {
@@ -259,4 +269,14 @@ fn setrange(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let len = write.patch(key, offset, patch)?;
     write.store.notify(Class::String, "setrange", key);
     Ok(number(len))
+}
+
+fn getrange_cost(meter: &Meter<'_>) -> Estimate {
+    let (start, end) = (integer_at(meter.arguments, 2)?, integer_at(meter.arguments, 3)?);
+    Ok(meter
+        .each_key(1..2, |slot| meter.reply_text_ns(slot, clamped_range(start, end, slot.text().len()).len())))
+}
+
+fn setrange_cost(meter: &Meter<'_>) -> Estimate {
+    cost::extends_string(meter, non_negative(meter.argument(2))?)
 }

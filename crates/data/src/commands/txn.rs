@@ -2,6 +2,7 @@
 
 use super::internal::internal;
 use super::*;
+use crate::cost::entries;
 use crate::transaction::{state, steps};
 
 pub(crate) const REQUEST: CommandId = CommandId(780);
@@ -22,9 +23,11 @@ pub(crate) const ROWS: &[Spec] = &[
         "Shows an unfinished transaction and its keys, or this node's counters.", "[id]", &[VARIES], Node),
     row!(771 "txn|help" 2, ALWAYS, NONE &[], Cluster "0.1.0" "O(1)",
         "Lists the subcommands of TXN.", "", &[], Node),
-    internal(REQUEST, "entry-transaction", 4, INSPECT, NONE, Node),
-    internal(RECORDS, "entry-transaction-records", -2, Flags::WRITE, NONE, Mutate(state::apply_records)),
-    internal(EXPORT_KEY, "entry-export-key", 2, Flags::READONLY, ONE, Read(steps::read_export)),
-    internal(PUT_KEY, "entry-put-key", 4, Flags::WRITE, ONE, Mutate(steps::apply_put)),
-    internal(PROBE, "entry-probe", 3, Flags::WRITE, ONE, Mutate(steps::apply_probe)),
+    internal(REQUEST, "entry-transaction", 4, INSPECT, NONE, Node, Cost::Node),
+    internal(RECORDS, "entry-transaction-records", -2, Flags::WRITE, NONE, Mutate(state::apply_records),
+        Data(TREE_WRITE, entries::transaction_records)),
+    internal(EXPORT_KEY, "entry-export-key", 2, Flags::READONLY, ONE, Read(steps::read_export),
+        Data(WORD, entries::export_key)),
+    internal(PUT_KEY, "entry-put-key", 4, Flags::WRITE, ONE, Mutate(steps::apply_put), Data(WORD, entries::put_key)),
+    internal(PROBE, "entry-probe", 3, Flags::WRITE, ONE, Mutate(steps::apply_probe), Data(KEY, entries::carrier)),
 ];

@@ -17,10 +17,10 @@ use crate::store::Store;
 use crate::store::scope::{key_at, order_name, parse_order, position, position_of};
 use crate::types::{join, packed, tail, u64_at};
 
-const PAGE_BYTES: usize = 256 * 1024;
+pub(crate) const PAGE_BYTES: usize = 256 * 1024;
 /// Starts a cursor into the token table. No record offset is this large.
 const TOKENS: [u8; 8] = [0xff; 8];
-const TRIMMED_PER_ENTRY: usize = 2048;
+pub(crate) const TRIMMED_PER_ENTRY: usize = 2048;
 
 /// Makes an empty partition own `start..end` and index its keys in `order`. Later calls may only lower `end`, which
 /// starts a split: until [`trim`] is done, commands on the whole keyspace are refused like keys past the end.
@@ -57,7 +57,7 @@ fn check_end(store: &Store, end: &[u8]) -> Result<(), ErrorReply> {
 }
 
 /// The ranks, in the ordered index, of the keys past the end of the range.
-fn leaving(store: &Store) -> Range<usize> {
+pub(crate) fn leaving(store: &Store) -> Range<usize> {
     let (ordered, end) = (&store.contents.ordered, &store.scope.end);
     (if end.is_empty() { ordered.len() } else { ordered.search(end).0 })..ordered.len()
 }

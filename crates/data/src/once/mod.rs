@@ -140,6 +140,17 @@ pub(crate) fn check(view: &View<'_>, token: &Token) -> Option<Value> {
     }
 }
 
+/// The size of the reply that a repeat with this encoded token would decode; 0 if there is none.
+pub(crate) fn stored_reply_bytes(store: &crate::store::Store, at_ms: u64, token: &[u8]) -> usize {
+    match Token::from_bytes(token).filter(|token| !token.is_first_send()) {
+        Some(token) if token.is_stream() => store.streams.record_bytes(&token),
+        Some(token) => {
+            store.tokens.find(token.name(), at_ms, &store.scope).map_or(0, |record| record.reply.len())
+        }
+        None => 0,
+    }
+}
+
 fn decode(reply: &[u8]) -> Option<Value> {
     binary::decode(bytes::Bytes::copy_from_slice(reply))
 }

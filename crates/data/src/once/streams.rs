@@ -41,6 +41,11 @@ impl Streams {
         }
     }
 
+    /// The size of the command's record; 0 if there is none.
+    pub(super) fn record_bytes(&self, token: &Token) -> usize {
+        self.replies.get(&join(&[token.name(), &token.identity().to_be_bytes()])).map_or(0, <[u8]>::len)
+    }
+
     /// Keeps an existing record of the command.
     pub(super) fn insert(&mut self, token: &Token, reply: &[u8]) {
         assert!(token.is_stream(), "clients' tokens belong in the table");

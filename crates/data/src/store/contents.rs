@@ -5,7 +5,7 @@ use keypact_partitioning::range::KeyOrder;
 use super::bucket::Bucket;
 use super::deadlines::Deadlines;
 use super::scope::{position, prefix_of};
-use super::slot::Slot;
+use super::slot::{Paged, Slot};
 use super::{BUCKETS, Location};
 use crate::types::tree::Tree;
 
@@ -14,6 +14,8 @@ const ENTRY_BYTES: u64 = 96;
 /// What a deadline takes in its index.
 const DEADLINE_BYTES: u64 = 32;
 const PREFIX_CLASSES: usize = 256;
+/// Copying a smaller string or element takes too little time to be worth an estimate.
+pub(crate) const LARGE_ELEMENT_BYTES: usize = 256 * 1024;
 
 pub(crate) struct Contents {
     pub(super) buckets: Vec<Bucket>,
@@ -24,11 +26,23 @@ pub(crate) struct Contents {
     prefix_counts: Vec<u64>,
     len: usize,
     payload_bytes: u64,
+    key_bytes: u64,
+    large_element_bytes: u64,
 }
 
 /// What one entry adds to [`Contents::memory_bytes`], apart from the ordered index.
 pub(crate) fn entry_bytes(slot: &Slot) -> u64 {
     slot.payload_bytes() + ENTRY_BYTES + slot.deadline().map_or(0, |_| DEADLINE_BYTES)
+}
+
+/// The size of a string, or of a collection's largest item, if that is large; otherwise 0.
+#[inline]
+fn large_element_bytes(slot: &Slot) -> u64 {
+    let bytes = match slot.paged() {
+        Some(Paged::Collection(collection)) => collection.largest_item_bytes(),
+        _ => slot.text().len(),
+    };
+    if bytes < LARGE_ELEMENT_BYTES { 0 } else { bytes as u64 }
 }
 
 fn prefix_class(key: &[u8]) -> Option<usize> {
@@ -44,6 +58,8 @@ impl Default for Contents {
             prefix_counts: vec![0; PREFIX_CLASSES],
             len: 0,
             payload_bytes: 0,
+            key_bytes: 0,
+            large_element_bytes: 0,
         }
     }
 }
@@ -56,6 +72,17 @@ impl Contents {
     pub(crate) fn memory_bytes(&self) -> u64 {
         let indexes = self.deadlines.len() as u64 * DEADLINE_BYTES + self.ordered.memory_bytes() as u64;
         self.payload_bytes + self.len as u64 * ENTRY_BYTES + indexes
+    }
+
+    /// The total length of the keys.
+    pub(crate) fn key_bytes(&self) -> u64 {
+        self.key_bytes
+    }
+
+    /// The sum of each value's largest element, among those of at least [`LARGE_ELEMENT_BYTES`].
+    #[inline]
+    pub(crate) fn large_element_bytes(&self) -> u64 {
+        self.large_element_bytes
     }
 
     #[inline]
@@ -88,8 +115,13 @@ impl Contents {
         slots.find(|slot| slot.deadline() == Some(deadline)).expect("the index names an entry")
     }
 
-    pub(crate) fn has_prefix(&self, prefix: &[u8], at_ms: u64) -> bool {
+    /// False if no key starts with `prefix`. O(1).
+    pub(crate) fn may_have_prefix(&self, prefix: &[u8]) -> bool {
         prefix_class(prefix).is_none_or(|class| self.prefix_counts[class] > 0)
+    }
+
+    pub(crate) fn has_prefix(&self, prefix: &[u8], at_ms: u64) -> bool {
+        self.may_have_prefix(prefix)
             && self.iter().any(|slot| slot.key().starts_with(prefix) && slot.is_visible(at_ms))
     }
 
@@ -106,13 +138,17 @@ impl Contents {
             None => Some(self.buckets[usize::from(at.bucket)].remove(at.tag, key)?),
             Some(slot) => {
                 self.payload_bytes += slot.payload_bytes();
+                self.large_element_bytes += large_element_bytes(&slot);
                 self.buckets[usize::from(at.bucket)].insert(slot.with_tag(at.tag))
             }
         };
         self.payload_bytes -= old.as_ref().map_or(0, Slot::payload_bytes);
+        self.large_element_bytes -= old.as_ref().map_or(0, large_element_bytes);
         self.deadlines.replace(old.as_ref().and_then(Slot::deadline), deadline, at);
         if exists != old.is_some() {
             self.len = if exists { self.len + 1 } else { self.len - 1 };
+            let key_bytes = key.len() as u64;
+            self.key_bytes = if exists { self.key_bytes + key_bytes } else { self.key_bytes - key_bytes };
             if let Some(count) = prefix_class(key).map(|class| &mut self.prefix_counts[class]) {
                 *count = if exists { *count + 1 } else { *count - 1 };
             }
@@ -134,8 +170,9 @@ impl Contents {
         change: impl FnOnce(&mut Slot) -> T,
     ) -> Option<T> {
         let slot = self.buckets[usize::from(at.bucket)].find_mut(at.tag, key)?;
-        let (bytes, deadline) = (slot.payload_bytes(), slot.deadline());
+        let (bytes, large, deadline) = (slot.payload_bytes(), large_element_bytes(slot), slot.deadline());
         let result = change(slot);
+        self.large_element_bytes = self.large_element_bytes - large + large_element_bytes(slot);
         self.payload_bytes = self.payload_bytes - bytes + slot.payload_bytes();
         self.deadlines.replace(deadline, slot.deadline(), at);
         Some(result)
@@ -151,6 +188,9 @@ impl Contents {
             self.iter().filter_map(Slot::deadline).count() == self.deadlines.len(),
             "no deadline is left over"
         );
+        let sum = |size: fn(&Slot) -> u64| self.iter().map(size).sum::<u64>();
+        assert!(sum(|slot| slot.key().len() as u64) == self.key_bytes, "key_bytes is the sum");
+        assert!(sum(large_element_bytes) == self.large_element_bytes, "large_element_bytes is the sum");
         let prefixed = self.iter().filter_map(|slot| prefix_of(slot.key())).count();
         assert!(self.prefix_counts.iter().sum::<u64>() == prefixed as u64, "every prefix is counted");
     }

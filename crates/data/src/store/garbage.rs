@@ -8,7 +8,7 @@ use super::slot::{Paged, Slot};
 use crate::types::tree::Tree;
 
 /// Smaller collections are freed at once.
-const MIN_DEFERRED_BYTES: usize = 64 * 1024;
+pub(crate) const MIN_DEFERRED_BYTES: usize = 64 * 1024;
 
 #[derive(Default)]
 pub(crate) struct Garbage {

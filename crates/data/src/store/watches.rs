@@ -46,6 +46,10 @@ impl Watches {
         }
     }
 
+    pub(crate) fn key_count(&self, id: u128) -> usize {
+        self.0.with_prefix(&join(&[b"i", &id.to_be_bytes()])).len()
+    }
+
     /// Returns whether the registration existed.
     pub(crate) fn remove(&mut self, id: u128) -> bool {
         let Some((deadline, _)) = self.deadlines(id) else { return false };

@@ -99,6 +99,11 @@ impl Transactions {
         !self.locks.is_empty() && super::conflicts(&self.locks, &[lock()])
     }
 
+    /// What committing a prepared transaction would apply.
+    pub(crate) fn prepared_work(&self, attempt: Attempt) -> Option<&two_phase_commit::Work> {
+        self.participant.prepared_of(attempt.transaction).map(|prepared| &prepared.work)
+    }
+
     /// Both tables, for a snapshot; `None` if neither was ever used.
     pub(crate) fn encode(&self) -> Option<[Vec<u8>; 2]> {
         let mut tables = [Vec::new(), Vec::new()];

@@ -160,9 +160,14 @@ pub fn evaluated_at_ms(operations: &[u8]) -> u64 {
     u64_at(operations, 8)
 }
 
+/// The encoded effects entries of prepared operations.
+pub(crate) fn rounds_of(operations: &Bytes) -> impl Iterator<Item = Bytes> {
+    packed::Reader(tail(operations, HEADER_BYTES)).map(|(_, effects)| operations.slice_ref(effects))
+}
+
 pub(super) fn commit(store: &mut Store, index: u64, operations: &Bytes) {
-    for (_, effects) in packed::Reader(tail(operations, HEADER_BYTES)) {
-        replay(store, index, &Command::decode(operations.slice_ref(effects)).expect("a leader encoded it"));
+    for effects in rounds_of(operations) {
+        replay(store, index, &Command::decode(effects).expect("a leader encoded it"));
     }
 }
 

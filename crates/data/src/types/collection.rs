@@ -121,6 +121,23 @@ impl<'a> Collection<'a> {
         }
     }
 
+    /// About the size of the items at `ranks`, for estimates.
+    pub(crate) fn bytes_in(&self, ranks: Range<usize>) -> usize {
+        match &self.items {
+            Items::Packed { data, len } => data.len() * ranks.len().min(*len) / (*len).max(1),
+            Items::Paged(tree) => match ranks.len().saturating_mul(tree.largest_bytes()) {
+                bound @ ..=MAX_PACKED_BYTES => bound,
+                _ => tree.bytes_before(ranks.end) - tree.bytes_before(ranks.start),
+            },
+        }
+    }
+
+    /// An upper bound on the size of a paged item, for estimates.
+    #[inline]
+    pub(crate) fn largest_item_bytes(&self) -> usize {
+        self.trees().map_or(0, |[items, _]| items.largest_bytes())
+    }
+
     /// The items and the index of a paged collection.
     pub(crate) fn trees(&self) -> Option<[&Tree; 2]> {
         let Items::Paged(tree) = &self.items else { return None };

@@ -195,7 +195,32 @@ impl Collection<'_> {
     }
 
     pub(crate) fn pending_count(&self, group: Group, consumer: Option<u64>) -> usize {
-        self.index.between(&group.pending_key(consumer, 0), &group.pending_key(consumer, Id::MAX)).len()
+        self.pending_ranks(group, consumer, 0, Id::MAX).len()
+    }
+
+    /// Where the index lists the pending entries from `first` to `last`.
+    pub(crate) fn pending_ranks(
+        &self,
+        group: Group,
+        consumer: Option<u64>,
+        first: Id,
+        last: Id,
+    ) -> Range<usize> {
+        self.index.between(&group.pending_key(consumer, first), &group.pending_key(consumer, last))
+    }
+
+    pub(crate) fn group_count(&self) -> usize {
+        self.index.with_prefix(b"g").len()
+    }
+
+    /// The consumers of one group, or of all.
+    pub(crate) fn consumer_count(&self, group: Option<Group>) -> usize {
+        self.index.with_prefix(&group.map_or_else(|| join(&[b"c"]), |group| group.key(b'c', &[]))).len()
+    }
+
+    /// The pending entries of all groups.
+    pub(crate) fn total_pending(&self) -> usize {
+        self.index.with_prefix(b"p").len()
     }
 
     /// The pending entries of a group, or of one consumer, from `first` to `last`.
@@ -206,10 +231,8 @@ impl Collection<'_> {
         first: Id,
         last: Id,
     ) -> impl DoubleEndedIterator<Item = Pending> {
-        let ranks =
-            self.index.between(&group.pending_key(consumer, first), &group.pending_key(consumer, last));
         self.index
-            .range(ranks)
+            .range(self.pending_ranks(group, consumer, first, last))
             .filter_map(move |(key, _)| self.pending(group, Id::from_be_bytes(*key.last_chunk()?)))
     }
 

@@ -22,6 +22,8 @@ const PREFETCH_BYTES: usize = 4 * CACHE_LINE_BYTES;
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
     root: Option<Subtree>,
+    /// The size of the largest item since the tree was last empty.
+    largest_bytes: usize,
 }
 
 /// A non-empty node, with the totals that its parent searches by.
@@ -60,6 +62,29 @@ impl Tree {
     /// Estimated memory use, from the contents alone.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.root.as_ref().map_or(0, |root| root.bytes + root.bytes / 4 + 2 * root.len)
+    }
+
+    /// An upper bound on the size of an item. It depends on history, so only estimates may use it.
+    #[inline]
+    pub(crate) fn largest_bytes(&self) -> usize {
+        self.largest_bytes
+    }
+
+    /// The packed size of the items before `rank`.
+    pub(crate) fn bytes_before(&self, mut rank: usize) -> usize {
+        let Some(mut subtree) = self.root.as_ref() else { return 0 };
+        let mut bytes = 0;
+        while 0 < rank && rank < subtree.len {
+            match &*subtree.node {
+                Node::Leaf(leaf) => return bytes + usize::from(leaf.starts[rank]),
+                Node::Branch(children) => {
+                    let (index, within) = child_at(children, rank);
+                    bytes += children[..index].iter().map(|child| child.bytes).sum::<usize>();
+                    (subtree, rank) = (&children[index], within);
+                }
+            }
+        }
+        if rank == 0 { bytes } else { bytes + subtree.bytes }
     }
 
     pub(crate) fn at(&self, rank: usize) -> Option<Item<'_>> {
@@ -143,6 +168,7 @@ impl Tree {
 
     fn write(&mut self, ranks: Range<usize>, item: Item<'_>) {
         assert!(ranks.end <= self.len(), "the rank is inside the tree");
+        self.largest_bytes = self.largest_bytes.max(item.0.len() + item.1.len());
         let Some(root) = &mut self.root else {
             self.root = Some(Subtree::of_item(item));
             return;
@@ -168,14 +194,14 @@ impl Tree {
                     *root = only.clone();
                 }
             }
-            _ => self.root = None,
+            _ => *self = Tree::default(),
         }
     }
 
     /// Frees the root page only, and adds its subtrees to `rest`.
     pub(crate) fn free_root(self, rest: &mut Vec<Tree>) {
         if let Some(Node::Branch(children)) = self.root.and_then(|root| Arc::into_inner(root.node)) {
-            rest.extend(children.into_iter().map(|child| Tree { root: Some(child) }));
+            rest.extend(children.into_iter().map(|child| Tree { root: Some(child), ..self }));
         }
     }
 }

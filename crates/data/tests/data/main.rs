@@ -3,9 +3,11 @@
 
 mod allocations;
 mod commands;
+mod cost;
 mod differential;
 mod document;
 mod entries;
+mod large;
 mod once;
 mod redis;
 mod replica;

@@ -156,3 +156,14 @@ pub(super) fn bitfield(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     }
     Ok(array(replies))
 }
+
+/// An offset in fields counts as if they had the greatest width.
+pub(super) fn cost(meter: &Meter<'_>) -> Estimate {
+    let is_write = |index: &usize| is(meter.argument(*index), "set") || is(meter.argument(*index), "incrby");
+    let ends =
+        (2..meter.arguments.len()).filter(is_write).filter_map(|index| match meter.argument(index + 2) {
+            [b'#', field @ ..] => Some(non_negative(field).ok()?.saturating_mul(8)),
+            bits => Some(non_negative(bits).ok()? / 8),
+        });
+    ends.max().map_or(Ok(0.0), |end| cost::extends_string(meter, end))
+}

@@ -1,5 +1,7 @@
 //! `GEOSEARCH` and the older `GEORADIUS` commands.
 
+use core::ops::Range;
+
 use super::*;
 use crate::commands::sorted_set::collect;
 use crate::types::geo::Shape;
@@ -142,18 +144,14 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
+    fn area(&self) -> Option<(Point, Shape)> {
+        self.from_member.or(self.from_position).zip(self.circle.or(self.rectangle))
+    }
+
     fn run<'s>(&self, set: &'s Collection<'_>) -> Vec<Match<'s>> {
-        let (Some(centre), Some(shape)) =
-            (self.from_member.or(self.from_position), self.circle.or(self.rectangle))
-        else {
-            return Vec::new();
-        };
-        let (rank, count) =
-            (|score: i64| set.count_below_score(score as f64, false), self.count.unwrap_or(usize::MAX));
-        let candidates = shape
-            .score_ranges(centre)
-            .into_iter()
-            .flat_map(|scores| set.scored(rank(scores.start)..rank(scores.end), false));
+        let Some((centre, shape)) = self.area() else { return Vec::new() };
+        let count = self.count.unwrap_or(usize::MAX);
+        let candidates = candidate_ranks(set, centre, shape).flat_map(|ranks| set.scored(ranks, false));
         let inside = candidates.filter_map(|(member, score)| {
             let meters = shape.distance_inside(centre, Point::of_score(score))?;
             Some(Match { member, score, distance: meters / self.unit_meters })
@@ -167,6 +165,12 @@ impl<'a> Query<'a> {
         found.truncate(count);
         found
     }
+}
+
+/// The members in the grid cells that a shape touches.
+fn candidate_ranks(set: &Collection<'_>, centre: Point, shape: Shape) -> impl Iterator<Item = Range<usize>> {
+    let rank = |score: i64| set.count_below_score(score as f64, false);
+    shape.score_ranges(centre).into_iter().map(move |scores| rank(scores.start)..rank(scores.end))
 }
 
 pub(super) fn read(view: &View<'_>, arguments: &Arguments, form: Form) -> Reply {
@@ -198,4 +202,28 @@ pub(super) fn write(write: &mut Write<'_>, arguments: &Arguments, form: Form) ->
     let result = collect(query.run(&set).iter().map(|found| (found.member, score(found))));
     drop(set);
     Ok(write.store_result(destination, event, result))
+}
+
+pub(super) fn cost(meter: &Meter<'_>, form: Form) -> Estimate {
+    /// Decoding a position and computing its distance.
+    const DISTANCE: f64 = 150.0;
+    let source = meter.argument(if form == Form::SearchStore { 2 } else { 1 });
+    let set = meter.collection(source, Kind::SortedSet)?;
+    let query = match Query::parse(meter.arguments, &set, form, true) {
+        Ok(query) if set.len() > cost::PROBED => query,
+        // An earlier command of the entry may add the member at the centre.
+        Err(error) if meter.written_ns(source) == 0.0 => return Err(error),
+        _ => return Ok(cost::whole_ns(&set, DISTANCE + SORTED_ITEM)),
+    };
+    let Some((centre, shape)) = query.area() else { return Ok(0.0) };
+    let (cells, count) =
+        (candidate_ranks(&set, centre, shape).collect::<Vec<_>>(), query.count.unwrap_or(usize::MAX));
+    let mut candidates: usize = cells.iter().map(Range::len).sum();
+    if query.any && count <= cost::PROBED && candidates > 16 * cost::PROBED {
+        let first = cells.into_iter().flat_map(|ranks| set.scored(ranks, false)).take(cost::PROBED);
+        let mut inside = first.filter_map(|(_, score)| shape.distance_inside(centre, Point::of_score(score)));
+        candidates = inside.nth(count - 1).map_or(candidates, |_| cost::PROBED);
+    }
+    let details = query.with.iter().filter(|given| **given).count() as f64 * SCORE;
+    Ok(candidates as f64 * DISTANCE + cost::sample_ns(&set, candidates.min(count), SORTED_ITEM + details))
 }

@@ -55,3 +55,31 @@ pub(super) fn restore(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     }
     Ok(Value::ok())
 }
+
+/// Encoding or decoding a byte of a payload, with its checksum.
+const PAYLOAD_BYTE: f64 = 3.0;
+
+pub(super) fn dump_cost(meter: &Meter<'_>) -> Estimate {
+    Ok(meter.each_key(1..2, |slot| match slot.kind() {
+        Kind::String => slot.payload_bytes() as f64 * PAYLOAD_BYTE,
+        kind => {
+            let value = slot.collection();
+            let pending = if kind == Kind::Stream { value.total_pending() } else { 0 };
+            let items = value.len() as f64 * if kind == Kind::Stream { 3.0 * ITEM } else { SCANNED_ITEM };
+            items + pending as f64 * TREE_READ + value.bytes_in(0..value.len()) as f64 * PAYLOAD_BYTE
+        }
+    }))
+}
+
+/// The payload's size bounds the number of items. Redis compresses strings and listpacks, up to 88 times.
+pub(super) fn restore_cost(meter: &Meter<'_>) -> Estimate {
+    const COMPRESSED: u8 = 0xc3;
+    let payload = meter.argument(3);
+    let each_ns = match payload {
+        [rdb::tag::STRING, COMPRESSED, ..] => 30.0 * PAYLOAD_BYTE,
+        [rdb::tag::STRING, ..] => PAYLOAD_BYTE,
+        [..=rdb::tag::SORTED_SET, ..] => 15.0 * PAYLOAD_BYTE,
+        _ => 100.0 * PAYLOAD_BYTE,
+    };
+    Ok(payload.len() as f64 * each_ns + cost::drops_keys(meter)?)
+}

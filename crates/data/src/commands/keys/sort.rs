@@ -145,3 +145,22 @@ pub(super) fn sort(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     })?;
     Ok(write.store_result(destination, "sortstore", list))
 }
+
+pub(super) fn cost(meter: &Meter<'_>) -> Estimate {
+    let options = Options::parse(meter.arguments, true)?;
+    let source = meter.slot(meter.argument(1)).filter(|slot| slot.kind() != Kind::String);
+    let source = source.map_or_else(|| Collection::new(Kind::List), Slot::collection);
+    // Earlier commands of the entry may add elements, and each is looked up for every pattern.
+    let len = source.len() + (meter.written_ns(meter.argument(1)) / ITEM) as usize;
+    let selected = len.saturating_sub(options.offset).min(options.count.unwrap_or(usize::MAX));
+    let average = source.bytes_in(0..source.len()) / source.len().max(1);
+    let look_up = |pattern: &[u8], count: usize| match pattern.contains(&b'*') {
+        true => count as f64 * (KEY + ITEM) + meter.store.contents.large_element_bytes() as f64 * BYTE,
+        false => count as f64 * (ITEM + average as f64 * BYTE),
+    };
+    let order = match options.unsorted && source.kind() != Kind::Set {
+        true => len as f64 * SCANNED_ITEM,
+        false => cost::whole_ns(&source, SORTED_ITEM) + options.by.map_or(0.0, |by| look_up(by, len)),
+    };
+    Ok(order + options.get.iter().map(|pattern| look_up(pattern, selected)).sum::<f64>())
+}

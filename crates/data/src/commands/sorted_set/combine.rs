@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::commands::set::{Operation, parse_limit};
+use crate::commands::set::{Operation, common_ns, input_sizes, parse_limit};
 
 struct Input<'a> {
     set: Collection<'a>,
@@ -142,4 +142,20 @@ pub(super) fn count(view: &View<'_>, arguments: &Arguments) -> Reply {
     let mut inputs = inputs(view, &mut words, "zintercard")?;
     inputs.sort_by_key(|input| input.set.len());
     Ok(number(common(&inputs, f64::min).take(parse_limit(words)?).count()))
+}
+
+pub(super) fn cost(meter: &Meter<'_>, operation: Operation) -> Estimate {
+    const RESULT: f64 = 2.0 * SORTED_ITEM;
+    let sizes = input_sizes(meter, meter.command.spec().is_write().into());
+    let Some((first, others)) = sizes.split_first() else { return Ok(0.0) };
+    Ok(match operation {
+        Union => sizes.iter().map(|size| size.ns(RESULT)).sum(),
+        Intersection => {
+            let (ns, smallest) = common_ns(&sizes);
+            ns + smallest.ns(RESULT)
+        }
+        Difference => {
+            first.ns(RESULT) + others.iter().map(|other| common_ns(&[*first, *other]).0).sum::<f64>()
+        }
+    })
 }

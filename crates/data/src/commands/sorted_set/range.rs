@@ -153,3 +153,27 @@ pub(super) fn remove(write: &mut Write<'_>, arguments: &Arguments, by: By, event
         Ok(number(ranks.len()))
     })
 }
+
+pub(super) fn list_cost(meter: &Meter<'_>, fixed: Option<(By, bool)>) -> Estimate {
+    let query = Query::parse(Words::new(meter.arguments, 2), fixed, false)?;
+    if usize::try_from(query.count).is_ok_and(|count| meter.is_few(count)) {
+        return Ok(0.0);
+    }
+    let set = meter.first(Kind::SortedSet)?;
+    Ok(cost::range_ns(&set, query.ranks(&set), if query.with_scores { ITEM + SCORE } else { ITEM }))
+}
+
+pub(super) fn store_cost(meter: &Meter<'_>) -> Estimate {
+    let query = Query::parse(Words::new(meter.arguments, 3), None, true)?;
+    let set = meter.collection(meter.argument(2), Kind::SortedSet)?;
+    Ok(cost::range_ns(&set, query.ranks(&set), SORTED_ITEM))
+}
+
+/// Removing most members rebuilds the index from the others.
+pub(super) fn remove_cost(meter: &Meter<'_>, by: By) -> Estimate {
+    let (bounds, set) =
+        (Bounds::parse(by, meter.argument(2), meter.argument(3))?, meter.first(Kind::SortedSet)?);
+    let ranks = bounds.ranks(&set);
+    let changed = ranks.len().min(set.len() - ranks.len());
+    Ok(changed as f64 * TREE_WRITE + set.bytes_in(ranks) as f64 * 3.0 * FREED_BYTE)
+}

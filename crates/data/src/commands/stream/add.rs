@@ -85,8 +85,8 @@ impl Options {
         Ok(())
     }
 
-    /// Returns the number of entries removed.
-    fn trim(&self, stream: &mut Collection<'_>) -> usize {
+    /// The number of entries that trimming removes.
+    fn excess(&self, stream: &Collection<'_>) -> usize {
         let mut excess = match self.threshold {
             None => return 0,
             Some(Threshold::MaxLen(len)) => stream.len().saturating_sub(len),
@@ -100,6 +100,12 @@ impl Options {
                 excess = excess.saturating_sub((gone as usize + excess) % TRIM_UNIT);
             }
         }
+        excess
+    }
+
+    /// Returns the number of entries removed.
+    fn trim(&self, stream: &mut Collection<'_>) -> usize {
+        let excess = self.excess(stream);
         stream.remove(0..excess);
         excess
     }
@@ -147,4 +153,13 @@ pub(super) fn xadd(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 pub(super) fn xtrim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let options = Options::parse(&mut Words::new(arguments, 2), false)?;
     write.edit(argument(arguments, 1), Kind::Stream, "xtrim", |stream| Ok(number(options.trim(stream))))
+}
+
+pub(super) fn cost(meter: &Meter<'_>, is_add: bool) -> Estimate {
+    if meter.argument(2) == b"*" {
+        return Ok(TREE_WRITE);
+    }
+    let options = Options::parse(&mut Words::new(meter.arguments, 2), is_add)?;
+    let stream = meter.first(Kind::Stream)?;
+    Ok(TREE_WRITE + stream.bytes_in(0..options.excess(&stream)) as f64 * FREED_BYTE)
 }

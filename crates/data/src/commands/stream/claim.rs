@@ -124,19 +124,26 @@ pub(super) fn xclaim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     claim.execute(write, arguments, group).map(|()| reply)
 }
 
-pub(super) fn xautoclaim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+/// The `COUNT` of `XAUTOCLAIM`, and whether `JUSTID` was given.
+fn parse_automatic(arguments: &Arguments) -> Result<(usize, bool), ErrorReply> {
     const BAD_COUNT: &str = "COUNT must be > 0";
-    let view = write.view();
-    let (mut claim, first) = (Claim::new(&view, arguments, "XAUTOCLAIM")?, start_id(argument(arguments, 5))?);
-    let (mut words, mut count) = (Words::new(arguments, 6), 100);
+    let (mut words, mut count, mut just_id) = (Words::new(arguments, 6), 100, false);
     while !words.is_empty() {
         if words.flag("justid") {
-            claim.just_id = true;
+            just_id = true;
         } else {
             count = at_least(words.option("count").ok_or(SYNTAX)?, 1, BAD_COUNT)?;
             require(count <= isize::MAX as usize / 16, BAD_COUNT)?;
         }
     }
+    Ok((count, just_id))
+}
+
+pub(super) fn xautoclaim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let view = write.view();
+    let (mut claim, first) = (Claim::new(&view, arguments, "XAUTOCLAIM")?, start_id(argument(arguments, 5))?);
+    let count;
+    (count, claim.just_id) = parse_automatic(arguments)?;
     let (group, stream) =
         (named_group(&view, arguments)?, view.collection(argument(arguments, 1), Kind::Stream)?);
     let mut next = 0;
@@ -150,4 +157,19 @@ pub(super) fn xautoclaim(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
     let claimed = claim.reply(&view, stream)?;
     claim.execute(write, arguments, group)?;
     Ok(array([id_reply(next), claimed, array(claim.deleted.into_iter().map(id_reply))]))
+}
+
+pub(super) fn xclaim_cost(meter: &Meter<'_>) -> Estimate {
+    let count = meter.arguments.len() - 5;
+    Ok(count as f64 * DELIVERY
+        + if meter.is_few(count) { 0.0 } else { scattered_ns(&meter.first(Kind::Stream)?, count) })
+}
+
+pub(super) fn xautoclaim_cost(meter: &Meter<'_>) -> Estimate {
+    let (stream, first) = (meter.first(Kind::Stream)?, start_id(meter.argument(5))?);
+    let Some(group) = stream.group(meter.argument(2)) else { return Ok(0.0) };
+    let (count, pending) =
+        (parse_automatic(meter.arguments)?.0, stream.pending_ranks(group, None, first, Id::MAX).len());
+    let (inspected, claimed) = (pending.min(count * INSPECTED_PER_CLAIM), pending.min(count));
+    Ok(inspected as f64 * TREE_READ + claimed as f64 * DELIVERY + scattered_ns(&stream, claimed))
 }

@@ -123,3 +123,31 @@ fn pending_summary(view: &View<'_>, arguments: &Arguments) -> Reply {
     });
     Ok(array([number(stream.pending_count(group, None)), first, last, pairs(true, consumers)]))
 }
+
+pub(super) fn destroy_cost(meter: &Meter<'_>) -> Estimate {
+    let stream = meter.collection(meter.argument(2), Kind::Stream)?;
+    let count = |group| stream.pending_count(group, None) + stream.consumer_count(Some(group));
+    Ok(stream.group(meter.argument(3)).map_or(0, count) as f64 * SCANNED_ITEM)
+}
+
+pub(super) fn delete_consumer_cost(meter: &Meter<'_>) -> Estimate {
+    let stream = meter.collection(meter.argument(2), Kind::Stream)?;
+    let Some(group) = stream.group(meter.argument(3)) else { return Ok(0.0) };
+    let consumer = stream.consumer(group, meter.argument(4));
+    Ok(consumer.map_or(0, |consumer| stream.pending_count(group, Some(consumer.number))) as f64 * DELIVERY)
+}
+
+/// With `IDLE`, every pending entry in the range may be inspected.
+pub(super) fn xpending_cost(meter: &Meter<'_>) -> Estimate {
+    let (stream, mut words) = (meter.first(Kind::Stream)?, Words::new(meter.arguments, 3));
+    let Some(group) = stream.group(meter.argument(2)) else { return Ok(0.0) };
+    if words.is_empty() {
+        return Ok(stream.consumer_count(Some(group)) as f64 * 2.0 * TREE_READ);
+    }
+    let filters = words.option("idle").map_or(Ok(0), integer_or_error)? > 0;
+    let (first, last, count) = (start_id(words.value()?)?, end_id(words.value()?)?, words.integer()?.max(0));
+    let consumer = words.next().and_then(|name| stream.consumer(group, name)).map(|consumer| consumer.number);
+    let pending = stream.pending_ranks(group, consumer, first, last).len();
+    let listed = pending.min(count as usize);
+    Ok(if filters { pending } else { listed } as f64 * TREE_READ + listed as f64 * (TREE_READ + 4.0 * ITEM))
+}

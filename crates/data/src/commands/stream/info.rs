@@ -21,7 +21,7 @@ pub(super) fn groups(view: &View<'_>, arguments: &Arguments) -> Reply {
     Ok(array(stream.groups().map(|(name, group)| {
         let counts = [
             ("name", view.bulk(name)),
-            ("consumers", number(stream.consumers(group).count())),
+            ("consumers", number(stream.consumer_count(Some(group)))),
             ("pending", number(stream.pending_count(group, None))),
         ];
         named(counts.into_iter().chain(progress(&stream, group)))
@@ -40,12 +40,18 @@ pub(super) fn consumers(view: &View<'_>, arguments: &Arguments) -> Reply {
     })))
 }
 
-pub(super) fn stream_info(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let (stream, mut words) = (existing(view, arguments)?, Words::new(arguments, 3));
+/// Whether `FULL` was given, and its count.
+fn parse_full(arguments: &Arguments) -> Result<(bool, usize), ErrorReply> {
+    let mut words = Words::new(arguments, 3);
     let full = words.flag("full");
     let count = if full { words.option("count") } else { None };
     words.finish().map_err(|_| subcommand_syntax(arguments, "XINFO"))?;
     let count = usize::try_from(count.map_or(Ok(-1), integer_or_error)?).map_or(DEFAULT_COUNT, zero_is_all);
+    Ok((full, count))
+}
+
+pub(super) fn stream_info(view: &View<'_>, arguments: &Arguments) -> Reply {
+    let (stream, (full, count)) = (existing(view, arguments)?, parse_full(arguments)?);
     let (header, blocks) = (stream.header(), stream.len().div_ceil(super::add::TRIM_UNIT));
     let mut fields = vec![
         ("length", number(stream.len())),
@@ -61,7 +67,7 @@ pub(super) fn stream_info(view: &View<'_>, arguments: &Arguments) -> Reply {
         fields.push(("entries", array(entries(false).take(count))));
         fields.push(("groups", array(stream.groups().map(|group| full_group(view, &stream, group, count)))));
     } else {
-        fields.push(("groups", number(stream.groups().count())));
+        fields.push(("groups", number(stream.group_count())));
         fields.push(("first-entry", entries(false).next().unwrap_or(Value::Null)));
         fields.push(("last-entry", entries(true).next().unwrap_or(Value::Null)));
     }
@@ -88,4 +94,30 @@ fn full_group(
     });
     let head = [("name", view.bulk(name))].into_iter().chain(progress(stream, group));
     named(head.chain(pending_of(None)).chain([("consumers", array(consumers))]))
+}
+
+/// Describing one group or consumer.
+const DESCRIPTION: f64 = 5.0 * TREE_READ;
+
+pub(super) fn groups_cost(meter: &Meter<'_>) -> Estimate {
+    Ok(meter.collection(meter.argument(2), Kind::Stream)?.group_count() as f64 * DESCRIPTION)
+}
+
+pub(super) fn consumers_cost(meter: &Meter<'_>) -> Estimate {
+    let stream = meter.collection(meter.argument(2), Kind::Stream)?;
+    let count = stream.group(meter.argument(3)).map_or(0, |group| stream.consumer_count(Some(group)));
+    Ok(count as f64 * DESCRIPTION)
+}
+
+pub(super) fn stream_cost(meter: &Meter<'_>) -> Estimate {
+    let (stream, (full, count)) =
+        (meter.collection(meter.argument(2), Kind::Stream)?, parse_full(meter.arguments)?);
+    let entries = |count, reverse| slice_ns(&stream, 0..stream.len(), count, reverse);
+    if !full {
+        return Ok(entries(1, false) + entries(1, true));
+    }
+    // A pending entry is listed under its group and under its consumer.
+    let lists = stream.group_count() + stream.consumer_count(None);
+    let listed = lists.saturating_mul(count).min(2 * stream.total_pending());
+    Ok(entries(count, false) + lists as f64 * DESCRIPTION + listed as f64 * (TREE_READ + 4.0 * ITEM))
 }

@@ -130,3 +130,37 @@ fn record(
         Ok(())
     })
 }
+
+pub(super) fn xread_cost(meter: &Meter<'_>) -> Estimate {
+    let (options, mut ns) = (ReadOptions::parse(meter.arguments, false)?, 0.0);
+    for (key, id) in options.streams.into_iter().filter(|(_, id)| *id != b"$") {
+        let (Ok(stream), Ok(id)) = (meter.collection(key, Kind::Stream), strict_id(id)) else { break };
+        ns += slice_ns(&stream, stream.ranks_after(id), options.count, false);
+    }
+    Ok(ns)
+}
+
+pub(super) fn xreadgroup_cost(meter: &Meter<'_>) -> Estimate {
+    let (options, mut ns) = (ReadOptions::parse(meter.arguments, true)?, 0.0);
+    let (name, consumer) = options.group.unwrap_or_default();
+    for (key, id) in options.streams {
+        let Ok(stream) = meter.collection(key, Kind::Stream) else { break };
+        // An earlier command of the entry may create the group, or move it back.
+        let group = stream.group(name).filter(|_| meter.written_ns(key) == 0.0);
+        ns += match (group, strict_id(id)) {
+            (Some(group), Ok(after)) if after < Id::MAX => {
+                let owner = stream.consumer(group, consumer).map(|consumer| consumer.number);
+                let pending =
+                    owner.map_or(0, |_| stream.pending_ranks(group, owner, after + 1, Id::MAX).len());
+                let count = pending.min(options.count);
+                count as f64 * DELIVERY + scattered_ns(&stream, count)
+            }
+            _ => {
+                let ranks = stream.ranks_after(group.map_or(0, |group| group.last));
+                ranks.len().min(options.count) as f64 * DELIVERY
+                    + slice_ns(&stream, ranks, options.count, false)
+            }
+        };
+    }
+    Ok(ns)
+}

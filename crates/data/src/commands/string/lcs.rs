@@ -67,3 +67,11 @@ pub(super) fn lcs(view: &View<'_>, arguments: &Arguments) -> Reply {
     });
     Ok(named([("matches", array(matches)), ("len", number(found.len()))]))
 }
+
+pub(super) fn cost(meter: &Meter<'_>) -> Estimate {
+    const CELL: f64 = 2.0;
+    let [a, b] = [1, 2].map(|index| meter.argument(index));
+    let [a, b] = [a, b].map(|key| meter.text_len(key) as f64 + meter.written_ns(key) / BYTE);
+    let is_refused = a * b > MAX_CELLS as f64 && meter.command.keys().all(|key| meter.written_ns(key) == 0.0);
+    Ok(if is_refused { 0.0 } else { (a * b).min(MAX_CELLS as f64) * CELL + (a + b) * CELL })
+}

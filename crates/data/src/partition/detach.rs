@@ -1,0 +1,45 @@
+//! A private copy of the keys that a read names, so that a worker can answer it while the partition stays in use.
+
+use super::{Partition, View};
+use crate::table::Handler;
+use crate::{Command, Family};
+
+/// Cloning this many keys takes about 100 microseconds. Values are shared, so their size does not matter.
+const MAX_KEYS: usize = 512;
+
+/// Whether a read marks its keys as used. Those that only report on a key do not.
+fn is_access(command: &Command) -> bool {
+    !matches!(command.spec().family(), Family::Generic | Family::Server)
+        || matches!(command.spec().name, "touch" | "dump" | "sort_ro")
+}
+
+impl Partition {
+    /// A partition on which `read(wall_ms, command)` gives the reply that it would give here now. Hits, misses and
+    /// access times are recorded here. `None` unless the command is a read of at most 512 named keys and no others.
+    #[doc(hidden)]
+    pub fn detach(&self, wall_ms: u64, command: &Command) -> Option<Partition> {
+        let spec = command.spec();
+        let reads_named_keys = matches!(spec.handler, Handler::Read(_)) && spec.has_keys();
+        if !reads_named_keys
+            || command.key_indices().nth(MAX_KEYS).is_some()
+            || command.reads_undeclared_keys()
+        {
+            return None;
+        }
+        self.store.local.observe_time(wall_ms);
+        let (view, mut store) = (View { counted: true, ..self.view(wall_ms) }, self.store.empty_copy());
+        if view.owns(command) {
+            for slot in command.keys().filter_map(|key| view.peek(key)) {
+                store.share_entry(slot);
+                if is_access(command) {
+                    self.store.local.touch(slot, Some(slot));
+                }
+            }
+        } else {
+            store.scope.slots = Some(0..0);
+        }
+        // The copy continues the random sequence, so this partition moves to another one.
+        self.store.local.random.add(1);
+        Some(Partition::restored(store, self.applied_index, self.applied_stamp_ms))
+    }
+}
