@@ -73,6 +73,8 @@ export function nodePage(cluster, name) {
       [resources?.disk_total_bytes ? `Disk free, of ${bytes(resources.disk_total_bytes)}` : "Disk free", bytes(resources?.disk_available_bytes)],
       ["Disk reserve", bytes(resources?.disk_reserve_bytes)],
       ["Leads", sample ? `${count(sample.leaders)} of ${count(sample.replicas)}` : UNKNOWN],
+      [resources?.jobs_waiting ? `Jobs running, ${count(resources.jobs_waiting)} waiting` : "Jobs running", count(resources?.jobs_running)],
+      ["Longest turn", microseconds(resources?.longest_turn_us)],
     ]),
     conditionCard((condition) => condition.node === node.id),
     html("div", { class: "grid" }, resourcePlots(alone),

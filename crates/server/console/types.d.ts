@@ -12,7 +12,7 @@ interface Sample {
 
 interface Resources {
   cpu_percent: number | null; disk_available_bytes: number | null; disk_total_bytes: number | null; disk_reserve_bytes: number;
-  maxmemory_bytes: number;
+  maxmemory_bytes: number; longest_turn_us: number; jobs_running: number; jobs_waiting: number;
 }
 
 /** Stands for the same condition in each of `partitions`. */

@@ -4,7 +4,7 @@
 //!
 //! | module | job | threads |
 //! |---|---|---|
-//! | `runtime` | start-up, the event loop, shutdown | the caller's |
+//! | `runtime` | start-up, the event loop, jobs, shutdown | the caller's; `worker` |
 //! | `client` | client connections, dispatch, order of replies | the caller's |
 //! | `peer` | handshake, probes, send queues | the caller's; `dns` |
 //! | `disk` | identity, recovery, log and checkpoint writing | `log`, `checkpoint` |

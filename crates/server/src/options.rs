@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use keypact_node::internal::JOBS_MAX;
 use keypact_node::{Location, Policy};
 
 use crate::ServeError;
@@ -42,7 +43,10 @@ pub struct Options {
     pub input_bytes: usize,
     /// A subscriber or monitor with more unread output than this is disconnected.
     pub subscriber_output_bytes: usize,
-    /// Called once a second on the node's thread, for the allocator to return free memory to the system.
+    /// How many long commands and scripts run at a time, up to 64; 0 for the number of cores, but at least 4.
+    /// A keyspace that has none running may start one beyond that.
+    pub workers: usize,
+    /// Called once a second on the node's thread and on its workers, for the allocator to return free memory to the system.
     pub release_memory: Option<fn()>,
     /// With certificates, all three ports accept only TLS.
     pub tls: Option<TlsFiles>,
@@ -91,6 +95,7 @@ impl Default for Options {
             client_stall_ms: 60_000,
             input_bytes: 1 << 30,
             subscriber_output_bytes: 32 << 20,
+            workers: 0,
             release_memory: None,
             tls: None,
             disk_reserve_bytes: None,
@@ -99,6 +104,14 @@ impl Default for Options {
 }
 
 impl Options {
+    /// `workers`, with its default resolved.
+    pub(crate) fn worker_count(&self) -> usize {
+        match self.workers {
+            0 => std::thread::available_parallelism().map_or(1, usize::from).clamp(4, JOBS_MAX),
+            workers => workers,
+        }
+    }
+
     pub(crate) fn validate(&self) -> Result<(), ServeError> {
         let is_sane = |ms: u64| (100..=3_600_000).contains(&ms);
         let checks = [
@@ -110,6 +123,7 @@ impl Options {
                 "peer_silence_ms must be from 1000 to 3600000",
             ),
             (self.script_time_limit_ms <= 5_000, "script_time_limit_ms must be at most 5000"),
+            (self.workers <= JOBS_MAX, "workers must be at most 64"),
             (self.once_max_bytes >= 1 << 10, "once_max_bytes must be at least 1 KiB"),
             (self.input_bytes >= 1 << 20, "input_bytes must be at least 1 MiB"),
             (self.subscriber_output_bytes > 0, "subscriber_output_bytes must be at least 1"),

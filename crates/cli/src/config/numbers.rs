@@ -91,6 +91,7 @@ table! {
         output_bytes_max: Size => settings.limits, "With more unread output, client_stall_ms is at most 10 s.";
         subscriber_output_bytes: Size => options, "A subscriber or monitor with more unread output is disconnected.";
         session_limit: usize => settings.node, "Commands of one connection that a node queues; at least in_flight.";
+        workers: usize => options, "Long commands and scripts that run at a time; at most 64. 0 for the number of cores, but at least 4.";
         keys_at_once: usize => settings.node, "Keys that KEYS examines in one turn of the event loop.";
         checkpoint_after_bytes: Size => settings.node, "A group is checkpointed when its log has grown by this, and by the size of its data.";
         tail_limit_bytes: Size => settings.node, "Log since a group's checkpoint. The next is due at a quarter; near the limit writes wait.";

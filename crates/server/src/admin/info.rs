@@ -10,7 +10,7 @@ use keypact_resp::Value;
 use super::statistics::KeyCounters;
 use super::{REDIS_VERSION, config, integer};
 use crate::platform::{self, clock};
-use crate::runtime::Core;
+use crate::runtime::{Core, turns};
 
 struct Info<'a> {
     core: &'a Core,
@@ -197,6 +197,12 @@ fn stats(info: &mut Info<'_>) {
     info.put("log_syncs", &core.log.figures().sync_us.count());
     info.put("peer_bytes_sent", &core.world.links.figures.bytes_out);
     info.put("peer_bytes_received", &core.world.links.figures.bytes_in);
+    let (turn, jobs) = (turns::longest(), core.node.job_report());
+    info.put("longest_turn_usec", &(turn.wall_ns / 1_000));
+    info.put("longest_turn_cpu_usec", &(turn.cpu_ns / 1_000));
+    info.put("jobs_running", &jobs.running);
+    info.put("jobs_waiting", &jobs.waiting);
+    info.put("jobs_started", &jobs.started);
 }
 
 fn replication(info: &mut Info<'_>) {

@@ -5,6 +5,7 @@ mod health;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use keypact_node::internal::JobReport;
 use keypact_node::internal::health::Health;
 use keypact_node::{Counters, Role, TransactionStats};
 use prometheus_client::collector::Collector;
@@ -22,7 +23,7 @@ use crate::disk::LogFigures;
 use crate::disk::space::{Level, Space};
 use crate::peer::{Cut, LinkFigures};
 use crate::platform::{self, clock};
-use crate::runtime::Core;
+use crate::runtime::{Core, turns};
 
 /// Error codes with a series of their own.
 const ERRORS: [&str; 11] = [
@@ -63,6 +64,8 @@ pub(crate) struct Report {
     once: (u64, u64),
     memory: MemoryFigures,
     certificate_expiry: Option<u64>,
+    jobs: JobReport,
+    longest_turn: turns::Longest,
 }
 
 impl Core {
@@ -88,6 +91,8 @@ impl Core {
                 .fold((0, 0), |sum, (_, each)| (sum.0 + each.tokens, sum.1 + each.token_bytes)),
             transactions: self.node.transaction_stats(),
             space: self.space,
+            jobs: self.node.job_report(),
+            longest_turn: turns::longest(),
             certificate_expiry: self.tls.as_ref().map(|tls| tls.configs().expiry),
             links: self.world.links.figures.clone(),
             connected_peers: self.world.links.connected() as u64,
@@ -299,6 +304,20 @@ impl Report {
         out.histogram("batch_inputs", "Inputs per batch", &c.batch_inputs, 1.0)
     }
 
+    fn encode_threads(&self, out: &mut Out<'_, '_>) -> fmt::Result {
+        let turns::Longest { wall_ns, cpu_ns } = self.longest_turn;
+        for (name, help, ns) in [
+            ("longest_turn_seconds", "The main thread's longest time between two polls for I/O", wall_ns),
+            ("longest_turn_cpu_seconds", "The most CPU time that it used between two polls", cpu_ns),
+        ] {
+            let seconds = ConstGauge::new(ns as f64 / 1e9);
+            out.metric(name, help, MetricType::Gauge, |encoder| seconds.encode(encoder))?;
+        }
+        out.gauge("jobs_running", "Jobs on worker threads", self.jobs.running)?;
+        out.gauge("jobs_waiting", "Jobs that wait for a worker thread", self.jobs.waiting)?;
+        out.counter("jobs_started", "Jobs given to worker threads", self.jobs.started)
+    }
+
     fn encode_log(&self, out: &mut Out<'_, '_>) -> fmt::Result {
         if let Some(usage) = self.space.usage {
             out.gauge(
@@ -371,6 +390,7 @@ impl Collector for Report {
         self.encode_transactions(out)?;
         self.encode_clients(out)?;
         self.encode_memory(out)?;
+        self.encode_threads(out)?;
         self.encode_log(out)?;
         self.encode_links(out)
     }

@@ -52,7 +52,6 @@ pub(crate) struct Statistics {
     pub(crate) counters: Counters,
     /// Not affected by `CONFIG RESETSTAT`.
     pub(crate) lifetime_commands: u64,
-    pub(crate) last_batch_ns: u64,
     pub(crate) slow_log: SlowLog,
     pub(super) spikes: Spikes,
     /// Commands, input bytes and output bytes per second, between the last two samples.
@@ -130,7 +129,6 @@ impl Statistics {
     }
 
     pub(crate) fn count_batch(&mut self, inputs: u64, elapsed_ns: u64) {
-        self.last_batch_ns = elapsed_ns;
         self.counters.batch_inputs.record(inputs);
         self.counters.batch_us.record(elapsed_ns / 1_000);
         self.spikes.observe("event-loop", elapsed_ns);
@@ -149,5 +147,6 @@ impl Statistics {
     /// `CONFIG RESETSTAT`.
     pub(super) fn reset(&mut self) {
         (self.counters, self.commands) = (Counters::default(), Vec::new());
+        crate::runtime::turns::reset();
     }
 }

@@ -27,6 +27,11 @@ pub(crate) fn coarse_ns() -> u64 {
     now_ns()
 }
 
+/// The CPU time of the calling thread, in nanoseconds. A system call.
+pub(crate) fn thread_cpu_ns() -> u64 {
+    nanoseconds(clock_gettime(ClockId::ThreadCPUTime))
+}
+
 fn nanoseconds(time: Timespec) -> u64 {
     let seconds = u64::try_from(time.tv_sec).expect("the machine was started in the past");
     let nanoseconds = u64::try_from(time.tv_nsec).expect("nanoseconds are positive");

@@ -17,6 +17,11 @@ pub(super) fn set_user_timeout(stream: &TcpStream, timeout_ms: u64) -> io::Resul
     Ok(rustix::net::sockopt::set_tcp_user_timeout(stream, u32::try_from(timeout_ms).unwrap_or(u32::MAX))?)
 }
 
+/// On Linux each thread has its own nice value. Five more give it a third of a normal thread's weight.
+pub(super) fn lower_thread_priority() -> io::Result<()> {
+    Ok(rustix::process::nice(5).map(drop)?)
+}
+
 pub(super) fn usage() -> Option<Usage> {
     /// The unit of times in `/proc` (`USER_HZ`).
     const TICKS_PER_SECOND: f64 = 100.0;

@@ -48,6 +48,16 @@ pub(crate) fn usage() -> Option<Usage> {
     None
 }
 
+/// Lets the process's other threads run before the calling one. Does nothing where a priority applies to the whole process.
+pub(crate) fn lower_thread_priority() {
+    #[cfg(target_os = "linux")]
+    if !is_portable()
+        && let Err(error) = linux::lower_thread_priority()
+    {
+        tracing::debug!(%error, "cannot lower a thread's priority");
+    }
+}
+
 /// Makes a listener non-blocking and lengthens its accept queue, which the standard library leaves at 128.
 pub(crate) fn prepare_listener(listener: &TcpListener) -> io::Result<()> {
     rustix::net::listen(listener, LISTEN_BACKLOG)?;

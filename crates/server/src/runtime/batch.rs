@@ -48,6 +48,7 @@ pub(crate) struct Core {
     /// Identifies this run in `INFO`.
     pub(crate) run_id: String,
     pub(crate) is_stopping: bool,
+    pub(super) batch_ended_ns: u64,
     /// The limit on open files.
     files: usize,
     /// What the node was last told about the log.
@@ -92,6 +93,7 @@ impl Core {
             started_ns: clock::now_ns(),
             run_id: hex(&random::bytes::<20>()),
             is_stopping: false,
+            batch_ended_ns: 0,
         }
     }
 
@@ -157,7 +159,8 @@ impl Core {
         self.write_clients();
         let statistics = &mut self.world.clients.statistics;
         let inputs = events + statistics.lifetime_commands - commands_before;
-        statistics.count_batch(inputs, clock::now_ns() - self.context.now_ns);
+        self.batch_ended_ns = clock::now_ns();
+        statistics.count_batch(inputs, self.batch_ended_ns - self.context.now_ns);
         Ok(())
     }
 

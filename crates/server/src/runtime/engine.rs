@@ -15,7 +15,8 @@ use keypact_storage::StorageError;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, spawn_local};
 
-use super::Core;
+use super::workers::Finished;
+use super::{Core, turns};
 use crate::ServeError;
 use crate::admin::http::Question;
 use crate::disk::Answer;
@@ -24,8 +25,8 @@ use crate::platform::clock;
 
 /// A leader that expects more writes polls for this long before it sleeps.
 const AWAKE_NS: u64 = 50_000;
-/// After a batch this long, sockets and timers are polled before the next one.
-const LONG_BATCH_NS: u64 = 1_000_000;
+/// Once a turn is this long, sockets and timers are polled before the next batch.
+const LONG_TURN_NS: u64 = 1_000_000;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What all tasks of the node's thread share.
@@ -118,7 +119,7 @@ impl Engine {
             }
             if self.after_batch() {
                 // Otherwise one busy client could keep peers and timers from being heard.
-                tokio::task::yield_now().await;
+                turns::yield_now().await;
             } else if self.core.borrow().expects_writes() {
                 self.stay_awake().await;
             }
@@ -140,7 +141,7 @@ impl Engine {
         if core.wake_at_ns() < self.armed_ns.get() {
             self.rearm.notify_one();
         }
-        has_work || core.world.clients.statistics.last_batch_ns > LONG_BATCH_NS
+        has_work || core.batch_ended_ns.saturating_sub(turns::began_ns()) > LONG_TURN_NS
     }
 
     /// Once a second: frees idle memory and samples rates.
@@ -150,6 +151,7 @@ impl Engine {
             let core = &mut *self.core.borrow_mut();
             let now_ns = clock::now_ns();
             core.sweep_clients(now_ns);
+            core.world.workers.stop_idle_threads(now_ns);
             // A container can be resized while it runs.
             if let Some(bytes) = crate::platform::memory::limit_bytes() {
                 core.node.set_memory_limit(bytes);
@@ -168,7 +170,7 @@ impl Engine {
     async fn stay_awake(&self) {
         let until_ns = clock::now_ns() + AWAKE_NS;
         while !self.is_touched.get() && clock::now_ns() < until_ns {
-            tokio::task::yield_now().await;
+            turns::yield_now().await;
         }
     }
 
@@ -182,7 +184,7 @@ impl Engine {
             if wish_ns <= now_ns {
                 // Sockets are looked at first. A node that works in slices has its next wish due when a slice ends, and would hear of no
                 // peer until `BATCH_TASKS` of them are done.
-                tokio::task::yield_now().await;
+                turns::yield_now().await;
                 self.core.borrow_mut().fire_timer(now_ns);
                 self.armed_ns.set(u64::MAX);
                 self.touch();
@@ -217,6 +219,17 @@ impl Engine {
                 Some(Ok(input)) => self.input(input),
                 Some(Err(error)) => return self.fail(error.into()),
                 None => return self.fail(StorageError::Failed.into()),
+            }
+        }
+    }
+
+    /// Gives the node the jobs that have run. One that panicked stops the node, as a task does.
+    pub(super) async fn receive_job_results(self: Rc<Self>, mut results: mpsc::UnboundedReceiver<Finished>) {
+        while let Some(finished) = results.recv().await {
+            let job = self.core.borrow_mut().world.workers.finish(finished, clock::now_ns());
+            match job {
+                Some(job) => self.input(Event::JobDone(job)),
+                None => return self.fail(ServeError::Panicked { task: "worker" }),
             }
         }
     }

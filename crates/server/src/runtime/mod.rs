@@ -4,6 +4,8 @@ mod batch;
 mod engine;
 mod listeners;
 mod shutdown;
+pub(crate) mod turns;
+mod workers;
 mod world;
 
 use std::cell::RefCell;
@@ -16,12 +18,13 @@ use keypact_node::Node;
 use keypact_protocol::{Incarnation, NodeId};
 use keypact_storage::{FileDisk, Folder};
 use tokio::net::TcpListener;
-use tokio::runtime::LocalOptions;
+use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::{Notify, mpsc};
 
 pub(crate) use batch::Core;
 pub(crate) use engine::Engine;
 pub use shutdown::Shutdown;
+use workers::Workers;
 pub(crate) use world::World;
 
 use crate::access::Exposure;
@@ -117,9 +120,7 @@ fn serve(
 ) -> Result<Served, ServeError> {
     let Opened { node, recovered, checkpoints, folder, witness } = opened;
     let (credentials, directory) = (credentials(&identity, &node), settings.folder.clone());
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_all().event_interval(BATCH_TASKS).build_local(LocalOptions::default());
-    let runtime = runtime.map_err(system("start the runtime"))?;
+    let runtime = build_runtime().map_err(system("start the runtime"))?;
     let _saver = witness.spawn_saver().map_err(system("start the witness thread"))?;
     let news = Arc::new(Notify::new());
     let log = LogThread::spawn(recovered.wal, news.clone()).map_err(system("start the log thread"))?;
@@ -132,7 +133,8 @@ fn serve(
     let http_shutdown = Shutdown::new();
     tell_addresses(&listeners);
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
-    let world = World::new(links, recovered.appender, checkpoints, &options);
+    let (workers, job_results) = Workers::new(options.release_memory);
+    let world = World::new(links, recovered.appender, checkpoints, workers, &options);
     let mut core = Core::new(node, identity, world, log, witness, settings, options);
     core.tls.clone_from(&tls);
     core.access.exposure = Exposure::new(&listeners, &core.access.users);
@@ -150,12 +152,14 @@ fn serve(
         engine.spawn("space", engine.clone().watch_space(directory));
         engine.spawn("log", engine.clone().hear_log(news));
         engine.spawn("checkpoints", engine.clone().hear_checkpoints(checkpoint_answers));
+        engine.spawn("jobs", engine.clone().receive_job_results(job_results));
         engine.spawn("http", engine.clone().answer_http(http_questions));
         engine.spawn("console", engine.clone().serve_console(console_requests));
         let acceptor = engine.spawn("clients", engine.clone().accept_clients(resp));
         engine.start_etcd().map_err(system("start the etcd thread"))?;
         engine.start_links(peer);
         engine.touch();
+        turns::reset();
         tokio::select! {
             () = async {
                 shutdown.asked().await;
@@ -175,6 +179,15 @@ fn serve(
     let served = Served { connections: clients.accepted, commands: clients.statistics.lifetime_commands };
     core.finish()?;
     Ok(served)
+}
+
+fn build_runtime() -> io::Result<LocalRuntime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .event_interval(BATCH_TASKS)
+        .on_thread_park(turns::end)
+        .on_thread_unpark(turns::begin)
+        .build_local(LocalOptions::default())
 }
 
 fn tell_addresses(Listeners { resp, peer, http }: &Listeners) {

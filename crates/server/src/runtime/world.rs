@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 use keypact_coordination::raft;
+use keypact_node::internal;
 use keypact_node::{Event, LogEvent, LogLevel, NodeIo, PeerFrame, Roster, SessionId, StoreRequest, Traffic};
 use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk, Wire};
 use keypact_resp::Value;
 use keypact_storage::Appender;
 
+use super::Workers;
 use crate::Options;
 use crate::admin::console::Console;
 use crate::client::Clients;
@@ -25,6 +27,7 @@ pub(crate) struct World {
     pub(crate) console: Console,
     pub(super) appender: Appender,
     pub(super) checkpoints: CheckpointThread,
+    pub(crate) workers: Workers,
     /// When the node wants to be woken; `u64::MAX` for never.
     pub(super) wake_at_ns: u64,
     /// Records before this are not needed, and the log thread has not been told.
@@ -41,6 +44,7 @@ impl World {
         links: Links,
         appender: Appender,
         checkpoints: CheckpointThread,
+        workers: Workers,
         options: &Options,
     ) -> World {
         World {
@@ -50,6 +54,7 @@ impl World {
             console: Console::new(),
             appender,
             checkpoints,
+            workers,
             wake_at_ns: u64::MAX,
             drop_before: None,
             deferred: Vec::new(),
@@ -146,6 +151,10 @@ impl NodeIo for World {
 
     fn raise_format(&mut self, version: u32) {
         self.checkpoints.ask(Job::RaiseFormat { version });
+    }
+
+    fn spawn(&mut self, job: internal::Job) -> Option<internal::Job> {
+        self.workers.spawn(job)
     }
 
     fn log(&mut self, event: LogEvent) {

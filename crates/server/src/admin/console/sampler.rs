@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::{self, Log2};
 use crate::platform::{self, clock};
-use crate::runtime::Core;
+use crate::runtime::{Core, turns};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sample {
@@ -40,6 +40,10 @@ pub(super) struct Resources {
     disk_reserve_bytes: u64,
     /// 0 means no limit.
     maxmemory_bytes: u64,
+    /// Since the node started or its statistics were reset.
+    longest_turn_us: u64,
+    jobs_running: u64,
+    jobs_waiting: u64,
 }
 
 fn cpu_seconds(usage: platform::Usage) -> f64 {
@@ -114,6 +118,9 @@ impl Sampler {
                 disk_total_bytes: core.space.usage.map(|usage| usage.total_bytes),
                 disk_reserve_bytes: core.space.reserve_bytes,
                 maxmemory_bytes: core.node.options().maxmemory_bytes,
+                longest_turn_us: turns::longest().wall_ns / 1_000,
+                jobs_running: core.node.job_report().running,
+                jobs_waiting: core.node.job_report().waiting,
             }),
         }
     }
