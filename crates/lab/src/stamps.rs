@@ -5,9 +5,11 @@
 //! of every configuration count that a leader has used.
 
 use keypact_coordination::raft::Membership;
-use keypact_node::{DEFAULT, Node};
+use keypact_node::DEFAULT;
 use keypact_protocol::NodeId;
 use keypact_simulator::{Counters, Violation};
+
+use crate::node::process::NodeProcess;
 
 const MS_NS: u64 = 1_000_000;
 
@@ -30,31 +32,29 @@ impl StampWatch {
         StampWatch { errors_ms: vec![None; nodes], voters: Vec::new(), drift_ppm, beyond: 0 }
     }
 
-    /// A node has stepped, at true time `now_ns`, when its wall clock showed `wall_ms`. O(nodes).
+    /// A node has stepped, at true time `now_ns`. O(nodes).
     pub(crate) fn stepped(
         &mut self,
         now_ns: u64,
         node: NodeId,
-        wall_ms: u64,
-        process: &Node,
+        process: &NodeProcess,
     ) -> Result<(), Violation> {
-        let error_ms = signed(wall_ms) - signed(now_ns / MS_NS);
+        let error_ms = signed(process.wall_ms()) - signed(now_ns / MS_NS);
         let seen = &mut self.errors_ms[node.0 as usize - 1];
         *seen = Some(seen.map_or(error_ms, |before| before.max(error_ms)));
-        let Some(raft) = process.raft(DEFAULT) else { return Ok(()) };
+        let Some(raft) = process.node().raft(DEFAULT) else { return Ok(()) };
         let leads = raft.leader() == Some(node);
         if leads {
             self.note_voters(raft.membership());
         }
         let Some(majority_ms) = self.majority_ms() else { return Ok(()) };
-        let config = process.config();
+        let config = process.node().config();
         self.beyond += u64::from(leads && error_ms > majority_ms + signed(config.clock_skew_bound_ms));
         // Between messages a peer's clock is reckoned by the node's own monotonic clock, which may be off by this.
         let drift_ms = now_ns / MS_NS * self.drift_ppm / 1_000_000 + 1;
         let latest_ms =
             signed(now_ns / MS_NS) + majority_ms + signed(config.clock_skew_bound_ms) + signed(drift_ms);
-        let stamp_ms =
-            signed(process.partition().applied_stamp_ms()) - signed(process.partition().clock_offset_ms());
+        let stamp_ms = process.seen().stamp_ms;
         if stamp_ms > latest_ms {
             let detail = format!(
                 "{node} applied an entry whose timestamp is {} ms later than the majority's clocks and the skew bound allow",

@@ -158,6 +158,12 @@ impl ClusterClients {
                 1 if replication.is_linearizable() => {
                     self.send(id, format!("EVAL {SCRIPT} 1 {} {command}", key.name), awaited, out);
                 }
+                2 if replication.is_linearizable()
+                    && let Some(rewrite) = key.rewrite_command() =>
+                {
+                    self.send(id, rewrite, Awaited::default(), out);
+                    self.send(id, command, awaited, out);
+                }
                 _ => self.send(id, command, awaited, out),
             }
         }

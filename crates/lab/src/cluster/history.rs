@@ -107,6 +107,17 @@ impl Key {
         }
     }
 
+    /// A write whose cost grows with the key, and which leaves it as it is.
+    pub(super) fn rewrite_command(&self) -> Option<String> {
+        let key = &self.name;
+        match self.kind {
+            Kind::Set => Some(format!("SUNIONSTORE {key} {key} {key}")),
+            Kind::SortedSet => Some(format!("ZUNIONSTORE {key} 2 {key} {key} AGGREGATE MAX")),
+            Kind::List => Some(format!("SORT {key} BY nosort STORE {key}")),
+            Kind::Hash | Kind::Counter | Kind::Text => None,
+        }
+    }
+
     /// `None` for a reply that the command must not get.
     pub(super) fn outcome(&self, is_write: bool, reply: &Value) -> Option<Outcome> {
         match reply {

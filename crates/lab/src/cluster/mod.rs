@@ -31,6 +31,7 @@ use keypact_simulator::{
 use keypact_storage::WalOptions;
 
 use crate::node::disk::NodeDisk;
+use crate::node::workers::WorkerModel;
 use crate::scenarios::members;
 use admin::Admin;
 use clients::{ClusterClients, Workload};
@@ -43,7 +44,12 @@ type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
 const DAMAGE: FaultSet =
     FaultSet::of(&[FaultKind::BitRot, FaultKind::DiskLost, FaultKind::MisdirectedWrite, FaultKind::DiskFull]);
 
-const SOMETIMES: [&str; 28] = [
+const SOMETIMES: [&str; 33] = [
+    "job-completed",
+    "crash-during-job",
+    "leader-change-during-job",
+    "job-out-of-order",
+    "checkpoint-waited-for-job",
     Replication::Raft.counter(),
     Replication::Chain.counter(),
     Replication::Synchronous.counter(),
@@ -199,6 +205,7 @@ impl Scenario for ClusterScenario {
         let memory_budget_bytes = draw_memory_budget(random);
         let mut setup = assemble(swarm, ClusterClients::new(workload, admin, vec![Keyspace::initial()]));
         draw_upgrade(&mut setup.disks, random);
+        WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         let full_disks = if may_fill_disks { random.pick(&[0, 0, 0, 1, 1, 2]) } else { 0 };
         for _ in 0..full_disks {
             let (node, start_ns) = (random.index(setup.disks.len()), random.between(1, 4) * SECOND_NS);

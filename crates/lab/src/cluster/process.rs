@@ -1,7 +1,5 @@
 //! A node with any number of replicas as a simulated process, and the invariants that span nodes.
 
-use std::collections::BTreeMap;
-
 use keypact_node::internal::DiskSpace;
 use keypact_node::{CATALOG, Event, Node, NodeOptions, Order, PeerFrame, ReplicaReport};
 use keypact_protocol::{Context, GroupId, NodeId};
@@ -13,10 +11,8 @@ use keypact_storage::WalOptions;
 use crate::node::disk::NodeDisk;
 use crate::node::driver::NodeDriver;
 use crate::node::process::{NodeReply, NodeRequest};
+use crate::node::states::{Samples, StateWatch};
 use crate::scenarios::members;
-
-/// States are compared at applied indices that are multiples of this.
-const COMPARED_EVERY: u64 = 8;
 
 pub(crate) struct ClusterProcess {
     driver: NodeDriver,
@@ -25,6 +21,7 @@ pub(crate) struct ClusterProcess {
     started_ns: u64,
     /// Steps after which writes had to wait for the memory budget.
     paced_steps: u64,
+    samples: Samples,
 }
 
 impl ClusterProcess {
@@ -75,7 +72,13 @@ impl Process for ClusterProcess {
         let mut driver = NodeDriver::start(options.clone(), *wal, disk, seed, context)
             .map_err(|why| StartRefused { why })?;
         driver.end_batch(context, |frame| frame, out);
-        Ok(ClusterProcess { driver, context, started_ns: context.now_ns, paced_steps: 0 })
+        Ok(ClusterProcess {
+            driver,
+            context,
+            started_ns: context.now_ns,
+            paced_steps: 0,
+            samples: Samples::default(),
+        })
     }
 
     fn step(
@@ -87,6 +90,7 @@ impl Process for ClusterProcess {
     ) {
         self.measure_disk(disk, context);
         self.context = context;
+        self.samples.begin_batch();
         for input in batch.drain(..) {
             match input {
                 ProcessInput::Peer { from, message } => {
@@ -95,7 +99,7 @@ impl Process for ClusterProcess {
                     }
                 }
                 ProcessInput::Client { client, request } => _ = self.driver.client(client, request, context),
-                ProcessInput::WakeUp => self.driver.step(Event::Wake, context),
+                ProcessInput::WakeUp => self.driver.wake(disk, context, |node| self.samples.take(node)),
                 ProcessInput::Unreachable(peer) => self.driver.step(Event::Unreachable(peer), context),
                 ProcessInput::DiskDone { token, ok } => {
                     if self.driver.disk_done(token, ok, disk, context).is_none() {
@@ -105,6 +109,7 @@ impl Process for ClusterProcess {
             }
         }
         self.driver.end_batch(context, |frame| frame, out);
+        self.samples.take(&self.driver.node);
         self.paced_steps += u64::from(self.node().memory_report().is_pacing);
     }
 
@@ -125,6 +130,10 @@ impl Process for ClusterProcess {
         data.chain([(CATALOG, Applied { index: self.node().catalog().applied_index(), digest: 0 })]).collect()
     }
 
+    fn is_at_rest(&self) -> bool {
+        self.data_replicas().all(|report| !self.node().is_lent(GroupId(report.group)))
+    }
+
     /// Never, so that a run damages one disk at most: no single node knows when all groups have their copies again.
     fn caught_up(&self) -> bool {
         false
@@ -140,6 +149,7 @@ impl Process for ClusterProcess {
 
     fn count(&self, counters: &mut Counters) {
         let node = self.node().counters();
+        self.driver.count_jobs(counters);
         counters.add("forwarded", node.forwarded);
         counters.add("relayed", self.node().relayed_frames());
         counters.add("checkpoint", node.checkpoints);
@@ -162,8 +172,7 @@ impl Process for ClusterProcess {
 /// Checks that a restart keeps what was synced, and that the replicas of a Raft group pass through the same states.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterWatch {
-    states: BTreeMap<(GroupId, u64), u64>,
-    compared: BTreeMap<(NodeId, GroupId), u64>,
+    states: StateWatch,
 }
 
 impl Observer<ClusterProcess> for ClusterWatch {
@@ -191,20 +200,15 @@ impl Observer<ClusterProcess> for ClusterWatch {
         process: &ClusterProcess,
         _: &NodeDisk,
     ) -> Result<(), Violation> {
-        for (group, partition) in process.node().partitions() {
-            let index = partition.applied_index();
-            let is_due =
-                index > 0 && index.is_multiple_of(COMPARED_EVERY) && process.node().raft(group).is_some();
-            if is_due && self.compared.insert((node, group), index) != Some(index) {
-                let state = partition.state_hash();
-                if *self.states.entry((group, index)).or_insert(state) != state {
-                    return Err(Violation::new(
-                        "equal-states",
-                        format!("{node}'s state of {group} differs from another replica's at index {index}"),
-                    ));
-                }
-            }
-        }
+        self.states.stepped(node, &process.samples, process.driver.has_jobs())
+    }
+
+    fn crashed(&mut self, _: u64, node: NodeId, _: &NodeDisk) -> Result<(), Violation> {
+        self.states.crashed(node);
         Ok(())
+    }
+
+    fn count(&self, counters: &mut Counters) {
+        self.states.count(counters);
     }
 }

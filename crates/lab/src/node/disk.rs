@@ -4,6 +4,8 @@ use keypact_protocol::Lsn;
 use keypact_simulator::{Disk, DiskDamage, Loss, Random};
 use keypact_storage::MemoryDisk;
 
+use crate::node::workers::WorkerModel;
+
 /// The node's folder: what survives.
 #[derive(Clone, Debug)]
 pub struct NodeDisk {
@@ -23,6 +25,8 @@ pub struct NodeDisk {
     old_version: u32,
     /// The period, in running time from now, in which the node is told that this disk is below its reserve. Writes still succeed.
     pub(crate) full_during_ns: core::ops::Range<u64>,
+    /// The machine's workers. Like the directory, they outlast a process.
+    pub(crate) workers: WorkerModel,
 }
 
 impl NodeDisk {
@@ -39,6 +43,7 @@ impl NodeDisk {
             starts_before_upgrade: u32::MAX,
             old_version: 1,
             full_during_ns: 0..0,
+            workers: WorkerModel::default(),
         }
     }
 
@@ -58,9 +63,10 @@ impl NodeDisk {
         }
     }
 
-    /// Counts a start, and adjusts the options to this directory's version and incarnation.
+    /// Counts a start, and adjusts the options to this directory's version and incarnation, and to the machine's workers.
     pub(crate) fn boot(&mut self, options: &mut keypact_node::NodeOptions) {
         options.format = self.format;
+        self.workers.configure(options);
         if self.starts_before_upgrade > 0 {
             self.starts_before_upgrade -= 1;
             options.highest_version = self.old_version;
@@ -145,12 +151,13 @@ impl Disk for NodeDisk {
                 done
             }
             DiskDamage::Lost => {
-                let NodeDisk { losses, format, starts_before_upgrade, old_version, .. } = *self;
+                let NodeDisk { losses, format, starts_before_upgrade, old_version, workers, .. } = *self;
                 *self = NodeDisk {
                     losses: losses + 1,
                     format,
                     starts_before_upgrade,
                     old_version,
+                    workers,
                     ..NodeDisk::new()
                 };
                 true

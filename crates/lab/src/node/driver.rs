@@ -2,6 +2,8 @@
 //!
 //! A disk job writes when it begins and syncs when it ends, so a crash between the two meets the log in the middle of a write.
 
+mod jobs;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -18,6 +20,8 @@ use keypact_storage::{
 
 use crate::node::disk::NodeDisk;
 use crate::node::process::{NodeReply, NodeRequest};
+use crate::node::workers::Workers;
+use jobs::Alarm;
 
 /// The place of a connection's first push; later ones count up from it. A pushed error ends the connection.
 pub(crate) const PUSH: u64 = 1 << 63;
@@ -80,7 +84,11 @@ pub(crate) struct World {
     replies: Vec<(SessionId, u64, Value)>,
     last_push: BTreeMap<SessionId, u64>,
     disk_jobs: Vec<(u64, DiskWork)>,
-    wake_at_ns: Option<u64>,
+    alarm: Alarm,
+    workers: Workers,
+    /// The jobs of this batch, and the groups whose leader changed in it.
+    spawned: Vec<keypact_node::internal::Job>,
+    elections: Vec<GroupId>,
     failed: bool,
     logged: BTreeMap<&'static str, u64>,
     log_lines: Vec<String>,
@@ -98,6 +106,7 @@ fn recover(
     wal: WalOptions,
     disk: &mut NodeDisk,
     seed: u64,
+    now_ns: u64,
 ) -> Result<(Node, World), String> {
     let said = |error: &dyn std::fmt::Display| error.to_string();
     let mut recovery = NodeRecovery::begin_with(options, seed).map_err(|e| said(&e))?;
@@ -139,7 +148,10 @@ fn recover(
         replies: Vec::new(),
         last_push: BTreeMap::new(),
         disk_jobs: Vec::new(),
-        wake_at_ns: None,
+        alarm: Alarm::OFF,
+        workers: Workers::new(disk.workers, seed, now_ns),
+        spawned: Vec::new(),
+        elections: Vec::new(),
         failed: false,
         logged: BTreeMap::new(),
         log_lines: Vec::new(),
@@ -159,7 +171,7 @@ impl NodeDriver {
     ) -> Result<NodeDriver, String> {
         disk.boot(&mut options);
         options.log_segment_bytes = wal.segment_bytes;
-        let (node, world) = recover(options, wal, disk, seed)?;
+        let (node, world) = recover(options, wal, disk, seed, context.now_ns)?;
         let mut driver = NodeDriver { node, world, connections: BTreeMap::new() };
         driver.step(Event::Start, context);
         Ok(driver)
@@ -224,7 +236,9 @@ impl NodeDriver {
         wrap: fn(PeerFrame) -> P::Message,
         out: &mut Effects<P>,
     ) {
-        self.node.end_batch(context, &mut self.world);
+        if let Some(at_ns) = self.end_node_batch(context) {
+            out.wake_at(at_ns);
+        }
         assert!(
             self.node.fatal().is_none(),
             "the node stopped with a fatal error that no simulated fault explains: {:?}",
@@ -245,9 +259,6 @@ impl NodeDriver {
         }
         for (token, work) in world.disk_jobs.drain(..) {
             out.disk(token, work);
-        }
-        if let Some(at_ns) = world.wake_at_ns.take() {
-            out.wake_at(at_ns);
         }
         if world.failed {
             out.stop("the disk failed");
@@ -281,7 +292,10 @@ impl NodeDriver {
             // Its group was deleted.
             None => None,
         };
-        event.into_iter().for_each(|event| self.step(event, context));
+        if let Some(event) = event {
+            self.note_wait(&event);
+            self.step(event, context);
+        }
         ok.then_some(())
     }
 }
@@ -417,7 +431,13 @@ impl NodeIo for World {
         self.job(Job::RaiseFormat(version), DiskWork::Checkpoint { bytes: 4_096 });
     }
 
+    fn spawn(&mut self, job: keypact_node::internal::Job) -> Option<keypact_node::internal::Job> {
+        self.spawned.push(job);
+        None
+    }
+
     fn log(&mut self, event: LogEvent) {
+        self.elections.extend(event.group.filter(|_| event.kind == "election"));
         *self.logged.entry(event.kind).or_default() += 1;
         let group = event.group.map(|group| format!(" {group}")).unwrap_or_default();
         self.log_lines.push(format!("{}{group}: {}", event.kind, event.message));
@@ -448,7 +468,7 @@ impl NodeIo for World {
     }
 
     fn wake_at(&mut self, at_ns: u64) {
-        self.wake_at_ns = Some(at_ns);
+        self.alarm.node_ns = at_ns;
     }
 
     fn checkpoint_begin(&mut self, group: GroupId, meta: Bytes) {

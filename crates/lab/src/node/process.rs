@@ -14,6 +14,7 @@ use keypact_storage::WalOptions;
 pub use crate::node::disk::NodeDisk;
 use crate::node::driver::NodeDriver;
 use crate::node::operator::Operator;
+use crate::node::states::Samples;
 
 /// What a client of the simulation asks: one command.
 #[derive(Clone, Debug)]
@@ -68,6 +69,30 @@ pub struct NodeProcess {
     operator: Operator,
     /// A read that returned a key after its expiry time.
     expired_read: Option<String>,
+    seen: Seen,
+}
+
+/// What the partition showed whenever no job had it.
+#[derive(Default)]
+pub(crate) struct Seen {
+    pub(crate) samples: Samples,
+    applied_index: u64,
+    /// The last applied stamp, without the clock offset.
+    pub(crate) stamp_ms: i64,
+    is_rebased: bool,
+}
+
+impl Seen {
+    fn update(&mut self, node: &Node) {
+        if !node.is_lent(DEFAULT) {
+            let partition = node.partition();
+            self.samples.take(node);
+            self.applied_index = partition.applied_index();
+            self.stamp_ms =
+                partition.applied_stamp_ms().cast_signed() - partition.clock_offset_ms().cast_signed();
+            self.is_rebased = partition.clock_offset_ms() > 0;
+        }
+    }
 }
 
 impl std::fmt::Debug for NodeProcess {
@@ -151,6 +176,7 @@ impl Process for NodeProcess {
                 .map_err(|why| StartRefused { why })?,
             damaged: disk.is_damaged(),
             expired_read: None,
+            seen: Seen::default(),
             wall_ms: context.wall_ms,
             operator: Operator::new(config, seed, context.now_ns),
         };
@@ -166,6 +192,7 @@ impl Process for NodeProcess {
         out: &mut Effects<Self>,
     ) {
         self.damaged = disk.is_damaged();
+        self.seen.samples.begin_batch();
         for input in batch.drain(..) {
             match input {
                 ProcessInput::Peer { from, message } => {
@@ -177,7 +204,7 @@ impl Process for NodeProcess {
                         .for_each(|message| self.operator.hear(message));
                 }
                 ProcessInput::Client { client, request } => self.client(client, request, context),
-                ProcessInput::WakeUp => self.driver.step(Event::Wake, context),
+                ProcessInput::WakeUp => self.driver.wake(disk, context, |node| self.seen.update(node)),
                 ProcessInput::DiskDone { token, ok } => {
                     if self.driver.disk_done(token, ok, disk, context).is_none() {
                         return out.stop("a disk job failed");
@@ -200,8 +227,8 @@ impl Process for NodeProcess {
     }
 
     fn is_at_rest(&self) -> bool {
-        let applied = self.node().partition().applied_index();
-        self.node().raft(DEFAULT).is_none_or(|raft| raft.last().index <= applied)
+        !self.node().is_lent(DEFAULT)
+            && self.node().raft(DEFAULT).is_none_or(|raft| raft.last().index <= self.seen.applied_index)
     }
 
     /// Bits that have turned stay so. A folder that was lost counts as there again when the node votes under its new life.
@@ -211,7 +238,7 @@ impl Process for NodeProcess {
 
     fn fingerprint(&self) -> u64 {
         let mut hash = TraceHash::default();
-        hash.add(self.node().partition().applied_index());
+        hash.add(self.seen.applied_index);
         hash.add(self.driver.wal().written().0);
         hash.add(self.node().in_flight() as u64);
         for group in keypact_node::GROUPS {
@@ -246,12 +273,21 @@ impl Process for NodeProcess {
         counters.add("upgraded", u64::from(node.options().format == 1 && self.driver.logged("version") > 1));
         counters.add("upgraded-to-newest", self.driver.has_upgraded_to_newest().into());
         counters.add("quiesced", u64::from(node.raft(DEFAULT).is_some_and(|raft| raft.is_quiesced())));
-        counters.add("clock-rebased", u64::from(node.partition().clock_offset_ms() > 0));
+        counters.add("clock-rebased", self.seen.is_rebased.into());
+        self.driver.count_jobs(counters);
         self.operator.count(counters);
     }
 }
 
 impl NodeProcess {
+    pub(crate) fn seen(&self) -> &Seen {
+        &self.seen
+    }
+
+    pub(crate) fn has_jobs(&self) -> bool {
+        self.driver.has_jobs()
+    }
+
     pub(crate) fn expired_read(&self) -> Option<&str> {
         self.expired_read.as_deref()
     }
@@ -283,11 +319,14 @@ impl NodeProcess {
 
     fn end_batch(&mut self, context: Context, out: &mut Effects<Self>) {
         self.wall_ms = context.wall_ms;
+        // Ending the batch may lend the partition.
+        self.seen.update(&self.driver.node);
         let ends = self.operator.act(&mut self.driver.node, context, &mut self.driver.world);
         let is_version_1 = self.node().options().highest_version < 2;
         let plain =
             |frame: PeerFrame| frame.into_message().expect("a version 1 node sends only plain messages");
         self.driver.end_batch(context, if is_version_1 { plain } else { wrap }, out);
+        self.seen.update(&self.driver.node);
         if ends {
             out.stop("the operator requested a shutdown");
         }

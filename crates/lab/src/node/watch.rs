@@ -8,11 +8,10 @@ use keypact_protocol::{Incarnation, NodeId};
 use keypact_simulator::{Counters, Observer, Violation};
 
 use crate::node::process::{NodeDisk, NodeProcess};
+use crate::node::states::StateWatch;
 use crate::stamps::StampWatch;
 use crate::watch::RaftWatch;
 
-/// States are compared where the applied index is a multiple of this: a hash of the whole state is not cheap.
-const COMPARED_EVERY: u64 = 8;
 /// Who was removed may have answered clients by what the others do not yet know to be committed: it is compared with them until they have had
 /// the time to find it out.
 const GONE_AFTER_NS: u64 = 5_000_000_000;
@@ -22,10 +21,7 @@ const GONE_AFTER_NS: u64 = 5_000_000_000;
 pub struct NodeWatch {
     groups: [RaftWatch; GROUPS.len()],
     stamps: StampWatch,
-    /// The first state seen at each compared index.
-    states: BTreeMap<u64, u64>,
-    /// Index at which each node was last compared.
-    compared: Vec<u64>,
+    states: StateWatch,
     starts: u64,
     recovered: u64,
     /// Lives that are over by somebody's wish, and since when a node knows it.
@@ -48,29 +44,11 @@ impl NodeWatch {
             groups: GROUPS.map(|_| RaftWatch::of(&members, &founding)),
             // Two clocks part by twice what one is off.
             stamps: StampWatch::new(nodes, u64::from(drift_max_ppm) * 2 + 100),
-            states: BTreeMap::new(),
-            compared: vec![0; nodes],
+            states: StateWatch::default(),
             starts: 0,
             recovered: 0,
             gone: BTreeMap::new(),
         }
-    }
-
-    fn compare_states(&mut self, node: NodeId, process: &NodeProcess) -> Result<(), Violation> {
-        let partition = process.node().partition();
-        let index = partition.applied_index();
-        let compared = &mut self.compared[node.0 as usize - 1];
-        if !index.is_multiple_of(COMPARED_EVERY) || index == *compared {
-            return Ok(());
-        }
-        *compared = index;
-        let state = partition.state_hash();
-        let first = *self.states.entry(index).or_insert(state);
-        if first != state {
-            let detail = format!("{node}'s state differs from another replica's at index {index}");
-            return Err(Violation::new("equal-states", detail));
-        }
-        Ok(())
     }
 }
 
@@ -92,7 +70,7 @@ impl Observer<NodeProcess> for NodeWatch {
         for (watch, group) in self.groups.iter_mut().zip(GROUPS) {
             process.node().raft(group).map_or(Ok(()), |raft| watch.started(node, raft))?;
         }
-        self.stamps.stepped(now_ns, node, process.wall_ms(), process.node())
+        self.stamps.stepped(now_ns, node, process)
     }
 
     fn stepped(
@@ -111,8 +89,13 @@ impl Observer<NodeProcess> for NodeWatch {
         for life in process.node().roster().gone() {
             self.gone.entry(*life).or_insert(now_ns);
         }
-        self.stamps.stepped(now_ns, node, process.wall_ms(), process.node())?;
-        self.compare_states(node, process)
+        self.stamps.stepped(now_ns, node, process)?;
+        self.states.stepped(node, &process.seen().samples, process.has_jobs())
+    }
+
+    fn crashed(&mut self, _now_ns: u64, node: NodeId, _disk: &NodeDisk) -> Result<(), Violation> {
+        self.states.crashed(node);
+        Ok(())
     }
 
     fn ended(&mut self, _node: NodeId, process: &NodeProcess) {
@@ -134,6 +117,6 @@ impl Observer<NodeProcess> for NodeWatch {
         self.stamps.count(counters);
         counters.add("started", self.starts);
         counters.add("recovered-from-log", self.recovered);
-        counters.add("states-compared", self.states.len() as u64);
+        self.states.count(counters);
     }
 }

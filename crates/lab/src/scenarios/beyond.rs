@@ -15,6 +15,7 @@ use super::node::{FAULTS, draw_disks, draw_setups};
 use crate::node::clients::{NodeClients, NodeWorkload};
 use crate::node::process::NodeProcess;
 use crate::node::watch::NodeWatch;
+use crate::node::workers::WorkerModel;
 
 /// Whole nodes under more than they must bear.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,7 +59,8 @@ impl Scenario for BeyondScenario {
         for config in &mut configs {
             config.node.reads = Reads::ReadIndex;
         }
-        let disks = draw_disks(configs.len(), random);
+        let mut disks = draw_disks(configs.len(), random);
+        WorkerModel::draw(&swarm, random).install(&mut disks);
         let observer = NodeWatch::new(swarm.nodes, swarm.nodes, swarm.drift_max_ppm);
         let clients = NodeClients::new(NodeWorkload::draw(random));
         Setup { swarm, configs, disks, clients, observer }
@@ -70,6 +72,13 @@ impl Scenario for BeyondScenario {
     }
 
     fn sometimes(&self) -> &'static [&'static str] {
-        &["start-refused", "not-served-in-the-end", "recovered-from-log", "read-index", "leader-changed"]
+        &[
+            "start-refused",
+            "not-served-in-the-end",
+            "recovered-from-log",
+            "read-index",
+            "leader-changed",
+            "job-completed",
+        ]
     }
 }

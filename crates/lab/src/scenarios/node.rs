@@ -13,6 +13,7 @@ use super::judge::check_history;
 use crate::node::clients::{NodeClients, NodeWorkload};
 use crate::node::process::{NodeDisk, NodeProcess, NodeSetup};
 use crate::node::watch::NodeWatch;
+use crate::node::workers::WorkerModel;
 
 /// Whole nodes with clients.
 #[derive(Clone, Copy, Debug, Default)]
@@ -230,8 +231,9 @@ impl Scenario for NodeScenario {
         let theme = random.pick(&[
             anything, anything, anything, torn, torn, rotten, rotten, members, folders, deposed, deposed,
         ]);
+        let has_expiring_keys = theme == Theme::Anything && random.chance(300_000);
         match theme {
-            Theme::Anything if random.chance(300_000) => expiring_keys(&mut workload),
+            Theme::Anything if has_expiring_keys => expiring_keys(&mut workload),
             Theme::Anything => {}
             Theme::ChangingMembers => changing_members(&mut swarm, &mut workload, random),
             Theme::LostFolders => lost_folders(&mut swarm, &mut workload, random),
@@ -258,7 +260,11 @@ impl Scenario for NodeScenario {
             let operator_ms = random.pick(&[50, 200]);
             configs.iter_mut().for_each(|config| config.operator_ms = operator_ms);
         }
-        let disks = draw_disks(configs.len(), random);
+        let mut disks = draw_disks(configs.len(), random);
+        let workers = WorkerModel::draw(&swarm, random);
+        // Only a read that is answered at once can be compared with its key's expiry time.
+        let workers = if has_expiring_keys { workers.with_inline_reads() } else { workers };
+        workers.install(&mut disks);
         let observer = NodeWatch::new(swarm.nodes, founders, swarm.drift_max_ppm);
         let clients = NodeClients::new(workload);
         Setup { swarm, configs, disks, clients, observer }
@@ -275,7 +281,11 @@ impl Scenario for NodeScenario {
 }
 
 /// What whole nodes should reach over many seeds.
-pub(crate) const NODE_SOMETIMES: [&str; 37] = [
+pub(crate) const NODE_SOMETIMES: [&str; 41] = [
+    "job-completed",
+    "crash-during-job",
+    "leader-change-during-job",
+    "checkpoint-waited-for-job",
     "upgraded",
     "upgraded-to-newest",
     "quiesced",

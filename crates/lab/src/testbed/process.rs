@@ -74,7 +74,7 @@ impl Process for TimedNode {
                     out.worked(self.model.socket_ns());
                     self.driver.client(client, request, context);
                 }
-                ProcessInput::WakeUp => self.driver.step(Event::Wake, context),
+                ProcessInput::WakeUp => self.driver.wake(disk, context, |_| ()),
                 ProcessInput::Unreachable(peer) => self.driver.step(Event::Unreachable(peer), context),
                 ProcessInput::DiskDone { token, ok } => {
                     self.driver.disk_done(token, ok, disk, context).expect("testbed disks do not fail");

@@ -13,6 +13,7 @@ use keypact_simulator::{
 
 use self::clients::ProgressClients;
 use super::{ClusterProcess, ClusterWatch, assemble};
+use crate::node::workers::WorkerModel;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PartialPartitionsScenario;
@@ -40,6 +41,7 @@ impl Scenario for PartialPartitionsScenario {
         let clients = ProgressClients::new(swarm.nodes as u64, random);
         let quiesce_all_above_groups = random.pick(&[0, usize::MAX]);
         let mut setup = assemble(swarm, clients);
+        WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         for (options, _) in &mut setup.configs {
             options.quiesce_all_above_groups = quiesce_all_above_groups;
         }
@@ -52,6 +54,14 @@ impl Scenario for PartialPartitionsScenario {
     }
 
     fn sometimes(&self) -> &'static [&'static str] {
-        &["one-way-link", "one-relay", "several-relays", "node-left-out", "cut-while-idle", "relayed"]
+        &[
+            "one-way-link",
+            "one-relay",
+            "several-relays",
+            "node-left-out",
+            "cut-while-idle",
+            "relayed",
+            "job-completed",
+        ]
     }
 }

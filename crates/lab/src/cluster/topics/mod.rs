@@ -11,11 +11,13 @@ use keypact_simulator::{
 
 use self::clients::{TopicClients, Workload};
 use super::{ClusterProcess, ClusterWatch, DAMAGE, assemble};
+use crate::node::workers::WorkerModel;
 
 /// Counters of received messages and of disconnected subscribers, by order.
 const RECEIVED: [&str; 3] = ["fifo-received", "causal-received", "total-received"];
 const DISCONNECTED: [&str; 3] = ["fifo-gap", "causal-gap", "total-gap"];
-const SOMETIMES: [&str; 7] = [
+const SOMETIMES: [&str; 8] = [
+    "job-completed",
     RECEIVED[0],
     RECEIVED[1],
     RECEIVED[2],
@@ -77,6 +79,7 @@ impl Scenario for TopicsScenario {
         random.shuffle(&mut orders);
         orders.truncate(random.pick(&[1, 2, 3]));
         let mut setup = assemble(swarm, TopicClients::new(workload, &orders));
+        WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         for (options, wal) in &mut setup.configs {
             options.config.checkpoint_after_bytes = 4_000;
             (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);

@@ -9,8 +9,12 @@ use keypact_simulator::{FaultSet, Judged, MILLISECOND_NS, Random, Scenario, Setu
 use self::clients::{Pace, TransactionClients};
 use super::keyspace::{Keyspace, Replication};
 use super::{Admin, ClusterProcess, ClusterWatch, DAMAGE, assemble, draw_faults};
+use crate::node::workers::WorkerModel;
 
-const SOMETIMES: [&str; 14] = [
+const SOMETIMES: [&str; 17] = [
+    "job-completed",
+    "crash-during-job",
+    "leader-change-during-job",
     "list-committed",
     "transfer-committed",
     "watch-committed",
@@ -61,6 +65,7 @@ impl Scenario for TransactionsScenario {
         let memory_budget_bytes = super::draw_memory_budget(random);
         let mut setup = assemble(swarm, TransactionClients::new(pace, admin, keyspaces));
         super::draw_upgrade(&mut setup.disks, random);
+        WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         for (options, _) in &mut setup.configs {
             (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;

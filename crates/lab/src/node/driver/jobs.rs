@@ -1,0 +1,81 @@
+//! Completes a node's jobs. They share the process's single wake-up with the node's timers, so a paused process completes none.
+
+use keypact_node::{Event, Node};
+use keypact_protocol::{Context, GroupId};
+use keypact_simulator::Counters;
+
+use super::NodeDriver;
+use crate::node::disk::NodeDisk;
+
+/// Times on the node's monotonic clock, or `u64::MAX`.
+pub(super) struct Alarm {
+    /// The wake-up that the node has asked for.
+    pub(super) node_ns: u64,
+    /// The wake-up that is set in the simulator.
+    set_ns: u64,
+}
+
+impl Alarm {
+    pub(super) const OFF: Alarm = Alarm { node_ns: u64::MAX, set_ns: u64::MAX };
+}
+
+fn lent_groups(node: &Node) -> impl Iterator<Item = GroupId> {
+    node.partition_statistics().map(|(group, _)| group).filter(|group| node.is_lent(*group))
+}
+
+impl NodeDriver {
+    /// Handles the process's wake-up. `inspect` sees the node after each job.
+    pub(crate) fn wake(&mut self, disk: &mut NodeDisk, context: Context, mut inspect: impl FnMut(&Node)) {
+        // A clock whose rate has changed may not show the requested time yet.
+        let set_ns = core::mem::replace(&mut self.world.alarm.set_ns, u64::MAX);
+        let now_ns = if set_ns == u64::MAX { context.now_ns } else { context.now_ns.max(set_ns) };
+        disk.workers = self.world.workers.remaining_model(context.now_ns);
+        if self.world.alarm.node_ns <= now_ns {
+            self.world.alarm.node_ns = u64::MAX;
+            self.step(Event::Wake, context);
+        }
+        while let Some(job) = self.world.workers.pop_done(now_ns) {
+            let (lent, reads) = (lent_groups(&self.node).count(), self.node.counters().reads_answered);
+            self.step(Event::JobDone(job.run()), context);
+            if self.node.counters().reads_answered > reads && lent_groups(&self.node).count() == lent {
+                self.world.workers.coverage.add("read-on-clones", 1);
+            }
+            inspect(&self.node);
+        }
+    }
+
+    /// Ends the node's batch and starts its jobs. Returns the process's wake-up, if it has changed.
+    pub(super) fn end_node_batch(&mut self, context: Context) -> Option<u64> {
+        let world = &mut self.world;
+        let lent: Vec<GroupId> =
+            if world.workers.is_busy() { lent_groups(&self.node).collect() } else { Vec::new() };
+        self.node.end_batch(context, world);
+        for _ in world.elections.drain(..).filter(|group| lent.contains(group)) {
+            world.workers.coverage.add("leader-change-during-job", 1);
+        }
+        world.spawned.drain(..).for_each(|job| world.workers.start(job, context.now_ns));
+        let next_ns = world.alarm.node_ns.min(world.workers.next_done_ns());
+        (core::mem::replace(&mut world.alarm.set_ns, next_ns) != next_ns).then_some(next_ns)
+    }
+
+    /// Counts the disk's answers that find their partition lent.
+    pub(super) fn note_wait(&mut self, event: &Event) {
+        let (group, counter) = match *event {
+            Event::CheckpointChunkWanted(group) => (group, "checkpoint-waited-for-job"),
+            Event::IncomingTaken { group, .. } => (group, "snapshot-waited-for-job"),
+            _ => return,
+        };
+        if self.node.is_lent(group) {
+            self.world.workers.coverage.add(counter, 1);
+        }
+    }
+
+    pub(crate) fn has_jobs(&self) -> bool {
+        self.world.workers.is_busy()
+    }
+
+    pub(crate) fn count_jobs(&self, counters: &mut Counters) {
+        counters.merge(&self.world.workers.coverage);
+        counters.add("job-overdue", self.logged("job"));
+    }
+}

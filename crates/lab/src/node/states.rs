@@ -1,0 +1,76 @@
+//! Invariant: the replicas of a Raft group pass through the same states.
+//!
+//! A partition may return from one job and leave for the next within a batch. A process therefore takes its samples after each job as well
+//! as after each batch, and the observer compares them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_node::Node;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_simulator::{Counters, Violation};
+
+/// States are compared where the applied index is a multiple of this: a hash of the whole state is not cheap.
+const COMPARED_EVERY: u64 = 8;
+
+/// The state hashes of one process.
+#[derive(Debug, Default)]
+pub(crate) struct Samples {
+    /// The index of each group's last sample.
+    sampled: BTreeMap<GroupId, u64>,
+    /// The group, index and hash of the current batch's samples.
+    fresh: Vec<(GroupId, u64, u64)>,
+}
+
+impl Samples {
+    pub(crate) fn begin_batch(&mut self) {
+        self.fresh.clear();
+    }
+
+    pub(crate) fn take(&mut self, node: &Node) {
+        for (group, partition) in node.partitions() {
+            let index = partition.applied_index();
+            let is_due = index > 0 && index.is_multiple_of(COMPARED_EVERY) && node.raft(group).is_some();
+            if is_due && self.sampled.insert(group, index) != Some(index) {
+                self.fresh.push((group, index, partition.state_hash()));
+            }
+        }
+    }
+}
+
+/// Compares the samples of all processes, and counts the crashes that lose jobs.
+#[derive(Debug, Default)]
+pub(crate) struct StateWatch {
+    /// The first hash seen for each group and index.
+    states: BTreeMap<(GroupId, u64), u64>,
+    /// The nodes that had jobs running after their last batch.
+    busy: BTreeSet<NodeId>,
+    crashes_during_jobs: u64,
+}
+
+impl StateWatch {
+    pub(crate) fn stepped(
+        &mut self,
+        node: NodeId,
+        samples: &Samples,
+        has_jobs: bool,
+    ) -> Result<(), Violation> {
+        _ = if has_jobs { self.busy.insert(node) } else { self.busy.remove(&node) };
+        for &(group, index, state) in &samples.fresh {
+            if *self.states.entry((group, index)).or_insert(state) != state {
+                let detail =
+                    format!("{node}'s state of {group} differs from another replica's at index {index}");
+                return Err(Violation::new("equal-states", detail));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn crashed(&mut self, node: NodeId) {
+        self.crashes_during_jobs += u64::from(self.busy.remove(&node));
+    }
+
+    pub(crate) fn count(&self, counters: &mut Counters) {
+        counters.add("states-compared", self.states.len() as u64);
+        counters.add("crash-during-job", self.crashes_during_jobs);
+    }
+}

@@ -1,0 +1,135 @@
+//! A simulated node's worker threads. A job runs at the moment it completes, after a seeded delay, and a crash loses it.
+
+use std::collections::BTreeMap;
+
+use keypact_node::NodeOptions;
+use keypact_node::internal::Job;
+use keypact_simulator::{Counters, FaultKind, MICROSECOND_NS, MILLISECOND_NS, Random, SECOND_NS, Swarm};
+
+use crate::node::disk::NodeDisk;
+
+/// One job in fifty of an uneven seed takes up to this long, so that later jobs overtake it.
+const STRAGGLER_NS: u64 = 20 * MILLISECOND_NS;
+
+/// How a machine's jobs are scheduled, and how long they take. The default leaves the options alone and adds no delay.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WorkerModel {
+    inline_budget_ns: Option<u64>,
+    workers: Option<usize>,
+    job_timeout_ms: Option<u64>,
+    /// The longest delay of an ordinary job, beyond its estimate.
+    spread_ns: u64,
+    straggler_ppm: u32,
+    /// The longest stall, and the longest time between two. A stall delays one job.
+    stall_max_ns: u64,
+    stall_gap_ns: u64,
+    /// The running time for which stalls go on. They are faults, so they end with the others.
+    stalls_left_ns: u64,
+}
+
+impl WorkerModel {
+    /// In half of the seeds only long commands become jobs, as on a server. In the others most or all commands do.
+    pub(crate) fn draw(swarm: &Swarm, random: &mut Random) -> WorkerModel {
+        let small_ns = random.pick(&[1_000, 4_000, 16_000]);
+        // A replica with an overdue job leaves its chain, which then has fewer copies than a lost disk needs.
+        let loses_disks = swarm.faults.has(FaultKind::DiskLost) || swarm.faults.has(FaultKind::BitRot);
+        WorkerModel {
+            inline_budget_ns: random.pick(&[None, None, Some(small_ns), Some(0)]),
+            workers: Some(random.pick(&[1, 2, 4])),
+            job_timeout_ms: random.pick(&[None, None, Some(500)]).filter(|_| !loses_disks),
+            spread_ns: random.pick(&[10, 10, 100, 1_000]) * MICROSECOND_NS,
+            straggler_ppm: random.pick(&[0, 20_000]),
+            // The longest exceeds every election timeout and lease.
+            stall_max_ns: random.pick(&[0, 100, 600, 3_000]) * MILLISECOND_NS,
+            stall_gap_ns: random.pick(&[1, 4]) * SECOND_NS,
+            stalls_left_ns: swarm.safety_ns,
+        }
+    }
+
+    /// The same, with a budget that fits a single short command.
+    pub(crate) fn with_inline_reads(self) -> WorkerModel {
+        WorkerModel { inline_budget_ns: self.inline_budget_ns.map(|budget_ns| budget_ns.max(4_000)), ..self }
+    }
+
+    pub(crate) fn install(self, disks: &mut [NodeDisk]) {
+        disks.iter_mut().for_each(|disk| disk.workers = self);
+    }
+
+    pub(crate) fn configure(&self, options: &mut NodeOptions) {
+        options.inline_budget_ns = self.inline_budget_ns.unwrap_or(options.inline_budget_ns);
+        options.workers = self.workers.unwrap_or(options.workers);
+        options.job_timeout_ms = self.job_timeout_ms.unwrap_or(options.job_timeout_ms);
+    }
+}
+
+/// The jobs of one incarnation. All times are on the node's monotonic clock.
+pub(crate) struct Workers {
+    model: WorkerModel,
+    random: Random,
+    /// By completion time and serial number.
+    running: BTreeMap<(u64, u64), Job>,
+    started: u64,
+    started_ns: u64,
+    next_stall_ns: u64,
+    pub(super) coverage: Counters,
+}
+
+impl Workers {
+    pub(super) fn new(model: WorkerModel, seed: u64, now_ns: u64) -> Workers {
+        let mut random = Random::new(!seed);
+        Workers {
+            model,
+            next_stall_ns: now_ns + random.below(model.stall_gap_ns + 1),
+            random,
+            running: BTreeMap::new(),
+            started: 0,
+            started_ns: now_ns,
+            coverage: Counters::default(),
+        }
+    }
+
+    /// The model for the next incarnation, if this one ends now.
+    pub(super) fn remaining_model(&self, now_ns: u64) -> WorkerModel {
+        let stalls_left_ns = self.model.stalls_left_ns.saturating_sub(now_ns - self.started_ns);
+        WorkerModel { stalls_left_ns, ..self.model }
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.running.is_empty()
+    }
+
+    pub(super) fn start(&mut self, job: Job, now_ns: u64) {
+        let done_ns = now_ns + job.cost_ns() + self.draw_delay_ns(now_ns);
+        self.started += 1;
+        self.running.insert((done_ns, self.started), job);
+    }
+
+    fn draw_delay_ns(&mut self, now_ns: u64) -> u64 {
+        let model = self.remaining_model(now_ns);
+        let stall_max_ns = model.stall_max_ns.min(model.stalls_left_ns);
+        // Not always the first job, which would mostly be one that ends an idle period.
+        if stall_max_ns > 0 && now_ns >= self.next_stall_ns && self.random.chance(250_000) {
+            let stall_ns = self.random.below(stall_max_ns);
+            self.next_stall_ns = now_ns + stall_ns + self.random.below(model.stall_gap_ns);
+            self.coverage.add("job-stalled", 1);
+            return stall_ns;
+        }
+        let longest_ns = if self.random.chance(model.straggler_ppm) { STRAGGLER_NS } else { model.spread_ns };
+        self.random.below(longest_ns + 1)
+    }
+
+    /// When the next job completes; `u64::MAX` if none is running.
+    pub(super) fn next_done_ns(&self) -> u64 {
+        self.running.first_key_value().map_or(u64::MAX, |((done_ns, _), _)| *done_ns)
+    }
+
+    pub(super) fn pop_done(&mut self, now_ns: u64) -> Option<Job> {
+        let ((_, serial), job) =
+            self.running.first_entry().filter(|first| first.key().0 <= now_ns)?.remove_entry();
+        self.coverage.add("job-completed", 1);
+        if self.running.keys().any(|(_, other)| *other < serial) {
+            self.coverage.add("job-out-of-order", 1);
+        }
+        Some(job)
+    }
+}
