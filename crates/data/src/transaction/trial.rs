@@ -32,6 +32,7 @@ pub struct Trial {
     rounds: Vec<Command>,
     bytes: usize,
     stamp_ms: u64,
+    unix_ms: u64,
     valid_until_ms: u64,
     /// Keys whose values the first round restores, in case they expire.
     preserved: BTreeSet<Bytes>,
@@ -44,6 +45,7 @@ impl Trial {
             rounds: Vec::new(),
             bytes: 0,
             stamp_ms,
+            unix_ms: stamp_ms.saturating_sub(partition.clock_offset_ms()),
             valid_until_ms: u64::MAX,
             preserved: BTreeSet::new(),
         };
@@ -143,7 +145,16 @@ impl Trial {
 
     /// What a participant prepares.
     pub fn operations(&self, partition: &Partition) -> Bytes {
-        let unix_ms = self.stamp_ms.saturating_sub(partition.clock_offset_ms());
+        self.encode(self.stamp_ms.saturating_sub(partition.clock_offset_ms()))
+    }
+
+    /// The same without the partition, whose clock is not rebased while it has locks.
+    #[doc(hidden)]
+    pub fn to_operations(&self) -> Bytes {
+        self.encode(self.unix_ms)
+    }
+
+    fn encode(&self, unix_ms: u64) -> Bytes {
         let mut operations = Vec::with_capacity(HEADER_BYTES + self.bytes);
         operations.extend_from_slice([self.valid_until_ms, unix_ms].map(u64::to_be_bytes).as_flattened());
         self.rounds.iter().for_each(|effects| packed::push(&mut operations, (&[], &effects.to_bytes())));

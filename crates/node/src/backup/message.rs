@@ -105,3 +105,10 @@ impl Message {
         nodes.into_iter().for_each(|node| self.send(cx, node));
     }
 }
+
+impl Question {
+    /// Whether it must wait while the partition is lent. `Open` and `Check` wait for their read barrier instead.
+    pub(super) fn needs_partition(&self) -> bool {
+        matches!(self, Question::Restored { .. } | Question::Read)
+    }
+}

@@ -148,7 +148,9 @@ impl Backups {
         match Message::decode(bytes) {
             Some((Message::Lease { job, hold }, _)) => self.sources.renew(cx, job, hold),
             Some((Message::Release { job }, _)) => self.sources.release(cx, job),
-            Some((Message::Ask(subject, _), _)) if cx.is_lent(subject.group) => {
+            Some((Message::Ask(subject, question), _))
+                if question.needs_partition() && cx.is_lent(subject.group) =>
+            {
                 cx.postpone(subject.group, Notice::Message { from, bytes: bytes.clone() })
             }
             Some((Message::Ask(subject, question), _)) => self.sources.ask(cx, from, subject, question),

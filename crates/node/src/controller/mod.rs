@@ -179,6 +179,7 @@ impl Controller {
                 self.reconfiguration.leadership_changed(group);
                 self.uplink.group_changed(group);
             }
+            Notice::Returned { .. } => _ = self.uplink.observe_split(cx),
             Notice::Report { group, bytes } => self.uplink.report(cx, group, bytes),
             Notice::CatalogRequest { module, tag, bytes } => {
                 let (request, is_idempotent) = module_request(bytes);

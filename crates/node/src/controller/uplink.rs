@@ -39,6 +39,8 @@ pub(super) struct Uplink {
     round: u64,
     /// The index and the chunks so far of an incoming catalog.
     snapshot: (u64, BTreeMap<u32, Bytes>),
+    /// The local halves of a split that have done their part, each with the split's target. A lent partition keeps its last status.
+    copied_halves: BTreeSet<(GroupId, GroupId)>,
 }
 
 impl Uplink {
@@ -67,6 +69,25 @@ impl Uplink {
 
     pub(super) fn group_changed(&mut self, group: GroupId) {
         self.changed.insert(group);
+        self.copied_halves.retain(|(half, _)| *half != group);
+    }
+
+    /// Looks at the local halves of the current split. Returns its target if they have all done their part.
+    pub(super) fn observe_split(&mut self, cx: &Services<'_>) -> Option<GroupId> {
+        let before = core::mem::take(&mut self.copied_halves);
+        let split = cx.catalog().topology().split()?;
+        let (source, target) = (cx.catalog().group(split.source)?, cx.catalog().group(split.target)?);
+        let Span::Range { start, .. } = &target.span else { return None };
+        let has_new_end = |partition: &Partition| partition.ends_at(Some(start)) && !partition.ends_at(None);
+        let halves: [(_, &dyn Fn(&Partition) -> bool); 2] =
+            [(source, &has_new_end), (target, &Partition::has_imported)];
+        for (half, is_done) in halves {
+            let was_done = cx.is_lent(half.id) && before.contains(&(half.id, target.id));
+            if half.placement(cx.id()).is_none() || cx.partition(half.id).map_or(was_done, is_done) {
+                self.copied_halves.insert((half.id, target.id));
+            }
+        }
+        (self.copied_halves.len() == 2).then_some(target.id)
     }
 
     pub(super) fn report(&mut self, cx: &Services<'_>, group: GroupId, bytes: Bytes) {
@@ -106,7 +127,7 @@ impl Uplink {
             is_leaving: cx.is_leaving(),
             catalog_index,
             started_revision,
-            copied_split: copied_split(cx),
+            copied_split: self.observe_split(cx),
             led,
         })
         .send(cx, leader.node);
@@ -154,16 +175,6 @@ pub(super) fn deliver_orders(cx: &mut Services<'_>, orders: Vec<Envelope>) {
             cx.order(group, bytes);
         }
     }
-}
-
-fn copied_split(cx: &Services<'_>) -> Option<GroupId> {
-    let split = cx.catalog().topology().split()?;
-    let (source, target) = (cx.catalog().group(split.source)?, cx.catalog().group(split.target)?);
-    let Span::Range { start, .. } = &target.span else { return None };
-    let has_new_end = |partition: &Partition| partition.ends_at(Some(start)) && !partition.ends_at(None);
-    let is_narrowed = source.placement(cx.id()).is_none() || has_new_end(cx.partition(source.id)?);
-    let is_copied = target.placement(cx.id()).is_none() || cx.partition(target.id)?.has_imported();
-    (is_narrowed && is_copied).then_some(target.id)
 }
 
 fn led_group(cx: &Services<'_>, group: GroupId) -> Option<LedGroup> {

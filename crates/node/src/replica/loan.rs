@@ -210,6 +210,8 @@ impl Replica {
         self.behind_since_ns = None;
         self.locks.reexamine();
         self.advance(env);
+        // A module may borrow the partition again before the next flush.
+        self.advance_locks(env);
         self.continue_checkpoint(env);
         env.shared.calls.extend(loan.notices.into_iter().map(|(to, notice)| Call::Notice(to, notice)));
         env.notify_all(Notice::Returned { group: self.group });

@@ -30,6 +30,16 @@ impl Services<'_> {
         self.plane.groups.get(group).is_some_and(Replica::is_lent)
     }
 
+    /// Whether the local replica has entries or reads that wait for a job.
+    pub(crate) fn has_backlog(&self, group: GroupId) -> bool {
+        self.plane.groups.get(group).is_some_and(Replica::has_backlog)
+    }
+
+    /// Frees something large on a worker.
+    pub(crate) fn discard(&mut self, garbage: impl Send + 'static) {
+        self.env.shared.jobs.discard(garbage);
+    }
+
     /// Runs `work` with a partition that is here, on a worker. Its result comes as [`Notice::JobDone`], unless the replica is dropped.
     pub(crate) fn lend<T: Send + 'static>(
         &mut self,

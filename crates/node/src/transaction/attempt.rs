@@ -277,7 +277,8 @@ impl Attempt {
         let part = self.parts.get_mut(&group).filter(|part| part.is_reserved)?;
         match response {
             Response::Idle { calls } if !part.is_awaited || calls != part.calls => return None,
-            Response::Evaluated { replies: Reply(Value::Array(replies)), messages, writes } => {
+            Response::Evaluated { replies, messages, writes } => {
+                let Some(replies) = replies.into_values() else { return Some(Ending::Failed) };
                 part.replies = replies.into_iter();
                 self.writes |= writes;
                 self.messages.extend(messages);

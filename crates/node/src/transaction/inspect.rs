@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keypact_coordination::two_phase_commit::TransactionId;
+use keypact_coordination::two_phase_commit::{CoordinatorTable, ParticipantTable, Prepared, TransactionId};
 use keypact_data::Partition;
 use keypact_data::transaction::evaluated_at_ms;
 use keypact_protocol::{GroupId, NodeId};
@@ -40,6 +40,26 @@ pub struct TransactionStats {
     pub oldest_in_doubt_ms: u64,
 }
 
+/// One group's unfinished transactions.
+#[derive(Clone, Copy)]
+pub(super) struct Tables<'a> {
+    pub(super) participant: Option<&'a ParticipantTable>,
+    pub(super) coordinator: Option<&'a CoordinatorTable>,
+}
+
+impl<'a> Tables<'a> {
+    pub(super) fn of(partition: &'a Partition) -> Tables<'a> {
+        Tables {
+            participant: Some(partition.participant_table()),
+            coordinator: Some(partition.coordinator_table()),
+        }
+    }
+
+    fn prepared(self) -> impl Iterator<Item = &'a Prepared> {
+        self.participant.into_iter().flat_map(ParticipantTable::prepared)
+    }
+}
+
 fn field(name: &'static str, value: Value) -> (Value, Value) {
     (Value::bulk(name), value)
 }
@@ -49,13 +69,13 @@ fn integer(number: u64) -> Value {
 }
 
 impl TransactionStats {
-    pub(super) fn with_doubts<'a>(
+    pub(super) fn with_doubts(
         mut self,
-        partitions: impl Iterator<Item = (GroupId, &'a Partition)>,
+        tables: BTreeMap<GroupId, Tables<'_>>,
         wall_ms: u64,
     ) -> TransactionStats {
         let mut ids = BTreeSet::new();
-        for prepared in partitions.flat_map(|(_, partition)| partition.prepared()) {
+        for prepared in tables.into_values().flat_map(Tables::prepared) {
             ids.insert(prepared.attempt.transaction);
             self.oldest_in_doubt_ms = self
                 .oldest_in_doubt_ms
@@ -105,9 +125,13 @@ impl Row {
     }
 }
 
-pub(super) fn local_rows(cx: &Services<'_>, ended: &BTreeSet<TransactionId>) -> Vec<Row> {
-    let rows = cx.partitions_not_led_elsewhere().flat_map(|(group, partition)| {
-        let prepared = partition.prepared().map(move |prepared| {
+pub(super) fn local_rows(
+    cx: &Services<'_>,
+    tables: BTreeMap<GroupId, Tables<'_>>,
+    ended: &BTreeSet<TransactionId>,
+) -> Vec<Row> {
+    let rows = tables.into_iter().flat_map(|(group, tables)| {
+        let prepared = tables.prepared().map(move |prepared| {
             let keys =
                 prepared.work.locks.iter().map(|lock| &lock.key).filter(|key| !key.starts_with(b"\0("));
             Row {
@@ -121,9 +145,10 @@ pub(super) fn local_rows(cx: &Services<'_>, ended: &BTreeSet<TransactionId>) -> 
                 ..Row::new(prepared.attempt.transaction, &prepared.writers)
             }
         });
-        let decided = partition
-            .coordinator_table()
-            .committed()
+        let decided = tables
+            .coordinator
+            .into_iter()
+            .flat_map(CoordinatorTable::committed)
             .filter(|decision| !ended.contains(&decision.attempt.transaction));
         prepared.chain(decided.map(|decision| Row::new(decision.attempt.transaction, &decision.writers)))
     });

@@ -73,7 +73,7 @@ pub(super) enum Call {
 pub(super) enum Response {
     Evaluated {
         #[serde(with = "repr")]
-        replies: Reply,
+        replies: Replies,
         /// What scripts published.
         #[serde(with = "repr")]
         messages: Vec<Command>,
@@ -202,5 +202,45 @@ impl Repr for Reply {
 
     fn from_raw(raw: Blob) -> Option<Reply> {
         binary::decode(raw.0).map(Reply)
+    }
+}
+
+/// The replies of one round at one partition, as an array. They are encoded and decoded with the work before and after them, which
+/// may be a job.
+#[derive(Debug)]
+pub(super) enum Replies {
+    Decoded(Value),
+    Encoded(Bytes),
+}
+
+impl Replies {
+    pub(super) fn encode(replies: &Value) -> Replies {
+        let mut out = Vec::new();
+        binary::encode(replies, &mut out);
+        Replies::Encoded(out.into())
+    }
+
+    /// `None` if they are malformed.
+    pub(super) fn into_values(self) -> Option<Vec<Value>> {
+        let value = match self {
+            Replies::Decoded(value) => value,
+            Replies::Encoded(bytes) => binary::decode(bytes)?,
+        };
+        if let Value::Array(values) = value { Some(values) } else { None }
+    }
+}
+
+impl Repr for Replies {
+    type Raw = Blob;
+
+    fn to_raw(&self) -> Blob {
+        match self {
+            Replies::Decoded(replies) => Replies::encode(replies).to_raw(),
+            Replies::Encoded(bytes) => Blob(bytes.clone()),
+        }
+    }
+
+    fn from_raw(raw: Blob) -> Option<Replies> {
+        Some(Replies::Encoded(raw.0))
     }
 }

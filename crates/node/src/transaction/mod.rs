@@ -5,6 +5,7 @@
 //!                           attempt.rs       lock, evaluate, commit        shares.rs   ATOMICITY partition
 //!                           barriers.rs      the commit's log positions
 //! at a group's leader       reservations.rs  locks and evaluation          site.rs     participant or coordinator
+//!                           round.rs         one round, inline or in a job
 //! ```
 //! The lock queue is in `replica/locks.rs`, because ordinary commands wait in it too.
 
@@ -16,6 +17,7 @@ mod link;
 mod message;
 mod plan;
 mod reservations;
+mod round;
 mod shares;
 mod site;
 
@@ -27,10 +29,11 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use self::driver::Driver;
-use self::inspect::Survey;
 pub use self::inspect::TransactionStats;
+use self::inspect::{Survey, Tables};
 use self::link::Link;
 use self::message::{Call, Message, Response};
+use self::reservations::Finished;
 use self::site::Site;
 use crate::catalog::{Feature, System};
 use crate::env::MS;
@@ -53,6 +56,8 @@ mod tag {
     pub(super) const RETRY: u64 = 1;
     /// The request that creates the coordinator's group. No share has this tag, since drivers count from 1.
     pub(super) const CREATE: u64 = 0;
+    /// A job that evaluates a round.
+    pub(super) const ROUND: u64 = 0;
 }
 
 /// What all drivers share.
@@ -108,12 +113,23 @@ impl Transactions {
     }
 
     pub(crate) fn stats<'a>(
-        &self,
+        &'a self,
         partitions: impl Iterator<Item = (GroupId, &'a Partition)>,
         wall_ms: u64,
     ) -> TransactionStats {
         TransactionStats { active: self.drivers.len() as u64, ..self.common.stats }
-            .with_doubts(partitions, wall_ms)
+            .with_doubts(self.tables(partitions), wall_ms)
+    }
+
+    /// The tables of these partitions. For one that is lent, and so not among them, its site's copy stands in.
+    fn tables<'a>(
+        &'a self,
+        partitions: impl Iterator<Item = (GroupId, &'a Partition)>,
+    ) -> BTreeMap<GroupId, Tables<'a>> {
+        let mut tables: BTreeMap<_, _> =
+            self.sites.iter().filter_map(|(group, site)| Some((*group, site.tables()?))).collect();
+        tables.extend(partitions.map(|(group, partition)| (group, Tables::of(partition))));
+        tables
     }
 
     fn survey(&mut self, cx: &mut Services<'_>, caller: Caller, wanted: Option<&[u8]>) {
@@ -170,6 +186,20 @@ impl Transactions {
                 if self.sites.contains_key(&group) || site::has_unfinished(cx, group) =>
             {
                 _ = self.site(cx, group)
+            }
+            Notice::Returned { group }
+                if self.sites.contains_key(&group) || site::has_unfinished(cx, group) =>
+            {
+                if let Some((site, link)) = self.site(cx, group) {
+                    site.reservations.returned(cx, link);
+                }
+            }
+            Notice::JobDone { tag: tag::ROUND, output } => {
+                let finished: Finished = output.take();
+                match self.site(cx, finished.group) {
+                    Some((site, link)) => site.reservations.finish(cx, link, finished),
+                    None => cx.discard(finished),
+                }
             }
             Notice::Leadership { group } => _ = self.check_site(cx, group),
             Notice::Done { group, tag, outcome } => self.done(cx, group, tag, &outcome),
@@ -245,7 +275,8 @@ impl Transactions {
             Message::NotLeader(group, leader) => cx.learn_leader(group, peer, leader),
             Message::Survey(tag) => {
                 let ended = self.sites.values().flat_map(Site::ended).collect();
-                self.common.link.send(cx, peer, Message::Rows(tag, inspect::local_rows(cx, &ended)));
+                let rows = inspect::local_rows(cx, self.tables(cx.partitions_not_led_elsewhere()), &ended);
+                self.common.link.send(cx, peer, Message::Rows(tag, rows));
             }
             Message::Rows(tag, rows) => {
                 if self.surveys.get_mut(&tag).is_some_and(|survey| survey.add(cx, peer, rows)) {

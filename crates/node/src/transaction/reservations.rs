@@ -2,16 +2,17 @@
 //!
 //! Nothing here is logged. A reservation may end at any time: its transaction then fails to prepare or confirm, and is tried again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use keypact_coordination::two_phase_commit::{Lock, Mode, TransactionId, Work};
 use keypact_data::transaction::{Trial, partition_lock, token_lock};
-use keypact_data::{Command, entry, script};
+use keypact_data::{Command, script};
 use keypact_protocol::{Bug, GroupId, NodeId};
-use keypact_resp::Value;
 
 use super::link::Link;
 use super::message::{AttemptId, Call, Claim, Reply, Response};
+use super::round::{self, Evaluated, Round, Start};
+use super::tag;
 use crate::errors;
 use crate::services::Services;
 use crate::session::Sessions;
@@ -24,75 +25,57 @@ const RESERVATIONS_MAX: usize = 16_384;
 /// Room in an entry for a record's header and its list of writers.
 const RECORD_OVERHEAD_BYTES: usize = 1024 + 8 * super::PARTITIONS_MAX;
 
+/// The result of a round that ran in a job.
+pub(super) struct Finished {
+    pub(super) group: GroupId,
+    owner: TransactionId,
+    result: Result<Evaluated, Response>,
+}
+
 struct Reservation {
     id: AttemptId,
-    claim: Box<Claim>,
+    /// Until the first round.
+    claim: Option<Box<Claim>>,
     /// The claim's keys, and the locks on its token and the partition.
     locks: Vec<Lock>,
-    /// `None` until the locks are granted.
+    /// `None` before the first round, and while a job has it.
     trial: Option<Trial>,
     commands: Vec<Command>,
+    /// The estimated cost of the rounds so far, whose writes each further round repeats.
+    spent_ns: u64,
     owes_response: bool,
     idle_ticks: u32,
 }
 
 impl Reservation {
-    /// Checks what must hold before the first round.
-    fn begin(&self, cx: &Services<'_>, group: GroupId) -> Result<Trial, Response> {
-        let span_revision = cx.span_revision(group).ok_or(Response::Failed)?;
-        let (partition, claim, keys) =
-            (cx.partition(group).ok_or(Response::Failed)?, &self.claim, &self.claim.keys);
-        if !keys.iter().all(|lock| partition.owns(&lock.key))
-            || (claim.is_whole && claim.revision < span_revision)
-            || cx.holds().is_restoring
-        {
-            return Err(Response::Failed);
-        }
-        let new = if self.id.attempt >= TOLERANT_ATTEMPT { Trial::tolerating_expiry } else { Trial::new };
-        let trial = new(partition, cx.group_wall_ms(group), keys);
-        if let Some(reply) = claim.token.as_ref().and_then(|token| trial.check_token(partition, token)) {
-            return Err(Response::Repeat(Reply(reply)));
-        }
-        if !claim.watches.iter().all(|id| trial.is_watched(partition, *id))
-            && !Bug::WatchNotChecked.is_planted()
-        {
-            return Err(Response::Refused(Reply(Value::NullArray)));
-        }
-        if claim.grows && cx.is_out_of_memory(group) {
-            return Err(Response::Refused(Reply(errors::out_of_memory())));
-        }
-        Ok(trial)
+    /// An error ends the reservation.
+    fn take_round(&mut self, cx: &Services<'_>, group: GroupId, seed: u64) -> Result<Round, Response> {
+        let start = match self.claim.take() {
+            Some(claim) => {
+                let span_revision = cx.span_revision(group).ok_or(Response::Failed)?;
+                if (claim.is_whole && claim.revision < span_revision) || cx.holds().is_restoring {
+                    return Err(Response::Failed);
+                }
+                let tolerates_expiry = self.id.attempt >= TOLERANT_ATTEMPT;
+                Start::First { claim, tolerates_expiry, is_out_of_memory: cx.is_out_of_memory(group) }
+            }
+            None => Start::Later(self.trial.take().expect("a round follows the response to the last")),
+        };
+        Ok(Round {
+            start,
+            is_fenced: cx.is_any_fenced(group, &self.commands).ok_or(Response::Failed)?,
+            commands: core::mem::take(&mut self.commands),
+            stamp_ms: cx.group_wall_ms(group),
+            seed,
+            is_remote: self.id.node != cx.id(),
+        })
     }
 
     /// An error ends the reservation.
-    fn evaluate(
-        &mut self,
-        cx: &mut Services<'_>,
-        group: GroupId,
-        sessions: &mut Sessions,
-        seed: u64,
-    ) -> Result<Response, Response> {
-        let mut trial = self.trial.take().map_or_else(|| self.begin(cx, group), Ok)?;
-        let is_fenced = cx.is_any_fenced(group, &self.commands).ok_or(Response::Failed)?;
-        if !trial.is_valid(cx.group_wall_ms(group)) || is_fenced {
-            return Err(Response::Failed);
-        }
-        let commands = core::mem::take(&mut self.commands);
-        let (replies, messages) = if commands.iter().any(script::is_call) {
-            sessions.evaluate_scripts(cx, group, &mut trial, seed, &commands).ok_or(Response::Failed)?
-        } else {
-            (
-                Value::Array(trial.evaluate(
-                    cx.partition_mut(group).ok_or(Response::Failed)?,
-                    seed,
-                    &commands,
-                )),
-                Vec::new(),
-            )
-        };
-        let Value::Array(each) = &replies else { return Err(Response::Refused(Reply(replies))) };
+    fn accept(&mut self, cx: &Services<'_>, group: GroupId, round: Evaluated) -> Result<Response, Response> {
+        let Evaluated { trial, replies, messages } = round;
         let (writes, config) = (trial.bytes() > 0, &cx.options().config);
-        if each.iter().any(entry::is_wrong_partition) || (writes && cx.is_backpressured(group)) {
+        if writes && cx.is_backpressured(group) {
             return Err(Response::Failed);
         }
         let bytes = trial.bytes()
@@ -102,23 +85,46 @@ impl Reservation {
             return Err(Response::Refused(Reply(errors::too_large())));
         }
         (self.trial, self.owes_response) = (Some(trial), false);
-        Ok(Response::Evaluated { replies: Reply(replies), messages, writes })
+        Ok(Response::Evaluated { replies, messages, writes })
     }
+}
+
+fn run_scripts(
+    cx: &mut Services<'_>,
+    group: GroupId,
+    sessions: &mut Sessions,
+    round: Round,
+) -> Result<Evaluated, Response> {
+    let mut trial = round.start.into_trial(cx.partition(group).ok_or(Response::Failed)?, round.stamp_ms)?;
+    if !trial.is_valid(round.stamp_ms) || round.is_fenced {
+        return Err(Response::Failed);
+    }
+    let (replies, messages) = sessions
+        .evaluate_scripts(cx, group, &mut trial, round.seed, &round.commands)
+        .ok_or(Response::Failed)?;
+    Evaluated::new(trial, replies, messages, round.is_remote)
 }
 
 pub(super) struct Reservations {
     group: GroupId,
     by_owner: BTreeMap<TransactionId, Reservation>,
-    to_evaluate: Vec<TransactionId>,
+    /// Those that may not wait for locks, and came while the partition was lent. Only the partition knows whether the locks are free.
+    to_lock: Vec<TransactionId>,
+    to_evaluate: VecDeque<TransactionId>,
     to_confirm: Vec<TransactionId>,
     /// By the tag of their read barrier.
     confirming: BTreeMap<u64, Vec<TransactionId>>,
+    /// A round has borrowed the partition.
+    has_loan: bool,
+    /// A round had the last loan, so the replica's backlog gets the next.
+    owes_turn: bool,
 }
 
 impl Reservations {
     pub(super) fn new(group: GroupId) -> Reservations {
-        let (by_owner, to_evaluate, to_confirm, confirming) = Default::default();
-        Reservations { group, by_owner, to_evaluate, to_confirm, confirming }
+        let (by_owner, to_lock, to_evaluate, to_confirm, confirming, has_loan, owes_turn) =
+            Default::default();
+        Reservations { group, by_owner, to_lock, to_evaluate, to_confirm, confirming, has_loan, owes_turn }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -142,7 +148,7 @@ impl Reservations {
             }
             (Call::Evaluate(commands), Some(reservation)) if !reservation.owes_response => {
                 (reservation.commands, reservation.owes_response) = (commands, true);
-                self.to_evaluate.push(owner);
+                self.to_evaluate.push_back(owner);
             }
             (Call::Confirm, Some(reservation)) if !reservation.owes_response => {
                 reservation.owes_response = true;
@@ -167,12 +173,95 @@ impl Reservations {
         locks.extend(
             claim.token.as_ref().map(token_lock).into_iter().chain(claim.is_whole.then(partition_lock)),
         );
-        if !cx.reserve_locks(self.group, id.owner(), &locks, claim.may_wait) {
-            return link.respond(cx, self.group, id, Response::Conflict);
+        let (owner, may_wait) = (id.owner(), claim.may_wait);
+        let reservation = Reservation {
+            id,
+            claim: Some(claim),
+            locks,
+            trial: None,
+            commands,
+            spent_ns: 0,
+            owes_response: true,
+            idle_ticks: 0,
+        };
+        self.by_owner.insert(owner, reservation);
+        if may_wait || !cx.is_lent(self.group) {
+            self.reserve(cx, link, owner, may_wait);
+        } else {
+            self.to_lock.push(owner);
         }
-        let reservation =
-            Reservation { id, claim, locks, trial: None, commands, owes_response: true, idle_ticks: 0 };
-        self.by_owner.insert(id.owner(), reservation);
+    }
+
+    fn reserve(&mut self, cx: &mut Services<'_>, link: &mut Link, owner: TransactionId, may_wait: bool) {
+        let Some(Reservation { id, locks, .. }) = self.by_owner.get(&owner) else { return };
+        if !cx.reserve_locks(self.group, owner, locks, may_wait) {
+            link.respond(cx, self.group, *id, Response::Conflict);
+            self.by_owner.remove(&owner);
+        }
+    }
+
+    /// The partition is back from a job.
+    pub(super) fn returned(&mut self, cx: &mut Services<'_>, link: &mut Link) {
+        self.owes_turn = core::mem::take(&mut self.has_loan);
+        for owner in core::mem::take(&mut self.to_lock) {
+            self.reserve(cx, link, owner, false);
+        }
+    }
+
+    /// Evaluates the rounds that are due, in order, until one needs a job.
+    fn evaluate(
+        &mut self,
+        cx: &mut Services<'_>,
+        link: &mut Link,
+        sessions: &mut Sessions,
+        last_tag: &mut u64,
+    ) {
+        let group = self.group;
+        while let Some(partition) = cx.partition(group)
+            && let Some(owner) = self.to_evaluate.pop_front()
+        {
+            let Some(reservation) = self.by_owner.get_mut(&owner) else { continue };
+            let own_ns = round::cost_ns(partition, reservation.claim.as_deref(), &reservation.commands);
+            let cost_ns = own_ns.saturating_add(reservation.spent_ns);
+            let has_scripts = reservation.commands.iter().any(script::is_call);
+            let is_inline = has_scripts || cx.admit_inline(cost_ns);
+            if !is_inline && self.owes_turn && cx.has_backlog(group) {
+                return self.to_evaluate.push_front(owner);
+            }
+            (reservation.spent_ns, *last_tag) = (cost_ns, *last_tag + 1);
+            let seed = cx.boot_id() ^ last_tag.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            let result = match reservation.take_round(cx, group, seed) {
+                Ok(round) if has_scripts => run_scripts(cx, group, sessions, round),
+                Ok(round) if is_inline => round.run(cx.partition_mut(group).expect("it was just seen")),
+                Ok(round) => {
+                    self.has_loan = true;
+                    return cx.lend(group, tag::ROUND, cost_ns, move |partition| Finished {
+                        group,
+                        owner,
+                        result: round.run(partition),
+                    });
+                }
+                Err(failure) => Err(failure),
+            };
+            self.finish(cx, link, Finished { group, owner, result });
+        }
+    }
+
+    /// Responds with a round's result, unless the reservation has ended meanwhile.
+    pub(super) fn finish(&mut self, cx: &mut Services<'_>, link: &mut Link, finished: Finished) {
+        let owner = finished.owner;
+        let Some(reservation) = self.by_owner.get_mut(&owner) else { return cx.discard(finished) };
+        let id = reservation.id;
+        let result = finished.result.and_then(|round| reservation.accept(cx, self.group, round));
+        let response = result.unwrap_or_else(|failure| {
+            self.end(cx, owner);
+            failure
+        });
+        if Bug::ReadLockNotKept.is_planted() && matches!(response, Response::Evaluated { writes: false, .. })
+        {
+            self.release_if_shared(cx, owner);
+        }
+        link.respond(cx, self.group, id, response);
     }
 
     pub(super) fn flush(
@@ -182,22 +271,8 @@ impl Reservations {
         sessions: &mut Sessions,
         last_tag: &mut u64,
     ) {
-        let granted = cx.take_granted_locks(self.group);
-        for owner in granted.into_iter().chain(core::mem::take(&mut self.to_evaluate)) {
-            let Some(reservation) = self.by_owner.get_mut(&owner) else { continue };
-            *last_tag += 1;
-            let (id, seed) = (reservation.id, cx.boot_id() ^ last_tag.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-            let response = reservation.evaluate(cx, self.group, sessions, seed).unwrap_or_else(|failure| {
-                self.end(cx, owner);
-                failure
-            });
-            if Bug::ReadLockNotKept.is_planted()
-                && matches!(response, Response::Evaluated { writes: false, .. })
-            {
-                self.release_if_shared(cx, owner);
-            }
-            link.respond(cx, self.group, id, response);
-        }
+        self.to_evaluate.extend(cx.take_granted_locks(self.group));
+        self.evaluate(cx, link, sessions, last_tag);
         if !self.to_confirm.is_empty() {
             *last_tag += 1;
             self.confirming.insert(*last_tag, core::mem::take(&mut self.to_confirm));
@@ -231,7 +306,7 @@ impl Reservations {
             .trial
             .as_ref()
             .filter(|trial| trial.is_valid(cx.group_wall_ms(self.group)))?;
-        let operations = trial.operations(cx.partition(self.group)?);
+        let operations = trial.to_operations();
         let mut work = Work { locks: self.by_owner.remove(&id.owner())?.locks, operations };
         if !work.writes() {
             // The participant logs only work with an exclusive lock.

@@ -14,6 +14,7 @@ use keypact_coordination::two_phase_commit::{
 use keypact_data::transaction::{Record, TABLE_LIMITS, records_entry};
 use keypact_protocol::{GroupId, Incarnation, NodeId, RequestId};
 
+use super::inspect::Tables;
 use super::link::Link;
 use super::message::{AttemptId, Call, Message, Response};
 use super::reservations::Reservations;
@@ -173,7 +174,17 @@ impl Site {
             && self.backlog.is_empty()
             && self.requests.is_empty()
             && self.output.records.is_empty())
+            || cx.is_lent(self.group)
             || has_unfinished(cx, self.group)
+    }
+
+    /// The state machine's copy of the partition's table.
+    pub(super) fn tables(&self) -> Option<Tables<'_>> {
+        let (participant, coordinator) = match self.machine.as_ref()? {
+            Machine::Participant(participant) => (Some(participant.table()), None),
+            Machine::Coordinator(coordinator) => (None, Some(coordinator.table())),
+        };
+        Some(Tables { participant, coordinator })
     }
 
     /// Commits that every participant has applied, although the coordinator's table still lists them.
@@ -275,10 +286,11 @@ impl Site {
         sessions: &mut Sessions,
         last_tag: &mut u64,
     ) {
-        self.reservations.flush(cx, link, sessions, last_tag);
+        // First, because a round may lend the partition.
         if self.machine.is_none() && (!self.backlog.is_empty() || has_unfinished(cx, self.group)) {
             self.start(cx);
         }
+        self.reservations.flush(cx, link, sessions, last_tag);
         let leads = match &self.machine {
             Some(Machine::Participant(participant)) => participant.leads(),
             Some(Machine::Coordinator(coordinator)) => coordinator.leads(),
@@ -450,7 +462,8 @@ impl Site {
     }
 }
 
-/// Whether the group's log holds a prepare or a decision that someone must follow up.
+/// Whether the group's log holds a prepare or a decision that someone must follow up. While the partition is lent, that is unknown:
+/// ask again when it returns.
 pub(super) fn has_unfinished(cx: &Services<'_>, group: GroupId) -> bool {
     cx.partition(group)
         .is_some_and(|partition| partition.prepared_count() > 0 || !partition.coordinator_table().is_empty())

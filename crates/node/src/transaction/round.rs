@@ -1,0 +1,104 @@
+//! One round of a transaction at one partition. It owns its inputs, so it runs the same on the main thread and in a job.
+
+use keypact_data::transaction::Trial;
+use keypact_data::{Command, Partition, entry};
+use keypact_protocol::Bug;
+use keypact_resp::Value;
+
+use super::message::{Claim, Replies, Reply, Response};
+use crate::errors;
+
+/// The estimate for checking one key before the first round.
+const KEY_NS: u64 = 200;
+
+/// What a round builds on.
+pub(super) enum Start {
+    First { claim: Box<Claim>, tolerates_expiry: bool, is_out_of_memory: bool },
+    Later(Trial),
+}
+
+pub(super) struct Round {
+    pub(super) start: Start,
+    pub(super) commands: Vec<Command>,
+    pub(super) stamp_ms: u64,
+    pub(super) seed: u64,
+    /// One of the commands uses a prefix that another keyspace has claimed.
+    pub(super) is_fenced: bool,
+    /// The driver is on another node, so the replies must be encoded.
+    pub(super) is_remote: bool,
+}
+
+/// A round that ran.
+pub(super) struct Evaluated {
+    pub(super) trial: Trial,
+    pub(super) replies: Replies,
+    /// What scripts published.
+    pub(super) messages: Vec<Command>,
+}
+
+/// The estimated time for executing the commands and undoing them.
+pub(super) fn cost_ns(partition: &Partition, claim: Option<&Claim>, commands: &[Command]) -> u64 {
+    let keys_ns = claim.map_or(0, |claim| claim.keys.len() as u64 * KEY_NS);
+    commands
+        .iter()
+        .map(|command| partition.cost_ns(command).saturating_mul(2))
+        .fold(keys_ns, u64::saturating_add)
+}
+
+impl Start {
+    /// Before the first round, checks the claim.
+    pub(super) fn into_trial(self, partition: &Partition, stamp_ms: u64) -> Result<Trial, Response> {
+        let (claim, tolerates_expiry, is_out_of_memory) = match self {
+            Start::First { claim, tolerates_expiry, is_out_of_memory } => {
+                (claim, tolerates_expiry, is_out_of_memory)
+            }
+            Start::Later(trial) => return Ok(trial),
+        };
+        if !claim.keys.iter().all(|lock| partition.owns(&lock.key)) {
+            return Err(Response::Failed);
+        }
+        let new = if tolerates_expiry { Trial::tolerating_expiry } else { Trial::new };
+        let trial = new(partition, stamp_ms, &claim.keys);
+        if let Some(reply) = claim.token.as_ref().and_then(|token| trial.check_token(partition, token)) {
+            return Err(Response::Repeat(Reply(reply)));
+        }
+        if !claim.watches.iter().all(|id| trial.is_watched(partition, *id))
+            && !Bug::WatchNotChecked.is_planted()
+        {
+            return Err(Response::Refused(Reply(Value::NullArray)));
+        }
+        if claim.grows && is_out_of_memory {
+            return Err(Response::Refused(Reply(errors::out_of_memory())));
+        }
+        Ok(trial)
+    }
+}
+
+impl Round {
+    /// Evaluates commands without scripts. An error ends the reservation.
+    pub(super) fn run(self, partition: &mut Partition) -> Result<Evaluated, Response> {
+        let mut trial = self.start.into_trial(partition, self.stamp_ms)?;
+        if !trial.is_valid(self.stamp_ms) || self.is_fenced {
+            return Err(Response::Failed);
+        }
+        let replies = Value::Array(trial.evaluate(partition, self.seed, &self.commands));
+        Evaluated::new(trial, replies, Vec::new(), self.is_remote)
+    }
+}
+
+impl Evaluated {
+    /// `replies` is an array, or the error that refuses the whole transaction.
+    pub(super) fn new(
+        trial: Trial,
+        replies: Value,
+        messages: Vec<Command>,
+        is_remote: bool,
+    ) -> Result<Evaluated, Response> {
+        let Value::Array(each) = &replies else { return Err(Response::Refused(Reply(replies))) };
+        if each.iter().any(entry::is_wrong_partition) {
+            return Err(Response::Failed);
+        }
+        let replies = if is_remote { Replies::encode(&replies) } else { Replies::Decoded(replies) };
+        Ok(Evaluated { trial, replies, messages })
+    }
+}
