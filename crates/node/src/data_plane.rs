@@ -1,5 +1,6 @@
 //! The replicas and the router, and the delivery of peer frames and results between them.
 
+mod progress;
 mod relay;
 
 use keypact_coordination::raft;
@@ -209,6 +210,18 @@ impl DataPlane {
                     &mut self.groups,
                     env,
                 );
+            }
+            Signal::Working { group, cause } => env.shared.progress.record_leader(
+                GroupId(group),
+                cause,
+                &env.shared.catalog,
+                env.context.now_ns,
+            ),
+            Signal::Inquire(inquiry) => self.inbound.answer_inquiry(from, inquiry, &self.groups, env),
+            Signal::Status(inquiry, _) if inquiry.boot_id != env.shared.boot_id => {}
+            Signal::Status(inquiry, status) => {
+                let input = Input::Status { from, inquiry, status };
+                self.router.step(SessionId(inquiry.session), input, &mut self.groups, env);
             }
             Signal::NotLeader { group, leader } => {
                 self.router.redirected(GroupId(group), from, leader.map(NodeId), env.shared)

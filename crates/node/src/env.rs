@@ -18,6 +18,7 @@ use crate::jobs::Jobs;
 use crate::memory::Memory;
 use crate::notices::{Module, Notice};
 use crate::peers::Peers;
+use crate::progress::Progress;
 use crate::timers::Timers;
 use crate::wire::Frame;
 use crate::{
@@ -67,6 +68,7 @@ pub(crate) struct Shared {
     pub(crate) budgets: Budgets,
     pub(crate) memory: Memory,
     pub(crate) jobs: Jobs,
+    pub(crate) progress: Progress,
     pub(crate) holds: Holds,
     pub(crate) arena: DraftArena,
     /// The memory used by all replicas' data, as of their last flush.
@@ -91,6 +93,7 @@ impl Shared {
             peers: Peers::new(&options, boot_id, roster),
             memory: Memory::new(&options),
             jobs: Jobs::new(&options),
+            progress: Progress::default(),
             options,
             boot_id,
             catalog,

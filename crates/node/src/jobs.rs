@@ -196,6 +196,19 @@ impl Jobs {
         (owner, output)
     }
 
+    /// Whether no job waits or runs.
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The group of each waiting or running job that belongs to a replica.
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = GroupId> {
+        self.entries
+            .values()
+            .filter_map(|entry| if let Owner::Replica(group) = entry.owner { Some(group) } else { None })
+    }
+
     pub(crate) fn report(&self) -> JobReport {
         let (running, started) = (self.running as u64, self.started);
         JobReport { waiting: self.entries.len() as u64 - running, running, started }

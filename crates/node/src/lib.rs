@@ -40,6 +40,7 @@ mod node;
 mod notices;
 mod overlay;
 mod peers;
+mod progress;
 mod pubsub;
 mod recovery;
 mod replica;

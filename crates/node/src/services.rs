@@ -8,6 +8,7 @@ mod jobs;
 mod journal;
 mod locks;
 mod peers;
+mod progress;
 mod replicas;
 
 use keypact_protocol::{Context, GroupId, NodeId};

@@ -16,6 +16,8 @@ pub(crate) enum TimerKey {
     Sweep,
     /// Removal of idle inbound streams.
     SweepInbound,
+    /// The next look at which groups are working.
+    Progress,
     /// Node-level heartbeats.
     Ping,
     /// Records of keyspaces with relaxed durability are due for a sync.

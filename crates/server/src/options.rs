@@ -31,7 +31,7 @@ pub struct Options {
     pub maxmemory_policy: keypact_node::Eviction,
     /// Whether `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` cover only the partitions that this node leads.
     pub local_scans: bool,
-    /// A command that does not block is answered within this time.
+    /// A command that does not block is answered within this time of its arrival or last progress.
     pub command_timeout_ms: u64,
     /// How long a stopping node waits for commands in flight, and for clients to read the replies.
     pub drain_ms: u64,

@@ -62,8 +62,8 @@ table! {
         clock_skew_bound_ms: u64 => settings.node, "How far a leader's timestamps may be from the majority's wall clocks.";
         disk_hang_ms: u64 => settings.node, "A leader whose log write takes longer steps down.";
         hold_ms: u64 => settings.node, "A command waits this long for a leader or for space in the log, and is then refused.";
-        forward_timeout_ms: u64 => settings.node, "A forwarded write without a reply in this time is resent or answered with UNCERTAIN.";
-        command_timeout_ms: u64 => options, "Every command that does not block is answered within this time.";
+        forward_timeout_ms: u64 => settings.node, "A forwarded write without a reply or progress in this time is resent or answered with UNCERTAIN.";
+        command_timeout_ms: u64 => options, "Every command that does not block is answered within this time of its arrival or last progress.";
         handshake_ms: u64 => settings.limits, "Limit on connecting to a peer, and on the handshake. DNS look-ups do not count.";
         peer_silence_ms: u64 => options, "Both connections to a peer are reset when either is silent this long.";
         client_stall_ms: u64 => options, "A client at output_bytes that neither reads nor sends for this long is disconnected.";

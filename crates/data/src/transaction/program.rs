@@ -71,6 +71,15 @@ impl Program {
         self.remaining.iter().filter(|statement| statement.has_follow_ups()).count()
     }
 
+    /// The estimated time that [`Program::advance`] takes for replies of this size, in nanoseconds.
+    #[doc(hidden)]
+    pub fn advance_cost_ns(&self, reply_bytes: u64) -> u64 {
+        // Loading the values, running the command and exporting its result, against copying a value once.
+        const COMPUTE_NS_PER_BYTE: u64 = 40;
+        let computes = self.running.iter().any(|(statement, _)| statement.computes());
+        if computes { reply_bytes.saturating_mul(COMPUTE_NS_PER_BYTE) } else { reply_bytes / 2 }
+    }
+
     /// Takes one reply for each step of the last round, and returns the next round. It is empty at the end.
     pub fn advance(&mut self, replies: Vec<Value>) -> Vec<Step> {
         let expected = self.follow_ups + self.running.iter().map(|(_, count)| count).sum::<usize>();

@@ -209,6 +209,11 @@ impl Statement {
         )
     }
 
+    /// Whether the client's node runs the command on copies of its values.
+    pub(super) fn computes(&self) -> bool {
+        matches!(self.method, Method::Gather)
+    }
+
     pub(super) fn has_follow_ups(&self) -> bool {
         !self.is_independent() && self.command.spec().is_write()
     }

@@ -91,9 +91,9 @@ pub struct NodeConfig {
     pub clock_skew_bound_ms: u64,
     /// A write to disk that takes longer than this makes a leader step down.
     pub disk_hang_ms: u64,
-    /// How long a command waits for a leader before it is refused.
+    /// How long a command waits for a leader before it is refused. It counts from the last progress of long work ahead of it.
     pub hold_ms: u64,
-    /// How long a forwarded command waits for its answer before its outcome is called uncertain.
+    /// How long a forwarded command waits for its answer or a sign of progress before its outcome is called uncertain.
     pub forward_timeout_ms: u64,
     /// Commands of one connection that may be under way or waiting.
     pub session_limit: usize,

@@ -16,7 +16,7 @@ pub struct NodeOptions {
     pub format: u32,
     /// The highest cluster version that the node agrees to.
     pub highest_version: u32,
-    /// Every non-blocking command is answered within this time.
+    /// Every non-blocking command is answered within this time of its arrival, or of the last progress of long work that it waits for.
     pub command_timeout_ms: u64,
     /// The memory limit for the data of all local replicas; 0 means none.
     pub maxmemory_bytes: u64,

@@ -102,6 +102,12 @@ impl Capture {
     }
 
     pub(super) fn advance(&mut self, cx: &mut Services<'_>) {
+        if let Some((group, _)) = self.round.awaited().filter(|_| self.phase != Phase::Survey) {
+            // The answer may wait for a job that has the partition.
+            let progress_ns = cx.job_progress_ns(group);
+            self.deadline_ns = self.deadline_ns.max(progress_ns + ATTEMPT_NS);
+            self.give_up_ns = self.give_up_ns.max(progress_ns + BEGIN_NS);
+        }
         let (now_ns, is_due) = (cx.now_ns(), cx.now_ns() >= self.deadline_ns);
         if self.phase == Phase::Survey {
             self.round.skip_dead_nodes(cx);

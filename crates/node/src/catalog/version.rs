@@ -60,6 +60,8 @@ features! {
     CapacityReports = 3,
     /// Servers send each other their observations of health, and their use of disk and CPU.
     HealthReports = 3,
+    /// Messages that tell a waiting router or transaction that long work is progressing.
+    ProgressReports = 3,
 }
 
 impl Feature {

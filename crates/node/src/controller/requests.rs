@@ -6,7 +6,7 @@ use super::MILLISECOND_NS;
 use super::message::{Message, Request};
 use super::uplink::CatalogLeader;
 use crate::SessionId;
-use crate::catalog::Feature;
+use crate::catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceState};
 use crate::services::{Module, Notice, Services};
 
 /// The most requests that wait at one node.
@@ -59,6 +59,8 @@ struct Pending {
     /// Executing it twice does no harm.
     is_idempotent: bool,
     began_ns: u64,
+    /// When the work that it waits for last showed progress.
+    progress_ns: u64,
     extra_ms: u64,
     stage: Stage,
 }
@@ -100,6 +102,7 @@ impl Requests {
             request,
             is_idempotent,
             began_ns: cx.now_ns(),
+            progress_ns: 0,
             stage,
         });
     }
@@ -144,7 +147,14 @@ impl Pending {
         last_id: &mut u64,
     ) -> Option<Value> {
         let waited_ms = (cx.now_ns() - self.began_ns) / MILLISECOND_NS;
-        let is_overdue = waited_ms >= cx.options().command_timeout_ms + self.extra_ms;
+        if matches!(
+            (&self.stage, &self.request),
+            (Stage::Sent { .. }, Request::Command(_) | Request::ResumeCreate(_))
+        ) {
+            self.progress_ns = self.progress_ns.max(awaited_progress_ns(cx));
+        }
+        let idle_ms = (cx.now_ns() - self.began_ns.max(self.progress_ns)) / MILLISECOND_NS;
+        let is_overdue = idle_ms >= cx.options().command_timeout_ms + self.extra_ms;
         // The load of starting many groups can itself cost the catalog its leader.
         if self.extra_ms > 0
             && matches!(self.stage, Stage::Sent { leader, .. } if current != Some(leader))
@@ -195,4 +205,14 @@ pub(super) fn unavailable(cx: &Services<'_>) -> Value {
         "CLUSTERDOWN",
         "NOQUORUM the catalog has no leader that this node can reach; nothing was applied",
     )
+}
+
+/// When a data group that the controller is waiting for last had jobs: `default` while it must change its fences, or a half of a split.
+pub(super) fn awaited_progress_ns(cx: &Services<'_>) -> u64 {
+    let (catalog, topology) = (cx.catalog(), cx.catalog().topology());
+    let is_changing = topology.keyspaces().any(|keyspace| keyspace.state != KeyspaceState::Active);
+    let fenced = catalog.keyspace(DEFAULT_KEYSPACE).filter(|_| is_changing).into_iter();
+    let halves = topology.split().into_iter().flat_map(|split| [split.source, split.target]);
+    let groups = fenced.flat_map(|default| default.groups.iter().copied()).chain(halves);
+    groups.map(|group| cx.job_progress_ns(group)).max().unwrap_or(0)
 }

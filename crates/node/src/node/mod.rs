@@ -20,6 +20,7 @@ use crate::env::{Call, Env, MS, Shared};
 use crate::groups::Groups;
 use crate::groups::lifecycle::Lifecycle;
 use crate::jobs::Owner;
+use crate::progress::Cause;
 use crate::replica::Replica;
 use crate::replica::adapter::Step;
 use crate::services::{Module, Notice, Services};
@@ -131,7 +132,10 @@ impl Node {
             (Owner::Nobody, _) => {}
             (Owner::Module(module, tag), output) => env.notify(module, Notice::JobDone { tag, output }),
             (Owner::Replica(group), output) => match self.plane.groups.activate(group, env.shared) {
-                Some(replica) => replica.on_job_done(job, output, env),
+                Some(replica) => {
+                    env.shared.note_progress(group, Cause::Jobs, context.now_ns);
+                    replica.on_job_done(job, output, env)
+                }
                 None => env.shared.jobs.discard(output),
             },
         }
@@ -189,6 +193,9 @@ impl Node {
             "a batch leaves no work queued"
         );
         env.shared.jobs.end_turn();
+        if !env.shared.jobs.is_idle() {
+            env.shared.schedule_progress_round(context.now_ns);
+        }
         self.plane.announce_large_payload(env);
         self.plane.groups.release_log(|| self.plane.lifecycle.oldest_needed_lsn(), env);
         env.shared.peers.send_heartbeats(context.wall_ms, env.io);
@@ -425,6 +432,7 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
             TimerKey::Module(module, tag) => env.notify(module, Notice::Timer(tag)),
             TimerKey::Sweep => plane.router.sweep(&mut plane.groups, env),
             TimerKey::SweepInbound => plane.inbound.sweep(env),
+            TimerKey::Progress => plane.progress_round(env),
             TimerKey::Ping => plane.ping_round(env),
             TimerKey::LazySync => plane.groups.on_lazy_sync_due(),
             TimerKey::MoveThrottle => crate::budgets::move_throttle::release(env),

@@ -143,7 +143,7 @@ impl Replica {
     }
 
     /// When a job of this cost that is submitted now becomes overdue.
-    pub(super) fn overdue_ns(cost_ns: u64, env: &Env<'_>) -> u64 {
+    pub(crate) fn overdue_ns(cost_ns: u64, env: &Env<'_>) -> u64 {
         let allowed_ns = env.shared.options.job_timeout_ms.saturating_mul(MS);
         env.now_ns().saturating_add(allowed_ns).saturating_add(cost_ns.saturating_mul(ESTIMATE_FACTOR))
     }

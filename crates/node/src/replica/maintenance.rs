@@ -38,6 +38,8 @@ pub(super) struct Maintenance {
     /// The last tick, eviction or rebase. Only one is in flight, or a leader without a quorum would fill its log with them.
     proposal: Option<RequestId>,
     reply_expiry: ReplyExpiry,
+    /// A term that this replica has led, and since when it has let no reply expire in it.
+    pub(super) keeps_replies_since: Option<(u64, u64)>,
     /// The last resend that was queued behind a script. No reply expires until it has ended.
     pub(super) held_resend: Option<RequestId>,
     /// The index and hash of the catalog or of a protocol's own state, when last requested.
@@ -100,7 +102,14 @@ impl Replica {
             return false;
         }
         let Some(through) = self.maintenance.reply_expiry.take_due() else { return false };
+        self.maintenance.keeps_replies_since = Some((self.view.term, env.now_ns()));
         self.propose_maintenance(Some(&once::expire_replies(through)), env).is_some()
+    }
+
+    /// Whether this replica has led since that time and let no reply expire. A resend that was safe then is still safe now.
+    pub(crate) fn has_kept_replies_since(&self, at_ns: u64) -> bool {
+        let since = self.maintenance.keeps_replies_since;
+        self.leads() && since.is_some_and(|(term, since_ns)| term == self.view.term && since_ns <= at_ns)
     }
 
     /// Stamps never decrease, so after clocks that were ahead are corrected, nothing would expire until they caught up.

@@ -433,6 +433,7 @@ impl Replica {
         let (group, term) = (self.group, self.view.term);
         if self.leads() {
             self.first_led_term.get_or_insert(term);
+            self.maintenance.keeps_replies_since = Some((term, env.now_ns()));
             assert!(
                 self.raft().is_none() || self.clocks.knows_majority(),
                 "a Raft leader has heard a majority's clocks"

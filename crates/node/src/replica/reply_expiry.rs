@@ -1,7 +1,7 @@
 //! Decides when the replies that a partition keeps for resent commands may expire.
 //!
-//! A router resends a command only within its timeout, by its monotonic clock. So the leader notes the latest reply, and waits
-//! that long by its own monotonic clock. Wall clocks play no part.
+//! A router resends a command only within its timeout of a moment when it was not yet applied, by its monotonic clock.
+//! So the leader notes the latest reply, and waits that long by its own monotonic clock. Wall clocks play no part.
 
 use crate::env::MS;
 

@@ -47,7 +47,7 @@ enum Barrier {
     Wait(Wait),
     /// A module has the command, and enforces its deadline.
     Admin,
-    /// The same, but the deadlines of later commands keep running.
+    /// The same, but the deadlines of later commands keep running unless it reports progress.
     Transaction,
 }
 
@@ -111,6 +111,10 @@ impl Connection {
 
     pub(super) fn last_write(&mut self, group: GroupId) -> &mut Option<Token> {
         &mut self.streams.of(group).token
+    }
+
+    pub(super) fn note_progress(&mut self, at_ns: u64) {
+        self.queue.progress_ns = self.queue.progress_ns.max(at_ns);
     }
 
     fn take_order(&mut self) -> u64 {
@@ -179,6 +183,12 @@ impl Connection {
             Input::Reply { from, group, token, reply } => {
                 self.streams.of(group).on_reply(from, reply, token, queue, scope)
             }
+            Input::Status { from, inquiry, status } => {
+                let mut busy = self.streams.busy();
+                if let Some(stream) = busy.find(|stream| stream.group().0 == inquiry.group) {
+                    stream.on_status(from, inquiry, status, queue);
+                }
+            }
             Input::ResumeStream(group) => self.streams.of(group).dispatch(queue, scope),
             Input::Resume => self.advance(scope),
             Input::Copies { group, token, count } => {
@@ -240,6 +250,8 @@ impl Connection {
             return false;
         };
         request.header.routed_ns = scope.env.now_ns();
+        self.queue.postpone_deadline(&mut request.header, self.queue.progress_ns);
+        let header = request.header;
         match plan {
             Plan::Group(group) => self.streams.of(group).push(request, &mut self.queue, scope),
             Plan::Refuse(error) => self.queue.reply(&header, error(), scope.env),
@@ -295,6 +307,7 @@ impl Connection {
     /// Returns whether the connection is free of barriers now.
     fn advance_barrier(&mut self, scope: &mut Scope<'_, '_>) -> bool {
         while let Some((header, barrier)) = self.barrier.as_deref_mut().filter(|_| self.queue.routed == 0) {
+            self.queue.postpone_deadline(header, self.queue.progress_ns);
             let header = *header;
             let progress = match barrier {
                 Barrier::Admin | Barrier::Transaction => return false,
@@ -357,8 +370,9 @@ impl Connection {
             "routed commands are counted"
         );
         self.streams.busy().for_each(|stream| stream.sweep(&mut self.queue, scope));
+        let progress_ns = self.queue.progress_ns;
         let is_late = |queued: &mut Queued, scope: &Scope<'_, '_>| {
-            let arrived_ns = queued.request.header.arrived_ns;
+            let arrived_ns = queued.request.header.arrived_ns.max(progress_ns);
             scope.is_past_deadline(arrived_ns)
                 || (scope.env.shared.awaits_catalog()
                     && scope.has_passed(arrived_ns, scope.env.config().hold_ms))

@@ -16,13 +16,13 @@ use crate::replica::requests::{Ending, Origin, Ticket};
 use crate::replica::{Admission, Freshness};
 use crate::timers::TimerKey;
 use crate::wire::parts::{self, PART_BYTES, REPLY_BYTES_MAX};
-use crate::wire::{Conditions, Frame, Token, value};
+use crate::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Token, value};
 use crate::{CATALOG, Forward, ForwardReply, PeerFrame, PeerMessage, Resolution, SessionId, Traffic, errors};
 
 const STREAMS_MAX: usize = 65_536;
-/// Commands of one stream that wait for their turn. More are dropped, and time out at the sender.
+/// Commands of one stream that wait for their turn. More are refused, and the sender tries again once these are answered.
 const PARKED_MAX: usize = 4_096;
-/// A resend that has waited longer is not executed, because the stored reply to its first copy may have expired.
+/// The stored reply to a resend's first copy is kept for at least this long after the resend arrives.
 const RESEND_WAIT_NS: u64 = RETENTION_MARGIN_MS / 2 * MS;
 const IDLE_NS: u64 = 60_000 * MS;
 const SWEEP_NS: u64 = 10_000 * MS;
@@ -88,7 +88,12 @@ struct Stream {
     sender: Sender,
     next_place: u64,
     is_refused: bool,
-    in_flight: usize,
+    /// The first place that found no room. No command from there on is executed.
+    end_place: u64,
+    /// The places of the commands at the replica, in ascending order.
+    in_flight: VecDeque<u64>,
+    /// The place after the last command that ended at the replica.
+    unapplied_from: u64,
     parked: BTreeMap<u64, Received>,
     used_ns: u64,
 }
@@ -122,7 +127,11 @@ impl Stream {
             return false;
         }
         self.next_place += 1;
-        if env.now_ns() > at_ns + RESEND_WAIT_NS && once::is_resend(&command) {
+        let kept_until_ns = at_ns + RESEND_WAIT_NS;
+        if env.now_ns() > kept_until_ns
+            && once::is_resend(&command)
+            && !replica.has_kept_replies_since(kept_until_ns)
+        {
             self.sender.reply(place, Resolution::Uncertain, None, env);
             return true;
         }
@@ -134,12 +143,12 @@ impl Stream {
         } else if conditions.revision < replica.span_revision() && command.covers_keyspace() {
             self.sender.reply(place, Resolution::Value(errors::wrong_partition()), None, env);
         } else if !is_write
-            && self.in_flight == 0
+            && self.in_flight.is_empty()
             && let Some(value) = replica.read_directly(&command, freshness, env)
         {
             self.sender.reply(place, Resolution::Value(value), None, env);
         } else {
-            self.in_flight += 1;
+            self.in_flight.push_back(place);
             replica.execute(Ticket { origin, number: place }, command, freshness, env);
         }
         true
@@ -174,7 +183,7 @@ pub(crate) struct Inbound {
 impl Inbound {
     #[cfg(test)]
     pub(crate) fn streams_in_flight(&self) -> Vec<usize> {
-        self.streams.values().map(|stream| stream.in_flight).collect()
+        self.streams.values().map(|stream| stream.in_flight.len()).collect()
     }
 
     /// `conditions` is `None` for a command in the format of cluster version 1.
@@ -216,9 +225,13 @@ impl Inbound {
         stream.used_ns = env.now_ns();
         stream.is_refused |= is_outdated;
         let received = Received { command, conditions: conditions.unwrap_or_default(), at_ns: env.now_ns() };
-        if place == stream.next_place && stream.parked.is_empty() {
+        if place >= stream.end_place || place - stream.next_place >= PARKED_MAX as u64 {
+            stream.end_place = stream.end_place.min(place);
+            stream.parked.split_off(&place);
+            stream.sender.redirect(place, groups, env);
+        } else if place == stream.next_place && stream.parked.is_empty() {
             stream.start(id, received, groups, env);
-        } else if stream.parked.len() < PARKED_MAX {
+        } else {
             stream.parked.entry(place).or_insert(received);
             if stream.is_refused { stream.refuse(groups, env) } else { stream.resume(id, groups, env) }
         }
@@ -250,7 +263,9 @@ impl Inbound {
             sender,
             next_place: 0,
             is_refused: false,
-            in_flight: 0,
+            end_place: u64::MAX,
+            in_flight: VecDeque::new(),
+            unapplied_from: 0,
             parked: BTreeMap::new(),
             used_ns: env.now_ns(),
         };
@@ -275,7 +290,9 @@ impl Inbound {
         env: &mut Env<'_>,
     ) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        stream.in_flight -= 1;
+        let at = stream.in_flight.iter().position(|other| *other == place);
+        stream.in_flight.remove(at.expect("a command ends once"));
+        stream.unapplied_from = stream.unapplied_from.max(place + 1);
         let (resolution, token) = match ending {
             Ending::Reply(value, token) => (Resolution::Value(value), token),
             Ending::WrongPartition(_) => (Resolution::Value(errors::wrong_partition()), None),
@@ -287,6 +304,30 @@ impl Inbound {
             }
         };
         stream.sender.reply(place, resolution, token, env);
+    }
+
+    /// Tells a sender that waits how its stream is doing. Silence lets its commands time out.
+    pub(crate) fn answer_inquiry(
+        &mut self,
+        from: NodeId,
+        inquiry: Inquiry,
+        groups: &Groups,
+        env: &mut Env<'_>,
+    ) {
+        let Inquiry { boot_id, session, generation, place, .. } = inquiry;
+        let key = Key { node: from, boot_id, session, group: GroupId(inquiry.group) };
+        let stream = self.ids.get(&key).and_then(|id| self.streams.get_mut(id));
+        let Some(stream) = stream.filter(|stream| stream.sender.generation == generation) else { return };
+        stream.used_ns = env.now_ns();
+        let progress_ns = env.shared.progress.of(key.group).local_ns;
+        let Some(replica) = groups.get(key.group).filter(|_| progress_ns > 0) else { return };
+        let status = StreamStatus {
+            has_command: stream.in_flight.binary_search(&place).is_ok()
+                || (place == stream.next_place && stream.parked.contains_key(&place)),
+            idle_ns: env.now_ns().saturating_sub(progress_ns),
+            unapplied_from: (replica.leads() && !replica.view().paused).then_some(stream.unapplied_from),
+        };
+        env.send(from, Traffic::Control, Frame::Signal(Signal::Status(inquiry, status)));
     }
 
     pub(crate) fn sweep(&mut self, env: &mut Env<'_>) {
@@ -303,7 +344,7 @@ impl Inbound {
         let idle = self
             .streams
             .iter()
-            .filter(|(_, stream)| stream.in_flight == 0 && stream.used_ns <= unused_since_ns);
+            .filter(|(_, stream)| stream.in_flight.is_empty() && stream.used_ns <= unused_since_ns);
         let mut idle: Vec<(u64, u64)> = idle.map(|(id, stream)| (stream.used_ns, *id)).collect();
         idle.sort_unstable();
         for (_, id) in idle.into_iter().take(most) {

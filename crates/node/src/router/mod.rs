@@ -25,7 +25,7 @@ use crate::env::{Env, MS, Shared, Table};
 use crate::groups::Groups;
 use crate::replica::requests::Ending;
 use crate::timers::TimerKey;
-use crate::wire::Token;
+use crate::wire::{Inquiry, StreamStatus, Token};
 use crate::{ForwardReply, SessionId};
 use connection::Connection;
 use leaders::Leaders;
@@ -104,6 +104,11 @@ pub(crate) enum Input {
         token: Token,
         count: u64,
     },
+    Status {
+        from: NodeId,
+        inquiry: Inquiry,
+        status: StreamStatus,
+    },
 }
 
 #[derive(Default)]
@@ -167,6 +172,13 @@ impl Router {
     pub(crate) fn note_write(&mut self, session: SessionId, group: GroupId, position: Option<Token>) {
         if let Some(connection) = self.connections.get_mut(&session).filter(|_| position.is_some()) {
             *connection.last_write(group) = position;
+        }
+    }
+
+    /// The command that a module runs for the connection showed progress, so those behind it may wait longer.
+    pub(crate) fn note_progress(&mut self, session: SessionId, at_ns: u64) {
+        if let Some(connection) = self.connections.get_mut(&session) {
+            connection.note_progress(at_ns);
         }
     }
 

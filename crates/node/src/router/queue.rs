@@ -32,6 +32,8 @@ pub(super) struct Header {
     /// Its position among the connection's commands.
     pub(super) order: u64,
     pub(super) seq: u64,
+    /// When it arrived, or a later time of progress at which it was certainly not applied yet. It may be resent for one command
+    /// timeout from then, because its reply is kept for longer than that.
     pub(super) arrived_ns: u64,
     /// When it was assigned to its current group.
     pub(super) routed_ns: u64,
@@ -76,6 +78,8 @@ pub(super) struct Queue {
     pub(super) is_read_only: bool,
     /// `SESSION SET` was used.
     pub(super) has_session: bool,
+    /// When a command of the connection last showed progress. The deadlines of unrouted commands count from then.
+    pub(super) progress_ns: u64,
     /// The number of resends of each unanswered write that may already be applied, by its order.
     resends: BTreeMap<u64, u8>,
 }
@@ -92,6 +96,7 @@ impl Queue {
             notifies_idle: false,
             is_read_only: false,
             has_session: false,
+            progress_ns: 0,
             resends: BTreeMap::new(),
         }
     }
@@ -99,6 +104,14 @@ impl Queue {
     #[inline]
     pub(super) fn is_resent(&self, header: &Header) -> bool {
         !self.resends.is_empty() && self.resends.contains_key(&header.order)
+    }
+
+    /// Counts a command's deadline from `at_ns`, when its current copy was not applied. An earlier copy of a resent one may have been.
+    #[inline]
+    pub(super) fn postpone_deadline(&self, header: &mut Header, at_ns: u64) {
+        if at_ns > header.arrived_ns && !self.is_resent(header) {
+            header.arrived_ns = at_ns;
+        }
     }
 
     /// Notes that the write's outcome is unknown. Returns whether it may be sent once more.

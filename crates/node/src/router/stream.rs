@@ -4,6 +4,7 @@
 //!
 //! Invariant: a write that may have entered a log is sent again only in an envelope that makes it idempotent ([`resend`]).
 
+mod deadlines;
 mod resend;
 
 use std::collections::VecDeque;
@@ -82,6 +83,9 @@ pub(super) struct Stream {
     refusal: Option<Refusal>,
     /// When a replica last answered. A pipeline that makes progress is bounded only by the command timeout.
     answered_ns: u64,
+    /// When the replica that the stream waited for was last known to be working.
+    progress_ns: u64,
+    inquired_ns: u64,
     /// Distinguishes this stream's envelopes from those of an earlier connection or process.
     epoch: Option<u64>,
     /// The last command that the local replica got in an envelope, until it ends.
@@ -101,6 +105,8 @@ impl Stream {
             route: None,
             refusal: None,
             answered_ns: 0,
+            progress_ns: 0,
+            inquired_ns: 0,
             epoch,
             last_local,
             token: None,
@@ -137,7 +143,8 @@ impl Stream {
     /// Starts as many waiting commands as can start.
     pub(super) fn dispatch(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
         assert!(self.sent.is_empty() || self.local.is_empty(), "commands are in flight at one node only");
-        while let Some(request) = self.waiting.pop_front() {
+        while let Some(mut request) = self.waiting.pop_front() {
+            queue.postpone_deadline(&mut request.header, self.progress_ns);
             if let Some(request) = self.start(request, queue, scope) {
                 return self.waiting.push_front(request);
             }
@@ -164,8 +171,7 @@ impl Stream {
     /// Returns the request if it must wait.
     #[inline]
     fn start(&mut self, request: Request, queue: &mut Queue, scope: &mut Scope<'_, '_>) -> Option<Request> {
-        if queue.is_resent(&request.header) && scope.is_past_deadline(request.header.arrived_ns) {
-            // This process may have been paused for longer than the partition keeps the first reply.
+        if queue.is_resent(&request.header) && self.may_have_lost_reply(&request.header, scope) {
             queue.answer(self.group, &request.header, errors::uncertain(scope.env.shared), scope.env);
             return None;
         }
@@ -494,11 +500,12 @@ impl Stream {
 
     /// Enforces the timeouts.
     pub(super) fn sweep(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
-        let hold_ms = scope.env.config().hold_ms;
+        self.follow_progress(queue, scope);
+        let (hold_ms, progress_ns) = (scope.env.config().hold_ms, self.progress_ns);
         while let Some(request) = self.waiting.pop_front_if(|request| {
-            (scope.has_passed(request.header.routed_ns.max(self.answered_ns), hold_ms)
+            (scope.has_passed(request.header.routed_ns.max(self.answered_ns).max(progress_ns), hold_ms)
                 && !queue.is_resent(&request.header))
-                || scope.is_past_deadline(request.header.arrived_ns)
+                || scope.is_past_deadline(request.header.arrived_ns.max(progress_ns))
         }) {
             let leader = scope.common.leaders.leader(self.group, scope.groups, scope.env.shared);
             let is_busy = match scope.groups.get(self.group).filter(|replica| replica.leads()) {
@@ -514,7 +521,9 @@ impl Stream {
             };
             queue.answer(self.group, &request.header, error, scope.env);
         }
-        while let Some(header) = self.local.pop_front_if(|header| scope.is_past_deadline(header.arrived_ns)) {
+        while let Some(header) =
+            self.local.pop_front_if(|header| scope.is_past_deadline(header.arrived_ns.max(progress_ns)))
+        {
             let error = if header.is_write {
                 errors::write_timed_out(scope.env.shared)
             } else {
@@ -532,14 +541,14 @@ impl Stream {
         let Some(route) = &mut self.route else { return };
         let is_given_up = route.give_up_at_ns.take_if(|at_ns| scope.env.now_ns() >= *at_ns).is_some();
         // Replies may be queued behind a large one that is still arriving.
-        let progress_ns = scope.env.shared.peers.part_received_ns(route.target.node);
+        let progress_ns = scope.env.shared.peers.part_received_ns(route.target.node).max(self.progress_ns);
         let is_late = |sent: &&Sent| {
             let progress_ns = if sent.is_overtaken { progress_ns } else { progress_ns.max(self.answered_ns) };
             let mebibytes = sent.request.command.arguments().buffer.len() as u64 >> 20;
             let timeout_ms = scope.env.config().forward_timeout_ms + mebibytes * TIMEOUT_MS_PER_MIB;
             is_given_up
                 || scope.has_passed(sent.sent_ns.max(progress_ns), timeout_ms)
-                || scope.is_past_deadline(sent.request.header.arrived_ns)
+                || scope.is_past_deadline(sent.request.header.arrived_ns.max(self.progress_ns))
         };
         let late = self.sent.iter().take_while(is_late).count();
         if late == 0 {
@@ -572,8 +581,8 @@ impl Stream {
                 self.put_back(request);
             } else if is_overtaken || last_write.is_some_and(|last| at <= last) {
                 queue.answer(self.group, &header, unanswered(&header, scope.env), scope.env);
-            } else if scope.has_passed(header.routed_ns, patience_ms)
-                || scope.is_past_deadline(header.arrived_ns)
+            } else if scope.has_passed(header.routed_ns.max(self.progress_ns), patience_ms)
+                || scope.is_past_deadline(header.arrived_ns.max(self.progress_ns))
             {
                 queue.answer(self.group, &header, errors::no_leader(scope.env.shared, self.group), scope.env);
             } else {

@@ -4,6 +4,7 @@ use keypact_data::Partition;
 use keypact_protocol::GroupId;
 
 use super::Services;
+use crate::catalog::DEFAULT_KEYSPACE;
 use crate::jobs::{Lane, Owner};
 use crate::notices::Notice;
 use crate::replica::Replica;
@@ -33,6 +34,17 @@ impl Services<'_> {
     /// Whether the local replica has entries or reads that wait for a job.
     pub(crate) fn has_backlog(&self, group: GroupId) -> bool {
         self.plane.groups.get(group).is_some_and(Replica::has_backlog)
+    }
+
+    /// The lane for work on copies of values from this group's keyspace.
+    pub(crate) fn read_lane(&self, group: Option<GroupId>) -> Lane {
+        let descriptor = group.and_then(|group| self.catalog().group(group));
+        Lane::Reads(descriptor.map_or(DEFAULT_KEYSPACE, |descriptor| descriptor.keyspace))
+    }
+
+    /// When a job of this cost that is submitted now becomes overdue.
+    pub(crate) fn overdue_ns(&self, cost_ns: u64) -> u64 {
+        Replica::overdue_ns(cost_ns, &self.env)
     }
 
     /// Frees something large on a worker.

@@ -10,16 +10,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use keypact_data::Command;
 use keypact_data::transaction::{Program, Request, Step};
-use keypact_data::{Command, once};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::barriers::Barrier;
+use super::computation::{Computation, Computed, TokenRecord};
 use super::driver::Ending;
 use super::link::{Link, live_leader};
-use super::message::{AttemptId, Call, Claim, Message, Reply, Response};
+use super::message::{AttemptId, Call, Claim, Message, Replies, Reply, Response};
 use super::plan::Plan;
+use super::tag;
+use crate::catalog::Feature;
 use crate::env::MS;
 use crate::services::{Module, Notice, Services};
 use crate::{SessionId, errors};
@@ -35,7 +38,6 @@ struct Part {
     claim: Option<Box<Claim>>,
     /// The unsent steps of the round.
     commands: Vec<Command>,
-    replies: std::vec::IntoIter<Value>,
     calls: u32,
     is_awaited: bool,
     is_reserved: bool,
@@ -60,7 +62,10 @@ enum Phase {
     Committing {
         coordinator: GroupId,
         node: Option<NodeId>,
+        /// When the commit began, or last showed progress.
         since_ns: u64,
+        /// When the coordinator last reported progress; 0 if never.
+        working_ns: u64,
     },
 }
 
@@ -72,7 +77,11 @@ pub(super) struct Attempt {
     parts: BTreeMap<GroupId, Part>,
     /// The group of each step of the round; at the end, all groups.
     order: Vec<GroupId>,
+    replies: BTreeMap<GroupId, Replies>,
+    /// The awaited responses, or the computation.
     awaited: usize,
+    /// While a job has the program: when that job is overdue.
+    computing_until_ns: Option<u64>,
     /// Locks are taken one group at a time, waiting for each. Otherwise all at once, and a conflict ends the attempt.
     is_ordered: bool,
     /// The group that has the token, until it has said that the token is new.
@@ -104,15 +113,14 @@ impl Attempt {
             let key = claim.keys.first().map(|lock| lock.key.clone());
             let claim =
                 Some(Box::new(Claim { may_wait: is_ordered, revision: cx.catalog().revision(), ..claim }));
-            let (node, (commands, replies)) = (live_leader(cx, group).ok_or(group)?, Default::default());
+            let node = live_leader(cx, group).ok_or(group)?;
             parts.insert(
                 group,
                 Part {
                     node,
                     key,
                     claim,
-                    commands,
-                    replies,
+                    commands: Vec::new(),
                     calls: 0,
                     is_awaited: false,
                     is_reserved: false,
@@ -127,7 +135,9 @@ impl Attempt {
             program: plan.program,
             parts,
             order: Vec::new(),
+            replies: BTreeMap::new(),
             awaited: 0,
+            computing_until_ns: None,
             is_ordered,
             unchecked_token: token_group,
             token_group,
@@ -162,7 +172,11 @@ impl Attempt {
         }
         while self.awaited == 0 && !self.send_round(cx, link) {
             match self.phase {
-                Phase::Evaluating if self.reply.is_none() => self.next_round(cx, request),
+                Phase::Evaluating if self.reply.is_none() => {
+                    if let Some(ending) = self.next_round(cx, request) {
+                        return Some(ending);
+                    }
+                }
                 Phase::Evaluating if self.writes => return self.commit(cx, link),
                 Phase::Evaluating => {
                     self.phase = Phase::Confirming;
@@ -204,18 +218,37 @@ impl Attempt {
         self.awaited > 0
     }
 
-    fn next_round(&mut self, cx: &Services<'_>, request: &Request) {
-        let next_reply =
-            |group| self.parts.get_mut(&group).and_then(|part| part.replies.next()).unwrap_or(Value::Null);
-        let mut steps = self.program.advance(self.order.drain(..).map(next_reply).collect());
-        self.reply = self.program.take_reply();
-        if let (Some(reply), Some(token), Some(group)) = (&self.reply, &request.token, self.token_group)
-            && !Bug::TokenNotRecorded.is_planted()
-        {
-            let key = request.first_key().unwrap_or_default().1;
-            steps.push((group, once::record(cx.options().config.value_limit_bytes, token, key, reply)));
+    fn next_round(&mut self, cx: &mut Services<'_>, request: &Request) -> Option<Ending> {
+        let record =
+            request.token.clone().zip(self.token_group).filter(|_| !Bug::TokenNotRecorded.is_planted());
+        let computation = Computation {
+            program: core::mem::take(&mut self.program),
+            order: core::mem::take(&mut self.order),
+            replies: core::mem::take(&mut self.replies),
+            record: record.map(|(token, group)| TokenRecord {
+                group,
+                token,
+                key: Bytes::copy_from_slice(request.first_key().unwrap_or_default().1),
+                room_bytes: cx.options().config.value_limit_bytes,
+            }),
+        };
+        let (id, cost_ns) = (self.id, computation.cost_ns());
+        if cx.admit_inline(cost_ns) {
+            return self.accept(computation.run());
         }
+        let lane = cx.read_lane(self.parts.keys().next().copied());
+        cx.submit_job(tag::COMPUTATION, lane, cost_ns, move || (id, computation.run()));
+        (self.awaited, self.computing_until_ns) = (1, Some(cx.overdue_ns(cost_ns)));
+        None
+    }
+
+    /// Takes the result of the computation between two rounds.
+    pub(super) fn accept(&mut self, computed: Option<Computed>) -> Option<Ending> {
+        assert!(self.parts.values().all(|part| !part.is_awaited), "a computation lies between two rounds");
+        let Some(Computed { program, steps, reply }) = computed else { return Some(Ending::Failed) };
+        (self.program, self.reply, self.awaited, self.computing_until_ns) = (program, reply, 0, None);
         self.assign(steps);
+        None
     }
 
     fn commit(&mut self, cx: &mut Services<'_>, link: &mut Link) -> Option<Ending> {
@@ -235,7 +268,8 @@ impl Attempt {
         self.order = self.parts.keys().copied().collect();
         let writers = self.parts.iter().map(|(group, part)| (*group, part.node)).collect();
         link.send(cx, node, Message::Call(coordinator, self.id, Call::Commit(writers)));
-        self.phase = Phase::Committing { coordinator, node: Some(node), since_ns: cx.now_ns() };
+        self.phase =
+            Phase::Committing { coordinator, node: Some(node), since_ns: cx.now_ns(), working_ns: 0 };
         None
     }
 
@@ -250,7 +284,7 @@ impl Attempt {
         group: GroupId,
         response: Response,
     ) -> Option<Ending> {
-        if let Phase::Committing { coordinator, node, .. } = &mut self.phase {
+        if let Phase::Committing { coordinator, node, since_ns, working_ns } = &mut self.phase {
             match response {
                 Response::Applied(position) => {
                     cx.note_write(self.session, group, Some(position));
@@ -260,6 +294,7 @@ impl Attempt {
                 Response::Aborted if !self.is_committed => return Some(Ending::Failed),
                 // A participant's `Failed` only says that the reservation is gone, as it is once prepared.
                 _ if group != *coordinator => {}
+                Response::Working => (*since_ns, *working_ns) = (cx.now_ns(), cx.now_ns()),
                 Response::Committed(positions) => {
                     for (group, position) in self.order.drain(..).zip(positions) {
                         if position.is_some() {
@@ -278,8 +313,7 @@ impl Attempt {
         match response {
             Response::Idle { calls } if !part.is_awaited || calls != part.calls => return None,
             Response::Evaluated { replies, messages, writes } => {
-                let Some(replies) = replies.into_values() else { return Some(Ending::Failed) };
-                part.replies = replies.into_iter();
+                self.replies.insert(group, replies);
                 self.writes |= writes;
                 self.messages.extend(messages);
             }
@@ -300,7 +334,7 @@ impl Attempt {
             return None;
         }
         let mut reserved = self.parts.iter().filter(|(_, part)| part.is_reserved);
-        if let Phase::Committing { coordinator, node, since_ns } = &mut self.phase {
+        if let Phase::Committing { coordinator, node, since_ns, .. } = &mut self.phase {
             let (config, waited_ms) = (&cx.options().config, (cx.now_ns() - *since_ns) / MS);
             node.take_if(|node| {
                 live_leader(cx, *coordinator) != Some(*node) || waited_ms > config.forward_timeout_ms
@@ -317,11 +351,29 @@ impl Attempt {
             return Some(Ending::Failed);
         }
         let cancels = matches!(self.phase, Phase::Committing { node: None, .. });
+        let is_working = cx.is_recent(self.progress_ns(cx, Services::job_progress_ns))
+            && cx.catalog().supports(Feature::ProgressReports);
         for (group, part) in self.parts.iter().filter(|(_, part)| part.is_reserved) {
             let call = if cancels { Call::Cancel } else { Call::Renew { calls: part.calls } };
             link.send(cx, part.node, Message::Call(*group, self.id, call));
+            if is_working {
+                link.send(cx, part.node, Message::Call(*group, self.id, Call::Working));
+            }
         }
         None
+    }
+
+    /// When what the attempt waits for last showed progress. `of` tells that for a group.
+    pub(super) fn progress_ns<'a>(&self, cx: &Services<'a>, of: fn(&Services<'a>, GroupId) -> u64) -> u64 {
+        match (self.phase, self.computing_until_ns) {
+            // Only the coordinator knows whom it waits for.
+            (Phase::Committing { working_ns, .. }, _) => working_ns,
+            (_, Some(until_ns)) => until_ns.min(cx.now_ns()),
+            _ => {
+                let awaited = self.parts.iter().filter(|(_, part)| part.is_awaited);
+                awaited.map(|(group, _)| of(cx, *group)).max().unwrap_or(0)
+            }
+        }
     }
 
     /// Frames to or from `peer` were lost. If it coordinates, the next tick asks the participants instead of waiting for its answer.

@@ -74,6 +74,12 @@ impl Barriers {
         }
     }
 
+    /// When a partition with a barrier in flight last showed progress.
+    pub(super) fn progress_ns(&self, cx: &Services<'_>) -> u64 {
+        let awaited = self.barriers.iter().filter(|barrier| barrier.progress == Progress::InFlight);
+        awaited.map(|barrier| cx.progress_ns(barrier.group)).max().unwrap_or(0)
+    }
+
     pub(super) fn replied(
         &mut self,
         cx: &mut Services<'_>,

@@ -6,6 +6,7 @@ use keypact_resp::Value;
 
 use super::attempt::Attempt;
 use super::barriers::Barriers;
+use super::computation::Computed;
 use super::link::live_leader;
 use super::message::{AttemptId, Response};
 use super::plan::{Obstacle, plan};
@@ -50,6 +51,8 @@ pub(super) struct Driver {
     request: Request,
     state: State,
     arrived_ns: u64,
+    /// When the request arrived, or last showed progress. The deadline counts from then.
+    progress_ns: u64,
     /// The group without a leader that keeps attempts from starting, and since when.
     leaderless: Option<(GroupId, u64)>,
     is_ordered: bool,
@@ -64,6 +67,7 @@ impl Driver {
             request,
             state: State::Waiting { until_ns: 0 },
             arrived_ns: cx.now_ns(),
+            progress_ns: cx.now_ns(),
             leaderless: None,
             is_ordered: false,
             needs_coordinator: false,
@@ -153,6 +157,25 @@ impl Driver {
         }
     }
 
+    /// Takes the result of a job between two rounds, unless its attempt has ended.
+    pub(super) fn computed(
+        &mut self,
+        cx: &mut Services<'_>,
+        common: &mut Common,
+        id: AttemptId,
+        result: &mut Option<Computed>,
+    ) {
+        if let State::Locked(attempt) = &mut self.state
+            && id == self.id
+        {
+            self.progress_ns = cx.now_ns();
+            let ending = attempt
+                .accept(result.take())
+                .or_else(|| attempt.advance(cx, &mut common.link, &self.request));
+            self.end(cx, common, ending);
+        }
+    }
+
     pub(super) fn replied(&mut self, cx: &mut Services<'_>, common: &mut Common, tag: u64, reply: Value) {
         let ending = match &mut self.state {
             State::Divided(shares) => shares.replied(cx, self.caller.session, tag, reply),
@@ -169,10 +192,19 @@ impl Driver {
     }
 
     fn is_late(&self, cx: &Services<'_>) -> bool {
-        cx.now_ns() > self.arrived_ns + cx.options().command_timeout_ms * MS
+        cx.now_ns() > self.progress_ns + cx.options().command_timeout_ms * MS
     }
 
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, common: &mut Common) {
+        self.progress_ns = self.progress_ns.max(match &self.state {
+            State::Locked(attempt) => attempt.progress_ns(cx, Services::progress_ns),
+            State::Divided(shares) => shares.progress_ns(cx),
+            State::Applying(barriers) => barriers.progress_ns(cx),
+            State::Waiting { .. } | State::Done => 0,
+        });
+        if self.progress_ns > self.arrived_ns {
+            cx.note_connection_progress(self.caller.session, self.progress_ns);
+        }
         let is_late = self.is_late(cx);
         let ending = match &mut self.state {
             State::Locked(attempt) if !is_late || attempt.is_committing() => {

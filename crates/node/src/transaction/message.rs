@@ -66,6 +66,8 @@ pub(super) enum Call {
     },
     /// To the coordinator: commit what is reserved at these groups and nodes.
     Commit(#[serde(with = "repr")] Vec<(GroupId, NodeId)>),
+    /// The transaction waits for a job, here or elsewhere. Needs `Feature::ProgressReports`.
+    Working,
 }
 
 /// From a group's leader to a driver.
@@ -99,6 +101,8 @@ pub(super) enum Response {
     Applied(Token),
     /// Likewise. No other participant can commit the attempt either.
     Aborted,
+    /// From the coordinator: the commit waits for a job. Needs `Feature::ProgressReports`.
+    Working,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

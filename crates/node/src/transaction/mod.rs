@@ -3,7 +3,7 @@
 //! ```text
 //! at the client's node      driver.rs        retries and the deadline      plan.rs     partitions, locks, refusals
 //!                           attempt.rs       lock, evaluate, commit        shares.rs   ATOMICITY partition
-//!                           barriers.rs      the commit's log positions
+//!                           barriers.rs      the commit's log positions    computation.rs  between two rounds
 //! at a group's leader       reservations.rs  locks and evaluation          site.rs     participant or coordinator
 //!                           round.rs         one round, inline or in a job
 //! ```
@@ -11,6 +11,7 @@
 
 mod attempt;
 mod barriers;
+mod computation;
 mod driver;
 mod inspect;
 mod link;
@@ -28,11 +29,12 @@ use keypact_data::{Command, Partition};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
+use self::computation::Computed;
 use self::driver::Driver;
 pub use self::inspect::TransactionStats;
 use self::inspect::{Survey, Tables};
 use self::link::Link;
-use self::message::{Call, Message, Response};
+use self::message::{AttemptId, Call, Message, Response};
 use self::reservations::Finished;
 use self::site::Site;
 use crate::catalog::{Feature, System};
@@ -58,6 +60,8 @@ mod tag {
     pub(super) const CREATE: u64 = 0;
     /// A job that evaluates a round.
     pub(super) const ROUND: u64 = 0;
+    /// A job between two rounds.
+    pub(super) const COMPUTATION: u64 = 1;
 }
 
 /// What all drivers share.
@@ -201,6 +205,11 @@ impl Transactions {
                     None => cx.discard(finished),
                 }
             }
+            Notice::JobDone { tag: tag::COMPUTATION, output } => {
+                let (id, mut result): (AttemptId, Option<Computed>) = output.take();
+                self.with_driver(id.driver, |driver, common| driver.computed(cx, common, id, &mut result));
+                result.into_iter().for_each(|unwanted| cx.discard(unwanted));
+            }
             Notice::Leadership { group } => _ = self.check_site(cx, group),
             Notice::Done { group, tag, outcome } => self.done(cx, group, tag, &outcome),
             Notice::Reply { tag: tag::CREATE, .. } => self.common.is_creating_coordinator = false,
@@ -237,8 +246,8 @@ impl Transactions {
         let busy: Vec<GroupId> =
             self.sites.iter().filter(|(_, site)| site.is_busy(cx)).map(|(group, _)| *group).collect();
         for group in busy {
-            if let Some((site, _)) = self.site(cx, group) {
-                site.tick(cx);
+            if let Some((site, link)) = self.site(cx, group) {
+                site.tick(cx, link);
             }
         }
         if !self.drivers.is_empty() || !self.surveys.is_empty() {
@@ -256,7 +265,7 @@ impl Transactions {
         match message {
             Message::Call(group, id, call) => match self.site(cx, group) {
                 Some((site, link)) => site.call(cx, link, id, call),
-                None if matches!(call, Call::Release) => {}
+                None if matches!(call, Call::Release | Call::Working) => {}
                 None => {
                     self.redirect(cx, peer, group);
                     self.common.link.respond(cx, group, id, Response::Failed);

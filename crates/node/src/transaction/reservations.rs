@@ -135,6 +135,7 @@ impl Reservations {
         let (owner, has_room) = (id.owner(), self.by_owner.len() < RESERVATIONS_MAX);
         match (call, self.by_owner.get_mut(&owner)) {
             (Call::Lock(claim, commands), None) if has_room => self.lock(cx, link, id, claim, commands),
+            (Call::Working, _) => cx.note_lock_progress(self.group),
             (Call::Release, _) => self.end(cx, owner),
             (Call::Cancel, Some(_)) => {
                 self.end(cx, owner);
@@ -336,7 +337,11 @@ impl Reservations {
     }
 
     pub(super) fn expire(&mut self, cx: &mut Services<'_>) {
-        self.by_owner.values_mut().for_each(|reservation| reservation.idle_ticks += 1);
+        for reservation in self.by_owner.values_mut() {
+            // Renewals may be queued behind a large message that is still arriving.
+            let part_ns = cx.peers().part_received_ns(reservation.id.node);
+            reservation.idle_ticks += u32::from(part_ns == 0 || cx.now_ns() > part_ns + super::TICK_NS);
+        }
         self.end_where(cx, &|reservation| reservation.idle_ticks > LEASE_TICKS);
     }
 

@@ -94,6 +94,15 @@ impl Shares {
         (self.awaited == 0).then(|| self.ending())
     }
 
+    /// When a partition that has yet to apply its share last showed progress.
+    pub(super) fn progress_ns(&self, cx: &Services<'_>) -> u64 {
+        let awaited = self
+            .shares
+            .iter()
+            .filter(|(group, unsent)| unsent.is_none() && !self.replies.contains_key(group));
+        awaited.map(|(group, _)| cx.progress_ns(*group)).max().unwrap_or(0)
+    }
+
     fn ending(&mut self) -> Ending {
         match self.failure.take() {
             Some(Value::Error(error)) if !self.replies.is_empty() => {

@@ -19,6 +19,7 @@ use super::link::Link;
 use super::message::{AttemptId, Call, Message, Response};
 use super::reservations::Reservations;
 use super::{LOCKS_MAX, PARTITIONS_MAX};
+use crate::catalog::Feature;
 use crate::services::{Outcome, Services};
 use crate::session::Sessions;
 use crate::wire::Token;
@@ -193,8 +194,25 @@ impl Site {
         proposed.chain(self.output.records.iter().map(|(record, _)| record)).filter_map(ended)
     }
 
-    pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
+    /// At the coordinator: extends the deadlines of the commits that wait for jobs, and tells their drivers.
+    fn follow_progress(&mut self, cx: &Services<'_>, link: &mut Link) {
+        let mut working = Vec::new();
+        if let Some(Machine::Coordinator(coordinator)) = &mut self.machine {
+            let extended = coordinator.extend_deadlines(&|group| cx.job_progress_ns(group));
+            working.extend(extended.iter().map(|request| self.requests[request]));
+        }
+        if cx.is_recent(cx.job_progress_ns(self.group)) {
+            let commit = |task: &Task| if let Task::Commit(id, _) = task { Some(*id) } else { None };
+            working.extend(self.backlog.iter().filter_map(commit));
+        }
+        if cx.catalog().supports(Feature::ProgressReports) {
+            working.into_iter().for_each(|id| link.respond(cx, self.group, id, Response::Working));
+        }
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>, link: &mut Link) {
         self.has_ticked = true;
+        self.follow_progress(cx, link);
         self.reservations.expire(cx);
         self.step_participant(cx, Input::Tick);
         self.step_coordinator(cx, Input::Tick);

@@ -14,6 +14,7 @@ use keypact_protocol::{DecodeError, GroupId, NodeId, Wire};
 use serde::{Deserialize, Serialize};
 
 use crate::notices::Module;
+use crate::progress::Cause;
 use message::{Forward, ForwardReply, PeerMessage, encode_head, take_head, take_u64};
 
 const SIGNAL: u8 = 5;
@@ -73,6 +74,37 @@ pub(crate) enum Signal {
         group: u64,
         leader: Option<u64>,
     },
+    /// The sender leads the group, and its commands wait for work that is progressing.
+    Working {
+        group: u64,
+        cause: Cause,
+    },
+    Inquire(Inquiry),
+    /// The answer to an inquiry, if the replica has ever had long work.
+    Status(Inquiry, StreamStatus),
+}
+
+/// Asks about the oldest unanswered command of a forwarded stream.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Inquiry {
+    /// The asking node's boot id.
+    pub(crate) boot_id: u64,
+    pub(crate) session: u64,
+    pub(crate) group: u64,
+    pub(crate) generation: u64,
+    pub(crate) place: u64,
+    /// The asking node's monotonic clock.
+    pub(crate) asked_ns: u64,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct StreamStatus {
+    /// The command is running, or is the next to start.
+    pub(crate) has_command: bool,
+    /// The time since the replica last showed progress.
+    pub(crate) idle_ns: u64,
+    /// At a leader: it has applied no command of the stream from this place on.
+    pub(crate) unapplied_from: Option<u64>,
 }
 
 /// What accompanies a forwarded command from version 2 on.

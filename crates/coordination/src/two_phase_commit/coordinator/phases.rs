@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use keypact_protocol::{GroupId, Plant, planted};
+use keypact_protocol::{GroupId, Plant, RequestId, planted};
 
 use super::{Active, Coordinator, Outcome, Phase, Voted, Why};
 use crate::two_phase_commit::Outlet;
@@ -320,6 +320,34 @@ impl Coordinator {
             active.resend_at_ns = resend_at_ns;
             active.send_requests(out);
         }
+    }
+
+    /// Restarts the timeouts of each transaction from the last time that a group which it waits for was known to be working. Returns
+    /// the unanswered requests that gained time. O(participants of the transactions in progress).
+    #[doc(hidden)]
+    pub fn extend_deadlines(&mut self, working_ns: &dyn Fn(GroupId) -> u64) -> Vec<RequestId> {
+        let (config, mut extended) = (&self.config, Vec::new());
+        for active in self.leading.iter_mut().flat_map(|leading| leading.active.values_mut()) {
+            let awaited = active.members.iter().filter(|member| match active.phase {
+                Phase::Voting { .. } => member.voted.is_none(),
+                Phase::Confirming { .. } => !member.writes && !member.confirmed,
+                Phase::Once | Phase::Committed => !member.done,
+                Phase::Deciding | Phase::Pausing { .. } => false,
+            });
+            let own = (active.phase == Phase::Deciding).then_some(config.group);
+            let at_ns =
+                awaited.map(|member| member.participant).chain(own).map(working_ns).max().unwrap_or(0);
+            if at_ns + ms(config.answer_ms) <= active.answer_by_ns {
+                continue;
+            }
+            active.answer_by_ns = at_ns + ms(config.answer_ms);
+            active.deadline_ns = active.deadline_ns.max(at_ns + ms(config.transaction_ms));
+            if let Phase::Voting { until_ns } | Phase::Confirming { until_ns } = &mut active.phase {
+                *until_ns = (*until_ns).max(at_ns + ms(config.vote_ms));
+            }
+            extended.extend(active.request);
+        }
+        extended
     }
 
     /// Aborts an attempt whose replies are overdue, and schedules a retry if the limits allow it.

@@ -58,6 +58,7 @@ struct Job {
 #[derive(Debug)]
 struct Task {
     state: KeyspaceState,
+    /// When it began, or a group that it waited for last had jobs.
     began_ns: u64,
     step: Step,
     step_began_ns: u64,
@@ -115,6 +116,8 @@ impl Keyspaces {
 
 impl Task {
     fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared, keyspace: &KeyspaceDescriptor) {
+        let awaited = self.jobs.iter().take(CALLS_MAX).map(|job| cx.job_progress_ns(job.group));
+        self.began_ns = awaited.fold(self.began_ns, u64::max);
         if self.state == KeyspaceState::Creating
             && self.step != Step::Commit
             && cx.now_ns() > self.began_ns + CREATE_NS

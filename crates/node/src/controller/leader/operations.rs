@@ -15,7 +15,7 @@ use crate::catalog::{KeyspaceState, Replication, Update};
 use crate::controller::MILLISECOND_NS;
 use crate::controller::message::{Message, Request};
 use crate::controller::reply::{has_code, refusal};
-use crate::controller::requests::uncertain;
+use crate::controller::requests::{awaited_progress_ns, uncertain};
 use crate::services::Services;
 
 /// The most requests in progress, and how many are remembered to recognize a duplicated message.
@@ -92,7 +92,11 @@ impl Operations {
         }
         // Decisions about the topology are made in order, each on the result of the one before.
         let mut is_blocked = !new_locations(cx.catalog(), shared).is_empty();
+        let extended_ns = awaited_progress_ns(cx) + cx.options().command_timeout_ms * MILLISECOND_NS;
         self.running.retain_mut(|operation| {
+            if matches!(operation.stage, Stage::Waiting(_)) {
+                operation.deadline_ns = operation.deadline_ns.max(extended_ns);
+            }
             if matches!(operation.stage, Stage::Queued)
                 && (!is_blocked || matches!(operation.request, Request::Records(_) | Request::Confirm))
             {

@@ -8,10 +8,11 @@ use keypact_data::{Command, Family, Flags};
 
 use super::Stream;
 use crate::catalog::Replication;
-use crate::env::Env;
-use crate::router::queue::{Queue, Recipient, Request};
+use crate::env::{Env, MS};
+use crate::router::Scope;
+use crate::router::queue::{Header, Queue, Recipient, Request};
 
-/// Replies are kept this much longer than a command can wait, which covers clock drift and a resend's time in transit.
+/// Replies are kept this much longer than a command can be resent, which covers clock drift and a resend's time in transit.
 pub(in crate::router) const RETENTION_MARGIN_MS: u64 = 20_000;
 
 impl Stream {
@@ -43,6 +44,16 @@ impl Stream {
         let stream = [epoch, queue.session.0, env.id().0];
         let token = Token::in_stream(stream, header.order, oldest.order.min(header.order), ttl_ms, is_resend);
         Some(once::wrap(&token, command))
+    }
+
+    /// Whether the stored reply to a resent command's first copy may have expired, so that another copy could be applied too.
+    pub(super) fn may_have_lost_reply(&self, header: &Header, scope: &Scope<'_, '_>) -> bool {
+        let kept_until_ns = header.arrived_ns + scope.env.shared.options.command_timeout_ms * MS;
+        scope.env.now_ns() > kept_until_ns
+            && !scope
+                .groups
+                .get(self.group)
+                .is_some_and(|replica| replica.has_kept_replies_since(kept_until_ns))
     }
 
     /// The command to give the local leader. If that dies, so does the connection; in case it is only deposed,

@@ -1,0 +1,41 @@
+//! The round that finds the local groups that are working, and tells the other nodes of those that this one leads.
+
+use super::DataPlane;
+use crate::Traffic;
+use crate::catalog::Feature;
+use crate::env::Env;
+use crate::progress::Cause;
+use crate::wire::{Frame, Signal};
+
+impl DataPlane {
+    /// O(jobs + working groups · nodes). Rounds stop when the jobs do.
+    pub(crate) fn progress_round(&mut self, env: &mut Env<'_>) {
+        let (now_ns, shared) = (env.now_ns(), &mut *env.shared);
+        let (mut causes, commits) = shared.progress.begin_round();
+        let is_working =
+            |group: &_| self.groups.get(*group).is_some_and(|replica| replica.is_working(now_ns));
+        causes.extend(shared.jobs.replicas().filter(is_working).map(|group| (group, Cause::Jobs)));
+        if !causes.is_empty() {
+            shared.schedule_progress_round(now_ns);
+        }
+        let mut peers: Vec<_> = shared.peers.others().filter(|peer| shared.peers.is_alive(*peer)).collect();
+        peers.retain(|_| shared.catalog.supports(Feature::ProgressReports));
+        for (group, cause) in causes {
+            let Some(replica) = self.groups.get(group) else { continue };
+            let (view, shared) = (replica.view(), &mut *env.shared);
+            shared.progress.remember_commit(group, view.commit);
+            // Commits do not wait for jobs. If they have stopped, the group lacks a quorum, however busy this replica is.
+            let commits =
+                view.commit >= view.last || commits.get(&group).is_some_and(|last| view.commit > *last);
+            if !commits || view.paused || replica.is_overdue(now_ns) {
+                continue;
+            }
+            shared.progress.record_local(group, &shared.catalog, now_ns);
+            if replica.leads() {
+                shared.progress.record_leader(group, cause, &shared.catalog, now_ns);
+                let signal = Signal::Working { group: group.0, cause };
+                peers.iter().for_each(|peer| env.send(*peer, Traffic::Control, Frame::Signal(signal)));
+            }
+        }
+    }
+}

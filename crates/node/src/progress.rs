@@ -1,0 +1,100 @@
+//! When each group last showed progress on long work. Deadlines count from then.
+//!
+//! While jobs run, a periodic round (`data_plane/progress.rs`) records their groups here, and each leader tells the other nodes.
+
+use std::collections::BTreeMap;
+
+use keypact_protocol::GroupId;
+use serde::{Deserialize, Serialize};
+
+use crate::env::{MS, Shared, Table};
+use crate::timers::TimerKey;
+use crate::{Catalog, NodeOptions};
+
+/// The shortest timeout covers this many rounds, so that a few lost messages do no harm.
+const ROUNDS_PER_TIMEOUT: u64 = 8;
+const ROUND_NS_MAX: u64 = 250 * MS;
+
+/// Why a group's commands are waiting.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum Cause {
+    /// A transaction holds locks here, and waits for a job elsewhere. A transaction does not pass this on, or two could keep each other
+    /// alive forever.
+    Locks,
+    /// The replica has jobs.
+    Jobs,
+}
+
+/// Times on this node's monotonic clock; 0 means never.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Times {
+    /// At the local replica, for either cause.
+    pub(crate) local_ns: u64,
+    /// At the leader, for either cause.
+    pub(crate) leader_ns: u64,
+    /// At the leader, for [`Cause::Jobs`].
+    pub(crate) leader_jobs_ns: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    times: Table<GroupId, Times>,
+    /// The local groups that have worked since the last round.
+    noted: BTreeMap<GroupId, Cause>,
+    /// The commit indexes of the last round's groups.
+    commits: BTreeMap<GroupId, u64>,
+}
+
+/// The period of the rounds.
+pub(crate) fn round_ns(options: &NodeOptions) -> u64 {
+    let shortest_ms =
+        options.command_timeout_ms.min(options.config.hold_ms).min(options.config.forward_timeout_ms);
+    (shortest_ms.saturating_mul(MS) / ROUNDS_PER_TIMEOUT).clamp(MS, ROUND_NS_MAX)
+}
+
+impl Progress {
+    pub(crate) fn of(&self, group: GroupId) -> Times {
+        self.times.get(&group).copied().unwrap_or_default()
+    }
+
+    fn entry(&mut self, group: GroupId, catalog: &Catalog) -> &mut Times {
+        if self.times.len().is_power_of_two() && !self.times.contains_key(&group) {
+            self.times.retain(|group, _| catalog.group(*group).is_some());
+        }
+        self.times.entry(group).or_default()
+    }
+
+    pub(crate) fn record_local(&mut self, group: GroupId, catalog: &Catalog, now_ns: u64) {
+        self.entry(group, catalog).local_ns = now_ns;
+    }
+
+    pub(crate) fn record_leader(&mut self, group: GroupId, cause: Cause, catalog: &Catalog, now_ns: u64) {
+        let times = self.entry(group, catalog);
+        times.leader_ns = now_ns;
+        if cause == Cause::Jobs {
+            times.leader_jobs_ns = now_ns;
+        }
+    }
+
+    /// Begins a round. Returns the groups that were noted, and the commit indexes of the last round.
+    pub(crate) fn begin_round(&mut self) -> (BTreeMap<GroupId, Cause>, BTreeMap<GroupId, u64>) {
+        (core::mem::take(&mut self.noted), core::mem::take(&mut self.commits))
+    }
+
+    pub(crate) fn remember_commit(&mut self, group: GroupId, index: u64) {
+        self.commits.insert(group, index);
+    }
+}
+
+impl Shared {
+    /// Has the next round consider a local group.
+    pub(crate) fn note_progress(&mut self, group: GroupId, cause: Cause, now_ns: u64) {
+        let noted = self.progress.noted.entry(group).or_insert(cause);
+        *noted = cause.max(*noted);
+        self.schedule_progress_round(now_ns);
+    }
+
+    pub(crate) fn schedule_progress_round(&mut self, now_ns: u64) {
+        self.timers.set_no_later(TimerKey::Progress, now_ns + round_ns(&self.options));
+    }
+}
