@@ -9,6 +9,7 @@ use bytes::Bytes;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use crate::command::Command;
+use crate::commands::internal::{EFFECTS, STAGE, STAGED_EFFECTS};
 use crate::snapshot::{Snapshot, SnapshotMeta, records};
 use crate::store::Store;
 use crate::store::listing::ListingId;
@@ -104,13 +105,16 @@ impl Partition {
             self.store.changed_index.get_or_insert(self.applied_index);
         }
         // Script effects must find the state that they were evaluated against, so their expiry pass comes afterwards.
-        let is_effects = command.id() == crate::commands::internal::EFFECTS;
+        let is_effects = matches!(command.id(), EFFECTS | STAGED_EFFECTS);
+        let stamp_ms = if command.id() == STAGE { self.applied_stamp_ms } else { stamp_ms };
         self.advance(index, stamp_ms);
-        if !is_effects {
+        if !is_effects && command.id() != STAGE {
+            self.store.staged = None;
             self.store.remove_expired(stamp_ms, EXPIRED_PER_APPLY);
         }
         let reply = Write::new(&mut self.store, index, stamp_ms, seed).execute(command);
         if is_effects {
+            self.store.staged = None;
             self.store.remove_expired(stamp_ms, EXPIRED_PER_SKIP);
         }
         self.finish_entry();
@@ -136,6 +140,7 @@ impl Partition {
     /// As [`Partition::apply`].
     pub fn skip(&mut self, index: u64, stamp_ms: u64) {
         self.advance(index, stamp_ms);
+        self.store.staged = None;
         self.store.remove_expired(stamp_ms, EXPIRED_PER_SKIP);
         self.finish_entry();
     }
@@ -239,6 +244,12 @@ impl Partition {
     /// Roughly what keys, values and their tables take, in bytes. O(1). The same on all replicas.
     pub fn memory_bytes(&self) -> u64 {
         self.store.contents.memory_bytes()
+    }
+
+    /// The size of the script effects that are staged. A snapshot includes them, but [`Partition::memory_bytes`] does not.
+    #[doc(hidden)]
+    pub fn staged_bytes(&self) -> u64 {
+        self.store.staged.as_ref().map_or(0, |staged| staged.bytes)
     }
 
     /// A hash of all keys, values and deadlines, whatever their order. O(n) in bytes. Index and stamp are not in it.

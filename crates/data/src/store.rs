@@ -28,6 +28,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_secret;
 
 use crate::backup;
+use crate::entry::staged::Staged;
 use crate::events::{Class, KeyEvent};
 use crate::once::streams::Streams;
 use crate::once::table::Tokens;
@@ -116,6 +117,8 @@ pub(crate) struct Store {
     pub(crate) listings: Listings,
     pub(crate) exports: Vec<backup::export::Export>,
     pub(crate) restore: backup::restore::Progress,
+    /// Script effects that wait for their last entry.
+    pub(crate) staged: Option<Box<Staged>>,
     journal: Vec<journal::Frame>,
     pub(crate) garbage: Garbage,
     pub(crate) local: Local,
@@ -160,6 +163,7 @@ impl Store {
             listings: Listings::default(),
             exports: Vec::new(),
             restore: backup::restore::Progress::default(),
+            staged: None,
             journal: Vec::new(),
             garbage: Garbage::default(),
             local: Local::default(),

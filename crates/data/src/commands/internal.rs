@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cost::entries;
-use crate::entry::{self, range};
+use crate::entry::{self, range, staged};
 use crate::once;
 use crate::table::Handler;
 
@@ -29,6 +29,8 @@ pub(crate) const GROWING_ONCE: CommandId = CommandId(1041);
 pub(crate) const ONCE_CALL: CommandId = CommandId(1042);
 pub(crate) const ONCE_RECORD: CommandId = CommandId(1043);
 pub(crate) const EXPIRE_REPLIES: CommandId = CommandId(1044);
+pub(crate) const STAGE: CommandId = CommandId(1536);
+pub(crate) const STAGED_EFFECTS: CommandId = CommandId(1537);
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
@@ -42,6 +44,9 @@ pub(crate) const ROWS: &[Spec] = &[
         Data(WORD, entries::unwatch)),
     internal(EFFECTS, "entry-effects", -3, Flags::WRITE, NONE, Mutate(entry::apply_effects),
         Data(KEY, entries::carrier)),
+    internal(STAGE, "entry-stage", 3, Flags::WRITE, NONE, Mutate(staged::apply_part), CONSTANT),
+    internal(STAGED_EFFECTS, "entry-staged-effects", 2, Flags::WRITE, NONE, Mutate(staged::apply_all),
+        Data(WORD, staged::cost)),
     internal(FENCE, "entry-fence", 3, Flags::WRITE, NONE, Mutate(entry::apply_fence), Data(WORD, entries::fence)),
     internal(UNFENCE, "entry-unfence", 3, Flags::WRITE, NONE, Mutate(entry::apply_unfence), CONSTANT),
     internal(EVICT, "entry-evict", -3, Flags::WRITE, NONE, Mutate(entry::apply_evict),

@@ -16,7 +16,8 @@ const PUBLISH: Flags = CHANNELS.and(Flags::FAST).and(Flags::MAY_REPLICATE);
 const NOT_KEY: &[&str] = &["not_key"];
 const NODES: &str = "request_policy:all_nodes";
 const LUAU: &str = "Runs on Luau, in one partition, under a time limit.";
-const NEVER_BUSY: &str = "Always `NOTBUSY`: the time limit ends scripts.";
+const KILLS: &str =
+    "Covers all nodes, and also stops a script that has written: none of its writes are applied.";
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
@@ -62,7 +63,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Empties the script cache on all nodes.", "[ASYNC | SYNC]", &[NODES, ALL_OK], Node),
     row!(527 "script|kill" 2, WHILE_BUSY, NONE &[], Scripting "2.6.0" "O(1)",
         "Stops the running script.", "", &[SHARDS, "response_policy:one_succeeded"], Node)
-        .differs(NEVER_BUSY),
+        .differs(KILLS),
     row!(528 "script|debug" 3, Flags::NOSCRIPT, NONE &[], Scripting "3.2.0" "O(1)",
         "Sets the debugging mode.", "YES | SYNC | NO", &[], Node)
         .differs("There is no debugger: only `NO` is accepted."),
@@ -88,7 +89,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .differs("Reads only Keypact's payloads."),
     row!(538 "function|kill" 2, WHILE_BUSY, NONE &[], Scripting "7.0.0" "O(1)",
         "Stops the running function.", "", &[SHARDS, "response_policy:one_succeeded"], Node)
-        .differs(NEVER_BUSY),
+        .differs(KILLS),
     row!(539 "function|help" 2, ALWAYS, NONE &[], Scripting "7.0.0" "O(1)",
         "Lists the subcommands.", "", &[], Node),
     row!(540 "subscribe" -2, SUBSCRIBE, NONE &[], PubSub "2.0.0" "O(N)",

@@ -2,6 +2,7 @@
 //! proposed like any other. All need cluster version 2.
 
 pub(crate) mod range;
+pub(crate) mod staged;
 
 use bytes::Bytes;
 use keypact_resp::{Arguments, ErrorReply, Value};

@@ -107,11 +107,21 @@ impl Partition {
 
     /// Undoes the evaluation and returns the entry that repeats it; `None` if there is nothing to log.
     pub fn end_evaluation(&mut self) -> Option<Command> {
-        let Evaluation { stamp_ms, seed, writes, met_deadline, .. } =
+        self.end_evaluation_in_parts(usize::MAX).1
+    }
+
+    /// The same, but effects larger than `part_bytes` are staged by the returned entries, which must directly precede the last one.
+    pub(crate) fn end_evaluation_in_parts(&mut self, part_bytes: usize) -> (Vec<Command>, Option<Command>) {
+        let Evaluation { stamp_ms, seed, writes, bytes, met_deadline } =
             self.evaluation.take().expect(NOT_BEGUN);
         self.store.undo(0);
         assert!(self.store.tokens.trial.is_empty(), "an evaluation leaves no token behind");
-        (met_deadline || !writes.is_empty())
-            .then(|| entry::effects(self.applied_index, stamp_ms, seed, &writes))
+        if bytes > part_bytes {
+            let (parts, last) =
+                entry::staged::split([self.applied_index, stamp_ms, seed], writes, part_bytes);
+            return (parts, Some(last));
+        }
+        let is_needed = met_deadline || !writes.is_empty();
+        (Vec::new(), is_needed.then(|| entry::effects(self.applied_index, stamp_ms, seed, &writes)))
     }
 }

@@ -26,6 +26,30 @@ pub fn is_call(command: &Command) -> bool {
     matches!(command.id(), SCRIPT_CALL | crate::commands::internal::ONCE_CALL)
 }
 
+/// What a call runs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Program {
+    /// `EVAL` or a variant.
+    Script,
+    /// `FCALL` of the function with this name.
+    Function(Bytes),
+    /// A transaction, which may have both.
+    Transaction,
+}
+
+/// `None` if the command is not a call.
+pub fn program(command: &Command) -> Option<Program> {
+    if let Some((_, call)) = crate::once::unwrap(command) {
+        return program(&call);
+    }
+    let mode = (command.id() == SCRIPT_CALL).then(|| command.key_indices().count() + 2)?;
+    Some(match (command.argument(mode)?, command.argument(mode + 4)) {
+        (b"multi", _) => Program::Transaction,
+        (_, Some([])) => Program::Script,
+        (_, name) => Program::Function(Bytes::copy_from_slice(name?)),
+    })
+}
+
 /// The source and the user of a call, which do not distinguish it from another. Empty for other commands.
 pub(crate) fn incidental_arguments(command: &Command) -> core::ops::Range<usize> {
     let mode = (command.id() == SCRIPT_CALL).then(|| command.key_indices().count() + 2);

@@ -7,29 +7,29 @@ use std::sync::Arc;
 use keypact_resp::{ErrorReply, Value, binary};
 
 use super::call::{Call, Request, is_call};
-use super::host::{Attempt, Called, Environment, Host, OUT_OF_MEMORY};
-use super::limits::{Budget, Limits};
+use super::host::{Called, Environment, Host, OUT_OF_MEMORY};
+use super::limits::{Allowance, Budget, Exceeded, KillSwitch, Limits};
 use super::source::{Digest, Library};
 use super::vm::Vm;
 use crate::acl::{Denial, Origin};
 use crate::{Command, Flags, Partition, entry, once};
 
 /// A batch takes no further request after this much time or output.
-const BATCH_NS: u64 = 5_000_000;
+const BATCH_NS: u64 = 3_000_000;
 const BATCH_BYTES: usize = 256 << 10;
 /// A longer reply of a script that wrote nothing is not worth logging.
 const OPTIONAL_REPLY_BYTES: usize = 1024;
-const TOO_LARGE: ErrorReply = ErrorReply::fixed(
-    "ERR",
-    "Script exceeded the write limit (value_limit_bytes); none of its writes were applied",
-);
 const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "malformed script call");
 
 /// Runs scripts. The interpreter is created on first use.
 pub struct Engine {
     /// Only a cache: it is taken out while it runs, so a panic leaves `None`.
     vm: AssertUnwindSafe<Option<Box<Vm>>>,
+    limits: Limits,
     budget: Arc<Budget>,
+    /// That of the current request.
+    allowance: Allowance,
+    is_request_over_limit: bool,
     busy_ns: u64,
     /// These two describe the current batch, as in [`Evaluation`].
     has_timed_out: bool,
@@ -45,6 +45,9 @@ pub struct Evaluation {
     pub replies: Vec<Value>,
     /// The writes, if there are any.
     pub entry: Option<Command>,
+    /// With a [`Capacity`](crate::internal::Capacity): entries that must be logged directly before `entry`.
+    #[doc(hidden)]
+    pub parts: Vec<Command>,
     /// The `PUBLISH` and `SPUBLISH` commands of the scripts.
     pub messages: Vec<Command>,
     /// The commands that the scripts ran.
@@ -53,7 +56,7 @@ pub struct Evaluation {
     pub denials: Vec<(Origin, Denial)>,
     /// Lines from `redis.log`, escaped.
     pub log: Vec<String>,
-    /// Whether a script ran out of time.
+    /// Whether a script ran out of time, or is left for a second attempt for another reason.
     pub has_timed_out: bool,
     /// Whether a script exceeded that or any other limit.
     pub has_exceeded_limit: bool,
@@ -64,7 +67,10 @@ impl Engine {
     pub fn new(limits: Limits) -> Engine {
         Engine {
             vm: AssertUnwindSafe(None),
-            budget: Arc::new(Budget::new(limits)),
+            limits,
+            budget: Arc::new(Budget::new(&limits)),
+            allowance: Allowance::standard(limits.time_ms()),
+            is_request_over_limit: false,
             busy_ns: 0,
             has_timed_out: false,
             has_exceeded_limit: false,
@@ -76,11 +82,19 @@ impl Engine {
         core::mem::take(&mut self.busy_ns)
     }
 
+    /// Lets another thread stop the first request of the next [`Engine::evaluate`].
+    #[doc(hidden)]
+    pub fn arm(&mut self) -> KillSwitch {
+        self.budget.arm();
+        KillSwitch(Arc::clone(&self.budget))
+    }
+
     /// Compiles a script.
     ///
     /// # Errors
     /// A bad `#!` line, a syntax error, or a source that is too long.
     pub fn load_script(&mut self, digest: &Digest, source: &[u8]) -> Result<(), ErrorReply> {
+        self.allowance = Allowance::standard(self.limits.time_ms());
         self.limited(|vm| vm.load_script(digest, source))
     }
 
@@ -89,6 +103,18 @@ impl Engine {
     /// # Errors
     /// As [`Engine::load_script`]; also if the library fails, exceeds a limit or registers nothing.
     pub fn load_library(&mut self, digest: &Digest, source: &[u8]) -> Result<Library, ErrorReply> {
+        self.load_library_within(self.limits.time_ms(), digest, source)
+    }
+
+    /// [`Engine::load_library`] with a shorter time limit.
+    #[doc(hidden)]
+    pub fn load_library_within(
+        &mut self,
+        time_ms: u64,
+        digest: &Digest,
+        source: &[u8],
+    ) -> Result<Library, ErrorReply> {
+        self.allowance = Allowance::standard(time_ms.min(self.limits.time_ms()));
         self.limited(|vm| vm.load_library(digest, source)).map_err(|error| {
             match self.budget.has_timed_out() {
                 true => ErrorReply::err(format!("FUNCTION LOAD timeout: {}", error.message)),
@@ -110,9 +136,11 @@ impl Engine {
         let stamp_ms = stamp_ms.max(partition.applied_stamp_ms());
         let wall_ms = stamp_ms.saturating_sub(partition.clock_offset_ms());
         partition.begin_evaluation(stamp_ms, seed);
+        let budget = Arc::clone(&self.budget);
         let mut host = Host {
             partition,
             environment,
+            budget: &budget,
             wall_ms,
             seed,
             messages: Vec::new(),
@@ -120,14 +148,15 @@ impl Engine {
             denials: Vec::new(),
             traced_bytes: 0,
             output_bytes: 0,
+            max_effects_bytes: 0,
             violation: None,
         };
         (self.has_timed_out, self.has_exceeded_limit) = (false, false);
-        self.budget.extend(environment.attempt() == Attempt::Second);
         let ends_ns = self.budget.now_ns() + BATCH_NS;
         let (mut replies, mut optional_records) = (Vec::new(), Vec::new());
         let entry_limit = environment.value_limits().max_entry_bytes();
         for request in requests {
+            self.allowance = Allowance::of(&self.limits, environment, replies.is_empty());
             let max_bytes = if replies.is_empty() { usize::MAX } else { entry_limit };
             let Some(reply) = self.run_if_fits(request, max_bytes, &mut host, &mut optional_records) else {
                 break;
@@ -137,7 +166,6 @@ impl Engine {
                 break;
             }
         }
-        self.budget.extend(false);
         if host.partition.effects_bytes() > 0 {
             for record in &optional_records {
                 if host.partition.effects_bytes() + record.encoded_len() <= entry_limit {
@@ -146,9 +174,16 @@ impl Engine {
             }
         }
         let log = self.vm.as_deref().map(Vm::take_log).unwrap_or_default();
+        let part_bytes = environment.capacity().map_or(usize::MAX, |capacity| capacity.part_bytes);
+        let (parts, entry) = host.partition.end_evaluation_in_parts(part_bytes);
+        if !self.allowance.is_brief() {
+            // A brief attempt would have to leave this to a second one.
+            self.vm.take_if(|vm| vm.is_full());
+        }
         Evaluation {
             replies,
-            entry: host.partition.end_evaluation(),
+            entry,
+            parts,
             messages: host.messages,
             called: host.called,
             denials: host.denials,
@@ -169,13 +204,18 @@ impl Engine {
     ) -> Option<Value> {
         // The partition itself refuses a call whose declared keys have moved away.
         if !is_call(request) || !request.keys().all(|key| host.partition.owns(key)) {
+            self.budget.disarm();
             let fits = host.partition.effects_bytes() + request.encoded_len() <= max_bytes;
-            return fits.then(|| host.partition.evaluate(request));
+            let is_long = !self.allowance.admits(|| host.partition.cost_ns(request));
+            self.has_timed_out |= is_long;
+            return (fits && !is_long).then(|| host.partition.evaluate(request));
         }
         let (savepoint, records) = (host.partition.savepoint(), optional_records.len());
         let (messages, called, denials) = (host.messages.len(), host.called.len(), host.denials.len());
         let reply = self.run(request, host, optional_records);
-        let is_postponed = self.has_timed_out && host.environment.attempt() == Attempt::First;
+        self.budget.disarm();
+        let is_postponed = core::mem::take(&mut self.is_request_over_limit) && self.allowance.postpones;
+        self.has_timed_out |= is_postponed;
         if host.partition.effects_bytes() <= max_bytes && !is_postponed {
             return Some(reply);
         }
@@ -207,11 +247,10 @@ impl Engine {
         if once::is_final(&call, &reply, has_written)
             && (is_required || binary::size(&reply) <= OPTIONAL_REPLY_BYTES)
         {
-            let room = host
-                .environment
-                .value_limits()
-                .max_entry_bytes()
-                .saturating_sub(host.partition.effects_bytes());
+            let is_staged =
+                host.environment.capacity().is_some_and(|capacity| capacity.part_bytes < usize::MAX);
+            let used_bytes = if is_staged { 0 } else { host.partition.effects_bytes() };
+            let room = host.environment.value_limits().max_entry_bytes().saturating_sub(used_bytes);
             let record = once::record_call(room, &token, &call, &reply);
             if is_required { drop(host.partition.evaluate(&record)) } else { optional_records.push(record) }
         }
@@ -238,23 +277,35 @@ impl Engine {
     /// discards the whole request.
     fn atomically(&mut self, request: &Command, host: &mut Host<'_>) -> Result<Value, ErrorReply> {
         let (savepoint, messages) = (host.partition.savepoint(), host.messages.len());
-        let max_bytes = host.partition.effects_bytes() + host.environment.value_limits().max_entry_bytes();
-        let budget = Arc::clone(&self.budget);
+        let (earlier_bytes, write_bytes) = (host.partition.effects_bytes(), self.allowance.write_bytes);
+        host.max_effects_bytes = earlier_bytes.saturating_add(write_bytes);
         let result = self.limited(|vm| match Request::parse(request).ok_or(MALFORMED)? {
             Request::Call(call) => vm.call(&call, host),
-            Request::Transaction { watch, commands } => run_transaction(vm, host, &budget, watch, &commands),
+            Request::Transaction { watch, commands } => run_transaction(vm, host, watch, &commands),
         });
-        let too_large = (result.is_ok() && host.partition.effects_bytes() > max_bytes).then_some(TOO_LARGE);
-        self.has_exceeded_limit |=
+        let too_large = (host.partition.effects_bytes() > host.max_effects_bytes).then(|| {
+            let limit = format!("write limit of {} KiB", write_bytes >> 10);
+            ErrorReply::err(format!("Script exceeded the {limit}; none of its writes were applied"))
+        });
+        self.is_request_over_limit =
             too_large.is_some() || (result.is_err() && self.budget.failure().is_some());
-        host.violation.take().or(too_large).map_or(result, Err).inspect_err(|_| {
+        self.has_exceeded_limit |= self.is_request_over_limit;
+        let violation = host.violation.take();
+        self.budget.disarm().or(violation).or(too_large).map_or(result, Err).inspect_err(|_| {
             host.partition.roll_back_to(savepoint);
             host.messages.truncate(messages);
         })
     }
 
-    /// An interpreter that was stopped at a limit is dropped, which frees what the script allocated.
+    /// An interpreter that was stopped at a limit is dropped, which frees what the script allocated. A brief attempt has allocated little.
     fn limited<T>(&mut self, work: impl FnOnce(&mut Vm) -> Result<T, ErrorReply>) -> Result<T, ErrorReply> {
+        let is_brief = self.allowance.is_brief();
+        if is_brief && self.vm.as_ref().is_some_and(|vm| vm.is_full()) {
+            // Freeing it takes too long.
+            self.budget.restart(&self.allowance, 0);
+            self.budget.exceed(Exceeded::Memory);
+            return Err(self.budget.failure().expect("a limit was just exceeded"));
+        }
         let mut vm = match self.vm.take().filter(|vm| !vm.is_full()) {
             Some(vm) => vm,
             None => Box::new(
@@ -262,23 +313,21 @@ impl Engine {
                     .map_err(|error| ErrorReply::err(format!("cannot start Lua: {error}")))?,
             ),
         };
-        self.budget.restart();
         let started_ns = self.budget.now_ns();
+        self.budget.restart(&self.allowance, started_ns);
+        vm.limit_heap(&self.allowance);
         let result = work(&mut vm);
         self.busy_ns += self.budget.now_ns().saturating_sub(started_ns);
-        if let Some(failure) = self.budget.failure() {
-            self.has_timed_out |= self.budget.has_timed_out();
-            return Err(failure);
-        }
-        *self.vm = Some(vm);
-        result
+        let failure = self.budget.failure();
+        self.has_timed_out |= self.budget.has_timed_out();
+        *self.vm = Some(vm).filter(|_| failure.is_none() || is_brief);
+        failure.map_or(result, Err)
     }
 }
 
 fn run_transaction(
     vm: &mut Vm,
     host: &mut Host<'_>,
-    budget: &Budget,
     watch: Option<u128>,
     commands: &[Command],
 ) -> Result<Value, ErrorReply> {
@@ -299,7 +348,7 @@ fn run_transaction(
         } else {
             host.evaluate(command, &mut reply_bytes)
         });
-        if budget.check_output(host.bytes()).is_err() {
+        if host.check().is_err() {
             break;
         }
     }

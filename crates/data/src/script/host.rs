@@ -3,6 +3,7 @@
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use super::call::Call;
+use super::limits::{Budget, Capacity};
 use super::source::ScriptFlags;
 use crate::acl::{DISK_FULL, Denial, Origin, Restrictions};
 use crate::{Command, CommandId, Flags, Partition, Place, blocking, entry};
@@ -17,6 +18,8 @@ const OTHER_PARTITION: ErrorReply = ErrorReply::fixed(
 
 /// The arguments that one batch keeps for `MONITOR`.
 const MAX_TRACED_BYTES: usize = 4 << 20;
+/// Beyond this many records of calls, equal ones are merged.
+const MAX_CALLED: usize = 65_536;
 /// The denials that one batch keeps for `ACL LOG`.
 const MAX_DENIALS: usize = 32;
 
@@ -53,9 +56,15 @@ pub trait Environment {
     fn attempt(&self) -> Attempt {
         Attempt::Only
     }
+
+    /// Replaces the standard limits.
+    #[doc(hidden)]
+    fn capacity(&self) -> Option<Capacity> {
+        None
+    }
 }
 
-/// A script that runs out of time leaves no trace, so it can run again once the node has warned its peers of the stall.
+/// A script that runs out of time leaves no trace, so it can run again where it may take longer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Attempt {
@@ -79,12 +88,16 @@ pub struct Called {
     pub has_failed: bool,
     /// The whole command, while a client monitors the node.
     pub command: Option<Box<Command>>,
+    /// How many more calls this record stands for. Only a script with tens of thousands of calls has such records.
+    #[doc(hidden)]
+    pub repeats: u32,
 }
 
 /// The partition under evaluation, and what scripts have produced beside its writes.
 pub(super) struct Host<'a> {
     pub(super) partition: &'a mut Partition,
     pub(super) environment: &'a dyn Environment,
+    pub(super) budget: &'a Budget,
     pub(super) wall_ms: u64,
     pub(super) seed: u64,
     pub(super) messages: Vec<Command>,
@@ -93,6 +106,8 @@ pub(super) struct Host<'a> {
     pub(super) traced_bytes: usize,
     /// Of the messages and replies.
     pub(super) output_bytes: usize,
+    /// What the writes may grow to during the current request.
+    pub(super) max_effects_bytes: usize,
     /// Why the current request must be discarded.
     pub(super) violation: Option<ErrorReply>,
 }
@@ -108,6 +123,12 @@ pub(super) struct Caller {
 impl Host<'_> {
     pub(super) fn bytes(&self) -> usize {
         self.partition.effects_bytes() + self.output_bytes
+    }
+
+    /// Checks the limits after a command.
+    pub(super) fn check(&self) -> mlua::Result<()> {
+        let is_too_large = self.partition.effects_bytes() > self.max_effects_bytes;
+        self.budget.check_output(if is_too_large { usize::MAX } else { self.bytes() })
     }
 
     /// A script with flags is admitted or refused as a whole; one without is checked command by command.
@@ -169,8 +190,22 @@ impl Host<'_> {
             Place::Node => self.answer(command, caller)?,
         };
         let has_failed = matches!(reply, Value::Error(_));
-        self.called.push(Called { id: spec.id, database: caller.database, has_failed, command: traced });
+        self.record(Called {
+            id: spec.id,
+            database: caller.database,
+            has_failed,
+            command: traced,
+            repeats: 0,
+        });
         Ok(reply)
+    }
+
+    fn record(&mut self, call: Called) {
+        let is_equal = |other: &&mut Called| (other.id, other.has_failed) == (call.id, call.has_failed);
+        match self.called.iter_mut().skip(MAX_CALLED).find(is_equal) {
+            Some(other) => other.repeats = other.repeats.saturating_add(1),
+            None => self.called.push(call),
+        }
     }
 
     fn authorize(&mut self, restrictions: &Restrictions, command: &Command) -> Result<(), ErrorReply> {
@@ -200,6 +235,10 @@ impl Host<'_> {
 
     /// `reply_bytes` is the total of the replies that travel together with this one.
     pub(super) fn evaluate(&mut self, command: &Command, reply_bytes: &mut u64) -> Value {
+        if self.budget.expect(|| self.partition.cost_ns(command)).is_err() {
+            // The caller's next check of the budget ends the request.
+            return Value::Null;
+        }
         let reply =
             self.environment.is_local(command).then(|| self.partition.evaluate_part(command, reply_bytes));
         reply.filter(|reply| !entry::is_wrong_partition(reply)).unwrap_or_else(|| {

@@ -1,19 +1,30 @@
 //! Limits of a script, and the budget that enforces them while it runs.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize};
 
 use keypact_resp::ErrorReply;
 
+use super::host::{Attempt, Environment};
+
 /// Longest script or library. Compilation cannot be interrupted.
 pub(super) const MAX_SOURCE_BYTES: usize = 1 << 20;
-/// Largest heap of the interpreter.
-pub(super) const MAX_HEAP_BYTES: usize = 128 << 20;
-/// Largest reply, encoded document, or total of writes and messages.
-pub(super) const MAX_OUTPUT_BYTES: usize = 32 << 20;
 /// Most values that one library function returns, as in Lua 5.1.
 pub(super) const MAX_RESULTS: usize = 8000;
+/// The interpreter's heap, without a [`Capacity`]. Cached code may occupy half of this.
+pub(super) const STANDARD_HEAP_BYTES: usize = 128 << 20;
+/// A reply, an encoded document, or the total of writes and messages, without a [`Capacity`].
+const STANDARD_OUTPUT_BYTES: usize = 32 << 20;
+/// What a brief attempt may allocate and produce. This also bounds the library functions that cannot be interrupted.
+const BRIEF_BYTES: usize = 2 << 20;
+/// The estimated time of compiling one byte of source.
+pub const COMPILE_NS_PER_BYTE: u64 = 250;
 /// What one interpreter step counts for when there is no clock.
 const STEP_NS: u64 = 100;
+/// The clock is read at every so many checks.
+const CHECKS_PER_READING: u64 = 8;
+const MS: u64 = 1_000_000;
 
 /// How long a script may run.
 #[derive(Clone, Copy, Debug)]
@@ -37,10 +48,16 @@ impl Limits {
         Limits { clock: Some(clock), ..self }
     }
 
-    /// Sets the time limit. A script blocks its node, so keep this well below the election timeout.
+    /// Sets the time limit.
     #[must_use]
     pub fn with_time_ms(self, time_ms: u64) -> Limits {
         Limits { time_ms, ..self }
+    }
+
+    /// The time limit.
+    #[doc(hidden)]
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
     }
 
     /// Whether a [second attempt](super::Attempt::Second) has more time than the first.
@@ -49,81 +66,196 @@ impl Limits {
     }
 }
 
-/// The limit that stopped a script.
+/// The limits of a node that has workers. A first attempt is then brief, and the first request of a second attempt gets all of this and
+/// the whole time limit.
+#[derive(Clone, Copy, Debug)]
+pub struct Capacity {
+    /// The time of a brief attempt.
+    pub brief_ns: u64,
+    /// The interpreter's heap.
+    pub heap_bytes: usize,
+    /// The encoded writes of one request.
+    pub write_bytes: usize,
+    /// Larger effects are staged in parts of this size.
+    pub part_bytes: usize,
+}
+
+/// The limits of one request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allowance {
+    time_ns: u64,
+    /// `None` stands for [`BRIEF_BYTES`] more than is in use.
+    heap_bytes: Option<usize>,
+    output_bytes: usize,
+    pub(super) write_bytes: usize,
+    /// A request that exceeds a limit gets no reply and is left for a second attempt.
+    pub(super) postpones: bool,
+}
+
+impl Allowance {
+    pub(super) fn standard(time_ms: u64) -> Allowance {
+        Allowance {
+            time_ns: time_ms.saturating_mul(MS),
+            heap_bytes: Some(STANDARD_HEAP_BYTES),
+            output_bytes: STANDARD_OUTPUT_BYTES,
+            write_bytes: 0,
+            postpones: false,
+        }
+    }
+
+    pub(super) fn of(limits: &Limits, environment: &dyn Environment, is_first_request: bool) -> Allowance {
+        let (attempt, entry_bytes) = (environment.attempt(), environment.value_limits().max_entry_bytes());
+        match environment.capacity() {
+            None => Allowance {
+                write_bytes: entry_bytes,
+                postpones: attempt == Attempt::First,
+                ..Allowance::standard(if attempt == Attempt::Second {
+                    limits.extended_ms
+                } else {
+                    limits.time_ms
+                })
+            },
+            Some(capacity) if attempt != Attempt::First && is_first_request => Allowance {
+                heap_bytes: Some(capacity.heap_bytes),
+                output_bytes: capacity.heap_bytes,
+                write_bytes: capacity.write_bytes,
+                ..Allowance::standard(limits.time_ms)
+            },
+            Some(capacity) => Allowance {
+                time_ns: capacity.brief_ns.min(limits.time_ms.saturating_mul(MS)),
+                heap_bytes: None,
+                output_bytes: BRIEF_BYTES,
+                write_bytes: BRIEF_BYTES.min(capacity.write_bytes),
+                postpones: true,
+            },
+        }
+    }
+
+    /// Whether a step that cannot be interrupted may begin.
+    pub(super) fn admits(&self, cost_ns: impl FnOnce() -> u64) -> bool {
+        !self.is_brief() || cost_ns() <= self.time_ns
+    }
+
+    pub(super) fn is_brief(&self) -> bool {
+        self.heap_bytes.is_none()
+    }
+
+    pub(super) fn heap_bytes(&self, used_bytes: usize) -> usize {
+        self.heap_bytes.unwrap_or(used_bytes + BRIEF_BYTES)
+    }
+}
+
+/// What stopped a script.
 #[derive(Clone, Copy)]
 pub(super) enum Exceeded {
     Time = 1,
     Memory = 2,
     Output = 3,
+    Killed = 4,
+}
+
+/// States of [`Budget::kill_switch`].
+const DISARMED: u8 = 0;
+const ARMED: u8 = 1;
+const KILLED: u8 = 2;
+
+/// Stops the first request of an engine's next or current batch, from any thread. See [`Engine::arm`](super::Engine::arm).
+pub struct KillSwitch(pub(super) Arc<Budget>);
+
+impl KillSwitch {
+    /// Returns whether the request had not ended yet. If so, it applies nothing.
+    pub fn kill(&self) -> bool {
+        self.0.kill_switch.compare_exchange(ARMED, KILLED, SeqCst, SeqCst).is_ok()
+    }
+
+    /// Whether the request has neither ended nor been killed.
+    pub fn is_armed(&self) -> bool {
+        self.0.kill_switch.load(SeqCst) == ARMED
+    }
 }
 
 /// Shared by the interpreter's interrupt and the library functions. Once a limit is exceeded every later check
-/// fails, so `pcall` cannot keep a script alive.
+/// fails, so `pcall` cannot keep a script alive. Only `kill_switch` is used by two threads at once.
+#[derive(Default)]
 pub(super) struct Budget {
-    limits: Limits,
-    is_extended: AtomicBool,
+    clock: Option<fn() -> u64>,
+    time_ns: AtomicU64,
+    heap_bytes: AtomicUsize,
+    output_bytes: AtomicUsize,
+    is_brief: AtomicBool,
+    checks: AtomicU64,
     started_ns: AtomicU64,
     checked_ns: AtomicU64,
     longest_gap_ns: AtomicU64,
     exceeded: AtomicU8,
+    kill_switch: AtomicU8,
 }
 
 impl Budget {
-    pub(super) fn new(limits: Limits) -> Budget {
-        let zero = || AtomicU64::new(0);
-        Budget {
-            limits,
-            is_extended: AtomicBool::new(false),
-            started_ns: zero(),
-            checked_ns: zero(),
-            longest_gap_ns: zero(),
-            exceeded: AtomicU8::new(0),
-        }
+    pub(super) fn new(limits: &Limits) -> Budget {
+        Budget { clock: limits.clock, ..Budget::default() }
     }
 
     pub(super) fn now_ns(&self) -> u64 {
-        self.limits.clock.map_or_else(|| self.checked_ns.load(Relaxed) + STEP_NS, |clock| clock())
+        self.clock.map_or_else(|| self.checks.load(Relaxed) * STEP_NS, |clock| clock())
     }
 
-    /// Chooses between the time limits of a first and a second attempt.
-    pub(super) fn extend(&self, is_extended: bool) {
-        self.is_extended.store(is_extended, Relaxed);
-    }
-
-    fn time_ms(&self) -> u64 {
-        if self.is_extended.load(Relaxed) { self.limits.extended_ms } else { self.limits.time_ms }
-    }
-
-    pub(super) fn restart(&self) {
-        let now_ns = self.now_ns();
+    pub(super) fn restart(&self, allowance: &Allowance, now_ns: u64) {
+        self.time_ns.store(allowance.time_ns, Relaxed);
+        self.heap_bytes.store(allowance.heap_bytes(0), Relaxed);
+        self.output_bytes.store(allowance.output_bytes, Relaxed);
+        self.is_brief.store(allowance.is_brief(), Relaxed);
         self.started_ns.store(now_ns, Relaxed);
         self.checked_ns.store(now_ns, Relaxed);
         self.longest_gap_ns.store(0, Relaxed);
         self.exceeded.store(0, Relaxed);
     }
 
-    /// The longest gap between two checks is not charged: a short script must not fail because the operating
-    /// system descheduled the process once.
+    #[inline]
     pub(super) fn check(&self) -> mlua::Result<()> {
-        let now_ns = self.now_ns();
-        // A coarse clock has usually not moved.
-        if now_ns == self.checked_ns.load(Relaxed) && self.exceeded.load(Relaxed) == 0 {
-            return Ok(());
+        let checks = self.checks.load(Relaxed) + 1;
+        self.checks.store(checks, Relaxed);
+        match checks.is_multiple_of(CHECKS_PER_READING) || self.exceeded.load(Relaxed) != 0 {
+            true => self.check_time(),
+            false => Ok(()),
         }
+    }
+
+    /// Where running out of time is an error, the longest gap between two readings is not charged: a short script must not fail because
+    /// the operating system descheduled the process once.
+    fn check_time(&self) -> mlua::Result<()> {
+        if self.kill_switch.load(Relaxed) == KILLED {
+            return Err(self.exceed(Exceeded::Killed));
+        }
+        let now_ns = self.now_ns();
         let gap_ns =
             now_ns.saturating_sub(self.checked_ns.load(Relaxed)).max(self.longest_gap_ns.load(Relaxed));
         self.checked_ns.store(now_ns, Relaxed);
         self.longest_gap_ns.store(gap_ns, Relaxed);
-        let used_ns = now_ns.saturating_sub(self.started_ns.load(Relaxed) + gap_ns);
-        if self.exceeded.load(Relaxed) != 0 || used_ns / 1_000_000 >= self.time_ms() {
+        let excused_ns = if self.is_brief.load(Relaxed) { 0 } else { gap_ns };
+        let used_ns = now_ns.saturating_sub(self.started_ns.load(Relaxed) + excused_ns);
+        if self.exceeded.load(Relaxed) != 0 || used_ns >= self.time_ns.load(Relaxed) {
             return Err(self.exceed(Exceeded::Time));
         }
         Ok(())
     }
 
+    /// Called before a step that cannot be interrupted. Ends a brief attempt if the step alone would use up its time.
+    #[inline]
+    pub(super) fn expect(&self, cost_ns: impl FnOnce() -> u64) -> mlua::Result<()> {
+        match self.is_brief.load(Relaxed) && cost_ns() > self.time_ns.load(Relaxed) {
+            true => Err(self.exceed(Exceeded::Time)),
+            false => Ok(()),
+        }
+    }
+
     /// Checks the time, and the size of something that is built outside the interpreter's heap.
     pub(super) fn check_output(&self, bytes: usize) -> mlua::Result<()> {
-        if bytes > MAX_OUTPUT_BYTES { Err(self.exceed(Exceeded::Output)) } else { self.check() }
+        if bytes > self.output_bytes.load(Relaxed) {
+            Err(self.exceed(Exceeded::Output))
+        } else {
+            self.check()
+        }
     }
 
     /// Stops the script. The first limit is the one reported.
@@ -134,6 +266,17 @@ impl Budget {
         mlua::Error::runtime("script limit exceeded")
     }
 
+    pub(super) fn arm(&self) {
+        self.kill_switch.store(ARMED, SeqCst);
+    }
+
+    /// From now on a kill comes too late. Returns the client's error if one came in time.
+    pub(super) fn disarm(&self) -> Option<ErrorReply> {
+        let is_killed =
+            self.kill_switch.load(Relaxed) != DISARMED && self.kill_switch.swap(DISARMED, SeqCst) == KILLED;
+        is_killed.then_some(KILLED_REPLY)
+    }
+
     pub(super) fn has_timed_out(&self) -> bool {
         self.exceeded.load(Relaxed) == Exceeded::Time as u8
     }
@@ -142,10 +285,14 @@ impl Budget {
     pub(super) fn failure(&self) -> Option<ErrorReply> {
         let limit = match self.exceeded.load(Relaxed) {
             0 => return None,
-            1 => format!("time limit of {} ms", self.time_ms()),
-            2 => format!("memory limit of {} MiB", MAX_HEAP_BYTES >> 20),
-            _ => format!("output limit of {} MiB", MAX_OUTPUT_BYTES >> 20),
+            1 => format!("time limit of {} ms", self.time_ns.load(Relaxed) / MS),
+            2 => format!("memory limit of {} MiB", self.heap_bytes.load(Relaxed) >> 20),
+            3 => format!("output limit of {} MiB", self.output_bytes.load(Relaxed) >> 20),
+            _ => return Some(KILLED_REPLY),
         };
         Some(ErrorReply::err(format!("Script exceeded the {limit}; none of its writes were applied")))
     }
 }
+
+const KILLED_REPLY: ErrorReply =
+    ErrorReply::fixed("ERR", "Script killed by user with SCRIPT KILL; none of its writes were applied");

@@ -1,18 +1,18 @@
 //! Lua scripts and functions, replicated by their effects.
 //!
 //! The node that receives `EVAL` or `FCALL` resolves the source and builds a [`Call`]. The partition's leader runs
-//! queued calls with [`Engine::evaluate`], which leaves the partition unchanged and returns the writes as one
+//! queued calls with [`Engine::evaluate`], which leaves the partition unchanged and returns the writes as a
 //! log entry. Replicas never run Lua, so the interpreter need not be deterministic.
 
 mod bit;
-mod call;
+pub(crate) mod call;
 mod concat;
 mod convert;
 mod engine;
 mod host;
 mod info;
 mod json;
-mod limits;
+pub(crate) mod limits;
 mod msgpack;
 mod source;
 mod structs;

@@ -3,7 +3,7 @@
 local native = ...
 local type, error, rawget, select, pcall, xpcall = type, error, rawget, select, pcall, xpcall
 local find, format, freeze = string.find, string.format, table.freeze
-local MAX_RESULTS, MAX_CHUNK_BYTES, CHECK_ONLY = 8000, 65536, 0
+local MAX_RESULTS, COMPILE_NS_PER_BYTE, CHECK_ONLY = 8000, 250, 0
 
 -- State of the current call.
 local host, protocol, registered
@@ -96,9 +96,8 @@ function env.setmetatable(object, metatable)
     return setmetatable(object, metatable)
 end
 
--- Compilation cannot be interrupted, and the node cannot warn its peers in the middle of a script.
 function env.loadstring(source)
-    if string.len(source) > MAX_CHUNK_BYTES then return nil, "the chunk is longer than 64 KiB" end
+    native.expect(string.len(source) * COMPILE_NS_PER_BYTE)
     return native.compile(source, env)
 end
 
@@ -113,6 +112,7 @@ end
 
 function env.collectgarbage(option)
     if option == nil or option == "collect" or option == "count" or option == "step" then
+        if option ~= "count" then native.expect(gcinfo() * 1000) end
         return collectgarbage(option)
     end
     return 0
@@ -138,6 +138,8 @@ for name, search in pairs(pick(string, "find gmatch gsub match")) do
             local work = #subject * #pattern
             if work > 2 ^ 31 or (work > 2 ^ 27 and find(pattern, "[", 1, true)) then
                 error("pattern is too long for a subject of this size", 2)
+            elseif work > 2 ^ 18 then
+                native.expect(work * 4)
             end
         end
         return search(subject, pattern, ...)

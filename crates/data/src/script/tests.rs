@@ -90,6 +90,77 @@ fn a_script_that_exceeds_a_limit_leaves_nothing() {
     }
 }
 
+struct WithWorkers(Attempt);
+
+impl Environment for WithWorkers {
+    fn is_local(&self, _: &Command) -> bool {
+        true
+    }
+
+    fn database(&self) -> u8 {
+        0
+    }
+
+    fn is_out_of_memory(&self) -> bool {
+        false
+    }
+
+    fn receivers(&self, _: &Command) -> usize {
+        0
+    }
+
+    fn attempt(&self) -> Attempt {
+        self.0
+    }
+
+    fn capacity(&self) -> Option<limits::Capacity> {
+        Some(limits::Capacity {
+            brief_ns: 1_000_000,
+            heap_bytes: 1 << 30,
+            write_bytes: 1 << 30,
+            part_bytes: 1 << 20,
+        })
+    }
+}
+
+#[test]
+fn a_brief_attempt_leaves_all_long_work_for_the_second() {
+    let padding = " ".repeat(100_000);
+    for source in [
+        "for i = 1, 20000 do end",
+        "local s = ('x'):rep(2^23)",
+        "local s = ('x'):rep(2^20) for i = 1, 40 do redis.call('set', i, s) end",
+        "redis.call('setbit', 'b', 2^26, 1) redis.pcall('bitop', 'not', 'c', 'b')",
+        "string.find(('a'):rep(2^14), ('a'):rep(2^10) .. 'b', 1, true)",
+        "loadstring((' '):rep(100000))",
+        &padding,
+    ] {
+        let (mut engine, mut partition) = (Engine::new(Limits::default()), Partition::new([1; 16]));
+        let requests = [call(&format!("local n = redis.call('incr', 'n'); {source} return n"))];
+        let mut attempt =
+            |which| engine.evaluate(&mut partition, &WithWorkers(which), 1, 7, &mut requests.iter());
+        let brief = attempt(Attempt::First);
+        assert!(brief.has_timed_out && brief.replies.is_empty() && brief.entry.is_none(), "{source:.80}");
+        assert_eq!(attempt(Attempt::Second).replies, [Value::Integer(1)], "{source:.80}");
+    }
+}
+
+#[test]
+fn a_kill_stops_only_the_first_request_and_only_until_it_ends() {
+    let (mut engine, mut partition) = (Engine::new(Limits::default()), Partition::new([1; 16]));
+    let requests = [call("return redis.call('incr', 'n')"), call("return redis.call('incr', 'n')")];
+    let mut replies = |engine: &mut Engine| {
+        engine.evaluate(&mut partition, &WithWorkers(Attempt::Second), 1, 7, &mut requests.iter()).replies
+    };
+    assert!(engine.arm().kill());
+    let killed = replies(&mut engine);
+    assert_error(&killed[0], "killed by user", "");
+    assert_eq!(killed[1], Value::Integer(1));
+    let switch = engine.arm();
+    assert_eq!(replies(&mut engine), [Value::Integer(1), Value::Integer(2)]);
+    assert!(!switch.kill());
+}
+
 #[test]
 fn bad_scripts_get_errors() {
     let hidden =

@@ -11,7 +11,9 @@ use mlua::{Error, Function, Lua, LuaString, MultiValue, Table, Value, VmState};
 use super::call::Call;
 use super::convert::{ToLua, ToReply, to_arguments, to_error};
 use super::host::{Caller, Host};
-use super::limits::{Budget, Exceeded, MAX_HEAP_BYTES, MAX_SOURCE_BYTES};
+use super::limits::{
+    Allowance, Budget, COMPILE_NS_PER_BYTE, Exceeded, MAX_SOURCE_BYTES, STANDARD_HEAP_BYTES,
+};
 use super::source::{self, Digest, FunctionInfo, Library, ScriptFlags};
 use super::{bit, concat, json, msgpack, structs};
 
@@ -44,7 +46,6 @@ impl Vm {
         let lua = Lua::new();
         let sandbox = compile(&lua, include_bytes!("sandbox.lua"), "=sandbox", &lua.globals())?;
         let (script_globals, library_globals, run, register) = sandbox.call(natives(&lua, budget)?)?;
-        lua.set_memory_limit(MAX_HEAP_BYTES)?;
         let shared = Arc::clone(budget);
         lua.set_interrupt(move |_| shared.check().map(|()| VmState::Continue));
         let budget = Arc::clone(budget);
@@ -53,7 +54,12 @@ impl Vm {
 
     /// Whether earlier scripts left so much behind that the next one should get a new interpreter.
     pub(super) fn is_full(&self) -> bool {
-        self.compiled.len() > MAX_COMPILED || self.lua.used_memory() > MAX_HEAP_BYTES / 2
+        self.compiled.len() > MAX_COMPILED || self.lua.used_memory() > STANDARD_HEAP_BYTES / 2
+    }
+
+    pub(super) fn limit_heap(&self, allowance: &Allowance) {
+        let bytes = allowance.heap_bytes(self.lua.used_memory());
+        self.lua.set_memory_limit(bytes).expect("the interpreter uses our allocator");
     }
 
     pub(super) fn has_compiled(&self, digest: &Digest) -> bool {
@@ -111,13 +117,29 @@ impl Vm {
 
     pub(super) fn call(&mut self, call: &Call<'_>, host: &mut Host<'_>) -> Result<Reply, ErrorReply> {
         let key = (*call.digest, call.function.to_ascii_lowercase());
-        if !self.compiled.contains_key(&key) {
+        let result = self.load_and_execute(&key, call, host);
+        if !call.function.is_empty() && self.budget.failure().is_some() {
+            // The function may have left its library's variables half updated.
+            self.compiled.retain(|(digest, _), _| digest != call.digest);
+        }
+        result
+    }
+
+    fn load_and_execute(
+        &mut self,
+        key: &(Digest, Vec<u8>),
+        call: &Call<'_>,
+        host: &mut Host<'_>,
+    ) -> Result<Reply, ErrorReply> {
+        if !self.compiled.contains_key(key) {
+            let compile_ns = || call.source.len() as u64 * COMPILE_NS_PER_BYTE;
+            self.budget.expect(compile_ns).map_err(|error| self.error("", &error))?;
             match call.function {
                 [] => self.load_script(call.digest, call.source)?,
                 _ => drop(self.load_library(call.digest, call.source)?),
             }
         }
-        let (body, flags) = self.compiled.get(&key).ok_or(ErrorReply::err("Function not found"))?;
+        let (body, flags) = self.compiled.get(key).ok_or(ErrorReply::err("Function not found"))?;
         let caller = host.admit(*flags, call)?;
         self.lua.remove_app_data::<json::Settings>();
         self.execute(body, call, host, caller).map_err(|error| self.error("", &error))
@@ -144,7 +166,7 @@ impl Vm {
                     _ => host.call(arguments, resp3, &mut caller),
                 };
                 let reply = reply.unwrap_or_else(Reply::Error);
-                budget.check_output(host.bytes())?;
+                host.check()?;
                 Ok((ToLua { lua, budget, resp3 }.value(&reply)?, matches!(reply, Reply::Error(_))))
             })?;
             self.run.call((body, redis_call, keys, arguments, is_function, seed))
@@ -219,6 +241,8 @@ fn natives(lua: &Lua, budget: &Arc<Budget>) -> mlua::Result<Table> {
         Err(error) => lua.pack_multi((Value::Nil, describe(&error, &shared))),
     };
     native.set("compile", lua.create_function(load)?)?;
+    let shared = Arc::clone(budget);
+    native.set("expect", lua.create_function(move |_: &Lua, ns: f64| shared.expect(|| ns as u64))?)?;
     let seal = |_: &Lua, table: Table| {
         table.set_readonly(true);
         Ok(table)

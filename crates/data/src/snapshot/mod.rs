@@ -80,7 +80,7 @@ impl Snapshot {
         if let Some(changed_index) = store.changed_index {
             sections::encode(store, changed_index, &mut piece);
         }
-        let pieces = sections::append_tokens(store, piece);
+        let pieces = sections::append_shared(store, piece);
         Snapshot {
             records: Records::default(),
             magic: if store.changed_index.is_some() { MAGIC_2 } else { MAGIC_1 },

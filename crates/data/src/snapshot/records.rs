@@ -8,7 +8,7 @@
 //! 0x10 + kind  a packed collection   deadline
 //! 0x20 + kind  empty                 deadline; starts a paged collection
 //! 2, 3         packed items          rank of the first, in the collection's items (2) or index (3)
-//! 4            a section             section tag; no key
+//! 4            a section             section tag
 //! ```
 //! Items are cut into records by size alone, so equal values give equal records on every replica.
 

@@ -22,6 +22,8 @@ const TRANSACTIONS: u64 = 3;
 const TOKENS: u64 = 4;
 /// The replies kept for resent commands, after an item with their header.
 const STREAMS: u64 = 5;
+/// One part of staged script effects, with the evaluation's id as the key. From cluster version 3 on.
+const STAGED: u64 = 8;
 
 pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
     store.restore.encode(out);
@@ -55,12 +57,19 @@ pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
     }
 }
 
-/// Returns `head` followed by the token table, whose segments are shared instead of copied.
-pub(super) fn append_tokens(store: &Store, mut head: BytesMut) -> VecDeque<Bytes> {
+/// Returns `head` followed by the token table and the staged effects, whose pieces are shared instead of copied.
+pub(super) fn append_shared(store: &Store, mut head: BytesMut) -> VecDeque<Bytes> {
     let mut pieces = VecDeque::from([head.split().freeze()]);
     for segment in store.tokens.shared_segments() {
         Record { tag: SECTION, key: &[], value: &segment, number: TOKENS }.encode_without_value(&mut head);
         pieces.extend([head.split().freeze(), segment]);
+    }
+    if let Some(staged) = &store.staged {
+        for part in &staged.parts {
+            Record { tag: SECTION, key: &staged.id, value: part, number: STAGED }
+                .encode_without_value(&mut head);
+            pieces.extend([head.split().freeze(), part.clone()]);
+        }
     }
     pieces
 }
@@ -70,6 +79,9 @@ pub(super) fn append_tokens(store: &Store, mut head: BytesMut) -> VecDeque<Bytes
 pub(super) fn load(store: &mut Store, watches: &mut Watches, section: Record<'_>) -> Option<()> {
     if section.number == TOKENS {
         return store.tokens.load(section.value, &|_| true);
+    }
+    if section.number == STAGED {
+        return store.staged.get_or_insert_default().push(section.key, Bytes::copy_from_slice(section.value));
     }
     packed::count(section.value)?;
     let mut items = packed::Reader(section.value);

@@ -66,7 +66,7 @@ pub(crate) fn feed_monitors(world: &mut World, id: SessionId, command: &Command)
 /// Counts the commands that scripts ran on this node, and shows them to all monitors.
 pub(crate) fn report_script_commands(world: &mut World, called: Vec<keypact_data::script::Called>) {
     for call in called {
-        world.clients.statistics.count_call_by_script(call.id, call.has_failed);
+        world.clients.statistics.count_calls_by_script(call.id, call.has_failed, 1 + u64::from(call.repeats));
         if let Some(command) = &call.command {
             show(world, None, &format!("{} lua", call.database), command);
         }

@@ -86,10 +86,12 @@ impl Statistics {
         self.lifetime_commands += 1;
     }
 
-    /// Its time counts towards the script's command.
-    pub(crate) fn count_call_by_script(&mut self, id: CommandId, has_failed: bool) {
-        self.count_call(id);
-        self.of(id).failed += u64::from(has_failed);
+    /// Their time counts towards the script's command.
+    pub(crate) fn count_calls_by_script(&mut self, id: CommandId, has_failed: bool, count: u64) {
+        self.of(id).calls += count;
+        self.of(id).failed += if has_failed { count } else { 0 };
+        self.counters.commands += count;
+        self.lifetime_commands += count;
     }
 
     pub(crate) fn count_rejection(&mut self, id: CommandId) {
