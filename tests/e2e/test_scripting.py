@@ -60,7 +60,8 @@ def test_replies_match_redis(shared_cluster, reference, protocol):
     assert not different, "\n".join(different)
 
 
-def test_runaway_scripts_apply_nothing_and_cause_no_election(cluster):
+def test_runaway_scripts_apply_nothing_and_cause_no_election(make_cluster):
+    cluster = make_cluster(3, script_time_limit_ms=150)
     leader = cluster.leader()
     term = leader.group()["term"]
     scripts = [
@@ -82,16 +83,55 @@ def test_runaway_scripts_apply_nothing_and_cause_no_election(cluster):
     assert [node.group()["term"] for node in cluster.nodes] == [term] * 3
 
 
-def test_a_script_that_outlasts_the_election_timeout_commits_once_and_causes_no_election(cluster):
-    term = cluster.leader().group()["term"]
-    # Scripts have no clock, so the work grows until it runs out of time even in its second attempt.
-    script = "local n = redis.call('incr', 'n') for i = 1, ARGV[1] do end return n"
-    follower, runs = cluster.followers()[0], 0
-    while (reply := follower("EVAL", script, 0, 1_000_000 << runs)) == runs + 1:
-        runs += 1
-    assert "time limit of 1000 ms" in reply
-    assert follower("GET", "n") == b"%d" % runs
-    assert [node.group()["term"] for node in cluster.nodes] == [term] * 3
+COUNT = "return redis.call('incr', 'other')"
+
+
+def terms(cluster):
+    return [{group["name"]: group["term"] for group in node.status()["groups"]} for node in cluster.nodes]
+
+
+@pytest.mark.parametrize("replication", ["raft", "chain", "leader-follower"])
+def test_a_runaway_script_blocks_only_its_partition_until_it_is_killed(cluster, replication):
+    first, second, third = cluster.nodes
+    assert first("KEYSPACE", "CREATE", "slow", "REPLICATION", replication) == "OK"
+    library = "#!lua name=l\nredis.register_function('spin', function(k) redis.call('incr', k[1]) while 1 do end end)"
+    assert first("FUNCTION", "LOAD", library) == b"l"
+    assert [first("INCR", "slow:n"), first("SET", "other", 0)] == [1, "OK"]
+    before = terms(cluster)
+    runaways = {
+        "SCRIPT": ("EVAL", "redis.call('incr', KEYS[1]) while true do end", 1, "slow:n"),
+        "FUNCTION": ("FCALL", "spin", 1, "slow:n"),
+    }
+    for kind, runaway in runaways.items():
+        with first.connect() as client:
+            client.send(*runaway)
+            # The kill waits until the script has run for a second, which is several election timeouts.
+            wait_for(lambda kind=kind: second("EVAL", COUNT, 0) > 0 and third(kind, "KILL") == "OK")
+            assert "Script killed by user" in client.read()
+    assert third("SCRIPT", "KILL").startswith("NOTBUSY")
+    assert second("GET", "slow:n") == b"1"
+    assert terms(cluster) == before
+
+
+MOVE_DUE_JOBS = """local due = redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', '+inf')
+for _, job in ipairs(due) do redis.call('RPUSH', KEYS[2], job) end
+return redis.call('ZREMRANGEBYSCORE', KEYS[1], '-inf', '+inf')"""
+ADD_JOBS = "for i = 1, ARGV[1] do redis.call('ZADD', KEYS[1], i, i .. ('x'):rep(ARGV[2])) end return 1"
+
+
+@pytest.mark.parametrize("replication", ["raft", "chain", "leader-follower"])
+@pytest.mark.parametrize(("jobs", "size"), [(2_000, 10_000), pytest.param(5_120, 100 << 10, marks=pytest.mark.long)])
+def test_a_script_may_write_more_than_an_entry_holds(cluster, replication, jobs, size):
+    assert cluster.nodes[0]("KEYSPACE", "CREATE", "q", "REPLICATION", replication) == "OK"
+    assert cluster.nodes[0]("DEL", "q:ready") == 0
+    before = terms(cluster)
+    with cluster.nodes[1].connect() as client:
+        client.socket.settimeout(120)
+        assert client("EVAL", ADD_JOBS, 1, "q:delayed", jobs, size) == 1
+        assert client("EVAL", MOVE_DUE_JOBS, 2, "q:delayed", "q:ready") == jobs
+        assert [client("LLEN", "q:ready"), client("EXISTS", "q:delayed")] == [jobs, 0]
+        assert client("LINDEX", "q:ready", -1) == b"%d%s" % (jobs, b"x" * size)
+    assert terms(cluster) == before
 
 
 @pytest.mark.long

@@ -14,6 +14,7 @@ use crate::capacity::usage::Usage;
 use crate::catalog::Feature;
 use crate::completion::{Completion, Origin};
 use crate::holds::Holds;
+use crate::interpreters::Interpreters;
 use crate::jobs::Jobs;
 use crate::memory::Memory;
 use crate::notices::{Module, Notice};
@@ -69,6 +70,7 @@ pub(crate) struct Shared {
     pub(crate) memory: Memory,
     pub(crate) jobs: Jobs,
     pub(crate) progress: Progress,
+    pub(crate) interpreters: Interpreters,
     pub(crate) holds: Holds,
     pub(crate) arena: DraftArena,
     /// The memory used by all replicas' data, as of their last flush.
@@ -94,6 +96,7 @@ impl Shared {
             memory: Memory::new(&options),
             jobs: Jobs::new(&options),
             progress: Progress::default(),
+            interpreters: Interpreters::default(),
             options,
             boot_id,
             catalog,

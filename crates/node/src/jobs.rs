@@ -143,6 +143,15 @@ impl Jobs {
         self.left_ns.checked_sub(cost_ns).inspect(|left_ns| self.left_ns = *left_ns).is_some()
     }
 
+    /// Whether work of unknown cost may start on the main thread. Its caller must stop it in time, and then [charge](Jobs::charge) it.
+    pub(crate) fn has_time_left(&self) -> bool {
+        self.left_ns > 0
+    }
+
+    pub(crate) fn charge(&mut self, spent_ns: u64) {
+        self.left_ns = self.left_ns.saturating_sub(spent_ns);
+    }
+
     pub(crate) fn end_turn(&mut self) {
         self.left_ns = self.budget_ns;
     }

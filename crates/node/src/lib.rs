@@ -34,6 +34,7 @@ mod groups;
 #[doc(hidden)]
 mod health;
 mod holds;
+mod interpreters;
 mod jobs;
 mod memory;
 mod node;

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use keypact_data::Command;
-use keypact_protocol::{GroupId, NodeId, RequestId};
+use keypact_data::acl::{Denial, Origin};
+use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
@@ -98,7 +99,7 @@ pub(crate) enum Notice {
     },
     /// Session: see `Services::notify_when_idle`.
     Idle(SessionId),
-    /// Session: a script in a committed cross-partition transaction published this.
+    /// Session: a committed script published this.
     Publish(Command),
     /// Session: the connection's next reply comes from a `ONCE` token, and nothing was executed.
     Repeated(SessionId),
@@ -106,11 +107,6 @@ pub(crate) enum Notice {
     Applied {
         group: GroupId,
     },
-    /// Session: a write that this leader holds back. It must be ended by `finish`, `resume` or `give_back`; until then all later writes
-    /// to the group are intercepted too.
-    Intercepted {
-        group: GroupId,
-        id: RequestId,
-        command: Command,
-    },
+    /// Acl: a script tried a command that its user may not run.
+    Denied(Origin, Denial),
 }

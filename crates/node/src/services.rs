@@ -10,6 +10,7 @@ mod locks;
 mod peers;
 mod progress;
 mod replicas;
+mod scripts;
 
 use keypact_protocol::{Context, GroupId, NodeId};
 
@@ -32,15 +33,6 @@ pub(crate) struct Services<'a> {
 impl<'a> Services<'a> {
     pub(crate) fn new(module: Module, plane: &'a mut DataPlane, env: Env<'a>) -> Services<'a> {
         Services { module, plane, env }
-    }
-
-    /// The same services, with timers and results going to another module.
-    pub(crate) fn on_behalf_of(&mut self, module: Module) -> Services<'_> {
-        Services::new(
-            module,
-            self.plane,
-            Env { shared: self.env.shared, io: self.env.io, context: self.env.context },
-        )
     }
 
     pub(crate) fn id(&self) -> NodeId {

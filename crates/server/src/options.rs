@@ -21,7 +21,7 @@ pub struct Options {
     pub join_token: Option<crate::join::Token>,
     /// The rate at which this node sends snapshots to replicas that are being added.
     pub move_bytes_per_second: u64,
-    /// How long a script may run; 0 for half the election timeout.
+    /// How long a script may run; 0 for one minute.
     pub script_time_limit_ms: u64,
     /// The size of each partition's table of `ONCE` tokens.
     pub once_max_bytes: u64,
@@ -122,7 +122,7 @@ impl Options {
                 (1_000..=3_600_000).contains(&self.peer_silence_ms),
                 "peer_silence_ms must be from 1000 to 3600000",
             ),
-            (self.script_time_limit_ms <= 5_000, "script_time_limit_ms must be at most 5000"),
+            (self.script_time_limit_ms <= 3_600_000, "script_time_limit_ms must be at most 3600000"),
             (self.workers <= JOBS_MAX, "workers must be at most 64"),
             (self.once_max_bytes >= 1 << 10, "once_max_bytes must be at least 1 KiB"),
             (self.input_bytes >= 1 << 20, "input_bytes must be at least 1 MiB"),

@@ -188,7 +188,7 @@ impl Settings {
         config.founder = !identity.joins;
         let mut node = NodeOptions::new(config);
         node.format = format;
-        node.script_limits = node.script_limits.with_clock(crate::platform::clock::coarse_ns);
+        node.script_limits = node.script_limits.with_clock(crate::platform::clock::now_ns);
         node.command_timeout_ms = options.command_timeout_ms;
         node.maxmemory_bytes = options.maxmemory_bytes;
         node.maxmemory_policy = options.maxmemory_policy;

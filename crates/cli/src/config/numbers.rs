@@ -67,7 +67,7 @@ table! {
         handshake_ms: u64 => settings.limits, "Limit on connecting to a peer, and on the handshake. DNS look-ups do not count.";
         peer_silence_ms: u64 => options, "Both connections to a peer are reset when either is silent this long.";
         client_stall_ms: u64 => options, "A client at output_bytes that neither reads nor sends for this long is disconnected.";
-        script_time_limit_ms: u64 => options, "How long a script may block the node; 0 for half the election timeout.";
+        script_time_limit_ms: u64 => options, "How long a script may run; 0 for one minute.";
         join_timeout_ms: u64 => first_start, "A new node exits if it could not join in this time.";
         drain_ms: u64 => options, "How long a stopping node waits for commands in flight and for clients to read the replies.";
     }

@@ -17,6 +17,7 @@ pub(crate) struct WorkerModel {
     inline_budget_ns: Option<u64>,
     workers: Option<usize>,
     job_timeout_ms: Option<u64>,
+    entry_part_bytes: Option<usize>,
     /// The longest delay of an ordinary job, beyond its estimate.
     spread_ns: u64,
     straggler_ppm: u32,
@@ -37,6 +38,7 @@ impl WorkerModel {
             inline_budget_ns: random.pick(&[None, None, Some(small_ns), Some(0)]),
             workers: Some(random.pick(&[1, 2, 4])),
             job_timeout_ms: random.pick(&[None, None, Some(500)]).filter(|_| !loses_disks),
+            entry_part_bytes: random.pick(&[None, Some(16), Some(48)]),
             spread_ns: random.pick(&[10, 10, 100, 1_000]) * MICROSECOND_NS,
             straggler_ppm: random.pick(&[0, 20_000]),
             // The longest exceeds every election timeout and lease.
@@ -59,6 +61,7 @@ impl WorkerModel {
         options.inline_budget_ns = self.inline_budget_ns.unwrap_or(options.inline_budget_ns);
         options.workers = self.workers.unwrap_or(options.workers);
         options.job_timeout_ms = self.job_timeout_ms.unwrap_or(options.job_timeout_ms);
+        options.entry_part_bytes = self.entry_part_bytes.unwrap_or(options.entry_part_bytes);
     }
 }
 

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Buf, Bytes};
 use keypact_data::Command;
-use keypact_data::acl::{DEFAULT_USER, Denial, Origin, User};
+use keypact_data::acl::{DEFAULT_USER, Denial, User};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
 use crate::catalog::{Catalog, RecordChange, Table, Update};
-use crate::services::{Module, Notice, Services};
+use crate::services::{Notice, Services};
 use crate::session::{put, require_upgrade};
 use crate::{SessionId, Traffic};
 
@@ -59,6 +59,10 @@ impl Acl {
         match notice {
             Notice::Reply { tag, value } => self.saved(cx, tag, value),
             Notice::Message { bytes, .. } => self.route_denial(cx, bytes),
+            Notice::Denied((node, session), denial) => {
+                let bytes = [&node.to_le_bytes()[..], &session.to_le_bytes(), &denial.encode()].concat();
+                self.route_denial(cx, bytes.into())
+            }
             _ => {}
         }
     }
@@ -87,12 +91,6 @@ impl Acl {
             self.denials.extend(Denial::decode(denial).map(|denial| (session, denial)));
         }
     }
-}
-
-/// Sends what a script was denied to its client's node, for `ACL LOG`.
-pub(crate) fn report_denial(cx: &mut Services<'_>, (node, session): Origin, denial: &Denial) {
-    let bytes = [&node.to_le_bytes()[..], &session.to_le_bytes(), &denial.encode()].concat().into();
-    cx.notify(Module::Acl, Notice::Message { from: cx.id(), bytes });
 }
 
 /// The changes of a command, and its reply.

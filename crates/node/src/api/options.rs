@@ -48,7 +48,7 @@ pub struct NodeOptions {
     pub location: Location,
     /// The policy of keyspace `default`, used when the cluster is founded.
     pub default_policy: Option<Policy>,
-    /// How long a script may run: half the election timeout by default.
+    /// How long a script may run: a minute by default.
     pub script_limits: keypact_data::script::Limits,
     /// How many jobs run at once. A keyspace without a running job may start one beyond that.
     #[doc(hidden)]
@@ -59,6 +59,9 @@ pub struct NodeOptions {
     /// A job that takes this much longer than expected is presumed stuck, and its replica gives up leading.
     #[doc(hidden)]
     pub job_timeout_ms: u64,
+    /// A script's effects that are larger than this are staged in several entries of this size.
+    #[doc(hidden)]
+    pub entry_part_bytes: usize,
 }
 
 impl NodeOptions {
@@ -67,8 +70,7 @@ impl NodeOptions {
     pub fn new(config: NodeConfig) -> NodeOptions {
         NodeOptions {
             command_timeout_ms: config.hold_ms.saturating_add(config.forward_timeout_ms).max(10_000),
-            script_limits: keypact_data::script::Limits::default()
-                .with_time_ms(config.election_timeout_ms / 2),
+            script_limits: keypact_data::script::Limits::default().with_time_ms(60_000),
             config,
             format: CLUSTER_VERSION,
             highest_version: CLUSTER_VERSION,
@@ -89,6 +91,7 @@ impl NodeOptions {
             workers: 4,
             inline_budget_ns: 2_000_000,
             job_timeout_ms: 60_000,
+            entry_part_bytes: 1 << 20,
         }
     }
 

@@ -22,6 +22,7 @@ mod update;
 mod version;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_protocol::{DecodeError, GroupId, Incarnation, NodeId};
@@ -40,7 +41,7 @@ pub(crate) use policy::SPLIT_POINT_BYTES_MAX;
 pub use policy::{
     Atomicity, Durability, Eviction, KeyOrdering, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
-pub(crate) use records::{RecordChange, Table};
+pub(crate) use records::{RecordChange, Table, topic_of};
 pub(crate) use snapshot::CatalogLoader;
 pub use store::{LeaseHolder, StoreEvent, StoreRequest};
 pub(crate) use system::{SYSTEM_DATABASE, System};
@@ -51,7 +52,7 @@ use crate::Member;
 use crate::roster::{NODES_MAX, Roster};
 use history::History;
 use records::Records;
-use routes::Routes;
+pub(crate) use routes::Routes;
 use topology::Topology;
 use update::Entry;
 use version::Version;
@@ -119,7 +120,7 @@ pub struct Catalog {
     summaries: Vec<Keyspace>,
     topology: Box<Topology>,
     records: Records,
-    routes: Box<Routes>,
+    routes: Arc<Routes>,
     history: History,
 }
 
@@ -225,7 +226,7 @@ impl Catalog {
     }
 
     fn rebuild_routes(&mut self) {
-        *self.routes = Routes::new(&self.topology);
+        self.routes = Arc::new(Routes::new(&self.topology));
         let active =
             self.topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
         let summaries = active.map(|KeyspaceDescriptor { name, policy, .. }| Keyspace {
@@ -308,7 +309,18 @@ impl Catalog {
     #[must_use]
     #[inline]
     pub fn resolve(&self, database: u8, key: &[u8]) -> Option<GroupId> {
-        self.sole_group(database).or_else(|| self.routes.find(database, key)?.group(key))
+        self.routes.resolve(database, key)
+    }
+
+    /// The current routes, for use on another thread. O(1).
+    pub(crate) fn routes(&self) -> Arc<Routes> {
+        Arc::clone(&self.routes)
+    }
+
+    /// Another node may learn first that a new group is active. Until this one has too, the group's keys would look foreign to a script.
+    pub(crate) fn is_routed(&self, group: GroupId) -> bool {
+        let keyspace = self.group(group).and_then(|descriptor| self.keyspace(descriptor.keyspace));
+        keyspace.is_none_or(|keyspace| self.database_groups(keyspace.database).binary_search(&group).is_ok())
     }
 
     /// The group of a database that has exactly one.
@@ -370,11 +382,6 @@ impl Catalog {
     #[must_use]
     pub fn database_policy(&self, database: u8) -> Option<(&str, &Policy)> {
         self.database(database).map(|keyspace| (keyspace.name.as_str(), &keyspace.policy))
-    }
-
-    /// One for each keyspace.
-    pub(crate) fn policies(&self) -> impl Iterator<Item = &Policy> {
-        self.topology.keyspaces().map(|keyspace| &keyspace.policy)
     }
 
     pub(crate) fn group(&self, id: GroupId) -> Option<&GroupDescriptor> {

@@ -61,6 +61,11 @@ pub(crate) enum RecordChange {
     },
 }
 
+/// The row of [`Table::Topics`] that a channel belongs to, if there is such a row.
+pub(crate) fn topic_of(channel: &[u8]) -> &[u8] {
+    channel.split(|&byte| byte == b':').next().unwrap_or_default()
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Rows {
     #[serde(with = "repr")]

@@ -57,7 +57,7 @@ struct Database {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Routes {
+pub(crate) struct Routes {
     databases: [Database; DATABASES],
     /// Keyspaces of database 0, by name.
     prefixes: BTreeMap<Vec<u8>, Route>,
@@ -107,6 +107,15 @@ impl Routes {
     #[inline]
     pub(super) fn groups(&self, database: u8) -> &[GroupId] {
         self.databases.get(usize::from(database)).map_or(&[], |database| &database.groups)
+    }
+
+    /// The group that holds a key. `None` if the database does not exist.
+    #[inline]
+    pub(crate) fn resolve(&self, database: u8, key: &[u8]) -> Option<GroupId> {
+        match self.groups(database) {
+            [group] => Some(*group),
+            _ => self.find(database, key)?.group(key),
+        }
     }
 
     pub(super) fn find(&self, database: u8, key: &[u8]) -> Option<&Route> {

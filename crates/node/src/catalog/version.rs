@@ -62,6 +62,10 @@ features! {
     HealthReports = 3,
     /// Messages that tell a waiting router or transaction that long work is progressing.
     ProgressReports = 3,
+    /// Script effects that are staged in several entries, and snapshots that hold such parts.
+    StagedEffects = 3,
+    /// `SCRIPT KILL` and `FUNCTION KILL` reach the other nodes.
+    ScriptKill = 3,
 }
 
 impl Feature {

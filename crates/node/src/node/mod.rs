@@ -57,7 +57,7 @@ impl Node {
     pub(crate) fn new(shared: Shared, groups: Groups, lifecycle: Lifecycle) -> Node {
         Node {
             plane: DataPlane::new(groups, lifecycle),
-            sessions: Sessions::new(&shared.options, shared.boot_id),
+            sessions: Sessions::new(shared.boot_id),
             controller: Controller::new(&shared.options, shared.boot_id),
             transactions: Transactions::default(),
             backups: Backups::default(),

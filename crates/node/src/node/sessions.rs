@@ -21,7 +21,7 @@ impl Node {
 
     /// Whether a `PUBLISH` goes to an ordered topic.
     pub fn publishes_to_topic(&self, publish: &keypact_data::Command) -> bool {
-        crate::pubsub::check_script_publish(self.catalog(), publish).is_err()
+        crate::pubsub::is_to_topic(self.catalog(), publish)
     }
 
     /// Counts over all connections. O(blocked connections + scripts).
@@ -49,7 +49,7 @@ impl Node {
     /// The commands that committed scripts ran on this node since the last call, for statistics and `MONITOR`.
     /// Collection starts with the first call, and includes arguments while `is_monitored`.
     pub fn take_script_commands(&mut self, is_monitored: bool) -> Vec<Called> {
-        self.sessions.take_script_commands(is_monitored)
+        self.shared.interpreters.take_called(is_monitored)
     }
 
     /// The value of `notify-keyspace-events`.

@@ -111,6 +111,7 @@ impl PubSub {
 
     /// Call it until it returns `None`.
     pub(crate) fn flush(&mut self, cx: &mut Services<'_>) -> Option<Vec<Completion>> {
+        self.subscriptions.report_changes(cx);
         let mut done = self.topics.flush(cx, &mut self.subscriptions, !self.delayed.is_empty())?;
         for session in self.delayed.keys().copied().collect::<Vec<_>>() {
             while let Some((caller, result)) = self.resume(cx, session) {
@@ -289,10 +290,9 @@ impl PubSub {
     }
 }
 
-/// A script runs at its partition's leader, so its messages could not keep their place among the connection's other publishes.
-pub(crate) fn check_script_publish(catalog: &Catalog, publish: &Command) -> Result<(), ErrorReply> {
-    let reason = "a script cannot publish to a topic; queue the script and the PUBLISH in one MULTI";
-    topics::order_of(catalog, publish).map_or(Ok(()), |_| Err(ErrorReply::fixed("UNSUPPORTED", reason)))
+/// Whether a `PUBLISH` goes to an ordered topic.
+pub(crate) fn is_to_topic(catalog: &Catalog, publish: &Command) -> bool {
+    topics::order_of(catalog, publish).is_some()
 }
 
 fn peers(cx: &Services<'_>) -> Vec<NodeId> {

@@ -7,24 +7,12 @@ use keypact_data::{Command, glob};
 use keypact_resp::{ErrorReply, Value};
 
 use crate::SessionId;
+pub(super) use crate::interpreters::SubscriptionKind as Kind;
 use crate::services::Services;
 
 /// What one connection's subscriptions may take, each counted as its name plus [`OVERHEAD_BYTES`].
 const MAX_BYTES: usize = 64 << 20;
 const OVERHEAD_BYTES: usize = 128;
-
-#[derive(Clone, Copy)]
-pub(super) enum Kind {
-    Channel,
-    Pattern,
-    Shard,
-}
-
-impl Kind {
-    pub(super) fn of(publish: &Command) -> Kind {
-        if publish.spec().name == "spublish" { Kind::Shard } else { Kind::Channel }
-    }
-}
 
 type Index = BTreeMap<Bytes, BTreeSet<SessionId>>;
 
@@ -47,6 +35,8 @@ impl Subscriber {
 pub(crate) struct Subscriptions {
     by_name: [Index; 3],
     by_session: BTreeMap<SessionId, Subscriber>,
+    /// Names whose number of subscribers the scripts have yet to learn.
+    changed: Vec<(Kind, Bytes)>,
 }
 
 impl Subscriptions {
@@ -81,12 +71,13 @@ impl Subscriptions {
         self.by_name[kind as usize].get(name).map_or(0, BTreeSet::len)
     }
 
-    /// Who gets a `PUBLISH` or `SPUBLISH`, and through which pattern. O(receivers + patterns).
-    pub(crate) fn receivers<'a>(
-        &'a self,
-        publish: &'a Command,
-    ) -> impl Iterator<Item = (SessionId, Option<&'a Bytes>)> {
-        self.matching(Kind::of(publish), publish.argument(1).unwrap_or_default())
+    /// Passes on what has changed since the last call.
+    #[inline]
+    pub(super) fn report_changes(&mut self, cx: &mut Services<'_>) {
+        for (kind, name) in self.changed.drain(..) {
+            let subscribers = self.by_name[kind as usize].get(&name).map_or(0, BTreeSet::len);
+            cx.set_subscribers(kind, name, subscribers);
+        }
     }
 
     /// Pushes a message to its receivers, and counts them.
@@ -150,6 +141,7 @@ impl Subscriptions {
         if names.is_empty() {
             return Ok(vec![subscriber.confirmation(kind, verb, Value::Null)]);
         }
+        self.changed.extend(names.iter().map(|name| (kind, name.clone())));
         let confirmations = names.into_iter().map(|name| {
             if adds && subscriber.names[kind as usize].insert(name.clone()) {
                 subscriber.bytes += weight(&name);
@@ -165,8 +157,9 @@ impl Subscriptions {
 
     pub(super) fn close(&mut self, session: SessionId) {
         let Some(subscriber) = self.by_session.remove(&session) else { return };
-        for (index, names) in self.by_name.iter_mut().zip(subscriber.names) {
-            names.iter().for_each(|name| unlist(index, name, session));
+        for (kind, names) in [Kind::Channel, Kind::Pattern, Kind::Shard].into_iter().zip(subscriber.names) {
+            names.iter().for_each(|name| unlist(&mut self.by_name[kind as usize], name, session));
+            self.changed.extend(names.into_iter().map(|name| (kind, name)));
         }
     }
 }

@@ -72,7 +72,7 @@ impl Replica {
 
     /// Whether a write of this stream may start. If not, the stream is resumed later.
     pub(crate) fn admits_write(&mut self, origin: Origin) -> bool {
-        self.requests.admits_write(origin, self.held_writes > 0)
+        self.requests.admits_write(origin, self.scripts.is_holding())
     }
 
     /// Whether this replica may answer the read without knowing that it is up to date.
@@ -172,11 +172,10 @@ impl Replica {
             let ending = Ending::Reply(errors::out_of_memory(), None);
             return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
         }
-        let is_held = has_log && (self.held_writes > 0 || keypact_data::script::is_call(&command));
-        let (id, previous) = self.requests.begin_write(
-            ticket.origin,
-            Pending::Write { ticket, term: self.view.term, reads: Vec::new(), is_held },
-        );
+        let is_held = has_log && (self.scripts.is_holding() || keypact_data::script::is_call(&command));
+        let (id, previous) = self
+            .requests
+            .begin_write(ticket.origin, Pending::Write { ticket, term: self.view.term, reads: Vec::new() });
         if !has_log {
             let counters = &mut env.shared.counters;
             *if command.spec().is_write() {
@@ -191,11 +190,10 @@ impl Replica {
                     .execute(id, &command, fx);
             });
         } else if is_held {
-            self.held_writes += 1;
             if once::is_resend(&command) {
                 self.maintenance.held_resend = Some(id);
             }
-            env.notify(Module::Session, Notice::Intercepted { group: self.group, id, command });
+            self.scripts.hold(id, command);
         } else {
             self.propose_write(id, command, env);
             if self.requests.at(id).is_none() {
@@ -243,33 +241,15 @@ impl Replica {
     /// Confirms for another module that the applied state is current.
     pub(crate) fn read_barrier_for(&mut self, module: Module, tag: u64, env: &mut Env<'_>) {
         let id = self.requests.insert(Pending::Module { module, tag });
-        let level =
-            if self.reads == ReadPolicy::ReadIndex { ReadLevel::Linearizable } else { ReadLevel::Lease };
-        self.step(Step::Request(Request::Read { id, level }), env);
+        self.step(Step::Request(Request::Read { id, level: self.barrier_level() }), env);
     }
 
-    pub(crate) fn has_reads_behind(&mut self, id: RequestId) -> bool {
-        self.requests.has_reads_behind(id)
-    }
-
-    /// Proposes an intercepted write after all.
-    pub(crate) fn resume(&mut self, id: RequestId, command: &Command, env: &mut Env<'_>) {
-        if let Some(Pending::Write { is_held: is_held @ true, .. }) = self.requests.at(id) {
-            *is_held = false;
-            self.held_writes -= 1;
-            self.step(Step::Request(Request::Propose { id, command: draft(command, env) }), env);
-            self.locks.last_command = self.view.last;
-        }
-    }
-
-    fn take(&mut self, id: RequestId) -> Option<Pending> {
-        let pending = self.requests.remove(id);
-        self.held_writes -= usize::from(matches!(pending, Some(Pending::Write { is_held: true, .. })));
-        pending
+    pub(super) fn barrier_level(&self) -> ReadLevel {
+        if self.reads == ReadPolicy::ReadIndex { ReadLevel::Linearizable } else { ReadLevel::Lease }
     }
 
     /// Answers a write that has no entry of its own.
-    pub(crate) fn finish(&mut self, id: RequestId, value: Value, env: &mut Env<'_>) {
+    pub(super) fn finish(&mut self, id: RequestId, value: Value, env: &mut Env<'_>) {
         if errors::has_code(&value, "UNCERTAIN") && self.partition.exists() {
             return self.fail(id, Some(Ending::Uncertain), env);
         }
@@ -277,12 +257,12 @@ impl Replica {
     }
 
     /// Returns a write that the partition refused. Later writes of its stream may have been applied.
-    pub(crate) fn reroute(&mut self, id: RequestId, command: Command, env: &mut Env<'_>) {
+    pub(super) fn reroute(&mut self, id: RequestId, command: Command, env: &mut Env<'_>) {
         self.fail(id, Some(Ending::WrongPartition(Box::new(command))), env);
     }
 
     /// Returns a write that was not applied to its router.
-    pub(crate) fn give_back(&mut self, id: RequestId, command: Command, env: &mut Env<'_>) {
+    pub(super) fn give_back(&mut self, id: RequestId, command: Command, env: &mut Env<'_>) {
         let is_owned = self.partition().is_none_or(|partition| command.keys().all(|key| partition.owns(key)));
         let ending = if is_owned { Ending::Retry } else { Ending::WrongPartition };
         let Some(&mut Pending::Write { ticket, .. }) = self.requests.at(id) else { return };
@@ -301,7 +281,7 @@ impl Replica {
 
     pub(super) fn on_applied(&mut self, id: RequestId, applied: Applied, env: &mut Env<'_>) {
         let Applied { index, value, command } = applied;
-        let reads = match self.take(id) {
+        let reads = match self.requests.remove(id) {
             Some(Pending::Write { ticket, term, reads, .. }) => {
                 let token = self.partition.exists().then_some(Token { term, index });
                 env.shared.counters.writes_applied += u64::from(token.is_some());
@@ -327,6 +307,7 @@ impl Replica {
                     Notice::Done { group: self.group, tag, outcome: Outcome::Applied(value) },
                 );
             }
+            Some(Pending::Scripts) => return self.scripts.end(Outcome::Applied(value)),
             Some(Pending::Maintenance) | None => return,
             Some(Pending::Read { .. }) => unreachable!("a read is never proposed"),
         };
@@ -392,7 +373,8 @@ impl Replica {
     fn fail(&mut self, id: RequestId, ending: Option<Ending>, env: &mut Env<'_>) {
         let is_uncertain = matches!(ending, Some(Ending::Uncertain));
         let ending_of_read = |ending: Option<Ending>| ending.filter(|_| !is_uncertain);
-        let reads = match self.take(id) {
+        let outcome = if is_uncertain { Outcome::Uncertain } else { Outcome::NotApplied };
+        let reads = match self.requests.remove(id) {
             Some(Pending::Read { read: (ticket, command), .. }) => {
                 let ending = ending_of_read(ending).unwrap_or_else(|| Ending::Retry(Box::new(command)));
                 return self.complete(ticket, ending, env);
@@ -409,9 +391,9 @@ impl Replica {
                 reads
             }
             Some(Pending::Module { module, tag }) => {
-                let outcome = if is_uncertain { Outcome::Uncertain } else { Outcome::NotApplied };
                 return env.notify(module, Notice::Done { group: self.group, tag, outcome });
             }
+            Some(Pending::Scripts) => return self.scripts.end(outcome),
             Some(Pending::Maintenance) | None => return,
         };
         for (ticket, command) in reads {

@@ -21,6 +21,8 @@ use crate::timers::{ReplicaTimer, TimerKey};
 const ESTIMATE_FACTOR: u64 = 4;
 /// How often a leader with an overdue job tries to hand over.
 const STEP_DOWN_NS: u64 = 1_000 * MS;
+/// The staging of effects may pause for this long, for a checkpoint, and still count as progress.
+const STAGING_PAUSE_NS: u64 = 10_000 * MS;
 
 /// Where a replica's partition is.
 pub(super) enum Holding {
@@ -134,7 +136,8 @@ impl Replica {
 
     /// Whether the replica waits for jobs that can be expected to end.
     pub(crate) fn is_working(&self, now_ns: u64) -> bool {
-        (self.is_lent() || self.has_backlog() || self.reads_at_work.is_working(now_ns))
+        let is_staging = self.scripts.is_staging_since(now_ns.saturating_sub(STAGING_PAUSE_NS));
+        (self.is_lent() || self.has_backlog() || is_staging || self.reads_at_work.is_working(now_ns))
             && !self.is_overdue(now_ns)
     }
 
@@ -175,6 +178,14 @@ impl Replica {
         }));
         env.shared.timers.set(TimerKey::Replica(self.group, ReplicaTimer::Loan), overdue_ns);
         job
+    }
+
+    /// The job that has just borrowed the partition runs a script, which may use its whole time limit.
+    pub(crate) fn allow_for_script(&mut self, env: &mut Env<'_>) {
+        let Holding::Lent(loan) = &mut self.partition else { unreachable!("it was just lent") };
+        let limit_ns = env.shared.options.script_limits.time_ms().saturating_mul(MS);
+        loan.overdue_ns = loan.overdue_ns.saturating_add(limit_ns);
+        env.shared.timers.set(TimerKey::Replica(self.group, ReplicaTimer::Loan), loan.overdue_ns);
     }
 
     /// Lends the partition for a module, which gets the result as [`Notice::JobDone`], or [`Notice::Leadership`] if the replica is dropped.

@@ -85,6 +85,11 @@ impl Replica {
         env: &Env<'_>,
     ) -> bool {
         self.follow_leadership();
+        if self.scripts.is_staging() && !command.spec().is_write() && self.needs_tick(command, freshness, env)
+        {
+            self.scripts.await_tick(origin);
+            return false;
+        }
         !self.waits_for_return(origin)
             && ((self.locks.recovery_index.is_none() && !self.has_locks())
                 || self.check_locks(origin, command, freshness, env))
@@ -220,7 +225,7 @@ impl Replica {
         let has_resumed =
             self.locks.examined_at.replace(applied) != Some(applied) && self.examine_waiters(env);
         let queue = &mut self.locks;
-        if self.held_writes == 0 {
+        if !self.scripts.is_holding() {
             let unknown = queue.draining.iter_mut().rev().take_while(|(_, index)| index.is_none());
             let last_command = if Bug::LockSkipsLog.is_planted() { 0 } else { queue.last_command };
             unknown.for_each(|(_, index)| *index = Some(last_command));

@@ -80,6 +80,7 @@ impl Replica {
     fn may_propose(&mut self) -> bool {
         self.leads()
             && !self.view.paused
+            && !self.scripts.is_staging()
             && self.maintenance.proposal.is_none_or(|id| self.requests.at(id).is_none())
     }
 
@@ -202,6 +203,7 @@ impl Replica {
 
     /// Stops the replica for good. Returns its data, unless a job has that, for the caller to free.
     pub(crate) fn stop(mut self, env: &mut Env<'_>) -> Option<Box<Partition>> {
+        self.cancel_batch(env);
         self.fail_all(env);
         self.set_usage(crate::memory::Usage::default(), env);
         self.account(0, env.shared);

@@ -25,6 +25,7 @@ mod reload;
 mod reply_expiry;
 mod report;
 pub(crate) mod requests;
+mod scripts;
 pub(crate) mod snapshots;
 
 use core::any::Any;
@@ -116,8 +117,7 @@ pub(crate) struct Replica {
     read_queue: BTreeSet<(u64, RequestId)>,
     listings: BTreeMap<ListingId, Ticket>,
     reads_at_work: reads::ReadsAtWork,
-    /// Writes that the session module has intercepted and not yet ended.
-    held_writes: usize,
+    scripts: scripts::Scripts,
     /// Until then, reads need not go through the protocol to keep it from going idle.
     direct_reads_until_ns: u64,
     snapshots: Snapshots,
@@ -166,7 +166,7 @@ impl Replica {
             read_queue: BTreeSet::new(),
             listings: BTreeMap::new(),
             reads_at_work: reads::ReadsAtWork::default(),
-            held_writes: 0,
+            scripts: scripts::Scripts::default(),
             direct_reads_until_ns: 0,
             snapshots: Snapshots::new(start_lsn),
             reload: None,
@@ -392,9 +392,10 @@ impl Replica {
     /// Ends a batch in which the replica had input. Returns whether it must be flushed again.
     pub(crate) fn flush(&mut self, env: &mut Env<'_>) -> bool {
         if let Some(bytes) = self.partition.memory_bytes() {
-            self.adapter.weigh_state(bytes);
+            self.adapter.weigh_state(bytes + self.partition().map_or(0, Partition::staged_bytes));
         }
         self.manage_log(env);
+        self.run_scripts(env);
         self.drive(env, |adapter, fx| adapter.flush(fx));
         self.follow_voters();
         self.refresh_clocks(env.shared);
@@ -405,7 +406,7 @@ impl Replica {
         if self.has_backlog() {
             self.lend_for_backlog(env);
         }
-        has_proposed || has_resumed
+        has_proposed || has_resumed || self.has_due_scripts(env)
     }
 
     /// Tells the other modules and the operator what changed since the last flush.

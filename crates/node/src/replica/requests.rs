@@ -17,15 +17,17 @@ pub(super) type Read = (Ticket, Command);
 
 #[derive(Debug)]
 pub(super) enum Pending {
-    /// `reads` are confirmed and follow it in its stream. `is_held`: intercepted by the session module and not proposed.
-    Write { ticket: Ticket, term: u64, reads: Vec<Read>, is_held: bool },
+    /// `reads` are confirmed and follow it in its stream.
+    Write { ticket: Ticket, term: u64, reads: Vec<Read> },
     /// An empty entry that advances time, so that `reads` do not see an expired key.
     Tick { reads: Vec<Read> },
     /// Waits for confirmation. Unless `is_relaxed`, it must not see a key that a prepared transaction writes.
     Read { read: Read, is_relaxed: bool },
     /// A proposal or read barrier of another module.
     Module { module: Module, tag: u64 },
-    /// An entry that no client waits for: expiry, eviction, clock rebase, state hash.
+    /// The last entry or the read barrier of a batch of scripts.
+    Scripts,
+    /// An entry that no client waits for: expiry, eviction, clock rebase, state hash, a part of staged effects.
     Maintenance,
 }
 

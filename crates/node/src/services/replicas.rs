@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keypact_coordination::raft::{Body, ChangeRefusal, Raft};
 use keypact_data::{Command, Partition, convergent};
-use keypact_protocol::{Draft, GroupId, Incarnation, NodeId, RequestId};
-use keypact_resp::Value;
+use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
 
 use super::{Notice, Outcome, Services};
+use crate::ReplicaReport;
 use crate::replica::adapter::{Step, View};
 use crate::replica::{self, Replica};
-use crate::{Catalog, ReplicaReport};
 
 impl Services<'_> {
     pub(super) fn replica(&self, group: GroupId) -> Option<&Replica> {
@@ -76,10 +75,6 @@ impl Services<'_> {
         self.plane.groups.get_mut(group)?.partition_mut()
     }
 
-    pub(crate) fn partition_and_catalog(&mut self, group: GroupId) -> Option<(&mut Partition, &Catalog)> {
-        Some((self.plane.groups.get_mut(group)?.partition_mut()?, &self.env.shared.catalog))
-    }
-
     /// The stamp that the group's next entry would get.
     pub(crate) fn group_wall_ms(&self, group: GroupId) -> u64 {
         let wall_ms =
@@ -121,7 +116,7 @@ impl Services<'_> {
         answer.flatten().unwrap_or(Err(ChangeRefusal::NotLeader { leader: 0 }))
     }
 
-    /// Proposes at the local replica, ahead of intercepted writes.
+    /// Proposes at the local replica, ahead of the writes that scripts hold back.
     pub(crate) fn propose(&mut self, group: GroupId, tag: u64, command: &Command) {
         let draft = replica::draft(command, &mut self.env);
         self.request(group, tag, Some(draft));
@@ -142,30 +137,5 @@ impl Services<'_> {
                 self.env.notify(self.module, Notice::Done { group, tag, outcome: Outcome::NotApplied })
             }
         }
-    }
-
-    /// Whether reads of the same connection wait for this intercepted write.
-    pub(crate) fn has_reads_behind(&mut self, group: GroupId, id: RequestId) -> bool {
-        self.plane.groups.get_mut(group).is_some_and(|replica| replica.has_reads_behind(id))
-    }
-
-    /// Answers an intercepted write.
-    pub(crate) fn finish(&mut self, group: GroupId, id: RequestId, value: Value) {
-        self.plane.with_replica(group, &mut self.env, |replica, env| replica.finish(id, value, env));
-    }
-
-    /// Proposes an intercepted write, or a replacement for it.
-    pub(crate) fn resume(&mut self, group: GroupId, id: RequestId, command: &Command) {
-        self.plane.with_replica(group, &mut self.env, |replica, env| replica.resume(id, command, env));
-    }
-
-    /// Ends an intercepted write that the partition refused with `WRONGPARTITION`.
-    pub(crate) fn reroute(&mut self, group: GroupId, id: RequestId, command: Command) {
-        self.plane.with_replica(group, &mut self.env, |replica, env| replica.reroute(id, command, env));
-    }
-
-    /// Has an intercepted write routed again. Unless the partition does not own its keys, all later ones must be given back too.
-    pub(crate) fn give_back(&mut self, group: GroupId, id: RequestId, command: Command) {
-        self.plane.with_replica(group, &mut self.env, |replica, env| replica.give_back(id, command, env));
     }
 }

@@ -1,6 +1,5 @@
 //! The state of client sessions as a driver sees it. `node/sessions.rs` has the public methods.
 
-use keypact_data::script::Called;
 use keypact_data::{Command, EventClasses};
 use keypact_resp::{ErrorReply, Value};
 
@@ -89,10 +88,6 @@ impl Sessions {
 
     pub(crate) fn is_read_only_script(&self, catalog: &Catalog, command: &Command) -> bool {
         self.scripts.is_read_only(catalog, command)
-    }
-
-    pub(crate) fn take_script_commands(&mut self, is_monitored: bool) -> Vec<Called> {
-        self.evaluator.take_called(is_monitored)
     }
 
     pub(crate) fn notification_classes(&self) -> EventClasses {

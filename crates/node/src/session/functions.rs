@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use keypact_data::glob;
 use keypact_data::script::{self, Digest, Engine};
 use keypact_resp::{ErrorReply, Value};
@@ -13,9 +14,11 @@ use crate::catalog::{Catalog, RecordChange, Table};
 
 /// A dump is this, the libraries, and the digest of both.
 const DUMP_MAGIC: &[u8] = b"KPFN1";
+/// How long a library's top level may run, as in Redis.
+const LOAD_MS: u64 = 500;
 
 #[derive(Serialize, Deserialize)]
-struct Library {
+pub(super) struct Library {
     name: String,
     source: Vec<u8>,
     functions: Vec<Function>,
@@ -29,8 +32,8 @@ struct Function {
 }
 
 impl Library {
-    fn load(engine: &mut Engine, source: &[u8]) -> Result<Library, ErrorReply> {
-        let loaded = engine.load_library(&script::digest(source), source)?;
+    pub(super) fn load(engine: &mut Engine, source: &[u8]) -> Result<Library, ErrorReply> {
+        let loaded = engine.load_library_within(LOAD_MS, &script::digest(source), source)?;
         let functions = loaded.functions.into_iter().map(|function| Function {
             name: function.name,
             description: function.description.map(Vec::from),
@@ -113,24 +116,45 @@ impl Functions {
         Some((digest, &self.libraries[index].source))
     }
 
+    /// The reply to `FUNCTION STATS`, given the name and age of a running function.
+    pub(super) fn statistics(&self, running: Option<(Bytes, u64)>) -> Value {
+        let (libraries, functions) = self.counts();
+        let lua = map(vec![
+            ("libraries_count", Value::Integer(libraries as i64)),
+            ("functions_count", Value::Integer(functions as i64)),
+        ]);
+        let running = running.map_or(Value::Null, |(name, duration_ms)| {
+            map(vec![
+                ("name", Value::Bulk(name.clone())),
+                ("command", Value::Array(vec![Value::bulk("fcall"), Value::Bulk(name)])),
+                ("duration_ms", Value::Integer(duration_ms as i64)),
+            ])
+        });
+        map(vec![("running_script", running), ("engines", map(vec![("LUA", lua)]))])
+    }
+
+    /// `loaded` is the library of a `FUNCTION LOAD`.
     pub(super) fn plan(
         &self,
-        engine: &mut Engine,
         name: &str,
         arguments: &[&[u8]],
+        loaded: Option<&Result<Library, ErrorReply>>,
     ) -> Result<Change, ErrorReply> {
         let table = Table::Functions;
         match (name, arguments) {
-            ("function|load", [options @ .., source]) => {
+            ("function|load", [options @ .., _]) => {
                 if let Some(option) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"replace")) {
                     return Err(ErrorReply::err(format!("Unknown option given: {}", option.escape_ascii())));
                 }
-                let library = Library::load(engine, source)?;
+                let library = loaded
+                    .expect("a library is loaded before it is installed")
+                    .as_ref()
+                    .map_err(Clone::clone)?;
                 if options.is_empty() && self.contains(library.name.as_bytes()) {
                     return Err(ErrorReply::err(format!("Library '{}' already exists", library.name)));
                 }
                 let reply = Value::bulk(library.name.clone());
-                Ok((self.install(&[library], Existing::Replace)?, reply))
+                Ok((self.install(core::slice::from_ref(library), Existing::Replace)?, reply))
             }
             ("function|delete", [name]) if self.contains(name) => {
                 Ok((vec![RecordChange::Delete { table, key: name.to_vec().into() }], Value::ok()))
@@ -148,17 +172,6 @@ impl Functions {
                 Ok((Vec::new(), Value::bulk(dump)))
             }
             ("function|list", _) => Ok((Vec::new(), self.list(arguments)?)),
-            ("function|stats", _) => {
-                let (libraries, functions) = self.counts();
-                let lua = map(vec![
-                    ("libraries_count", Value::Integer(libraries as i64)),
-                    ("functions_count", Value::Integer(functions as i64)),
-                ]);
-                Ok((
-                    Vec::new(),
-                    map(vec![("running_script", Value::Null), ("engines", map(vec![("LUA", lua)]))]),
-                ))
-            }
             _ => Err(ErrorReply::err(format!(
                 "unknown subcommand or wrong number of arguments for '{}'. Try FUNCTION HELP.",
                 name.trim_start_matches("function|")

@@ -81,6 +81,15 @@ pub(crate) enum Message {
         position: Position,
         is_queued: bool,
     },
+    /// `SCRIPT KILL` or `FUNCTION KILL`. This and its answer need `Feature::ScriptKill`.
+    Kill {
+        id: u64,
+        is_function: bool,
+    },
+    Killed {
+        id: u64,
+        has_killed: bool,
+    },
 }
 
 impl Message {

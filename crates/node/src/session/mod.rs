@@ -1,16 +1,15 @@
 //! Client features in front of the router: `SELECT`, transactions, blocking commands, scripts and Pub/Sub.
 //!
 //! A connection gets a [`Client`] when it first uses one of them. While such a command is unanswered, the
-//! connection's later commands wait in its backlog. Two parts run at a partition's leader instead of the client's
-//! node: [`waiters`] and [`evaluator`].
+//! connection's later commands wait in its backlog. [`waiters`] runs at a partition's leader instead of the client's node.
 
 mod api;
 mod blocking;
-mod evaluator;
+mod compiler;
 mod functions;
+mod kills;
 pub(crate) mod message;
 mod once;
-mod pacing;
 mod scripts;
 mod transaction;
 mod waiters;
@@ -26,7 +25,7 @@ use keypact_resp::{ErrorReply, Value};
 
 pub use self::api::{ClientState, SessionStats};
 use self::blocking::Blocking;
-use self::evaluator::Evaluator;
+use self::kills::Kills;
 use self::message::Message;
 use self::scripts::Scripts;
 pub(crate) use self::scripts::put;
@@ -35,8 +34,8 @@ use self::waiters::Waiters;
 use self::watch::Watches;
 use crate::catalog::Feature;
 use crate::pubsub::{Notifications, PubSub};
-use crate::services::{Module, Notice, Routing, Services};
-use crate::{LogLevel, NodeOptions, SessionId};
+use crate::services::{Notice, Routing, Services};
+use crate::{LogLevel, SessionId};
 
 const DATABASES: i64 = 16;
 
@@ -48,7 +47,8 @@ pub(crate) mod tag {
     pub(crate) const WATCHES: u64 = 2;
     pub(crate) const PUBSUB: u64 = 3;
     pub(crate) const NOTIFICATIONS: u64 = 4;
-    pub(crate) const EVALUATOR: u64 = 5;
+    pub(crate) const KILLS: u64 = 5;
+    pub(crate) const COMPILER: u64 = 6;
     pub(crate) const FIRST_FREE: u64 = 16;
 }
 
@@ -112,20 +112,20 @@ pub(crate) struct Sessions {
     blocking: Blocking,
     waiters: Waiters,
     scripts: Scripts,
-    evaluator: Evaluator,
+    kills: Kills,
     pubsub: PubSub,
     notifications: Notifications,
 }
 
 impl Sessions {
-    pub(crate) fn new(options: &NodeOptions, seed: u64) -> Sessions {
+    pub(crate) fn new(seed: u64) -> Sessions {
         Sessions {
             clients: BTreeMap::new(),
             watches: Watches::default(),
             blocking: Blocking::default(),
             waiters: Waiters::default(),
-            scripts: Scripts::new(options.script_limits),
-            evaluator: Evaluator::new(seed),
+            scripts: Scripts::default(),
+            kills: Kills::default(),
             pubsub: PubSub::new(seed),
             notifications: Notifications::default(),
         }
@@ -167,7 +167,7 @@ impl Sessions {
     fn drain(&mut self, cx: &mut Services<'_>, session: SessionId) {
         while let Some(client) = self.clients.get_mut(&session)
             && client.backlog.front().is_some_and(|(_, command)| {
-                client.admits(cx, session, command) && self.scripts.admits(cx, command)
+                client.admits(cx, session, command) && self.scripts.admits(cx, session, command)
             })
             && let Some((seq, command)) = client.backlog.pop_front()
         {
@@ -208,9 +208,9 @@ impl Sessions {
                 self.watches.release(cx, caller.session);
             }
             (_, Some(transaction)) => {
-                // Compiling now, where it is paced, spares EXEC from compiling everything at once.
+                // Compiling now, where it may take a job, spares EXEC from compiling everything at once.
                 if matches!(spec.name, "eval" | "eval_ro") {
-                    self.scripts.cache(command.argument(1).unwrap_or_default()).ok();
+                    self.scripts.cache(cx, command.argument(1).unwrap_or_default()).ok();
                 }
                 return transaction.queue(cx, client.database, command).map(Started::Answered);
             }
@@ -242,6 +242,10 @@ impl Sessions {
             Family::Scripting if scripts::is_invocation(&command) => {
                 let call = self.scripts.resolve(cx, &command)?;
                 Ok(route(cx, caller, call, routing))
+            }
+            Family::Scripting if matches!(spec.name, "script|kill" | "function|kill") => {
+                self.kills.begin(cx, caller, spec.name == "function|kill");
+                Ok(Started::Pending)
             }
             Family::Scripting => self.scripts.command(cx, caller, command),
             _ => self.blocking.command(cx, caller, command, routing),
@@ -301,21 +305,14 @@ impl Sessions {
         seed: u64,
         commands: &[Command],
     ) -> Option<(Value, Vec<Command>)> {
-        let (cx, lua) = (&mut cx.on_behalf_of(Module::Session), self.scripts.lua());
-        if !evaluator::is_routed(cx.catalog(), group) || !lua.is_ready(cx) {
-            return None;
-        }
         let call = keypact_data::script::transaction(None, commands);
-        trial.open(cx.partition_mut(group)?);
-        let mut evaluation = evaluator::evaluate(
-            cx,
-            group,
-            lua.engine(),
-            &self.pubsub,
-            // The transaction's reservations would not outlast a second attempt.
-            evaluator::Run { seed, is_monitored: false, attempt: keypact_data::script::Attempt::Only },
-            &mut [&call].into_iter(),
-        )?;
+        cx.partition(group)?;
+        let mut runner = cx.script_runner(group)?;
+        cx.prepare_for_worker(&mut runner, &call);
+        let partition = cx.partition_mut(group)?;
+        trial.open(partition);
+        let mut evaluation = runner.evaluate(partition, seed, &mut [&call].into_iter());
+        cx.return_runner(runner, &mut evaluation);
         trial.close(cx.partition(group)?, evaluation.entry);
         Some((evaluation.replies.pop()?, evaluation.messages))
     }
@@ -347,12 +344,11 @@ impl Sessions {
             Notice::Timer(tag::WATCHES) => self.watches.renew(cx),
             Notice::Timer(tag::PUBSUB) => done = self.pubsub.tick(cx),
             Notice::Timer(tag::NOTIFICATIONS) => self.notifications.save(cx),
-            Notice::Timer(tag::EVALUATOR) => {
-                let waiting = self.clients.iter().filter(|(_, client)| !client.backlog.is_empty());
-                for session in waiting.map(|(&session, _)| session).collect::<Vec<_>>() {
-                    self.drain(cx, session);
-                }
+            Notice::Timer(tag::KILLS) => done = self.kills.tick(cx),
+            Notice::JobDone { tag: tag::COMPILER, output } => {
+                self.scripts.on_compiled(cx, output).into_iter().for_each(|session| self.drain(cx, session))
             }
+            Notice::JobDone { tag, output } => done.extend(self.scripts.on_library_loaded(cx, tag, output)),
             Notice::Timer(id @ tag::FIRST_FREE..) => done.extend(self.blocking.time_out(cx, id)),
             Notice::Message { from, bytes } => done.extend(self.message(cx, from, &bytes)),
             Notice::Unreachable(node) => {
@@ -370,8 +366,6 @@ impl Sessions {
             Notice::Reply { tag: tag::NOTIFICATIONS, value } => self.notifications.saved(cx, &value),
             Notice::Reply { tag: tag::BLOCKING, .. } => self.blocking.register_all(cx),
             Notice::Reply { tag, value } => done.extend(self.scripts.saved(cx, tag, value)),
-            Notice::Intercepted { group, id, command } => self.evaluator.push(group, id, command),
-            Notice::Done { group, outcome, .. } => self.evaluator.done(cx, group, outcome, &self.pubsub),
             Notice::ClientReply { session, seq, value } => {
                 if let Some(value) = self.watches.replied(session, value) {
                     done.extend(self.blocking.replied(cx, Caller { session, seq }, value));
@@ -411,6 +405,10 @@ impl Sessions {
             Some((Message::NotLeader { ticket }, _)) => self.blocking.refused(ticket),
             Some((Message::Ask { id }, Some(command))) => self.pubsub.asked(cx, from, id, &command),
             Some((Message::Answer { id, tally }, _)) => return self.pubsub.answered(from, id, tally),
+            Some((Message::Kill { id, is_function }, _)) => self.kills.ordered(cx, from, id, is_function),
+            Some((Message::Killed { id, has_killed }, _)) => {
+                return self.kills.answered(from, id, has_killed);
+            }
             Some((Message::Notifications { classes }, _)) => self.notifications.adopt(cx, classes),
             _ => cx.log(
                 LogLevel::Warn,
@@ -427,9 +425,6 @@ impl Sessions {
             self.complete(cx, done);
         }
         self.blocking.flush(cx);
-        self.evaluator.flush(cx, self.scripts.lua(), &self.pubsub);
-        // Starts a pause now instead of when the next script arrives.
-        self.scripts.lua().is_ready(cx);
     }
 }
 

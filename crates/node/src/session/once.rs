@@ -19,7 +19,7 @@ pub(super) fn parse(cx: &Services<'_>, command: &Command) -> Result<(Token, Opti
 
 /// The entry for a `ONCE` outside a transaction.
 pub(super) fn resolve(
-    cx: &Services<'_>,
+    cx: &mut Services<'_>,
     scripts: &mut Scripts,
     command: &Command,
 ) -> Result<Command, ErrorReply> {

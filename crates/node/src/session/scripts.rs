@@ -1,22 +1,22 @@
 //! Script sources at the client's node. `SCRIPT LOAD` and `FUNCTION` change the catalog; `EVAL` fills a local cache.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keypact_data::script::{self, Call, Digest, Limits};
+use keypact_data::internal::{COMPILE_NS_PER_BYTE, Program};
+use keypact_data::script::{self, Call, Digest, Engine};
 use keypact_data::{Command, Family, Flags, once};
 use keypact_resp::{ErrorReply, Value};
 
-use super::functions::Functions;
-use super::pacing::{LONG_SOURCE_BYTES, PacedEngine};
+use super::compiler::Compiler;
+use super::functions::{Functions, Library};
 use super::{Caller, Completion, Started, require_upgrade, tag};
+use crate::SessionId;
 use crate::catalog::{Catalog, RecordChange, Table, Update};
+use crate::env::MS;
+use crate::jobs::{Lane, Output};
 use crate::services::Services;
 
-/// The oldest script leaves the local cache beyond either limit.
-const MAX_CACHED_BYTES: usize = 64 << 20;
-const MAX_CACHED_SCRIPTS: usize = 100_000;
 /// A setting that every `SCRIPT FLUSH` changes, so that all nodes empty their local caches.
 const FLUSH_MARK: &[u8] = b"script-flush";
 /// How often a change of the libraries is planned again after another one came first.
@@ -31,46 +31,29 @@ pub(super) fn is_invocation(command: &Command) -> bool {
 /// What a subcommand changes in the catalog, and its reply once that is done.
 pub(super) type Change = (Vec<RecordChange>, Value);
 
-struct Saving {
+/// A subcommand that changes the catalog.
+struct Request {
     caller: Caller,
     command: Command,
-    reply: Value,
+    /// What `FUNCTION LOAD` has loaded.
+    library: Option<Result<Library, ErrorReply>>,
     retries: u32,
 }
 
 #[derive(Default)]
-struct Cache {
-    sources: BTreeMap<Digest, Vec<u8>>,
-    order: VecDeque<Digest>,
-    bytes: usize,
-    flush_mark: Option<Bytes>,
-}
-
 pub(super) struct Scripts {
-    lua: PacedEngine,
-    cache: Cache,
+    compiler: Compiler,
     functions: Functions,
-    saving: BTreeMap<u64, Saving>,
-    last_tag: u64,
+    /// Requests whose library a job loads, by tag.
+    loading: BTreeMap<u64, Request>,
+    /// Requests whose change is on its way into the catalog, with their replies.
+    saving: BTreeMap<u64, (Request, Value)>,
+    tags_drawn: u64,
 }
 
 impl Scripts {
-    pub(super) fn new(limits: Limits) -> Scripts {
-        Scripts {
-            lua: PacedEngine::new(limits),
-            cache: Cache::default(),
-            functions: Functions::default(),
-            saving: BTreeMap::new(),
-            last_tag: tag::FIRST_FREE,
-        }
-    }
-
-    pub(super) fn lua(&mut self) -> &mut PacedEngine {
-        &mut self.lua
-    }
-
-    /// Whether a client's command may start now, given what it has to compile. If not, timer [`tag::EVALUATOR`] fires.
-    pub(super) fn admits(&mut self, cx: &mut Services<'_>, command: &Command) -> bool {
+    /// Whether a client's command may start now, given what it has to compile. If not, [`Scripts::on_compiled`] names the connection later.
+    pub(super) fn admits(&mut self, cx: &mut Services<'_>, session: SessionId, command: &Command) -> bool {
         let is_eval = |at| {
             command
                 .argument(at)
@@ -79,19 +62,17 @@ impl Scripts {
         };
         let source = match command.spec().name {
             "eval" | "eval_ro" => command.argument(1),
-            "script|load" | "function|load" | "function|restore" => {
-                command.arguments().iter().max_by_key(|part| part.len())
-            }
-            "exec" => None,
+            "script|load" => command.argument(2),
             "once" if is_eval(2) || is_eval(4) => {
-                return once::inner(command).is_none_or(|inner| self.admits(cx, &inner));
+                return once::inner(command).is_none_or(|inner| self.admits(cx, session, &inner));
             }
-            _ => return true,
+            _ => None,
         };
-        let new = source.filter(|source| {
-            source.len() >= LONG_SOURCE_BYTES && !self.cache.sources.contains_key(&script::digest(source))
-        });
-        self.lua.is_ready_to_compile(cx, new.map_or(0, <[u8]>::len))
+        source.is_none_or(|source| self.compiler.admits(cx, session, source))
+    }
+
+    pub(super) fn on_compiled(&mut self, cx: &mut Services<'_>, output: Output) -> BTreeSet<SessionId> {
+        self.compiler.on_compiled(cx, output)
     }
 
     pub(super) fn functions(&self) -> &Functions {
@@ -100,39 +81,24 @@ impl Scripts {
 
     pub(super) fn count(&self, catalog: &Catalog) -> usize {
         let loaded =
-            catalog.records(Table::Scripts).filter(|(digest, _)| !self.cache.sources.contains_key(*digest));
-        self.cache.sources.len() + loaded.count()
+            catalog.records(Table::Scripts).filter(|(digest, _)| self.compiler.source(digest).is_none());
+        self.compiler.len() + loaded.count()
     }
 
     pub(super) fn catalog_changed(&mut self, cx: &Services<'_>) {
-        let flush_mark = cx.catalog().record(Table::Settings, FLUSH_MARK);
-        if flush_mark != self.cache.flush_mark.as_ref() {
-            self.cache = Cache { flush_mark: flush_mark.cloned(), ..Cache::default() };
-        }
+        self.compiler.follow_flushes(cx.catalog().record(Table::Settings, FLUSH_MARK));
         self.functions.refresh(cx.catalog());
     }
 
     /// Compiles a script and keeps it on this node.
-    pub(super) fn cache(&mut self, source: &[u8]) -> Result<Digest, ErrorReply> {
-        let (digest, cache) = (script::digest(source), &mut self.cache);
-        if let Entry::Vacant(entry) = cache.sources.entry(digest) {
-            self.lua.engine().load_script(&digest, source)?;
-            entry.insert(source.to_vec());
-            cache.order.push_back(digest);
-            cache.bytes += source.len();
-        }
-        while (cache.bytes > MAX_CACHED_BYTES || cache.order.len() > MAX_CACHED_SCRIPTS)
-            && let Some(oldest) = cache.order.pop_front()
-        {
-            cache.bytes -= cache.sources.remove(&oldest).map_or(0, |source| source.len());
-        }
-        Ok(digest)
+    pub(super) fn cache(&mut self, cx: &mut Services<'_>, source: &[u8]) -> Result<Digest, ErrorReply> {
+        self.compiler.cache(cx, source)
     }
 
     fn find<'a>(&'a self, catalog: &'a Catalog, name: &[u8]) -> Option<(Digest, &'a [u8])> {
         let mut digest = Digest::try_from(name).ok()?;
         digest.make_ascii_lowercase();
-        let cached = self.cache.sources.get(&digest).map(Vec::as_slice);
+        let cached = self.compiler.source(&digest);
         Some((digest, cached.or_else(|| catalog.record(Table::Scripts, &digest).map(|source| &source[..]))?))
     }
 
@@ -148,7 +114,11 @@ impl Scripts {
     }
 
     /// Turns an invocation into a call that carries its source, so that any leader can run it.
-    pub(super) fn resolve(&mut self, cx: &Services<'_>, command: &Command) -> Result<Command, ErrorReply> {
+    pub(super) fn resolve(
+        &mut self,
+        cx: &mut Services<'_>,
+        command: &Command,
+    ) -> Result<Command, ErrorReply> {
         let (digest, source) = self.source(cx, command)?;
         Ok(Call::new(command, &digest, source)?.to_command())
     }
@@ -156,13 +126,15 @@ impl Scripts {
     /// The script or library that an invocation names.
     pub(super) fn source<'a>(
         &'a mut self,
-        cx: &'a Services<'_>,
+        cx: &'a mut Services<'_>,
         command: &'a Command,
     ) -> Result<(Digest, &'a [u8]), ErrorReply> {
         require_upgrade(cx)?;
         let first = command.argument(1).unwrap_or_default();
         match command.spec().name {
-            "eval" | "eval_ro" => Ok((script::key_count(command).and_then(|_| self.cache(first))?, first)),
+            "eval" | "eval_ro" => {
+                Ok((script::key_count(command).and_then(|_| self.cache(cx, first))?, first))
+            }
             "evalsha" | "evalsha_ro" => self.find(cx.catalog(), first).ok_or(NO_SCRIPT),
             _ => self.functions.find(first).ok_or(ErrorReply::err("Function not found")),
         }
@@ -179,44 +151,67 @@ impl Scripts {
         if command.spec().flags.contains(Flags::DENYOOM) && cx.is_out_of_memory(crate::DEFAULT) {
             return Ok(Started::Answered(crate::errors::out_of_memory()));
         }
-        Ok(self.run(cx, caller, command, 0).map_or(Started::Pending, Started::Answered))
+        let request = Request { caller, command, library: None, retries: 0 };
+        if request.command.spec().name != "function|load" {
+            return Ok(self.run(cx, request).map_or(Started::Pending, |(_, reply)| Started::Answered(reply)));
+        }
+        // Loading runs the library's top level, which may take long however short it is.
+        let arguments = request.command.arguments();
+        let (source, mut engine, tag) =
+            (arguments.slice(arguments.len() - 1), cx.borrow_engine(), self.draw_tag());
+        cx.submit_job(tag, Lane::Compilation, source.len() as u64 * COMPILE_NS_PER_BYTE, move || {
+            (Library::load(&mut engine, &source), engine)
+        });
+        self.loading.insert(tag, request);
+        Ok(Started::Pending)
     }
 
-    fn run(
+    pub(super) fn on_library_loaded(
         &mut self,
         cx: &mut Services<'_>,
-        caller: Caller,
-        command: Command,
-        retries: u32,
-    ) -> Option<Value> {
-        let (changes, reply) = self.plan(cx, &command).unwrap_or_else(|error| (Vec::new(), error.into()));
+        tag: u64,
+        output: Output,
+    ) -> Option<Completion> {
+        let (library, engine): (Result<Library, ErrorReply>, Engine) = output.take();
+        cx.return_engine(engine);
+        let request = self.loading.remove(&tag)?;
+        self.run(cx, Request { library: Some(library), ..request })
+    }
+
+    fn draw_tag(&mut self) -> u64 {
+        self.tags_drawn += 1;
+        tag::FIRST_FREE + self.tags_drawn
+    }
+
+    fn run(&mut self, cx: &mut Services<'_>, request: Request) -> Option<Completion> {
+        let (changes, reply) = self.plan(cx, &request).unwrap_or_else(|error| (Vec::new(), error.into()));
         if changes.is_empty() {
-            return Some(reply);
+            return Some((request.caller, reply));
         }
-        self.last_tag += 1;
-        self.saving.insert(self.last_tag, Saving { caller, command, reply, retries });
-        cx.change_catalog(self.last_tag, Update::Records(changes).encode());
+        let tag = self.draw_tag();
+        self.saving.insert(tag, (request, reply));
+        cx.change_catalog(tag, Update::Records(changes).encode());
         None
     }
 
     pub(super) fn saved(&mut self, cx: &mut Services<'_>, tag: u64, outcome: Value) -> Option<Completion> {
-        let Saving { caller, command, reply, retries } = self.saving.remove(&tag)?;
+        let (request, reply) = self.saving.remove(&tag)?;
         self.catalog_changed(cx);
-        let reply = match &outcome {
-            Value::Error(error) if error.message.starts_with("CONFLICT") && retries < MAX_RETRIES => {
-                self.run(cx, caller, command, retries + 1)?
+        match &outcome {
+            Value::Error(error) if error.message.starts_with("CONFLICT") && request.retries < MAX_RETRIES => {
+                self.run(cx, Request { retries: request.retries + 1, ..request })
             }
-            Value::Error(_) => outcome,
-            _ => reply,
-        };
-        Some((caller, reply))
+            Value::Error(_) => Some((request.caller, outcome)),
+            _ => Some((request.caller, reply)),
+        }
     }
 
-    fn plan(&mut self, cx: &Services<'_>, command: &Command) -> Result<Change, ErrorReply> {
+    fn plan(&mut self, cx: &mut Services<'_>, request: &Request) -> Result<Change, ErrorReply> {
+        let command = &request.command;
         let arguments: Vec<&[u8]> = command.arguments().iter().skip(2).collect();
         match command.spec().name {
             "script|load" => {
-                let digest = self.cache(arguments[0])?;
+                let digest = self.cache(cx, arguments[0])?;
                 let is_new = cx.catalog().record(Table::Scripts, &digest).is_none();
                 let change = is_new.then(|| put(Table::Scripts, &digest, arguments[0]));
                 Ok((change.into_iter().collect(), Value::bulk(digest.to_vec())))
@@ -228,7 +223,7 @@ impl Scripts {
                 Ok((Vec::new(), Value::Array(found.collect())))
             }
             "script|flush" if is_flush_mode(&arguments) => {
-                let mark = [cx.boot_id().to_le_bytes(), self.last_tag.to_le_bytes()].concat();
+                let mark = [cx.boot_id().to_le_bytes(), self.tags_drawn.to_le_bytes()].concat();
                 Ok((
                     vec![
                         RecordChange::Clear { table: Table::Scripts },
@@ -240,12 +235,18 @@ impl Scripts {
             "script|flush" => Err(ErrorReply::err("SCRIPT FLUSH only support SYNC|ASYNC option")),
             "script|debug" if arguments[0].eq_ignore_ascii_case(b"no") => Ok((Vec::new(), Value::ok())),
             "script|debug" => Err(ErrorReply::fixed("UNSUPPORTED", "there is no script debugger")),
-            "script|kill" | "function|kill" => {
-                Err(ErrorReply::fixed("NOTBUSY", "No scripts in execution right now."))
-            }
-            name => self.functions.plan(self.lua.engine(), name, &arguments),
+            "function|stats" => Ok((Vec::new(), self.functions.statistics(running_function(cx)))),
+            name => self.functions.plan(name, &arguments, request.library.as_ref()),
         }
     }
+}
+
+/// The name of the function that has run longest on this node's workers, and for how many milliseconds.
+fn running_function(cx: &Services<'_>) -> Option<(Bytes, u64)> {
+    cx.running_scripts().find_map(|(_, running)| match &running.program {
+        Program::Function(name) => Some((name.clone(), cx.now_ns().saturating_sub(running.since_ns) / MS)),
+        Program::Script | Program::Transaction => None,
+    })
 }
 
 pub(crate) fn put(table: Table, key: &[u8], value: &[u8]) -> RecordChange {

@@ -58,7 +58,7 @@ struct CarriedScripts {
 impl CarriedScripts {
     fn resolve(
         &mut self,
-        cx: &Services<'_>,
+        cx: &mut Services<'_>,
         scripts: &mut Scripts,
         command: Command,
     ) -> Result<Command, ErrorReply> {
@@ -140,7 +140,7 @@ impl Transaction {
     /// The error is the reply to `EXEC`; nothing has run.
     pub(super) fn plan(
         self,
-        cx: &Services<'_>,
+        cx: &mut Services<'_>,
         scripts: &mut Scripts,
         mut selected: u8,
         watches: Option<Vec<Watch>>,
@@ -252,14 +252,14 @@ fn may_be_one_entry(cx: &Services<'_>, databases: &[u8], commands: &[Command], w
 
 /// Anticipates what later commands of the transaction depend on.
 fn plan_node_command(
-    cx: &Services<'_>,
+    cx: &mut Services<'_>,
     scripts: &mut Scripts,
     selected: &mut u8,
     command: Command,
 ) -> Source {
     let planned = match command.spec().name {
         "select" => selected_database(cx, &command).map(|index| *selected = index).map(|()| command),
-        "script|load" => scripts.cache(command.argument(2).unwrap_or_default()).map(|_| command),
+        "script|load" => scripts.cache(cx, command.argument(2).unwrap_or_default()).map(|_| command),
         // Inside a transaction nothing blocks.
         "wait" => Command::from_parts(&[b"wait", b"0", command.argument(2).unwrap_or_default()]),
         _ => Ok(command),

@@ -1,8 +1,11 @@
 //! Scripts that are long, or slow. Time is counted in interpreter steps here.
 
+use std::collections::BTreeSet;
+
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
+use crate::NodeOptions;
 
 fn text(value: &Value) -> String {
     String::from_utf8_lossy(value.as_bytes().expect("a string")).into_owned()
@@ -35,38 +38,139 @@ fn a_transaction_carries_each_script_once() {
 }
 
 /// About 20 ms.
-const SLOW: &str = "EVAL for\ti=1,200000\tdo\tend\treturn(redis.call('incr','n')) 0";
+const SLOW: &str = "EVAL for\ti=1,200000\tdo\tend\treturn(redis.call('incr',KEYS[1])) 1";
+const RUNAWAY: &str = "EVAL redis.call('incr','n')repeat\tuntil(false) 0";
+/// Appends 300 elements of 100 bytes.
+const FILL: &str = "EVAL for\ti=1,300\tdo\tredis.call('rpush',KEYS[1],('x'):rep(100))end\treturn(1) 1";
 
-fn cluster_with_a_short_limit() -> Cluster {
-    Cluster::current(3, |options| options.script_limits = options.script_limits.with_time_ms(10))
+fn with_every_replication(set: impl Fn(&mut NodeOptions)) -> Cluster {
+    let mut cluster = Cluster::current(3, set);
+    for options in ["c REPLICATION chain", "f REPLICATION leader-follower"] {
+        assert!(cluster.call(1, 1, &format!("KEYSPACE CREATE {options}")).is_ok());
+    }
+    cluster
 }
 
 #[test]
-fn a_slow_script_gets_a_second_attempt_unless_one_has_just_run_away() {
-    let mut cluster = cluster_with_a_short_limit();
+fn slow_scripts_keep_their_place_in_a_pipeline_on_every_replication() {
+    let mut cluster = with_every_replication(|_| ());
+    for (node, key) in [(1, "n"), (2, "c:n"), (3, "f:n")] {
+        let commands = ["INCR", SLOW, "GET", SLOW, "INCR"];
+        let pipeline = commands.map(|command| cluster.ask(node, 1, &format!("{command} {key}")));
+        assert_eq!(cluster.until_told(&pipeline), [":1", ":2", "2", ":3", ":4"]);
+    }
+}
+
+#[test]
+fn a_script_that_exceeds_the_time_limit_applies_nothing() {
+    let mut cluster =
+        Cluster::current(3, |options| options.script_limits = options.script_limits.with_time_ms(50));
     let (_, follower) = cluster.pair();
-    let pipeline = ["INCR n", SLOW, "INCR n", SLOW].map(|command| cluster.ask(follower, 1, command));
-    assert_eq!(cluster.until_told(&pipeline), [":1", ":2", ":3", ":4"]);
-    assert_error(
-        &cluster.call(follower, 1, "EVAL redis.call('incr','n')repeat\tuntil(false) 0"),
-        "limit of 1000 ms",
-    );
-    assert_error(&cluster.call(follower, 1, SLOW), "limit of 10 ms");
-    cluster.advance(10_000);
-    assert_eq!(cluster.call(follower, 1, SLOW), Value::Integer(5));
+    assert_error(&cluster.call(follower, 1, RUNAWAY), "limit of 50 ms");
+    assert_eq!(cluster.call(follower, 1, &format!("{SLOW} n")), Value::Integer(1));
 }
 
 #[test]
-fn a_cluster_with_leases_makes_no_second_attempt() {
-    let mut cluster = cluster_with_a_short_limit();
-    assert!(cluster.call(1, 1, "KEYSPACE CREATE c REPLICATION chain").is_ok());
-    assert_error(&cluster.call(1, 1, SLOW), "limit of 10 ms");
+fn a_kill_at_any_node_stops_a_script_of_its_kind() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let (leader, follower) = cluster.pair();
+    assert_error(&cluster.call(follower, 2, "SCRIPT KILL"), "NOTBUSY");
+    cluster.hold_jobs(leader);
+    let (script, next) = (cluster.ask(follower, 1, RUNAWAY), cluster.ask(follower, 1, "INCR n"));
+    cluster.until(|cluster| cluster.held_jobs(leader) == 1);
+    assert_error(&cluster.call(follower, 2, "FUNCTION KILL"), "NOTBUSY");
+    assert!(cluster.call(follower, 2, "SCRIPT KILL").is_ok());
+    assert_error(&cluster.call(leader, 2, "SCRIPT KILL"), "NOTBUSY");
+    cluster.release_jobs(leader);
+    assert_eq!(cluster.until_told(&[script, next]), ["-ERR", ":1"]);
 }
 
 #[test]
-fn a_second_attempt_that_exceeds_another_limit_counts_as_a_runaway() {
-    let mut cluster = cluster_with_a_short_limit();
-    let allocates = "EVAL for\ti=1,200000\tdo\tend\treturn(('x'):rep(2^28)) 0";
-    assert_error(&cluster.call(1, 1, allocates), "memory limit");
-    assert_error(&cluster.call(1, 1, SLOW), "limit of 10 ms");
+fn a_kill_spares_a_script_that_ends_within_a_second() {
+    let mut cluster = Cluster::current(1, |_| ());
+    cluster.hold_jobs(1);
+    let script = cluster.ask(1, 1, &format!("{SLOW} n"));
+    cluster.until(|cluster| cluster.held_jobs(1) == 1);
+    let kill = cluster.ask(1, 2, "SCRIPT KILL");
+    cluster.advance(900);
+    cluster.release_jobs(1);
+    assert_eq!(cluster.until_told(&[script, kill]), [":1", "-NOTBUSY"]);
+}
+
+#[test]
+fn a_script_whose_leader_is_deposed_runs_at_the_next_leader() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let (leader, follower) = cluster.pair();
+    cluster.hold_jobs(leader);
+    let script = cluster.ask(leader, 1, &format!("{SLOW} n"));
+    cluster.until(|cluster| cluster.held_jobs(leader) == 1);
+    cluster.loses = Box::new(move |from, to, _| from == leader || to == leader);
+    cluster.until(|cluster| cluster.raft(follower).leader().is_some_and(|new| new.0 != leader));
+    assert_eq!(cluster.call(follower, 1, "INCRBY n 10"), Value::Integer(10));
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.release_jobs(leader);
+    assert_eq!(cluster.until_told(&[script]), [":11"]);
+}
+
+#[test]
+fn effects_larger_than_an_entry_are_staged_while_other_keys_expire() {
+    let mut cluster = with_every_replication(|options| options.config.value_limit_bytes = 1_000);
+    for prefix in ["", "c:", "f:"] {
+        for ms in 1..50 {
+            cluster.ask(1, 1, &format!("SET {prefix}{ms} v PX {ms}"));
+        }
+        let fill = cluster.ask(2, 1, &format!("{FILL} {prefix}list"));
+        let mut lengths = BTreeSet::new();
+        while cluster.told(fill) == "nothing" {
+            cluster.ask(3, 2, "DBSIZE");
+            lengths.insert(cluster.run(3, 1, &format!("LLEN {prefix}list")));
+            cluster.advance(1);
+        }
+        lengths.retain(|length| !["nothing", ":0", ":300"].contains(&length.as_str()));
+        assert_eq!((cluster.told(fill).as_str(), lengths), (":1", BTreeSet::new()));
+        assert_eq!(cluster.call(1, 2, &format!("LLEN {prefix}list")), Value::Integer(300));
+    }
+}
+
+#[test]
+fn a_script_whose_leader_dies_while_staging_is_applied_once() {
+    let mut cluster = Cluster::current(3, |options| options.entry_part_bytes = 50);
+    let (leader, follower) = cluster.pair();
+    let fill = cluster.ask(follower, 1, &format!("{FILL} list"));
+    cluster.until(|cluster| cluster.nodes[&follower].partition().staged_bytes() > 0);
+    assert!(cluster.nodes[&leader].partition().is_empty(), "the last entry is not applied yet");
+    cluster.crash(leader, true);
+    assert_eq!(cluster.until_told(&[fill]), [":1"]);
+    assert_eq!(cluster.call(follower, 1, "LLEN list"), Value::Integer(300));
+    cluster.start(leader);
+    cluster.until(|cluster| cluster.nodes[&leader].partition().len() == 1);
+    assert!(cluster.nodes.values().all(|node| node.partition().staged_bytes() == 0));
+}
+
+#[test]
+fn a_cluster_at_version_2_stages_nothing() {
+    let mut cluster = Cluster::current(3, |options| {
+        (options.highest_version, options.config.value_limit_bytes) = (2, 1_000);
+    });
+    assert_error(&cluster.call(1, 1, &format!("{FILL} list")), "write limit");
+    assert_eq!(cluster.call(1, 1, &format!("{SLOW} n")), Value::Integer(1));
+}
+
+#[test]
+fn long_sources_and_libraries_are_compiled_in_jobs() {
+    let mut cluster = Cluster::current(1, |_| ());
+    let padding = "x".repeat(100_000);
+    cluster.hold_jobs(1);
+    let library = "#!lua\tname=l\nredis.register_function('f',function()return(7)end)";
+    let asked = [
+        cluster.ask(1, 1, &format!("EVAL return(1)--{padding} 0")),
+        cluster.ask(1, 1, "INCR n"),
+        cluster.ask(1, 2, &format!("SCRIPT LOAD return(((--{padding}")),
+        cluster.ask(1, 3, &format!("FUNCTION LOAD {library}")),
+        cluster.ask(1, 3, "FCALL f 0"),
+    ];
+    assert_eq!(cluster.call(1, 4, "EVAL return(redis.call('incr','n')) 0"), Value::Integer(1));
+    assert_eq!(cluster.held_jobs(1), 3);
+    cluster.release_jobs(1);
+    assert_eq!(cluster.until_told(&asked), [":1", ":2", "-ERR", "l", ":7"]);
 }

@@ -18,15 +18,6 @@ pub(crate) fn now_ns() -> u64 {
     nanoseconds(monotonic())
 }
 
-/// Monotonic nanoseconds that may be a few milliseconds old, and are several times cheaper to read. Not for leases.
-pub(crate) fn coarse_ns() -> u64 {
-    #[cfg(target_os = "linux")]
-    if !super::is_portable() {
-        return nanoseconds(clock_gettime(ClockId::MonotonicCoarse));
-    }
-    now_ns()
-}
-
 /// The CPU time of the calling thread, in nanoseconds. A system call.
 pub(crate) fn thread_cpu_ns() -> u64 {
     nanoseconds(clock_gettime(ClockId::ThreadCPUTime))

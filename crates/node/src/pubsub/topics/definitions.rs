@@ -4,6 +4,7 @@ use keypact_data::Command;
 
 use crate::Catalog;
 use crate::catalog::Table;
+pub(super) use crate::catalog::topic_of;
 pub(super) use crate::groups::journal::Order;
 
 impl Order {
@@ -28,11 +29,6 @@ pub(super) fn all(catalog: &Catalog) -> impl Iterator<Item = (&[u8], Order)> {
 
 pub(super) fn named(catalog: &Catalog, name: &[u8]) -> Option<Order> {
     Order::parse(catalog.record(Table::Topics, name)?)
-}
-
-/// The name of the topic that the channel belongs to, if there is such a topic.
-pub(super) fn topic_of(channel: &[u8]) -> &[u8] {
-    channel.split(|&byte| byte == b':').next().unwrap_or_default()
 }
 
 /// The order of a `PUBLISH` to a topic.

@@ -1,0 +1,209 @@
+//! The node's Lua interpreters, and the scripts that they run on workers.
+//!
+//! Whoever evaluates scripts borrows a [`Runner`] and gives it back. The interpreter that was returned last is lent next, so code that a
+//! worker has compiled is then ready on the main thread too.
+
+mod scope;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use keypact_data::internal::{Capacity, KillSwitch, Program, program};
+use keypact_data::script::{Attempt, Called, Engine, Evaluation};
+use keypact_data::{Command, Partition};
+use keypact_protocol::GroupId;
+
+use self::scope::Scope;
+pub(crate) use self::scope::{Audience, SubscriptionKind};
+use crate::LogLevel;
+use crate::catalog::{Feature, Table};
+use crate::env::{Env, MS};
+use crate::notices::{Module, Notice};
+
+/// The most that one script may write, counting each command's name and lengths.
+const WRITE_BYTES_MAX: usize = 768 << 20;
+const HEAP_BYTES_MAX: usize = 2 << 30;
+/// Both are also at most this fraction of the process's memory: the writes exist as data, as entries and as staged parts at once.
+const MEMORY_DIVISOR: u64 = 4;
+/// How long a script may run on a worker behind another one, before it is left for a job of its own.
+const BRIEF_ON_WORKER_NS: u64 = 2 * MS;
+
+/// Identifies a script that runs on a worker.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct RunId(u64);
+
+/// A script that runs on a worker, or waits for one.
+pub(crate) struct Running {
+    pub(crate) program: Program,
+    pub(crate) since_ns: u64,
+    switch: KillSwitch,
+}
+
+/// An interpreter with all that scripts need to know about the node. It can move to a worker.
+pub(crate) struct Runner {
+    engine: Engine,
+    scope: Scope,
+    stamp_ms: u64,
+    run: Option<RunId>,
+}
+
+impl Runner {
+    /// Evaluates the first request and as many more as fit a batch, and leaves the partition unchanged. Unless the runner is
+    /// [prepared for a worker](Env::prepare_for_worker), a request that takes long gets no reply, and `has_timed_out` is set.
+    pub(crate) fn evaluate(
+        &mut self,
+        partition: &mut Partition,
+        seed: u64,
+        requests: &mut dyn Iterator<Item = &Command>,
+    ) -> Evaluation {
+        self.engine.evaluate(partition, &self.scope, self.stamp_ms, seed, requests)
+    }
+
+    /// Limits the writes to one entry, for a transaction across partitions.
+    pub(crate) fn without_staging(mut self) -> Runner {
+        self.scope.limit_to_one_entry();
+        self
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Interpreters {
+    idle: Vec<Engine>,
+    running: BTreeMap<RunId, Running>,
+    last_run: u64,
+    seeds_drawn: u64,
+    audience: Arc<Audience>,
+    /// The names of the topics, and the revision of their table.
+    topics: (Arc<std::collections::BTreeSet<bytes::Bytes>>, u64),
+    /// The commands of committed scripts; `None` until the driver first asks for them.
+    called: Option<Vec<Called>>,
+    is_monitored: bool,
+}
+
+impl Interpreters {
+    pub(crate) fn take_called(&mut self, is_monitored: bool) -> Vec<Called> {
+        self.is_monitored = is_monitored;
+        self.called.replace(Vec::new()).unwrap_or_default()
+    }
+
+    pub(crate) fn record_called(&mut self, called: &mut Vec<Called>) {
+        if let Some(all) = &mut self.called {
+            all.append(called);
+        }
+    }
+
+    /// Copies the subscriptions if a job is reading them.
+    pub(crate) fn audience_mut(&mut self) -> &mut Audience {
+        Arc::make_mut(&mut self.audience)
+    }
+
+    /// The scripts that can still be killed, oldest first.
+    pub(crate) fn running(&self) -> impl Iterator<Item = (RunId, &Running)> {
+        self.running
+            .iter()
+            .filter(|(_, running)| running.switch.is_armed())
+            .map(|(id, running)| (*id, running))
+    }
+
+    /// Returns whether the script had not ended yet. If so, it applies nothing.
+    pub(crate) fn kill(&mut self, run: RunId) -> bool {
+        self.running.remove(&run).is_some_and(|running| running.switch.kill())
+    }
+}
+
+impl Env<'_> {
+    pub(crate) fn borrow_engine(&mut self) -> Engine {
+        self.shared.interpreters.idle.pop().unwrap_or_else(|| Engine::new(self.shared.options.script_limits))
+    }
+
+    pub(crate) fn return_engine(&mut self, engine: Engine) {
+        let idle = &mut self.shared.interpreters.idle;
+        idle.push(engine);
+        if idle.len() > self.shared.options.workers + 1 {
+            self.shared.jobs.discard(idle.remove(0));
+        }
+    }
+
+    /// The randomness of one batch of scripts.
+    pub(crate) fn draw_script_seed(&mut self) -> u64 {
+        self.shared.interpreters.seeds_drawn += 1;
+        self.shared
+            .boot_id
+            .wrapping_add(self.shared.interpreters.seeds_drawn.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    }
+
+    /// A runner for brief scripts on the main thread, at the time `stamp_ms`. Return it with [`Env::return_runner`].
+    pub(crate) fn borrow_runner(&mut self, group: GroupId, stamp_ms: u64, is_out_of_memory: bool) -> Runner {
+        let engine = self.borrow_engine();
+        let shared = &mut *self.shared;
+        let (catalog, options, interpreters) = (&shared.catalog, &shared.options, &mut shared.interpreters);
+        let revision = catalog.table_revision(Table::Topics);
+        if interpreters.topics.1 != revision {
+            let names = catalog.records(Table::Topics).map(|(name, _)| bytes::Bytes::copy_from_slice(name));
+            interpreters.topics = (Arc::new(names.collect()), revision);
+        }
+        let share = Some(options.memory_limit_bytes / MEMORY_DIVISOR).filter(|share| *share > 0);
+        let share = share.and_then(|share| usize::try_from(share).ok()).unwrap_or(usize::MAX);
+        let keyspace = catalog.group(group).and_then(|descriptor| catalog.keyspace(descriptor.keyspace));
+        let mut scope = Scope {
+            routes: catalog.routes(),
+            topics: Arc::clone(&interpreters.topics.0),
+            audience: Arc::clone(&interpreters.audience),
+            group,
+            database: keyspace.map_or(0, |keyspace| keyspace.database),
+            sole_partition_of: match keyspace {
+                Some(keyspace) => (keyspace.groups.len() == 1).then(|| keyspace.name.clone()),
+                None => Some(String::new()),
+            },
+            value_limit_bytes: options.config.value_limit_bytes,
+            capacity: Capacity {
+                brief_ns: options.inline_budget_ns,
+                heap_bytes: HEAP_BYTES_MAX.min(share),
+                write_bytes: WRITE_BYTES_MAX.min(share).max(options.config.value_limit_bytes),
+                part_bytes: options.entry_part_bytes.clamp(1, options.config.value_limit_bytes),
+            },
+            is_out_of_memory,
+            is_monitored: interpreters.is_monitored,
+            attempt: Attempt::First,
+        };
+        if !catalog.supports(Feature::StagedEffects) {
+            scope.limit_to_one_entry();
+        }
+        Runner { engine, scope, stamp_ms, run: None }
+    }
+
+    /// Gives `first`, the first request of the runner's next batch, the full limits, and lets `SCRIPT KILL` stop it.
+    pub(crate) fn prepare_for_worker(&mut self, runner: &mut Runner, first: &Command) -> RunId {
+        assert!(runner.run.is_none(), "a runner goes to a worker once");
+        let interpreters = &mut self.shared.interpreters;
+        interpreters.last_run += 1;
+        let run = RunId(interpreters.last_run);
+        // The runners of dropped replicas never come back.
+        interpreters.running.retain(|_, running| running.switch.is_armed());
+        if let Some(program) = program(first) {
+            let running = Running { program, since_ns: self.context.now_ns, switch: runner.engine.arm() };
+            interpreters.running.insert(run, running);
+        }
+        (runner.run, runner.scope.attempt) = (Some(run), Attempt::Second);
+        runner.scope.capacity.brief_ns = BRIEF_ON_WORKER_NS;
+        run
+    }
+
+    /// Takes a runner back, and reports the log lines and denied commands of its batch. Returns how long it ran.
+    pub(crate) fn return_runner(&mut self, runner: Runner, evaluation: &mut Evaluation) -> u64 {
+        let Runner { mut engine, scope, run, .. } = runner;
+        let busy_ns = engine.take_busy_ns();
+        match run {
+            Some(run) => _ = self.shared.interpreters.running.remove(&run),
+            None => self.shared.jobs.charge(busy_ns),
+        }
+        self.return_engine(engine);
+        for (origin, denial) in evaluation.denials.drain(..) {
+            self.notify(Module::Acl, Notice::Denied(origin, denial));
+        }
+        for line in evaluation.log.drain(..) {
+            self.log(LogLevel::Info, "script", Some(scope.group), line);
+        }
+        busy_ns
+    }
+}

@@ -1,0 +1,51 @@
+//! The node's interpreters.
+
+use bytes::Bytes;
+use keypact_data::Command;
+use keypact_data::script::{Engine, Evaluation};
+use keypact_protocol::GroupId;
+
+use super::Services;
+use crate::interpreters::{RunId, Runner, Running, SubscriptionKind};
+
+impl Services<'_> {
+    /// An interpreter for compiling. It can move to a job. Give it back with [`Services::return_engine`].
+    pub(crate) fn borrow_engine(&mut self) -> Engine {
+        self.env.borrow_engine()
+    }
+
+    pub(crate) fn return_engine(&mut self, engine: Engine) {
+        self.env.return_engine(engine);
+    }
+
+    /// A runner for a transaction's scripts in a local partition; `None` if they cannot run here now. It can move to a job, after
+    /// [`Services::prepare_for_worker`]. Give it back with [`Services::return_runner`].
+    pub(crate) fn script_runner(&mut self, group: GroupId) -> Option<Runner> {
+        let replica = self.plane.groups.get(group).filter(|_| self.env.shared.catalog.is_routed(group))?;
+        Some(replica.borrow_runner(&mut self.env).without_staging())
+    }
+
+    /// Gives `first`, the runner's next request, the full limits, and lets `SCRIPT KILL` and [`Services::kill_script`] stop it.
+    pub(crate) fn prepare_for_worker(&mut self, runner: &mut Runner, first: &Command) -> RunId {
+        self.env.prepare_for_worker(runner, first)
+    }
+
+    pub(crate) fn return_runner(&mut self, runner: Runner, evaluation: &mut Evaluation) {
+        self.env.return_runner(runner, evaluation);
+    }
+
+    /// The scripts on this node's workers, oldest first.
+    pub(crate) fn running_scripts(&self) -> impl Iterator<Item = (RunId, &Running)> {
+        self.env.shared.interpreters.running()
+    }
+
+    /// Returns whether the script had not ended yet. If so, it applies nothing.
+    pub(crate) fn kill_script(&mut self, run: RunId) -> bool {
+        self.env.shared.interpreters.kill(run)
+    }
+
+    /// Tells scripts, whose `PUBLISH` counts its receivers, how many local clients subscribe to a name.
+    pub(crate) fn set_subscribers(&mut self, kind: SubscriptionKind, name: Bytes, subscribers: usize) {
+        self.env.shared.interpreters.audience_mut().set(kind, name, subscribers);
+    }
+}

@@ -1,0 +1,102 @@
+//! `SCRIPT KILL` and `FUNCTION KILL`, across all nodes.
+//!
+//! A kill concerns the scripts that are on workers when it arrives. It stops those that have run for [`GRACE_NS`], and waits that long if
+//! none has yet, so that it does not hit an ordinary script that happens to be running.
+
+use std::collections::BTreeMap;
+
+use keypact_data::internal::Program;
+use keypact_protocol::NodeId;
+use keypact_resp::{ErrorReply, Value};
+
+use super::message::Message;
+use super::{Caller, Completion, tag};
+use crate::Member;
+use crate::catalog::Feature;
+use crate::env::MS;
+use crate::interpreters::RunId;
+use crate::services::Services;
+
+const GRACE_NS: u64 = 1_000 * MS;
+/// How long the other nodes' answers are awaited.
+const ANSWER_NS: u64 = 3 * GRACE_NS;
+/// How often a waiting kill looks at its scripts.
+const POLL_NS: u64 = 20 * MS;
+const NOT_BUSY: ErrorReply = ErrorReply::fixed("NOTBUSY", "No scripts in execution right now.");
+
+/// A client's command, at its node.
+struct Query {
+    caller: Caller,
+    awaited: Vec<NodeId>,
+    deadline_ns: u64,
+}
+
+/// One node's part of a query.
+struct Order {
+    from: NodeId,
+    id: u64,
+    targets: Vec<RunId>,
+}
+
+#[derive(Default)]
+pub(super) struct Kills {
+    queries: BTreeMap<u64, Query>,
+    orders: Vec<Order>,
+    last_id: u64,
+}
+
+impl Kills {
+    pub(super) fn begin(&mut self, cx: &mut Services<'_>, caller: Caller, is_function: bool) {
+        self.last_id += 1;
+        let id = cx.boot_id().wrapping_add(self.last_id);
+        let asks_others = cx.catalog().supports(Feature::ScriptKill);
+        let nodes = cx.roster().nodes().iter().map(Member::node_id);
+        let awaited: Vec<NodeId> =
+            nodes.filter(|node| asks_others && cx.is_reachable(*node)).chain([cx.id()]).collect();
+        Message::Kill { id, is_function }.send(cx, &awaited, None);
+        self.queries.insert(id, Query { caller, awaited, deadline_ns: cx.now_ns() + ANSWER_NS });
+    }
+
+    pub(super) fn ordered(&mut self, cx: &mut Services<'_>, from: NodeId, id: u64, is_function: bool) {
+        let concerned = cx.running_scripts().filter(|(_, running)| match running.program {
+            Program::Script => !is_function,
+            Program::Function(_) => is_function,
+            Program::Transaction => true,
+        });
+        self.orders.push(Order { from, id, targets: concerned.map(|(run, _)| run).collect() });
+        self.execute_orders(cx);
+    }
+
+    pub(super) fn answered(&mut self, from: NodeId, id: u64, has_killed: bool) -> Option<Completion> {
+        let query = self.queries.get_mut(&id)?;
+        query.awaited.retain(|node| *node != from);
+        let reply =
+            if has_killed { Value::ok() } else { query.awaited.is_empty().then_some(NOT_BUSY)?.into() };
+        Some((self.queries.remove(&id)?.caller, reply))
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>) -> Vec<Completion> {
+        let late = self.queries.extract_if(.., |_, query| query.deadline_ns <= cx.now_ns());
+        let done = late.map(|(_, query)| (query.caller, NOT_BUSY.into())).collect();
+        self.execute_orders(cx);
+        done
+    }
+
+    fn execute_orders(&mut self, cx: &mut Services<'_>) {
+        self.orders.retain_mut(|order| {
+            let running = cx.running_scripts().filter(|(run, _)| order.targets.contains(run));
+            let (old, young): (Vec<_>, Vec<_>) = running
+                .map(|(run, running)| (run, running.since_ns))
+                .partition(|(_, since_ns)| cx.now_ns() >= since_ns + GRACE_NS);
+            let has_killed = old.into_iter().fold(false, |any, (run, _)| cx.kill_script(run) || any);
+            let is_waiting = !has_killed && !young.is_empty();
+            if !is_waiting {
+                Message::Killed { id: order.id, has_killed }.send(cx, &[order.from], None);
+            }
+            is_waiting
+        });
+        if !self.orders.is_empty() || !self.queries.is_empty() {
+            cx.set_timer(tag::KILLS, cx.now_ns() + POLL_NS);
+        }
+    }
+}
