@@ -56,13 +56,9 @@ fn set(write: &mut Write<'_>, arguments: &Arguments, name: &str) -> Reply {
     if !arguments.len().is_multiple_of(2) {
         return Err(wrong_arity(name));
     }
-    let mut words = Words::new(arguments, 2);
+    let pair = |index| (argument(arguments, 2 + 2 * index), argument(arguments, 3 + 2 * index));
     write.edit(argument(arguments, 1), Kind::Hash, "hset", |hash| {
-        Ok(number(
-            core::iter::from_fn(|| words.pair())
-                .filter(|(field, value)| hash.set_field(field, value))
-                .count(),
-        ))
+        Ok(number(hash.set_fields(arguments.len() / 2 - 1, pair)))
     })
 }
 
@@ -86,7 +82,7 @@ fn hmget(view: &View<'_>, arguments: &Arguments) -> Reply {
 
 fn hdel(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     write.edit(argument(arguments, 1), Kind::Hash, "hdel", |hash| {
-        Ok(number(arguments.iter().skip(2).filter(|field| hash.remove_field(field)).count()))
+        Ok(number(hash.remove_fields(arguments.len() - 2, |index| argument(arguments, 2 + index))))
     })
 }
 
@@ -149,8 +145,7 @@ pub(super) fn random_fields(
     count: Option<i64>,
     with_values: bool,
 ) -> Reply {
-    let mut picked =
-        random::ranks(view, map, count.unwrap_or(1))?.into_iter().filter_map(|rank| map.field_at(rank));
+    let mut picked = map.fields_at(random::ranks(view, map, count.unwrap_or(1))?.into_iter());
     Ok(match count {
         None => picked.next().map_or(Value::Null, |(field, _)| view.bulk(field)),
         Some(_) if with_values => {

@@ -85,11 +85,14 @@ fn add<'a>(
     write: &mut Write<'_>,
     key: &[u8],
     right: bool,
-    elements: impl IntoIterator<Item = &'a [u8]>,
+    elements: impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator,
 ) -> Reply {
     write.edit(key, Kind::List, if right { "rpush" } else { "lpush" }, |list| {
-        for element in elements {
-            list.insert(if right { list.len() } else { 0 }, (element, &[]));
+        let (count, items) = (elements.len(), elements.map(|element| (element, &[][..])));
+        if right {
+            list.append(items, count)
+        } else {
+            list.prepend(items, count)
         }
         Ok(number(list.len()))
     })
@@ -110,7 +113,7 @@ fn take(write: &mut Write<'_>, key: &[u8], right: bool, count: usize) -> Result<
 }
 
 fn push(write: &mut Write<'_>, arguments: &Arguments, right: bool) -> Reply {
-    add(write, argument(arguments, 1), right, Words::new(arguments, 2))
+    add(write, argument(arguments, 1), right, arguments.iter().skip(2))
 }
 
 fn push_existing(write: &mut Write<'_>, arguments: &Arguments, right: bool) -> Reply {
@@ -161,7 +164,7 @@ fn move_element(write: &mut Write<'_>, arguments: &Arguments, from: bool, to: bo
         return Ok(Value::Null);
     };
     drop(source);
-    add(write, argument(arguments, 2), to, [&element[..]])?;
+    add(write, argument(arguments, 2), to, [&element[..]].into_iter())?;
     take(write, argument(arguments, 1), from, 1)?;
     Ok(Value::bulk(element))
 }
@@ -240,9 +243,7 @@ fn lrem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         let found = occurrences(list, argument(arguments, 3), count < 0, usize::MAX);
         let mut ranks: Vec<usize> = found.take(zero_is_all(count.unsigned_abs() as usize)).collect();
         ranks.sort_unstable();
-        for run in ranks.chunk_by(|a, b| a + 1 == *b).rev() {
-            list.remove(run[0]..run[0] + run.len());
-        }
+        list.remove_each(&ranks);
         Ok(number(ranks.len()))
     })
 }

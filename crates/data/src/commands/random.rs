@@ -14,10 +14,26 @@ pub(super) fn parse_count(arguments: &Arguments, keyword: &str) -> Result<(Optio
     Ok((count, paired))
 }
 
-/// Up to `count` different ranks below `len`, ascending (Floyd's sampling algorithm).
+/// Up to `count` different ranks below `len`, ascending (Floyd's sampling algorithm). Many are kept in a bitmap.
 pub(super) fn distinct(view: &View<'_>, len: usize, count: usize) -> Vec<usize> {
     if count >= len {
         return (0..len).collect();
+    }
+    if count >= len / 256 && count > 8 {
+        let mut chosen = vec![0u64; len.div_ceil(64)];
+        for last in len - count..len {
+            let drawn = view.draw(last + 1);
+            let rank = if chosen[drawn / 64] >> (drawn % 64) & 1 == 0 { drawn } else { last };
+            chosen[rank / 64] |= 1 << (rank % 64);
+        }
+        let mut ranks = Vec::with_capacity(count);
+        for (index, mut word) in chosen.into_iter().enumerate() {
+            while word != 0 {
+                ranks.push(index * 64 + word.trailing_zeros() as usize);
+                word &= word - 1;
+            }
+        }
+        return ranks;
     }
     let mut chosen = BTreeSet::new();
     for last in len - count..len {

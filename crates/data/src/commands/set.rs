@@ -73,13 +73,13 @@ fn set<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, Err
 
 fn sadd(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     write.edit(argument(arguments, 1), Kind::Set, "sadd", |set| {
-        Ok(number(arguments.iter().skip(2).filter(|member| set.set_field(member, &[])).count()))
+        Ok(number(set.set_fields(arguments.len() - 2, |index| (argument(arguments, 2 + index), &[]))))
     })
 }
 
 fn srem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     write.edit(argument(arguments, 1), Kind::Set, "srem", |set| {
-        Ok(number(arguments.iter().skip(2).filter(|member| set.remove_field(member)).count()))
+        Ok(number(set.remove_fields(arguments.len() - 2, |index| argument(arguments, 2 + index))))
     })
 }
 
@@ -114,14 +114,12 @@ fn spop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (count, view) = (arguments.get(2).map(non_negative).transpose()?, write.view());
     let source = set(&view, arguments)?;
     let ranks = random::distinct(&view, source.len(), count.unwrap_or(1));
-    let members: Vec<&[u8]> = ranks.iter().filter_map(|rank| Some(source.field_at(*rank)?.0)).collect();
+    let members: Vec<&[u8]> = source.fields_at(ranks.iter().copied()).map(|(member, _)| member).collect();
     view.check_room(members.iter().map(|member| member.len()))?;
     let mut taken: Vec<Value> = members.into_iter().map(|member| view.bulk(member)).collect();
     drop(source);
     write.edit(argument(arguments, 1), Kind::Set, "spop", |set| {
-        for run in ranks.chunk_by(|a, b| a + 1 == *b).rev() {
-            set.remove(run[0]..run[0] + run.len());
-        }
+        set.remove_each(&ranks);
         Ok(if count.is_some() { Value::Set(taken) } else { taken.pop().unwrap_or(Value::Null) })
     })
 }
@@ -139,12 +137,17 @@ fn sets<'a, 'k>(
     keys.map(|key| view.collection(key, Kind::Set)).collect()
 }
 
+/// The members that all sets have, in the order of the smallest.
 fn common<'s>(sets: &'s mut [Collection<'_>]) -> impl Iterator<Item = &'s [u8]> {
     sets.sort_by_key(Collection::len);
-    sets[0]
-        .fields()
-        .map(|(member, _)| member)
-        .filter(|member| sets[1..].iter().all(|set| set.field(member).is_some()))
+    let mut others: Vec<_> = sets[1..].iter().map(Collection::finder).collect();
+    let members = sets[0].fields().map(|(member, _)| member);
+    members.filter(move |member| others.iter_mut().all(|other| other.find(member).is_some()))
+}
+
+fn add_all<'m>(set: &mut Collection<'_>, members: impl Iterator<Item = &'m [u8]>) {
+    let members: Vec<&[u8]> = members.collect();
+    set.set_fields(members.len(), |index| (members[index], &[]));
 }
 
 fn compute(
@@ -155,18 +158,18 @@ fn compute(
     let mut sets = sets(view, keys)?;
     if operation == Intersection && sets.len() > 1 {
         let mut result = Collection::new(Kind::Set);
-        common(&mut sets).for_each(|member| _ = result.set_field(member, &[]));
+        add_all(&mut result, common(&mut sets));
         return Ok(result);
     }
     let mut result = sets.remove(0).into_owned();
     for other in &sets {
         if operation == Union {
-            other.fields().for_each(|(member, _)| _ = result.set_field(member, &[]));
+            add_all(&mut result, other.fields().map(|(member, _)| member));
             continue;
         }
-        for member in common(&mut [result.clone(), other.clone()]) {
-            result.remove_field(member);
-        }
+        let mut both = [result.clone(), other.clone()];
+        let members: Vec<&[u8]> = common(&mut both).collect();
+        result.remove_fields(members.len(), |index| members[index]);
     }
     Ok(result)
 }

@@ -150,13 +150,6 @@ pub(super) fn sorted_set<'a>(view: &View<'a>, arguments: &Arguments) -> Result<C
     view.collection(argument(arguments, 1), Kind::SortedSet)
 }
 
-/// A sorted set of distinct members.
-pub(super) fn collect<'a>(members: impl IntoIterator<Item = Scored<'a>>) -> Collection<'static> {
-    let mut set = Collection::new(Kind::SortedSet);
-    members.into_iter().for_each(|(member, score)| set.set_score(member, None, score));
-    set
-}
-
 fn members_reply<'a>(view: &View<'_>, members: impl Iterator<Item = Scored<'a>>, with_scores: bool) -> Value {
     match with_scores {
         true => {
@@ -209,23 +202,22 @@ pub(super) fn add_members(
 ) -> Reply {
     let (AddOptions { nx, xx, gt, lt, ch, incr }, resp3) = (options, write.resp3);
     write.edit(key, Kind::SortedSet, if incr { "zincr" } else { "zadd" }, |set| {
-        let (mut count, mut last) = (0usize, None);
-        for &(member, given) in members {
-            let old = set.score(member);
+        let (mut count, mut last, mut is_number) = (0usize, None, true);
+        set.set_scores(members, |old, given| {
             if (nx && old.is_some()) || (xx && old.is_none()) {
-                continue;
+                return None;
             }
             let score = old.filter(|_| incr).map_or(given, |old| old + given);
-            require(!score.is_nan(), "resulting score is not a number (NaN)")?;
-            if old.is_some_and(|old| (gt && score <= old) || (lt && score >= old)) {
-                continue;
-            }
-            if old != Some(score) {
-                set.set_score(member, old, score);
-                count += usize::from(ch || old.is_none());
+            is_number &= !score.is_nan();
+            if !is_number || old.is_some_and(|old| (gt && score <= old) || (lt && score >= old)) {
+                return None;
             }
             last = Some(score);
-        }
+            count += usize::from(old != last && (ch || old.is_none()));
+            last.filter(|_| old != last)
+        });
+        // Only an increment can fail, and it has one member.
+        require(is_number, "resulting score is not a number (NaN)")?;
         Ok(if incr { score_reply(resp3, last) } else { number(count) })
     })
 }
@@ -236,7 +228,7 @@ fn score_reply(resp3: bool, score: Option<f64>) -> Value {
 
 fn zrem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     write.edit(argument(arguments, 1), Kind::SortedSet, "zrem", |set| {
-        Ok(number(arguments.iter().skip(2).filter(|member| set.remove_member(member)).count()))
+        Ok(number(set.remove_named(arguments.len() - 2, |index| argument(arguments, 2 + index))))
     })
 }
 

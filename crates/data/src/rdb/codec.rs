@@ -8,16 +8,26 @@ pub(super) fn crc64(bytes: &[u8]) -> u64 {
 
 /// Continues a CRC-64 with the Jones polynomial, reflected.
 pub fn crc64_update(crc: u64, bytes: &[u8]) -> u64 {
-    static TABLE: [u64; 256] = {
-        let (mut table, mut step) = ([0; 256], 0);
-        while step < 256 * 8 {
-            let crc = if step % 8 == 0 { step as u64 / 8 } else { table[step / 8] };
-            table[step / 8] = crc >> 1 ^ ((crc & 1) * 0x95ac_9329_ac4b_c9b5);
-            step += 1;
+    /// Table `n` advances the checksum by a byte and then by `n` zero bytes, so that eight bytes take one step.
+    static TABLES: [[u64; 256]; 8] = {
+        let (mut tables, mut index) = ([[0; 256]; 8], 0);
+        while index < 256 {
+            let (mut crc, mut step) = (index as u64, 0);
+            while step < 8 * 8 {
+                crc = crc >> 1 ^ ((crc & 1) * 0x95ac_9329_ac4b_c9b5);
+                tables[step / 8][index] = crc;
+                step += 1;
+            }
+            index += 1;
         }
-        table
+        tables
     };
-    bytes.iter().fold(crc, |crc, byte| TABLE[usize::from(crc as u8 ^ byte)] ^ crc >> 8)
+    let (words, rest) = bytes.as_chunks();
+    let crc = words.iter().fold(crc, |crc, word| {
+        let bytes = (crc ^ u64::from_le_bytes(*word)).to_be_bytes();
+        TABLES.iter().zip(bytes).fold(0, |crc, (table, byte)| crc ^ table[usize::from(byte)])
+    });
+    rest.iter().fold(crc, |crc, byte| TABLES[0][usize::from(crc as u8 ^ byte)] ^ crc >> 8)
 }
 
 pub(super) fn put_length(out: &mut Vec<u8>, length: u64) {
@@ -34,7 +44,7 @@ pub(super) fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 pub(super) fn decimal<'a>(number: i64) -> Element<'a> {
-    number.to_string().into_bytes().into()
+    itoa::Buffer::new().format(number).as_bytes().to_vec().into()
 }
 
 pub(super) struct Reader<'a> {

@@ -15,8 +15,8 @@ use std::borrow::Cow;
 use crate::float;
 use crate::store::Store;
 use crate::store::slot::Slot;
-use crate::types::Kind;
 use crate::types::collection::Collection;
+use crate::types::{Item, Kind, packed, u64_at};
 use codec::{Reader, crc64, put_length, put_string};
 pub use codec::{crc64_update, decompress_lzf};
 pub use listpack::Elements as Listpack;
@@ -88,62 +88,93 @@ pub(crate) fn restore(key: &[u8], body: &[u8], store: &Store) -> Option<Slot> {
 }
 
 fn read_collection(reader: &mut Reader<'_>, tag: u8) -> Option<Collection<'static>> {
-    let mut value = Collection::new(match tag {
+    let kind = match tag {
         LIST | QUICKLIST => Kind::List,
         SET | INTSET | SET_LISTPACK => Kind::Set,
         HASH | HASH_LISTPACK => Kind::Hash,
         SORTED_SET | SORTED_SET_LISTPACK => Kind::SortedSet,
         _ => return None,
-    });
+    };
+    let mut items = Items { kind, packed: Vec::new(), count: 0 };
     match tag {
-        LIST | SET | HASH => (0..reader.length()?).try_for_each(|_| add(&mut value, &mut || reader.string())),
+        LIST | SET | HASH => (0..reader.length()?).try_for_each(|_| items.add(|| reader.string())),
         SORTED_SET => (0..reader.length()?)
-            .try_for_each(|_| add_scored(&mut value, &reader.string()?, f64::from_le_bytes(reader.array()?))),
+            .try_for_each(|_| items.add_scored(&reader.string()?, f64::from_le_bytes(reader.array()?))),
         // A node is either one large element or a listpack.
         QUICKLIST => (0..reader.length()?).try_for_each(|_| match reader.length()? {
-            1 => add(&mut value, &mut || reader.string()),
-            2 => add_listpack(&mut value, &reader.string()?),
+            1 => items.add(|| reader.string()),
+            2 => items.add_listpack(&reader.string()?),
             _ => None,
         }),
-        INTSET => add_intset(&mut value, &reader.string()?),
-        _ => add_listpack(&mut value, &reader.string()?),
+        INTSET => items.add_intset(&reader.string()?),
+        _ => items.add_listpack(&reader.string()?),
     }?;
-    Some(value)
+    items.into_collection()
 }
 
 fn check_size(value: &Collection<'_>) -> Option<()> {
     (value.memory_bytes() <= MAX_RESTORED_BYTES).then_some(())
 }
 
-/// Adds one item, taking one or two elements for it. A repeated field or member is malformed.
-fn add<'a>(value: &mut Collection<'_>, next: &mut dyn FnMut() -> Option<Element<'a>>) -> Option<()> {
-    let first = next()?;
-    match value.kind() {
-        Kind::List => value.insert(value.len(), (&first, &[])),
-        Kind::SortedSet => add_scored(value, &first, float::parse_lenient(&next()?)?)?,
-        Kind::Hash => value.set_field(&first, &next()?).then_some(())?,
-        _ => value.set_field(&first, &[]).then_some(())?,
+/// The items of a payload so far. They never take more memory than the collection will.
+struct Items {
+    kind: Kind,
+    packed: Vec<u8>,
+    count: usize,
+}
+
+impl Items {
+    fn push(&mut self, item: Item<'_>) -> Option<()> {
+        packed::push(&mut self.packed, item);
+        self.count += 1;
+        (self.packed.len() <= MAX_RESTORED_BYTES).then_some(())
     }
-    check_size(value)
-}
 
-fn add_scored(value: &mut Collection<'_>, member: &[u8], score: f64) -> Option<()> {
-    (!score.is_nan() && value.score(member).is_none()).then(|| value.set_score(member, None, score))?;
-    check_size(value)
-}
-
-fn add_listpack(value: &mut Collection<'_>, bytes: &[u8]) -> Option<()> {
-    let mut elements = listpack::Elements::logged(bytes)?;
-    while !elements.is_empty() {
-        add(value, &mut || elements.element())?;
+    /// Adds one item, taking one or two elements for it.
+    fn add<'a>(&mut self, mut next: impl FnMut() -> Option<Element<'a>>) -> Option<()> {
+        let first = next()?;
+        match self.kind {
+            Kind::SortedSet => self.add_scored(&first, float::parse_lenient(&next()?)?),
+            Kind::Hash => self.push((&first, &next()?)),
+            _ => self.push((&first, &[])),
+        }
     }
-    Some(())
-}
 
-fn add_intset(value: &mut Collection<'_>, bytes: &[u8]) -> Option<()> {
-    let mut reader = Reader::new(bytes, 0);
-    let (width @ (2 | 4 | 8), count) = (reader.signed(4)?, reader.signed(4)?) else { return None };
-    (0..count).try_for_each(|_| add(value, &mut || reader.signed(width as usize).map(codec::decimal)))
+    fn add_scored(&mut self, member: &[u8], score: f64) -> Option<()> {
+        if score.is_nan() { None } else { self.push((member, &score.to_be_bytes())) }
+    }
+
+    fn add_listpack(&mut self, bytes: &[u8]) -> Option<()> {
+        let mut elements = listpack::Elements::logged(bytes)?;
+        while !elements.is_empty() {
+            self.add(|| elements.element())?;
+        }
+        Some(())
+    }
+
+    fn add_intset(&mut self, bytes: &[u8]) -> Option<()> {
+        let mut reader = Reader::new(bytes, 0);
+        let (width @ (2 | 4 | 8), count) = (reader.signed(4)?, reader.signed(4)?) else { return None };
+        (0..count).try_for_each(|_| self.add(|| reader.signed(width as usize).map(codec::decimal)))
+    }
+
+    /// A repeated field or member is malformed.
+    fn into_collection(self) -> Option<Collection<'static>> {
+        let (mut value, items) = (Collection::new(self.kind), packed::Reader(&self.packed));
+        match self.kind {
+            Kind::List => value.append(items, self.count),
+            Kind::SortedSet => {
+                let members: Vec<_> =
+                    items.map(|(member, score)| (member, f64::from_bits(u64_at(score, 0)))).collect();
+                value.set_scores(&members, |old, score| old.is_none().then_some(score));
+            }
+            _ => {
+                let items: Vec<_> = items.collect();
+                value.set_fields(items.len(), |index| items[index]);
+            }
+        }
+        check_size(&value).filter(|()| value.len() == self.count).map(|()| value)
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::codec::{Reader, put_length, put_string};
 use super::listpack::{Builder, Elements};
-use super::{STREAM_1, STREAM_3, check_size};
+use super::{MAX_RESTORED_BYTES, STREAM_1, STREAM_3, check_size};
 use crate::types::collection::Collection;
 use crate::types::stream::{Group, Header, Id, Pending};
 use crate::types::{Kind, packed};
@@ -93,8 +93,11 @@ fn read_node(reader: &mut Reader<'_>, stream: &mut Collection<'_>) -> Option<()>
         packed::push(&mut names, (&node.element()?, &[]));
     }
     node.integer()?;
+    let mut last = stream.entries(stream.end(1, true), false).next().map(|(id, _)| id);
+    let (mut entries, mut count, mut fields) = (Vec::new(), 0, Vec::new());
     while !node.is_empty() {
-        let (flags, mut names, mut fields) = (node.integer()?, packed::Reader(&names), Vec::new());
+        let (flags, mut names) = (node.integer()?, packed::Reader(&names));
+        fields.clear();
         let [ms, sequence] = base.map(|half| Some(Id::from(half.wrapping_add_signed(node.integer()?))));
         let (id, live, same) = (ms? << 64 | sequence?, flags & DELETED == 0, flags & SAME_FIELDS != 0);
         for _ in 0..if same { shared } else { node.integer()? } {
@@ -107,12 +110,14 @@ fn read_node(reader: &mut Reader<'_>, stream: &mut Collection<'_>) -> Option<()>
         node.integer()?;
         if live {
             let valid = (1..=reader.max_string_bytes).contains(&fields.len())
-                && stream.entry_ranks(id, Id::MAX).is_empty();
-            valid.then(|| stream.insert(stream.len(), (&id.to_be_bytes(), &fields)))?;
-            check_size(stream)?;
+                && last.replace(id) < Some(id)
+                && entries.len() <= MAX_RESTORED_BYTES;
+            valid.then(|| packed::push(&mut entries, (&id.to_be_bytes(), &fields)))?;
+            count += 1;
         }
     }
-    Some(())
+    stream.append(packed::Reader(&entries), count);
+    check_size(stream)
 }
 
 fn read_group(
@@ -134,6 +139,7 @@ fn read_group(
     for _ in 0..reader.length()? {
         unowned.insert(Id::from_be_bytes(reader.array()?), (time(reader)?, reader.length()?));
     }
+    let mut owned = Vec::with_capacity(unowned.len());
     for _ in 0..reader.length()? {
         let consumer = stream.see_consumer(group, &reader.string()?, time(reader)?);
         if tag == STREAM_3 {
@@ -142,9 +148,11 @@ fn read_group(
         for _ in 0..reader.length()? {
             let (id, (delivered_ms, deliveries)) =
                 unowned.remove_entry(&Id::from_be_bytes(reader.array()?))?;
-            stream.set_pending(group, Pending { id, delivered_ms, deliveries, consumer });
+            owned.push(Pending { id, delivered_ms, deliveries, consumer });
         }
         check_size(stream)?;
     }
+    owned.sort_unstable_by_key(|pending| pending.id);
+    stream.set_all_pending(group, &owned);
     check_size(stream).filter(|()| unowned.is_empty())
 }

@@ -113,7 +113,7 @@ impl<'a> Record<'a> {
         let tree = if self.tag == ITEMS { items } else { index };
         let follows = tree.len() as u64 == self.number;
         if follows {
-            packed::Reader(self.value).for_each(|item| tree.push(item));
+            tree.extend(packed::Reader(self.value), false);
         }
         follows
     }

@@ -17,7 +17,7 @@ use std::borrow::Cow;
 
 use super::map::hashed;
 use super::packed::{self, Reader};
-use super::tree::{self, Tree};
+use super::tree::{self, MIN_BULK_ITEMS, Tree};
 use super::{Item, Kind, tail};
 
 const MAX_PACKED_ITEMS: usize = 512;
@@ -197,6 +197,51 @@ impl<'a> Collection<'a> {
         if !ranks.is_empty() {
             self.splice(ranks, None);
         }
+    }
+
+    /// Removes the items at `ranks`, which are distinct and ascending.
+    pub(crate) fn remove_each(&mut self, ranks: &[usize]) {
+        match &mut self.items {
+            Items::Paged(tree) if ranks.len() < tree.len() && tree.prefers_rebuild(ranks.len()) => {
+                let (mut rank, mut removed) = (0, 0);
+                tree.retain(|_| {
+                    let is_removed = ranks.get(removed) == Some(&rank);
+                    (rank, removed) = (rank + 1, removed + usize::from(is_removed));
+                    !is_removed
+                });
+                assert!(removed == ranks.len(), "the ranks ascend and are inside the collection");
+                self.changed = true;
+            }
+            _ => ranks
+                .chunk_by(|a, b| a + 1 == *b)
+                .rev()
+                .for_each(|run| self.remove(run[0]..run[0] + run.len())),
+        }
+    }
+
+    /// Adds about `count` items, in their order, after all others.
+    pub(crate) fn append<'i>(&mut self, mut items: impl Iterator<Item = Item<'i>>, count: usize) {
+        while self.is_packed() || count < MIN_BULK_ITEMS {
+            let Some(item) = items.next() else { return };
+            self.insert(self.len(), item);
+        }
+        self.extend_paged(items, false);
+    }
+
+    /// Adds each item before all others, so that the last one ends up first.
+    pub(crate) fn prepend<'i>(&mut self, mut items: impl DoubleEndedIterator<Item = Item<'i>>, count: usize) {
+        while self.is_packed() || count < MIN_BULK_ITEMS {
+            let Some(item) = items.next() else { return };
+            self.insert(0, item);
+        }
+        self.extend_paged(items.rev(), true);
+    }
+
+    fn extend_paged<'i>(&mut self, items: impl Iterator<Item = Item<'i>>, at_front: bool) {
+        let Items::Paged(tree) = &mut self.items else { panic!("the collection is paged") };
+        let before = tree.len();
+        tree.extend(items, at_front);
+        self.changed |= tree.len() > before;
     }
 
     fn splice(&mut self, ranks: Range<usize>, item: Option<Item<'_>>) {

@@ -37,6 +37,16 @@ fn interleave(column: i64, row: i64) -> i64 {
     (0..=BITS).map(|bit| ((column >> bit & 1) << 1 | row >> bit & 1) << (2 * bit)).sum()
 }
 
+/// Bits 0, 2, 4 and so on, side by side. Each step closes the gaps between groups of twice the size.
+fn even_bits(code: i64) -> i64 {
+    let masks =
+        [0x3333_3333_3333_3333, 0x0f0f_0f0f_0f0f_0f0f, 0x00ff_00ff_00ff_00ff, 0xffff_0000_ffff, 0xffff_ffff];
+    masks
+        .into_iter()
+        .zip(0..)
+        .fold(code & 0x5555_5555_5555_5555, |bits, (mask, step)| (bits | bits >> (1 << step)) & mask)
+}
+
 impl Point {
     pub(crate) fn is_valid(self) -> bool {
         self.longitude.abs() <= MAX_LONGITUDE && self.latitude.abs() <= MAX_LATITUDE
@@ -53,7 +63,7 @@ impl Point {
     /// The centre of the score's cell.
     pub(crate) fn of_score(score: f64) -> Point {
         let centre = |code: i64, max: f64| {
-            let cell = (0..32).map(|bit| (code >> (2 * bit) & 1) << bit).sum();
+            let cell = even_bits(code);
             edge(cell, max, BITS).midpoint(edge(cell + 1, max, BITS)).clamp(-max, max)
         };
         Point {

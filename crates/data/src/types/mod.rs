@@ -10,6 +10,8 @@ pub(crate) mod map;
 pub(crate) mod packed;
 pub(crate) mod sorted_set;
 pub(crate) mod stream;
+#[cfg(test)]
+mod tests;
 pub(crate) mod text;
 pub(crate) mod tree;
 
@@ -46,6 +48,7 @@ impl Kind {
 /// A composite tree key or value, on the stack while short.
 pub(crate) type Joined = SmallVec<[u8; 96]>;
 
+#[inline]
 pub(crate) fn join(parts: &[&[u8]]) -> Joined {
     let mut joined = Joined::with_capacity(parts.iter().map(|part| part.len()).sum());
     parts.iter().for_each(|part| joined.extend_from_slice(part));

@@ -36,13 +36,23 @@ pub(crate) fn offset(bytes: &[u8], items: usize) -> usize {
     bytes.len() - reader.0.len()
 }
 
+#[inline]
 pub(crate) fn size((key, value): Item<'_>) -> usize {
     let with_length = |len: usize| len + 1 + (len | 1).ilog2() as usize / 7;
     with_length(key.len()) + with_length(value.len())
 }
 
-pub(crate) fn push(out: &mut Vec<u8>, item: Item<'_>) {
-    splice(out, out.len()..out.len(), Some(item));
+#[inline]
+pub(crate) fn push(out: &mut Vec<u8>, item @ (key, value): Item<'_>) {
+    if (key.len() | value.len()) >= 0x80 {
+        return splice(out, out.len()..out.len(), Some(item));
+    }
+    out.reserve(2 + key.len() + value.len());
+    out.extend_from_slice(&[key.len() as u8, value.len() as u8]);
+    out.extend_from_slice(key);
+    if !value.is_empty() {
+        out.extend_from_slice(value);
+    }
 }
 
 /// Replaces a byte range with an item, or removes it.

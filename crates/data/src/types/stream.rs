@@ -14,6 +14,7 @@
 use core::ops::Range;
 
 use super::collection::Collection;
+use super::tree::MIN_BULK_ITEMS;
 use super::{Joined, join, tail, u64_at, u128_at};
 
 /// Milliseconds in the high half, the sequence number in the low half.
@@ -64,10 +65,50 @@ impl Group {
 
     /// The key of a pending entry in the group's list, or in a consumer's.
     fn pending_key(self, consumer: Option<u64>, id: Id) -> Joined {
+        let (group, id) = (self.number.to_be_bytes(), id.to_be_bytes());
         match consumer {
-            None => self.key(b'p', &id.to_be_bytes()),
-            Some(consumer) => self.key(b'o', &join(&[&consumer.to_be_bytes(), &id.to_be_bytes()])),
+            None => join(&[b"p", &group, &id]),
+            Some(consumer) => join(&[b"o", &group, &consumer.to_be_bytes(), &id]),
         }
+    }
+}
+
+impl Pending {
+    fn decode(id: Id, value: &[u8]) -> Pending {
+        Pending {
+            id,
+            delivered_ms: u64_at(value, 0),
+            deliveries: u64_at(value, 8),
+            consumer: u64_at(value, 16),
+        }
+    }
+
+    fn encode(self) -> [u8; 24] {
+        let parts = [self.delivered_ms, self.deliveries, self.consumer].map(u64::to_be_bytes);
+        parts.as_flattened().try_into().expect("three numbers")
+    }
+}
+
+/// What the header and the first entry tell about positions in a stream.
+struct Extent {
+    header: Header,
+    first: Id,
+    len: usize,
+}
+
+impl Extent {
+    /// Whether `XDEL` may have left a gap at or after `id`.
+    fn has_gap_from(&self, id: Id) -> bool {
+        self.len > 0 && self.header.max_deleted != 0 && self.header.max_deleted >= id.max(self.first)
+    }
+
+    fn added_until(&self, id: Id) -> Option<u64> {
+        let Extent { header, first, len } = *self;
+        if header.added == 0 || id == header.last || (len == 0 && id < header.last) {
+            return Some(header.added);
+        }
+        let trimmed = header.added.saturating_sub(len as u64);
+        (id <= first && !self.has_gap_from(0)).then(|| trimmed + u64::from(id == first))
     }
 }
 
@@ -106,8 +147,16 @@ impl Collection<'_> {
         self.range(ranks, reverse).map(|(id, fields)| (u128_at(id, 0), fields))
     }
 
-    pub(crate) fn entry(&self, id: Id) -> Option<&[u8]> {
-        self.trees()?[0].get(&id.to_be_bytes())
+    /// Looks up the fields of entries. It is quickest for ascending ids.
+    pub(crate) fn entry_finder<'s>(&'s self) -> impl FnMut(Id) -> Option<&'s [u8]> {
+        let mut cursor = self.trees().map(|[entries, _]| entries.cursor());
+        move |id| cursor.as_mut()?.get(&id.to_be_bytes())
+    }
+
+    /// The same for a group's pending entries.
+    pub(crate) fn pending_finder(&self, group: Group) -> impl FnMut(Id) -> Option<Pending> {
+        let mut cursor = self.index.cursor();
+        move |id| cursor.get(&group.pending_key(None, id)).map(|value| Pending::decode(id, value))
     }
 
     /// The id of the first entry; 0 if there is none.
@@ -181,17 +230,11 @@ impl Collection<'_> {
         self.index.delete(&group.key(b'c', name));
         self.index.delete(&group.key(b'n', &number.to_be_bytes()));
         self.changed = true;
-        ids.into_iter().filter(|id| self.acknowledge(group, *id)).count()
+        self.acknowledge_all(group, ids)
     }
 
     pub(crate) fn pending(&self, group: Group, id: Id) -> Option<Pending> {
-        let value = self.index.get(&group.pending_key(None, id))?;
-        Some(Pending {
-            id,
-            delivered_ms: u64_at(value, 0),
-            deliveries: u64_at(value, 8),
-            consumer: u64_at(value, 16),
-        })
+        self.index.get(&group.pending_key(None, id)).map(|value| Pending::decode(id, value))
     }
 
     pub(crate) fn pending_count(&self, group: Group, consumer: Option<u64>) -> usize {
@@ -231,22 +274,64 @@ impl Collection<'_> {
         first: Id,
         last: Id,
     ) -> impl DoubleEndedIterator<Item = Pending> {
-        self.index
-            .range(self.pending_ranks(group, consumer, first, last))
-            .filter_map(move |(key, _)| self.pending(group, Id::from_be_bytes(*key.last_chunk()?)))
+        let mut find = self.pending_finder(group);
+        self.index.range(self.pending_ranks(group, consumer, first, last)).filter_map(move |(key, value)| {
+            let id = Id::from_be_bytes(*key.last_chunk()?);
+            if consumer.is_none() { Some(Pending::decode(id, value)) } else { find(id) }
+        })
     }
 
-    pub(crate) fn set_pending(
-        &mut self,
-        group: Group,
-        Pending { id, delivered_ms, deliveries, consumer }: Pending,
-    ) {
+    pub(crate) fn set_pending(&mut self, group: Group, pending @ Pending { id, consumer, .. }: Pending) {
         if let Some(old) = self.pending(group, id) {
             self.index.delete(&group.pending_key(Some(old.consumer), id));
         }
-        let value = [delivered_ms, deliveries, consumer].map(u64::to_be_bytes);
-        self.put_metadata(&group.pending_key(None, id), &[value.as_flattened()]);
+        self.put_metadata(&group.pending_key(None, id), &[&pending.encode()]);
         self.put_metadata(&group.pending_key(Some(consumer), id), &[]);
+    }
+
+    /// [`Collection::set_pending`] for entries with distinct, ascending ids.
+    pub(crate) fn set_all_pending(&mut self, group: Group, entries: &[Pending]) {
+        if entries.len() < MIN_BULK_ITEMS {
+            return entries.iter().for_each(|pending| self.set_pending(group, *pending));
+        }
+        let mut owners = vec![None; entries.len()];
+        let edits =
+            entries.iter().map(|pending| (group.pending_key(None, pending.id), Some(pending.encode())));
+        self.index.edit_sorted(edits, |at, old| owners[at] = Some(Pending::decode(0, old).consumer));
+        let moved =
+            || entries.iter().zip(&owners).filter(|(pending, owner)| **owner != Some(pending.consumer));
+        let removed = moved().filter_map(|(pending, owner)| Some(((*owner)?, false, pending.id)));
+        self.edit_owners(
+            group,
+            removed.chain(moved().map(|(new, _)| (new.consumer, true, new.id))).collect(),
+        );
+        self.changed = true;
+    }
+
+    /// Changes the consumers' lists. Each change is a consumer, whether to add the id, and the id.
+    fn edit_owners(&mut self, group: Group, mut changes: Vec<(u64, bool, Id)>) {
+        changes.sort_by_key(|&(consumer, _, id)| (consumer, id));
+        let edit = |(consumer, adds, id): (u64, bool, Id)| {
+            (group.pending_key(Some(consumer), id), adds.then_some([]))
+        };
+        self.index.edit_sorted(changes.into_iter().map(edit), |_, _| {});
+    }
+
+    /// Returns how many of the entries were pending.
+    pub(crate) fn acknowledge_all(&mut self, group: Group, mut ids: Vec<Id>) -> usize {
+        if ids.len() < MIN_BULK_ITEMS {
+            return ids.into_iter().filter(|id| self.acknowledge(group, *id)).count();
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        let (edits, mut changes) =
+            (ids.iter().map(|id| (group.pending_key(None, *id), None::<&[u8]>)), Vec::new());
+        self.index
+            .edit_sorted(edits, |at, old| changes.push((Pending::decode(0, old).consumer, false, ids[at])));
+        let count = changes.len();
+        self.edit_owners(group, changes);
+        self.changed |= count > 0;
+        count
     }
 
     /// Returns whether the entry was pending.
@@ -257,35 +342,32 @@ impl Collection<'_> {
         self.index.delete(&group.pending_key(None, id))
     }
 
-    /// Whether `XDEL` may have left a gap at or after `id`.
-    fn has_gap_from(&self, id: Id) -> bool {
-        let deleted = self.header().max_deleted;
-        !self.is_empty() && deleted != 0 && deleted >= id.max(self.first_id())
+    fn extent(&self) -> Extent {
+        Extent { header: self.header(), first: self.first_id(), len: self.len() }
     }
 
     /// How many entries were ever added up to `id`, where the header is enough to tell.
     pub(crate) fn added_until(&self, id: Id) -> Option<u64> {
-        let (header, first) = (self.header(), self.first_id());
-        if header.added == 0 || id == header.last || (self.is_empty() && id < header.last) {
-            return Some(header.added);
-        }
-        let trimmed = header.added.saturating_sub(self.len() as u64);
-        (id <= first && !self.has_gap_from(0)).then(|| trimmed + u64::from(id == first))
+        self.extent().added_until(id)
     }
 
-    /// Moves a group past the entry `id`.
-    pub(crate) fn advance_group(&self, group: &mut Group, id: Id) {
-        group.read = match group.read {
-            Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),
-            _ => self.added_until(id),
-        };
-        group.last = id;
+    /// Moves a group past each of the entries `ids`.
+    pub(crate) fn advance_group(&self, group: &mut Group, ids: impl Iterator<Item = Id>) {
+        let extent = self.extent();
+        for id in ids {
+            group.read = match group.read {
+                Some(read) if !extent.has_gap_from(id) => Some(read.saturating_add(1)),
+                _ => extent.added_until(id),
+            };
+            group.last = id;
+        }
     }
 
     /// The number of entries that a group has yet to read, if known.
     pub(crate) fn lag(&self, group: Group) -> Option<i64> {
-        let added = self.header().added;
-        let counted = group.read.filter(|_| added > 0 && !self.has_gap_from(group.last));
-        counted.or_else(|| self.added_until(group.last)).map(|read| added.wrapping_sub(read) as i64)
+        let extent = self.extent();
+        let added = extent.header.added;
+        let counted = group.read.filter(|_| added > 0 && !extent.has_gap_from(group.last));
+        counted.or_else(|| extent.added_until(group.last)).map(|read| added.wrapping_sub(read) as i64)
     }
 }

@@ -3,12 +3,15 @@
 //! Items are addressed by rank. A caller that keeps them sorted by key can also search. Cloning is O(1), and a write
 //! to a shared tree copies one path. Page boundaries depend on history, so nothing here reveals them.
 
+mod bulk;
+
 use core::cmp::Ordering;
 use core::ops::Range;
 use std::sync::Arc;
 
-use super::Item;
 use super::packed::{self, Reader};
+use super::{Item, Joined};
+pub(crate) use bulk::{Cursor, MIN_BULK_ITEMS};
 
 /// A leaf holds at most this many bytes, or exactly one larger item.
 const PAGE_BYTES: usize = 2048;
@@ -203,14 +206,6 @@ impl Tree {
         if let Some(Node::Branch(children)) = self.root.and_then(|root| Arc::into_inner(root.node)) {
             rest.extend(children.into_iter().map(|child| Tree { root: Some(child), ..self }));
         }
-    }
-}
-
-impl<'a> FromIterator<Item<'a>> for Tree {
-    fn from_iter<I: IntoIterator<Item = Item<'a>>>(items: I) -> Tree {
-        let mut tree = Tree::default();
-        items.into_iter().for_each(|item| tree.push(item));
-        tree
     }
 }
 
@@ -481,7 +476,9 @@ pub(crate) struct Iter<'a> {
 }
 
 impl<'a> Iter<'a> {
-    fn item(&mut self, rank: usize) -> Option<Item<'a>> {
+    /// Any item of the tree, whose rank must be below its length.
+    #[inline]
+    pub(super) fn item(&mut self, rank: usize) -> Option<Item<'a>> {
         let (leaf, first) = match self.leaf {
             Some((leaf, first)) if rank.wrapping_sub(first) < leaf.starts.len() => (leaf, first),
             _ => *self.leaf.insert(self.tree.root.as_ref()?.leaf_at(rank)),
@@ -493,6 +490,7 @@ impl<'a> Iter<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = Item<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Item<'a>> {
         self.ranks.next().and_then(|rank| self.item(rank))
     }

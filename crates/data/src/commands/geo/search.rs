@@ -3,7 +3,6 @@
 use core::ops::Range;
 
 use super::*;
-use crate::commands::sorted_set::collect;
 use crate::types::geo::Shape;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -199,7 +198,8 @@ pub(super) fn write(write: &mut Write<'_>, arguments: &Arguments, form: Form) ->
     let query = Query::parse(arguments, &set, form, true)?;
     let Some(destination) = query.destination else { return read(&write.view(), arguments, form) };
     let score = |found: &Match<'_>| if query.stores_distance { found.distance } else { found.score };
-    let result = collect(query.run(&set).iter().map(|found| (found.member, score(found))));
+    let result =
+        Collection::of_members(query.run(&set).iter().map(|found| (found.member, score(found))).collect());
     drop(set);
     Ok(write.store_result(destination, event, result))
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::*;
 use crate::float;
 use crate::partition::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
-use crate::types::join;
+use crate::types::{join, packed};
 
 #[derive(Default)]
 struct Options<'a> {
@@ -138,11 +138,14 @@ pub(super) fn sort_ro(view: &View<'_>, arguments: &Arguments) -> Reply {
 }
 
 pub(super) fn sort(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let (options, mut list) = (Options::parse(arguments, true)?, Collection::new(Kind::List));
+    let (options, mut elements, mut count) = (Options::parse(arguments, true)?, Vec::new(), 0);
     let Some(destination) = options.store else { return sort_ro(&write.view(), arguments) };
     run(&write.view(), argument(arguments, 1), &options, &mut |value| {
-        list.insert(list.len(), (value.unwrap_or_default(), &[]))
+        packed::push(&mut elements, (value.unwrap_or_default(), &[]));
+        count += 1;
     })?;
+    let mut list = Collection::new(Kind::List);
+    list.append(packed::Reader(&elements), count);
     Ok(write.store_result(destination, "sortstore", list))
 }
 

@@ -1,9 +1,9 @@
 //! Unions, intersections and differences. A plain set is an input whose scores are all 1.
 
-use std::collections::BTreeMap;
-
 use super::*;
 use crate::commands::set::{Operation, common_ns, input_sizes, parse_limit};
+use crate::types::map::hash_of;
+use crate::types::sorted_set::{decode, sort};
 
 struct Input<'a> {
     set: Collection<'a>,
@@ -11,21 +11,21 @@ struct Input<'a> {
 }
 
 impl Input<'_> {
+    /// The members with their weighted scores; those of a paged input in the order of their hashes.
     fn members(&self) -> Box<dyn Iterator<Item = Scored<'_>> + '_> {
         match self.set.kind() {
             Kind::Set => Box::new(self.set.fields().map(|(member, _)| (member, self.weight))),
             _ => Box::new(
-                self.set
-                    .scored(0..self.set.len(), false)
-                    .map(|(member, score)| (member, defined(score * self.weight))),
+                self.set.members_by_hash().map(|(member, score)| (member, defined(score * self.weight))),
             ),
         }
     }
 
-    fn score(&self, member: &[u8]) -> Option<f64> {
-        match self.set.kind() {
-            Kind::Set => self.set.field(member).map(|_| self.weight),
-            _ => self.set.score(member).map(|score| score * self.weight),
+    /// Looks weighted scores up.
+    fn finder(&self) -> impl FnMut(&[u8]) -> Option<f64> {
+        let (mut finder, is_set) = (self.set.finder(), self.set.kind() == Kind::Set);
+        move |member| {
+            finder.find(member).map(|score| if is_set { self.weight } else { decode(score) * self.weight })
         }
     }
 }
@@ -82,45 +82,80 @@ fn parse_options(
 }
 
 fn common<'i>(inputs: &'i [Input<'_>], aggregate: Aggregate) -> impl Iterator<Item = Scored<'i>> {
+    let mut others: Vec<_> = inputs[1..].iter().map(Input::finder).collect();
     inputs[0].members().filter_map(move |(member, first)| {
-        let total =
-            inputs[1..].iter().try_fold(first, |total, input| Some(aggregate(total, input.score(member)?)));
+        let total = others.iter_mut().try_fold(first, |total, find| Some(aggregate(total, find(member)?)));
         Some((member, total?))
     })
 }
 
-/// The result, by score and member.
+/// The members of `inputs` by hash and name, each with the aggregate of its scores in the order of the inputs.
+fn union<'i>(inputs: &'i [Input<'_>], aggregate: Aggregate) -> Vec<(u32, &'i [u8], f64)> {
+    let (mut all, mut merged) = (Vec::new(), 0);
+    for (index, input) in inputs.iter().enumerate() {
+        all.reserve(input.set.len());
+        all.extend(input.members().map(|(member, score)| (hash_of(member), member, score)));
+        // Merging whenever the length has doubled bounds the memory if inputs overlap.
+        if all.len() > 2 * merged || index + 1 == inputs.len() {
+            // The stable sort merges runs that are already in order.
+            all.sort_by(|a, b| (a.0, a.1).cmp(&(b.0, b.1)));
+            all.dedup_by(|later, kept| {
+                let is_repeat = (later.0, later.1) == (kept.0, kept.1);
+                if is_repeat {
+                    kept.2 = aggregate(kept.2, later.2);
+                }
+                is_repeat
+            });
+            merged = all.len();
+        }
+    }
+    all
+}
+
+fn difference<'i>(inputs: &'i [Input<'_>], aggregate: Aggregate) -> Vec<Scored<'i>> {
+    let mut members = union(&inputs[..1], aggregate);
+    // A removed member is marked with NaN, which no score is.
+    for input in &inputs[1..] {
+        if members.len() / 4 < input.set.len() {
+            let mut find = input.finder();
+            members.retain(|(_, member, _)| find(member).is_none());
+            continue;
+        }
+        for (member, _) in input.members() {
+            if let Ok(at) =
+                members.binary_search_by_key(&(hash_of(member), member), |other| (other.0, other.1))
+            {
+                members[at].2 = f64::NAN;
+            }
+        }
+    }
+    members
+        .into_iter()
+        .filter(|(.., score)| !score.is_nan())
+        .map(|(_, member, score)| (member, score))
+        .collect()
+}
+
+/// The result, in any order.
 fn compute<'i>(inputs: &'i mut [Input<'_>], operation: Operation, aggregate: Aggregate) -> Vec<Scored<'i>> {
     if operation != Difference {
         // Smallest first, which is also the order in which Redis rounds sums.
         inputs.sort_by_key(|input| input.set.len());
     }
-    let mut members: BTreeMap<&[u8], f64> = match operation {
+    match operation {
+        Union => union(inputs, aggregate).into_iter().map(|(_, member, score)| (member, score)).collect(),
         Intersection => common(inputs, aggregate).collect(),
-        _ => inputs[0].members().collect(),
-    };
-    for input in &inputs[1..] {
-        match operation {
-            Intersection => break,
-            Union => input.members().for_each(|(member, score)| {
-                members.entry(member).and_modify(|total| *total = aggregate(*total, score)).or_insert(score);
-            }),
-            Difference if members.len() < input.set.len() => {
-                members.retain(|member, _| input.score(member).is_none())
-            }
-            Difference => input.members().for_each(|(member, _)| _ = members.remove(member)),
-        }
+        Difference => difference(inputs, aggregate),
     }
-    let mut sorted: Vec<_> = members.into_iter().map(|(member, score)| (member, score + 0.0)).collect();
-    sorted.sort_by(|a, b| a.1.total_cmp(&b.1));
-    sorted
 }
 
 pub(super) fn list(view: &View<'_>, arguments: &Arguments, operation: Operation, name: &str) -> Reply {
     let mut words = Words::new(arguments, 1);
     let mut inputs = inputs(view, &mut words, name)?;
     let (aggregate, with_scores) = parse_options(words, &mut inputs, operation, false)?;
-    Ok(members_reply(view, compute(&mut inputs, operation, aggregate).into_iter(), with_scores))
+    let mut members = compute(&mut inputs, operation, aggregate);
+    sort(&mut members);
+    Ok(members_reply(view, members.into_iter().map(|(member, score)| (member, score + 0.0)), with_scores))
 }
 
 pub(super) fn store(
@@ -132,7 +167,7 @@ pub(super) fn store(
     let mut words = Words::new(arguments, 2);
     let mut inputs = inputs(&write.view(), &mut words, name)?;
     let (aggregate, _) = parse_options(words, &mut inputs, operation, true)?;
-    let result = collect(compute(&mut inputs, operation, aggregate));
+    let result = Collection::of_members(compute(&mut inputs, operation, aggregate));
     drop(inputs);
     Ok(write.store_result(argument(arguments, 1), name, result))
 }

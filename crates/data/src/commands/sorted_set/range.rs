@@ -136,7 +136,7 @@ pub(super) fn store(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let result = write
         .view()
         .collection(argument(arguments, 2), Kind::SortedSet)
-        .map(|set| collect(set.scored(query.ranks(&set), false)))?;
+        .map(|set| Collection::of_members(set.scored(query.ranks(&set), false).collect()))?;
     Ok(write.store_result(argument(arguments, 1), "zrangestore", result))
 }
 

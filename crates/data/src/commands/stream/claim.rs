@@ -62,14 +62,16 @@ impl Claim {
         Ok(())
     }
 
-    fn consider(&mut self, stream: &Collection<'_>, group: Group, id: Id, now_ms: u64) {
-        if stream.entry(id).is_none() {
+    /// `exists` says whether the entry is in the stream.
+    fn consider(&mut self, id: Id, exists: bool, old: Option<Pending>, now_ms: u64) {
+        if !exists {
             return self.deleted.push(id);
         }
-        let repeated = self.counts.get(&id).map(|count| (self.delivered_ms, *count));
-        let count = match repeated
-            .or_else(|| stream.pending(group, id).map(|old| (old.delivered_ms, old.deliveries)))
-        {
+        // Ids mostly ascend, and one above all earlier ones is no repeat.
+        let may_repeat = self.counts.last_key_value().is_some_and(|(last, _)| id <= *last);
+        let repeated =
+            may_repeat.then(|| self.counts.get(&id)).flatten().map(|count| (self.delivered_ms, *count));
+        let count = match repeated.or(old.map(|old| (old.delivered_ms, old.deliveries))) {
             Some((delivered_ms, count)) if now_ms.saturating_sub(delivered_ms) >= self.min_idle_ms => count,
             None if self.force => 1,
             _ => return,
@@ -78,12 +80,13 @@ impl Claim {
         self.claimed.push(id);
     }
 
-    fn reply(&self, view: &View<'_>, stream: Collection<'_>) -> Reply {
+    fn reply(&self, view: &View<'_>, stream: &Collection<'_>) -> Reply {
         view.check_room(self.claimed.iter().chain(&self.deleted).map(|_| 0))?;
         if self.just_id {
             return Ok(array(self.claimed.iter().copied().map(id_reply)));
         }
-        let entries: Vec<_> = self.claimed.iter().filter_map(|id| Some((*id, stream.entry(*id)?))).collect();
+        let mut find = stream.entry_finder();
+        let entries: Vec<_> = self.claimed.iter().filter_map(|id| Some((*id, find(*id)?))).collect();
         view.check_room(reply_lengths(entries.iter().map(|(_, fields)| *fields)))?;
         Ok(array(entries.into_iter().map(|entry| entry_reply(view, entry))))
     }
@@ -99,15 +102,10 @@ impl Claim {
             if self.last > group.last {
                 stream.set_group(argument(arguments, 2), Group { last: self.last, ..group });
             }
-            for &id in &self.deleted {
-                stream.acknowledge(group, id);
-            }
-            for (&id, &deliveries) in &self.counts {
-                stream.set_pending(
-                    group,
-                    Pending { id, delivered_ms: self.delivered_ms, deliveries, consumer },
-                );
-            }
+            stream.acknowledge_all(group, self.deleted.clone());
+            let pending =
+                |(&id, &deliveries)| Pending { id, delivered_ms: self.delivered_ms, deliveries, consumer };
+            stream.set_all_pending(group, &self.counts.iter().map(pending).collect::<Vec<_>>());
             Ok(())
         })
     }
@@ -119,8 +117,11 @@ pub(super) fn xclaim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let ids: Vec<Id> = arguments.iter().skip(5).map_while(|text| strict_id(text).ok()).collect();
     claim.parse_options(&view, Words::new(arguments, 5 + ids.len()))?;
     let stream = view.collection(argument(arguments, 1), Kind::Stream)?;
-    ids.into_iter().for_each(|id| claim.consider(&stream, group, id, view.now_ms));
-    let reply = claim.reply(&view, stream)?;
+    let (mut entry, mut pending) = (stream.entry_finder(), stream.pending_finder(group));
+    ids.into_iter().for_each(|id| claim.consider(id, entry(id).is_some(), pending(id), view.now_ms));
+    let reply = claim.reply(&view, &stream)?;
+    drop((entry, pending));
+    drop(stream);
     claim.execute(write, arguments, group).map(|()| reply)
 }
 
@@ -146,15 +147,17 @@ pub(super) fn xautoclaim(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
     (count, claim.just_id) = parse_automatic(arguments)?;
     let (group, stream) =
         (named_group(&view, arguments)?, view.collection(argument(arguments, 1), Kind::Stream)?);
-    let mut next = 0;
+    let (mut next, mut entry) = (0, stream.entry_finder());
     for (inspected, pending) in stream.pending_between(group, None, first, Id::MAX).enumerate() {
         if inspected == count * INSPECTED_PER_CLAIM || claim.claimed.len() + claim.deleted.len() == count {
             next = pending.id;
             break;
         }
-        claim.consider(&stream, group, pending.id, view.now_ms);
+        claim.consider(pending.id, entry(pending.id).is_some(), Some(pending), view.now_ms);
     }
-    let claimed = claim.reply(&view, stream)?;
+    let claimed = claim.reply(&view, &stream)?;
+    drop(entry);
+    drop(stream);
     claim.execute(write, arguments, group)?;
     Ok(array([id_reply(next), claimed, array(claim.deleted.into_iter().map(id_reply))]))
 }

@@ -81,7 +81,7 @@ pub(super) fn xack(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     write.edit(argument(arguments, 1), Kind::Stream, "", |stream| {
         let Some(group) = stream.group(argument(arguments, 2)) else { return Ok(Value::Integer(0)) };
         let ids = arguments.iter().skip(3).map(strict_id).collect::<Result<Vec<_>, _>>()?;
-        Ok(number(ids.into_iter().filter(|id| stream.acknowledge(group, *id)).count()))
+        Ok(number(stream.acknowledge_all(group, ids)))
     })
 }
 

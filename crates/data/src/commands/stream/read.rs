@@ -42,7 +42,16 @@ struct Delivery {
     group: Group,
     /// False if the consumer rereads its pending entries.
     is_new: bool,
-    ids: Vec<Id>,
+    /// The entries, with how often each was delivered before.
+    ids: Vec<(Id, u64)>,
+}
+
+impl Delivery {
+    /// The entries with their fields, unless they were deleted.
+    fn entries<'s>(&self, stream: &'s Collection<'_>) -> impl Iterator<Item = (Id, Option<&'s [u8]>)> {
+        let mut find = stream.entry_finder();
+        self.ids.iter().map(move |&(id, _)| (id, find(id)))
+    }
 }
 
 fn plan(
@@ -62,11 +71,11 @@ fn plan(
         (None, _) => stream
             .entries(stream.ranks_after(group.last), false)
             .take(options.count)
-            .map(|(id, _)| id)
+            .map(|(id, _)| (id, 0))
             .collect(),
         (Some(first), Some(consumer)) => {
             let pending = stream.pending_between(group, Some(consumer.number), first, Id::MAX);
-            pending.take(options.count).map(|pending| pending.id).collect()
+            pending.take(options.count).map(|pending| (pending.id, pending.deliveries)).collect()
         }
         (Some(_), None) => Vec::new(),
     };
@@ -79,8 +88,8 @@ pub(super) fn xreadgroup(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
     let (view, mut reply_bytes) = (write.view(), 0);
     for &source in &options.streams {
         let stream = view.collection(source.0, Kind::Stream)?;
-        let entries =
-            plan(&stream, source, &options)?.ids.into_iter().map(|id| stream.entry(id).unwrap_or(&[0, 0]));
+        let delivery = plan(&stream, source, &options)?;
+        let entries = delivery.entries(&stream).map(|(_, fields)| fields.unwrap_or(&[0, 0]));
         reply_bytes = view.check_room(reply_lengths(entries).chain([reply_bytes]))?;
     }
     let mut found = Vec::new();
@@ -91,11 +100,11 @@ pub(super) fn xreadgroup(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
         if delivery.is_new && delivery.ids.is_empty() {
             continue;
         }
-        let entry = |&id: &Id| match stream.entry(id) {
+        let entry = |(id, fields)| match fields {
             Some(fields) => entry_reply(&view, (id, fields)),
             None => array([id_reply(id), Value::NullArray]),
         };
-        found.push((copied(key), array(delivery.ids.iter().map(entry))));
+        found.push((copied(key), array(delivery.entries(&stream).map(entry))));
         drop(stream);
         record(write, key, delivery, &options)?;
     }
@@ -112,20 +121,20 @@ fn record(
         (delivery, options.group.unwrap_or_default());
     let (consumer, delivered_ms) = (see_consumer(write, key, group, consumer)?, write.stamp_ms);
     write.edit(key, Kind::Stream, "", |stream| {
-        for id in ids {
-            let deliveries = if is_new {
-                stream.advance_group(&mut group, id);
-                (!options.no_ack).then_some(1)
-            } else {
-                stream
-                    .entry(id)
-                    .and(stream.pending(group, id))
-                    .map(|pending| pending.deliveries.wrapping_add(1))
-            };
-            if let Some(deliveries) = deliveries {
-                stream.set_pending(group, Pending { id, delivered_ms, deliveries, consumer });
-            }
+        if is_new {
+            stream.advance_group(&mut group, ids.iter().map(|(id, _)| *id));
         }
+        let mut find = stream.entry_finder();
+        let recorded =
+            ids.into_iter().filter(move |(id, _)| if is_new { !options.no_ack } else { find(*id).is_some() });
+        let pending = |(id, before): (Id, u64)| Pending {
+            id,
+            delivered_ms,
+            deliveries: before.wrapping_add(1),
+            consumer,
+        };
+        let entries: Vec<Pending> = recorded.map(pending).collect();
+        stream.set_all_pending(group, &entries);
         stream.set_group(name, group);
         Ok(())
     })

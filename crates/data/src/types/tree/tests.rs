@@ -61,3 +61,26 @@ fn pages_stay_well_filled_for_any_insertion_point() {
         assert!(check(&root).1 <= 3 * root.bytes / PAGE_BYTES);
     }
 }
+
+#[test]
+fn extending_at_either_end_keeps_the_tree_balanced_and_its_pages_filled() {
+    let (random, mut tree, mut model) =
+        (Counter::default(), Tree::default(), std::collections::VecDeque::new());
+    for step in 0..600 {
+        let len = |_| if random.draw(2000) == 0 { 5000 } else { random.draw(200) };
+        let keys: Vec<Vec<u8>> = (0..1 << random.draw(9)).map(len).map(|len| vec![step as u8; len]).collect();
+        let at_front = random.draw(2) == 0;
+        tree.extend(keys.iter().map(|key| (&key[..], &[][..])), at_front);
+        match at_front {
+            true => keys.into_iter().rev().for_each(|key| model.push_front(key)),
+            false => model.extend(keys),
+        }
+    }
+    assert!(tree.iter().map(|(key, _)| key).eq(&model) && tree.largest_bytes() == 5000);
+    for rank in [0, 1, 777, model.len() - 1, model.len()] {
+        assert_eq!(tree.bytes_before(rank), tree.range(0..rank).map(packed::size).sum::<usize>());
+    }
+    let root = tree.root.unwrap();
+    let (height, leaves) = check(&root);
+    assert!(height >= 4 && leaves <= 3 * root.bytes / PAGE_BYTES / 2, "{height} levels, {leaves} leaves");
+}

@@ -1,0 +1,208 @@
+//! Finding and changing many items of a tree at once, with the same results as one at a time.
+
+use super::*;
+
+/// Fewer changes than this are made one by one.
+pub(crate) const MIN_BULK_ITEMS: usize = 64;
+/// Copying this many items in order takes as long as one change at an arbitrary place.
+const COPIES_PER_CHANGE: usize = 16;
+
+/// Packs items into full leaves.
+#[derive(Default)]
+struct Pages {
+    full: Vec<Subtree>,
+    open: Leaf,
+    largest_bytes: usize,
+}
+
+impl Pages {
+    #[inline]
+    fn push(&mut self, item: Item<'_>) {
+        self.largest_bytes = self.largest_bytes.max(item.0.len() + item.1.len());
+        let size = packed::size(item);
+        if self.open.data.len() + size > PAGE_BYTES {
+            self.close();
+            if size > PAGE_BYTES {
+                return self.full.push(Subtree::of_item(item));
+            }
+        }
+        self.open.starts.push(self.open.data.len() as u16);
+        packed::push(&mut self.open.data, item);
+    }
+
+    /// The copy has no spare capacity, and the buffers are used again.
+    fn close(&mut self) {
+        if !self.open.starts.is_empty() {
+            self.full.push(Subtree::new(Node::Leaf(self.open.clone())));
+            self.open.data.clear();
+            self.open.starts.clear();
+        }
+    }
+
+    fn attach_to(mut self, tree: &mut Tree, at_front: bool) {
+        self.close();
+        tree.largest_bytes = tree.largest_bytes.max(self.largest_bytes);
+        if at_front {
+            self.full.reverse();
+        }
+        for leaf in self.full {
+            match &mut tree.root {
+                None => tree.root = Some(leaf),
+                Some(root) => {
+                    if let Some(sibling) = root.attach(leaf, at_front) {
+                        *root = Subtree::new(Node::Branch(vec![root.clone(), sibling]));
+                    }
+                }
+            }
+        }
+    }
+
+    fn into_tree(self) -> Tree {
+        let mut tree = Tree::default();
+        self.attach_to(&mut tree, false);
+        tree
+    }
+}
+
+impl Subtree {
+    /// Adds a leaf at one end. Returns the new right sibling if the node had to split.
+    fn attach(&mut self, leaf: Subtree, at_front: bool) -> Option<Subtree> {
+        if matches!(*self.node, Node::Leaf(_)) {
+            return Some(if at_front { core::mem::replace(self, leaf) } else { leaf });
+        }
+        let Node::Branch(children) = Arc::make_mut(&mut self.node) else { return None };
+        let index = if at_front { 0 } else { children.len() - 1 };
+        if let Some(added) = children[index].attach(leaf, at_front) {
+            children.insert(index + 1, added);
+            if matches!(*children[index].node, Node::Leaf(_)) {
+                merge_around(children, index);
+            }
+        }
+        let upper = (children.len() > MAX_CHILDREN).then(|| children.split_off(children.len() / 2));
+        self.recount();
+        upper.map(|upper| Subtree::new(Node::Branch(upper)))
+    }
+
+    /// Passes every item to `visit`, in order.
+    #[inline]
+    fn for_each<'a>(&'a self, visit: &mut impl FnMut(Item<'a>)) {
+        match &*self.node {
+            Node::Leaf(leaf) => leaf.starts.iter().for_each(|start| visit(leaf.read(*start))),
+            Node::Branch(children) => children.iter().for_each(|child| child.for_each(visit)),
+        }
+    }
+}
+
+/// Searches a sorted tree. A key that closely follows the one before is found by stepping forward.
+pub(crate) struct Cursor<'a> {
+    items: Iter<'a>,
+    /// Where the last key was, or would have been.
+    rank: usize,
+}
+
+impl<'a> Cursor<'a> {
+    const MAX_STEPS: usize = 8;
+
+    #[inline]
+    pub(crate) fn get(&mut self, key: &[u8]) -> Option<&'a [u8]> {
+        let tree = self.items.tree;
+        // A key is known to be missing only between a smaller and a greater one.
+        let start = self.rank.saturating_sub(1);
+        for rank in start..tree.len().min(start + Self::MAX_STEPS) {
+            let (other, value) = self.items.item(rank)?;
+            match compare(other, key) {
+                Ordering::Less => {}
+                Ordering::Greater if rank == start => break,
+                order => {
+                    self.rank = rank + usize::from(order.is_eq());
+                    return order.is_eq().then_some(value);
+                }
+            }
+        }
+        let value;
+        (self.rank, value) = tree.search(key);
+        value
+    }
+}
+
+impl Tree {
+    pub(crate) fn cursor(&self) -> Cursor<'_> {
+        Cursor { items: self.iter(), rank: 0 }
+    }
+
+    /// Adds items, in their order, before or after all others.
+    pub(crate) fn extend<'a>(&mut self, items: impl Iterator<Item = Item<'a>>, at_front: bool) {
+        let mut pages = Pages::default();
+        items.for_each(|item| pages.push(item));
+        pages.attach_to(self, at_front);
+    }
+
+    /// Whether copying the whole tree is quicker than `count` single changes.
+    pub(crate) fn prefers_rebuild(&self, count: usize) -> bool {
+        let (len, bytes) = self.root.as_ref().map_or((0, 0), |root| (root.len, root.bytes));
+        count >= MIN_BULK_ITEMS && len / COPIES_PER_CHANGE <= count && bytes / PAGE_BYTES <= count
+    }
+
+    /// Rebuilds the tree from the items for which `keep` holds. It sees them in order.
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(Item<'_>) -> bool) {
+        let Some(root) = &self.root else { return };
+        let mut pages = Pages::default();
+        root.for_each(&mut |item| {
+            if keep(item) {
+                pages.push(item);
+            }
+        });
+        *self = pages.into_tree();
+    }
+
+    /// In a sorted tree: sets each key to its value, or deletes it if that is `None`. The keys must be distinct and
+    /// ascending. `on_old` gets the position in `edits` and the old value of each key that existed.
+    pub(crate) fn edit_sorted<V: AsRef<[u8]>>(
+        &mut self,
+        edits: impl ExactSizeIterator<Item = (Joined, Option<V>)>,
+        mut on_old: impl FnMut(usize, &[u8]),
+    ) {
+        if !self.prefers_rebuild(edits.len()) {
+            for (position, (key, value)) in edits.enumerate() {
+                let (rank, old) = self.search(&key);
+                old.inspect(|old| on_old(position, old));
+                match (old, value.as_ref().map(V::as_ref)) {
+                    (old, new) if old == new => {}
+                    (Some(_), Some(value)) => self.replace(rank, (&key, value)),
+                    (None, Some(value)) => self.insert(rank, (&key, value)),
+                    (_, None) => self.remove(rank..rank + 1),
+                }
+            }
+            return;
+        }
+        let (mut pages, mut items) = (Pages::default(), self.iter());
+        let mut next = items.next();
+        for (position, (key, value)) in edits.enumerate() {
+            while let Some(item) = next {
+                let order = compare(item.0, &key);
+                match order {
+                    Ordering::Less => pages.push(item),
+                    Ordering::Equal => on_old(position, item.1),
+                    Ordering::Greater => break,
+                }
+                next = items.next();
+                if order.is_eq() {
+                    break;
+                }
+            }
+            if let Some(value) = value {
+                pages.push((&key, value.as_ref()));
+            }
+        }
+        next.into_iter().chain(items).for_each(|item| pages.push(item));
+        *self = pages.into_tree();
+    }
+}
+
+impl<'a> FromIterator<Item<'a>> for Tree {
+    fn from_iter<I: IntoIterator<Item = Item<'a>>>(items: I) -> Tree {
+        let mut tree = Tree::default();
+        tree.extend(items.into_iter(), false);
+        tree
+    }
+}
