@@ -19,7 +19,7 @@ pub(crate) fn parse_timeout(text: &[u8]) -> Result<u64, ErrorReply> {
     Ok(milliseconds as u64)
 }
 
-fn read_options(command: &Command) -> Result<ReadOptions<'_>, ErrorReply> {
+pub(crate) fn read_options(command: &Command) -> Result<ReadOptions<'_>, ErrorReply> {
     ReadOptions::parse(command.arguments(), command.spec().is_write())
 }
 
@@ -43,7 +43,7 @@ pub fn wait_keys(command: &Command) -> Vec<Bytes> {
     sources(command).map(Bytes::copy_from_slice).collect()
 }
 
-fn sources(command: &Command) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn sources(command: &Command) -> impl Iterator<Item = &[u8]> {
     command.keys().take(if matches!(command.spec().name, "blmove" | "brpoplpush") { 1 } else { usize::MAX })
 }
 

@@ -19,6 +19,7 @@ mod command;
 mod commands;
 pub mod convergent;
 mod cost;
+mod demand;
 pub mod describe;
 pub mod entry;
 mod events;
@@ -57,6 +58,7 @@ pub mod internal {
     pub use crate::cost::{CostClass, cost_class};
     pub use crate::script::call::{Program, program};
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};
+    pub use crate::demand::{Changes, Demand, Supply, Wanted};
     pub use crate::store::eviction::Cohort;
     pub use crate::table::owner::Owner;
 }

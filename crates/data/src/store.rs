@@ -243,7 +243,9 @@ impl Store {
             self.notify(Class::New, "new", key);
         }
         // Clients blocked in `XREADGROUP` must learn that their stream is gone.
-        self.mark_changed(key, old.as_ref().map(Slot::kind).filter(|old| *old == Kind::Stream).or(kind));
+        let kind = old.as_ref().map(Slot::kind).filter(|old| *old == Kind::Stream).or(kind);
+        self.local.has_stream_reset |= kind == Some(Kind::Stream);
+        self.mark_changed(key, kind);
         self.save(at, key, old);
         existed
     }

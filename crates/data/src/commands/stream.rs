@@ -205,6 +205,7 @@ fn xsetid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
             )?;
         }
     }
+    write.store.local.has_stream_reset = true;
     write.edit(argument(arguments, 1), Kind::Stream, "xsetid", |stream| {
         if !stream.exists() {
             return Err(NO_SUCH_KEY);

@@ -60,4 +60,6 @@ pub(crate) struct Local {
     pub(crate) tracks_ready: bool,
     pub(crate) ready: Vec<Bytes>,
     pub(crate) all_ready: bool,
+    /// See [`crate::internal::Changes::has_stream_reset`].
+    pub(crate) has_stream_reset: bool,
 }

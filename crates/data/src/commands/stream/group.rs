@@ -44,6 +44,7 @@ pub(super) fn create(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 
 pub(super) fn setid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let ((_, read), id) = (parse_options(arguments, false)?, argument(arguments, 4));
+    write.store.local.has_stream_reset = true;
     write.edit(argument(arguments, 2), Kind::Stream, "xgroup-setid", |stream| {
         let group = existing_group(stream, arguments)?;
         let last = if id == b"$" { stream.header().last } else { any_id(id, 0)? };
@@ -53,6 +54,7 @@ pub(super) fn setid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 }
 
 pub(super) fn destroy(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.store.local.has_stream_reset = true;
     write.edit(argument(arguments, 2), Kind::Stream, "xgroup-destroy", |stream| {
         require(stream.exists(), KEY_REQUIRED)?;
         Ok(number(stream.remove_group(argument(arguments, 3))))

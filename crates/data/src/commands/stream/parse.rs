@@ -49,7 +49,7 @@ pub(crate) struct ReadOptions<'a> {
     pub(crate) group: Option<(&'a [u8], &'a [u8])>,
     /// Each key with its id.
     pub(crate) streams: Vec<(&'a [u8], &'a [u8])>,
-    pub(super) count: usize,
+    pub(crate) count: usize,
     pub(super) no_ack: bool,
 }
 
