@@ -257,10 +257,10 @@ impl Core {
         }
     }
 
-    /// Frees idle connections' buffers, and closes those that are stalled behind unread replies. O(connections).
-    pub(crate) fn sweep_clients(&mut self, now_ns: u64) {
-        for id in self.world.clients.ids() {
-            let connection = self.world.clients.current(id);
+    /// Frees idle connections' buffers, and closes those that are stalled behind unread replies.
+    pub(crate) fn sweep_clients(&mut self, ids: &[SessionId], now_ns: u64) {
+        for &id in ids {
+            let Some(connection) = self.world.clients.get_mut(id) else { continue };
             let (idle_ns, unread_bytes) =
                 (now_ns.saturating_sub(connection.active_ns), connection.output.len());
             if idle_ns >= IDLE_NS {

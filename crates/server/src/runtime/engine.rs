@@ -28,6 +28,8 @@ const AWAKE_NS: u64 = 50_000;
 /// Once a turn is this long, sockets and timers are polled before the next batch.
 const LONG_TURN_NS: u64 = 1_000_000;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// The connections that maintenance visits before it lets other tasks run.
+const SWEEP_CONNECTIONS: usize = 1_024;
 
 /// What all tasks of the node's thread share.
 pub(crate) struct Engine {
@@ -148,9 +150,13 @@ impl Engine {
     pub(super) async fn maintain(self: Rc<Self>) {
         loop {
             tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+            let ids = self.core.borrow().world.clients.ids();
+            for slice in ids.chunks(SWEEP_CONNECTIONS) {
+                self.core.borrow_mut().sweep_clients(slice, clock::now_ns());
+                tokio::task::yield_now().await;
+            }
             let core = &mut *self.core.borrow_mut();
             let now_ns = clock::now_ns();
-            core.sweep_clients(now_ns);
             core.world.workers.stop_idle_threads(now_ns);
             // A container can be resized while it runs.
             if let Some(bytes) = crate::platform::memory::limit_bytes() {
