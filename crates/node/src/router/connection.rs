@@ -84,11 +84,19 @@ pub(super) struct Connection {
     streams: Streams,
     barrier: Option<Box<(Header, Barrier)>>,
     next_order: u64,
+    /// Whether the router lists it as busy.
+    pub(super) is_listed: bool,
 }
 
 impl Connection {
     pub(super) fn new(session: SessionId) -> Connection {
-        Connection { queue: Queue::new(session), streams: Streams::default(), barrier: None, next_order: 0 }
+        Connection {
+            queue: Queue::new(session),
+            streams: Streams::default(),
+            barrier: None,
+            next_order: 0,
+            is_listed: false,
+        }
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -114,6 +114,8 @@ pub(crate) enum Input {
 #[derive(Default)]
 pub(crate) struct Router {
     connections: Table<SessionId, Connection>,
+    /// Includes every connection with an unanswered command, so that sweeps need not visit the others.
+    busy: Vec<SessionId>,
     common: Common,
 }
 
@@ -136,6 +138,10 @@ impl Router {
             recipient,
             &mut Scope { common: &mut self.common, groups, env },
         );
+        if !connection.is_listed && !connection.is_idle() {
+            connection.is_listed = true;
+            self.busy.push(session);
+        }
     }
 
     #[inline]
@@ -210,7 +216,7 @@ impl Router {
         self.common.leaders.redirected(group, from, leader, shared);
     }
 
-    /// Retries waiting commands and enforces deadlines. O(connections), while any is busy.
+    /// Retries waiting commands and enforces deadlines. O(connections that were busy since the last sweep).
     pub(crate) fn sweep(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
         self.common.sweep_at_ns = None;
         self.common.backpressured.clear();
@@ -238,10 +244,16 @@ impl Router {
         env: &mut Env<'_>,
         visit: &dyn Fn(&mut Connection, &mut Scope<'_, '_>),
     ) {
-        let busy = self.connections.iter().filter(|(_, connection)| !connection.is_idle());
-        let mut busy: Vec<(u64, SessionId)> =
-            busy.map(|(session, connection)| (connection.waiting_since_ns(), *session)).collect();
+        let mut busy: Vec<(u64, SessionId)> = Vec::new();
+        self.busy.retain(|session| {
+            let Some(connection) = self.connections.get_mut(session) else { return false };
+            connection.is_listed = !connection.is_idle();
+            busy.extend(connection.is_listed.then(|| (connection.waiting_since_ns(), *session)));
+            connection.is_listed
+        });
         busy.sort_unstable();
+        // A driver may reuse the id of a closed connection.
+        busy.dedup();
         let mut scope = Scope { common: &mut self.common, groups, env };
         for (_, session) in busy {
             visit(self.connections.get_mut(&session).expect("it was just listed"), &mut scope);
