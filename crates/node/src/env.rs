@@ -203,6 +203,11 @@ impl Env<'_> {
         self.context.now_ns
     }
 
+    /// What leaders may still do for blocked clients in this turn.
+    pub(crate) fn waiter_allowance(&mut self) -> &mut crate::budgets::Allowance {
+        self.shared.budgets.waiters.at(self.context.now_ns)
+    }
+
     pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, frame: Frame) {
         self.shared.peers.send(to, traffic, PeerFrame(frame), self.io);
     }

@@ -103,7 +103,7 @@ pub(crate) enum Notice {
     Publish(Command),
     /// Session: the connection's next reply comes from a `ONCE` token, and nothing was executed.
     Repeated(SessionId),
-    /// Session: a group applied entries, and is observed or has keyspace events. Transactions: locks were granted, or a new leader caught up.
+    /// Session: a group applied entries, and has keyspace events. Transactions: locks were granted, or a new leader caught up.
     Applied {
         group: GroupId,
     },

@@ -40,6 +40,8 @@ pub(crate) enum ReplicaTimer {
     Expiry,
     /// Incremental work: listing, hashing, freeing.
     Background,
+    /// Work on blocked clients, which the flush does.
+    Waiters,
     /// The job that has the partition is overdue.
     Loan,
 }

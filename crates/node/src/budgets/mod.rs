@@ -1,5 +1,6 @@
-//! Node-wide limits on elections, checkpoints and snapshot transfers.
+//! Node-wide limits on elections, checkpoints, snapshot transfers and wake-ups.
 
+mod allowance;
 pub(crate) mod move_throttle;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -7,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
 
+pub(crate) use self::allowance::Allowance;
 use crate::NodeIo;
 use crate::env::MS;
 
@@ -25,6 +27,8 @@ const CAMPAIGNS_MAX: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct Budgets {
     pub(crate) moves: move_throttle::MoveThrottle,
+    /// Shared by the waiters of all groups that this node leads.
+    pub(crate) waiters: Allowance,
     writing: Vec<GroupId>,
     queued: VecDeque<(GroupId, Bytes)>,
     /// When each transfer last read a chunk.

@@ -24,7 +24,7 @@ impl Node {
         crate::pubsub::is_to_topic(self.catalog(), publish)
     }
 
-    /// Counts over all connections. O(blocked connections + scripts).
+    /// Counts over all connections. O(scripts).
     pub fn session_stats(&self) -> SessionStats {
         self.sessions.stats(self.catalog())
     }

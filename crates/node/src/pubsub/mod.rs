@@ -12,26 +12,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use keypact_data::{Command, glob};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
-use serde::{Deserialize, Serialize};
 
 pub(crate) use self::notifications::Notifications;
 use self::subscriptions::{Kind, Subscriptions};
 pub(crate) use self::topics::is_totally_ordered;
 use self::topics::{Delay, Topics};
 use crate::services::{Notice, Services};
-use crate::session::message::Message;
 use crate::session::{Caller, Completion, Started, require_upgrade, tag};
+use crate::wire::session::{Message, Tally};
 use crate::{Catalog, Member, SessionId};
 
 /// How long a node's answer is awaited.
 const ANSWER_NS: u64 = 1_000_000_000;
-
-/// One node's part of a reply, or the sum of several.
-#[derive(Default, Debug, Serialize, Deserialize)]
-pub(crate) struct Tally {
-    counts: Vec<u32>,
-    names: BTreeSet<Vec<u8>>,
-}
 
 struct Query {
     caller: Caller,

@@ -10,8 +10,8 @@ use keypact_resp::Value;
 use super::{PubSub, peers};
 use crate::catalog::{Table, Update};
 use crate::services::Services;
-use crate::session::message::Message;
 use crate::session::{leads, put, tag};
+use crate::wire::session::Message;
 
 const SETTING: &[u8] = b"notify-keyspace-events";
 const RETRY_NS: u64 = 1_000_000_000;

@@ -157,6 +157,7 @@ impl Replica {
         match timer {
             ReplicaTimer::Protocol | ReplicaTimer::Adapter => self.step(Step::Timer, env),
             ReplicaTimer::Background => self.run_slice(env),
+            ReplicaTimer::Waiters => {}
             ReplicaTimer::Loan => self.on_loan_overdue(env),
             ReplicaTimer::Expiry => {
                 self.maintenance.expiry_timer_for_ms = None;
@@ -213,6 +214,7 @@ impl Replica {
             ReplicaTimer::Expiry,
             ReplicaTimer::Background,
             ReplicaTimer::Loan,
+            ReplicaTimer::Waiters,
         ] {
             env.shared.timers.cancel(TimerKey::Replica(self.group, timer));
         }

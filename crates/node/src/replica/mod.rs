@@ -27,6 +27,7 @@ mod report;
 pub(crate) mod requests;
 mod scripts;
 pub(crate) mod snapshots;
+pub(crate) mod waiters;
 
 use core::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,7 +135,7 @@ pub(crate) struct Replica {
     operations: u64,
     /// The sum of the estimated costs of all entries applied in this boot; wraps around.
     applied_cost_ns: u64,
-    is_observed: bool,
+    waiters: waiters::Waiters,
 }
 
 impl Replica {
@@ -178,7 +179,7 @@ impl Replica {
             behind_since_ns: None,
             operations: 0,
             applied_cost_ns: 0,
-            is_observed: false,
+            waiters: waiters::Waiters::default(),
         };
         replica.follow_voters();
         replica
@@ -256,10 +257,6 @@ impl Replica {
 
     pub(crate) fn partition_mut(&mut self) -> Option<&mut Partition> {
         self.partition.here_mut()
-    }
-
-    pub(crate) fn observe(&mut self, is_observed: bool) {
-        self.is_observed = is_observed;
     }
 
     /// Whether the group may include this peer.
@@ -395,11 +392,14 @@ impl Replica {
             self.adapter.weigh_state(bytes + self.partition().map_or(0, Partition::staged_bytes));
         }
         self.manage_log(env);
+        // Twice, because scripts may lend the partition, and the flush may apply entries.
+        self.serve_waiters(env);
         self.run_scripts(env);
         self.drive(env, |adapter, fx| adapter.flush(fx));
         self.follow_voters();
         self.refresh_clocks(env.shared);
         self.publish_changes(env);
+        self.serve_waiters(env);
         let has_resumed = self.advance_locks(env);
         let has_proposed = self.maintain(env);
         self.account_memory(env);
@@ -425,7 +425,7 @@ impl Replica {
             self.behind_since_ns.get_or_insert(env.now_ns());
         }
         let has_events = self.partition().is_some_and(Partition::has_events);
-        if view.applied != before.applied && (self.is_observed || has_events) {
+        if view.applied != before.applied && has_events {
             env.notify(Module::Session, Notice::Applied { group });
         }
     }

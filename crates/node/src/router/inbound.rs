@@ -13,6 +13,7 @@ use super::stream::RETENTION_MARGIN_MS;
 use crate::env::{Env, MS, Resume, Table};
 use crate::groups::Groups;
 use crate::replica::requests::{Ending, Origin, Ticket};
+use crate::replica::waiters::Turn;
 use crate::replica::{Admission, Freshness};
 use crate::timers::TimerKey;
 use crate::wire::parts::{self, PART_BYTES, REPLY_BYTES_MAX};
@@ -120,9 +121,12 @@ impl Stream {
             self.refuse(groups, env);
             return false;
         };
-        if (is_write && !replica.admits_write(origin))
-            || !replica.is_unlocked(origin, &command, freshness, env)
-        {
+        let client = (self.sender.key.node, SessionId(self.sender.key.session));
+        let may_start = (!is_write || replica.admits_write(origin))
+            && replica.is_unlocked(origin, &command, freshness, env);
+        let turn =
+            if may_start { replica.turn_of(client, origin, &command, false, env) } else { Turn::Later };
+        if turn == Turn::Later {
             self.parked.insert(place, Received { command, conditions, at_ns });
             return false;
         }
@@ -133,6 +137,10 @@ impl Stream {
             && !replica.has_kept_replies_since(kept_until_ns)
         {
             self.sender.reply(place, Resolution::Uncertain, None, env);
+            return true;
+        }
+        if turn == Turn::Withdrawn {
+            self.sender.reply(place, Resolution::Value(Value::NullArray), None, env);
             return true;
         }
         // A sender with a newer catalog has seen the restore end.

@@ -20,6 +20,7 @@ use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
 use crate::catalog::{Feature, ReadPolicy};
 use crate::env::{Env, MS, Resume};
 use crate::replica::requests::{Ending, Origin, Ticket};
+use crate::replica::waiters::Turn;
 use crate::replica::{Admission, Freshness, Replica};
 use crate::wire::{Conditions, Frame, Token};
 use crate::{Forward, ForwardReply, PeerMessage, Resolution, Traffic, errors};
@@ -238,6 +239,20 @@ impl Stream {
             || !replica.is_unlocked(origin, &request.command, freshness, env)
         {
             return Some(request);
+        }
+        match replica.turn_of(
+            (env.id(), queue.session),
+            origin,
+            &request.command,
+            queue.is_resent(&header),
+            env,
+        ) {
+            Turn::Now => {}
+            Turn::Later => return Some(request),
+            Turn::Withdrawn => {
+                queue.answer(self.group, &header, Value::NullArray, env);
+                return None;
+            }
         }
         if queue.revision < replica.span_revision() && request.command.covers_keyspace() {
             queue.reroute(self.group, request, false, env);

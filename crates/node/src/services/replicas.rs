@@ -11,6 +11,7 @@ use super::{Notice, Outcome, Services};
 use crate::ReplicaReport;
 use crate::replica::adapter::{Step, View};
 use crate::replica::{self, Replica};
+use crate::wire::session::Message;
 
 impl Services<'_> {
     pub(super) fn replica(&self, group: GroupId) -> Option<&Replica> {
@@ -97,11 +98,24 @@ impl Services<'_> {
             && self.env.shared.disk_space(node) != crate::capacity::disks::DiskSpace::Ample
     }
 
-    /// Turns [`Notice::Applied`] on or off.
-    pub(crate) fn observe(&mut self, group: GroupId, is_observed: bool) {
-        if let Some(replica) = self.plane.groups.get_mut(group) {
-            replica.observe(is_observed);
+    /// Delivers a waiter's message to the local replica.
+    pub(crate) fn tell_waiters(&mut self, group: GroupId, message: Message, command: Option<Command>) {
+        match self.plane.groups.activate(group, self.env.shared) {
+            Some(replica) => replica.receive_from_waiter(message, command, &mut self.env),
+            None => replica::waiters::refuse(&message, &mut self.env),
         }
+    }
+
+    /// Wakes the group's waiters now, instead of at the end of the batch.
+    pub(crate) fn serve_waiters(&mut self, group: GroupId) {
+        self.plane.with_replica(group, &mut self.env, Replica::serve_waiters);
+    }
+
+    /// Ends a node's registrations at all local leaders.
+    pub(crate) fn lose_waiters_of(&mut self, node: NodeId) {
+        self.plane
+            .groups
+            .for_each(&mut self.env, &Replica::has_waiters, &mut |replica, _| replica.lose_waiters_of(node));
     }
 
     /// Delivers a controller's message to the local replica.

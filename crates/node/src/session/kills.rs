@@ -9,13 +9,13 @@ use keypact_data::internal::Program;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
-use super::message::Message;
 use super::{Caller, Completion, tag};
 use crate::Member;
 use crate::catalog::Feature;
 use crate::env::MS;
 use crate::interpreters::RunId;
 use crate::services::Services;
+use crate::wire::session::Message;
 
 const GRACE_NS: u64 = 1_000 * MS;
 /// How long the other nodes' answers are awaited.

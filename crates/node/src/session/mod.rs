@@ -1,18 +1,17 @@
 //! Client features in front of the router: `SELECT`, transactions, blocking commands, scripts and Pub/Sub.
 //!
 //! A connection gets a [`Client`] when it first uses one of them. While such a command is unanswered, the
-//! connection's later commands wait in its backlog. [`waiters`] runs at a partition's leader instead of the client's node.
+//! connection's later commands wait in its backlog.
 
 mod api;
 mod blocking;
 mod compiler;
 mod functions;
 mod kills;
-pub(crate) mod message;
+mod message;
 mod once;
 mod scripts;
 mod transaction;
-mod waiters;
 mod watch;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -26,15 +25,14 @@ use keypact_resp::{ErrorReply, Value};
 pub use self::api::{ClientState, SessionStats};
 use self::blocking::Blocking;
 use self::kills::Kills;
-use self::message::Message;
 use self::scripts::Scripts;
 pub(crate) use self::scripts::put;
 use self::transaction::{Execution, Transaction};
-use self::waiters::Waiters;
 use self::watch::Watches;
 use crate::catalog::Feature;
 use crate::pubsub::{Notifications, PubSub};
 use crate::services::{Notice, Routing, Services};
+use crate::wire::session::Message;
 use crate::{LogLevel, SessionId};
 
 const DATABASES: i64 = 16;
@@ -43,7 +41,6 @@ const DATABASES: i64 = 16;
 /// [`Scripts`].
 pub(crate) mod tag {
     pub(crate) const BLOCKING: u64 = 0;
-    pub(crate) const WAITERS: u64 = 1;
     pub(crate) const WATCHES: u64 = 2;
     pub(crate) const PUBSUB: u64 = 3;
     pub(crate) const NOTIFICATIONS: u64 = 4;
@@ -110,7 +107,6 @@ pub(crate) struct Sessions {
     clients: BTreeMap<SessionId, Client>,
     watches: Watches,
     blocking: Blocking,
-    waiters: Waiters,
     scripts: Scripts,
     kills: Kills,
     pubsub: PubSub,
@@ -123,7 +119,6 @@ impl Sessions {
             clients: BTreeMap::new(),
             watches: Watches::default(),
             blocking: Blocking::default(),
-            waiters: Waiters::default(),
             scripts: Scripts::default(),
             kills: Kills::default(),
             pubsub: PubSub::new(seed),
@@ -338,9 +333,9 @@ impl Sessions {
             Notice::Start | Notice::CatalogChanged => {
                 self.scripts.catalog_changed(cx);
                 self.notifications.catalog_changed(cx);
+                self.blocking.catalog_changed(cx);
             }
-            Notice::Timer(tag::BLOCKING) => done = self.blocking.tick(cx),
-            Notice::Timer(tag::WAITERS) => self.waiters.tick(cx),
+            Notice::Timer(tag::BLOCKING) => done = self.blocking.on_timer(cx),
             Notice::Timer(tag::WATCHES) => self.watches.renew(cx),
             Notice::Timer(tag::PUBSUB) => done = self.pubsub.tick(cx),
             Notice::Timer(tag::NOTIFICATIONS) => self.notifications.save(cx),
@@ -352,19 +347,20 @@ impl Sessions {
             Notice::Timer(id @ tag::FIRST_FREE..) => done.extend(self.blocking.time_out(cx, id)),
             Notice::Message { from, bytes } => done.extend(self.message(cx, from, &bytes)),
             Notice::Unreachable(node) => {
-                self.waiters.remove_node(cx, node);
+                cx.lose_waiters_of(node);
                 done = self.pubsub.stop_waiting_for(node);
             }
             Notice::Leadership { group } => {
                 self.notifications.configure(cx, group);
-                self.waiters.leadership(cx, group);
+                self.blocking.follow_leader(cx, Some(group));
             }
             Notice::Applied { group } | Notice::Returned { group } => {
                 self.notifications.publish(cx, group, &self.pubsub);
-                self.waiters.applied(cx, group);
+                // A partition that has returned may be lent again before the flush.
+                cx.serve_waiters(group);
             }
             Notice::Reply { tag: tag::NOTIFICATIONS, value } => self.notifications.saved(cx, &value),
-            Notice::Reply { tag: tag::BLOCKING, .. } => self.blocking.register_all(cx),
+            Notice::Reply { tag: tag::BLOCKING, .. } => self.blocking.follow_leader(cx, None),
             Notice::Reply { tag, value } => done.extend(self.scripts.saved(cx, tag, value)),
             Notice::ClientReply { session, seq, value } => {
                 if let Some(value) = self.watches.replied(session, value) {
@@ -391,18 +387,17 @@ impl Sessions {
 
     fn message(&mut self, cx: &mut Services<'_>, from: NodeId, bytes: &Bytes) -> Option<Completion> {
         match Message::decode(bytes) {
-            Some((Message::Wait { group, ticket, position }, Some(command))) => {
-                self.waiters.wait(cx, group, ticket, position, command)
+            Some((message, command)) if let Some(group) = message.leader_group() => {
+                cx.tell_waiters(group, message, command)
             }
-            Some((Message::Arrive { group, ticket }, Some(command))) => {
-                self.waiters.arrive(cx, group, ticket, command)
-            }
-            Some((Message::Arrived { ticket, position, is_queued }, _)) => {
-                self.blocking.arrived(cx, ticket, position, is_queued)
-            }
-            Some((Message::Leave { group, ticket }, _)) => self.waiters.leave(cx, group, ticket),
-            Some((Message::Wake { ticket, key_is_gone }, _)) => self.blocking.wake(cx, ticket, key_is_gone),
-            Some((Message::NotLeader { ticket }, _)) => self.blocking.refused(ticket),
+            Some((
+                message @ (Message::Arrived { .. }
+                | Message::Empty { .. }
+                | Message::Wake { .. }
+                | Message::NotLeader { .. }
+                | Message::Unknown { .. }),
+                _,
+            )) => self.blocking.receive(cx, from, message),
             Some((Message::Ask { id }, Some(command))) => self.pubsub.asked(cx, from, id, &command),
             Some((Message::Answer { id, tally }, _)) => return self.pubsub.answered(from, id, tally),
             Some((Message::Kill { id, is_function }, _)) => self.kills.ordered(cx, from, id, is_function),

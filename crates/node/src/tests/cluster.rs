@@ -22,6 +22,8 @@ type Checkpoint = (Bytes, Vec<Bytes>);
 pub(super) struct World {
     pub(super) log: Vec<(GroupId, Bytes)>,
     pub(super) durable: u64,
+    /// How often the log was synced.
+    pub(super) syncs: usize,
     pub(super) dropped_before: Lsn,
     pub(super) checkpoints: BTreeMap<GroupId, Checkpoint>,
     writing: BTreeMap<GroupId, Checkpoint>,
@@ -489,6 +491,10 @@ impl Cluster {
         }
     }
 
+    pub(super) fn answer(&self, asked: Asked) -> Option<&Value> {
+        self.answers.get(&asked)
+    }
+
     /// How many keys an answer lists; `None` if it is no list, or not there yet.
     pub(super) fn keys_told(&self, asked: Asked) -> Option<usize> {
         match self.answers.get(&asked) {
@@ -539,7 +545,7 @@ impl Cluster {
             let world = self.worlds.get_mut(&id).expect("every node has a folder");
             let written = world.log.len() as u64;
             if !world.disk_hangs && world.durable < written {
-                world.durable = written;
+                (world.durable, world.syncs) = (written, world.syncs + 1);
                 self.input(id, NodeInput::Durable(Lsn(written)));
                 return true;
             }

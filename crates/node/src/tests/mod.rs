@@ -27,5 +27,6 @@ mod topics;
 mod transactions;
 mod upgrades;
 mod versions;
+mod waiters;
 mod wire;
 mod workers;

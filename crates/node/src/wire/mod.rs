@@ -7,6 +7,7 @@ pub(crate) mod message;
 pub(crate) mod overlay;
 pub(crate) mod parts;
 pub(crate) mod resp_value;
+pub(crate) mod session;
 pub(crate) mod value;
 
 use bytes::{Buf, Bytes};

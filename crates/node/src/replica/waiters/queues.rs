@@ -1,0 +1,184 @@
+//! One queue for each key and kind of demand, and the list of queues that must be examined.
+//!
+//! A write costs O(log queues), plus the queues that it can serve. A stream can have very many queues, one for each consumer group and
+//! awaited id, so those are indexed by the id that the stream must pass before they are examined again.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use keypact_data::Partition;
+use keypact_data::internal::{Supply, Wanted};
+
+use crate::budgets::Allowance;
+use crate::wire::session::{Position, Ticket};
+
+/// The order of waiters. Two leaders may have assigned the same position.
+pub(super) type Rank = (Position, Ticket);
+pub(super) type QueueId = u64;
+
+const IS_LIVE: &str = "a queue lasts as long as it has members";
+
+pub(super) struct Queue {
+    source: (Bytes, Wanted),
+    members: usize,
+    pub(super) asleep: BTreeSet<Rank>,
+    /// Woken members whose write has yet to start, whichever of their queues woke them.
+    pub(super) turns: BTreeSet<Rank>,
+    /// The members that this queue woke and that have not finished, and the elements set aside for them.
+    pub(super) awake: usize,
+    pub(super) claimed: u64,
+    /// Its id in [`Queues::dormant`].
+    dormant_at: Option<u128>,
+    is_dirty: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Queues {
+    queues: BTreeMap<QueueId, Queue>,
+    ids: BTreeMap<(Bytes, Wanted), QueueId>,
+    last_id: QueueId,
+    /// Queues of streams, each with the stream's id up to which it gains nothing.
+    dormant: BTreeSet<(Bytes, u128, QueueId)>,
+    /// Streams whose dormant queues up to an id have yet to be marked dirty.
+    grown: VecDeque<(Bytes, u128)>,
+    /// All queues from this one on have yet to be marked dirty.
+    unmarked: Option<QueueId>,
+    dirty: VecDeque<QueueId>,
+}
+
+impl Queues {
+    pub(super) fn get(&self, id: QueueId) -> &Queue {
+        self.queues.get(&id).expect(IS_LIVE)
+    }
+
+    pub(super) fn get_mut(&mut self, id: QueueId) -> &mut Queue {
+        self.queues.get_mut(&id).expect(IS_LIVE)
+    }
+
+    pub(super) fn exists(&self, id: QueueId) -> bool {
+        self.queues.contains_key(&id)
+    }
+
+    pub(super) fn find(&self, source: &(Bytes, Wanted)) -> Option<&Queue> {
+        self.ids.get(source).map(|id| self.get(*id))
+    }
+
+    /// Adds a sleeping member. Returns `None` if it is one already, because its command repeats a key.
+    pub(super) fn join(&mut self, source: (Bytes, Wanted), rank: Rank) -> Option<QueueId> {
+        let id = *self.ids.entry(source.clone()).or_insert_with(|| {
+            self.last_id += 1;
+            self.last_id
+        });
+        let queue = self.queues.entry(id).or_insert_with(|| Queue {
+            source,
+            members: 0,
+            asleep: BTreeSet::new(),
+            turns: BTreeSet::new(),
+            awake: 0,
+            claimed: 0,
+            dormant_at: None,
+            is_dirty: false,
+        });
+        if !queue.asleep.insert(rank) {
+            return None;
+        }
+        queue.members += 1;
+        self.mark(id);
+        Some(id)
+    }
+
+    /// Removes a sleeping member.
+    pub(super) fn leave(&mut self, id: QueueId, rank: &Rank) {
+        let queue = self.get_mut(id);
+        queue.asleep.remove(rank);
+        queue.members -= 1;
+        if queue.members == 0 {
+            let Queue { source, turns, awake, claimed, dormant_at, .. } =
+                self.queues.remove(&id).expect(IS_LIVE);
+            assert!(turns.is_empty() && awake == 0 && claimed == 0, "only members are awake");
+            self.ids.remove(&source);
+            if let Some(at) = dormant_at {
+                self.dormant.remove(&(source.0, at, id));
+            }
+        }
+    }
+
+    /// Has a queue examined, if anyone sleeps in it.
+    pub(super) fn mark(&mut self, id: QueueId) {
+        let queue = self.queues.get_mut(&id).expect(IS_LIVE);
+        if !queue.asleep.is_empty() && !core::mem::replace(&mut queue.is_dirty, true) {
+            self.dirty.push_back(id);
+        }
+    }
+
+    /// Notes which queues the partition's latest entries may serve.
+    pub(super) fn follow(&mut self, partition: &mut Partition) {
+        let changes = partition.take_changes();
+        if changes.is_total {
+            self.unmarked = Some(0);
+        }
+        for key in changes.keys {
+            let collections = (key.clone(), Wanted::List)..=(key.clone(), Wanted::SortedSet);
+            let mut ids = self.ids.range(collections).map(|(_, id)| *id);
+            [ids.next(), ids.next()].into_iter().flatten().for_each(|id| self.mark(id));
+            let Some((at, _)) = self.first_dormant(&key) else { continue };
+            let last_id = partition.supply(&key, &Wanted::After(u128::MAX)).last_id;
+            match last_id {
+                _ if changes.has_stream_reset => self.grown.push_back((key, u128::MAX)),
+                Some(last_id) if last_id > at => self.grown.push_back((key, last_id - 1)),
+                _ => {}
+            }
+        }
+    }
+
+    fn first_dormant(&self, key: &Bytes) -> Option<(u128, QueueId)> {
+        let (first, at, id) = self.dormant.range((key.clone(), 0, 0)..).next()?;
+        (first == key).then_some((*at, *id))
+    }
+
+    pub(super) fn has_dirty(&self) -> bool {
+        !self.dirty.is_empty() || !self.grown.is_empty() || self.unmarked.is_some()
+    }
+
+    /// The next queue to examine and what there is for it, if the allowance reaches that far.
+    pub(super) fn next_dirty(
+        &mut self,
+        partition: &Partition,
+        allowance: &mut Allowance,
+    ) -> Option<(QueueId, Supply)> {
+        while self.has_dirty() && allowance.has_room() {
+            allowance.spend(1);
+            if let Some((key, through)) = self.grown.front().cloned() {
+                match self.first_dormant(&key).filter(|(at, _)| *at <= through) {
+                    Some((_, id)) => {
+                        self.set_dormant(id, None);
+                        self.mark(id);
+                    }
+                    None => _ = self.grown.pop_front(),
+                }
+            } else if let Some(from) = self.unmarked {
+                let next = self.queues.range(from..).next().map(|(id, _)| *id);
+                next.into_iter().for_each(|id| self.mark(id));
+                self.unmarked = next.map(|id| id + 1);
+            } else if let Some(id) = self.dirty.pop_front()
+                && let Some(queue) = self.queues.get_mut(&id)
+            {
+                queue.is_dirty = false;
+                let supply = partition.supply(&queue.source.0, &queue.source.1);
+                self.set_dormant(id, supply.grows_after);
+                return Some((id, supply));
+            }
+        }
+        None
+    }
+
+    fn set_dormant(&mut self, id: QueueId, at: Option<u128>) {
+        let queue = self.queues.get_mut(&id).expect(IS_LIVE);
+        let before = core::mem::replace(&mut queue.dormant_at, at);
+        if before != at {
+            let key = &queue.source.0;
+            before.into_iter().for_each(|before| _ = self.dormant.remove(&(key.clone(), before, id)));
+            self.dormant.extend(at.map(|at| (key.clone(), at, id)));
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! One blocking command: its attempts, and its registration at the leader.
+
+use keypact_data::Command;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use crate::catalog::Feature;
+use crate::env::MS;
+use crate::services::{Routing, Services};
+use crate::session::{Caller, route};
+use crate::wire::session::{Message, Position, Ticket};
+
+/// A group and its leader, as far as they are known.
+pub(super) type Target = Option<(GroupId, Option<NodeId>)>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Waiting for the answer to [`Message::Arrive`] or [`Message::Enter`].
+    Arriving {
+        since_ns: u64,
+    },
+    /// Reading the last id of the stream whose id argument, at this index, is `$`.
+    Resolving(usize),
+    Attempting {
+        since_ns: u64,
+    },
+    Waiting,
+}
+
+/// What shows that there was nothing to take, which a null reply needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Evidence {
+    None,
+    /// The leader said so at this time. It may have been deposed already.
+    Reported {
+        at_ns: u64,
+    },
+    Attempt,
+}
+
+pub(super) struct Blocked {
+    pub(super) caller: Caller,
+    pub(super) ticket: Ticket,
+    pub(super) position: Option<Position>,
+    pub(super) command: Command,
+    pub(super) routing: Routing,
+    pub(super) phase: Phase,
+    pub(super) evidence: Evidence,
+    /// None of the connection's earlier commands was in flight when it began.
+    pub(super) began_alone: bool,
+    pub(super) has_waited: bool,
+    pub(super) registered: Option<(GroupId, NodeId)>,
+    /// The leader may not have the registration.
+    pub(super) is_unknown: bool,
+    /// The registration is one of [`Feature::WaiterTurns`].
+    pub(super) has_turns: bool,
+    pub(super) key_is_gone: bool,
+    /// The reply if the attempt in flight finds nothing.
+    pub(super) cancelled: Option<Value>,
+}
+
+impl Blocked {
+    pub(super) fn start(
+        cx: &mut Services<'_>,
+        id: u64,
+        caller: Caller,
+        command: Command,
+        routing: Routing,
+    ) -> Blocked {
+        let ticket = Ticket { since_ms: cx.wall_ms(), node: cx.id(), id };
+        let mut blocked = Blocked {
+            caller,
+            ticket,
+            position: None,
+            command,
+            routing,
+            phase: Phase::Arriving { since_ns: cx.now_ns() },
+            evidence: Evidence::None,
+            began_alone: cx.is_idle(caller.session),
+            has_waited: false,
+            registered: None,
+            is_unknown: false,
+            has_turns: cx.catalog().supports(Feature::WaiterTurns),
+            key_is_gone: false,
+            cancelled: None,
+        };
+        // The router refuses a command whose keys are in several partitions.
+        let is_within =
+            |group| blocked.command.keys().skip(1).all(|key| cx.locate(routing.database, key) == Some(group));
+        match blocked.target(cx) {
+            Some((group, Some(leader))) if blocked.command.spec().is_write() && is_within(group) => {
+                let message = match blocked.has_turns {
+                    true => Message::Enter { group, ticket, session: caller.session.0 },
+                    false => Message::Arrive { group, ticket },
+                };
+                message.send(cx, &[leader], Some(&blocked.command));
+                blocked.registered = Some((group, leader));
+            }
+            _ => blocked.attempt(cx),
+        }
+        blocked
+    }
+
+    pub(super) fn attempt(&mut self, cx: &mut Services<'_>) {
+        let command = match unresolved_stream(&self.command) {
+            Some((index, query)) => {
+                self.phase = Phase::Resolving(index);
+                query
+            }
+            None => {
+                self.phase = Phase::Attempting { since_ns: cx.now_ns() };
+                self.command.clone()
+            }
+        };
+        route(cx, self.caller, command, self.routing);
+    }
+
+    /// Continues after [`Phase::Resolving`].
+    pub(super) fn resolve(&mut self, cx: &mut Services<'_>, index: usize, stream_info: &Value) {
+        self.command = with_argument(&self.command, index, last_stream_id(stream_info));
+        self.attempt(cx);
+    }
+
+    pub(super) fn target(&self, cx: &Services<'_>) -> Target {
+        let group = cx.locate(self.routing.database, self.command.keys().next()?)?;
+        Some((group, cx.leader_of(group)))
+    }
+
+    pub(super) fn is_registered_at(&self, target: Target) -> bool {
+        self.registered == target.and_then(|(group, leader)| Some((group, leader?)))
+    }
+
+    /// Whether a timeout may be answered without a further attempt, which would cost a log entry.
+    pub(super) fn has_found_nothing(&self, cx: &Services<'_>) -> bool {
+        match self.evidence {
+            Evidence::None => false,
+            // By now a deposed leader has stepped down, and the waiter has moved to the next, which would have woken it.
+            Evidence::Reported { at_ns } => {
+                cx.now_ns() >= at_ns + 2 * cx.options().config.election_timeout_ms * MS
+                    && self.registered.is_some_and(|(_, leader)| is_within_reach(cx, leader))
+            }
+            Evidence::Attempt => true,
+        }
+    }
+
+    pub(super) fn register(&mut self, cx: &mut Services<'_>, target: Target) {
+        if !self.is_registered_at(target) {
+            self.leave(cx);
+        }
+        let Some((group, Some(leader))) = target else { return };
+        if let Evidence::Reported { at_ns } = &mut self.evidence {
+            *at_ns = cx.now_ns();
+        }
+        let (ticket, position) = (self.ticket, self.position);
+        (self.registered, self.is_unknown) = (Some((group, leader)), false);
+        self.has_turns = cx.catalog().supports(Feature::WaiterTurns);
+        let message = match self.has_turns {
+            true => Message::Register { group, ticket, position, session: self.caller.session.0 },
+            false => Message::Wait { group, ticket, position },
+        };
+        message.send(cx, &[leader], Some(&self.command));
+    }
+
+    pub(super) fn leave(&mut self, cx: &mut Services<'_>) {
+        if let Some((group, node)) = self.registered.take() {
+            Message::Leave { group, ticket: self.ticket }.send(cx, &[node], None);
+        }
+    }
+
+    /// Asks the leader not to start the attempt in flight, which may be waiting for its turn or for the partition.
+    pub(super) fn withdraw(&self, cx: &mut Services<'_>) {
+        if let Some((group, node)) = self.registered.filter(|_| self.has_turns) {
+            Message::Withdraw { group, ticket: self.ticket }.send(cx, &[node], None);
+        }
+    }
+
+    /// Redis's errors for a consumer whose stream or group was removed while it waited.
+    pub(super) fn translate(&self, reply: Value) -> Value {
+        match error_code(&reply).filter(|_| self.has_waited && self.command.spec().name == "xreadgroup") {
+            Some("NOGROUP" | "WRONGTYPE") if self.key_is_gone => {
+                Value::error("UNBLOCKED", "the stream key no longer exists")
+            }
+            Some("NOGROUP") => {
+                Value::error("NOGROUP", "the consumer group this client was blocked on no longer exists")
+            }
+            _ => reply,
+        }
+    }
+}
+
+pub(super) fn is_within_reach(cx: &Services<'_>, node: NodeId) -> bool {
+    node == cx.id() || cx.is_reachable(node)
+}
+
+pub(super) fn error_code(reply: &Value) -> Option<&str> {
+    if let Value::Error(error) = reply { Some(&error.code) } else { None }
+}
+
+/// The index of the first `$` of an `XREAD`, and the command that finds the id it stands for.
+fn unresolved_stream(command: &Command) -> Option<(usize, Command)> {
+    let streams = (command.spec().name == "xread").then(|| command.key_indices().count())?;
+    let key = command.key_indices().find(|key| command.argument(key + streams) == Some(b"$"))?;
+    Some((key + streams, Command::from_parts(&[b"xinfo", b"stream", command.argument(key)?]).ok()?))
+}
+
+fn last_stream_id(info: &Value) -> &[u8] {
+    let fields = if let Value::Map(fields) = info { &fields[..] } else { &[] };
+    let field = fields.iter().find(|(name, _)| name.as_bytes() == Some(b"last-generated-id"));
+    field.and_then(|(_, id)| id.as_bytes()).unwrap_or(b"0-0")
+}
+
+fn with_argument(command: &Command, index: usize, argument: &[u8]) -> Command {
+    let mut parts: Vec<&[u8]> = command.arguments().iter().collect();
+    (parts[0], parts[index]) = (command.spec().name.as_bytes(), argument);
+    let mut changed =
+        Command::from_parts(&parts).expect("the name and the number of arguments are unchanged");
+    changed.set_resp3(command.is_resp3());
+    changed
+}
