@@ -71,6 +71,7 @@ enum Command {
     Serve(cmd::serve::Serve),
     Check(cmd::check::Check),
     Completions(cmd::completions::Completions),
+    CommandTable(cmd::command_table::CommandTable),
 }
 
 fn main() -> ExitCode {
@@ -99,6 +100,7 @@ fn main() -> ExitCode {
         Command::Serve(serve) => serve.run(),
         Command::Check(check) => check.run(),
         Command::Completions(completions) => completions.run(),
+        Command::CommandTable(table) => table.run(),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

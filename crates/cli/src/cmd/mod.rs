@@ -4,6 +4,7 @@
 pub(crate) mod advise;
 pub(crate) mod backup;
 pub(crate) mod check;
+pub(crate) mod command_table;
 pub(crate) mod completions;
 pub(crate) mod demo;
 pub(crate) mod init;

@@ -1,0 +1,250 @@
+"""Long commands cause no failover and stall no other keyspace. The cases are in long_commands.py.
+
+KEYPACT_LONG_ELEMENTS scales the long test down, KEYPACT_LONG_MATCH selects its cases by a regular expression, and
+KEYPACT_LONG_REPORT names a file to which it appends one JSON line for each command.
+"""
+
+import json
+import os
+import re
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from harness import Error, encode, keypact, wait_for
+from long_commands import cases, load, size
+
+ELEMENTS = int(os.environ.get("KEYPACT_LONG_ELEMENTS", 1_000_000))
+# By range for KEYRANGE, and never split.
+ONE_RANGE = "PARTITIONING range SPLITSIZE 0 SPLITLOAD 0"
+POLICIES = {
+    "raft": f"REPLICATION raft {ONE_RANGE}",
+    "chain": f"REPLICATION chain {ONE_RANGE}",
+    "leader-follower": f"REPLICATION leader-follower {ONE_RANGE}",
+    "gossip": "REPLICATION gossip",
+}
+# One gossip change has at most 16 MiB, at 64 bytes and more for each element.
+GOSSIP_ARGUMENTS_MAX = 100_000
+SHORT = ("O(1)", "O(log N)", "O(log^2 N)")
+UNION = ("ZUNIONSTORE", "week", 2, "monday", "tuesday")
+
+
+def command_table():
+    return {row["name"]: row for row in json.loads(keypact("command-table").stdout)}
+
+
+def row_of(table, case):
+    words = case.line.lower().split()
+    return table.get("|".join(words[:2])) or table[words[0]]
+
+
+def terms(cluster):
+    return {(node.id, group["name"]): group["term"] for node in cluster.nodes for group in node.status()["groups"]}
+
+
+def is_caught_up(node):
+    return all(
+        group["lag"] == 0 and all(member["seat"] == "voter" for member in group["members"])
+        for group in node.status()["groups"]
+        if group["name"] != "other"
+    )
+
+
+def info(node):
+    return dict(line.split(":", 1) for line in node("INFO", "everything").decode().splitlines() if ":" in line)
+
+
+def connect(node):
+    connection = node.connect(timeout=240)
+    assert connection("SELECT", 1) == "OK"
+    return connection
+
+
+class Values:
+    """Keeps the values that the current case needs. Each is loaded once, and restored from a copy where possible."""
+
+    def __init__(self, connection, n, can_copy):
+        self.connection, self.n, self.can_copy, self.loaded = connection, n, can_copy, set()
+
+    def provide(self, case, later_cases):
+        for name in self.loaded - {name for other in [case, *later_cases] for name in other.values}:
+            self.call("DEL", name, f"saved-{name}")
+            self.loaded.remove(name)
+        for name in set(case.values) - self.loaded:
+            load(self.connection, name, self.n)
+            self.loaded.add(name)
+            if self.can_copy and name != "keys":
+                assert self.call("COPY", name, f"saved-{name}") == 1
+
+    def restore(self, case):
+        self.call("DEL", "new")
+        for name in case.values:
+            if self.can_copy and name != "keys":
+                assert self.call("COPY", f"saved-{name}", name, "REPLACE") == 1
+            elif name != "keys" or not self.call("EXISTS", "key:0"):
+                self.loaded.remove(name)
+
+    def call(self, *words):
+        reply = self.connection(*words)
+        assert not isinstance(reply, Error), (words, reply)
+        return reply
+
+
+def run_cases(cluster, replication, n, observe, pattern=""):
+    """Runs each case in keyspace `big` through its leader and a follower, inside `observe(case, role)`."""
+    table, is_gossip = command_table(), replication == "gossip"
+    # Every gossip replica has a write before its reply.
+    options = POLICIES[replication].split() + (["ACKS", len(cluster.nodes) - 1] if is_gossip else [])
+    assert cluster.nodes[0]("KEYSPACE", "CREATE", "big", "DATABASE", 1, *options) == "OK"
+    leader = cluster.nodes[0] if is_gossip else cluster.leader("big")
+    nodes = [leader, *(node for node in cluster.nodes if node is not leader)]
+    selected = [
+        case
+        for case in (cases(n, GOSSIP_ARGUMENTS_MAX) if is_gossip else cases(n))
+        if re.search(pattern, case.line) and (not is_gossip or (row_of(table, case)["gossip"] and not case.before))
+    ]
+    assert selected
+    wrong = []
+    with ExitStack() as stack:
+        connections = [stack.enter_context(connect(node)) for node in nodes[:2]]
+        values = Values(connections[0], n, can_copy=not is_gossip)
+        for at, case in enumerate(selected):
+            for role, connection in zip(["leader", "follower"], connections, strict=False):
+                values.provide(case, selected[at + 1 :])
+                request = encode(*case.words(connection))
+                for line in case.before:
+                    assert connection(*line.split()) in ("OK", "QUEUED")
+                with observe(case, role):
+                    connection.socket.sendall(request)
+                    reply = connection.read()
+                if case.expected != size(reply) or (case.before and isinstance(reply[0], Error)):
+                    wrong.append(f"{case.line} through the {role}: expected {case.expected}, got {size(reply)}")
+                for line in case.after:
+                    assert not isinstance(connection(*line.split()), Error)
+                row = row_of(table, case)
+                if row["write"] or not row["in_partition"]:
+                    values.restore(case)
+    assert not wrong, "\n".join(wrong)
+
+
+def test_every_command_that_is_not_constant_time_has_a_case():
+    table = command_table()
+    long = {
+        name
+        for name, row in table.items()
+        if row["depends_on_data"] or (row["in_partition"] and row["complexity"] not in SHORT)
+    }
+    assert {"zunionstore", "sadd", "copy"} <= long and "get" not in long
+    missing = sorted(long - {row_of(table, case)["name"] for case in cases(100)})
+    assert not missing, f"add cases for {missing} to long_commands.py"
+
+
+@pytest.mark.parametrize("replication", ["raft", "gossip"])
+def test_the_cases_run_on_small_values(make_cluster, replication):
+    run_cases(make_cluster(1), replication, 100, lambda case, role: ExitStack())
+
+
+@contextmanager
+def bystanders(cluster):
+    """Writes and reads keyspace `other` through every node. Yields a list that receives the seconds of each pair."""
+    stop, latencies = threading.Event(), []
+
+    def run(node):
+        key = f"other:{node.id}"
+        with node.connect() as connection:
+            while not stop.wait(0.01):
+                start = time.monotonic()
+                # FLUSHALL may come between the two.
+                assert (connection("SET", key, 1), connection("GET", key)) in [("OK", b"1"), ("OK", None)]
+                latencies.append(time.monotonic() - start)
+
+    assert cluster.nodes[0]("KEYSPACE", "CREATE", "other") == "OK"
+    with ThreadPoolExecutor(len(cluster.nodes)) as pool:
+        tasks = [pool.submit(run, node) for node in cluster.nodes]
+        try:
+            yield latencies
+        finally:
+            stop.set()
+            for task in tasks:
+                task.result()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("replication", POLICIES)
+def test_no_command_causes_a_failover_or_stalls_another_keyspace(cluster, replication):
+    report, first_terms = [], {}
+
+    @contextmanager
+    def observe(case, role):
+        if not first_terms:
+            wait_for(lambda: all(map(is_caught_up, cluster.nodes)), "all replicas", timeout=120)
+            first_terms.update(terms(cluster))
+        for node in cluster.nodes:
+            assert node("CONFIG", "RESETSTAT") == "OK"
+        start, answered = time.monotonic(), len(latencies)
+        yield
+        seconds, goal = time.monotonic() - start, len(latencies) + len(cluster.nodes)
+        # Followers apply a write after its reply.
+        wait_for(lambda: all(map(is_caught_up, cluster.nodes)), "all replicas", timeout=120)
+        wait_for(lambda: len(latencies) >= goal, "the other keyspace")
+        row = {
+            "replication": replication,
+            "command": case.line,
+            "through": role,
+            "seconds": round(seconds, 3),
+            "other_keyspace_ms": round(1000 * max(latencies[answered:])),
+            "longest_turn_cpu_usec": max(int(info(node)["longest_turn_cpu_usec"]) for node in cluster.nodes),
+        }
+        report.append(row)
+        print(*row.values(), sep="\t", flush=True)
+        if path := os.environ.get("KEYPACT_LONG_REPORT"):
+            with open(path, "a") as file:
+                print(json.dumps(row), file=file)
+        # The first transaction across partitions adds a group.
+        now = terms(cluster)
+        assert {group: now[group] for group in first_terms} == first_terms, f"a term changed before or during {row}"
+
+    with bystanders(cluster) as latencies:
+        run_cases(cluster, replication, ELEMENTS, observe, os.environ.get("KEYPACT_LONG_MATCH", ""))
+    # FLUSHALL is a command of the other keyspace too. The bound allows for this process, which parses large replies.
+    assert not [row for row in report if row["other_keyspace_ms"] > 1000 and row["command"] != "FLUSHALL"]
+
+
+def fill_days(connection, n):
+    for day in ("monday", "tuesday"):
+        for start in range(0, n, 5000):
+            connection("ZADD", day, *[word for i in range(start, start + 5000) for word in (i * 7919 % n, f"{day}{i}")])
+
+
+def test_a_large_union_keeps_the_leader(cluster):
+    with cluster.followers()[0].connect(timeout=120) as connection:
+        fill_days(connection, 200_000)
+        before = terms(cluster)
+        assert [connection(*UNION) for _ in range(3)] == [400_000] * 3
+    wait_for(lambda: all(map(is_caught_up, cluster.nodes)), "all replicas")
+    assert terms(cluster) == before
+
+
+def test_a_pipeline_of_short_unions_keeps_the_leader(cluster):
+    with cluster.leader().connect(timeout=120) as connection:
+        fill_days(connection, 10_000)
+        before = terms(cluster)
+        connection.socket.sendall(encode(*UNION) * 100)
+        assert [connection.read() for _ in range(100)] == [20_000] * 100
+    wait_for(lambda: all(map(is_caught_up, cluster.nodes)), "all replicas")
+    assert terms(cluster) == before
+
+
+def test_a_stopped_leader_is_replaced_although_it_runs_a_job(cluster):
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    with leader.connect() as connection:
+        # A read, so that the followers stay idle, and a slow one on a short string.
+        assert connection("SET", "text", "ab" * 1500) == "OK"
+        connection.socket.sendall(encode("LCS", "text", "text", "LEN") * 1000)
+        wait_for(lambda: int(info(leader)["jobs_running"]) > 0, "a job")
+        leader.pause()
+        wait_for(lambda: follower.group()["leader"] not in (None, leader.id), "another leader", timeout=10)
+        assert follower("SET", "after", 1) == "OK"
