@@ -52,6 +52,9 @@ class Workload:
         self.name, self.policy = name, policy.split()
         self.numbers, self.outcomes = itertools.count(), {"ok": set(), "fail": set(), "unknown": set()}
 
+    def prepare(self, node):
+        """Writes the data that the steps rely on."""
+
     def run(self, client, stop):
         while not stop.wait(0.01):
             number = next(self.numbers)
@@ -85,6 +88,35 @@ class Linearizable(Workload):
         history.write_text("\n".join(map(json.dumps, self.events)))
         keypact("check", "--model", "kv", history)
         return "linearizable"
+
+
+class LongCommands(Linearizable):
+    """Mixes work that runs on worker threads into a linearizable history. Its size is small enough to leave CPU time."""
+
+    MEMBERS = 5000
+    APPEND_SLOWLY = """
+        local members = redis.call('ZRANGE', KEYS[2], 0, -1)
+        for i = 1, #members, 2 do redis.call('ZSCORE', KEYS[2], members[i]) end
+        return redis.call('APPEND', KEYS[1], ARGV[1])"""
+
+    def prepare(self, node):
+        scored = [word for i in range(self.MEMBERS) for word in (i, f"m{i}")]
+        assert node("ZADD", f"{self.name}:ranks", *scored) == self.MEMBERS
+
+    def step(self, client, number):
+        ranks, copy = f"{self.name}:ranks", f"{self.name}:copy"
+
+        def scripted(op, key, *value):
+            slow = op == "append" and number % 10 == 0
+            return client("EVAL", self.APPEND_SLOWLY, 2, key, ranks, *value) if slow else client(op, key, *value)
+
+        if number % 40 == 1:
+            outcome, reply = client("ZUNIONSTORE", copy, 2, ranks, copy, "AGGREGATE", "MAX")
+            assert outcome != "ok" or reply == self.MEMBERS
+        elif number % 40 == 21:
+            outcome, reply = client("ZUNION", 2, ranks, copy)
+            assert outcome != "ok" or len(reply) == self.MEMBERS
+        return super().step(scripted, number)
 
 
 class GrowingSet(Workload):
@@ -207,11 +239,13 @@ def run(cluster, network, faults, etcd=None):
         Linearizable("ranged", "PARTITIONING range SPLITSIZE 16384", value_bytes=400),
         Linearizable("chained", "REPLICATION chain PARTITIONING ring PARTITIONS 3"),
         Linearizable("followed", "REPLICATION leader-follower ACKS 1 PARTITIONS 3"),
+        LongCommands("long", rng.choice(["REPLICATION raft", "REPLICATION chain", "REPLICATION leader-follower"])),
         Asynchronous("lossy", "REPLICATION leader-follower ACKS 0"),
         Convergent("gossiped", "REPLICATION gossip"),
     ]
     for workload in workloads:
         assert cluster.nodes[0]("KEYSPACE", "CREATE", workload.name, *workload.policy) == "OK"
+        workload.prepare(cluster.nodes[0])
     with ThreadPoolExecutor(3 * len(workloads) + 1) as pool:
         tasks = [pool.submit(workload.run, Client(cluster), stop) for workload in 3 * workloads]
         administrator = pool.submit(administer, cluster, workloads, stop)
