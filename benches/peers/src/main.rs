@@ -8,6 +8,7 @@ mod failover;
 mod floor;
 mod generator;
 mod grpc;
+mod isolation;
 mod keypact;
 mod process;
 mod raft;
@@ -45,6 +46,13 @@ enum What {
     Etcd(Options),
     /// Three nodes and one node beside Redis with and without an append-only file, replica and WAIT.
     Redis(Options),
+    /// Long commands: their effect on other keyspaces, their speed beside Valkey, and short commands beside another build.
+    Isolation {
+        #[command(flatten)]
+        isolation: isolation::Options,
+        #[command(flatten)]
+        options: Options,
+    },
     /// The Raft core beside raft-rs, in process.
     RaftRs(Options),
     /// Retries beside backon, circuit breakers beside recloser and failsafe, in process.
@@ -173,6 +181,7 @@ async fn run(what: &What) -> Result<(), Failure> {
         What::EchoServer { port } => return echo::serve(*port).await,
         What::Etcd(options) => (options, etcd_report(options).await?),
         What::Redis(options) => (options, redis_report(options).await?),
+        What::Isolation { isolation, options } => (options, isolation_report(isolation, options).await?),
         What::RaftRs(options) => (options, raft_report(options).await?),
         What::Recovery(options) => (options, recovery_report(options).await?),
     };
@@ -275,6 +284,14 @@ async fn redis_report(options: &Options) -> Result<Report, Failure> {
         report.rows = comparison.rows;
         report.sides = comparison.sides;
     }
+    Ok(report)
+}
+
+async fn isolation_report(isolation: &isolation::Options, options: &Options) -> Result<Report, Failure> {
+    let folder = options.folder()?;
+    let settings = options.settings(1.0, &folder)?;
+    let mut report = Report { peer: "isolation", settings: described(&settings), ..Report::default() };
+    isolation::measure(isolation, &settings, &mut report).await?;
     Ok(report)
 }
 

@@ -14,6 +14,7 @@ const START_MAX: Duration = Duration::from_secs(20);
 /// Running servers: the primary first. Ended when dropped, with their data.
 #[derive(Debug)]
 pub(crate) struct Servers {
+    program: &'static str,
     processes: Vec<Server>,
     base_port: u16,
     _folder: Folder,
@@ -25,10 +26,24 @@ impl Servers {
     /// # Errors
     /// If Redis is not installed, or does not come up.
     pub(crate) async fn start(folder: Folder, replicas: u16, append_only: bool) -> Result<Servers, Failure> {
-        process::require("redis-server", "redis-server")?;
+        Servers::start_program("redis-server", folder, replicas, append_only).await
+    }
+
+    /// Starts one Valkey without persistence.
+    pub(crate) async fn valkey(folder: Folder) -> Result<Servers, Failure> {
+        Servers::start_program("valkey-server", folder, 0, false).await
+    }
+
+    async fn start_program(
+        program: &'static str,
+        folder: Folder,
+        replicas: u16,
+        append_only: bool,
+    ) -> Result<Servers, Failure> {
+        process::require(program, program)?;
         let offsets: Vec<u16> = (0..=replicas).collect();
         let base_port = process::free_ports(&offsets)?;
-        let mut servers = Servers { processes: Vec::new(), base_port, _folder: folder };
+        let mut servers = Servers { program, processes: Vec::new(), base_port, _folder: folder };
         for at in 0..=replicas {
             let server = servers.start_one(at, append_only)?;
             servers.processes.push(server);
@@ -40,7 +55,7 @@ impl Servers {
     fn start_one(&self, at: u16, append_only: bool) -> Result<Server, Failure> {
         let data = self._folder.path().join(format!("redis{at}"));
         std::fs::create_dir_all(&data).map_err(Failure::io("the folder of redis-server"))?;
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(self.program);
         command.args(["--port", &(self.base_port + at).to_string(), "--bind", "127.0.0.1", "--save", ""]);
         command.args(["--daemonize", "no", "--dir"]).arg(&data);
         command.args(["--appendonly", if append_only { "yes" } else { "no" }, "--appendfsync", "always"]);
@@ -56,7 +71,7 @@ impl Servers {
         let wanted = if replicas == 0 { "redis_version".to_string() } else { String::from("state=online") };
         loop {
             for process in &mut self.processes {
-                process.check_running("redis-server")?;
+                process.check_running(self.program)?;
             }
             if let Ok(text) = self.info().await
                 && text.contains(&wanted)
@@ -65,7 +80,7 @@ impl Servers {
             }
             if Instant::now() > deadline {
                 let words = self.processes[0].last_words();
-                return Err(Failure::server("redis-server", format!("does not serve: {words}")));
+                return Err(Failure::server(self.program, format!("does not serve: {words}")));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -85,7 +100,8 @@ impl Servers {
     /// Its version.
     pub(crate) async fn version(&self) -> Result<String, Failure> {
         let info = self.info().await?;
-        let line = info.lines().find_map(|line| line.strip_prefix("redis_version:"));
+        let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
+        let line = field("valkey_version:").or_else(|| field("redis_version:"));
         Ok(line.unwrap_or("?").trim().to_string())
     }
 

@@ -8,6 +8,7 @@ use crate::compare::{Cell, Placement, Row, Spread, Summary};
 use crate::failover::{Failovers, Runs};
 use crate::floor::{Floor, Step, WRITERS};
 use crate::generator::Sample;
+use crate::isolation::Timing;
 use crate::raft::Proposals;
 use crate::recovery::Cost;
 use crate::systems::Explained;
@@ -28,6 +29,8 @@ pub(crate) struct Report {
     pub(crate) proposals: Vec<Proposals>,
     /// In process, against other libraries.
     pub(crate) costs: Vec<Cost>,
+    /// Long commands.
+    pub(crate) timings: Vec<Timing>,
     /// The disk and the loopback.
     pub(crate) floor: Option<Floor>,
     /// The generator against an echo.
@@ -65,6 +68,7 @@ impl Report {
             "settings": settings,
             "sides": sides,
             "rows": rows,
+            "timings": self.timings.iter().map(timing_json).collect::<Vec<Value>>(),
             "floor": self.floor.as_ref().map(floor_json),
             "echo": self.echo.as_ref().map(|echo| echo.iter().map(echo_json).collect::<Vec<Value>>()),
             "failover": self.failovers.as_ref().map(|failovers| json!({
@@ -94,6 +98,9 @@ impl Report {
         }
         if !self.costs.is_empty() {
             parts.push(format!("A call, in process, one thread\n{}", costs_table(&self.costs)));
+        }
+        if !self.timings.is_empty() {
+            parts.push(format!("Long commands, median (min..max)\n{}", timings_table(&self.timings)));
         }
         if let Some(echo) = &self.echo {
             parts.push(format!("Echo under the same generator\n{}", echo_table(echo)));
@@ -312,6 +319,25 @@ fn cost_json(cost: &Cost) -> Value {
     })
 }
 
+fn timings_table(timings: &[Timing]) -> String {
+    let line = |timing: &Timing| {
+        let [ours, theirs] = [timing.ours(), timing.theirs()].map(|spread| spread_text(spread, 2));
+        [timing.name.clone(), ours, theirs, spread_text(timing.ratio(), 2)]
+    };
+    table(["work", "ours ms", "theirs ms", "ratio"], timings.iter().map(line))
+}
+
+fn timing_json(timing: &Timing) -> Value {
+    let median = |spread: Option<Spread>| spread.map(|spread| round_to(spread.median, 3));
+    json!({
+        "name": timing.name,
+        "ours_ms": median(timing.ours()),
+        "ours_max_ms": timing.ours().map(|spread| round_to(spread.max, 3)),
+        "theirs_ms": median(timing.theirs()),
+        "ratio": median(timing.ratio()),
+    })
+}
+
 fn floor_table(floor: &Floor) -> String {
     let head = ["step", "p50 us", "p99 us", "per s"];
     let together = format!("4 KiB + fdatasync, {WRITERS} writers at once");
@@ -384,7 +410,7 @@ fn targets_table(targets: &[Target]) -> String {
             None => "not measured",
         };
         let wanted = Some(target.wanted).filter(|wanted| wanted.is_finite());
-        [target.name.clone(), figure(wanted, 1), figure(target.measured, 2), String::from(met)]
+        [target.name.clone(), figure(wanted, 2), figure(target.measured, 2), String::from(met)]
     };
     table(["target", "wanted", "measured", ""], targets.iter().map(line))
 }

@@ -18,11 +18,11 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    fn at_least(name: String, wanted: f64, measured: Option<f64>) -> Target {
+    pub(crate) fn at_least(name: String, wanted: f64, measured: Option<f64>) -> Target {
         Target { name, wanted, measured, met: measured.map(|measured| measured >= wanted) }
     }
 
-    fn at_most(name: String, wanted: f64, measured: Option<f64>) -> Target {
+    pub(crate) fn at_most(name: String, wanted: f64, measured: Option<f64>) -> Target {
         Target { name, wanted, measured, met: measured.map(|measured| measured <= wanted) }
     }
 }

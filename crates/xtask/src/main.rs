@@ -89,6 +89,8 @@ enum TaskName {
 enum Peer {
     Etcd,
     Redis,
+    /// Long commands: beside other keyspaces, beside Valkey, and short ones beside another build.
+    Isolation,
     RaftRs,
     Recovery,
     /// Crates that partition: hashring, conhash, jumphash, anchorhash, maglev. In process.
@@ -100,6 +102,7 @@ impl Peer {
         match self {
             Peer::Etcd => "etcd",
             Peer::Redis => "redis",
+            Peer::Isolation => "isolation",
             Peer::RaftRs => "raft-rs",
             Peer::Recovery => "recovery",
             Peer::Partitioning => "partitioning",
@@ -159,7 +162,7 @@ fn peers(
     if let Peer::Partitioning = peer {
         return peers_in_process(repository, "keypact-peers-partitioning", json, rounds, more);
     }
-    let needs_server = matches!(peer, Peer::Etcd | Peer::Redis);
+    let needs_server = matches!(peer, Peer::Etcd | Peer::Redis | Peer::Isolation);
     let binary = needs_server.then(|| repository.keypact(Build::Dist)).transpose()?;
     // The measuring program has a lockfile of its own, so that no peer's library reaches our dependency graph.
     let task = Task::cargo(repository, ["run", "--release", "--locked", "--manifest-path"])
