@@ -13,7 +13,7 @@ use keypact_partitioning::range::KeyOrder;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
-use crate::large::{CASES, apply, command, expand, prepared, words};
+use crate::large::{CASES, apply, command, expand, loaded, setup, words};
 
 const SMALL: usize = 100;
 const LARGE: usize = 1000;
@@ -21,6 +21,10 @@ const SHORT_NS: u64 = 50_000;
 
 fn parse(text: &str) -> Command {
     command(&words(text))
+}
+
+fn prepared(case: &str, size: usize) -> Partition {
+    loaded(&setup(case, size))
 }
 
 fn rows() -> impl Iterator<Item = &'static Spec> {

@@ -5,8 +5,8 @@ use keypact_resp::Value;
 
 pub(crate) type Line = Vec<Vec<u8>>;
 
-/// A key that [`setup`] knows is created first. `N` stands for the size, and the other words in capitals after a `@`
-/// for that many arguments.
+/// A key that [`setup`] knows is created first. The words that start with `@` stand for a number or for a list of
+/// arguments, both in proportion to the size.
 pub(crate) const CASES: &[&str] = &[
     "sadd new @MEMBERS",
     "sadd set @MEMBERS",
@@ -190,15 +190,15 @@ pub(crate) fn setup(case: &str, size: usize) -> Vec<Line> {
     keys.into_iter().flat_map(|key| create(key, size)).collect()
 }
 
-pub(crate) fn prepared(case: &str, size: usize) -> Partition {
+pub(crate) fn loaded(setup: &[Line]) -> Partition {
     let mut partition = Partition::new([3; 16]);
-    for line in setup(case, size) {
-        assert!(!matches!(apply(&mut partition, &command(&line)), Value::Error(_)), "setting up {case}");
+    for command in setup.iter().map(command) {
+        assert!(!matches!(apply(&mut partition, &command), Value::Error(_)), "{command:?}");
     }
     partition
 }
 
-/// A case's command, on a partition from [`prepared`].
+/// A case's command, for a partition that has applied its [`setup`].
 pub(crate) fn expand(case: &str, size: usize, partition: &Partition) -> Line {
     let list = |item: &dyn Fn(usize) -> String| (0..size).flat_map(|index| words(&item(index))).collect();
     let expand = |word: &str| match word {
