@@ -8,7 +8,7 @@ pub(crate) const WORD: f64 = 30.0;
 /// Finding, adding or removing a key.
 pub(crate) const KEY: f64 = 250.0;
 /// Visiting a key in a scan of the key table.
-pub(crate) const SCANNED_KEY: f64 = 40.0;
+pub(crate) const SCANNED_KEY: f64 = 150.0;
 /// Copying a byte into new memory.
 pub(crate) const BYTE: f64 = 0.5;
 /// Freeing a byte of a string or of a tree's pages.
@@ -16,7 +16,7 @@ pub(crate) const FREED_BYTE: f64 = 0.06;
 /// Visiting an item in order.
 pub(crate) const SCANNED_ITEM: f64 = 8.0;
 /// Adding an element to a reply.
-pub(crate) const ITEM: f64 = 60.0;
+pub(crate) const ITEM: f64 = 80.0;
 /// Formatting a score.
 pub(crate) const SCORE: f64 = 300.0;
 /// Finding an item in a large tree.
@@ -24,7 +24,7 @@ pub(crate) const TREE_READ: f64 = 300.0;
 /// Adding or removing an item anywhere in a large tree.
 pub(crate) const TREE_WRITE: f64 = 600.0;
 /// An item's share of sorting a large collection.
-pub(crate) const SORTED_ITEM: f64 = 250.0;
+pub(crate) const SORTED_ITEM: f64 = 400.0;
 /// Comparing a byte with an element of a glob pattern.
 pub(crate) const GLOB_STEP: f64 = 0.7;
 /// Merging or counting the registers of one HyperLogLog.
