@@ -3,7 +3,9 @@
 //! The setting is cluster-wide. A change goes straight to the other nodes, so that it precedes the client's next
 //! write, and into the catalog, which settles concurrent changes and informs nodes that were away.
 
-use keypact_data::{Command, EventClasses};
+use std::collections::VecDeque;
+
+use keypact_data::{Command, EventClasses, KeyEvent};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
@@ -15,6 +17,10 @@ use crate::wire::session::Message;
 
 const SETTING: &[u8] = b"notify-keyspace-events";
 const RETRY_NS: u64 = 1_000_000_000;
+/// More events than this from one batch of entries are published over several turns.
+const EVENTS_AT_ONCE_MAX: usize = 4_096;
+const SLICE_EVENTS: usize = 1_024;
+const SLICE_GAP_NS: u64 = 100_000;
 
 #[derive(Default)]
 pub(crate) struct Notifications {
@@ -23,6 +29,8 @@ pub(crate) struct Notifications {
     revision: u64,
     /// The value on its way into the catalog.
     saving: Option<u16>,
+    /// Events in order, with their database.
+    unpublished: VecDeque<(u8, std::vec::IntoIter<KeyEvent>)>,
 }
 
 impl Notifications {
@@ -77,28 +85,45 @@ impl Notifications {
         cx.adjust(group, move |partition| partition.set_notifications(classes));
     }
 
-    pub(crate) fn publish(&self, cx: &mut Services<'_>, group: GroupId, pubsub: &PubSub) {
+    /// Takes the events of the entries that a partition has applied.
+    pub(crate) fn collect(&mut self, cx: &mut Services<'_>, group: GroupId, pubsub: &PubSub) {
         let Some(partition) = cx.partition_mut(group).filter(|partition| partition.has_events()) else {
             return;
         };
         let events = partition.take_events();
         let keyspace =
             cx.catalog().group(group).and_then(|descriptor| cx.catalog().keyspace(descriptor.keyspace));
-        let database = keyspace.map_or(0, |keyspace| keyspace.database);
-        let mut send = |kind: &str, subject: &[u8], message: &[u8]| {
-            let channel = [format!("__{kind}@{database}__:").as_bytes(), subject].concat();
-            pubsub.broadcast(
-                cx,
-                &Command::from_parts(&[b"publish", &channel, message]).expect("PUBLISH takes two arguments"),
-            );
-        };
-        for event in events {
-            if self.classes.keyspace() {
-                send("keyspace", &event.key, event.name.as_bytes());
+        let count = events.len();
+        self.unpublished.push_back((keyspace.map_or(0, |keyspace| keyspace.database), events.into_iter()));
+        // Ordinary writes pay for their own events, so a backlog can only shrink.
+        self.publish(cx, pubsub, if count > EVENTS_AT_ONCE_MAX { SLICE_EVENTS } else { count });
+    }
+
+    /// Publishes the next slice of a long command's events.
+    pub(crate) fn publish_slice(&mut self, cx: &mut Services<'_>, pubsub: &PubSub) {
+        self.publish(cx, pubsub, SLICE_EVENTS);
+    }
+
+    fn publish(&mut self, cx: &mut Services<'_>, pubsub: &PubSub, mut count: usize) {
+        while let Some((database, events)) = self.unpublished.front_mut().filter(|_| count > 0) {
+            let mut send = |kind: &str, subject: &[u8], message: &[u8]| {
+                let channel = [format!("__{kind}@{database}__:").as_bytes(), subject].concat();
+                let publish = Command::from_parts(&[b"publish", &channel, message]);
+                pubsub.broadcast(cx, &publish.expect("PUBLISH takes two arguments"));
+            };
+            for event in events.by_ref().take(count) {
+                if self.classes.keyspace() {
+                    send("keyspace", &event.key, event.name.as_bytes());
+                }
+                if self.classes.keyevent() {
+                    send("keyevent", event.name.as_bytes(), &event.key);
+                }
+                count -= 1;
             }
-            if self.classes.keyevent() {
-                send("keyevent", event.name.as_bytes(), &event.key);
-            }
+            self.unpublished.pop_front_if(|(_, events)| events.len() == 0);
+        }
+        if !self.unpublished.is_empty() {
+            cx.set_timer(tag::EVENTS, cx.now_ns() + SLICE_GAP_NS);
         }
     }
 }

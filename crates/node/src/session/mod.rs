@@ -46,6 +46,7 @@ pub(crate) mod tag {
     pub(crate) const NOTIFICATIONS: u64 = 4;
     pub(crate) const KILLS: u64 = 5;
     pub(crate) const COMPILER: u64 = 6;
+    pub(crate) const EVENTS: u64 = 7;
     pub(crate) const FIRST_FREE: u64 = 16;
 }
 
@@ -339,6 +340,7 @@ impl Sessions {
             Notice::Timer(tag::WATCHES) => self.watches.renew(cx),
             Notice::Timer(tag::PUBSUB) => done = self.pubsub.tick(cx),
             Notice::Timer(tag::NOTIFICATIONS) => self.notifications.save(cx),
+            Notice::Timer(tag::EVENTS) => self.notifications.publish_slice(cx, &self.pubsub),
             Notice::Timer(tag::KILLS) => done = self.kills.tick(cx),
             Notice::JobDone { tag: tag::COMPILER, output } => {
                 self.scripts.on_compiled(cx, output).into_iter().for_each(|session| self.drain(cx, session))
@@ -355,7 +357,7 @@ impl Sessions {
                 self.blocking.follow_leader(cx, Some(group));
             }
             Notice::Applied { group } | Notice::Returned { group } => {
-                self.notifications.publish(cx, group, &self.pubsub);
+                self.notifications.collect(cx, group, &self.pubsub);
                 // A partition that has returned may be lent again before the flush.
                 cx.serve_waiters(group);
             }

@@ -174,3 +174,28 @@ fn long_sources_and_libraries_are_compiled_in_jobs() {
     cluster.release_jobs(1);
     assert_eq!(cluster.until_told(&asked), [":1", ":2", "-ERR", "l", ":7"]);
 }
+
+#[test]
+fn the_messages_and_events_of_a_long_script_go_out_in_order_over_several_turns() {
+    let mut cluster = Cluster::current(1, |_| ());
+    let (context, world) = (cluster.context(), cluster.worlds.get_mut(&1).expect("it exists"));
+    let node = cluster.nodes.get_mut(&1).expect("it runs");
+    assert!(node.set_notifications("E$", context, world).is_ok());
+    let source = "for\ti=1,5000\tdo\tredis.call('set',i,1)redis.call('publish','c',i)end\treturn(1)";
+    cluster.call(1, 2, "SUBSCRIBE c");
+    cluster.call(1, 3, "SUBSCRIBE __keyevent@0__:set");
+    let received = |cluster: &Cluster, session| -> Vec<String> {
+        let pushes = cluster.worlds[&1].pushes.iter().filter(|(to, _)| to.0 == session);
+        pushes
+            .filter_map(|(_, push)| if let Value::Push(parts) = push { parts.last().map(text) } else { None })
+            .collect()
+    };
+    let script = cluster.ask(1, 1, &format!("EVAL {source} 0"));
+    cluster.settle();
+    assert!([2, 3].iter().all(|session| (1..5_000).contains(&received(&cluster, *session).len())));
+    assert_eq!(cluster.told(script), "nothing");
+    cluster.until(|cluster| cluster.told(script) == ":1" && received(cluster, 3).len() == 5_000);
+    let expected: Vec<String> = (1..=5_000).map(|number| number.to_string()).collect();
+    assert!(received(&cluster, 2) == expected && received(&cluster, 3) == expected);
+    assert_eq!(cluster.call(1, 1, "EVAL return(redis.call('publish','c',0)) 0"), Value::Integer(1));
+}
