@@ -102,7 +102,7 @@ const LOSS_ONE_IN: u64 = 3;
 
 impl<P: Protocol> RecordDisk<P> {
     /// Creates an empty disk that may lose all its data at a process start, with probability 1/3, while
-    /// `flag` is set. Whoever sets the flag must keep losses within the protocol's fault tolerance.
+    /// `flag` is set. The caller must keep losses within the protocol's fault tolerance.
     #[must_use]
     pub fn losable(flag: Arc<AtomicBool>, standing: Option<Standing<P>>) -> RecordDisk<P> {
         RecordDisk { losable: Some(flag), standing, ..RecordDisk::default() }
