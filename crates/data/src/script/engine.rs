@@ -302,7 +302,7 @@ impl Engine {
         let is_brief = self.allowance.is_brief();
         if is_brief && self.vm.as_ref().is_some_and(|vm| vm.is_full()) {
             // Freeing it takes too long.
-            self.budget.restart(&self.allowance, 0);
+            self.budget.restart(&self.allowance, 0, 0);
             self.budget.exceed(Exceeded::Memory);
             return Err(self.budget.failure().expect("a limit was just exceeded"));
         }
@@ -314,8 +314,7 @@ impl Engine {
             ),
         };
         let started_ns = self.budget.now_ns();
-        self.budget.restart(&self.allowance, started_ns);
-        vm.limit_heap(&self.allowance);
+        vm.restart(&self.allowance, started_ns);
         let result = work(&mut vm);
         self.busy_ns += self.budget.now_ns().saturating_sub(started_ns);
         let failure = self.budget.failure();

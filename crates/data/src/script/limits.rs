@@ -24,6 +24,10 @@ pub const COMPILE_NS_PER_BYTE: u64 = 250;
 const STEP_NS: u64 = 100;
 /// The clock is read at every so many checks.
 const CHECKS_PER_READING: u64 = 8;
+/// A step that is expected to take less than this is not worth reading the clock for.
+const SHORT_STEP_NS: u64 = 50_000;
+/// An error within this distance of the heap's limit is taken for a failed allocation.
+const HEAP_MARGIN_BYTES: usize = 1 << 20;
 const MS: u64 = 1_000_000;
 
 /// How long a script may run.
@@ -200,9 +204,9 @@ impl Budget {
         self.clock.map_or_else(|| self.checks.load(Relaxed) * STEP_NS, |clock| clock())
     }
 
-    pub(super) fn restart(&self, allowance: &Allowance, now_ns: u64) {
+    pub(super) fn restart(&self, allowance: &Allowance, now_ns: u64, used_bytes: usize) {
         self.time_ns.store(allowance.time_ns, Relaxed);
-        self.heap_bytes.store(allowance.heap_bytes(0), Relaxed);
+        self.heap_bytes.store(allowance.heap_bytes(used_bytes), Relaxed);
         self.output_bytes.store(allowance.output_bytes, Relaxed);
         self.is_brief.store(allowance.is_brief(), Relaxed);
         self.started_ns.store(now_ns, Relaxed);
@@ -240,11 +244,29 @@ impl Budget {
         Ok(())
     }
 
-    /// Called before a step that cannot be interrupted. Ends a brief attempt if the step alone would use up its time.
+    /// Called before a step that cannot be interrupted. Ends a brief attempt if it has too little time left for the step.
     #[inline]
     pub(super) fn expect(&self, cost_ns: impl FnOnce() -> u64) -> mlua::Result<()> {
-        match self.is_brief.load(Relaxed) && cost_ns() > self.time_ns.load(Relaxed) {
+        if !self.is_brief.load(Relaxed) {
+            return Ok(());
+        }
+        let cost_ns = cost_ns();
+        let used_ns = if cost_ns < SHORT_STEP_NS {
+            0
+        } else {
+            self.now_ns().saturating_sub(self.started_ns.load(Relaxed))
+        };
+        match used_ns.saturating_add(cost_ns) > self.time_ns.load(Relaxed) {
             true => Err(self.exceed(Exceeded::Time)),
+            false => Ok(()),
+        }
+    }
+
+    /// Called for every error in a script. When the stack cannot grow, Luau raises ordinary errors, such as "too many results to unpack".
+    /// The script must not get to see them, or it would commit the writes that it has made so far.
+    pub(super) fn check_heap(&self, used_bytes: usize) -> mlua::Result<()> {
+        match used_bytes + HEAP_MARGIN_BYTES > self.heap_bytes.load(Relaxed) {
+            true => Err(self.exceed(Exceeded::Memory)),
             false => Ok(()),
         }
     }

@@ -33,6 +33,7 @@ env.bit, env.cjson, env.cmsgpack, env.struct = native.bit, native.cjson, native.
 -- Errors -------------------------------------------------------------------------------------------------
 
 local function normalize(problem)
+    native.check_heap()
     if type(problem) == "userdata" then problem = native.describe(problem) end
     if problem == "not enough memory" then native.out_of_memory() end
     return problem
@@ -136,7 +137,7 @@ for name, search in pairs(pick(string, "find gmatch gsub match")) do
     env.string[name] = function(subject, pattern, ...)
         if type(subject) == "string" and type(pattern) == "string" then
             local work = #subject * #pattern
-            if work > 2 ^ 31 or (work > 2 ^ 27 and find(pattern, "[", 1, true)) then
+            if work > 2 ^ 36 or (work > 2 ^ 34 and find(pattern, "[", 1, true)) then
                 error("pattern is too long for a subject of this size", 2)
             elseif work > 2 ^ 18 then
                 native.expect(work * 4)
@@ -344,6 +345,8 @@ end
 
 local function run(body, call, keys, arguments, is_function, seed)
     host, protocol, line = call, 2, 0
+    -- An earlier call may have been interrupted before it could reset these.
+    registered, library_scope.__index, inputs.KEYS, inputs.ARGV = nil, env, nil, nil
     math.randomseed(seed)
     local ok, result
     if is_function then

@@ -90,7 +90,8 @@ fn a_script_that_exceeds_a_limit_leaves_nothing() {
     }
 }
 
-struct WithWorkers(Attempt);
+/// With the time of a brief attempt.
+struct WithWorkers(Attempt, u64);
 
 impl Environment for WithWorkers {
     fn is_local(&self, _: &Command) -> bool {
@@ -115,7 +116,7 @@ impl Environment for WithWorkers {
 
     fn capacity(&self) -> Option<limits::Capacity> {
         Some(limits::Capacity {
-            brief_ns: 1_000_000,
+            brief_ns: self.1,
             heap_bytes: 1 << 30,
             write_bytes: 1 << 30,
             part_bytes: 1 << 20,
@@ -137,8 +138,9 @@ fn a_brief_attempt_leaves_all_long_work_for_the_second() {
     ] {
         let (mut engine, mut partition) = (Engine::new(Limits::default()), Partition::new([1; 16]));
         let requests = [call(&format!("local n = redis.call('incr', 'n'); {source} return n"))];
-        let mut attempt =
-            |which| engine.evaluate(&mut partition, &WithWorkers(which), 1, 7, &mut requests.iter());
+        let mut attempt = |which| {
+            engine.evaluate(&mut partition, &WithWorkers(which, 1_000_000), 1, 7, &mut requests.iter())
+        };
         let brief = attempt(Attempt::First);
         assert!(brief.has_timed_out && brief.replies.is_empty() && brief.entry.is_none(), "{source:.80}");
         assert_eq!(attempt(Attempt::Second).replies, [Value::Integer(1)], "{source:.80}");
@@ -146,11 +148,34 @@ fn a_brief_attempt_leaves_all_long_work_for_the_second() {
 }
 
 #[test]
+fn a_stack_that_cannot_grow_in_a_brief_attempt_is_no_error_of_the_script() {
+    let mut outcomes = [0, 0];
+    for kilobytes in (1_500..2_100).step_by(20) {
+        let source = format!(
+            "redis.call('set', 'k', 1) local t, s = {{}}, string.rep('x', {kilobytes} * 1024)
+             for i = 1, 7000 do t[i] = i end return select('#', unpack(t))"
+        );
+        let mut environment = WithWorkers(Attempt::First, u64::MAX);
+        let (mut engine, mut partition) = (Engine::new(Limits::default()), Partition::new([1; 16]));
+        let mut evaluation = engine.evaluate(&mut partition, &environment, 1, 7, &mut [call(&source)].iter());
+        outcomes[usize::from(evaluation.has_timed_out)] += 1;
+        if evaluation.has_timed_out {
+            environment.0 = Attempt::Second;
+            evaluation = engine.evaluate(&mut partition, &environment, 1, 7, &mut [call(&source)].iter());
+        }
+        assert_eq!(evaluation.replies, [Value::Integer(7_000)], "{kilobytes}");
+    }
+    assert!(outcomes.iter().all(|count| *count > 0), "the sizes span the limit: {outcomes:?}");
+}
+
+#[test]
 fn a_kill_stops_only_the_first_request_and_only_until_it_ends() {
     let (mut engine, mut partition) = (Engine::new(Limits::default()), Partition::new([1; 16]));
     let requests = [call("return redis.call('incr', 'n')"), call("return redis.call('incr', 'n')")];
     let mut replies = |engine: &mut Engine| {
-        engine.evaluate(&mut partition, &WithWorkers(Attempt::Second), 1, 7, &mut requests.iter()).replies
+        engine
+            .evaluate(&mut partition, &WithWorkers(Attempt::Second, 1_000_000), 1, 7, &mut requests.iter())
+            .replies
     };
     assert!(engine.arm().kill());
     let killed = replies(&mut engine);

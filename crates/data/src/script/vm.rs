@@ -57,9 +57,13 @@ impl Vm {
         self.compiled.len() > MAX_COMPILED || self.lua.used_memory() > STANDARD_HEAP_BYTES / 2
     }
 
-    pub(super) fn limit_heap(&self, allowance: &Allowance) {
-        let bytes = allowance.heap_bytes(self.lua.used_memory());
-        self.lua.set_memory_limit(bytes).expect("the interpreter uses our allocator");
+    /// Sets the limits for the next request.
+    pub(super) fn restart(&self, allowance: &Allowance, now_ns: u64) {
+        let used_bytes = self.lua.used_memory();
+        self.budget.restart(allowance, now_ns, used_bytes);
+        self.lua
+            .set_memory_limit(allowance.heap_bytes(used_bytes))
+            .expect("the interpreter uses our allocator");
     }
 
     pub(super) fn has_compiled(&self, digest: &Digest) -> bool {
@@ -184,6 +188,8 @@ impl Vm {
     }
 
     fn error(&self, context: &str, error: &Error) -> ErrorReply {
+        // A failure is recorded in the budget, and replaces this error.
+        self.budget.check_heap(self.lua.used_memory()).ok();
         ErrorReply::err(format!("{context}{}", describe(error, &self.budget)))
     }
 }
@@ -230,6 +236,9 @@ fn natives(lua: &Lua, budget: &Arc<Budget>) -> mlua::Result<Table> {
     let shared = Arc::clone(budget);
     let out_of_memory = move |_: &Lua, ()| Err::<(), _>(shared.exceed(Exceeded::Memory));
     native.set("out_of_memory", lua.create_function(out_of_memory)?)?;
+    let shared = Arc::clone(budget);
+    native
+        .set("check_heap", lua.create_function(move |lua: &Lua, ()| shared.check_heap(lua.used_memory()))?)?;
     let shared = Arc::clone(budget);
     let load = move |lua: &Lua, (source, globals): (LuaString, Table)| match compile(
         lua,
