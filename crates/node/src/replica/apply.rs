@@ -166,7 +166,8 @@ impl Replica {
             return;
         }
         let (Some(partition), Some(first)) = (self.partition.here(), self.output.deliveries.front()) else {
-            return;
+            // The last read was short after all.
+            return self.advance(env);
         };
         let estimate_ns = match decoding_ns(first) {
             long_ns @ MS.. => 100 * long_ns,

@@ -5,9 +5,11 @@
 //!
 //! Invariant: lending changes no result. It only delays.
 
-use keypact_data::{Partition, Statistics};
+use keypact_data::{ListingId, Partition, Statistics};
+use keypact_resp::Value;
 
 use super::Replica;
+use super::maintenance::catch_up_on_background_work;
 use super::requests::Origin;
 use crate::LogLevel;
 use crate::api::job::JobId;
@@ -163,8 +165,9 @@ impl Replica {
         let (summary, overdue_ns) = (Summary::of(&partition), Replica::overdue_ns(cost_ns, env));
         let (owner, lane) = (Owner::Replica(self.group), Lane::Loans(self.keyspace()));
         let job = env.shared.jobs.submit(owner, lane, cost_ns, move || {
+            let listings = catch_up_on_background_work(&mut partition);
             let result = Output::of(work(&mut partition));
-            (partition, result)
+            (partition, listings, result)
         });
         self.partition = Holding::Lent(Box::new(Loan {
             job,
@@ -206,7 +209,8 @@ impl Replica {
         if !matches!(&self.partition, Holding::Lent(loan) if loan.job == job) {
             return self.on_read_done(job, output, env);
         }
-        let (mut partition, result): (Box<Partition>, Output) = output.take();
+        let (mut partition, listings, result): (Box<Partition>, Vec<(ListingId, Value)>, Output) =
+            output.take();
         let Holding::Lent(loan) = core::mem::replace(&mut self.partition, Holding::Absent) else {
             unreachable!("the loan was just matched");
         };
@@ -214,6 +218,7 @@ impl Replica {
         loan.adjustments.into_iter().for_each(|adjust| adjust(&mut partition));
         self.partition = Holding::Here(partition);
         env.shared.timers.cancel(TimerKey::Replica(self.group, ReplicaTimer::Loan));
+        listings.into_iter().for_each(|(id, value)| self.end_listing(id, value, env));
         (loan.on_return)(self, result, env);
         if loan.is_reported && !self.is_bypassed && !env.shared.is_leaving {
             self.drive(env, |adapter, fx| adapter.rejoin(fx));

@@ -3,8 +3,9 @@
 //! Expiry, eviction and clock rebases change replicated state, so the leader proposes them as entries. Listing, hashing and freeing are
 //! local, and run in slices between other work.
 
-use keypact_data::{Command, Partition, entry, once};
+use keypact_data::{Command, ListingId, Partition, entry, once};
 use keypact_protocol::{Draft, Request, RequestId};
+use keypact_resp::Value;
 
 use super::adapter::Step;
 use super::reply_expiry::ReplyExpiry;
@@ -30,6 +31,7 @@ const FREE_GAP_NS: u64 = MS;
 /// Entries freed in one slice: about half a millisecond.
 const FREE_ENTRIES: usize = 4_096;
 const HASH_BYTES: usize = 256 << 10;
+const SLICES_PER_JOB: usize = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Maintenance {
@@ -44,6 +46,17 @@ pub(super) struct Maintenance {
     pub(super) held_resend: Option<RequestId>,
     /// The index and hash of the catalog or of a protocol's own state, when last requested.
     pub(super) own_hash: Option<(u64, u64)>,
+}
+
+/// Runs at the start of every job that borrows the partition, because back-to-back jobs leave no time for slices. Returns the listings.
+pub(super) fn catch_up_on_background_work(partition: &mut Partition) -> Vec<(ListingId, Value)> {
+    partition.reclaim(SLICES_PER_JOB * FREE_ENTRIES);
+    partition.continue_hashing(SLICES_PER_JOB * HASH_BYTES);
+    let mut listings = Vec::new();
+    while partition.is_listing() {
+        listings.extend(partition.go_on_listing(SLICES_PER_JOB * FREE_ENTRIES));
+    }
+    listings
 }
 
 impl Replica {
@@ -180,11 +193,15 @@ impl Replica {
             partition.continue_hashing(HASH_BYTES);
         }
         if let Some((id, value)) = partition.go_on_listing(env.config().keys_at_once) {
-            let ticket = self.listings.remove(&id).expect("each listing has a client");
-            env.shared.counters.reads_answered += 1;
-            env.shared.counters.listings += 1;
-            self.complete(ticket, Ending::Reply(value, None), env);
+            self.end_listing(id, value, env);
         }
+    }
+
+    pub(super) fn end_listing(&mut self, id: ListingId, value: Value, env: &mut Env<'_>) {
+        let ticket = self.listings.remove(&id).expect("each listing has a client");
+        env.shared.counters.reads_answered += 1;
+        env.shared.counters.listings += 1;
+        self.complete(ticket, Ending::Reply(value, None), env);
     }
 
     /// If this replica leads, logs an entry at which every replica hashes its state.

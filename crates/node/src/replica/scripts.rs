@@ -281,7 +281,8 @@ impl Replica {
         };
         let has_room = self.view.last.saturating_sub(self.applied_index()) < PARTS_IN_FLIGHT_MAX
             && !self.view.paused
-            && !self.is_backpressured_now(env.shared);
+            // Not for evictions, which wait for the staging.
+            && !self.is_backpressured(env.config().tail_limit_bytes);
         if let Some(part) = parts.front().filter(|_| has_room && self.scripts.sliced_ns != env.now_ns()) {
             // A part's outcome does not matter: the last entry applies nothing unless all parts were applied.
             let (id, last) = (self.requests.insert(Pending::Maintenance), self.view.last);
@@ -291,7 +292,6 @@ impl Replica {
             if self.view.last > last {
                 parts.pop_front();
                 progress_ns = env.now_ns();
-                env.shared.note_progress(self.group, Cause::Jobs, progress_ns);
             }
         }
         if parts.is_empty() {
@@ -304,6 +304,9 @@ impl Replica {
         }
         self.wake_for_scripts(env.now_ns() + RETRY_NS, env);
         self.scripts.phase = Phase::Staging { parts, progress_ns };
+        if self.is_working(env.now_ns()) {
+            env.shared.note_progress(self.group, Cause::Jobs, env.context.now_ns);
+        }
     }
 
     fn commit_batch(&mut self, env: &mut Env<'_>) {

@@ -199,3 +199,16 @@ fn the_messages_and_events_of_a_long_script_go_out_in_order_over_several_turns()
     assert!(received(&cluster, 2) == expected && received(&cluster, 3) == expected);
     assert_eq!(cluster.call(1, 1, "EVAL return(redis.call('publish','c',0)) 0"), Value::Integer(1));
 }
+
+#[test]
+fn a_listing_ends_while_slow_scripts_follow_each_other() {
+    let mut cluster = Cluster::current(1, |options| options.config.keys_at_once = 1);
+    cluster.call(1, 1, "EVAL for\ti=1,100\tdo\tredis.call('set',i,1)end 0");
+    cluster.hold_jobs(1);
+    let keys = cluster.ask(1, 1, "KEYS *");
+    let scripts = [2, 3, 4].map(|session| cluster.ask(1, session, "EVAL for\ti=1,200000\tdo\tend 0"));
+    cluster.until(|cluster| cluster.held_jobs(1) == 1);
+    assert_eq!(cluster.keys_told(keys), None);
+    cluster.run_job(1, 0);
+    assert_eq!((cluster.keys_told(keys), cluster.told(scripts[2]).as_str()), (Some(100), "nothing"));
+}
