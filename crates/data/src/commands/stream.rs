@@ -59,7 +59,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Hands unacknowledged entries to another consumer.",
         "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT \
          count] [FORCE] [JUSTID] [LASTID id]",
-        &[VARIES], Mutate(claim::xclaim), Data(TREE_WRITE, claim::xclaim_cost)),
+        &[VARIES], Mutate(claim::xclaim), Data(DELIVERY, claim::xclaim_cost)),
     row!(182 "xautoclaim" -6, WRITE_FAST, ONE DELETE, Stream "6.2.0" "O(M log N)",
         "Finds idle unacknowledged entries and claims them.",
         "key group consumer min-idle-time start [COUNT count] [JUSTID]", &[VARIES], Mutate(claim::xautoclaim),

@@ -110,7 +110,7 @@ fn special_cases(size: usize) -> Vec<(Partition, Command)> {
     ]
 }
 
-/// The steps of a transaction across partitions, and the replies kept for resends.
+/// The steps of a transaction across partitions, staged effects, and the replies kept for resends.
 fn node_cases(size: usize) -> Vec<(Partition, Command)> {
     let (list, export) = (|| prepared("_ list", size), of_row("entry-export-key", &[b"list"]));
     let (exported, mut sort) = (list().read(1000, &export), bytes::BytesMut::new());
@@ -120,7 +120,10 @@ fn node_cases(size: usize) -> Vec<(Partition, Command)> {
         &mut answered,
         &once::wrap(&once::Token::in_stream([1; 3], 1, 0, 1000, false), &parse("sort list")),
     );
+    let (mut staging, header) = (Partition::new([0; 16]), [0; 32]);
+    assert!(apply(&mut staging, &of_row("entry-stage", &[&header, &vec![0; 1000 * size]])).is_ok());
     vec![
+        (staging, of_row("entry-staged-effects", &[&header])),
         (list(), export),
         (list(), of_row("entry-put-key", &[b"new", exported.as_bytes().unwrap(), b""])),
         (list(), of_row("entry-probe", &[b"list", &sort])),

@@ -164,7 +164,7 @@ pub(super) fn xautoclaim(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
 
 pub(super) fn xclaim_cost(meter: &Meter<'_>) -> Estimate {
     let count = meter.arguments.len() - 5;
-    Ok(count as f64 * DELIVERY
+    Ok(count as f64 * TREE_READ
         + if meter.is_few(count) { 0.0 } else { scattered_ns(&meter.first(Kind::Stream)?, count) })
 }
 
