@@ -6,28 +6,30 @@ mod relay;
 use keypact_coordination::raft;
 use keypact_protocol::{GroupId, NodeId};
 
-use crate::capacity;
+use crate::api::job::JobId;
 use crate::catalog::Feature;
 use crate::completion::{Completion, Origin};
 use crate::env::{Env, MS, Resume};
 use crate::groups::lifecycle::Lifecycle;
 use crate::groups::{self, Groups};
+use crate::jobs::Output;
 use crate::notices::{Module, Notice};
 use crate::replica::Replica;
 use crate::replica::adapter::Step;
 use crate::router::inbound::Inbound;
-use crate::router::{Input, Router};
+use crate::router::{self, Input, Router};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::overlay::OverlayFrame;
 use crate::wire::{Frame, Signal, Token};
 use crate::{CATALOG, DEFAULT, ForwardReply, LogLevel, PeerMessage, SessionId, Traffic};
+use crate::{capacity, large_frames};
 
-/// A command or reply from this size on extends failure-detection timeouts,
-const LARGE_BYTES: usize = 1 << 20;
-/// for this long.
+/// An extension of the failure-detection timeouts lasts this long,
 const ALLOWANCE_LASTS_NS: u64 = 5_000 * MS;
-/// The extension per MiB, as in Raft.
-const ALLOWANCE_NS_PER_MIB: u64 = 100 * MS;
+/// is rounded down to a multiple of this,
+const ALLOWANCE_STEP_NS: u64 = 100 * MS;
+/// and is at most this.
+const ALLOWANCE_MAX_NS: u64 = 3_000 * MS;
 /// From this many replicas on, elections are rationed, and late timers extend the timeouts too,
 const MANY_GROUPS: usize = 128;
 /// by this multiple of the delay.
@@ -39,8 +41,8 @@ pub(crate) struct DataPlane {
     pub(crate) router: Router,
     pub(crate) inbound: Inbound,
     next_ping_ns: u64,
-    /// The size and time of the large payload that was last allowed for.
-    allowance: (usize, u64),
+    /// The last extension of the failure-detection timeouts, and when it began.
+    allowance: (u64, u64),
 }
 
 impl DataPlane {
@@ -105,6 +107,22 @@ impl DataPlane {
             return;
         }
         self.on_peer_heard(from, env);
+        if let Some(frame) = env.shared.large_frames.pass(from, frame) {
+            self.handle(from, frame, env);
+        }
+    }
+
+    /// Takes a large frame, and those that have waited behind it.
+    pub(crate) fn on_frame_decoded(&mut self, job: JobId, output: Output, env: &mut Env<'_>) {
+        let (from, frames) = env.shared.large_frames.on_decoded(job, output);
+        for frame in frames {
+            self.handle(from, frame, env);
+            self.settle(env);
+        }
+    }
+
+    #[inline]
+    fn handle(&mut self, from: NodeId, frame: Frame, env: &mut Env<'_>) {
         match frame {
             Frame::Message(message) => self.receive_message(from, message, env),
             _ if !Feature::PeerFrames.is_in(env.shared.options.highest_version)
@@ -127,11 +145,7 @@ impl DataPlane {
             Frame::Overlay(OverlayFrame::PathChanged) => self.on_frames_lost(from, env),
             Frame::Driver(_) | Frame::Overlay(_) => {}
             Frame::Capacity(message) => groups::capacity::receive(from, message, &mut self.groups, env),
-            Frame::Part(part) => {
-                if let Some(frame) = env.shared.peers.assemble(from, &part, env.context.now_ns) {
-                    self.receive(from, frame, env);
-                }
-            }
+            Frame::Part(part) => large_frames::receive_part(from, part, env),
         }
     }
 
@@ -174,6 +188,8 @@ impl DataPlane {
                 &mut self.groups,
                 env,
             );
+        } else {
+            router::discard_forwarded(reply, env);
         }
     }
 
@@ -191,7 +207,10 @@ impl DataPlane {
                     self.on_frames_lost(from, env);
                 }
             }
-            Signal::Busy { bytes } => _ = self.allow_for_bytes(bytes, env),
+            // Its sender counts on one step for each MiB.
+            Signal::Busy { bytes } => {
+                self.extend_timeouts((bytes as u64 >> 20).saturating_mul(ALLOWANCE_STEP_NS), env.now_ns())
+            }
             Signal::CountCopies { session, group, token } => {
                 let replica = self.groups.get(GroupId(group));
                 let answer = match replica.and_then(|replica| replica.copies(token, env.shared)) {
@@ -265,41 +284,20 @@ impl DataPlane {
             .for_each(env, &is_affected, &mut |replica, env| replica.step(Step::Unreachable(peer), env));
     }
 
-    /// All groups share a thread and a disk, so a large payload in one must not cause elections in the others, here or at the peers.
-    pub(crate) fn announce_large_payload(&mut self, env: &mut Env<'_>) {
-        let bytes = core::mem::take(&mut env.shared.largest_payload);
-        if bytes >= LARGE_BYTES && self.allow_for_bytes(bytes, env) {
-            let peers = &env.shared.peers;
-            for peer in peers.others().filter(|peer| peers.boot_id(*peer).is_some()) {
-                peers.send(
-                    peer,
-                    Traffic::Control,
-                    crate::PeerFrame(Frame::Signal(Signal::Busy { bytes })),
-                    env.io,
-                );
-            }
+    /// Extends the failure-detection timeouts of all groups, unless a recent extension covers it.
+    fn extend_timeouts(&mut self, extra_ns: u64, now_ns: u64) {
+        let extra_ns = (extra_ns - extra_ns % ALLOWANCE_STEP_NS).min(ALLOWANCE_MAX_NS);
+        let (allowed_ns, since_ns) = self.allowance;
+        if extra_ns > allowed_ns || (extra_ns > 0 && now_ns >= since_ns + ALLOWANCE_LASTS_NS / 5) {
+            self.allowance = (extra_ns, now_ns);
+            self.groups.unordered_mut().for_each(|replica| replica.extend_timeouts(extra_ns, now_ns));
         }
     }
 
-    /// Returns `false` if a recent allowance already covers it.
-    fn allow_for_bytes(&mut self, bytes: usize, env: &Env<'_>) -> bool {
-        let ((allowed_bytes, since_ns), now_ns) = (self.allowance, env.now_ns());
-        if bytes / LARGE_BYTES <= allowed_bytes / LARGE_BYTES && now_ns < since_ns + ALLOWANCE_LASTS_NS / 5 {
-            return false;
-        }
-        self.allowance = (bytes, now_ns);
-        self.groups.unordered_mut().for_each(|replica| replica.allow_for_bytes(bytes, now_ns));
-        true
-    }
-
-    /// By how much a recent large payload extends the peers' silence limit.
+    /// By how much the peers' silence limit is extended.
     fn allowance_ns(&self, now_ns: u64) -> u64 {
-        let (bytes, since_ns) = self.allowance;
-        if now_ns < since_ns + ALLOWANCE_LASTS_NS {
-            (bytes / LARGE_BYTES).min(30) as u64 * ALLOWANCE_NS_PER_MIB
-        } else {
-            0
-        }
+        let (extra_ns, since_ns) = self.allowance;
+        if now_ns < since_ns + ALLOWANCE_LASTS_NS { extra_ns } else { 0 }
     }
 
     pub(crate) fn on_replica_timer(&mut self, group: GroupId, timer: ReplicaTimer, env: &mut Env<'_>) {
@@ -320,8 +318,7 @@ impl DataPlane {
         if self.next_ping_ns > 0 && self.groups.len() >= MANY_GROUPS {
             // If an overloaded node timed out in all its groups, the elections would keep it overloaded.
             let late_ns = now_ns.saturating_sub(self.next_ping_ns).min(ALLOWANCE_LASTS_NS);
-            env.shared
-                .note_payload((LATENESS_FACTOR * late_ns / ALLOWANCE_NS_PER_MIB) as usize * LARGE_BYTES);
+            self.extend_timeouts(LATENESS_FACTOR * late_ns, now_ns);
         }
         self.next_ping_ns = now_ns + timeout_ns / 3;
         env.shared.timers.set(TimerKey::Ping, self.next_ping_ns);
@@ -333,6 +330,7 @@ impl DataPlane {
         for group in env.shared.budgets.next_campaigns() {
             self.with_replica(group, env, |replica, env| replica.on_timer(ReplicaTimer::Protocol, env));
         }
+        large_frames::report_progress(env);
         groups::capacity::tick(&mut self.groups, env);
         if !Feature::PeerFrames.is_in(version) || !is_on_time {
             return;

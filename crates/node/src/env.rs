@@ -16,6 +16,7 @@ use crate::completion::{Completion, Origin};
 use crate::holds::Holds;
 use crate::interpreters::Interpreters;
 use crate::jobs::Jobs;
+use crate::large_frames::LargeFrames;
 use crate::memory::Memory;
 use crate::notices::{Module, Notice};
 use crate::peers::Peers;
@@ -71,6 +72,7 @@ pub(crate) struct Shared {
     pub(crate) jobs: Jobs,
     pub(crate) progress: Progress,
     pub(crate) interpreters: Interpreters,
+    pub(crate) large_frames: LargeFrames,
     pub(crate) holds: Holds,
     pub(crate) arena: DraftArena,
     /// The memory used by all replicas' data, as of their last flush.
@@ -83,8 +85,6 @@ pub(crate) struct Shared {
     pub(crate) calls: VecDeque<Call>,
     /// Something that routing depends on changed in this batch.
     pub(crate) routes_changed: bool,
-    /// The size of the largest command or reply of this batch.
-    pub(crate) largest_payload: usize,
     pub(crate) is_leaving: bool,
     pub(crate) fatal: Option<String>,
 }
@@ -104,6 +104,7 @@ impl Shared {
             timers: Timers::default(),
             counters: Counters::default(),
             budgets: Budgets::default(),
+            large_frames: LargeFrames::default(),
             holds: Holds::default(),
             arena: DraftArena::default(),
             used_memory: 0,
@@ -114,7 +115,6 @@ impl Shared {
             resumes: VecDeque::new(),
             calls: VecDeque::new(),
             routes_changed: false,
-            largest_payload: 0,
             is_leaving: false,
             fatal: None,
         }
@@ -127,9 +127,11 @@ impl Shared {
         self.used_memory.max(EMPTY_NODE_BYTES)
     }
 
-    #[inline]
-    pub(crate) fn note_payload(&mut self, bytes: usize) {
-        self.largest_payload = self.largest_payload.max(bytes);
+    /// Frees a reply that nobody waits for any more; a large one in a job.
+    pub(crate) fn discard_reply(&mut self, reply: keypact_resp::Value) {
+        if crate::wire::value::measure(&reply).is_none() {
+            self.jobs.discard(reply);
+        }
     }
 
     /// The name of the group's keyspace, or `catalog`.

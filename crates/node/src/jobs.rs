@@ -11,10 +11,10 @@ use std::sync::{Arc, PoisonError};
 
 use keypact_protocol::GroupId;
 
-use crate::NodeOptions;
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
 use crate::notices::Module;
+use crate::{NodeOptions, SessionId};
 
 /// The most jobs that run at once, and so the most threads that a driver needs.
 pub const JOBS_MAX: usize = 64;
@@ -28,6 +28,10 @@ pub(crate) enum Owner {
     Replica(GroupId),
     /// The module gets `Notice::JobDone` with this tag.
     Module(Module, u64),
+    /// The router's state of a client connection.
+    Connection(SessionId),
+    FrameEncoder,
+    FrameDecoder,
 }
 
 /// Jobs of one lane start in order.
@@ -39,6 +43,8 @@ pub(crate) enum Lane {
     Reads(KeyspaceId),
     /// Compilation of scripts and libraries.
     Compilation,
+    /// Encoding, decoding, dividing and merging of large commands and replies.
+    Payloads,
     Freeing,
 }
 

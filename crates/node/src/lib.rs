@@ -36,6 +36,7 @@ mod health;
 mod holds;
 mod interpreters;
 mod jobs;
+mod large_frames;
 mod memory;
 mod node;
 mod notices;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use keypact_coordination::raft;
 use keypact_protocol::{Context, GroupId, NodeId};
 
@@ -306,11 +307,17 @@ impl Peers {
         self.send_roster(None, None, io);
     }
 
-    /// Adds a part of a large reply, and returns the reply once it is complete.
-    pub(crate) fn assemble(&mut self, from: NodeId, part: &Part, now_ns: u64) -> Option<Frame> {
-        let peer = self.peers.get_mut(&from)?;
-        peer.part_received_ns = now_ns;
-        peer.assembly.add(part)
+    /// Adds a part of a large frame, and returns all parts once the frame is complete.
+    pub(crate) fn assemble(&mut self, from: NodeId, part: Part, now_ns: u64) -> Option<Vec<Bytes>> {
+        self.note_transfer(from, now_ns);
+        self.peers.get_mut(&from)?.assembly.add(part)
+    }
+
+    /// Records that a large frame to or from the peer is making progress.
+    pub(crate) fn note_transfer(&mut self, id: NodeId, now_ns: u64) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.part_received_ns = now_ns;
+        }
     }
 
     pub(crate) fn part_received_ns(&self, id: NodeId) -> u64 {

@@ -28,6 +28,8 @@ pub(crate) enum TimerKey {
     MoveThrottle,
     /// Eviction may be planned again.
     Eviction,
+    /// The next part of a large frame may be sent.
+    LargeFrames,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -57,10 +57,15 @@ impl Raft {
     pub fn allow_for_bytes(&mut self, bytes: usize, now_ns: u64) {
         let mebibytes = (bytes >> 20) as u64;
         if mebibytes > 0 {
-            let extra_ns = ns((mebibytes * ALLOWANCE_MS_PER_MIB).min(ALLOWANCE_MS_MAX));
-            if extra_ns >= self.allowance.at(now_ns) {
-                self.allowance = Allowance { extra_ns, until_ns: now_ns + ns(ALLOWANCE_LASTS_MS) };
-            }
+            self.extend_timeouts(ns((mebibytes * ALLOWANCE_MS_PER_MIB).min(ALLOWANCE_MS_MAX)), now_ns);
+        }
+    }
+
+    /// Extends the failure-detection timeouts for five seconds by `extra_ns`, unless they are extended by more.
+    #[doc(hidden)]
+    pub fn extend_timeouts(&mut self, extra_ns: u64, now_ns: u64) {
+        if extra_ns >= self.allowance.at(now_ns) {
+            self.allowance = Allowance { extra_ns, until_ns: now_ns + ns(ALLOWANCE_LASTS_MS) };
         }
     }
 

@@ -94,6 +94,11 @@ pub trait NodeIo {
     fn spawn(&mut self, job: Job) -> Option<Job> {
         Some(job)
     }
+    /// The bytes of [`Traffic::Bulk`] that wait to be sent to a peer. The node paces large frames by it.
+    #[doc(hidden)]
+    fn queued_bytes(&self, _to: NodeId) -> usize {
+        0
+    }
     /// Writes a line to the operator's log.
     fn log(&mut self, event: LogEvent);
 }

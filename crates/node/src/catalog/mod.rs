@@ -323,6 +323,12 @@ impl Catalog {
         keyspace.is_none_or(|keyspace| self.database_groups(keyspace.database).binary_search(&group).is_ok())
     }
 
+    /// A copy that has only the keyspaces and their groups, for a job that routes keys. O(groups).
+    pub(crate) fn clone_routing(&self) -> Catalog {
+        let (topology, routes) = (self.topology.clone(), self.routes());
+        Catalog { version: self.version, topology, routes, ..Catalog::default() }
+    }
+
     /// The group of a database that has exactly one.
     #[inline]
     pub(crate) fn sole_group(&self, database: u8) -> Option<GroupId> {

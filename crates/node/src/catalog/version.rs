@@ -68,6 +68,8 @@ features! {
     ScriptKill = 3,
     /// Blocked clients name their connection, so that a leader can wake those of several nodes at once, and are renewed in batches.
     WaiterTurns = 3,
+    /// A large forwarded command travels in parts.
+    CommandsInParts = 3,
 }
 
 impl Feature {

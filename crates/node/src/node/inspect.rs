@@ -164,6 +164,20 @@ impl Node {
         self.plane.groups.get(group).is_some_and(Replica::is_lent)
     }
 
+    /// Whether a read may have a very large reply, as far as the local replicas show.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_long_read(&self, database: u8, command: &keypact_data::Command) -> bool {
+        const LONG_NS: u64 = 5_000_000;
+        let Some(key) = command.keys().next() else { return keypact_data::is_listing(command) };
+        let replica =
+            self.shared.catalog.resolve(database, key).and_then(|group| self.plane.groups.get(group));
+        replica.is_some_and(|replica| {
+            replica.is_lent()
+                || replica.partition().is_some_and(|partition| partition.cost_ns(command) >= LONG_NS)
+        })
+    }
+
     /// The node's jobs. O(1).
     #[doc(hidden)]
     #[must_use]

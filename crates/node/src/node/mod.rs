@@ -131,6 +131,11 @@ impl Node {
         match env.shared.jobs.finish(job) {
             (Owner::Nobody, _) => {}
             (Owner::Module(module, tag), output) => env.notify(module, Notice::JobDone { tag, output }),
+            (Owner::Connection(session), output) => {
+                self.plane.router.on_job_done(session, job, output, &mut self.plane.groups, env)
+            }
+            (Owner::FrameEncoder, output) => crate::large_frames::on_encoded(job, output, env),
+            (Owner::FrameDecoder, output) => self.plane.on_frame_decoded(job, output, env),
             (Owner::Replica(group), output) => match self.plane.groups.activate(group, env.shared) {
                 Some(replica) => {
                     env.shared.note_progress(group, Cause::Jobs, context.now_ns);
@@ -177,11 +182,10 @@ impl Node {
         self.settle(context, io);
     }
 
-    /// Reports that this many bytes of one client command have arrived. If it is large, the peers are warned when the batch ends,
-    /// before executing it stalls this node.
+    /// Does nothing: a large command needs no announcement, because worker threads handle it.
     #[inline]
     pub fn expect_command(&mut self, bytes: usize) {
-        self.shared.note_payload(bytes);
+        let _ = bytes;
     }
 
     fn finish_batch(&mut self, context: Context, io: &mut dyn NodeIo) {
@@ -196,7 +200,7 @@ impl Node {
         if !env.shared.jobs.is_idle() {
             env.shared.schedule_progress_round(context.now_ns);
         }
-        self.plane.announce_large_payload(env);
+        crate::large_frames::flush(env);
         self.plane.groups.release_log(|| self.plane.lifecycle.oldest_needed_lsn(), env);
         env.shared.peers.send_heartbeats(context.wall_ms, env.io);
         if let Some(at_ns) = env.shared.timers.next_wish() {
@@ -384,7 +388,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
             env.notify_all(Notice::Start);
         }
         Event::SessionClosed(session) => {
-            plane.router.close(session);
+            plane.router.close(session, &mut env.shared.jobs);
             env.notify(Module::Session, Notice::Closed(session));
             env.notify(Module::Backup, Notice::Closed(session));
         }
@@ -436,6 +440,8 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
             TimerKey::Ping => plane.ping_round(env),
             TimerKey::LazySync => plane.groups.on_lazy_sync_due(),
             TimerKey::MoveThrottle => crate::budgets::move_throttle::release(env),
+            // The end of the batch sends it.
+            TimerKey::LargeFrames => {}
             TimerKey::Eviction => env.shared.limits.request_plan(),
             TimerKey::Free => plane.lifecycle.free_garbage(env),
         }

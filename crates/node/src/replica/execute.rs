@@ -22,6 +22,9 @@ const KEEP_AWAKE_NS: u64 = 100 * MS;
 /// A larger command gets its own buffer, which the shared arena would keep alive.
 const ARENA_BYTES_MAX: usize = 64 << 10;
 
+/// A read with more arguments is assumed to name an expired key if there is any, because looking them up would take long.
+const LOOKED_UP_KEYS_MAX: usize = 4_096;
+
 /// What a read must see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Freshness {
@@ -107,8 +110,13 @@ impl Replica {
     /// Whether the read touches a key whose expiry time has passed, but by no entry's stamp yet.
     pub(super) fn needs_tick(&self, command: &Command, freshness: Freshness, env: &Env<'_>) -> bool {
         let is_strong = self.reads != ReadPolicy::Stale && (freshness == Freshness::Policy || self.leads());
-        let meets_deadline =
-            |partition: &Partition| partition.read_meets_deadline(command, self.context(env.context).wall_ms);
+        let meets_deadline = |partition: &Partition| {
+            let wall_ms = self.context(env.context).wall_ms;
+            match command.arguments().len() > LOOKED_UP_KEYS_MAX {
+                true => partition.has_deadline_at_or_before(wall_ms),
+                false => partition.read_meets_deadline(command, wall_ms),
+            }
+        };
         is_strong && self.partition().is_some_and(meets_deadline) && !Bug::ExpiredReadWithoutTick.is_planted()
     }
 
@@ -132,8 +140,8 @@ impl Replica {
         if !self.adapter.can_read_now(self.read_level(freshness), now_ns)
             || is_listing(command)
             || self.fences.block(command)
-            || partition.read_meets_deadline(command, wall_ms)
             || !env.shared.jobs.admit_inline(partition.cost_ns(command))
+            || partition.read_meets_deadline(command, wall_ms)
         {
             return None;
         }
@@ -440,7 +448,6 @@ impl Replica {
 #[inline]
 pub(crate) fn draft(command: &Command, env: &mut Env<'_>) -> Draft {
     let bytes = command.encoded_len();
-    env.shared.note_payload(bytes);
     if bytes > ARENA_BYTES_MAX {
         return DraftArena::default().draft(bytes, |buffer| command.encode(buffer));
     }

@@ -327,10 +327,10 @@ impl Replica {
         self.drive(env, |adapter, fx| Some(as_raft(adapter)?.ask(body, fx)))
     }
 
-    /// Extends Raft's failure-detection timeouts while the nodes handle a payload of this size.
-    pub(crate) fn allow_for_bytes(&mut self, bytes: usize, now_ns: u64) {
+    /// Extends Raft's failure-detection timeouts for a few seconds.
+    pub(crate) fn extend_timeouts(&mut self, extra_ns: u64, now_ns: u64) {
         if let Some(raft) = as_raft(&mut *self.adapter) {
-            raft.allow_for_bytes(bytes, now_ns);
+            raft.extend_timeouts(extra_ns, now_ns);
         }
     }
 

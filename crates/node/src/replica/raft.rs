@@ -101,8 +101,8 @@ impl RaftAdapter {
         self.host.protocol()
     }
 
-    pub(super) fn allow_for_bytes(&mut self, bytes: usize, now_ns: u64) {
-        self.host.protocol_mut().allow_for_bytes(bytes, now_ns);
+    pub(super) fn extend_timeouts(&mut self, extra_ns: u64, now_ns: u64) {
+        self.host.protocol_mut().extend_timeouts(extra_ns, now_ns);
     }
 
     pub(super) fn receive(&mut self, from: NodeId, message: Message, fx: &mut Effects<'_>) {

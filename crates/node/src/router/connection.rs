@@ -1,5 +1,7 @@
 //! Assigns a connection's commands to groups, in order.
 
+mod offload;
+
 use keypact_data::internal::Owner;
 use keypact_data::{Command, Partition, Place, transaction};
 use keypact_protocol::{GroupId, NodeId};
@@ -10,11 +12,12 @@ use super::fan_out::{FanOut, Progress};
 use super::queue::{Header, Queue, Queued, Recipient, Request};
 use super::stream::Stream;
 use super::{Input, Routing, SWEEP_NS, Scope};
+use crate::api::job::JobId;
 use crate::catalog::Feature;
 use crate::env::{Call, Env, Resume, Shared};
 use crate::notices::{Module, Notice};
 use crate::wire::Token;
-use crate::{CATALOG, DEFAULT, SessionId, errors};
+use crate::{CATALOG, Catalog, DEFAULT, SessionId, errors};
 
 /// The module that answers a command, if the router does not.
 fn module_of(command: &Command) -> Option<Module> {
@@ -27,8 +30,11 @@ fn module_of(command: &Command) -> Option<Module> {
 }
 
 /// What to do with a command.
+#[derive(Clone, Copy)]
 enum Plan {
     Group(GroupId),
+    /// A job must look at its keys first.
+    ManyKeys,
     /// It runs alone: a fan-out, or a command of the node itself.
     Barrier,
     /// A barrier too: it must be atomic across partitions.
@@ -44,6 +50,7 @@ enum Plan {
 
 enum Barrier {
     FanOut(FanOut),
+    FanOutInJob,
     Wait(Wait),
     /// A module has the command, and enforces its deadline.
     Admin,
@@ -86,6 +93,9 @@ pub(super) struct Connection {
     next_order: u64,
     /// Whether the router lists it as busy.
     pub(super) is_listed: bool,
+    /// No queued command is routed while it runs.
+    job: Option<JobId>,
+    key_plan: Option<offload::KeyPlan>,
 }
 
 impl Connection {
@@ -96,6 +106,8 @@ impl Connection {
             barrier: None,
             next_order: 0,
             is_listed: false,
+            job: None,
+            key_plan: None,
         }
     }
 
@@ -210,8 +222,11 @@ impl Connection {
 
     /// Continues the barrier, if there is one, and then routes what can be routed.
     fn advance(&mut self, scope: &mut Scope<'_, '_>) {
-        while self.follow_catalog(scope.env.shared) && self.advance_barrier(scope) && self.route_next(scope) {
-        }
+        while self.job.is_none()
+            && self.follow_catalog(scope.env.shared)
+            && self.advance_barrier(scope)
+            && self.route_next(scope)
+        {}
         if self.queue.unrouted.is_empty() {
             self.queue.unrouted.shrink_to(4);
         }
@@ -234,7 +249,12 @@ impl Connection {
     /// Returns whether a command left the queue.
     fn route_next(&mut self, scope: &mut Scope<'_, '_>) -> bool {
         let Some(next) = self.queue.unrouted.front() else { return false };
-        let (plan, header) = (plan(&next.request, next.pinned_to, scope.env.shared), next.request.header);
+        let plan = match plan(&next.request, next.pinned_to, scope.env.shared) {
+            Plan::ManyKeys => self.plan_many_keys(scope).unwrap_or(Plan::ManyKeys),
+            plan => plan,
+        };
+        let next = &self.queue.unrouted[0];
+        let header = next.request.header;
         let plan = match plan {
             // The fan-out would include the group that has already executed a later command.
             Plan::Barrier | Plan::Transaction if next.is_overtaken => Plan::Refuse(errors::repartitioning),
@@ -251,7 +271,7 @@ impl Connection {
                 scope.env.shared.calls.push_back(Call::ConfirmCatalog);
                 true
             }
-            Plan::Hold => true,
+            Plan::Hold | Plan::ManyKeys => true,
             Plan::NoDatabase | Plan::Refuse(_) => false,
         };
         let Some(Queued { mut request, .. }) = self.queue.unrouted.pop_front_if(|_| !must_wait) else {
@@ -270,7 +290,7 @@ impl Connection {
                 Ok(barrier) => self.barrier = Some(Box::new((header, barrier))),
                 Err(reply) => self.queue.reply(&header, reply, scope.env),
             },
-            Plan::NoDatabase | Plan::Unconfirmed | Plan::Hold => {
+            Plan::NoDatabase | Plan::Unconfirmed | Plan::Hold | Plan::ManyKeys => {
                 let reply = Partition::new([0; 16]).read(scope.env.context.wall_ms, &request.command);
                 self.queue.reply(&header, reply, scope.env);
             }
@@ -318,43 +338,48 @@ impl Connection {
             self.queue.postpone_deadline(header, self.queue.progress_ns);
             let header = *header;
             let progress = match barrier {
-                Barrier::Admin | Barrier::Transaction => return false,
+                Barrier::Admin | Barrier::Transaction | Barrier::FanOutInJob => return false,
                 Barrier::Wait(wait) => match wait.poll(self.queue.session, scope) {
                     Some(reply) => Progress::Done(reply),
                     None => return false,
                 },
-                Barrier::FanOut(fan_out) => {
-                    fan_out.advance(core::mem::take(&mut self.queue.parts), header.arrived_ns, scope)
-                }
+                Barrier::FanOut(_) => match self.advance_fan_out(scope) {
+                    Some(progress) => progress,
+                    None => return false,
+                },
             };
-            match progress {
-                Progress::Done(reply) => self.end_barrier(reply, scope.env),
-                Progress::Stalled => {
-                    self.queue.is_stalled = true;
-                    return false;
-                }
-                Progress::Send(parts) => {
-                    let header = Header {
-                        routed_ns: scope.env.now_ns(),
-                        recipient: Recipient::FanOut,
-                        is_pinned: true,
-                        ..header
-                    };
-                    for (seq, (group, command)) in (0..).zip(parts) {
-                        let header = Header { order: self.take_order(), seq, ..header };
-                        self.streams.of(group).push(Request { header, command }, &mut self.queue, scope);
-                    }
-                }
+            self.follow_progress(header, progress, scope);
+            if self.queue.is_stalled {
+                return false;
             }
         }
         self.barrier.is_none()
+    }
+
+    fn follow_progress(&mut self, header: Header, progress: Progress, scope: &mut Scope<'_, '_>) {
+        match progress {
+            Progress::Done(reply) => self.end_barrier(reply, scope.env),
+            Progress::Stalled => self.queue.is_stalled = true,
+            Progress::Send(parts) => {
+                let header = Header {
+                    routed_ns: scope.env.now_ns(),
+                    recipient: Recipient::FanOut,
+                    is_pinned: true,
+                    ..header
+                };
+                for (seq, (group, command)) in (0..).zip(parts) {
+                    let header = Header { order: self.take_order(), seq, ..header };
+                    self.streams.of(group).push(Request { header, command }, &mut self.queue, scope);
+                }
+            }
+        }
     }
 
     fn end_barrier(&mut self, reply: Value, env: &mut Env<'_>) {
         let (header, barrier) = *self.barrier.take().expect("a barrier ends once");
         // Time spent behind a blocking command, or behind transactions that make progress, does not count against a deadline.
         let restarts_deadlines = match barrier {
-            Barrier::FanOut(_) => false,
+            Barrier::FanOut(_) | Barrier::FanOutInJob => false,
             Barrier::Transaction => !matches!(reply, Value::Error(_)),
             Barrier::Wait(_) | Barrier::Admin => true,
         };
@@ -459,12 +484,12 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
     }
     match catalog.sole_group(header.database) {
         Some(group) => Plan::Group(pinned_to.unwrap_or(group)),
-        None => plan_by_keys(command, header.database, pinned_to, shared),
+        None if offload::has_many_keys(command) => Plan::ManyKeys,
+        None => plan_by_keys(command, header.database, pinned_to, catalog),
     }
 }
 
-fn plan_by_keys(command: &Command, database: u8, pinned_to: Option<GroupId>, shared: &Shared) -> Plan {
-    let catalog = &shared.catalog;
+fn plan_by_keys(command: &Command, database: u8, pinned_to: Option<GroupId>, catalog: &Catalog) -> Plan {
     let mut keys = command.keys();
     let first_key = keys.next().unwrap_or_default();
     let Some(group) = catalog.resolve(database, first_key) else { return Plan::NoDatabase };

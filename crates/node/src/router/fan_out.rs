@@ -1,6 +1,6 @@
 //! Commands that cover several partitions. They run in rounds of one part per group, and are not atomic across groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
 use keypact_protocol::GroupId;
@@ -8,13 +8,26 @@ use keypact_resp::{Bulks, Value};
 
 use super::{Scope, scan_cursor};
 use crate::catalog::{DATABASES, KeyspaceState, Partitioning, Span};
-use crate::env::Shared;
+use crate::env::{MS, Shared};
+use crate::wire::value;
 use crate::{Catalog, DEFAULT, errors};
 
 /// One `SCAN` call continues into further partitions until it has found this many keys,
 const SCAN_KEYS: usize = 10;
 /// or has visited this many.
 const SCAN_ROUNDS: usize = 16;
+/// A round takes no further group's part once it has this many keys, because all its parts start in one turn.
+const ROUND_KEYS: usize = 8 << 10;
+/// The time to assign a key to its part and to place its reply.
+const NS_PER_KEY: u64 = 150;
+
+/// What a round needs to know of the node, besides the catalog.
+pub(super) struct Round {
+    /// The groups that a command without keys covers.
+    groups: Vec<GroupId>,
+    is_late: bool,
+    now_ns: u64,
+}
 
 pub(super) enum Progress {
     Send(Vec<(GroupId, Command)>),
@@ -36,9 +49,11 @@ enum Kind {
         groups: Vec<GroupId>,
         answered: usize,
     },
-    /// `pending` and `sent` hold the positions of keys, the latter for each part of the round.
+    /// Keys, given by position, go from `pending` to a part in `planned`, and with that to `sent` for one round.
     KeyByKey {
+        is_begun: bool,
         pending: Vec<usize>,
+        planned: VecDeque<(GroupId, Vec<usize>)>,
         sent: Vec<Vec<usize>>,
         total: i64,
     },
@@ -79,7 +94,6 @@ impl FanOut {
     }
 
     pub(super) fn new(command: Command, database: u8) -> Result<FanOut, Value> {
-        let keys = command.keys().count();
         let kind = match command.spec().name {
             "scan" => {
                 // An empty partition checks the syntax.
@@ -92,19 +106,42 @@ impl FanOut {
                 Kind::Scan { start, group, position, rounds: 0 }
             }
             "keyrange" => Kind::Range { groups: Vec::new(), answered: 0 },
-            _ if keys > 0 => Kind::KeyByKey { pending: (0..keys).collect(), sent: Vec::new(), total: 0 },
+            _ if command.keys().next().is_some() => {
+                let (pending, planned, sent) = Default::default();
+                Kind::KeyByKey { is_begun: false, pending, planned, sent, total: 0 }
+            }
             _ => Kind::Broadcast,
         };
-        let items = vec![Value::Null; if command.spec().name == "mget" { keys } else { 0 }];
-        Ok(FanOut { command, database, kind, items, has_written: false })
+        Ok(FanOut { command, database, kind, items: Vec::new(), has_written: false })
+    }
+
+    pub(super) fn round(&self, arrived_ns: u64, scope: &Scope<'_, '_>) -> Round {
+        let needs_groups = matches!(self.kind, Kind::Broadcast | Kind::Scan { .. });
+        let groups = if needs_groups { self.groups(scope) } else { Vec::new() };
+        Round { groups, is_late: scope.is_past_deadline(arrived_ns), now_ns: scope.env.now_ns() }
+    }
+
+    /// The estimated time of [`FanOut::advance`], which is only a lower bound if it is long.
+    pub(super) fn cost_ns(&self, replies: &[(u64, Value)]) -> u64 {
+        const LONG_NS: u64 = 100 * MS;
+        let mut cost_ns = NS_PER_KEY * self.command.arguments().len().max(self.items.len()) as u64;
+        for (_, reply) in replies {
+            let Some((elements, bytes)) = value::measure(reply).filter(|_| cost_ns < LONG_NS / 10) else {
+                return cost_ns.max(LONG_NS);
+            };
+            // An encoded list may have to be parsed.
+            let encoded = if let Value::Bulks(bulks) = reply { bulks.len() } else { 0 };
+            cost_ns += value::cost_ns(elements + encoded, bytes);
+        }
+        cost_ns
     }
 
     /// Takes the replies of the last round, if there was one, and plans the next.
     pub(super) fn advance(
         &mut self,
         mut replies: Vec<(u64, Value)>,
-        arrived_ns: u64,
-        scope: &mut Scope<'_, '_>,
+        round: &Round,
+        catalog: &Catalog,
     ) -> Progress {
         replies.sort_by_key(|(part, _)| *part);
         let replies: Vec<Value> = replies.into_iter().map(|(_, reply)| reply).collect();
@@ -116,15 +153,14 @@ impl FanOut {
             return self.fail(error.clone());
         }
         let is_outdated = replies.iter().any(is_error);
-        if is_outdated && scope.is_past_deadline(arrived_ns) {
+        if is_outdated && round.is_late {
             return self.fail(errors::repartitioning());
         }
-        let catalog = &scope.env.shared.catalog;
         match self.kind {
             Kind::KeyByKey { .. } => self.advance_keys(replies, catalog),
             _ if is_outdated => Progress::Stalled,
-            Kind::Broadcast => self.advance_broadcast(replies, scope),
-            Kind::Scan { .. } => self.advance_scan(replies, &self.groups(scope)),
+            Kind::Broadcast => self.advance_broadcast(replies, round),
+            Kind::Scan { .. } => self.advance_scan(replies, &round.groups),
             Kind::Range { .. } => self.advance_range(replies, catalog),
         }
     }
@@ -162,10 +198,9 @@ impl FanOut {
         groups.filter(|group| if is_default(group) { is_led_here(group) } else { covers_others }).collect()
     }
 
-    fn advance_broadcast(&mut self, mut replies: Vec<Value>, scope: &Scope<'_, '_>) -> Progress {
+    fn advance_broadcast(&mut self, mut replies: Vec<Value>, round: &Round) -> Progress {
         if replies.is_empty() {
-            let parts: Vec<_> =
-                self.groups(scope).into_iter().map(|group| (group, self.command.clone())).collect();
+            let parts: Vec<_> = round.groups.iter().map(|group| (*group, self.command.clone())).collect();
             return match parts.is_empty() {
                 true => Progress::Done(Partition::new([0; 16]).apply(1, 0, 0, &self.command)),
                 false => Progress::Send(parts),
@@ -176,7 +211,7 @@ impl FanOut {
             "keys" => concatenate(replies),
             "randomkey" => {
                 replies.retain(|reply| !reply.is_null());
-                let draw = scope.env.now_ns().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+                let draw = round.now_ns.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
                 (draw as usize).checked_rem(replies.len()).map_or(Value::Null, |at| replies.swap_remove(at))
             }
             _ => Value::ok(),
@@ -235,9 +270,14 @@ impl FanOut {
     }
 
     fn advance_keys(&mut self, replies: Vec<Value>, catalog: &Catalog) -> Progress {
-        let Kind::KeyByKey { pending, sent, total } = &mut self.kind else {
+        let Kind::KeyByKey { is_begun, pending, planned, sent, total } = &mut self.kind else {
             unreachable!("matched by the caller")
         };
+        if !core::mem::replace(is_begun, true) {
+            pending.extend(0..self.command.keys().count());
+            self.items
+                .resize(if self.command.spec().name == "mget" { pending.len() } else { 0 }, Value::Null);
+        }
         assert!(replies.len() == sent.len(), "each part is answered once");
         let had_round = !sent.is_empty();
         for (positions, reply) in sent.drain(..).zip(replies) {
@@ -260,7 +300,8 @@ impl FanOut {
                 parts.entry(group).or_default().push(position);
             }
         }
-        if parts.is_empty() {
+        planned.extend(parts);
+        if planned.is_empty() {
             let values = core::mem::take(&mut self.items);
             return Progress::Done(if values.is_empty() {
                 Value::Integer(*total)
@@ -268,11 +309,12 @@ impl FanOut {
                 Value::Array(values)
             });
         }
-        let commands = parts.iter().map(|(group, positions)| {
-            (*group, with_arguments(&self.command, positions.iter().copied().map(key)))
-        });
-        let commands = commands.collect();
-        sent.extend(parts.into_values());
+        let (mut commands, mut keys) = (Vec::new(), 0);
+        while let Some((group, positions)) = planned.pop_front_if(|_| keys < ROUND_KEYS) {
+            keys += positions.len();
+            commands.push((group, with_arguments(&self.command, positions.iter().copied().map(key))));
+            sent.push(positions);
+        }
         Progress::Send(commands)
     }
 }

@@ -16,9 +16,10 @@ use crate::replica::requests::{Ending, Origin, Ticket};
 use crate::replica::waiters::Turn;
 use crate::replica::{Admission, Freshness};
 use crate::timers::TimerKey;
-use crate::wire::parts::{self, PART_BYTES, REPLY_BYTES_MAX};
-use crate::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Token, value};
-use crate::{CATALOG, Forward, ForwardReply, PeerFrame, PeerMessage, Resolution, SessionId, Traffic, errors};
+use crate::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Token};
+use crate::{
+    CATALOG, Forward, ForwardReply, PeerMessage, Resolution, SessionId, Traffic, errors, large_frames,
+};
 
 const STREAMS_MAX: usize = 65_536;
 /// Commands of one stream that wait for their turn. More are refused, and the sender tries again once these are answered.
@@ -47,25 +48,15 @@ struct Sender {
 }
 
 impl Sender {
-    fn reply(self, place: u64, mut resolution: Resolution, token: Option<Token>, env: &mut Env<'_>) {
+    fn reply(self, place: u64, resolution: Resolution, token: Option<Token>, env: &mut Env<'_>) {
         let Key { node, boot_id, session, group } = self.key;
-        let mut bytes = if let Resolution::Value(value) = &resolution { value::size(value) } else { 0 };
-        if bytes > REPLY_BYTES_MAX {
-            let error =
-                Value::error("ERR", "the command ran, but its reply exceeds the 1 GiB that can be forwarded");
-            (resolution, bytes) = (Resolution::Value(error), 0);
-        }
         env.shared.counters.redirects +=
             u64::from(matches!(resolution, Resolution::Redirect { .. } | Resolution::Forgotten));
         let reply = ForwardReply { life: boot_id, session, generation: self.generation, place, resolution };
         if self.is_version_1 {
             env.send(node, Traffic::Bulk, Frame::Message(PeerMessage::ForwardReply(reply)));
-        } else if bytes <= PART_BYTES {
-            env.send(node, Traffic::Bulk, Frame::Reply { group, token, reply });
         } else {
-            let id = boot_id ^ self.generation.rotate_left(32) ^ place;
-            let parts = parts::split(&PeerFrame(Frame::Reply { group, token, reply }), bytes, id);
-            parts.for_each(|part| env.send(node, Traffic::Bulk, part));
+            large_frames::send(node, Frame::Reply { group, token, reply }, env);
         }
     }
 
@@ -297,7 +288,7 @@ impl Inbound {
         groups: &Groups,
         env: &mut Env<'_>,
     ) {
-        let Some(stream) = self.streams.get_mut(&id) else { return };
+        let Some(stream) = self.streams.get_mut(&id) else { return super::discard_ending(ending, env) };
         let at = stream.in_flight.iter().position(|other| *other == place);
         stream.in_flight.remove(at.expect("a command ends once"));
         stream.unapplied_from = stream.unapplied_from.max(place + 1);

@@ -21,12 +21,14 @@ use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 
 pub(crate) use self::fan_out::goes_key_by_key;
+use crate::api::job::JobId;
 use crate::env::{Env, MS, Shared, Table};
 use crate::groups::Groups;
+use crate::jobs::{Jobs, Output};
 use crate::replica::requests::Ending;
 use crate::timers::TimerKey;
 use crate::wire::{Inquiry, StreamStatus, Token};
-use crate::{ForwardReply, SessionId};
+use crate::{ForwardReply, Resolution, SessionId};
 use connection::Connection;
 use leaders::Leaders;
 pub(crate) use queue::Recipient;
@@ -111,6 +113,22 @@ pub(crate) enum Input {
     },
 }
 
+/// Frees the reply to a command that has timed out, or whose client has left.
+#[cold]
+fn discard_ending(ending: Ending, env: &mut Env<'_>) {
+    if let Ending::Reply(value, _) = ending {
+        env.shared.discard_reply(value);
+    }
+}
+
+/// The same for a forwarded command.
+#[cold]
+pub(crate) fn discard_forwarded(reply: ForwardReply, env: &mut Env<'_>) {
+    if let Resolution::Value(value) = reply.resolution {
+        env.shared.discard_reply(value);
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Router {
     connections: Table<SessionId, Connection>,
@@ -146,13 +164,37 @@ impl Router {
 
     #[inline]
     pub(crate) fn step(&mut self, session: SessionId, input: Input, groups: &mut Groups, env: &mut Env<'_>) {
-        if let Some(connection) = self.connections.get_mut(&session) {
-            connection.step(input, &mut Scope { common: &mut self.common, groups, env });
+        match (self.connections.get_mut(&session), input) {
+            (Some(connection), input) => {
+                connection.step(input, &mut Scope { common: &mut self.common, groups, env })
+            }
+            (None, Input::Completed { ending, .. }) => discard_ending(ending, env),
+            (None, Input::Reply { reply, .. }) => discard_forwarded(reply, env),
+            (None, _) => {}
         }
     }
 
-    pub(crate) fn close(&mut self, session: SessionId) {
-        self.connections.remove(&session);
+    pub(crate) fn on_job_done(
+        &mut self,
+        session: SessionId,
+        job: JobId,
+        output: Output,
+        groups: &mut Groups,
+        env: &mut Env<'_>,
+    ) {
+        match self.connections.get_mut(&session).filter(|connection| connection.awaits(job)) {
+            Some(connection) => {
+                connection.on_job_done(output, &mut Scope { common: &mut self.common, groups, env })
+            }
+            None => env.shared.jobs.discard(output),
+        }
+    }
+
+    pub(crate) fn close(&mut self, session: SessionId, jobs: &mut Jobs) {
+        let closed = self.connections.remove(&session);
+        if let Some(connection) = closed.filter(|connection| connection.holds_large_fan_out(jobs)) {
+            jobs.discard(connection);
+        }
     }
 
     pub(crate) fn reset(&mut self, session: SessionId) {

@@ -339,13 +339,14 @@ impl Stream {
             has_envelope,
         });
         scope.env.shared.counters.forwarded += 1;
-        // The warning overtakes the command, so it arrives before the leader stalls.
-        scope.env.shared.note_payload(forward.command.arguments().buffer.len());
         let frame = match target.boot_id {
             Some(_) => Frame::Forward { group, conditions, forward },
             None => Frame::Message(PeerMessage::Forward(forward)),
         };
-        scope.env.send(target.node, Traffic::Bulk, frame);
+        match target.boot_id.is_some() && scope.env.shared.catalog.supports(Feature::CommandsInParts) {
+            true => crate::large_frames::send(target.node, frame, scope.env),
+            false => scope.env.send(target.node, Traffic::Bulk, frame),
+        }
         None
     }
 
@@ -413,7 +414,7 @@ impl Stream {
         };
         // Once a later command has ended, resending would break the order.
         let kept = self.last_local.take_if(|kept| kept.header.order <= order);
-        let Some(header) = header else { return };
+        let Some(header) = header else { return super::discard_ending(ending, scope.env) };
         match ending {
             Ending::Reply(value, token) => self.answer(&header, value, token, queue, scope.env),
             Ending::Overloaded => {
@@ -453,8 +454,12 @@ impl Stream {
     ) {
         let is_current =
             |route: &&mut Route| route.target.node == from && route.generation == reply.generation;
-        let Some(route) = self.route.as_mut().filter(is_current) else { return };
-        let Some(at) = self.sent.iter().position(|sent| sent.place == reply.place) else { return };
+        let Some(route) = self.route.as_mut().filter(is_current) else {
+            return super::discard_forwarded(reply, scope.env);
+        };
+        let Some(at) = self.sent.iter().position(|sent| sent.place == reply.place) else {
+            return super::discard_forwarded(reply, scope.env);
+        };
         if matches!(reply.resolution, Resolution::Redirect { .. } | Resolution::Forgotten) {
             // Neither this command nor any later one was applied. Earlier ones will still be answered.
             route.is_closed = true;

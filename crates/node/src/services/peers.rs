@@ -7,8 +7,7 @@ use super::{Notice, Services};
 use crate::catalog::Feature;
 use crate::peers::Peers;
 use crate::wire::Frame;
-use crate::wire::parts::{self, PART_BYTES};
-use crate::{LogLevel, Member, PeerFrame, Roster, Traffic};
+use crate::{LogLevel, Member, Roster, Traffic};
 
 impl Services<'_> {
     pub(crate) fn peers(&self) -> &Peers {
@@ -77,19 +76,8 @@ impl Services<'_> {
         }
     }
 
-    /// Sends a message of any size to the same module on a peer whose boot id is known. `id` must differ between messages.
-    pub(crate) fn send_in_parts(&mut self, to: NodeId, id: u64, bytes: Bytes) {
-        let (size, frame) = (bytes.len(), Frame::Module { module: self.module, bytes });
-        if size <= PART_BYTES {
-            return self.env.send(to, Traffic::Bulk, frame);
-        }
-        self.announce_load(size);
-        parts::split(&PeerFrame(frame), size, id).for_each(|part| self.env.send(to, Traffic::Bulk, part));
-    }
-
-    /// Extends the failure-detection timeouts, here and at the peers, as a payload of this size does.
-    pub(crate) fn announce_load(&mut self, bytes: usize) {
-        self.env.shared.note_payload(bytes);
-        self.plane.announce_large_payload(&mut self.env);
+    /// Sends a message of any size to the same module on a peer whose boot id is known.
+    pub(crate) fn send_in_parts(&mut self, to: NodeId, bytes: Bytes) {
+        crate::large_frames::send(to, Frame::Module { module: self.module, bytes }, &mut self.env);
     }
 }

@@ -16,6 +16,7 @@ mod long_jobs;
 mod long_transactions;
 mod members;
 mod memory;
+mod payloads;
 mod pipelines;
 mod reads;
 mod recovery;

@@ -1,5 +1,7 @@
 //! Runs one client's transaction at the client's node: plans attempts, retries them, and enforces the deadline.
 
+use std::sync::Arc;
+
 use keypact_data::transaction::Request;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -9,7 +11,8 @@ use super::barriers::Barriers;
 use super::computation::Computed;
 use super::link::live_leader;
 use super::message::{AttemptId, Response};
-use super::plan::{Obstacle, plan};
+use super::plan::Obstacle;
+use super::planning::{self, Planned};
 use super::shares::Shares;
 use super::{Common, tag};
 use crate::catalog::System;
@@ -38,6 +41,8 @@ enum State {
     Waiting {
         until_ns: u64,
     },
+    /// A job is making the plan.
+    Planning,
     Locked(Box<Attempt>),
     Divided(Box<Shares>),
     /// Committed, but not known to be applied in every partition.
@@ -48,7 +53,9 @@ enum State {
 pub(super) struct Driver {
     id: AttemptId,
     caller: Caller,
-    request: Request,
+    request: Arc<Request>,
+    /// A job's plan for the next attempt.
+    planned: Option<Box<Planned>>,
     state: State,
     arrived_ns: u64,
     /// When the request arrived, or last showed progress. The deadline counts from then.
@@ -64,7 +71,8 @@ impl Driver {
         Driver {
             id: AttemptId { node: cx.id(), boot_id: cx.boot_id(), driver: number, attempt: 0 },
             caller,
-            request,
+            request: Arc::new(request),
+            planned: None,
             state: State::Waiting { until_ns: 0 },
             arrived_ns: cx.now_ns(),
             progress_ns: cx.now_ns(),
@@ -93,6 +101,13 @@ impl Driver {
         }
     }
 
+    pub(super) fn planned(&mut self, cx: &mut Services<'_>, common: &mut Common, planned: Planned) {
+        assert!(matches!(self.state, State::Planning), "a driver waits for its plan");
+        self.progress_ns = cx.now_ns();
+        (self.planned, self.state) = (Some(Box::new(planned)), State::Waiting { until_ns: 0 });
+        self.wake(cx, common);
+    }
+
     fn wait(&mut self, cx: &mut Services<'_>, until_ns: u64) {
         self.state = State::Waiting { until_ns };
         super::wake_by(cx, tag::RETRY, until_ns);
@@ -109,7 +124,11 @@ impl Driver {
 
     /// The error is a group that must have a leader first.
     fn start(&mut self, cx: &mut Services<'_>, common: &mut Common) -> Result<Option<Ending>, GroupId> {
-        let plan = match plan(&self.request, cx.catalog()) {
+        let Some(plan) = planning::obtain(cx, self.id.driver, &self.request, self.planned.take()) else {
+            self.state = State::Planning;
+            return Ok(None);
+        };
+        let plan = match plan {
             _ if cx.holds().is_restoring => return Ok(Some(Ending::Aborted(errors::loading()))),
             _ if self.id.attempt == u16::MAX => return Ok(Some(self.time_out(cx))),
             Ok(plan) => plan,
@@ -200,7 +219,7 @@ impl Driver {
             State::Locked(attempt) => attempt.progress_ns(cx, Services::progress_ns),
             State::Divided(shares) => shares.progress_ns(cx),
             State::Applying(barriers) => barriers.progress_ns(cx),
-            State::Waiting { .. } | State::Done => 0,
+            State::Waiting { .. } | State::Planning | State::Done => 0,
         });
         if self.progress_ns > self.arrived_ns {
             cx.note_connection_progress(self.caller.session, self.progress_ns);

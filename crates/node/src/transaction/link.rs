@@ -85,7 +85,7 @@ impl Link {
             *number += 1;
             let bytes = postcard::to_allocvec(&([cx.boot_id(), receiver, *number], messages))
                 .expect("a vector takes any length");
-            cx.send_in_parts(to, cx.boot_id() ^ *number, bytes.into());
+            cx.send_in_parts(to, bytes.into());
         }
     }
 }

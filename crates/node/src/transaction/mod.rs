@@ -17,6 +17,7 @@ mod inspect;
 mod link;
 mod message;
 mod plan;
+mod planning;
 mod reservations;
 mod round;
 mod shares;
@@ -58,6 +59,8 @@ mod tag {
     pub(super) const RETRY: u64 = 1;
     /// The request that creates the coordinator's group. No share has this tag, since drivers count from 1.
     pub(super) const CREATE: u64 = 0;
+    /// A job that plans a large request.
+    pub(super) const PLANNING: u64 = 4;
     /// A job that evaluates a round.
     pub(super) const ROUND: u64 = 0;
     /// A job between two rounds.
@@ -196,6 +199,15 @@ impl Transactions {
             {
                 if let Some((site, link)) = self.site(cx, group) {
                     site.reservations.returned(cx, link);
+                }
+            }
+            Notice::JobDone { tag: tag::PLANNING, output } => {
+                let planned: planning::Planned = output.take();
+                match self.drivers.contains_key(&planned.driver) {
+                    true => {
+                        self.with_driver(planned.driver, |driver, common| driver.planned(cx, common, planned))
+                    }
+                    false => cx.discard(planned),
                 }
             }
             Notice::JobDone { tag: tag::ROUND, output } => {

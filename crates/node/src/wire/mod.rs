@@ -55,7 +55,7 @@ pub(crate) enum Signal {
         wall_ms: u64,
         wants_frequent: bool,
     },
-    /// The sender is handling a command or reply of this size, which may delay its heartbeats.
+    /// Sent only by releases without worker threads: the sender is handling a payload of this size, which may delay its heartbeats.
     Busy {
         bytes: usize,
     },

@@ -1,14 +1,54 @@
-//! Large replies travel as a sequence of parts, so that no frame exceeds the link's limit.
+//! A large frame travels as a sequence of parts, so that none exceeds the link's limit or takes long to copy.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use keypact_protocol::Wire;
+use keypact_resp::Value;
 
-use super::{Frame, PeerFrame};
+use super::message::{ForwardReply, Resolution, take_head};
+use super::{Conditions, FORWARD, Frame, MODULE, PeerFrame, REPLY, Token, value};
+use crate::notices::Module;
 
 /// The payload of one part.
 pub(crate) const PART_BYTES: usize = 1 << 20;
 /// The largest reply that is forwarded.
-pub(crate) const REPLY_BYTES_MAX: usize = 1 << 30;
+const REPLY_BYTES_MAX: usize = 1 << 30;
+
+/// Frames between two nodes that keep their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Flow {
+    /// The forwarded commands of this session.
+    Commands(u64),
+    Replies(u64),
+    Module(Module),
+}
+
+impl Flow {
+    /// `None` for the frames that are never sent in parts.
+    pub(crate) fn of(frame: &Frame) -> Option<Flow> {
+        match frame {
+            Frame::Forward { forward, .. } => Some(Flow::Commands(forward.session)),
+            Frame::Reply { reply, .. } => Some(Flow::Replies(reply.session)),
+            Frame::Module { module, .. } => Some(Flow::Module(*module)),
+            _ => None,
+        }
+    }
+
+    /// The same from the frame's first bytes.
+    pub(crate) fn of_encoded(mut bytes: Bytes) -> Option<Flow> {
+        // The heads of commands and replies both begin with the boot id and the session.
+        match bytes.try_get_u8().ok()? {
+            FORWARD => {
+                take_head::<(u64, Conditions, u64, u64)>(&mut bytes).map(|head| Flow::Commands(head.3))
+            }
+            REPLY => {
+                take_head::<(u64, Option<Token>, u64, u64)>(&mut bytes).map(|head| Flow::Replies(head.3))
+            }
+            MODULE => take_head(&mut bytes).map(Flow::Module),
+            _ => return None,
+        }
+        .ok()
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
@@ -18,38 +58,95 @@ pub(crate) struct Part {
     pub(super) bytes: Bytes,
 }
 
-/// Splits a frame of about `size_hint` bytes. `id` distinguishes it from the sender's other split frames.
-pub(crate) fn split(frame: &PeerFrame, size_hint: usize, id: u64) -> impl Iterator<Item = Frame> + use<> {
-    let mut encoded = Vec::with_capacity(size_hint + 128);
-    frame.encode(&mut encoded);
-    let (total, encoded) = (encoded.len(), Bytes::from(encoded));
-    (0..total).step_by(PART_BYTES).map(move |offset| {
-        Frame::Part(Part { id, offset, total, bytes: encoded.slice(offset..total.min(offset + PART_BYTES)) })
-    })
+impl Part {
+    /// The part of an encoded frame that starts at `offset`. `id` distinguishes the frame from the sender's others.
+    pub(crate) fn at(id: u64, frame: &Bytes, offset: usize) -> Part {
+        let total = frame.len();
+        Part { id, offset, total, bytes: frame.slice(offset..total.min(offset + PART_BYTES)) }
+    }
+
+    /// A part of no frame. Every release counts it as progress, and otherwise ignores it.
+    pub(crate) fn keepalive() -> Part {
+        Part { id: 0, offset: u32::MAX as usize, total: 0, bytes: Bytes::new() }
+    }
+
+    /// The start of the frame, if this is its first part.
+    pub(crate) fn first_bytes(&self) -> Option<Bytes> {
+        (self.offset == 0).then(|| self.bytes.clone())
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len()
+    }
 }
 
-/// The reply being received from one peer. A reply with a missing part is lost, like any other frame.
+/// The time to encode or decode a frame; `None` if it must go in parts. Takes bounded time.
+#[inline]
+pub(crate) fn single_frame_cost_ns(frame: &Frame) -> Option<u64> {
+    let (elements, bytes) = match frame {
+        Frame::Reply { reply, .. } if let Resolution::Value(value) = &reply.resolution => {
+            value::measure(value)?
+        }
+        Frame::Forward { forward, .. } => {
+            let arguments = forward.command.arguments();
+            (arguments.len(), arguments.buffer.len())
+        }
+        Frame::Module { bytes, .. } => (0, bytes.len()),
+        _ => (0, 0),
+    };
+    (elements <= value::ELEMENTS_MAX && bytes <= PART_BYTES).then(|| value::cost_ns(elements, bytes))
+}
+
+/// Encodes a large frame, and frees it. O(size).
+pub(crate) fn encode(mut frame: Frame) -> Bytes {
+    let bytes = match &mut frame {
+        Frame::Reply { reply: ForwardReply { resolution: Resolution::Value(value), .. }, .. } => {
+            let mut bytes = value::size(value);
+            if bytes > REPLY_BYTES_MAX {
+                let text = "the command ran, but its reply exceeds the 1 GiB that can be forwarded";
+                (*value, bytes) = (Value::error("ERR", text), text.len());
+            }
+            bytes
+        }
+        Frame::Forward { forward, .. } => forward.command.encoded_len(),
+        Frame::Module { bytes, .. } => bytes.len(),
+        _ => 0,
+    };
+    let mut encoded = Vec::with_capacity(bytes + 128);
+    PeerFrame(frame).encode(&mut encoded);
+    encoded.into()
+}
+
+/// Joins and decodes the parts of a frame. O(size).
+pub(crate) fn decode(pieces: Vec<Bytes>) -> Option<Frame> {
+    let mut joined = Vec::with_capacity(pieces.iter().map(Bytes::len).sum());
+    pieces.into_iter().for_each(|piece| joined.extend_from_slice(&piece));
+    PeerFrame::decode(joined.into()).ok().map(|frame| frame.0)
+}
+
+/// The frame being received from one peer. A frame with a missing part is lost, like any other.
 #[derive(Debug, Default)]
 pub(crate) struct Assembly {
     id: u64,
-    buffer: BytesMut,
+    length: usize,
+    pieces: Vec<Bytes>,
 }
 
 impl Assembly {
-    /// Adds a part, and returns the frame once it is complete.
-    pub(crate) fn add(&mut self, part: &Part) -> Option<Frame> {
+    /// Adds a part, and returns all parts once the frame is complete.
+    pub(crate) fn add(&mut self, part: Part) -> Option<Vec<Bytes>> {
         if part.offset == 0 {
-            *self = Assembly { id: part.id, buffer: BytesMut::new() };
+            *self = Assembly { id: part.id, ..Assembly::default() };
         }
-        if part.id != self.id || part.offset != self.buffer.len() || part.total > REPLY_BYTES_MAX + PART_BYTES
+        if part.id != self.id
+            || part.offset != self.length
+            || part.bytes.is_empty()
+            || part.total > REPLY_BYTES_MAX + PART_BYTES
         {
             return None;
         }
-        self.buffer.extend_from_slice(&part.bytes);
-        if self.buffer.len() < part.total {
-            return None;
-        }
-        let PeerFrame(frame) = PeerFrame::decode(core::mem::take(&mut self.buffer).freeze()).ok()?;
-        matches!(frame, Frame::Reply { .. } | Frame::Module { .. }).then_some(frame)
+        self.length += part.len();
+        self.pieces.push(part.bytes);
+        (self.length >= part.total).then(|| core::mem::take(self).pieces)
     }
 }

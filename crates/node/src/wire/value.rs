@@ -8,3 +8,40 @@ use keypact_resp::{Value, binary};
 pub(crate) fn decode(bytes: Bytes) -> Result<Value, DecodeError> {
     binary::decode(bytes).ok_or(DecodeError::new("a forwarded reply"))
 }
+
+/// A reply or command with more elements is never handled on the main thread.
+pub(crate) const ELEMENTS_MAX: usize = 16 << 10;
+
+/// The number of a reply's elements and its [`size`]; `None` if it has more than [`ELEMENTS_MAX`], which bounds the time.
+#[inline]
+pub(crate) fn measure(value: &Value) -> Option<(usize, usize)> {
+    let mut elements = 0;
+    let bytes = walk(value, &mut elements)?;
+    Some((elements, bytes))
+}
+
+fn walk(value: &Value, elements: &mut usize) -> Option<usize> {
+    let mut count = |more: usize| {
+        *elements += more;
+        (*elements <= ELEMENTS_MAX).then(|| size(&Value::Null))
+    };
+    match value {
+        Value::Array(items) | Value::Set(items) | Value::Push(items) => {
+            let head = count(items.len())?;
+            items.iter().try_fold(head, |sum, item| Some(sum + walk(item, elements)?))
+        }
+        Value::Map(pairs) => {
+            let head = count(2 * pairs.len())?;
+            pairs
+                .iter()
+                .try_fold(head, |sum, (key, value)| Some(sum + walk(key, elements)? + walk(value, elements)?))
+        }
+        scalar => Some(size(scalar)),
+    }
+}
+
+/// The estimated time to encode, decode or copy so many elements and bytes.
+#[inline]
+pub(crate) fn cost_ns(elements: usize, bytes: usize) -> u64 {
+    (40 * elements + bytes / 4) as u64
+}

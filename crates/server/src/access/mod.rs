@@ -82,6 +82,17 @@ fn is_served_while_joining(command: &Command) -> bool {
         || is_keypact(command, "join")
 }
 
+/// The part of [`Core::check`] that needs nothing of the node. O(keys).
+pub(crate) fn check_permissions(
+    account: &Account,
+    command: &Command,
+    range_prefix: &[u8],
+) -> Result<(), Denial> {
+    let permissions = account.user.permissions();
+    permissions.check(command, range_prefix)?;
+    once::inner(command).map_or(Ok(()), |inner| permissions.check(&inner, b""))
+}
+
 impl Core {
     /// Whether [`Core::admit`] may refuse commands for lack of disk space.
     #[inline]
@@ -115,9 +126,7 @@ impl Core {
         if is_keypact(command, "join") || (is_keypact(command, "status") && account.may_read_metrics()) {
             return Ok(());
         }
-        let permissions = account.user.permissions();
-        permissions.check(command, &self.range_prefix(command))?;
-        once::inner(command).map_or(Ok(()), |inner| permissions.check(&inner, b""))
+        check_permissions(account, command, &self.range_prefix(command))
     }
 
     /// What all keys start with that a `KEYRANGE` or `KEYSPACE LOSSES` can show. A keyspace that is a whole database has no prefix.
@@ -136,11 +145,12 @@ impl Core {
         let connection = self.world.clients.current(id);
         let Some(account) = connection.profile.account.clone() else { return Ok(()) };
         let database = connection.profile.database;
+        let verdict = connection.take_verdict(&account);
         let context = if connection.queued().is_some() { "multi" } else { "toplevel" };
         if self.access.is_joining && !is_served_while_joining(command) {
             return Err(NOT_JOINED);
         }
-        if let Err(denial) = self.check(&account, command) {
+        if let Err(denial) = verdict.unwrap_or_else(|| self.check(&account, command)) {
             let error = denial.error();
             self.log_denial(id, denial, context);
             return Err(error);

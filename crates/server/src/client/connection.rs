@@ -1,5 +1,7 @@
 //! One client connection: its settings, its commands in flight, and its buffers.
 
+mod sending;
+
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -7,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use keypact_data::acl::DEFAULT_USER;
+use keypact_data::acl::{DEFAULT_USER, Denial};
 use keypact_data::{Command, CommandId};
 use keypact_node::SessionId;
 use keypact_resp::{Value, Version};
@@ -16,7 +18,7 @@ use tokio::task::AbortHandle;
 
 use super::dispatch::FollowUp;
 use super::input::{Input, ReadBuffer, reparse};
-use super::output::{Output, reply_bytes};
+use super::output::{self, Garbage, Output, reply_bytes};
 use super::read_window::ReadWindow;
 use super::transaction::Transaction;
 use crate::access::Account;
@@ -24,9 +26,6 @@ use crate::disk::space::Refusal;
 use crate::platform::listen::canonical;
 use crate::settings::Limits;
 use crate::tls::Session;
-
-/// Bytes written to one connection in one batch.
-const WRITE_BYTES: usize = 1 << 20;
 
 /// `CLIENT REPLY`.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -127,6 +126,7 @@ pub(crate) struct Connection {
     last_output: BytesMut,
     pub(super) input: Input,
     pub(super) output: Output,
+    pub(super) garbage: Garbage,
     pub(super) phase: Phase,
     /// A parsed command that waits for earlier replies or for the end of a pause.
     pub(super) held: Option<Command>,
@@ -184,6 +184,7 @@ impl Connection {
             last_output: BytesMut::new(),
             input,
             output: Output::default(),
+            garbage: Garbage::new(),
             phase: Phase::Open,
             held: None,
             awaited: None,
@@ -282,6 +283,12 @@ impl Connection {
         self.input.end_read(buffer);
     }
 
+    /// Whether the account may run the command that is being dispatched, if a worker has checked that.
+    pub(crate) fn take_verdict(&mut self, account: &Arc<Account>) -> Option<Result<(), Denial>> {
+        let verdict = self.input.verdict.take()?;
+        Arc::ptr_eq(&verdict.account, account).then_some(verdict.result)
+    }
+
     pub(super) fn is_in_blocking_command(&self) -> bool {
         matches!(self.awaited, Some((_, FollowUp::Blocking)))
     }
@@ -314,7 +321,9 @@ impl Connection {
     /// Whether to read the socket. While the connection waits for the node, TCP slows the client down. While it waits for the
     /// client or without a deadline, it must be read: the client may send everything before it reads, or may have left.
     pub(super) fn wants_input(&self) -> bool {
-        !self.is_at_eof && (!self.is_waiting || self.slots.is_empty() || self.is_in_blocking_command())
+        !self.is_at_eof
+            && !self.input.is_congested()
+            && (!self.is_waiting || self.slots.is_empty() || self.is_in_blocking_command())
     }
 
     #[inline]
@@ -383,8 +392,9 @@ impl Connection {
         self.first += 1;
         // `CLIENT REPLY` does not silence the confirmation of a subscription.
         let version = version.or_else(|| matches!(value, Value::Push(_)).then_some(self.profile.version));
-        if let Some(version) = version.filter(|_| !self.is_broken) {
-            self.output.push(value, version, bytes);
+        match version.filter(|_| !self.is_broken) {
+            Some(version) => self.output.push(value, version, bytes),
+            None => output::discard(value, &mut self.garbage),
         }
     }
 
@@ -406,76 +416,6 @@ impl Connection {
     /// The number of the first unanswered command.
     pub(super) fn first_unanswered(&self) -> Option<u64> {
         (!self.slots.is_empty()).then_some(self.first)
-    }
-
-    /// With TLS, turns the next replies into records.
-    #[inline]
-    pub(super) fn encrypt(&mut self) {
-        if let Some(tls) = &mut self.tls {
-            self.output.advance(tls.encrypt(self.output.front()));
-        }
-    }
-
-    /// What can be sent now.
-    #[inline]
-    pub(super) fn unsent(&self) -> Option<&[u8]> {
-        let bytes = self.tls.as_ref().map_or(self.output.front(), Session::unsent);
-        (!bytes.is_empty() && !self.is_full).then_some(bytes)
-    }
-
-    /// Removes what was sent of [`Connection::unsent`].
-    #[inline]
-    pub(super) fn advance(&mut self, bytes: usize) {
-        match &mut self.tls {
-            Some(tls) => tls.advance(bytes),
-            None => self.output.advance(bytes),
-        }
-    }
-
-    /// Writes without waiting, up to about `budget` bytes. Returns how many were written.
-    pub(super) fn write(&mut self, budget: usize) -> (usize, Written) {
-        let mut total = 0;
-        while self.has_output() && !self.is_full {
-            if total >= budget.min(WRITE_BYTES) {
-                return (total, Written::Partly);
-            }
-            self.output.fill();
-            self.encrypt();
-            let Some(unsent) = self.unsent() else { break };
-            match self.socket.try_write(unsent) {
-                Ok(bytes @ 1..) => {
-                    self.advance(bytes);
-                    total += bytes;
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.is_full = true;
-                    return (total, Written::Full);
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                _ => self.discard_output(),
-            }
-        }
-        (total, Written::Done)
-    }
-
-    /// Drops all replies from now on.
-    pub(super) fn discard_output(&mut self) {
-        self.is_broken = true;
-        self.output = Output::default();
-    }
-
-    /// Closes a connection that does not read. If it resumes soon, it finds whole messages and then the reason.
-    pub(super) fn evict(&mut self, reason: &Value) {
-        self.last_output = std::mem::take(&mut self.output).cut_short();
-        reason.encode(self.profile.version, &mut self.last_output);
-        self.discard_output();
-        self.close_after_replies();
-    }
-
-    /// The last bytes for the socket of a finished connection.
-    pub(super) fn take_last_output(&mut self) -> Vec<u8> {
-        let plaintext = std::mem::take(&mut self.last_output);
-        self.tls.take().map_or_else(|| plaintext.to_vec(), |tls| tls.finish(&plaintext))
     }
 
     /// Frees the buffers that an idle connection does not need.

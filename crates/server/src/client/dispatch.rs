@@ -181,7 +181,10 @@ impl Core {
     pub(super) fn resp_limits(&self, is_authenticated: bool) -> RespLimits {
         match is_authenticated {
             true => {
-                RespLimits { max_bulk_bytes: self.node.config().value_limit_bytes, ..RespLimits::default() }
+                let (max_bulk_bytes, usual) = (self.node.config().value_limit_bytes, RespLimits::default());
+                // One value of the largest size fits, with its key and options.
+                let max_command_bytes = usual.max_command_bytes.max(max_bulk_bytes + (1 << 20));
+                RespLimits { max_bulk_bytes, max_command_bytes, ..usual }
             }
             false => RespLimits::before_authentication(),
         }
@@ -245,6 +248,11 @@ impl Core {
             command.set_resp3(true);
         }
         let is_in_transaction = connection.transaction.is_some();
+        // The read window starts before any reply shows how large they are, and would let many huge ones pile up.
+        let is_long_read = class == Class::Data
+            && connection.in_flight() > 0
+            && spec.flags.contains(Flags::READONLY)
+            && self.node.is_long_read(connection.profile.database, &command);
         if (connection.profile.is_restricted || self.knows_of_full_disk())
             && let Err(error) = self.admit(id, &mut command)
         {
@@ -266,6 +274,7 @@ impl Core {
             Class::Quit => return self.serve(id, &command),
             _ if is_in_transaction => return self.dispatch_in_transaction(id, command, class),
             Class::Immediate | Class::Server => return self.serve(id, &command),
+            Class::Data if is_long_read => Some(FollowUp::None),
             Class::Fast | Class::Data | Class::Exec | Class::Discard | Class::Watch => None,
             Class::Blocking => Some(FollowUp::Blocking),
             Class::Select => Some(FollowUp::Select(database_of(&command))),
@@ -383,7 +392,10 @@ impl Core {
     /// Handles the replies to awaited commands, and lets their connections continue.
     pub(crate) fn complete_awaited(&mut self) {
         for (id, mut value) in std::mem::take(&mut self.world.clients.completed) {
-            let Some(connection) = self.world.clients.get_mut(id) else { continue };
+            let Some(connection) = self.world.clients.get_mut(id) else {
+                super::output::discard(value, &mut self.world.clients.garbage);
+                continue;
+            };
             let Some((seq, follow_up)) = connection.awaited.take() else {
                 self.world.push_to_client(id, value);
                 continue;

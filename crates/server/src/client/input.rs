@@ -6,6 +6,8 @@ use bytes::BytesMut;
 use keypact_data::Command;
 use keypact_resp::{Arguments, CommandParser, Limits, ProtocolError};
 
+use super::large_command::Verdict;
+
 /// The read buffer grows by this much.
 const READ_BYTES: usize = 16 << 10;
 /// Less spare capacity than this is not worth a read.
@@ -14,13 +16,31 @@ const READ_BYTES_MIN: usize = 4 << 10;
 const CHUNK_BYTES: usize = 256 << 10;
 /// After a command of this size the read buffer is replaced, so that its memory is freed with the command.
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
+/// Workers parse the rest of a command once this much of it has arrived,
+const OFFLOAD_BYTES: usize = 2 << 20;
+/// or this much if it has at least 10,000 arguments.
+const OFFLOAD_ARGUMENTS_BYTES: usize = 128 << 10;
+/// No more is read while this much waits for a worker.
+const OFFLOAD_BACKLOG_BYTES: usize = 4 << 20;
+
+/// The state of a command that workers parse.
+enum Large {
+    Incomplete,
+    /// A worker has the parser and this many bytes.
+    Lent(usize),
+    Parsed(Result<Arguments, ProtocolError>),
+}
 
 pub(super) struct Input {
+    limits: Limits,
     parser: CommandParser,
     buffer: BytesMut,
     /// What arrived while no command could run. In chunks, so that it is never moved as a whole and shrinks as it is parsed.
     backlog: VecDeque<BytesMut>,
     backlog_bytes: usize,
+    large: Option<Box<Large>>,
+    /// For the large command that [`Input::next`] has just returned. Removed by the next call.
+    pub(super) verdict: Option<Box<Verdict>>,
 }
 
 /// A buffer on loan for one read.
@@ -49,19 +69,31 @@ fn split_get(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((key, rest.strip_prefix(b"\r\n")?))
 }
 
+/// `start` is an incomplete command.
+fn is_worth_offloading(start: &[u8]) -> bool {
+    start.len() >= OFFLOAD_BYTES || (start[0] == b'*' && start[1..6].iter().all(u8::is_ascii_digit))
+}
+
 impl Input {
     pub(super) fn new(limits: Limits) -> Input {
         let parser = CommandParser::new(limits);
-        Input { parser, buffer: BytesMut::new(), backlog: VecDeque::new(), backlog_bytes: 0 }
+        let (buffer, backlog) = Default::default();
+        Input { limits, parser, buffer, backlog, backlog_bytes: 0, large: None, verdict: None }
     }
 
     pub(super) fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
         self.parser.set_limits(limits);
     }
 
     /// Bytes received and not yet returned as commands.
     pub(super) fn len(&self) -> usize {
-        self.buffer.len() + self.backlog_bytes
+        let large_bytes = match self.large.as_deref() {
+            None | Some(Large::Incomplete | Large::Parsed(Err(_))) => 0,
+            Some(Large::Lent(bytes)) => *bytes,
+            Some(Large::Parsed(Ok(arguments))) => arguments.buffer.len(),
+        };
+        self.buffer.len() + self.backlog_bytes + large_bytes
     }
 
     pub(super) fn spare_bytes(&self) -> usize {
@@ -70,7 +102,7 @@ impl Input {
 
     /// Lends a buffer with spare capacity, until [`Input::end_read`]. `is_deferred`: the bytes cannot be parsed right away.
     pub(super) fn begin_read(&mut self, is_deferred: bool) -> ReadBuffer {
-        if !is_deferred && self.backlog.is_empty() {
+        if !is_deferred && self.backlog.is_empty() && self.large.is_none() {
             if self.spare_bytes() < READ_BYTES_MIN {
                 self.buffer.reserve(READ_BYTES);
             }
@@ -96,9 +128,16 @@ impl Input {
         }
     }
 
-    /// The next complete command.
+    /// The next complete command. After `None`, [`Input::lend`] may have work for a worker.
     #[inline]
     pub(super) fn next(&mut self) -> Result<Option<Arguments>, ProtocolError> {
+        if self.large.is_some() {
+            return match self.large.take_if(|large| matches!(**large, Large::Parsed(_))).map(|large| *large) {
+                Some(Large::Parsed(result)) => result.map(Some),
+                _ => Ok(None),
+            };
+        }
+        self.verdict = None;
         loop {
             if let Some(arguments) = self.parser.next(&mut self.buffer)? {
                 if arguments.buffer.len() >= LARGE_COMMAND_BYTES && self.buffer.len() < LARGE_COMMAND_BYTES {
@@ -106,9 +145,69 @@ impl Input {
                 }
                 return Ok(Some(arguments));
             }
-            let Some(chunk) = self.backlog.pop_front() else { return Ok(None) };
-            self.backlog_bytes -= chunk.len();
-            self.buffer.unsplit(chunk);
+            if self.buffer.len() >= OFFLOAD_ARGUMENTS_BYTES && is_worth_offloading(&self.buffer) {
+                self.large = Some(Box::new(Large::Incomplete));
+                return Ok(None);
+            }
+            if !self.append_chunk() {
+                return Ok(None);
+            }
+        }
+    }
+
+    fn append_chunk(&mut self) -> bool {
+        let Some(chunk) = self.backlog.pop_front() else { return false };
+        self.backlog_bytes -= chunk.len();
+        self.buffer.unsplit(chunk);
+        true
+    }
+
+    /// Whether a worker has the start of the input.
+    pub(super) fn is_lent(&self) -> bool {
+        matches!(self.large.as_deref(), Some(Large::Lent(_)))
+    }
+
+    /// Whether reading must wait for the worker.
+    #[inline]
+    pub(super) fn is_congested(&self) -> bool {
+        self.is_lent() && self.backlog_bytes >= OFFLOAD_BACKLOG_BYTES
+    }
+
+    /// Takes out all that has arrived, if that includes new chunks of a large command.
+    #[inline]
+    pub(super) fn lend(&mut self) -> Option<Input> {
+        self.large.take_if(|large| matches!(**large, Large::Incomplete) && !self.backlog.is_empty())?;
+        let lent = std::mem::replace(self, Input::new(self.limits));
+        self.large = Some(Box::new(Large::Lent(lent.len())));
+        Some(lent)
+    }
+
+    /// Parses lent input up to the end of its first command. O(its length).
+    pub(super) fn finish_command(&mut self) -> Result<Option<Arguments>, ProtocolError> {
+        while self.append_chunk() {
+            if let Some(arguments) = self.parser.next(&mut self.buffer)? {
+                self.buffer = BytesMut::from(&self.buffer[..]);
+                return Ok(Some(arguments));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Puts lent input back in front of what has arrived since. `result` is that of [`Input::finish_command`].
+    pub(super) fn take_back(
+        &mut self,
+        mut lent: Input,
+        result: Option<Result<Arguments, ProtocolError>>,
+        verdict: Option<Verdict>,
+    ) {
+        // A closing connection has dropped its input.
+        if self.is_lent() {
+            lent.backlog.append(&mut self.backlog);
+            lent.backlog_bytes += self.backlog_bytes;
+            lent.large = Some(Box::new(result.map_or(Large::Incomplete, Large::Parsed)));
+            lent.verdict = verdict.map(Box::new);
+            lent.set_limits(self.limits);
+            *self = lent;
         }
     }
 
@@ -142,6 +241,34 @@ mod tests {
             let keys: Vec<_> = input.upcoming_gets().collect();
             assert_eq!(keys, [&b"a"[..], b"line\r\nbreak"][..complete], "{length} bytes");
         }
+    }
+
+    #[test]
+    fn a_large_command_is_parsed_from_lent_input_and_keeps_its_place() {
+        let (value, many) = (vec![b'v'; 3 * OFFLOAD_BYTES], vec![&b"member"[..]; 100_000]);
+        let commands: [&[&[u8]]; 5] = [&[b"PING"], &[b"ECHO", &value], &many, &[b"PING"], &many];
+        let mut stream = BytesMut::new();
+        commands.iter().for_each(|command| keypact_resp::encode_command(command, &mut stream));
+        let (mut input, mut lent, mut seen) = (Input::new(Limits::default()), None::<Input>, Vec::new());
+        for step in 0..10_000 {
+            let mut read = input.begin_read(false);
+            let room = (read.bytes.capacity() - read.bytes.len()).min(stream.len());
+            read.bytes.extend_from_slice(&stream.split_to(room));
+            input.end_read(read);
+            if let Some(mut lent) = lent.take_if(|_| step % 3 == 0) {
+                let result = lent.finish_command().transpose();
+                input.take_back(lent, result, None);
+            }
+            loop {
+                let was_large = input.large.is_some();
+                let Some(arguments) = input.next().unwrap() else { break };
+                seen.push((arguments, was_large));
+            }
+            lent = lent.or_else(|| input.lend());
+        }
+        assert!(seen.iter().map(|(_, was_large)| *was_large).eq([false, true, true, false, true]));
+        assert!(seen.iter().zip(commands).all(|((seen, _), sent)| *seen == Arguments::from_parts(sent)));
+        assert_eq!(input.len(), 0);
     }
 
     #[test]

@@ -16,8 +16,10 @@ use crate::runtime::Core;
 const BATCH_CONNECTIONS: usize = 1_024;
 /// A batch stops reading, dispatching or writing after this many bytes.
 const BATCH_BYTES: usize = 4 << 20;
-/// A batch stops dispatching after this long.
-const BATCH_NS: u64 = 5_000_000;
+/// A batch stops dispatching after this long, and likewise encoding large replies.
+const BATCH_NS: u64 = 2_000_000;
+/// While commands are dispatched, the clock is read at least this often.
+const COMMANDS_PER_CLOCK_READING: u32 = 64;
 /// Unparsed input of a client that has not authenticated.
 const UNAUTHENTICATED_INPUT_BYTES: usize = 1 << 20;
 /// Buffers of a connection that is idle this long are freed.
@@ -31,6 +33,7 @@ const PREFETCH_KEYS: usize = 16;
 struct Budget {
     bytes: usize,
     until_ns: u64,
+    commands: u32,
 }
 
 /// Lets the cache misses of a pipeline's reads overlap. Writes are prefetched when they are applied.
@@ -113,7 +116,12 @@ impl Core {
 
     /// Runs the commands of the first `count` scheduled connections, as far as the budget allows.
     pub(crate) fn dispatch_clients(&mut self, count: usize) {
-        let mut budget = Budget { bytes: BATCH_BYTES, until_ns: self.world.clients.now_ns + BATCH_NS };
+        if count == 0 {
+            return;
+        }
+        self.world.clients.now_ns = clock::now_ns();
+        let mut budget =
+            Budget { bytes: BATCH_BYTES, until_ns: self.world.clients.now_ns + BATCH_NS, commands: 0 };
         for _ in 0..count {
             let Some(id) = self.world.clients.scheduled.pop_front() else { return };
             let Some(connection) = self.world.clients.get_mut(id) else { continue };
@@ -158,11 +166,15 @@ impl Core {
             match connection.input.next() {
                 Ok(Some(arguments)) => {
                     budget.bytes = budget.bytes.saturating_sub(arguments.buffer.len());
+                    budget.commands += 1;
                     self.dispatch_arguments(id, arguments);
+                    if budget.commands.is_multiple_of(COMMANDS_PER_CLOCK_READING) {
+                        self.world.clients.now_ns = clock::now_ns();
+                    }
                 }
                 Ok(None) => {
                     connection.is_waiting = false;
-                    self.node.expect_command(connection.input.len());
+                    self.parse_large_command(id);
                     return true;
                 }
                 Err(error) => {
@@ -183,7 +195,7 @@ impl Core {
             && !connection.is_readable
             && connection.input.len() == 0
             && connection.transaction.is_none();
-        if !connection.is_waiting && (connection.is_at_eof || is_drained) {
+        if !connection.is_waiting && !connection.input.is_lent() && (connection.is_at_eof || is_drained) {
             connection.close_after_replies();
         }
         let reads_on = connection.is_readable && connection.wants_input();
@@ -210,15 +222,16 @@ impl Core {
         let mut touched = std::mem::take(&mut self.world.clients.touched);
         self.world.clients.sent = 0;
         let (mut budget, mut unfinished) = (BATCH_BYTES, Vec::new());
+        let until_ns = self.world.clients.now_ns + BATCH_NS;
         for id in touched.drain(..) {
             let clients = &mut self.world.clients;
             let (all_bytes, now_ns) = (clients.in_flight_bytes, clients.now_ns);
             let Some(connection) = clients.get_mut(id) else { continue };
             connection.is_touched = false;
-            let (bytes, written) = connection.write(budget);
-            budget = budget.saturating_sub(bytes);
+            let (bytes, written) = connection.write(budget, until_ns);
             if bytes > 0 {
                 connection.active_ns = now_ns;
+                budget = if clock::now_ns() > until_ns { 0 } else { budget.saturating_sub(bytes) };
             }
             let is_finished = connection.is_finished();
             let must_read = connection.is_readable && connection.wants_input();
@@ -252,7 +265,8 @@ impl Core {
 
     /// Drops a connection with its unsent replies. The node learns of it with the next events.
     pub(crate) fn close(&mut self, id: SessionId) {
-        if self.world.clients.remove(id).is_some() {
+        if let Some(mut connection) = self.world.clients.remove(id) {
+            self.world.clients.garbage.append(&mut connection.take_all_garbage());
             self.inbox.push(Event::SessionClosed(id));
         }
     }

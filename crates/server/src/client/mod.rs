@@ -5,6 +5,7 @@ mod connection;
 mod dispatch;
 mod input;
 mod intake;
+mod large_command;
 mod output;
 mod pause;
 mod read_window;
@@ -14,5 +15,6 @@ mod transaction;
 
 pub(crate) use connection::{Connection, ReplyMode};
 pub(crate) use dispatch::Classes;
+pub(crate) use large_command::Parsed;
 pub(crate) use pause::Pause;
 pub(crate) use registry::{CONNECTIONS_MAX, Clients};

@@ -16,6 +16,11 @@ const SMALL_BYTES: usize = 32 << 10;
 const KEPT_BYTES: usize = 64 << 10;
 /// Estimated bytes of one value's framing.
 const FRAMING_BYTES: usize = 16;
+/// The elements from which a large reply's length is estimated.
+const SAMPLES: usize = 4_096;
+/// A reply that is being sent to an evicted client is finished only within these bounds.
+const CUT_PARTS_MAX: usize = 32 << 10;
+const CUT_BYTES_MAX: usize = 17 << 20;
 
 enum Queued {
     Encoded(BytesMut),
@@ -41,17 +46,72 @@ pub(super) struct Output {
     queue_bytes: usize,
 }
 
-/// The approximate encoded length of a reply. O(elements).
+/// Things that take long to free.
+pub(crate) type Garbage = Vec<Box<dyn Send>>;
+
+/// Frees a reply that will not be sent, or leaves a large one to a worker.
+pub(super) fn discard(value: Value, garbage: &mut Garbage) {
+    if reply_bytes(&value) > BUFFER_BYTES {
+        garbage.push(Box::new(value));
+    }
+}
+
+/// The approximate encoded length of a reply. Takes bounded time: beyond [`SMALL_BYTES`] it is estimated from samples.
 #[inline]
 pub(super) fn reply_bytes(value: &Value) -> usize {
+    match value {
+        Value::Array(_) | Value::Set(_) | Value::Push(_) | Value::Map(_) => {
+            let mut left = SMALL_BYTES;
+            match fits(value, &mut left) {
+                Some(()) => SMALL_BYTES - left,
+                None => estimate(value, SAMPLES).max(SMALL_BYTES + 1),
+            }
+        }
+        _ => own_bytes(value),
+    }
+}
+
+/// Without the elements of an aggregate.
+#[inline]
+fn own_bytes(value: &Value) -> usize {
     FRAMING_BYTES
         + match value {
             Value::Bulk(text) | Value::Status(text) | Value::Verbatim { text, .. } => text.len(),
             Value::Bulks(bulks) => bulks.text().len(),
+            _ => 0,
+        }
+}
+
+/// Subtracts the value's length from `left`, and stops if that does not suffice.
+fn fits(value: &Value, left: &mut usize) -> Option<()> {
+    *left = left.checked_sub(own_bytes(value))?;
+    match value {
+        Value::Array(items) | Value::Set(items) | Value::Push(items) => {
+            items.iter().try_for_each(|item| fits(item, left))
+        }
+        Value::Map(pairs) => {
+            pairs.iter().try_for_each(|(key, value)| fits(key, left).and_then(|()| fits(value, left)))
+        }
+        _ => Some(()),
+    }
+}
+
+/// Looks at about `samples` scalars.
+fn estimate(value: &Value, samples: usize) -> usize {
+    fn extrapolate<T>(items: &[T], samples: usize, bytes: impl Fn(&T, usize) -> usize) -> usize {
+        // An odd step meets both the fields and the values of a flat list of pairs.
+        let taken = items.iter().step_by(items.len().div_ceil(samples.max(1)) | 1);
+        let count = taken.len().max(1);
+        taken.map(|item| bytes(item, samples / count)).sum::<usize>().saturating_mul(items.len()) / count
+    }
+    own_bytes(value)
+        + match value {
             Value::Array(items) | Value::Set(items) | Value::Push(items) => {
-                items.iter().map(reply_bytes).sum()
+                extrapolate(items, samples, estimate)
             }
-            Value::Map(pairs) => pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum(),
+            Value::Map(pairs) => extrapolate(pairs, samples, |(key, value), samples| {
+                estimate(key, samples / 2) + estimate(value, samples / 2)
+            }),
             _ => 0,
         }
 }
@@ -120,12 +180,23 @@ impl Output {
         }
     }
 
-    /// Drops the replies that are not begun, and returns the rest of the others.
-    pub(super) fn cut_short(mut self) -> BytesMut {
-        while let Some(part) = self.parts.pop() {
+    /// Takes the rest of the replies that are begun; `None` if encoding it would take long.
+    pub(super) fn cut_short(&mut self) -> Option<BytesMut> {
+        for _ in 0..CUT_PARTS_MAX {
+            let Some(part) = self.parts.pop() else { return Some(mem::take(&mut self.buffer)) };
             self.encode_part(part);
+            if self.buffer.len() > CUT_BYTES_MAX {
+                break;
+            }
         }
-        self.buffer
+        None
+    }
+
+    /// Frees it, or leaves that to a worker if it has large replies.
+    pub(super) fn discard(self, garbage: &mut Garbage) {
+        if self.has_backlog() {
+            garbage.push(Box::new(self));
+        }
     }
 
     /// Refills an empty [`Output::front`].
@@ -218,6 +289,21 @@ mod tests {
         ];
         replies.extend((0..50_000).map(Value::Integer));
         replies
+    }
+
+    #[test]
+    fn a_length_is_exact_for_small_replies_and_close_for_large_ones() {
+        let pairs = |count: usize| {
+            Value::Array((0..2 * count).map(|at| Value::bulk(vec![0; at % 2 * 100])).collect())
+        };
+        assert_eq!(reply_bytes(&pairs(10)), 16 + 10 * 132);
+        let nested =
+            Value::Array(vec![Value::ok(), pairs(50_000), Value::Map(vec![(Value::ok(), pairs(50_000))])]);
+        for (value, bytes) in
+            [(pairs(4_096), 4_096 * 132), (pairs(100_000), 13_200_000), (nested, 13_200_000)]
+        {
+            assert!(reply_bytes(&value).abs_diff(bytes) < bytes / 50, "{} for {bytes}", reply_bytes(&value));
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use super::Pause;
 use super::connection::{Connection, Phase};
 use super::dispatch::{FollowUp, loggable_text};
+use super::output::{self, Garbage};
 use crate::admin::Statistics;
 use crate::platform::clock;
 use crate::platform::sockets::Call;
@@ -45,6 +46,8 @@ pub(crate) struct Clients {
     pub(super) lingering: usize,
     /// Sockets in their TLS handshake.
     pub(super) handshakes: usize,
+    /// Large replies that will not be sent, for a worker to free.
+    pub(crate) garbage: Garbage,
     pub(crate) monitors: Vec<SessionId>,
     pub(super) pause: Option<Pause>,
     pub(crate) in_flight_bytes: usize,
@@ -137,6 +140,9 @@ impl Clients {
     pub(super) fn account(&mut self, id: SessionId) {
         if let Some(connection) = find(&mut self.table, id) {
             connection.account(&mut self.buffered_bytes);
+            if !connection.garbage.is_empty() {
+                self.garbage.append(&mut connection.garbage);
+            }
         }
     }
 
@@ -163,7 +169,7 @@ impl Clients {
         match self.get(id).map(|connection| connection.awaited) {
             Some(Some((awaited, _))) if awaited == seq => self.completed.push((id, value)),
             Some(_) if !self.ignores_replies => self.deliver(id, seq, value, None),
-            _ => {}
+            _ => output::discard(value, &mut self.garbage),
         }
     }
 

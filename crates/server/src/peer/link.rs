@@ -204,6 +204,11 @@ impl Links {
         self.peers.iter().flat_map(|peer| peer.links.iter().flatten()).map(Link::queued_bytes).sum()
     }
 
+    pub(crate) fn queued_bulk_bytes(&self, to: NodeId) -> usize {
+        let peer = self.peers.iter().find(|peer| peer.id == to);
+        peer.and_then(|peer| peer.links[index(Traffic::Bulk)].as_ref()).map_or(0, Link::queued_bytes)
+    }
+
     /// Peers to which both connections are up.
     pub(crate) fn connected(&self) -> usize {
         self.peers.iter().filter(|peer| peer.links.iter().all(Option::is_some)).count()

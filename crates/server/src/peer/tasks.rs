@@ -39,6 +39,8 @@ const READ_BYTES: usize = 64 << 10;
 const READ_BYTES_MIN: usize = 8 << 10;
 /// A reader lets other tasks run after this many bytes.
 const READ_TURN_BYTES: usize = 2 << 20;
+/// A frame counts as this many bytes more, for the time that the node takes to handle it.
+const FRAME_WEIGHT_BYTES: usize = 1 << 10;
 
 /// Exponential, less a random half, so that nodes do not dial in step.
 fn backoff(attempt: u32, random: u64) -> Duration {
@@ -291,6 +293,7 @@ impl Engine {
             if is_encrypted && let Err(error) = self.core.borrow_mut().decrypt(id, &mut records, &mut input) {
                 return error.to_string();
             }
+            let queued = self.core.borrow().inbox.len();
             let taken = self.core.borrow_mut().take_frames(id, &mut input, bytes, position.as_ref());
             if let Err(cut) = taken {
                 self.core.borrow_mut().world.links.cut(&id.peer.to_string(), cut, None);
@@ -299,7 +302,7 @@ impl Engine {
             if !self.core.borrow().inbox.is_empty() {
                 self.touch();
             }
-            turn_bytes += bytes;
+            turn_bytes += bytes + FRAME_WEIGHT_BYTES * (self.core.borrow().inbox.len() - queued);
             if turn_bytes >= READ_TURN_BYTES {
                 turn_bytes = 0;
                 tokio::task::yield_now().await;

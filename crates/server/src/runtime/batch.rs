@@ -157,6 +157,9 @@ impl Core {
         self.world.send_output(true);
         self.write_links();
         self.write_clients();
+        if !self.world.clients.garbage.is_empty() {
+            self.world.workers.discard(std::mem::take(&mut self.world.clients.garbage));
+        }
         let statistics = &mut self.world.clients.statistics;
         let inputs = events + statistics.lifetime_commands - commands_before;
         self.batch_ended_ns = clock::now_ns();

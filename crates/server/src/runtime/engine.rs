@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::workers::Finished;
-use super::{Core, turns};
+use super::{Core, Done, turns};
 use crate::ServeError;
 use crate::admin::http::Question;
 use crate::disk::Answer;
@@ -229,14 +229,17 @@ impl Engine {
         }
     }
 
-    /// Gives the node the jobs that have run. One that panicked stops the node, as a task does.
+    /// Takes the workers' results. A job that panicked stops the node, as a task does.
     pub(super) async fn receive_job_results(self: Rc<Self>, mut results: mpsc::UnboundedReceiver<Finished>) {
         while let Some(finished) = results.recv().await {
-            let job = self.core.borrow_mut().world.workers.finish(finished, clock::now_ns());
-            match job {
-                Some(job) => self.input(Event::JobDone(job)),
-                None => return self.fail(ServeError::Panicked { task: "worker" }),
+            let core = &mut *self.core.borrow_mut();
+            match core.world.workers.finish(finished, clock::now_ns()) {
+                Done::Job(job) => core.inbox.push(Event::JobDone(job)),
+                Done::Parsed(parsed) => core.on_parsed(*parsed),
+                Done::Freed => {}
+                Done::Panicked => return self.fail(ServeError::Panicked { task: "worker" }),
             }
+            self.touch();
         }
     }
 

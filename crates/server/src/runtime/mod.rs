@@ -24,6 +24,7 @@ use tokio::sync::{Notify, mpsc};
 pub(crate) use batch::Core;
 pub(crate) use engine::Engine;
 pub use shutdown::Shutdown;
+pub(crate) use workers::Done;
 use workers::Workers;
 pub(crate) use world::World;
 
@@ -133,7 +134,7 @@ fn serve(
     let http_shutdown = Shutdown::new();
     tell_addresses(&listeners);
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
-    let (workers, job_results) = Workers::new(options.release_memory);
+    let (workers, job_results) = Workers::new(&options);
     let world = World::new(links, recovered.appender, checkpoints, workers, &options);
     let mut core = Core::new(node, identity, world, log, witness, settings, options);
     core.tls.clone_from(&tls);

@@ -1,8 +1,10 @@
-//! The threads that run jobs. The node decides what runs when, so a job never queues here: it gets an idle thread or a new one.
+//! The threads for long work. The node decides when its jobs run, so they never queue here: each gets an idle thread or a new one. The
+//! server's own tasks, parsing large commands and freeing large replies, use the same threads.
 //!
 //! The main thread owns the list of idle threads. It shares no lock with a worker, which has a lower priority and could be preempted while
 //! holding one. Workers are never joined: a job does no I/O, so shutdown need not wait for it.
 
+use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -11,7 +13,8 @@ use std::time::{Duration, Instant};
 use keypact_node::internal::{Job, JobId};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use crate::platform;
+use crate::client::Parsed;
+use crate::{Options, platform};
 
 /// Twice the usual stack of a main thread. Only the pages that are used take memory.
 const STACK_BYTES: usize = 16 << 20;
@@ -20,53 +23,117 @@ const IDLE_NS: u64 = 60_000_000_000;
 /// The allocator keeps what other threads have freed until the thread that allocated it asks for its release.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The only way to reach a thread, which exits when this is dropped. It travels with the job and returns with the result.
-struct Handle(Sender<(Job, Handle)>);
+/// What a task has produced.
+pub(crate) enum Done {
+    Job(JobId),
+    Parsed(Box<Parsed>),
+    Freed,
+    Panicked,
+}
+
+enum Task {
+    Node(Job),
+    Server(Box<dyn FnOnce() -> Done + Send>),
+}
+
+impl Task {
+    fn run(self) -> Done {
+        let run = || match self {
+            Task::Node(job) => Done::Job(job.run()),
+            Task::Server(work) => work(),
+        };
+        catch_unwind(AssertUnwindSafe(run)).unwrap_or(Done::Panicked)
+    }
+}
+
+/// The only way to reach a thread, which exits when this is dropped. It travels with the task and returns with the result.
+struct Handle(Sender<(Task, Handle)>);
 
 /// What a worker reports.
 pub(super) struct Finished {
-    /// `None` if the job panicked.
-    job: Option<JobId>,
-    thread: Handle,
+    done: Done,
+    /// `None` if the task ran on the main thread.
+    thread: Option<Handle>,
 }
 
 pub(crate) struct Workers {
     /// With the time at which each became idle, oldest first.
     idle: Vec<(Handle, u64)>,
+    /// The server's own tasks that have not started: at most one for each connection, and garbage.
+    waiting: VecDeque<Task>,
+    /// How many more of the server's own tasks may run.
+    free_slots: usize,
     results: UnboundedSender<Finished>,
     release_memory: Option<fn()>,
 }
 
 impl Workers {
-    /// The channel holds at most one result for each thread.
-    pub(super) fn new(release_memory: Option<fn()>) -> (Workers, UnboundedReceiver<Finished>) {
+    /// The channel holds at most one result for each running task.
+    pub(super) fn new(options: &Options) -> (Workers, UnboundedReceiver<Finished>) {
         let (results, receiver) = unbounded_channel();
-        (Workers { idle: Vec::new(), results, release_memory }, receiver)
+        let (free_slots, release_memory) = (options.worker_count(), options.release_memory);
+        (
+            Workers { idle: Vec::new(), waiting: VecDeque::new(), free_slots, results, release_memory },
+            receiver,
+        )
     }
 
-    /// Starts a job. Returns it if the system refuses another thread.
-    pub(super) fn spawn(&mut self, job: Job) -> Option<Job> {
+    /// Starts a job of the node.
+    pub(super) fn spawn(&mut self, job: Job) {
+        self.start(Task::Node(job));
+    }
+
+    /// Runs a task of the server, after those that came before it.
+    pub(crate) fn run(&mut self, work: impl FnOnce() -> Done + Send + 'static) {
+        self.waiting.push_back(Task::Server(Box::new(work)));
+        self.start_waiting();
+    }
+
+    /// Frees something large.
+    pub(crate) fn discard(&mut self, garbage: impl Send + 'static) {
+        self.run(move || {
+            drop(garbage);
+            Done::Freed
+        });
+    }
+
+    fn start_waiting(&mut self) {
+        if let Some(task) = self.waiting.pop_front_if(|_| self.free_slots > 0) {
+            self.free_slots -= 1;
+            self.start(task);
+        }
+    }
+
+    fn start(&mut self, task: Task) {
         match self.idle.pop().map_or_else(|| self.start_thread(), |(thread, _)| Ok(thread)) {
-            Ok(thread) => thread.0.clone().send((job, thread)).err().map(|unsent| unsent.0.0),
+            Ok(thread) => {
+                let is_sent = thread.0.clone().send((task, thread)).is_ok();
+                assert!(is_sent, "a thread lives as long as its handle");
+            }
             Err(error) => {
                 tracing::warn!(%error, "cannot start a worker thread; the job runs on the main thread");
-                Some(job)
+                // The node may be stopping.
+                let _ = self.results.send(Finished { done: task.run(), thread: None });
             }
         }
     }
 
     fn start_thread(&self) -> io::Result<Handle> {
-        let (sender, jobs) = channel();
+        let (sender, tasks) = channel();
         let (results, release_memory) = (self.results.clone(), self.release_memory);
         let thread = std::thread::Builder::new().name("worker".to_owned()).stack_size(STACK_BYTES);
-        thread.spawn(move || work(&jobs, &results, release_memory))?;
+        thread.spawn(move || work(&tasks, &results, release_memory))?;
         Ok(Handle(sender))
     }
 
-    /// Takes a thread back. Returns its job, or `None` if that panicked.
-    pub(super) fn finish(&mut self, Finished { job, thread }: Finished, now_ns: u64) -> Option<JobId> {
-        self.idle.push((thread, now_ns));
-        job
+    /// Takes a thread back, and returns its result.
+    pub(super) fn finish(&mut self, Finished { done, thread }: Finished, now_ns: u64) -> Done {
+        self.idle.extend(thread.map(|thread| (thread, now_ns)));
+        if matches!(done, Done::Parsed(_) | Done::Freed) {
+            self.free_slots += 1;
+            self.start_waiting();
+        }
+        done
     }
 
     pub(super) fn stop_idle_threads(&mut self, now_ns: u64) {
@@ -74,15 +141,14 @@ impl Workers {
     }
 }
 
-fn work(jobs: &Receiver<(Job, Handle)>, results: &UnboundedSender<Finished>, release_memory: Option<fn()>) {
+fn work(tasks: &Receiver<(Task, Handle)>, results: &UnboundedSender<Finished>, release_memory: Option<fn()>) {
     platform::lower_thread_priority();
     let mut released = Instant::now();
     loop {
-        match jobs.recv_timeout(RELEASE_INTERVAL) {
-            Ok((job, thread)) => {
-                let job = catch_unwind(AssertUnwindSafe(|| job.run())).ok();
+        match tasks.recv_timeout(RELEASE_INTERVAL) {
+            Ok((task, thread)) => {
                 // The node may have stopped.
-                let _ = results.send(Finished { job, thread });
+                let _ = results.send(Finished { done: task.run(), thread: Some(thread) });
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,

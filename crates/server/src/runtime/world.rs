@@ -154,7 +154,12 @@ impl NodeIo for World {
     }
 
     fn spawn(&mut self, job: internal::Job) -> Option<internal::Job> {
-        self.workers.spawn(job)
+        self.workers.spawn(job);
+        None
+    }
+
+    fn queued_bytes(&self, to: NodeId) -> usize {
+        self.links.queued_bulk_bytes(to)
     }
 
     fn log(&mut self, event: LogEvent) {

@@ -21,6 +21,10 @@ impl Stream {
     pub(super) fn follow_progress(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
         let times = scope.env.shared.progress.of(self.group);
         if !self.sent.is_empty() {
+            let (frames, now_ns) = (&scope.env.shared.large_frames, scope.env.now_ns());
+            let moved_ns =
+                self.route.map_or(0, |route| frames.progress_ns(route.target.node, queue.session, now_ns));
+            self.progress_ns = self.progress_ns.max(moved_ns);
             self.inquire(queue, scope);
         } else if times.local_ns.max(times.leader_ns) > self.progress_ns {
             // A busy follower is no sign that its leader is alive.

@@ -15,6 +15,10 @@ use crate::router::queue::{Header, Queue, Recipient, Request};
 /// Replies are kept this much longer than a command can be resent, which covers clock drift and a resend's time in transit.
 pub(in crate::router) const RETENTION_MARGIN_MS: u64 = 20_000;
 
+/// An envelope is a copy that the main thread makes, so larger commands get none.
+const BYTES_MAX: usize = 5 << 20;
+const ARGUMENTS_MAX: usize = 128 << 10;
+
 impl Stream {
     /// The envelope in which to forward a request; `None` if it will not be resent.
     #[inline]
@@ -29,7 +33,8 @@ impl Stream {
         let is_resendable = (once::is_worth_resending(command) || is_lone_write())
             && matches!(header.recipient, Recipient::Client | Recipient::Session)
             // The envelope repeats the keys, and must still fit an entry.
-            && command.encoded_len() <= env.config().command_limit_bytes() / 4
+            && command.arguments().len() <= ARGUMENTS_MAX
+            && command.encoded_len() <= (env.config().command_limit_bytes() / 4).min(BYTES_MAX)
             && shared.catalog.group(self.group).is_some_and(|group| group.policy.replication != Replication::Gossip);
         let is_resend = queue.is_resent(header);
         if !is_resendable && !is_resend {

@@ -49,7 +49,7 @@ fn each_limit_stops_dispatch() {
         assert_eq!(connection.is_waiting, stops, "{row}");
         assert_eq!(connection.wants_input(), !stops || commands.is_empty(), "{row}");
         numbers.into_iter().for_each(|seq| drop(connection.answer(seq, Value::ok())));
-        assert_eq!(connection.write(usize::MAX).1, Written::Done, "{row}");
+        assert_eq!(connection.write(usize::MAX, u64::MAX).1, Written::Done, "{row}");
         assert!(connection.can_dispatch(&limits, 0), "{row}");
     }
 }
@@ -92,7 +92,7 @@ fn replies_leave_in_request_order_and_pushes_do_not_wait() {
     connection.answer(first, Value::Integer(1));
     assert_eq!(connection.unsent(), Some(&b":0\r\n:1\r\n:2\r\n:3\r\n"[..]));
     assert!(!connection.is_finished());
-    assert_eq!(connection.write(usize::MAX), (16, Written::Done));
+    assert_eq!(connection.write(usize::MAX, u64::MAX), (16, Written::Done));
     assert!(connection.is_finished());
     assert_eq!((connection.in_flight_bytes(), connection.output_bytes()), (0, 0));
 }

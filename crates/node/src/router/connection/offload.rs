@@ -1,0 +1,102 @@
+//! The steps of routing that take time in proportion to a command or its replies. They run in jobs, while the connection routes nothing else.
+
+use keypact_data::Command;
+
+use super::{Barrier, Connection, Plan, plan_by_keys};
+use crate::api::job::JobId;
+use crate::jobs::{Jobs, Lane, Output, Owner};
+use crate::router::Scope;
+use crate::router::fan_out::{FanOut, Progress};
+use crate::router::queue::{Header, Request};
+
+/// A job finds the groups of a command with more keys.
+const KEYS_MAX: usize = 4_096;
+const NS_PER_KEY: u64 = 100;
+
+/// The plan for the command with this order, by the catalog of this revision.
+pub(super) type KeyPlan = ((u64, u64), Plan);
+
+enum Outcome {
+    Planned(KeyPlan),
+    /// Without the fan-out once that is done.
+    Advanced(Option<FanOut>, Progress),
+}
+
+#[inline]
+pub(super) fn has_many_keys(command: &Command) -> bool {
+    command.arguments().len() > KEYS_MAX && command.key_indices().nth(KEYS_MAX).is_some()
+}
+
+impl Connection {
+    /// The plan for the next command, which has many keys. `None` until a job has made it.
+    pub(super) fn plan_many_keys(&mut self, scope: &mut Scope<'_, '_>) -> Option<Plan> {
+        let (next, catalog) = (self.queue.unrouted.front()?, &scope.env.shared.catalog);
+        let Request { header, command } = &next.request;
+        let subject = (header.order, catalog.revision());
+        if let Some((_, plan)) = self.key_plan.filter(|(planned, _)| *planned == subject) {
+            return Some(plan);
+        }
+        let cost_ns = NS_PER_KEY * command.arguments().len() as u64;
+        let (command, database, pinned_to) = (command.clone(), header.database, next.pinned_to);
+        let catalog = catalog.clone_routing();
+        self.submit(cost_ns, scope, move || {
+            Outcome::Planned((subject, plan_by_keys(&command, database, pinned_to, &catalog)))
+        });
+        None
+    }
+
+    /// Gives the fan-out the replies to its last round. `None` if that happens in a job.
+    pub(super) fn advance_fan_out(&mut self, scope: &mut Scope<'_, '_>) -> Option<Progress> {
+        let (Header { arrived_ns, .. }, barrier) = self.barrier.as_deref_mut()?;
+        let Barrier::FanOut(fan_out) = barrier else { unreachable!("matched by the caller") };
+        let (replies, round) = (core::mem::take(&mut self.queue.parts), fan_out.round(*arrived_ns, scope));
+        let (cost_ns, shared) = (fan_out.cost_ns(&replies), &mut *scope.env.shared);
+        if shared.jobs.admit_inline(cost_ns) {
+            return Some(fan_out.advance(replies, &round, &shared.catalog));
+        }
+        let Barrier::FanOut(mut fan_out) = core::mem::replace(barrier, Barrier::FanOutInJob) else {
+            unreachable!("it was just matched")
+        };
+        let catalog = shared.catalog.clone_routing();
+        self.submit(cost_ns, scope, move || {
+            let progress = fan_out.advance(replies, &round, &catalog);
+            Outcome::Advanced(Some(fan_out).filter(|_| !matches!(progress, Progress::Done(_))), progress)
+        });
+        None
+    }
+
+    fn submit(
+        &mut self,
+        cost_ns: u64,
+        scope: &mut Scope<'_, '_>,
+        work: impl FnOnce() -> Outcome + Send + 'static,
+    ) {
+        assert!(self.job.is_none(), "a connection has one job at a time");
+        let owner = Owner::Connection(self.queue.session);
+        self.job = Some(scope.env.shared.jobs.submit(owner, Lane::Payloads, cost_ns, work));
+    }
+
+    pub(in crate::router) fn awaits(&self, job: JobId) -> bool {
+        self.job == Some(job)
+    }
+
+    pub(in crate::router) fn on_job_done(&mut self, output: Output, scope: &mut Scope<'_, '_>) {
+        (self.job, self.queue.progress_ns) = (None, scope.env.now_ns());
+        match output.take() {
+            Outcome::Planned(plan) => self.key_plan = Some(plan),
+            Outcome::Advanced(fan_out, progress) => {
+                let (header, barrier) = self.barrier.as_deref_mut().expect("a fan-out outlasts its job");
+                *barrier = fan_out.map_or(Barrier::FanOutInJob, Barrier::FanOut);
+                // Before the connection follows the catalog: the parts must carry the revision by which they were planned.
+                let header = *header;
+                self.follow_progress(header, progress, scope);
+            }
+        }
+        self.advance(scope);
+    }
+
+    /// Whether dropping it may take long.
+    pub(in crate::router) fn holds_large_fan_out(&self, jobs: &Jobs) -> bool {
+        matches!(self.barrier.as_deref(), Some((_, Barrier::FanOut(fan_out))) if !jobs.is_trivial(fan_out.cost_ns(&self.queue.parts)))
+    }
+}

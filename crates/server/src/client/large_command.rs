@@ -1,0 +1,61 @@
+//! Receives a large command without stalling the main thread. That only reads it in chunks; workers join and parse the chunks as they
+//! arrive, and check the user's permissions for its keys.
+
+use std::sync::Arc;
+
+use keypact_data::Command;
+use keypact_data::acl::Denial;
+use keypact_node::SessionId;
+use keypact_resp::{Arguments, ProtocolError};
+
+use super::input::Input;
+use crate::access::{Account, check_permissions};
+use crate::runtime::{Core, Done};
+
+/// With fewer arguments, the main thread checks the permissions.
+const CHECKED_ARGUMENTS_MIN: usize = 1_024;
+
+/// Whether this account may run a command.
+pub(crate) struct Verdict {
+    pub(crate) account: Arc<Account>,
+    pub(crate) result: Result<(), Denial>,
+}
+
+/// What a worker has made of the chunks so far.
+pub(crate) struct Parsed {
+    id: SessionId,
+    input: Input,
+    /// `None` while the command is incomplete.
+    result: Option<Result<Arguments, ProtocolError>>,
+    verdict: Option<Verdict>,
+}
+
+fn check(account: Arc<Account>, arguments: &Arguments) -> Option<Verdict> {
+    let command = Command::parse(arguments.clone()).ok()?;
+    // Commands without keys have exceptions that only the main thread knows.
+    let has_keys = command.keys().next().is_some();
+    (has_keys && arguments.len() >= CHECKED_ARGUMENTS_MIN)
+        .then(|| Verdict { result: check_permissions(&account, &command, b""), account })
+}
+
+impl Core {
+    /// Gives a worker the new chunks of the connection's large command, if there are any.
+    pub(super) fn parse_large_command(&mut self, id: SessionId) {
+        let connection = self.world.clients.current(id);
+        let Some(mut input) = connection.input.lend() else { return };
+        let account = connection.profile.account.clone().filter(|_| connection.profile.is_restricted);
+        self.world.workers.run(move || {
+            let result = input.finish_command().transpose();
+            let arguments = result.as_ref().and_then(|result| result.as_ref().ok());
+            let verdict = account.zip(arguments).and_then(|(account, arguments)| check(account, arguments));
+            Done::Parsed(Box::new(Parsed { id, input, result, verdict }))
+        });
+    }
+
+    pub(crate) fn on_parsed(&mut self, Parsed { id, input, result, verdict }: Parsed) {
+        if let Some(connection) = self.world.clients.get_mut(id) {
+            connection.input.take_back(input, result, verdict);
+            self.world.clients.schedule(id);
+        }
+    }
+}
