@@ -123,7 +123,7 @@ fn serve(
     let (credentials, directory) = (credentials(&identity, &node), settings.folder.clone());
     let runtime = build_runtime().map_err(system("start the runtime"))?;
     let _saver = witness.spawn_saver().map_err(system("start the witness thread"))?;
-    let news = Arc::new(Notify::new());
+    let (news, http_shutdown) = (Arc::new(Notify::new()), Shutdown::new());
     let log = LogThread::spawn(recovered.wal, news.clone()).map_err(system("start the log thread"))?;
     let (answers, checkpoint_answers) = mpsc::channel(disk::ANSWERS);
     let rate = settings.limits.checkpoint_bytes_per_second;
@@ -131,7 +131,6 @@ fn serve(
         .map_err(system("start the checkpoint thread"))?;
     let (questions, http_questions) = mpsc::channel(http::QUESTIONS);
     let (console, console_requests) = crate::admin::console::routes();
-    let http_shutdown = Shutdown::new();
     tell_addresses(&listeners);
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
     let (workers, job_results) = Workers::new(&options);
