@@ -278,3 +278,15 @@ def test_a_transaction_in_doubt_is_listed_and_then_resolved(cluster):
     assert first("TXN", "INFO", doubt["id"]).startswith("ERR no such transaction")
     for pair in keys:
         assert len(set(wait_for(lambda pair=pair: first.client().mget(pair)))) == 1
+
+
+def test_a_value_larger_than_a_log_entry_crosses_partitions(nodes, client):
+    members = [bytes([n]) * (1 << 20) for n in range(17)]
+    assert [client("SADD", "r:large", member) for member in members] == [1] * 17
+    assert client("SADD", "c:small", "x") == 1
+    assert client("SUNIONSTORE", "f:union", "r:large", "c:small") == 18
+    assert client("RENAME", "f:union", "c:union") == "OK"
+    for node in nodes:
+        assert [node("SCARD", key) for key in ("f:union", "c:union")] == [0, 18]
+    assert client("SISMEMBER", "c:union", members[-1]) == 1
+    assert client("DEL", "r:large", "c:small", "c:union") == 3

@@ -61,4 +61,5 @@ pub mod internal {
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};
     pub use crate::store::eviction::Cohort;
     pub use crate::table::owner::Owner;
+    pub use crate::transaction::staged::{STAGED_BYTES_MAX, Staging};
 }

@@ -21,7 +21,7 @@ pub(crate) enum Cause {
     /// A transaction holds locks here, and waits for a job elsewhere. A transaction does not pass this on, or two could keep each other
     /// alive forever.
     Locks,
-    /// The replica has jobs.
+    /// The replica has jobs, or is logging a large transaction.
     Jobs,
 }
 

@@ -18,6 +18,7 @@ use crate::data_plane::DataPlane;
 use crate::env::Env;
 use crate::holds::Holds;
 pub(crate) use crate::notices::{Module, Notice, Outcome};
+pub(crate) use crate::progress::Cause;
 pub(crate) use crate::router::Routing;
 use crate::timers::TimerKey;
 use crate::{Counters, LogLevel, NodeOptions};

@@ -150,7 +150,11 @@ impl<'a> Sequence<'a> {
 
     fn add_work(&mut self, work: &Work) {
         self.total_ns += work.locks.len() as f64 * KEY;
-        transaction::rounds_of(&work.operations).for_each(|effects| self.add(effects, false, false, 1));
+        match transaction::staged::referent(&work.operations) {
+            Some((_, bytes)) => self.total_ns += bytes as f64 * LOADED_BYTE,
+            None => transaction::rounds_of(&work.operations)
+                .for_each(|effects| self.add(effects, false, false, 1)),
+        }
     }
 }
 
@@ -183,6 +187,9 @@ pub(crate) fn once(meter: &Meter<'_>) -> Estimate {
 /// Two-phase commit records. A commit applies the operations that were prepared.
 pub(crate) fn transaction_records(meter: &Meter<'_>) -> Estimate {
     let bytes = argument_bytes(meter.arguments);
+    if transaction::staged::is_part(meter.arguments) {
+        return Ok(KEY);
+    }
     if bytes > MAX_DECODED_RECORD_BYTES {
         return Ok(bytes * LOADED_BYTE);
     }
@@ -260,7 +267,7 @@ pub(crate) fn trim_range(meter: &Meter<'_>) -> Estimate {
 
 /// One value on its way to another partition.
 pub(crate) fn export_key(meter: &Meter<'_>) -> Estimate {
-    let limit = u64::from(meter.store.limits.max_value_bytes);
+    let limit = transaction::staged::STAGED_BYTES_MAX as u64;
     Ok(meter.each_key(1..2, |slot| {
         slot.payload_bytes().min(limit) as f64 * if slot.kind() == Kind::String { BYTE } else { 4.0 * BYTE }
     }))

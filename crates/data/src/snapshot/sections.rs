@@ -20,6 +20,8 @@ const WATCHES: u64 = 2;
 const TRANSACTIONS: u64 = 3;
 /// One segment of the token table, in that table's format.
 const TOKENS: u64 = 4;
+/// One part of a transaction's staged operations, with their id as the key. From cluster version 3 on.
+const OPERATIONS: u64 = 9;
 /// The replies kept for resent commands, after an item with their header.
 const STREAMS: u64 = 5;
 /// One part of staged script effects, with the evaluation's id as the key. From cluster version 3 on.
@@ -60,6 +62,10 @@ pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
 /// Returns `head` followed by the token table and the staged effects, whose pieces are shared instead of copied.
 pub(super) fn append_shared(store: &Store, mut head: BytesMut) -> VecDeque<Bytes> {
     let mut pieces = VecDeque::from([head.split().freeze()]);
+    for (id, part) in store.transactions.staged.parts() {
+        Record { tag: SECTION, key: id, value: part, number: OPERATIONS }.encode_without_value(&mut head);
+        pieces.extend([head.split().freeze(), part.clone()]);
+    }
     for segment in store.tokens.shared_segments() {
         Record { tag: SECTION, key: &[], value: &segment, number: TOKENS }.encode_without_value(&mut head);
         pieces.extend([head.split().freeze(), segment]);
@@ -77,6 +83,9 @@ pub(super) fn append_shared(store: &Store, mut head: BytesMut) -> VecDeque<Bytes
 /// `None` if the section is malformed or unknown. Watches stay outside the store until its keys are loaded, which
 /// would otherwise invalidate them.
 pub(super) fn load(store: &mut Store, watches: &mut Watches, section: Record<'_>) -> Option<()> {
+    if section.number == OPERATIONS {
+        return store.transactions.staged.push(section.key, Bytes::copy_from_slice(section.value));
+    }
     if section.number == TOKENS {
         return store.tokens.load(section.value, &|_| true);
     }

@@ -11,6 +11,7 @@
 mod locks;
 mod program;
 mod request;
+pub(crate) mod staged;
 pub(crate) mod state;
 mod statement;
 pub(crate) mod steps;

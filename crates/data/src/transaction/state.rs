@@ -8,6 +8,7 @@ use keypact_coordination::two_phase_commit::{
 use keypact_protocol::Wire;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
+use super::staged::{self, Staged};
 use super::trial;
 use crate::commands::txn::RECORDS;
 use crate::entry::MALFORMED;
@@ -75,6 +76,7 @@ pub(crate) struct Transactions {
     /// The locks of the prepared transactions.
     locks: Locks,
     prepares_applied: u64,
+    pub(crate) staged: Staged,
 }
 
 impl Default for Transactions {
@@ -85,6 +87,7 @@ impl Default for Transactions {
             coordinator,
             locks,
             prepares_applied: 0,
+            staged: Staged::default(),
         }
     }
 }
@@ -119,7 +122,7 @@ impl Transactions {
         for prepared in participant.prepared() {
             locks.take(prepared.attempt.transaction, &prepared.work.locks).ok()?;
         }
-        Some(Transactions { participant, coordinator, locks, prepares_applied: 0 })
+        Some(Transactions { participant, coordinator, locks, ..Transactions::default() })
     }
 
     /// Returns the operations that the record commits.
@@ -142,7 +145,9 @@ impl Transactions {
             self.locks.holders() == self.participant.prepared_len(),
             "exactly the prepared transactions hold locks"
         );
-        committed.0
+        let operations = committed.0.map(|operations| self.staged.resolve(operations));
+        self.staged.retain(self.participant.prepared().map(|prepared| &prepared.work.operations));
+        operations
     }
 }
 
@@ -165,8 +170,21 @@ impl two_phase_commit::Store for Committed {
 }
 
 pub(crate) fn apply_records(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let staged = &mut write.store.transactions.staged;
+    if staged::is_part(arguments) {
+        return staged.apply(arguments).map(|()| Value::ok()).ok_or(MALFORMED);
+    }
     let records = (1..arguments.len()).map(|index| Record::decode(arguments.slice(index)));
     let records: Vec<Record> = records.collect::<Option<_>>().ok_or(MALFORMED)?;
+    // Staged parts last only until the next record, so the one that refers to them comes first.
+    let has_parts = |(at, record): (usize, &Record)| {
+        record.work().is_none_or(|work| {
+            staged.is_complete(&work.operations) && (at == 0 || staged::referent(&work.operations).is_none())
+        })
+    };
+    if !records.iter().enumerate().all(has_parts) {
+        return Err(MALFORMED);
+    }
     if records
         .iter()
         .filter_map(Record::work)
@@ -209,6 +227,12 @@ impl Partition {
         self.participant_table().prepared_len()
     }
 
+    /// Whether it holds parts of a transaction's operations.
+    #[doc(hidden)]
+    pub fn has_staged_operations(&self) -> bool {
+        !self.store.transactions.staged.is_empty()
+    }
+
     /// How many transactions this replica has prepared since it was created or loaded.
     pub fn prepares_applied(&self) -> u64 {
         self.store.transactions.prepares_applied
@@ -233,6 +257,10 @@ impl Partition {
 
 /// The inverse of [`records_entry`]; empty for any other command.
 pub fn records_of(command: &Command) -> Vec<Record> {
-    let count = if command.id() == RECORDS { command.arguments().len() } else { 0 };
+    let count = if command.id() == RECORDS && !staged::is_part(command.arguments()) {
+        command.arguments().len()
+    } else {
+        0
+    };
     (1..count).filter_map(|index| Record::decode(command.arguments().slice(index))).collect()
 }

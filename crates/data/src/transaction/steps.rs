@@ -5,6 +5,7 @@
 use bytes::{BufMut, BytesMut};
 use keypact_resp::{Arguments, ErrorReply, Value};
 
+use super::staged::STAGED_BYTES_MAX;
 use crate::commands::txn::{EXPORT_KEY, PROBE, PUT_KEY};
 use crate::entry::{self, MALFORMED};
 use crate::events::Class;
@@ -15,7 +16,7 @@ use crate::{Command, table};
 
 const TOO_LARGE: ErrorReply = ErrorReply::fixed(
     "ERR",
-    "the value is too large to copy between partitions (16 MiB); put the keys in one partition with {tags}",
+    "the value is too large to copy between partitions (256 MiB); put the keys in one partition with {tags}",
 );
 const GENERIC_EVENTS: [&str; 6] = ["del", "rename_from", "rename_to", "move_from", "move_to", "copy_to"];
 /// The other events that are not the name of a command.
@@ -28,7 +29,6 @@ pub(super) fn export(key: &[u8]) -> Command {
 
 pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
     let Some(slot) = view.slot(argument(arguments, 1)) else { return Ok(Value::Null) };
-    let limit = view.store.limits.max_value_bytes as usize + 1024;
     let (mut out, mut next) = (BytesMut::new(), Some(0));
     out.put_u64(slot.deadline().map_or(0, |at| view.unix_ms(at).max(1)));
     let slot = slot.clone().with_deadline(None);
@@ -37,7 +37,7 @@ pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
             record.key = &[];
             record.encode(&mut out);
         });
-        if out.len() > limit {
+        if out.len() > STAGED_BYTES_MAX {
             return Err(TOO_LARGE);
         }
     }

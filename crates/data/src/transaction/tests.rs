@@ -84,3 +84,56 @@ fn a_tolerant_trial_commits_what_it_evaluated_after_its_key_was_removed() {
     assert_eq!(partition.read(600, &command("GET n")), Value::bulk("8"));
     assert_eq!(partition.read(600, &command("PEXPIRETIME n")), Value::Integer(1050));
 }
+
+fn restarted(mut partition: Partition) -> Partition {
+    let mut loader = crate::Loader::new();
+    partition.begin_snapshot();
+    while let Some(chunk) = partition.next_chunk(64) {
+        loader.chunk(chunk).unwrap();
+    }
+    loader.finish().unwrap()
+}
+
+/// A partition, and the entries that stage and prepare a `SET k value` there.
+fn staged_write() -> (Partition, Vec<Command>, Command) {
+    let mut partition = Partition::new([0; 16]);
+    apply(&mut partition, 0, &entry(ParticipantBody::Lead));
+    let locks = locks_of(&command("SET k value"));
+    let mut trial = Trial::new(&partition, 0, &locks);
+    trial.evaluate(&mut partition, 0, &[command("SET k value")]);
+    let mut staging = staged::Staging::new(ATTEMPT.transaction, trial.to_operations());
+    let work = Work { locks, operations: staging.reference() };
+    let parts = core::iter::from_fn(|| staging.next_part(7)).collect();
+    (partition, parts, entry(ParticipantBody::Prepare { attempt: ATTEMPT, writers: Vec::new(), work }))
+}
+
+#[test]
+fn staged_operations_survive_snapshots_and_other_entries_until_the_outcome() {
+    for (commit, expected) in [(true, Value::bulk("value")), (false, Value::Null)] {
+        let (mut partition, parts, prepare) = staged_write();
+        for each in parts.iter().chain([&prepare]) {
+            assert!(apply(&mut partition, 0, each).is_ok());
+            apply(&mut partition, 0, &command("INCR other"));
+            partition = restarted(partition);
+        }
+        let next_leader = Record::Participant(ParticipantRecord { epoch: 2, body: ParticipantBody::Lead });
+        apply(&mut partition, 0, &records_entry(&[next_leader]));
+        let finish = partition.finish_entry_for(ATTEMPT, commit);
+        apply(&mut partition, 0, &finish);
+        assert_eq!(partition.read(0, &command("GET k")), expected);
+        assert!(!partition.has_staged_operations());
+    }
+}
+
+#[test]
+fn incomplete_operations_are_refused_and_the_next_leader_frees_them() {
+    let (mut partition, parts, prepare) = staged_write();
+    assert!(apply(&mut partition, 0, &parts[0]).is_ok());
+    for refused in [&parts[0], &parts[2], &prepare] {
+        assert!(matches!(apply(&mut partition, 0, refused), Value::Error(_)));
+    }
+    assert!(partition.has_staged_operations() && partition.prepared_count() == 0);
+    let next_leader = Record::Participant(ParticipantRecord { epoch: 2, body: ParticipantBody::Lead });
+    apply(&mut partition, 0, &records_entry(&[next_leader]));
+    assert!(!partition.has_staged_operations());
+}

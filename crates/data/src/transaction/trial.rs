@@ -21,7 +21,7 @@ use crate::store::Store;
 use crate::types::{packed, tail, u64_at};
 use crate::{Command, Partition, entry};
 
-const HEADER_BYTES: usize = 16;
+pub(super) const HEADER_BYTES: usize = 16;
 /// Keys that expire later than this are not worth preserving.
 const PRESERVED_WITHIN_MS: u64 = 10_000;
 const PRESERVED_BYTES_MAX: u64 = 4 << 20;

@@ -70,6 +70,8 @@ features! {
     WaiterTurns = 3,
     /// A large forwarded command travels in parts.
     CommandsInParts = 3,
+    /// Entries that stage a transaction's writes in parts, and the snapshot section that holds those.
+    StagedOperations = 3,
 }
 
 impl Feature {

@@ -25,9 +25,9 @@ impl Services<'_> {
         progress_ns > 0 && self.now_ns() <= progress_ns + RECENT_ROUNDS * round_ns(self.options())
     }
 
-    /// A transaction with locks in this local group waits for a job, so the commands that wait for those locks are progressing too.
-    pub(crate) fn note_lock_progress(&mut self, group: GroupId) {
-        self.env.shared.note_progress(group, Cause::Locks, self.env.context.now_ns);
+    /// Reports long work in a local group other than its own jobs.
+    pub(crate) fn note_progress(&mut self, group: GroupId, cause: Cause) {
+        self.env.shared.note_progress(group, cause, self.env.context.now_ns);
     }
 
     /// Extends the deadlines of the connection's commands that wait behind the one that this module runs.

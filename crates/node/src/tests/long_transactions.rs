@@ -2,8 +2,10 @@
 
 use keypact_resp::Value;
 
-use super::cluster::{Asked, Cluster};
+use super::cluster::{Asked, Cluster, encoded};
 use super::deadlines::cluster;
+use crate::PeerMessage;
+use crate::wire::Frame;
 
 const MINUTE_MS: u64 = 60_000;
 /// Longer than every timeout.
@@ -117,4 +119,56 @@ fn a_prepared_transaction_is_listed_while_its_partition_is_lent() {
     cluster.advance(500);
     assert!(cluster.nodes[&2].is_lent(cluster.group_of("b:k")));
     assert_eq!(cluster.nodes[&2].transaction_stats().in_doubt, 1);
+}
+
+/// With this limit an entry holds 68 KiB, and writes are staged in parts of 256 bytes.
+fn small_entries() -> Cluster {
+    let mut cluster = Cluster::current(3, |options| options.config.value_limit_bytes = 4 << 10);
+    for text in ["KEYSPACE CREATE a", "KEYSPACE CREATE b", "MSET a:k 0 b:k 0"] {
+        assert_eq!(cluster.call(1, 1, text), Value::ok(), "{text}");
+    }
+    for member in 0..24 {
+        assert_eq!(cluster.call(1, 1, &format!("SADD a:s {member:04000}")), Value::Integer(1));
+    }
+    cluster
+}
+
+#[test]
+fn a_value_larger_than_an_entry_moves_between_partitions() {
+    let mut cluster = small_entries();
+    assert_eq!(cluster.call(2, 2, "RENAME a:s b:s"), Value::ok());
+    for id in 1..=3 {
+        cluster.crash(id, true);
+        cluster.start(id);
+    }
+    cluster.until_ready();
+    assert_eq!(["SCARD a:s", "SCARD b:s"].map(|text| cluster.call(3, 2, text)), [0, 24].map(Value::Integer));
+}
+
+#[test]
+fn a_leader_that_dies_while_staging_leaves_no_parts_behind() {
+    let mut cluster = small_entries();
+    let (leader, group) = (cluster.key_leader("b:s"), cluster.group_of("b:s"));
+    let has_parts = |cluster: &Cluster, id: u64| {
+        let partition = cluster.nodes[&id].plane().groups.get(group).and_then(|replica| replica.partition());
+        partition.is_some_and(|partition| partition.has_staged_operations())
+    };
+    // The leader is cut off once it has sent a few parts.
+    let mut bytes = 0;
+    cluster.loses = Box::new(move |from, _, frame| {
+        let is_raft = matches!(frame.0, Frame::Message(PeerMessage::Group { group: of, .. }) if of == group);
+        bytes += if from == leader && is_raft { encoded(frame).len() } else { 0 };
+        from == leader && bytes > 10_000
+    });
+    let client = leader % 3 + 1;
+    let asked = cluster.ask(client, 2, "ONCE token RENAME a:s b:s");
+    cluster.until(|cluster| has_parts(cluster, client));
+    cluster.crash(leader, true);
+    cluster.until_told(&[asked]);
+    assert_eq!(cluster.call(client, 2, "ONCE token RENAME a:s b:s"), Value::ok());
+    assert_eq!(
+        ["SCARD a:s", "SCARD b:s"].map(|text| cluster.call(client, 2, text)),
+        [0, 24].map(Value::Integer)
+    );
+    cluster.until(|cluster| !cluster.nodes.keys().any(|id| has_parts(cluster, *id)));
 }

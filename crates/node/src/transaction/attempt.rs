@@ -371,7 +371,11 @@ impl Attempt {
             (_, Some(until_ns)) => until_ns.min(cx.now_ns()),
             _ => {
                 let awaited = self.parts.iter().filter(|(_, part)| part.is_awaited);
-                awaited.map(|(group, _)| of(cx, *group)).max().unwrap_or(0)
+                // A large call or response may be on its way.
+                awaited
+                    .map(|(group, part)| of(cx, *group).max(cx.peers().part_received_ns(part.node)))
+                    .max()
+                    .unwrap_or(0)
             }
         }
     }

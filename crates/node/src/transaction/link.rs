@@ -2,15 +2,31 @@
 //!
 //! A repeated `Lock` could renew a reservation that had ended, and a repeated `Commit` could get a second, different answer.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
 
 use super::message::{AttemptId, Message, Response};
+use super::tag;
+use crate::jobs::Lane;
 use crate::services::Services;
 
 /// Peer processes whose frames are tracked.
 const PROCESSES_MAX: usize = 1_024;
+/// A job encodes or decodes a larger frame. The peer's later frames wait for it, because a renewal must not overtake a call.
+const INLINE_BYTES_MAX: usize = 1 << 20;
+
+/// The sender's and the receiver's boot id, the frame's number, and its messages.
+type Frame = ([u64; 3], Vec<Message>);
+
+fn encode(frame: &Frame) -> Bytes {
+    postcard::to_allocvec(frame).expect("a vector takes any length").into()
+}
+
+fn decode(bytes: &[u8]) -> Option<Frame> {
+    postcard::from_bytes(bytes).ok()
+}
 
 /// The frames received from one process: the highest number, and a bit for it and for each of the 127 before it.
 #[derive(Default)]
@@ -35,6 +51,10 @@ pub(super) struct Link {
     inbox: VecDeque<(NodeId, Message)>,
     outbox: BTreeMap<NodeId, Vec<Message>>,
     sent: BTreeMap<NodeId, u64>,
+    /// The peers for which a job is encoding a frame.
+    encoding: BTreeSet<NodeId>,
+    /// The peers of which a job is decoding a frame, each with the frames that came after it.
+    decoding: BTreeMap<NodeId, VecDeque<Bytes>>,
     /// By the sender's boot id, newest first.
     windows: VecDeque<((NodeId, u64), Window)>,
 }
@@ -60,12 +80,25 @@ impl Link {
         !self.inbox.is_empty()
     }
 
-    pub(super) fn receive(&mut self, cx: &Services<'_>, from: NodeId, bytes: &[u8]) {
-        let Ok(([sender, receiver, number], messages)) =
-            postcard::from_bytes::<([u64; 3], Vec<Message>)>(bytes)
-        else {
-            return;
-        };
+    pub(super) fn receive(&mut self, cx: &mut Services<'_>, from: NodeId, bytes: Bytes) {
+        if let Some(later) = self.decoding.get_mut(&from) {
+            later.push_back(bytes);
+        } else if bytes.len() > INLINE_BYTES_MAX {
+            self.decoding.insert(from, VecDeque::new());
+            cx.submit_job(tag::DECODING, Lane::Payloads, bytes.len() as u64, move || (from, decode(&bytes)));
+        } else {
+            self.accept(cx, from, decode(&bytes));
+        }
+    }
+
+    pub(super) fn decoded(&mut self, cx: &mut Services<'_>, (from, frame): (NodeId, Option<Frame>)) {
+        self.accept(cx, from, frame);
+        let later = self.decoding.remove(&from).expect("a frame is decoded once");
+        later.into_iter().for_each(|bytes| self.receive(cx, from, bytes));
+    }
+
+    fn accept(&mut self, cx: &Services<'_>, from: NodeId, frame: Option<Frame>) {
+        let Some(([sender, receiver, number], messages)) = frame else { return };
         let at =
             self.windows.iter().position(|(process, _)| *process == (from, sender)).unwrap_or_else(|| {
                 self.windows.truncate(PROCESSES_MAX - 1);
@@ -79,14 +112,28 @@ impl Link {
 
     #[inline]
     pub(super) fn flush(&mut self, cx: &mut Services<'_>) {
-        while let Some((to, messages)) = self.outbox.pop_first() {
+        for (to, messages) in
+            self.outbox.extract_if(.., |to, _| !self.encoding.contains(to)).collect::<Vec<_>>()
+        {
             let Some(receiver) = cx.peers().boot_id(to) else { continue };
             let number = self.sent.entry(to).or_default();
             *number += 1;
-            let bytes = postcard::to_allocvec(&([cx.boot_id(), receiver, *number], messages))
-                .expect("a vector takes any length");
-            cx.send_in_parts(to, bytes.into());
+            let bytes: usize = messages.iter().map(Message::payload_bytes).sum();
+            let frame = ([cx.boot_id(), receiver, *number], messages);
+            if bytes <= INLINE_BYTES_MAX {
+                cx.send_in_parts(to, encode(&frame));
+                continue;
+            }
+            self.encoding.insert(to);
+            cx.submit_job(tag::ENCODING, Lane::Payloads, 2 * bytes as u64, move || (to, encode(&frame)));
+            // This batch has started its jobs already.
+            super::wake_by(cx, tag::RETRY, cx.now_ns());
         }
+    }
+
+    pub(super) fn encoded(&mut self, cx: &mut Services<'_>, (to, bytes): (NodeId, Bytes)) {
+        assert!(self.encoding.remove(&to), "a frame is encoded once");
+        cx.send_in_parts(to, bytes);
     }
 }
 

@@ -124,6 +124,26 @@ pub(super) enum Message {
     Rows(u64, Vec<Row>),
 }
 
+impl Message {
+    /// About the size of the keys, commands and replies that it carries.
+    pub(super) fn payload_bytes(&self) -> usize {
+        let of = |commands: &[Command]| {
+            commands.iter().map(|command| command.arguments().buffer.len()).sum::<usize>()
+        };
+        match self {
+            Message::Call(.., Call::Lock(claim, commands)) => {
+                claim.keys.len() * size_of::<Lock>() + of(commands)
+            }
+            Message::Call(.., Call::Evaluate(commands)) => of(commands),
+            Message::Response(
+                ..,
+                Response::Evaluated { replies: Replies::Encoded(replies), messages, .. },
+            ) => replies.len() + of(messages),
+            _ => 0,
+        }
+    }
+}
+
 /// Bytes that are serialized in one piece.
 pub(crate) struct Blob(Bytes);
 

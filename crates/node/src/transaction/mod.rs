@@ -18,6 +18,7 @@ mod link;
 mod message;
 mod plan;
 mod planning;
+mod proposals;
 mod reservations;
 mod round;
 mod shares;
@@ -49,7 +50,7 @@ const LOCKS_MAX: usize = 131_072;
 /// Each round repeats the writes of the earlier ones, so their cost is quadratic.
 const DEPENDENT_COMMANDS_MAX: usize = 1_024;
 const PARTITIONS_MAX: usize = 4_096;
-/// One partition's keys and writes, unless the limit for a command is lower.
+/// One partition's keys and the writes that are not staged, unless the limit for a command is lower.
 const WORK_BYTES_MAX: usize = 64 << 20;
 /// The period of renewals, resends and timeouts, while any transaction is unfinished.
 const TICK_NS: u64 = 100 * MS;
@@ -65,6 +66,9 @@ mod tag {
     pub(super) const ROUND: u64 = 0;
     /// A job between two rounds.
     pub(super) const COMPUTATION: u64 = 1;
+    /// Jobs for large frames.
+    pub(super) const ENCODING: u64 = 2;
+    pub(super) const DECODING: u64 = 3;
 }
 
 /// What all drivers share.
@@ -92,6 +96,11 @@ pub(crate) struct Transactions {
 
 fn coordinator(cx: &Services<'_>) -> Option<GroupId> {
     cx.catalog().system_groups(System::Transactions).first().copied()
+}
+
+/// Writes above this size are staged in parts of this size: 1 MiB with the default value limit.
+fn part_bytes(cx: &Services<'_>) -> usize {
+    (cx.options().config.value_limit_bytes / 16).clamp(1, 1 << 20)
 }
 
 fn wake_by(cx: &mut Services<'_>, tag: u64, at_ns: u64) {
@@ -188,7 +197,9 @@ impl Transactions {
 
     pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
         match notice {
-            Notice::Message { from, bytes } => self.common.link.receive(cx, from, &bytes),
+            Notice::Message { from, bytes } => self.common.link.receive(cx, from, bytes),
+            Notice::JobDone { tag: tag::ENCODING, output } => self.common.link.encoded(cx, output.take()),
+            Notice::JobDone { tag: tag::DECODING, output } => self.common.link.decoded(cx, output.take()),
             Notice::Applied { group }
                 if self.sites.contains_key(&group) || site::has_unfinished(cx, group) =>
             {

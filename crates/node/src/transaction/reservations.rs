@@ -4,17 +4,21 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{Lock, Mode, TransactionId, Work};
+use keypact_data::internal::{STAGED_BYTES_MAX, Staging};
 use keypact_data::transaction::{Trial, partition_lock, token_lock};
 use keypact_data::{Command, script};
 use keypact_protocol::{Bug, GroupId, NodeId};
+use keypact_resp::Value;
 
 use super::link::Link;
 use super::message::{AttemptId, Call, Claim, Reply, Response};
-use super::round::{self, Evaluated, Round, Start};
+use super::round::{self, Encoding, Evaluated, Round, Start};
 use super::tag;
+use crate::catalog::Feature;
 use crate::errors;
-use crate::services::Services;
+use crate::services::{Cause, Services};
 use crate::session::Sessions;
 
 /// A reservation ends after this many ticks without a renewal. Counting ticks excuses a stall of this node.
@@ -40,6 +44,8 @@ struct Reservation {
     locks: Vec<Lock>,
     /// `None` before the first round, and while a job has it.
     trial: Option<Trial>,
+    /// The trial's writes, if they must be staged.
+    operations: Option<Bytes>,
     commands: Vec<Command>,
     /// The estimated cost of the rounds so far, whose writes each further round repeats.
     spent_ns: u64,
@@ -67,24 +73,34 @@ impl Reservation {
             commands: core::mem::take(&mut self.commands),
             stamp_ms: cx.group_wall_ms(group),
             seed,
-            is_remote: self.id.node != cx.id(),
+            encoding: Encoding {
+                replies: self.id.node != cx.id(),
+                operations_over_bytes: match cx.catalog().supports(Feature::StagedOperations) {
+                    true => super::part_bytes(cx),
+                    false => usize::MAX,
+                },
+            },
         })
     }
 
     /// An error ends the reservation.
     fn accept(&mut self, cx: &Services<'_>, group: GroupId, round: Evaluated) -> Result<Response, Response> {
-        let Evaluated { trial, replies, messages } = round;
+        let Evaluated { trial, operations, replies, messages } = round;
         let (writes, config) = (trial.bytes() > 0, &cx.options().config);
         if writes && cx.is_backpressured(group) {
             return Err(Response::Failed);
         }
-        let bytes = trial.bytes()
+        if trial.bytes() > STAGED_BYTES_MAX {
+            let text = "a transaction across partitions may write at most 256 MiB in one partition; nothing was applied";
+            return Err(Response::Refused(Reply(Value::error("ERR", text))));
+        }
+        let bytes = if operations.is_some() { 0 } else { trial.bytes() }
             + self.locks.iter().map(|lock| lock.key.len() + 8).sum::<usize>()
             + RECORD_OVERHEAD_BYTES;
         if bytes > config.command_limit_bytes().min(super::WORK_BYTES_MAX) {
             return Err(Response::Refused(Reply(errors::too_large())));
         }
-        (self.trial, self.owes_response) = (Some(trial), false);
+        (self.trial, self.operations, self.owes_response) = (Some(trial), operations, false);
         Ok(Response::Evaluated { replies, messages, writes })
     }
 }
@@ -102,7 +118,7 @@ fn run_scripts(
     let (replies, messages) = sessions
         .evaluate_scripts(cx, group, &mut trial, round.seed, &round.commands)
         .ok_or(Response::Failed)?;
-    Evaluated::new(trial, replies, messages, round.is_remote)
+    Evaluated::new(trial, replies, messages, round.encoding)
 }
 
 pub(super) struct Reservations {
@@ -135,7 +151,7 @@ impl Reservations {
         let (owner, has_room) = (id.owner(), self.by_owner.len() < RESERVATIONS_MAX);
         match (call, self.by_owner.get_mut(&owner)) {
             (Call::Lock(claim, commands), None) if has_room => self.lock(cx, link, id, claim, commands),
-            (Call::Working, _) => cx.note_lock_progress(self.group),
+            (Call::Working, _) => cx.note_progress(self.group, Cause::Locks),
             (Call::Release, _) => self.end(cx, owner),
             (Call::Cancel, Some(_)) => {
                 self.end(cx, owner);
@@ -180,6 +196,7 @@ impl Reservations {
             claim: Some(claim),
             locks,
             trial: None,
+            operations: None,
             commands,
             spent_ns: 0,
             owes_response: true,
@@ -299,21 +316,25 @@ impl Reservations {
         }
     }
 
-    /// Turns a reservation into work to prepare. Its locks stay until the caller calls [`Reservations::unlock`].
-    pub(super) fn take_work(&mut self, cx: &Services<'_>, id: AttemptId) -> Option<Work> {
+    /// Turns a reservation into work to prepare, and the operations to stage before that. Its locks stay until the caller calls [`Reservations::unlock`].
+    pub(super) fn take_work(&mut self, cx: &Services<'_>, id: AttemptId) -> Option<(Work, Option<Staging>)> {
         let trial = self
             .by_owner
             .get(&id.owner())?
             .trial
             .as_ref()
             .filter(|trial| trial.is_valid(cx.group_wall_ms(self.group)))?;
-        let operations = trial.to_operations();
+        let staging = self.by_owner[&id.owner()]
+            .operations
+            .clone()
+            .map(|operations| Staging::new(id.owner(), operations));
+        let operations = staging.as_ref().map_or_else(|| trial.to_operations(), Staging::reference);
         let mut work = Work { locks: self.by_owner.remove(&id.owner())?.locks, operations };
         if !work.writes() {
             // The participant logs only work with an exclusive lock.
             work.locks.push(Lock { key: format!("\0(read) {}", id.owner()).into(), mode: Mode::Exclusive });
         }
-        Some(work)
+        Some((work, staging))
     }
 
     pub(super) fn unlock(&self, cx: &mut Services<'_>, owner: TransactionId) {
@@ -339,8 +360,8 @@ impl Reservations {
     pub(super) fn expire(&mut self, cx: &mut Services<'_>) {
         for reservation in self.by_owner.values_mut() {
             // Renewals may be queued behind a large message that is still arriving.
-            let part_ns = cx.peers().part_received_ns(reservation.id.node);
-            reservation.idle_ticks += u32::from(part_ns == 0 || cx.now_ns() > part_ns + super::TICK_NS);
+            reservation.idle_ticks +=
+                u32::from(!cx.is_recent(cx.peers().part_received_ns(reservation.id.node)));
         }
         self.end_where(cx, &|reservation| reservation.idle_ticks > LEASE_TICKS);
     }

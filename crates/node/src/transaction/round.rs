@@ -1,5 +1,6 @@
 //! One round of a transaction at one partition. It owns its inputs, so it runs the same on the main thread and in a job.
 
+use bytes::Bytes;
 use keypact_data::transaction::Trial;
 use keypact_data::{Command, Partition, entry};
 use keypact_protocol::Bug;
@@ -24,24 +25,39 @@ pub(super) struct Round {
     pub(super) seed: u64,
     /// One of the commands uses a prefix that another keyspace has claimed.
     pub(super) is_fenced: bool,
-    /// The driver is on another node, so the replies must be encoded.
-    pub(super) is_remote: bool,
+    pub(super) encoding: Encoding,
+}
+
+/// What a round encodes, because that would take too long on the main thread later.
+#[derive(Clone, Copy)]
+pub(super) struct Encoding {
+    /// The driver is on another node.
+    pub(super) replies: bool,
+    /// Larger writes are staged.
+    pub(super) operations_over_bytes: usize,
 }
 
 /// A round that ran.
 pub(super) struct Evaluated {
     pub(super) trial: Trial,
+    /// The trial's writes, if they must be staged.
+    pub(super) operations: Option<Bytes>,
     pub(super) replies: Replies,
     /// What scripts published.
     pub(super) messages: Vec<Command>,
 }
 
-/// The estimated time for executing the commands and undoing them.
+/// The estimated time for executing the commands, undoing them, and copying them into the trial.
 pub(super) fn cost_ns(partition: &Partition, claim: Option<&Claim>, commands: &[Command]) -> u64 {
     let keys_ns = claim.map_or(0, |claim| claim.keys.len() as u64 * KEY_NS);
     commands
         .iter()
-        .map(|command| partition.cost_ns(command).saturating_mul(2))
+        .map(|command| {
+            partition
+                .cost_ns(command)
+                .saturating_mul(2)
+                .saturating_add(command.arguments().buffer.len() as u64)
+        })
         .fold(keys_ns, u64::saturating_add)
 }
 
@@ -82,7 +98,7 @@ impl Round {
             return Err(Response::Failed);
         }
         let replies = Value::Array(trial.evaluate(partition, self.seed, &self.commands));
-        Evaluated::new(trial, replies, Vec::new(), self.is_remote)
+        Evaluated::new(trial, replies, Vec::new(), self.encoding)
     }
 }
 
@@ -92,13 +108,14 @@ impl Evaluated {
         trial: Trial,
         replies: Value,
         messages: Vec<Command>,
-        is_remote: bool,
+        encoding: Encoding,
     ) -> Result<Evaluated, Response> {
         let Value::Array(each) = &replies else { return Err(Response::Refused(Reply(replies))) };
         if each.iter().any(entry::is_wrong_partition) {
             return Err(Response::Failed);
         }
-        let replies = if is_remote { Replies::encode(&replies) } else { Replies::Decoded(replies) };
-        Ok(Evaluated { trial, replies, messages })
+        let replies = if encoding.replies { Replies::encode(&replies) } else { Replies::Decoded(replies) };
+        let operations = (trial.bytes() > encoding.operations_over_bytes).then(|| trial.to_operations());
+        Ok(Evaluated { trial, operations, replies, messages })
     }
 }

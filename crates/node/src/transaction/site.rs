@@ -7,25 +7,24 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{
-    self as protocol, Attempt, Body, Coordinator, CoordinatorBody, CoordinatorConfig, CoordinatorRecord,
-    Effect, End, Input, Lock, Mode, Outlet, Part, Participant, ParticipantBody, ParticipantConfig,
-    ParticipantRecord, Refusal, TransactionId, Vote, Work,
+    self as protocol, Attempt, Body, Coordinator, CoordinatorConfig, CoordinatorRecord, Effect, End, Input,
+    Lock, Mode, Outlet, Part, Participant, ParticipantBody, ParticipantConfig, ParticipantRecord, Refusal,
+    TransactionId, Vote, Work,
 };
-use keypact_data::transaction::{Record, TABLE_LIMITS, records_entry};
+use keypact_data::transaction::{Record, TABLE_LIMITS};
 use keypact_protocol::{GroupId, Incarnation, NodeId, RequestId};
 
 use super::inspect::Tables;
 use super::link::Link;
 use super::message::{AttemptId, Call, Message, Response};
+use super::proposals::{Proposals, Queue, ended};
 use super::reservations::Reservations;
 use super::{LOCKS_MAX, PARTITIONS_MAX};
 use crate::catalog::Feature;
-use crate::services::{Outcome, Services};
+use crate::services::{Cause, Outcome, Services};
 use crate::session::Sessions;
 use crate::wire::Token;
 
-/// Records share an entry up to this size.
-const ENTRY_BYTES: usize = 32 << 10;
 /// Inputs kept until the state machine leads. Further ones are lost, and their senders try again.
 const BACKLOG_MAX: usize = 8_192;
 /// Long enough to log the largest transaction on a slow disk.
@@ -44,8 +43,7 @@ enum Task {
 /// A state machine's effects.
 #[derive(Default)]
 struct Output {
-    /// Each with the reservation that its locks replace.
-    records: VecDeque<(Record, Option<TransactionId>)>,
+    records: Queue,
     messages: Vec<(GroupId, protocol::Message)>,
     answers: Vec<(RequestId, protocol::Outcome)>,
 }
@@ -97,22 +95,6 @@ fn reference(id: Option<AttemptId>) -> Work {
     Work { locks: vec![Lock { key: Bytes::new(), mode: Mode::Exclusive }], operations }
 }
 
-/// The transaction that a record lets the coordinator forget. No client waits for such a record.
-fn ended(record: &Record) -> Option<TransactionId> {
-    match record {
-        Record::Coordinator(CoordinatorRecord { body: CoordinatorBody::End { transaction }, .. }) => {
-            Some(*transaction)
-        }
-        _ => None,
-    }
-}
-
-struct Proposal {
-    tag: u64,
-    records: Vec<Record>,
-    reservations: Vec<TransactionId>,
-}
-
 pub(super) struct Site {
     group: GroupId,
     pub(super) generation: u64,
@@ -120,7 +102,7 @@ pub(super) struct Site {
     machine: Option<Machine>,
     backlog: VecDeque<Task>,
     output: Output,
-    proposals: VecDeque<Proposal>,
+    proposals: Proposals,
     /// At the coordinator, the drivers that wait for an outcome.
     requests: BTreeMap<RequestId, AttemptId>,
     /// At a participant, the drivers of the transactions that this site has logged and not yet finished.
@@ -190,7 +172,7 @@ impl Site {
 
     /// Commits that every participant has applied, although the coordinator's table still lists them.
     pub(super) fn ended(&self) -> impl Iterator<Item = TransactionId> {
-        let proposed = self.proposals.iter().flat_map(|proposal| &proposal.records);
+        let proposed = self.proposals.in_flight.iter().flat_map(|proposal| &proposal.records);
         proposed.chain(self.output.records.iter().map(|(record, _)| record)).filter_map(ended)
     }
 
@@ -270,10 +252,15 @@ impl Site {
         outcome: &Outcome,
     ) -> bool {
         let is_applied = matches!(outcome, Outcome::Applied(reply) if reply.is_ok());
-        let Some(proposal) = self.proposals.pop_front_if(|proposal| is_applied && proposal.tag == tag) else {
+        let Some(proposal) =
+            self.proposals.in_flight.pop_front_if(|proposal| is_applied && proposal.tag == tag)
+        else {
             self.reservations.confirmed(cx, link, tag, is_applied);
-            return self.proposals.iter().all(|proposal| proposal.tag != tag);
+            return self.proposals.in_flight.iter().all(|proposal| proposal.tag != tag);
         };
+        if proposal.records.is_empty() {
+            cx.note_progress(self.group, Cause::Jobs);
+        }
         for record in proposal.records {
             match record {
                 Record::Participant(record) => self.apply(cx, link, record),
@@ -337,7 +324,7 @@ impl Site {
             return;
         };
         assert!(
-            self.proposals.is_empty() && self.output.records.is_empty(),
+            self.proposals.in_flight.is_empty() && self.output.records.is_empty(),
             "a site logs nothing before it starts"
         );
         if keyspace.is_system() {
@@ -387,12 +374,13 @@ impl Site {
     fn participate(&mut self, cx: &mut Services<'_>, from: GroupId, mut message: protocol::Message) {
         let (mut driver, transaction, queued) =
             (None, message.attempt.transaction, self.output.records.len());
+        let mut staging = None;
         match &mut message.body {
             Body::Prepare { work, .. } | Body::Once { work } => {
                 let id = postcard::from_bytes::<AttemptId>(&work.operations).ok();
                 let reserved = id.and_then(|id| self.reservations.take_work(cx, id));
                 driver = id.filter(|_| reserved.is_some());
-                *work = reserved.unwrap_or_else(|| reference(None));
+                (*work, staging) = reserved.unwrap_or_else(|| (reference(None), None));
             }
             Body::Commit => self.check_lost(cx, from, message.attempt),
             _ => {}
@@ -403,6 +391,7 @@ impl Site {
             return self.reservations.unlock(cx, id.owner());
         };
         *replaces = Some(id.owner());
+        self.proposals.stagings.extend(staging.map(|staging| (id.owner(), staging)));
         self.drivers.insert(transaction, id);
     }
 
@@ -463,26 +452,18 @@ impl Site {
         let queue = &mut self.output.records;
         let is_due =
             core::mem::take(&mut self.has_ticked) || queue.iter().any(|(record, _)| ended(record).is_none());
-        while is_due && !queue.is_empty() && cx.view(self.group).is_some_and(|view| !view.paused) {
-            *last_tag += 1;
-            let (mut proposal, mut bytes) =
-                (Proposal { tag: *last_tag, records: Vec::new(), reservations: Vec::new() }, 0);
-            while let Some((record, owner)) =
-                queue.pop_front_if(|(record, _)| bytes == 0 || bytes + record.size_bytes() <= ENTRY_BYTES)
-            {
-                bytes += record.size_bytes();
-                proposal.records.push(record);
-                proposal.reservations.extend(owner);
-            }
-            cx.propose(self.group, proposal.tag, &records_entry(&proposal.records));
-            self.proposals.push_back(proposal);
+        if is_due {
+            self.proposals.propose(cx, self.group, queue, last_tag);
         }
     }
 }
 
-/// Whether the group's log holds a prepare or a decision that someone must follow up. While the partition is lent, that is unknown:
+/// Whether the group's log holds a prepare, staged operations or a decision that someone must follow up. While the partition is lent, that is unknown:
 /// ask again when it returns.
 pub(super) fn has_unfinished(cx: &Services<'_>, group: GroupId) -> bool {
-    cx.partition(group)
-        .is_some_and(|partition| partition.prepared_count() > 0 || !partition.coordinator_table().is_empty())
+    cx.partition(group).is_some_and(|partition| {
+        partition.prepared_count() > 0
+            || partition.has_staged_operations()
+            || !partition.coordinator_table().is_empty()
+    })
 }
