@@ -59,9 +59,9 @@ impl Runner {
         self.engine.evaluate(partition, &self.scope, self.stamp_ms, seed, requests)
     }
 
-    /// Limits the writes to one entry, for a transaction across partitions.
+    /// Returns the writes in one piece, for a transaction across partitions, which stages them itself.
     pub(crate) fn without_staging(mut self) -> Runner {
-        self.scope.limit_to_one_entry();
+        self.scope.capacity.part_bytes = usize::MAX;
         self
     }
 }

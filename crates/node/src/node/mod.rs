@@ -91,10 +91,7 @@ impl Node {
             self.follow_changes(context, io);
             while self.transactions.has_input() {
                 let env = Env { shared: &mut self.shared, io, context };
-                self.transactions.flush(
-                    &mut Services::new(Module::Transactions, &mut self.plane, env),
-                    &mut self.sessions,
-                );
+                self.transactions.flush(&mut Services::new(Module::Transactions, &mut self.plane, env));
                 self.settle(context, io);
             }
             self.with_sessions(context, io, |sessions, cx| sessions.flush(cx));

@@ -15,6 +15,11 @@ impl Services<'_> {
         self.env.shared.jobs.admit_inline(cost_ns)
     }
 
+    /// Whether the turn may still try work of unknown cost.
+    pub(crate) fn has_time_left(&self) -> bool {
+        self.env.shared.jobs.has_time_left()
+    }
+
     /// Runs `work` on a worker. Its result comes as [`Notice::JobDone`].
     pub(crate) fn submit_job<T: Send + 'static>(
         &mut self,

@@ -30,6 +30,11 @@ impl Services<'_> {
         self.env.prepare_for_worker(runner, first)
     }
 
+    /// The job that has just borrowed the group's partition runs a script, which may take its time limit.
+    pub(crate) fn allow_for_script(&mut self, group: GroupId) {
+        self.plane.groups.get_mut(group).expect("it was just lent").allow_for_script(&mut self.env);
+    }
+
     pub(crate) fn return_runner(&mut self, runner: Runner, evaluation: &mut Evaluation) {
         self.env.return_runner(runner, evaluation);
     }

@@ -17,7 +17,7 @@ mod watch;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use keypact_data::transaction::{Request, Trial};
+use keypact_data::transaction::Request;
 use keypact_data::{Command, Family, Flags, Place};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
@@ -289,28 +289,6 @@ impl Sessions {
             };
         }
         Some(execution.into_reply())
-    }
-
-    /// Evaluates a round of a cross-partition transaction that has scripts. Returns the replies and what the scripts
-    /// published, or `None` if scripts cannot run now.
-    pub(crate) fn evaluate_scripts(
-        &mut self,
-        cx: &mut Services<'_>,
-        group: GroupId,
-        trial: &mut Trial,
-        seed: u64,
-        commands: &[Command],
-    ) -> Option<(Value, Vec<Command>)> {
-        let call = keypact_data::script::transaction(None, commands);
-        cx.partition(group)?;
-        let mut runner = cx.script_runner(group)?;
-        cx.prepare_for_worker(&mut runner, &call);
-        let partition = cx.partition_mut(group)?;
-        trial.open(partition);
-        let mut evaluation = runner.evaluate(partition, seed, &mut [&call].into_iter());
-        cx.return_runner(runner, &mut evaluation);
-        trial.close(cx.partition(group)?, evaluation.entry);
-        Some((evaluation.replies.pop()?, evaluation.messages))
     }
 
     fn complete(&mut self, cx: &mut Services<'_>, completions: impl IntoIterator<Item = Completion>) {

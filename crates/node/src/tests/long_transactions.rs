@@ -172,3 +172,18 @@ fn a_leader_that_dies_while_staging_leaves_no_parts_behind() {
     );
     cluster.until(|cluster| !cluster.nodes.keys().any(|id| has_parts(cluster, *id)));
 }
+
+#[test]
+fn a_transactions_script_runs_in_a_job() {
+    let mut cluster = two_keyspaces();
+    for text in ["MULTI", "EVAL return(redis.call('incr',KEYS[1])) 1 b:k", "INCR a:k"] {
+        cluster.call(3, 2, text);
+    }
+    cluster.hold_jobs(2);
+    let asked = cluster.ask(3, 2, "EXEC");
+    cluster.assert_unanswered_after(STEP_MS, &[asked]);
+    assert!(cluster.nodes[&2].is_lent(cluster.group_of("b:k")));
+    cluster.release_jobs(2);
+    assert_eq!(cluster.until_told(&[asked]), [":1"]);
+    assert_eq!(cluster.call(3, 2, "MGET a:k b:k"), Value::Array(vec![Value::bulk("1"); 2]));
+}

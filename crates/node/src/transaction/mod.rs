@@ -5,7 +5,7 @@
 //!                           attempt.rs       lock, evaluate, commit        shares.rs   ATOMICITY partition
 //!                           barriers.rs      the commit's log positions    computation.rs  between two rounds
 //! at a group's leader       reservations.rs  locks and evaluation          site.rs     participant or coordinator
-//!                           round.rs         one round, inline or in a job
+//!                           round.rs         one round                     runs.rs     inline or in a job
 //! ```
 //! The lock queue is in `replica/locks.rs`, because ordinary commands wait in it too.
 
@@ -21,6 +21,7 @@ mod planning;
 mod proposals;
 mod reservations;
 mod round;
+mod runs;
 mod shares;
 mod site;
 
@@ -37,12 +38,11 @@ pub use self::inspect::TransactionStats;
 use self::inspect::{Survey, Tables};
 use self::link::Link;
 use self::message::{AttemptId, Call, Message, Response};
-use self::reservations::Finished;
 use self::site::Site;
 use crate::catalog::{Feature, System};
 use crate::env::MS;
 use crate::services::{Notice, Outcome, Services};
-use crate::session::{Caller, Sessions};
+use crate::session::Caller;
 use crate::{Member, errors};
 
 /// The distinct keys of one transaction.
@@ -222,7 +222,7 @@ impl Transactions {
                 }
             }
             Notice::JobDone { tag: tag::ROUND, output } => {
-                let finished: Finished = output.take();
+                let finished = runs::finish(cx, output);
                 match self.site(cx, finished.group) {
                     Some((site, link)) => site.reservations.finish(cx, link, finished),
                     None => cx.discard(finished),
@@ -331,12 +331,12 @@ impl Transactions {
         !self.active.is_empty() || self.common.link.has_input()
     }
 
-    pub(crate) fn flush(&mut self, cx: &mut Services<'_>, sessions: &mut Sessions) {
+    pub(crate) fn flush(&mut self, cx: &mut Services<'_>) {
         self.deliver(cx);
         while let Some(group) = self.active.pop_first() {
             self.check_site(cx, group);
             if let Some(site) = self.sites.get_mut(&group).filter(|_| !self.suspended.contains(&group)) {
-                site.flush(cx, &mut self.common.link, sessions, &mut self.last_tag);
+                site.flush(cx, &mut self.common.link, &mut self.last_tag);
             }
         }
     }

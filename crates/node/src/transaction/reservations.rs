@@ -6,20 +6,20 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{Lock, Mode, TransactionId, Work};
+use keypact_data::Command;
 use keypact_data::internal::{STAGED_BYTES_MAX, Staging};
 use keypact_data::transaction::{Trial, partition_lock, token_lock};
-use keypact_data::{Command, script};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::link::Link;
 use super::message::{AttemptId, Call, Claim, Reply, Response};
 use super::round::{self, Encoding, Evaluated, Round, Start};
-use super::tag;
+use super::runs::{self, Finished, Started};
 use crate::catalog::Feature;
 use crate::errors;
+use crate::interpreters::RunId;
 use crate::services::{Cause, Services};
-use crate::session::Sessions;
 
 /// A reservation ends after this many ticks without a renewal. Counting ticks excuses a stall of this node.
 const LEASE_TICKS: u32 = 10;
@@ -28,13 +28,6 @@ const TOLERANT_ATTEMPT: u16 = 3;
 const RESERVATIONS_MAX: usize = 16_384;
 /// Room in an entry for a record's header and its list of writers.
 const RECORD_OVERHEAD_BYTES: usize = 1024 + 8 * super::PARTITIONS_MAX;
-
-/// The result of a round that ran in a job.
-pub(super) struct Finished {
-    pub(super) group: GroupId,
-    owner: TransactionId,
-    result: Result<Evaluated, Response>,
-}
 
 struct Reservation {
     id: AttemptId,
@@ -49,11 +42,20 @@ struct Reservation {
     commands: Vec<Command>,
     /// The estimated cost of the rounds so far, whose writes each further round repeats.
     spent_ns: u64,
+    /// Its scripts, while a job runs them.
+    scripts: Option<RunId>,
     owes_response: bool,
     idle_ticks: u32,
 }
 
 impl Reservation {
+    /// Nobody wants their result, and they may never end.
+    fn kill_scripts(&self, cx: &mut Services<'_>) {
+        if let Some(run) = self.scripts {
+            cx.kill_script(run);
+        }
+    }
+
     /// An error ends the reservation.
     fn take_round(&mut self, cx: &Services<'_>, group: GroupId, seed: u64) -> Result<Round, Response> {
         let start = match self.claim.take() {
@@ -103,22 +105,6 @@ impl Reservation {
         (self.trial, self.operations, self.owes_response) = (Some(trial), operations, false);
         Ok(Response::Evaluated { replies, messages, writes })
     }
-}
-
-fn run_scripts(
-    cx: &mut Services<'_>,
-    group: GroupId,
-    sessions: &mut Sessions,
-    round: Round,
-) -> Result<Evaluated, Response> {
-    let mut trial = round.start.into_trial(cx.partition(group).ok_or(Response::Failed)?, round.stamp_ms)?;
-    if !trial.is_valid(round.stamp_ms) || round.is_fenced {
-        return Err(Response::Failed);
-    }
-    let (replies, messages) = sessions
-        .evaluate_scripts(cx, group, &mut trial, round.seed, &round.commands)
-        .ok_or(Response::Failed)?;
-    Evaluated::new(trial, replies, messages, round.encoding)
 }
 
 pub(super) struct Reservations {
@@ -199,6 +185,7 @@ impl Reservations {
             operations: None,
             commands,
             spent_ns: 0,
+            scripts: None,
             owes_response: true,
             idle_ticks: 0,
         };
@@ -227,13 +214,7 @@ impl Reservations {
     }
 
     /// Evaluates the rounds that are due, in order, until one needs a job.
-    fn evaluate(
-        &mut self,
-        cx: &mut Services<'_>,
-        link: &mut Link,
-        sessions: &mut Sessions,
-        last_tag: &mut u64,
-    ) {
+    fn evaluate(&mut self, cx: &mut Services<'_>, link: &mut Link, last_tag: &mut u64) {
         let group = self.group;
         while let Some(partition) = cx.partition(group)
             && let Some(owner) = self.to_evaluate.pop_front()
@@ -241,27 +222,25 @@ impl Reservations {
             let Some(reservation) = self.by_owner.get_mut(&owner) else { continue };
             let own_ns = round::cost_ns(partition, reservation.claim.as_deref(), &reservation.commands);
             let cost_ns = own_ns.saturating_add(reservation.spent_ns);
-            let has_scripts = reservation.commands.iter().any(script::is_call);
-            let is_inline = has_scripts || cx.admit_inline(cost_ns);
-            if !is_inline && self.owes_turn && cx.has_backlog(group) {
+            let is_inline = cx.admit_inline(cost_ns);
+            let may_lend = !is_inline || reservation.commands.iter().any(keypact_data::script::is_call);
+            if may_lend && self.owes_turn && cx.has_backlog(group) {
                 return self.to_evaluate.push_front(owner);
             }
             (reservation.spent_ns, *last_tag) = (cost_ns, *last_tag + 1);
             let seed = cx.boot_id() ^ last_tag.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            let result = match reservation.take_round(cx, group, seed) {
-                Ok(round) if has_scripts => run_scripts(cx, group, sessions, round),
-                Ok(round) if is_inline => round.run(cx.partition_mut(group).expect("it was just seen")),
-                Ok(round) => {
-                    self.has_loan = true;
-                    return cx.lend(group, tag::ROUND, cost_ns, move |partition| Finished {
-                        group,
-                        owner,
-                        result: round.run(partition),
-                    });
-                }
-                Err(failure) => Err(failure),
+            let started = match reservation.take_round(cx, group, seed) {
+                Ok(round) => runs::start(cx, (group, owner), round, (!is_inline).then_some(cost_ns)),
+                Err(failure) => Started::Ended(Err(failure)),
             };
-            self.finish(cx, link, Finished { group, owner, result });
+            match started {
+                Started::Ended(result) => self.finish(cx, link, Finished { group, owner, result }),
+                Started::InJob(scripts) => {
+                    // Later rounds repeat the scripts' writes, whose cost is not estimated.
+                    reservation.spent_ns += scripts.map_or(0, |_| cx.options().inline_budget_ns);
+                    (reservation.scripts, self.has_loan) = (scripts, true);
+                }
+            }
         }
     }
 
@@ -282,15 +261,9 @@ impl Reservations {
         link.respond(cx, self.group, id, response);
     }
 
-    pub(super) fn flush(
-        &mut self,
-        cx: &mut Services<'_>,
-        link: &mut Link,
-        sessions: &mut Sessions,
-        last_tag: &mut u64,
-    ) {
+    pub(super) fn flush(&mut self, cx: &mut Services<'_>, link: &mut Link, last_tag: &mut u64) {
         self.to_evaluate.extend(cx.take_granted_locks(self.group));
-        self.evaluate(cx, link, sessions, last_tag);
+        self.evaluate(cx, link, last_tag);
         if !self.to_confirm.is_empty() {
             *last_tag += 1;
             self.confirming.insert(*last_tag, core::mem::take(&mut self.to_confirm));
@@ -342,7 +315,8 @@ impl Reservations {
     }
 
     fn end(&mut self, cx: &mut Services<'_>, owner: TransactionId) {
-        if self.by_owner.remove(&owner).is_some() {
+        if let Some(reservation) = self.by_owner.remove(&owner) {
+            reservation.kill_scripts(cx);
             self.unlock(cx, owner);
         }
     }
@@ -371,9 +345,10 @@ impl Reservations {
     }
 
     /// The replica has dropped all reservations.
-    pub(super) fn stop(self, cx: &Services<'_>, link: &mut Link) {
-        self.by_owner
-            .into_values()
-            .for_each(|reservation| link.respond(cx, self.group, reservation.id, Response::Failed));
+    pub(super) fn stop(self, cx: &mut Services<'_>, link: &mut Link) {
+        for reservation in self.by_owner.into_values() {
+            reservation.kill_scripts(cx);
+            link.respond(cx, self.group, reservation.id, Response::Failed);
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! One round of a transaction at one partition. It owns its inputs, so it runs the same on the main thread and in a job.
 
 use bytes::Bytes;
+use keypact_data::script::{self, Evaluation};
 use keypact_data::transaction::Trial;
 use keypact_data::{Command, Partition, entry};
 use keypact_protocol::Bug;
@@ -8,6 +9,7 @@ use keypact_resp::Value;
 
 use super::message::{Claim, Replies, Reply, Response};
 use crate::errors;
+use crate::interpreters::Runner;
 
 /// The estimate for checking one key before the first round.
 const KEY_NS: u64 = 200;
@@ -63,7 +65,7 @@ pub(super) fn cost_ns(partition: &Partition, claim: Option<&Claim>, commands: &[
 
 impl Start {
     /// Before the first round, checks the claim.
-    pub(super) fn into_trial(self, partition: &Partition, stamp_ms: u64) -> Result<Trial, Response> {
+    fn into_trial(self, partition: &Partition, stamp_ms: u64) -> Result<Trial, Response> {
         let (claim, tolerates_expiry, is_out_of_memory) = match self {
             Start::First { claim, tolerates_expiry, is_out_of_memory } => {
                 (claim, tolerates_expiry, is_out_of_memory)
@@ -90,21 +92,71 @@ impl Start {
     }
 }
 
+/// How a round with scripts ended.
+pub(super) enum Scripted {
+    Ended(Result<Evaluated, Response>),
+    /// It takes too long for the main thread, and has changed nothing.
+    NeedsWorker(Round),
+}
+
 impl Round {
+    fn into_trial(
+        start: Start,
+        stamp_ms: u64,
+        is_fenced: bool,
+        partition: &Partition,
+    ) -> Result<Trial, Response> {
+        let trial = start.into_trial(partition, stamp_ms)?;
+        if trial.is_valid(stamp_ms) && !is_fenced { Ok(trial) } else { Err(Response::Failed) }
+    }
+
+    pub(super) fn has_scripts(&self) -> bool {
+        self.commands.iter().any(script::is_call)
+    }
+
+    /// The commands as one request to an interpreter.
+    pub(super) fn script_call(&self) -> Command {
+        script::transaction(None, &self.commands)
+    }
+
     /// Evaluates commands without scripts. An error ends the reservation.
     pub(super) fn run(self, partition: &mut Partition) -> Result<Evaluated, Response> {
-        let mut trial = self.start.into_trial(partition, self.stamp_ms)?;
-        if !trial.is_valid(self.stamp_ms) || self.is_fenced {
-            return Err(Response::Failed);
-        }
+        let mut trial = Round::into_trial(self.start, self.stamp_ms, self.is_fenced, partition)?;
         let replies = Value::Array(trial.evaluate(partition, self.seed, &self.commands));
         Evaluated::new(trial, replies, Vec::new(), self.encoding)
+    }
+
+    /// Evaluates [`Round::script_call`]. Returns the rest of the evaluation too, which goes back with the runner.
+    pub(super) fn run_scripts(
+        self,
+        call: &Command,
+        runner: &mut Runner,
+        partition: &mut Partition,
+    ) -> (Scripted, Evaluation) {
+        let mut trial = match Round::into_trial(self.start, self.stamp_ms, self.is_fenced, partition) {
+            Ok(trial) => trial,
+            Err(failure) => {
+                return (
+                    Scripted::Ended(Err(failure)),
+                    runner.evaluate(partition, self.seed, &mut core::iter::empty()),
+                );
+            }
+        };
+        trial.open(partition);
+        let mut evaluation = runner.evaluate(partition, self.seed, &mut core::iter::once(call));
+        let Some(replies) = evaluation.replies.pop() else {
+            trial.close(partition, None);
+            return (Scripted::NeedsWorker(Round { start: Start::Later(trial), ..self }), evaluation);
+        };
+        trial.close(partition, evaluation.entry.take());
+        let messages = core::mem::take(&mut evaluation.messages);
+        (Scripted::Ended(Evaluated::new(trial, replies, messages, self.encoding)), evaluation)
     }
 }
 
 impl Evaluated {
     /// `replies` is an array, or the error that refuses the whole transaction.
-    pub(super) fn new(
+    fn new(
         trial: Trial,
         replies: Value,
         messages: Vec<Command>,

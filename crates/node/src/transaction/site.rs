@@ -22,7 +22,6 @@ use super::reservations::Reservations;
 use super::{LOCKS_MAX, PARTITIONS_MAX};
 use crate::catalog::Feature;
 use crate::services::{Cause, Outcome, Services};
-use crate::session::Sessions;
 use crate::wire::Token;
 
 /// Inputs kept until the state machine leads. Further ones are lost, and their senders try again.
@@ -284,18 +283,12 @@ impl Site {
         self.reservations.stop(cx, link);
     }
 
-    pub(super) fn flush(
-        &mut self,
-        cx: &mut Services<'_>,
-        link: &mut Link,
-        sessions: &mut Sessions,
-        last_tag: &mut u64,
-    ) {
+    pub(super) fn flush(&mut self, cx: &mut Services<'_>, link: &mut Link, last_tag: &mut u64) {
         // First, because a round may lend the partition.
         if self.machine.is_none() && (!self.backlog.is_empty() || has_unfinished(cx, self.group)) {
             self.start(cx);
         }
-        self.reservations.flush(cx, link, sessions, last_tag);
+        self.reservations.flush(cx, link, last_tag);
         let leads = match &self.machine {
             Some(Machine::Participant(participant)) => participant.leads(),
             Some(Machine::Coordinator(coordinator)) => coordinator.leads(),
