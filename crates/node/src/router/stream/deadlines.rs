@@ -1,24 +1,90 @@
-//! Deadlines count from the last sign that the replica which a stream waits for is working.
+//! A stream's timeouts. They count from the last sign that the replica which a stream waits for is working.
 //!
 //! For commands that are here, that is in [`crate::progress`]. For forwarded ones the stream asks, because a busy group says nothing
 //! about whether a command or its reply was lost.
 
 use keypact_protocol::NodeId;
 
-use super::Stream;
-use crate::Traffic;
+use super::{Sent, Stream};
 use crate::catalog::Feature;
 use crate::progress::round_ns;
 use crate::replica::{Admission, Replica};
 use crate::router::Scope;
 use crate::router::queue::Queue;
 use crate::wire::{Frame, Inquiry, Signal, StreamStatus};
+use crate::{Traffic, errors};
 
 /// A forwarded command is asked about after this many rounds, and then as often.
 const ROUNDS_PER_INQUIRY: u64 = 2;
+/// A large command takes longer to forward, and again to replicate.
+const TIMEOUT_MS_PER_MIB: u64 = 300;
 
 impl Stream {
-    pub(super) fn follow_progress(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
+    /// Enforces the timeouts.
+    pub(in crate::router) fn sweep(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
+        self.follow_progress(queue, scope);
+        let (hold_ms, progress_ns) = (scope.env.config().hold_ms, self.progress_ns);
+        while let Some(request) = self.waiting.pop_front_if(|request| {
+            (scope.has_passed(request.header.routed_ns.max(self.answered_ns).max(progress_ns), hold_ms)
+                && !queue.is_resent(&request.header))
+                || scope.is_past_deadline(request.header.arrived_ns.max(progress_ns))
+        }) {
+            let leader = scope.common.leaders.leader(self.group, scope.groups, scope.env.shared);
+            let is_busy = match scope.groups.get(self.group).filter(|replica| replica.leads()) {
+                Some(replica) => !replica.view().paused,
+                None => self
+                    .refusal
+                    .is_some_and(|refusal| refusal.is_busy && leader == Some((refusal.node, refusal.term))),
+            };
+            let error = if is_busy {
+                errors::overloaded(scope.env.shared)
+            } else {
+                errors::no_leader(scope.env.shared, self.group)
+            };
+            queue.answer(self.group, &request.header, error, scope.env);
+        }
+        while let Some(header) =
+            self.local.pop_front_if(|header| scope.is_past_deadline(header.arrived_ns.max(progress_ns)))
+        {
+            let error = if header.is_write {
+                errors::write_timed_out(scope.env.shared)
+            } else {
+                errors::lost_read(scope.env.shared)
+            };
+            queue.answer(self.group, &header, error, scope.env);
+        }
+        self.sweep_sent(queue, scope);
+        if !self.waiting.is_empty() {
+            self.resume(queue, scope.env);
+        }
+    }
+
+    fn sweep_sent(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
+        let Some(route) = &mut self.route else { return };
+        let is_given_up = route.give_up_at_ns.take_if(|at_ns| scope.env.now_ns() >= *at_ns).is_some();
+        // Replies may be queued behind a large one that is still arriving.
+        let progress_ns = scope.env.shared.peers.part_received_ns(route.target.node).max(self.progress_ns);
+        let is_late = |sent: &&Sent| {
+            let progress_ns = if sent.is_overtaken { progress_ns } else { progress_ns.max(self.answered_ns) };
+            let mebibytes = sent.request.command.arguments().buffer.len() as u64 >> 20;
+            let timeout_ms = scope.env.config().forward_timeout_ms + mebibytes * TIMEOUT_MS_PER_MIB;
+            is_given_up
+                || scope.has_passed(sent.sent_ns.max(progress_ns), timeout_ms)
+                || scope.is_past_deadline(sent.request.header.arrived_ns.max(self.progress_ns))
+        };
+        let late = self.sent.iter().take_while(is_late).count();
+        if late == 0 {
+            return;
+        }
+        // The receiver may wait forever for a lost command.
+        route.is_closed = true;
+        scope.common.leaders.redirected(self.group, route.target.node, None, scope.env.shared);
+        // If a command is retried, those after it must be too, or they would have seen less than it does.
+        let retries = self.sent.iter().rposition(Sent::is_plain_write).is_none_or(|last| last + 1 < late);
+        self.give_up(if retries { self.sent.len() } else { late }, queue, scope);
+    }
+
+    fn follow_progress(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
         let times = scope.env.shared.progress.of(self.group);
         if !self.sent.is_empty() {
             let (frames, now_ns) = (&scope.env.shared.large_frames, scope.env.now_ns());
