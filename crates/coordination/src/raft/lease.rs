@@ -105,6 +105,19 @@ impl Rounds {
 }
 
 impl Raft {
+    /// Makes the next flush tell the followers the commit index, which they otherwise learn with the next
+    /// append or heartbeat.
+    #[doc(hidden)]
+    pub fn announce_commit(&mut self) {
+        self.want_round();
+    }
+
+    /// Sends new entries at once also to the peers that a commit does not need.
+    #[doc(hidden)]
+    pub fn disable_spare_delay(&mut self) {
+        self.config.spare_us = 0;
+    }
+
     /// Makes the next flush start a round, even if `ROUNDS_MAX` are unconfirmed.
     pub(super) fn want_round(&mut self) {
         if let State::Leader(leader) = &mut self.state {
