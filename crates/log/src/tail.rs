@@ -216,11 +216,14 @@ impl Tail {
     /// If `index` is past the last entry.
     pub fn compact(&mut self, index: u64) {
         assert!(index <= self.last().index, "compaction stays within the log");
+        let count = index.saturating_sub(self.base.index) as usize;
+        self.discard_in_bulk(count);
         while self.base.index < index {
             let slot = self.slots.pop_front().expect("index is at most the last");
             self.len_bytes -= slot.entry.len_bytes();
             self.base = Position { index: slot.entry.index(), term: slot.entry.term() };
             self.base_stamp_ms = slot.entry.header().stamp_ms;
+            self.controls.discard(slot, count);
         }
         self.durable_index = self.durable_index.max(index);
         assert!(self.slots.is_empty() == (self.len_bytes == 0), "the byte count matches the entries");
@@ -229,7 +232,8 @@ impl Tail {
     /// Discards all entries and restarts the log after `base`, whose timestamp is `stamp_ms`. Used when a
     /// snapshot is installed.
     pub fn reset(&mut self, base: Position, stamp_ms: u64) {
-        *self = Tail::new(base, stamp_ms, self.limit_bytes);
+        let old = core::mem::replace(self, Tail::new(base, stamp_ms, self.limit_bytes));
+        self.controls.inherit(old);
     }
 
     /// Panics if the indices, terms or durable index are inconsistent. O(1).
