@@ -59,6 +59,7 @@
 
 mod change;
 mod config;
+mod detached;
 pub mod invariants;
 mod membership;
 mod message;
@@ -97,6 +98,8 @@ use write::Held;
 
 pub use change::{Change, Replicated, Writer};
 pub use config::{Config, ConfigError, DELTAS_MAX, FORGETS_KEPT, FORGETS_MAX, MEMBERS_MAX, PARTS_MAX};
+#[doc(hidden)]
+pub use detached::Detached;
 pub use invariants::{GossipInvariants, Violation};
 pub use message::{Ask, Body, Message};
 pub use record::Record;

@@ -178,6 +178,17 @@ impl<L: Replicated> Gossip<L> {
         out.send(to, self.message(body));
     }
 
+    /// Logs a peer's delta that the state has received.
+    pub(super) fn log_delta(&mut self, events: &DotContext, bytes: Bytes, out: &mut impl Sink<Self>) {
+        self.version = self.state.version();
+        self.recent.insert(events, bytes.clone());
+        self.write_applied(bytes.clone(), 0, out);
+        self.deliver_or_hold(self.index, Change::Join(bytes), None, None, out);
+        assert!(self.held.len() <= self.config.held_max, "capacity was checked");
+        self.counters.deltas_applied += 1;
+        self.pace.reset_backoff();
+    }
+
     pub(super) fn on_deltas(
         &mut self,
         from: NodeId,
@@ -205,13 +216,7 @@ impl<L: Replicated> Gossip<L> {
             }
             self.streams.mirror(&delta);
             self.state.apply(delta);
-            self.version = self.state.version();
-            self.recent.insert(&events, bytes.clone());
-            self.write_applied(bytes.clone(), 0, out);
-            self.deliver_or_hold(self.index, Change::Join(bytes), None, None, out);
-            assert!(self.held.len() <= self.config.held_max, "capacity was checked");
-            self.counters.deltas_applied += 1;
-            self.pace.reset_backoff();
+            self.log_delta(&events, bytes, out);
         }
         self.serve_if_caught_up(out);
         if answer {

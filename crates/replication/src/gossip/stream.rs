@@ -60,6 +60,14 @@ impl<L: Replicated> Streams<L> {
         self.receiving.as_ref().map(|receiving| receiving.from)
     }
 
+    pub(super) fn staged_mut(&mut self) -> Option<&mut L> {
+        self.receiving.as_mut().map(|receiving| &mut receiving.staged)
+    }
+
+    pub(super) fn merging_part(&self) -> Option<Bytes> {
+        self.receiving.as_ref()?.merging.as_ref().map(|(part, _)| part.clone())
+    }
+
     /// Keeps the staged copy up to date with a delta applied to the state.
     pub(super) fn mirror(&mut self, delta: &L::Delta) {
         if let Some(receiving) = &mut self.receiving {

@@ -40,6 +40,14 @@ fn refuse<L: Replicated>(id: RequestId, why: Refusal, out: &mut impl Sink<Gossip
     out.reply_early(Reply::Refused { id, why });
 }
 
+/// The events and the encoding of a local mutation.
+pub(super) fn encoded(delta: &(impl Delta + Wire)) -> (DotContext, Bytes) {
+    let (events, mut bytes) = (delta.events(), Vec::with_capacity(delta.encoded_len()));
+    assert!(events.is_empty() == delta.is_empty(), "every change has an event, so that peers can detect it");
+    delta.encode(&mut bytes);
+    (events, Bytes::from(bytes))
+}
+
 impl<L: Replicated> Gossip<L> {
     pub(super) fn propose(
         &mut self,
@@ -80,7 +88,7 @@ impl<L: Replicated> Gossip<L> {
     }
 
     /// Checks that this replica can accept a write, and returns the writer to execute it with.
-    fn admit(&mut self, command_bytes: usize, context: Context) -> Result<Writer, Refusal> {
+    pub(super) fn admit(&mut self, command_bytes: usize, context: Context) -> Result<Writer, Refusal> {
         let row = self.row().copied().filter(|row| self.serving && !row.draining);
         let Some(row) = row else { return Err(self.redirect()) };
         if command_bytes > self.config.max_command_bytes {
@@ -103,23 +111,26 @@ impl<L: Replicated> Gossip<L> {
         out: &mut impl Sink<Self>,
     ) {
         self.streams.mirror(delta);
+        self.publish_encoded(id, encoded(delta), context, out);
+    }
+
+    pub(super) fn publish_encoded(
+        &mut self,
+        id: Option<RequestId>,
+        (events, bytes): (DotContext, Bytes),
+        context: Context,
+        out: &mut impl Sink<Self>,
+    ) {
         self.counters.writes += 1;
         self.pace.reset_backoff();
-        let mut bytes = Vec::with_capacity(delta.encoded_len());
-        delta.encode(&mut bytes);
-        let (events, bytes) = (delta.events(), Bytes::from(bytes));
         assert!(
             events.spans().all(|span| Some(span.replica) == self.replica),
             "a command creates only local events"
         );
-        assert!(
-            events.is_empty() == delta.is_empty(),
-            "every change has an event, so that peers can detect it"
-        );
         assert!(events.is_empty() || !self.version.contains_all(&events), "a local event is new");
         self.version.merge(&events);
         assert!(self.version.contains_all(&events), "the version includes the write");
-        if !delta.is_empty() {
+        if !events.is_empty() {
             self.recent.insert(&events, bytes.clone());
             self.fresh.push(bytes.clone());
         }
