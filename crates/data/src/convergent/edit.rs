@@ -17,7 +17,7 @@ pub(super) const ITEM_BYTES: usize = 64;
 /// Budgeted bytes for a removed dot.
 const REMOVAL_BYTES: usize = 6;
 /// Items removed by one sweep, unless a single key has more.
-const SWEEP_ITEMS: usize = 2_048;
+pub(super) const SWEEP_ITEMS: usize = 2_048;
 
 const TOO_LARGE: ErrorReply =
     ErrorReply::fixed("ERR", "the change exceeds 16 MiB, the limit in a gossip keyspace; split the command");

@@ -113,6 +113,21 @@ impl Items {
         self.bytes
     }
 
+    /// The size of the items' keys, fields and values.
+    pub(super) fn payload_bytes(&self) -> usize {
+        self.bytes - self.by_dot.len() * ITEM_OVERHEAD
+    }
+
+    /// The number of a key's items, or `few` if it has no more than that.
+    pub(super) fn key_len(&self, key: &[u8], few: usize) -> usize {
+        let hash = self.hash(key);
+        let start = self.by_key.rank(|entry| entry.order.0 < hash);
+        match self.by_key.get(start + few) {
+            Some(entry) if entry.order.0 == hash => self.by_key.rank(|entry| entry.order.0 <= hash) - start,
+            _ => few,
+        }
+    }
+
     pub(super) fn checksum(&self) -> u64 {
         self.checksum
     }

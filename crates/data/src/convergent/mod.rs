@@ -16,6 +16,7 @@
 
 mod checkpoint;
 mod commands;
+mod cost;
 mod delta;
 mod edit;
 mod export;

@@ -14,6 +14,8 @@ use super::items::{Entry, Items};
 const STEP_ITEMS: usize = if cfg!(test) { 4 } else { 4_096 };
 /// What examining one item or span costs of a repair part's budget, even if nothing is sent for it.
 const VISIT_BYTES: usize = 8;
+/// The usual size of an item's encoded dot, stamp and lengths.
+const ITEM_HEADER_BYTES: usize = 20;
 
 /// One replica's copy of a gossip partition. Cloning takes constant time.
 #[derive(Debug, Default)]
@@ -258,6 +260,20 @@ impl Store {
     #[must_use]
     pub fn has_discarded(&self) -> bool {
         !self.discarded.is_empty()
+    }
+
+    /// Takes all that [`Store::reclaim`] would free.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_discarded(&mut self) -> Store {
+        Store { discarded: std::mem::take(&mut self.discarded), ..Store::default() }
+    }
+
+    /// About how many bytes a checkpoint takes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encoded_bytes(&self) -> usize {
+        self.items.payload_bytes() + self.items.by_dot().len() * ITEM_HEADER_BYTES
     }
 
     /// Frees a few thousand discarded items.

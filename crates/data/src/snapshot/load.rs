@@ -65,7 +65,6 @@ enum State {
     Head,
     Entries { meta: SnapshotMeta, store: Store, expected: u64, hash_sum: u64 },
     Ended { meta: SnapshotMeta, store: Store },
-    Failed,
 }
 
 /// Takes the chunks of one snapshot in order. Holds the partition so far and at most one entry's bytes.
@@ -75,6 +74,8 @@ pub struct Loader {
     /// The part of the stream that is not yet understood.
     rest: BytesMut,
     last_seen: bool,
+    /// What was loaded before the failure stays, so that the owner chooses where it is freed.
+    has_failed: bool,
     watches: Watches,
     /// The number of entries that were checked and dropped; `None` if entries are loaded.
     verified: Option<u64>,
@@ -94,6 +95,7 @@ impl Loader {
             sequence: 0,
             rest: BytesMut::new(),
             last_seen: false,
+            has_failed: false,
             watches: Watches::default(),
             verified: None,
         }
@@ -108,8 +110,8 @@ impl Loader {
     /// What state the snapshot has, once its first chunk is in.
     pub fn meta(&self) -> Option<SnapshotMeta> {
         match &self.state {
-            State::Entries { meta, .. } | State::Ended { meta, .. } => Some(*meta),
-            State::Head | State::Failed => None,
+            State::Entries { meta, .. } | State::Ended { meta, .. } if !self.has_failed => Some(*meta),
+            _ => None,
         }
     }
 
@@ -120,8 +122,7 @@ impl Loader {
     pub fn chunk(&mut self, chunk: Bytes) -> Result<(), LoadError> {
         let result = self.take(&chunk);
         if result.is_err() {
-            self.state = State::Failed;
-            self.rest = BytesMut::new();
+            self.has_failed = true;
         }
         result
     }
@@ -132,17 +133,17 @@ impl Loader {
     /// [`LoadError`] if chunks are missing or were refused.
     pub fn finish(self) -> Result<Partition, LoadError> {
         match self.state {
+            _ if self.has_failed => Err(LoadError::Failed),
             State::Ended { meta, mut store } if self.last_seen && self.rest.is_empty() => {
                 store.watches = self.watches;
                 Ok(Partition::restored(store, meta.applied_index, meta.applied_stamp_ms))
             }
-            State::Failed => Err(LoadError::Failed),
             _ => Err(LoadError::Incomplete),
         }
     }
 
     fn take(&mut self, chunk: &[u8]) -> Result<(), LoadError> {
-        if matches!(self.state, State::Failed) {
+        if self.has_failed {
             return Err(LoadError::Failed);
         }
         if self.last_seen {
@@ -191,8 +192,7 @@ impl Loader {
                     {
                         return Err(LoadError::Contents);
                     }
-                    let State::Entries { meta, store, .. } =
-                        core::mem::replace(&mut self.state, State::Failed)
+                    let State::Entries { meta, store, .. } = core::mem::replace(&mut self.state, State::Head)
                     else {
                         unreachable!("just matched")
                     };

@@ -1,0 +1,160 @@
+//! Estimates of how long work on a store takes, in nanoseconds. They depend only on the store and the input.
+
+use bytes::Bytes;
+use keypact_ordering::clock::{Dot, DotContext};
+
+use super::edit::SWEEP_ITEMS;
+use super::item::{Cell, Section};
+use super::{Delta, Store};
+use crate::integer::integer;
+use crate::{Command, entry};
+
+/// Looking up, inserting or removing one item.
+const ITEM_NS: u64 = 1_500;
+/// Visiting one key in order.
+const KEY_NS: u64 = 200;
+/// An encoded item has at least about this many bytes.
+const ITEM_BYTES_MIN: u64 = 24;
+/// Keys with up to this many items count as trivial.
+const FEW_ITEMS: usize = 16;
+/// A flush removes up to this many items one by one, and `DBSIZE` examines as many deadlines.
+const STEP_ITEMS: u64 = 4_096;
+
+/// Whether the command touches only the fields that it names. Every other command is charged for its keys' whole values.
+fn is_point(command: &Command) -> bool {
+    match command.spec().name {
+        "spop" | "srandmember" | "hrandfield" => command.argument(2).is_none(),
+        name => matches!(
+            name,
+            "get"
+                | "mget"
+                | "exists"
+                | "touch"
+                | "type"
+                | "strlen"
+                | "persist"
+                | "ttl"
+                | "pttl"
+                | "expiretime"
+                | "pexpiretime"
+                | "hset"
+                | "hmset"
+                | "hget"
+                | "hmget"
+                | "hstrlen"
+                | "hincrby"
+                | "hdel"
+                | "hlen"
+                | "hexists"
+                | "sadd"
+                | "srem"
+                | "scard"
+                | "sismember"
+                | "smismember"
+                | "hscan"
+                | "sscan"
+        ),
+    }
+}
+
+fn magnitude(argument: &[u8]) -> u64 {
+    integer(argument).map_or(0, i64::unsigned_abs)
+}
+
+#[doc(hidden)]
+impl Store {
+    /// The time that [`Store::execute`] takes.
+    pub fn cost_ns(&self, command: &Command, now_ms: u64) -> u64 {
+        let (arguments, name) = (command.arguments(), command.spec().name);
+        let own_ns = arguments.len() as u64 * ITEM_NS + command.encoded_len() as u64 / 2;
+        let (items, due) = (self.items.by_dot().len() as u64, || self.items.due(now_ms) as u64);
+        let string_bytes =
+            |key| self.items.of_cell(Cell::string(key)).map(|item| item.bytes.len() as u64).sum();
+        let further_ns = match name {
+            "entry-batch" | "entry-growing-batch" => {
+                let commands = entry::unpack_batch(command).into_iter().flat_map(|(_, commands)| commands);
+                return commands.map(|inner| self.cost_ns(&inner, now_ms)).fold(0, u64::saturating_add);
+            }
+            "keys" | "entry-fence" => self.items.keys() as u64 * KEY_NS,
+            "flushdb" | "flushall" => items.min(STEP_ITEMS) * ITEM_NS,
+            "dbsize" => due().min(STEP_ITEMS) * ITEM_NS,
+            "randomkey" => due() * ITEM_NS,
+            "scan" | "hscan" | "sscan" => {
+                let options = arguments.iter().zip(arguments.iter().skip(1));
+                let counts = options.filter(|(option, _)| option.eq_ignore_ascii_case(b"count"));
+                counts.map(|(_, count)| magnitude(count)).max().unwrap_or(0).min(items) * KEY_NS
+            }
+            "srandmember" | "hrandfield" => command.argument(2).map_or(0, magnitude).saturating_mul(KEY_NS),
+            "lcs" => command.keys().map(string_bytes).fold(4, u64::saturating_mul),
+            "getrange" | "substr" | "getbit" | "bitcount" | "bitpos" | "bitfield_ro" => {
+                command.keys().map(string_bytes).sum::<u64>()
+            }
+            _ => 0,
+        };
+        own_ns.saturating_add(further_ns).saturating_add(self.values_ns(command, now_ms))
+    }
+
+    /// The time for the items of the command's keys that it does not name.
+    fn values_ns(&self, command: &Command, now_ms: u64) -> u64 {
+        let items = &self.items;
+        let count = items.by_dot().len();
+        let copy_ns = (items.payload_bytes() / count.max(1) / 2) as u64;
+        let (is_point, is_write) = (is_point(command), command.spec().is_write());
+        let has_collections = count > items.keys() + items.deadlines().len() + FEW_ITEMS;
+        let key_ns = |key| {
+            if !has_collections {
+                return copy_ns;
+            }
+            let is_whole = !is_point || items.passed_deadline(key, now_ms).is_some();
+            let len = if is_whole || is_write { items.key_len(key, FEW_ITEMS) } else { 0 };
+            let touched = match len {
+                ..=FEW_ITEMS => return copy_ns,
+                _ if is_whole => len,
+                // A write deletes the hidden values of other types.
+                _ if items.kind(key) == Some(Section::Hash) => items.section_ranks(key, Section::Set).len(),
+                _ => 0,
+            };
+            touched as u64 * (ITEM_NS + copy_ns)
+        };
+        // Many keys are expensive by their number alone.
+        command.keys().take(SWEEP_ITEMS).map(key_ns).sum()
+    }
+
+    /// The time that a sweep of the deadlines from `cursor` to `before_ms` takes, or a lower bound above `enough_ns`.
+    pub fn sweep_cost_ns(&self, cursor: Option<(u64, Dot)>, before_ms: u64, enough_ns: u64) -> u64 {
+        let deadlines = self.items.deadlines();
+        let start = deadlines.rank(|entry| Some((entry.order.0, entry.item.dot)) <= cursor);
+        let mut cost_ns = 0;
+        for due in deadlines.range(start..self.items.due(before_ms)).take(SWEEP_ITEMS) {
+            let len = self.items.key_len(due.item.key(), FEW_ITEMS);
+            cost_ns += if len > FEW_ITEMS { len as u64 } else { 1 } * ITEM_NS;
+            if cost_ns > enough_ns {
+                break;
+            }
+        }
+        cost_ns
+    }
+
+    /// An upper bound on the time that decoding and applying a delta takes.
+    pub fn delta_cost_ns(&self, encoded: &Bytes) -> u64 {
+        let (mut rest, len) = (encoded.clone(), encoded.len() as u64);
+        // Decoding the dots of a longer delta would itself take long.
+        let dots =
+            (len < 64 << 10).then(|| DotContext::take(&mut rest).ok().zip(DotContext::take(&mut rest).ok()));
+        let items = match dots.flatten() {
+            Some((events, removed)) => {
+                let (added, live) = (u128::from(len / ITEM_BYTES_MIN), self.items.by_dot().len() as u128);
+                (u128::from(events.dot_count()).min(added) + u128::from(removed.dot_count()).min(live)) as u64
+            }
+            None => len / ITEM_BYTES_MIN,
+        };
+        items * ITEM_NS + len / 2
+    }
+
+    /// The time that inserting and removing the items of a delta takes; 0 once it is applied.
+    pub fn merge_cost_ns(&self, delta: &Delta) -> u64 {
+        let added = delta.items.iter().filter(|item| !self.version.contains(item.dot)).count();
+        let removed: usize = delta.removed.spans().map(|span| self.items.span_ranks(span).len()).sum();
+        (added + removed) as u64 * ITEM_NS
+    }
+}
