@@ -301,6 +301,11 @@ impl Peers {
         }
     }
 
+    /// The version that the data directory has on disk.
+    pub(crate) fn directory_version(&self) -> u32 {
+        self.versions.directory
+    }
+
     pub(crate) fn format_raised(&mut self, version: u32, io: &mut dyn NodeIo) {
         assert!(version <= self.versions.supported, "the format is raised only on request");
         self.versions.directory = self.versions.directory.max(version);

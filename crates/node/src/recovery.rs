@@ -1,7 +1,7 @@
 //! Builds a node from its settings, checkpoints and log.
 
 use core::fmt;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use keypact_coordination::raft;
@@ -15,7 +15,8 @@ use crate::groups::Groups;
 use crate::groups::journal::{JOURNAL, Journal};
 use crate::groups::lifecycle::{Lifecycle, group_seed};
 use crate::groups::manifest::Manifest;
-use crate::replica::adapter::{Recovering, Setup};
+use crate::replica::adapter::{Adapter, Recovering, Setup};
+use crate::replica::marks::{Label, MARKS, Marks};
 use crate::replica::snapshots::{Loaded, StateLoader};
 use crate::replica::{self, Replica};
 use crate::{CATALOG, Catalog, ConfigError, MANIFEST, Member, Node, NodeOptions, Roster, catalog};
@@ -71,6 +72,30 @@ struct GroupRecovery {
     loader: Option<StateLoader>,
     partition: Option<Box<Partition>>,
     protocol: Option<Protocol>,
+    /// Present if marks can follow the checkpoint.
+    marks: Option<Marks>,
+    /// The records that the protocol is given again when it restarts from a mark.
+    records: VecDeque<(Lsn, Bytes)>,
+}
+
+impl Protocol {
+    fn replay(&mut self, lsn: Lsn, body: Bytes) -> Result<(), StartError> {
+        let bad = |what: String| StartError::Record { lsn, what };
+        match self {
+            Protocol::Described(protocol) => protocol.replay(lsn, body).map_err(bad),
+            Protocol::Founding(raft) => {
+                let record = raft::Record::decode(body).map_err(|error| bad(error.to_string()))?;
+                Recover::replay(&mut **raft, lsn, record).map_err(StartError::Recovery)
+            }
+        }
+    }
+
+    fn finish(self, durable: Lsn) -> Result<Box<dyn Adapter>, String> {
+        match self {
+            Protocol::Founding(raft) => Recovering::finish(raft, durable),
+            Protocol::Described(protocol) => protocol.finish(durable),
+        }
+    }
 }
 
 /// Builds a node. Give it each group's checkpoint in order of group id, then all log records in order, then call [`NodeRecovery::finish`].
@@ -139,7 +164,11 @@ impl NodeRecovery {
             self.manifest.entry(group).ok_or_else(|| bad(UNKNOWN_GROUP))?;
             (!self.keeps_own_state(group)).then(|| StateLoader::new(group))
         };
-        self.groups.insert(group, GroupRecovery { meta: Some(meta), loader, ..GroupRecovery::default() });
+        let holds_partition = group > CATALOG && loader.is_some();
+        let (label, meta) = if holds_partition { Label::split(meta) } else { (None, meta) };
+        let marks = label.map(Marks::after);
+        self.groups
+            .insert(group, GroupRecovery { meta: Some(meta), loader, marks, ..GroupRecovery::default() });
         Ok(())
     }
 
@@ -194,6 +223,7 @@ impl NodeRecovery {
         match self.manifest.entry(group) {
             Some(entry) if entry.is_founding || lsn.0 > entry.start_lsn => {}
             None if group == JOURNAL => return self.journal.replay(lsn, body).map_err(bad),
+            None if group == MARKS => return self.follow_mark(lsn, body),
             None if !self.manifest.was_dropped(group) => {
                 return Err(bad(format!("{group}: {UNKNOWN_GROUP}")));
             }
@@ -206,13 +236,37 @@ impl NodeRecovery {
         {
             catalog::members_in_entry(&entry.command(), &mut self.mentioned);
         }
-        match self.protocol(group)? {
-            Protocol::Described(protocol) => protocol.replay(lsn, body).map_err(bad),
-            Protocol::Founding(raft) => {
-                let record = raft::Record::decode(body).map_err(|error| bad(error.to_string()))?;
-                Recover::replay(&mut **raft, lsn, record).map_err(StartError::Recovery)
-            }
+        if let Some(GroupRecovery { marks: Some(marks), records, .. }) = self.groups.get_mut(&group)
+            && lsn >= marks.protocol_lsn()
+        {
+            records.push_back((lsn, body.clone()));
         }
+        self.protocol(group)?.replay(lsn, body)
+    }
+
+    /// Applies the entries before a mark, and starts the protocol again as if from a checkpoint there.
+    fn follow_mark(&mut self, lsn: Lsn, body: Bytes) -> Result<(), StartError> {
+        let bad = |what: String| StartError::Record { lsn, what };
+        let (Some(label), meta) = Label::split(body) else {
+            return Err(bad(String::from("a mark cannot be decoded")));
+        };
+        let group = GroupId(label.group);
+        let Some(recovery) = self.groups.get_mut(&group) else { return Ok(()) };
+        let marks = recovery.marks.as_mut().filter(|marks| marks.is_followed_by(label));
+        let (Some(marks), Some(partition)) = (marks, &mut recovery.partition) else { return Ok(()) };
+        let protocol =
+            recovery.protocol.take().ok_or_else(|| bad(String::from("a mark follows no entry")))?;
+        let adapter = protocol.finish(lsn).map_err(bad)?;
+        let tail = adapter.tail().expect("a group with a partition has a log");
+        marks.recover(label, meta.clone(), tail, partition).map_err(bad)?;
+        drop(adapter);
+        let mut records = core::mem::take(&mut recovery.records);
+        records.drain(..records.partition_point(|(lsn, _)| *lsn < marks.protocol_lsn()));
+        recovery.meta = Some(meta);
+        let protocol = self.protocol(group)?;
+        records.iter().try_for_each(|(lsn, body)| protocol.replay(*lsn, body.clone()))?;
+        self.groups.entry(group).or_default().records = records;
+        Ok(())
     }
 
     /// Ends recovery. The log is durable up to `durable`.
@@ -233,11 +287,9 @@ impl NodeRecovery {
                 });
             }
             self.protocol(group)?;
-            let GroupRecovery { protocol, partition, .. } = self.groups.remove(&group).unwrap_or_default();
-            let protocol: Box<dyn Recovering> = match protocol.expect("it was just begun") {
-                Protocol::Founding(raft) => raft,
-                Protocol::Described(protocol) => protocol,
-            };
+            let GroupRecovery { protocol, partition, marks, .. } =
+                self.groups.remove(&group).unwrap_or_default();
+            let protocol = protocol.expect("it was just begun");
             let adapter = protocol.finish(durable).map_err(|what| StartError::Checkpoint { group, what })?;
             let config = &self.options.config;
             let partition =
@@ -245,7 +297,7 @@ impl NodeRecovery {
             groups.insert(Replica::new(
                 group,
                 Incarnation(entry.generation),
-                start_lsn,
+                marks.unwrap_or_else(|| Marks::new(start_lsn)),
                 adapter,
                 partition,
                 config,

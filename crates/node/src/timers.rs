@@ -22,8 +22,6 @@ pub(crate) enum TimerKey {
     Ping,
     /// Records of keyspaces with relaxed durability are due for a sync.
     LazySync,
-    /// Freeing the data of dropped replicas.
-    Free,
     /// The next snapshot chunk of a move is due.
     MoveThrottle,
     /// Eviction may be planned again.

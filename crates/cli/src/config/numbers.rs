@@ -94,12 +94,12 @@ table! {
         workers: usize => options, "Long commands and scripts that run at a time; at most 64. 0 for the number of cores, but at least 4.";
         keys_at_once: usize => settings.node, "Keys that KEYS examines in one turn of the event loop.";
         checkpoint_after_bytes: Size => settings.node, "A group is checkpointed when its log has grown by this, and by the size of its data.";
-        tail_limit_bytes: Size => settings.node, "Log since a group's checkpoint. The next is due at a quarter; near the limit writes wait.";
+        tail_limit_bytes: Size => settings.node, "Log that a group keeps in memory. It is shortened at a quarter; near the limit writes wait.";
         checkpoint_bytes_per_second: Size => settings.limits, "Write rate of checkpoints and received snapshots, unless the log is filling up.";
         move_bytes_per_second: Size => options, "Rate at which a node sends snapshots to replicas that are being added.";
         once_max_bytes: Size => options, "Size of each partition's table of ONCE tokens.";
         segment_bytes: Size => settings.limits, "Size of one log file.";
-        log_bytes: Size => settings.limits, "Above this size of all log files, the groups with the oldest records are checkpointed.";
+        log_bytes: Size => settings.limits, "Above this size of all log files, the groups with the oldest records are checkpointed. The default grows with the data.";
         control_bytes: Size => settings.limits, "Send queue to one peer for votes and heartbeats.";
         bulk_bytes: Size => settings.limits, "Send queue to one peer for entries and snapshots. Replies may use 16 times as much.";
         frame_bytes: Size => settings.limits, "Largest message between peers. Must be equal on all nodes.";

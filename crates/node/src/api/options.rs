@@ -34,6 +34,12 @@ pub struct NodeOptions {
     pub local_scans: bool,
     /// Above this size of the write-ahead log, the groups that hold its oldest records are checkpointed.
     pub log_limit_bytes: u64,
+    /// `log_limit_bytes` grows with the data up to this size.
+    #[doc(hidden)]
+    pub log_ceiling_bytes: u64,
+    /// Groups are checkpointed once a restart would spend this long applying their logs, by estimate.
+    #[doc(hidden)]
+    pub replay_limit_ms: u64,
     /// The size of a log segment. Compaction is considered once per segment written.
     pub log_segment_bytes: u64,
     /// A Raft group stops its heartbeats after being idle for this long; 0 means never.
@@ -81,6 +87,8 @@ impl NodeOptions {
             once_max_bytes: 256 << 20,
             local_scans: false,
             log_limit_bytes: 1 << 30,
+            log_ceiling_bytes: 0,
+            replay_limit_ms: 2_000,
             log_segment_bytes: 64 << 20,
             quiesce_after_ms: 1_000,
             external_catalog: false,

@@ -13,7 +13,6 @@ use super::round::encode_version;
 use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
 use crate::Catalog;
 use crate::catalog::{Span, Table};
-use crate::env::MS;
 use crate::services::{Outcome, Services};
 use crate::session::leads;
 
@@ -54,8 +53,6 @@ pub(super) struct Sources {
     /// Questions that wait for a read barrier, by group and tag.
     barriers: BTreeMap<(GroupId, u64), (NodeId, Subject, Question)>,
     last_tag: u64,
-    /// Frees gossip snapshots in steps.
-    garbage: convergent::Store,
 }
 
 fn has_reached(store: &convergent::Store, version: &[u8]) -> bool {
@@ -95,7 +92,7 @@ impl Sources {
         for (job, lease) in
             self.leases.extract_if(.., |_, lease| lease.until_ns <= now_ns).collect::<Vec<_>>()
         {
-            lease.sources.into_iter().for_each(|(group, source)| self.close(cx, job, group, source));
+            lease.sources.into_iter().for_each(|(group, source)| Sources::close(cx, job, group, source));
         }
         let latest = |hold, until_ns: fn(&Lease) -> u64| {
             self.leases.values().filter(|lease| lease.hold >= hold).map(until_ns).max().unwrap_or(0)
@@ -106,16 +103,11 @@ impl Sources {
         holds.splits_until_ns = latest(Hold::Splits, |lease| lease.until_ns);
         holds.moves_until_ns = latest(Hold::Moves, |lease| lease.until_ns);
         self.leases.values().for_each(|lease| wake_at(cx, lease.until_ns));
-        self.garbage.reclaim();
-        if self.garbage.has_discarded() {
-            wake_at(cx, now_ns + MS);
-        }
     }
 
-    fn close(&mut self, cx: &mut Services<'_>, job: u64, group: GroupId, source: Source) {
+    fn close(cx: &mut Services<'_>, job: u64, group: GroupId, source: Source) {
         if let Data::Gossip(export) = source.data {
-            self.garbage.discard(export.into_snapshot());
-            wake_at(cx, cx.now_ns() + MS);
+            cx.discard(export);
         } else {
             cx.adjust(group, move |partition| partition.end_export(job));
             // The replica's next flush starts freeing what the export kept.
@@ -219,7 +211,7 @@ impl Sources {
         let Page { ref bytes, keys, is_last, .. } = lease.page.1;
         Message::Answer(subject, Answer::Page { keys, is_last }).send_with(cx, from, bytes);
         if is_last && let Some(source) = lease.sources.remove(&group) {
-            self.close(cx, job, group, source);
+            Sources::close(cx, job, group, source);
         }
     }
 }

@@ -16,6 +16,8 @@ use crate::env::MS;
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 /// Checkpoints written at once. The others are captured and wait.
 const CHECKPOINTS_MAX: usize = 4;
+/// Further checkpoints that have yielded their turn, because they wait for a job.
+const YIELDED_MAX: usize = 64;
 /// Snapshots sent to one peer at once.
 const SNAPSHOTS_MAX: usize = 8;
 /// A transfer that read no chunk for this long no longer counts.
@@ -30,6 +32,7 @@ pub(crate) struct Budgets {
     /// Shared by the waiters of all groups that this node leads.
     pub(crate) waiters: Allowance,
     writing: Vec<GroupId>,
+    yielded: Vec<GroupId>,
     queued: VecDeque<(GroupId, Bytes)>,
     /// When each transfer last read a chunk.
     transfers: BTreeMap<(NodeId, GroupId), u64>,
@@ -45,9 +48,18 @@ impl Budgets {
         self.start_checkpoint(io);
     }
 
+    /// The group's checkpoint advances only between jobs, so others no longer wait for it.
+    pub(crate) fn yield_checkpoint(&mut self, group: GroupId, io: &mut dyn NodeIo) {
+        if self.writing.contains(&group) && self.yielded.len() < YIELDED_MAX {
+            self.end_checkpoint(group, io);
+            self.yielded.push(group);
+        }
+    }
+
     /// The group's checkpoint is finished or abandoned.
     pub(crate) fn end_checkpoint(&mut self, group: GroupId, io: &mut dyn NodeIo) {
         self.writing.retain(|other| *other != group);
+        self.yielded.retain(|other| *other != group);
         self.queued.retain(|(other, _)| *other != group);
         self.start_checkpoint(io);
     }

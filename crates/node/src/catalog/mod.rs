@@ -42,7 +42,7 @@ pub use policy::{
     Atomicity, Durability, Eviction, KeyOrdering, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
 pub(crate) use records::{RecordChange, Table, topic_of};
-pub(crate) use snapshot::CatalogLoader;
+pub(crate) use snapshot::{CatalogLoader, CatalogWriter};
 pub use store::{LeaseHolder, StoreEvent, StoreRequest};
 pub(crate) use system::{SYSTEM_DATABASE, System};
 pub(crate) use update::{Change, ControllerState, Layout, Update};
@@ -424,7 +424,7 @@ impl Catalog {
     }
 
     pub(crate) fn records(&self, table: Table) -> impl Iterator<Item = (&[u8], &Bytes)> {
-        let rows = self.records.table(table).into_iter().flat_map(|table| &table.rows);
+        let rows = self.records.table(table).into_iter().flat_map(|table| table.rows.iter());
         rows.map(|(key, value)| (&key[..], value))
     }
 

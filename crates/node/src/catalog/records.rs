@@ -1,6 +1,7 @@
 //! Small cluster-wide tables that other modules keep in the catalog.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_resp::Value;
@@ -66,24 +67,25 @@ pub(crate) fn topic_of(channel: &[u8]) -> &[u8] {
     channel.split(|&byte| byte == b':').next().unwrap_or_default()
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+/// Clones share the rows until one of them changes. [`super::CatalogWriter`] encodes the fields in this order.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 pub(super) struct Rows {
     #[serde(with = "repr")]
-    pub(super) rows: BTreeMap<Bytes, Bytes>,
+    pub(super) rows: Arc<BTreeMap<Bytes, Bytes>>,
     pub(super) revision: u64,
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
 impl Rows {
     fn remove(&mut self, key: &[u8]) {
-        let freed = self.rows.remove(key).map_or(0, |value| key.len() + value.len());
+        let freed = Arc::make_mut(&mut self.rows).remove(key).map_or(0, |value| key.len() + value.len());
         self.bytes = self.bytes.saturating_sub(freed);
         self.revision += 1;
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Records(BTreeMap<Table, Rows>);
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
+pub(super) struct Records(pub(super) BTreeMap<Table, Rows>);
 
 impl Records {
     pub(super) fn table(&self, table: Table) -> Option<&Rows> {
@@ -101,7 +103,7 @@ impl Records {
                     let rows = self.0.entry(table).or_default();
                     rows.remove(&key);
                     rows.bytes += key.len() + value.len();
-                    rows.rows.insert(key, value);
+                    Arc::make_mut(&mut rows.rows).insert(key, value);
                 }
                 RecordChange::Delete { table, key } => self.0.entry(table).or_default().remove(&key),
                 RecordChange::Clear { table } => {

@@ -70,6 +70,18 @@ impl Repr for RangeKey {
     }
 }
 
+impl<T: Repr> Repr for std::sync::Arc<T> {
+    type Raw = T::Raw;
+
+    fn to_raw(&self) -> T::Raw {
+        T::to_raw(self)
+    }
+
+    fn from_raw(raw: T::Raw) -> Option<Self> {
+        T::from_raw(raw).map(Self::new)
+    }
+}
+
 impl<T: Repr> Repr for Option<T> {
     type Raw = Option<T::Raw>;
 

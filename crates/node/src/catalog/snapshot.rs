@@ -3,10 +3,15 @@
 //! Version 1 is a single chunk: index, cluster name, nodes, keyspaces and, optionally, removed nodes. Version 2 is [`MAGIC`] followed by
 //! tagged sections, cut into chunks anywhere. From version 3 on, a last section holds the version.
 
-use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::{Bytes, BytesMut};
 use keypact_protocol::DecodeError;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::records::{Rows, Table};
 use super::{Catalog, Feature, Keyspace, Version};
 use crate::{Member, Roster};
 
@@ -27,27 +32,24 @@ impl Catalog {
     /// The whole catalog in the format of its cluster version. At version 1 it fits one checkpoint chunk.
     #[must_use]
     pub fn to_chunk(&self) -> Bytes {
-        let (index, roster) = (self.applied_index, &self.roster);
-        let bytes = if !self.supports(Feature::Keyspaces) {
-            postcard::to_allocvec(&(index, &self.cluster, roster.nodes(), &self.summaries, roster.gone()))
-        } else {
-            let sections = (
-                (SECTION_MEMBERS, index, &self.cluster, roster),
-                (SECTION_TOPOLOGY, &self.topology),
-                (SECTION_RECORDS, &self.records),
-            );
-            match self.supports(Feature::StoredVersion) {
-                true => postcard::to_extend(&(sections, (SECTION_VERSION, self.version())), MAGIC.to_vec()),
-                false => postcard::to_extend(&sections, MAGIC.to_vec()),
-            }
-        };
-        Bytes::from(bytes.expect("a vector takes any length"))
+        self.to_chunks().collect::<Vec<_>>().concat().into()
     }
 
-    /// The whole catalog in one or more chunks for a [`CatalogLoader`].
-    pub(crate) fn to_chunks(&self) -> Vec<Bytes> {
-        let bytes = self.to_chunk();
-        bytes.chunks(CHUNK_BYTES).map(|chunk| bytes.slice_ref(chunk)).collect()
+    /// The catalog as it is now, in one or more chunks for a [`CatalogLoader`]. The tables are encoded as the chunks are taken.
+    pub(crate) fn to_chunks(&self) -> CatalogWriter {
+        let (index, roster, mut writer) = (self.applied_index, &self.roster, CatalogWriter::default());
+        let out = &mut writer.encoded;
+        if !self.supports(Feature::Keyspaces) {
+            put(&(index, &self.cluster, roster.nodes(), &self.summaries, roster.gone()), out);
+            return writer;
+        }
+        out.extend_from_slice(MAGIC);
+        put(&(SECTION_MEMBERS, index, &self.cluster, roster), out);
+        put(&(SECTION_TOPOLOGY, &self.topology), out);
+        put(&(SECTION_RECORDS, self.records.0.len()), out);
+        writer.tables = self.records.0.clone();
+        writer.version = self.supports(Feature::StoredVersion).then_some(self.version());
+        writer
     }
 
     /// Reads back what [`Catalog::to_chunk`] wrote.
@@ -91,6 +93,51 @@ fn from_version_1(bytes: &[u8]) -> Result<Catalog, DecodeError> {
     let gone = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).map_err(|_| INVALID)? };
     let roster = Roster::restored(nodes, gone).ok_or(DecodeError::new("a catalog's nodes"))?;
     Ok(Catalog { applied_index, cluster, roster, summaries, ..Catalog::default() })
+}
+
+fn put(value: &impl Serialize, out: &mut BytesMut) {
+    out.extend_from_slice(&postcard::to_allocvec(value).expect("a vector takes any length"));
+}
+
+/// The chunks of a catalog. Each takes time in proportion to its own size.
+#[derive(Debug, Default)]
+pub(crate) struct CatalogWriter {
+    encoded: BytesMut,
+    /// The tables that are not fully encoded, and the last encoded key of the first.
+    tables: BTreeMap<Table, Rows>,
+    cursor: Option<Bytes>,
+    version: Option<u32>,
+}
+
+impl Iterator for CatalogWriter {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        let out = &mut self.encoded;
+        'tables: while let Some(entry) = self.tables.first_entry().filter(|_| out.len() < CHUNK_BYTES) {
+            let table = entry.get();
+            let start = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
+            if start == Bound::Unbounded {
+                put(&(entry.key(), table.rows.len()), out);
+            }
+            for (key, value) in table.rows.range::<Bytes, _>((start, Bound::Unbounded)) {
+                for bytes in [key, value] {
+                    put(&bytes.len(), out);
+                    out.extend_from_slice(bytes);
+                }
+                if out.len() >= CHUNK_BYTES {
+                    self.cursor = Some(key.clone());
+                    break 'tables;
+                }
+            }
+            put(&(table.revision, table.bytes), out);
+            entry.remove();
+        }
+        if let Some(version) = self.version.take_if(|_| self.tables.is_empty()) {
+            put(&(SECTION_VERSION, version), out);
+        }
+        (!out.is_empty()).then(|| out.split_to(out.len().min(CHUNK_BYTES)).freeze())
+    }
 }
 
 /// Collects the chunks of a catalog of any version.

@@ -175,7 +175,7 @@ fn a_large_catalog_takes_several_chunks() {
     let put =
         RecordChange::Put { table: Table::Scripts, key: "digest".into(), value: vec![7; 600 << 10].into() };
     catalog.commit(&Update::Records(vec![put]).encode());
-    let (chunks, mut loader) = (catalog.to_chunks(), CatalogLoader::default());
+    let (chunks, mut loader) = (catalog.to_chunks().collect::<Vec<_>>(), CatalogLoader::default());
     assert_eq!(chunks.len(), 3);
     chunks.iter().for_each(|chunk| loader.chunk(chunk).expect("within the limit"));
     assert!(loader.finish() == Ok(catalog));

@@ -72,6 +72,8 @@ features! {
     CommandsInParts = 3,
     /// Entries that stage a transaction's writes in parts, and the snapshot section that holds those.
     StagedOperations = 3,
+    /// Marks in the write-ahead log, and the labels of the checkpoints that they follow.
+    LogMarks = 3,
 }
 
 impl Feature {

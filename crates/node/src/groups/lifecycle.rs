@@ -6,25 +6,23 @@
 //! ```
 //! After a crash at any step, recovery finds either a complete replica or one that it ignores.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn};
 
 use super::Groups;
 use super::manifest::{Entry, Manifest};
-use crate::env::{Env, MS};
+use crate::catalog::CatalogWriter;
+use crate::env::Env;
 use crate::notices::Notice;
 use crate::replica::adapter::{Setup, Step};
+use crate::replica::marks::Marks;
 use crate::replica::{self, Replica};
-use crate::timers::TimerKey;
 use crate::{CATALOG, MANIFEST};
 
 /// Checkpoint deletions in flight at once.
 const DELETIONS_MAX: usize = 16;
-/// Entries of dropped partitions freed per millisecond.
-const FREE_ENTRIES: usize = 4_096;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DropStep {
@@ -45,7 +43,7 @@ struct Dropped {
 struct Write {
     manifest: Manifest,
     revision: u64,
-    chunks: VecDeque<Bytes>,
+    chunks: CatalogWriter,
 }
 
 pub(crate) struct Lifecycle {
@@ -57,8 +55,8 @@ pub(crate) struct Lifecycle {
     reconciled_revision: Option<u64>,
     persisted_revision: u64,
     dropped: BTreeMap<GroupId, Dropped>,
-    /// An empty partition that takes over dropped data and frees it in slices.
-    garbage: Partition,
+    /// Stands for the partition of a group that has none here.
+    empty: Partition,
 }
 
 /// Each group has its own seed, or all would time out together.
@@ -77,7 +75,7 @@ impl Lifecycle {
             reconciled_revision: None,
             persisted_revision,
             dropped: orphans.iter().map(orphan).collect(),
-            garbage: Partition::new([0; 16]),
+            empty: Partition::new([0; 16]),
         }
     }
 
@@ -87,7 +85,12 @@ impl Lifecycle {
     }
 
     pub(crate) fn empty_partition(&self) -> &Partition {
-        &self.garbage
+        &self.empty
+    }
+
+    /// Whether the manifest is being written. Changes to users and keyspaces are answered only after that.
+    pub(crate) fn is_writing_manifest(&self) -> bool {
+        self.write.is_some()
     }
 
     /// The oldest record needed by a replica that has stopped but could still be recovered.
@@ -112,7 +115,7 @@ impl Lifecycle {
         if self.write.is_none()
             && (core::mem::take(&mut self.is_dirty) || revision != self.persisted_revision)
         {
-            let chunks = env.shared.catalog.to_chunks().into();
+            let chunks = env.shared.catalog.to_chunks();
             self.write = Some(Write { manifest: self.manifest.clone(), revision, chunks });
             env.io.checkpoint_begin(MANIFEST, self.manifest.encode());
         }
@@ -158,10 +161,7 @@ impl Lifecycle {
                 step: DropStep::Stopped(replica.oldest_needed_lsn()),
                 last_lsn: replica.last_lsn(),
             };
-            if let Some(partition) = replica.stop(env) {
-                self.garbage.replace(*partition);
-                env.shared.timers.set_no_later(TimerKey::Free, env.context.now_ns + MS);
-            }
+            replica.stop(env);
             env.shared.budgets.moves.forget(group);
             env.shared.budgets.end_checkpoint(group, env.io);
             env.notify_all(Notice::Leadership { group });
@@ -202,7 +202,7 @@ impl Lifecycle {
     }
 
     pub(crate) fn write_manifest_chunk(&mut self, env: &mut Env<'_>) {
-        match self.write.as_mut().map(|write| write.chunks.pop_front()) {
+        match self.write.as_mut().map(|write| write.chunks.next()) {
             Some(Some(chunk)) => env.io.checkpoint_chunk(MANIFEST, chunk),
             Some(None) => env.io.checkpoint_finish(MANIFEST),
             None => {}
@@ -230,12 +230,6 @@ impl Lifecycle {
             }
         }
     }
-
-    pub(crate) fn free_garbage(&mut self, env: &mut Env<'_>) {
-        if self.garbage.reclaim(FREE_ENTRIES) {
-            env.shared.timers.set(TimerKey::Free, env.context.now_ns + MS);
-        }
-    }
 }
 
 fn start(group: GroupId, entry: Entry, groups: &mut Groups, env: &mut Env<'_>) -> Result<(), String> {
@@ -245,7 +239,8 @@ fn start(group: GroupId, entry: Entry, groups: &mut Groups, env: &mut Env<'_>) -
     let setup = Setup { options, group, descriptor, generation, seed };
     let adapter = replica::begin(&setup, None)?.finish(groups.durable())?;
     let partition = replica::empty_partition(group, Some(descriptor), &options.config);
-    groups.insert(Replica::new(group, generation, groups.durable(), adapter, partition, &options.config));
+    let marks = Marks::new(groups.durable());
+    groups.insert(Replica::new(group, generation, marks, adapter, partition, &options.config));
     let replica = groups.activate(group, env.shared).expect("it was just inserted");
     replica.step(Step::Start, env);
     replica.reconfigure(env);

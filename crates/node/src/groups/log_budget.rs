@@ -1,16 +1,55 @@
-//! Chooses the groups to checkpoint when the logs of all groups together outgrow their share of the memory budget.
+//! Chooses the groups to checkpoint when the logs of all groups together outgrow their share of the memory budget, or would take
+//! too long to replay.
 
 use core::cmp::Reverse;
 
 use super::Groups;
 use crate::env::{Env, MS};
+use crate::replica::replay::CHECKPOINT_OVERHEAD_BYTES;
 
 /// The time between two choices, each of which looks at all groups, unless the logs grow fast.
 const INTERVAL_NS: u64 = 10 * MS;
-/// What a checkpoint costs besides its data, as bytes written: creating, syncing and renaming a file.
-const CHECKPOINT_OVERHEAD_BYTES: u64 = 1 << 20;
+/// A node that stops writes no checkpoints to save less than this fraction of the limit on replay.
+const STOP_DIVISOR: u64 = 20;
 
 impl Groups {
+    /// Once replay would exceed its limit, halves it by checkpoints of the groups that contribute the most.
+    pub(super) fn shorten_replay(&mut self, env: &mut Env<'_>) {
+        let limit_ns = env.shared.options.replay_limit_ms.saturating_mul(MS);
+        if self.replay_ns <= limit_ns {
+            return;
+        }
+        let costly = self.slots.iter().filter(|(_, slot)| slot.replay_ns > 0);
+        let mut costly: Vec<_> = costly.map(|(group, slot)| (Reverse(slot.replay_ns), *group)).collect();
+        costly.sort_unstable();
+        let mut left_ns = self.replay_ns;
+        for (Reverse(replay_ns), group) in costly {
+            self.activate(group, env.shared).expect("it was just listed").shorten_replay(env);
+            left_ns -= replay_ns;
+            if left_ns <= limit_ns / 2 {
+                break;
+            }
+        }
+    }
+
+    /// Requests the checkpoints that shorten the next start. Returns how many remain, and the replay that they save.
+    pub(crate) fn checkpoint_before_stop(&mut self, env: &mut Env<'_>) -> (usize, u64) {
+        let all = self.unordered_mut().map(|replica| (replica.group(), replica.replay_after_stop_ns()));
+        let mut costly: Vec<_> = all.filter(|(_, replay_ns)| *replay_ns > 0).collect();
+        let total_ns = costly.iter().fold(0, |sum: u64, (_, replay_ns)| sum.saturating_add(*replay_ns));
+        if total_ns / MS < env.shared.options.replay_limit_ms / STOP_DIVISOR {
+            return (0, 0);
+        }
+        costly.sort_unstable_by_key(|(group, replay_ns)| (Reverse(*replay_ns), *group));
+        for (group, _) in &costly {
+            let replica = self.activate(*group, env.shared).expect("it was just listed");
+            if !replica.is_checkpointing() {
+                replica.shorten_replay(env);
+            }
+        }
+        (costly.len(), total_ns)
+    }
+
     /// Checkpoints the groups that release the most log for each byte written.
     pub(super) fn shorten_logs(&mut self, env: &mut Env<'_>) {
         let mut excess = env.shared.memory.excess_log_bytes();

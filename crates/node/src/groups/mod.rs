@@ -17,7 +17,7 @@ use keypact_protocol::{GroupId, Incarnation, Lsn, NodeId};
 use self::journal::Journal;
 use crate::env::{Env, MS, Shared, Table};
 use crate::replica::Replica;
-use crate::replica::adapter::{Step, SyncNeed};
+use crate::replica::adapter::SyncNeed;
 use crate::timers::TimerKey;
 use crate::{CATALOG, Roster};
 
@@ -36,6 +36,7 @@ struct Slot {
     leads: bool,
     is_log_long: bool,
     log_bytes: usize,
+    replay_ns: u64,
 }
 
 #[derive(Default)]
@@ -61,6 +62,8 @@ pub(crate) struct Groups {
     with_long_log: usize,
     /// The time, or the excess of the logs, at which groups are next chosen for checkpoints.
     next_shortening: (u64, u64),
+    /// The replay that checkpoints could save at a reasonable cost, in all groups.
+    replay_ns: u64,
 }
 
 impl Groups {
@@ -78,6 +81,7 @@ impl Groups {
             leads: false,
             is_log_long: false,
             log_bytes: 0,
+            replay_ns: 0,
         };
         self.slots.insert(group, Box::new(slot));
     }
@@ -88,6 +92,7 @@ impl Groups {
         self.awaiting_sync.retain(|other| *other != group);
         self.leading -= usize::from(slot.leads);
         self.with_long_log -= usize::from(slot.is_log_long);
+        self.replay_ns -= slot.replay_ns;
         self.sync_due = self.sync_due.max(slot.replica.last_lsn());
         Some(slot.replica)
     }
@@ -211,11 +216,13 @@ impl Groups {
                 if !core::mem::replace(&mut slot.awaits_sync, true) {
                     self.awaiting_sync.push(group);
                 }
-                if slot.replica.adapter().sync_need() == SyncNeed::Lazy {
+                if slot.replica.sync_need() == SyncNeed::Lazy {
                     env.shared.timers.set_no_later(TimerKey::LazySync, env.context.now_ns + LAZY_SYNC_NS);
                 }
             }
             slot.log_bytes = log_bytes;
+            let replay_ns = slot.replica.avoidable_replay_ns();
+            self.replay_ns = self.replay_ns + replay_ns - core::mem::replace(&mut slot.replay_ns, replay_ns);
             recount(&mut self.leading, &mut slot.leads, slot.replica.leads());
             recount(
                 &mut self.with_long_log,
@@ -225,6 +232,7 @@ impl Groups {
         }
         env.shared.memory.end_flush();
         self.shorten_logs(env);
+        self.shorten_replay(env);
     }
 
     pub(crate) fn on_durable(&mut self, lsn: Lsn, env: &mut Env<'_>) {
@@ -239,14 +247,14 @@ impl Groups {
         );
         for group in groups.drain(..) {
             self.slots.get_mut(&group).expect("a dropped group awaits nothing").awaits_sync = false;
-            self.activate(group, env.shared).expect("it was just found").step(Step::Durable(lsn), env);
+            self.activate(group, env.shared).expect("it was just found").on_durable(lsn, env);
         }
         self.awaiting_sync = groups;
     }
 
     /// Whether every group with unsynced records agrees to delay the sync.
     pub(crate) fn log_may_wait(&self) -> bool {
-        let agrees = |replica: &Replica| replica.adapter().sync_need() != SyncNeed::Now;
+        let agrees = |replica: &Replica| replica.sync_need() != SyncNeed::Now;
         !self.awaiting_sync.is_empty()
             && self.sync_due <= self.durable
             && self.unsynced_bytes < LAZY_SYNC_BYTES
@@ -289,7 +297,9 @@ impl Groups {
         }
         self.next_compaction_bytes = next_bytes;
         self.journal.compact(self.durable);
-        let is_over_limit = bytes >= env.shared.options.log_limit_bytes;
+        // With a log shorter than the data, checkpoints would write more than twice as much as the log does.
+        let grown_bytes = env.shared.used_memory.min(env.shared.options.log_ceiling_bytes);
+        let is_over_limit = bytes >= env.shared.options.log_limit_bytes.max(grown_bytes);
         let small_bytes = SMALL_GROUP_BYTES.min(env.shared.options.log_segment_bytes as usize);
         let middle = Lsn(self.dropped_before.0.midpoint(self.durable.0));
         let is_due = |replica: &&Replica| {
@@ -305,7 +315,7 @@ impl Groups {
             .collect();
         due.sort_unstable();
         for (_, group) in due {
-            self.activate(group, env.shared).expect("it was just listed").step(Step::Compact, env);
+            self.activate(group, env.shared).expect("it was just listed").compact(env);
         }
     }
 }

@@ -228,10 +228,14 @@ impl Node {
         !self.plane.groups.leads_any()
     }
 
-    /// Whether a group's log has passed half of its limit, or memory is short, so that checkpoints should not be throttled.
+    /// Whether a group's log has passed half of its limit, memory is short, a command waits for the manifest, or the node is
+    /// stopping, so that checkpoints should not be throttled.
     #[must_use]
     pub fn wants_checkpoint(&self) -> bool {
-        self.plane.groups.has_long_log() || self.shared.memory.needs_fast_disk()
+        self.plane.groups.has_long_log()
+            || self.shared.memory.needs_fast_disk()
+            || self.plane.lifecycle.is_writing_manifest()
+            || self.shared.is_leaving
     }
 
     /// How far this node's wall clock is ahead of the latest time that a majority of the voters have reached.

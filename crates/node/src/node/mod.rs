@@ -307,6 +307,19 @@ impl Node {
         is_under_way
     }
 
+    /// Writes the checkpoints that shorten the next start. Returns how many remain, and the milliseconds of replay that they save;
+    /// call it again shortly unless none remains.
+    #[doc(hidden)]
+    pub fn checkpoint_before_stop(&mut self, context: Context, io: &mut dyn NodeIo) -> (usize, u64) {
+        if self.shared.disks.is_own_exhausted() || self.shared.fatal.is_some() {
+            return (0, 0);
+        }
+        let env = &mut Env { shared: &mut self.shared, io, context };
+        let (count, replay_ns) = self.plane.groups.checkpoint_before_stop(env);
+        self.settle(context, io);
+        (count, replay_ns / MS)
+    }
+
     /// Logs an entry in each group led here, at which every replica hashes its state. The results appear in [`Node::replica_reports`].
     ///
     /// # Errors
@@ -404,9 +417,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
         Event::IncomingTaken { group, chunk } => {
             plane.with_replica(group, env, |replica, env| replica.on_incoming_written(chunk, env));
         }
-        Event::LogLong(group) => {
-            _ = plane.with_replica(group, env, |replica, env| replica.step(Step::Compact, env))
-        }
+        Event::LogLong(group) => _ = plane.with_replica(group, env, Replica::compact),
         Event::CatalogStore(event) => {
             _ = plane.with_replica(crate::CATALOG, env, |replica, env| replica.on_store_event(event, env))
         }
@@ -440,7 +451,6 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
             // The end of the batch sends it.
             TimerKey::LargeFrames => {}
             TimerKey::Eviction => env.shared.limits.request_plan(),
-            TimerKey::Free => plane.lifecycle.free_garbage(env),
         }
         plane.settle(env);
     }

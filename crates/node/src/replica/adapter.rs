@@ -11,6 +11,7 @@ use keypact_protocol::{
 };
 use keypact_resp::Value;
 
+use crate::api::job::JobId;
 use crate::catalog::GroupDescriptor;
 use crate::env::{Call, Shared};
 use crate::notices::{Module, Notice};
@@ -191,6 +192,12 @@ pub(crate) trait Adapter: Any + Send {
 pub(crate) trait OwnState {
     /// Commands take effect in call order. Each is answered, now or later, by [`Effects::answer`].
     fn execute(&mut self, id: RequestId, command: &Command, fx: &mut Effects<'_>);
+
+    /// Takes the result of a job of this group.
+    fn on_job_done(&mut self, job: JobId, output: crate::jobs::Output, fx: &mut Effects<'_>);
+
+    /// Whether commands wait for jobs that can be expected to end.
+    fn is_working(&self, now_ns: u64) -> bool;
 
     /// The next chunk of the checkpoint that the protocol requested.
     fn next_chunk(&mut self, max_bytes: usize) -> Option<Bytes>;

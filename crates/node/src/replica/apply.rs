@@ -73,6 +73,14 @@ fn apply(partition: &mut Partition, delivery: &Delivery, command: Option<Command
     Applied { index, value, command }
 }
 
+/// Applies an entry during recovery, and returns its estimated cost.
+pub(super) fn replay(partition: &mut Partition, delivery: &Delivery) -> Result<u64, String> {
+    let command = decode(delivery)?;
+    let cost_ns = cost_ns(partition, command.as_ref());
+    apply(partition, delivery, command);
+    Ok(cost_ns)
+}
+
 /// Stops before an entry that cannot be decoded, unless that is the first.
 fn apply_in_job(partition: &mut Partition, mut rest: VecDeque<Delivery>) -> Result<Progress, (u64, String)> {
     let (mut results, mut spent_ns, count) = (Vec::new(), 0u64, rest.len());

@@ -9,6 +9,7 @@ use keypact_data::{ListingId, Partition, Statistics};
 use keypact_resp::Value;
 
 use super::Replica;
+use super::checkpoint::{Encoded, encode_ahead};
 use super::maintenance::catch_up_on_background_work;
 use super::requests::Origin;
 use crate::LogLevel;
@@ -138,6 +139,9 @@ impl Replica {
 
     /// Whether the replica waits for jobs that can be expected to end.
     pub(crate) fn is_working(&self, now_ns: u64) -> bool {
+        if let Some(state) = self.adapter.own_state() {
+            return state.is_working(now_ns);
+        }
         let is_staging = self.scripts.is_staging_since(now_ns.saturating_sub(STAGING_PAUSE_NS));
         (self.is_lent() || self.has_backlog() || is_staging || self.reads_at_work.is_working(now_ns))
             && !self.is_overdue(now_ns)
@@ -164,10 +168,12 @@ impl Replica {
         let mut partition = self.partition.take().expect("only a partition that is here can be lent");
         let (summary, overdue_ns) = (Summary::of(&partition), Replica::overdue_ns(cost_ns, env));
         let (owner, lane) = (Owner::Replica(self.group), Lane::Loans(self.keyspace()));
+        let chunk_count = self.chunks_to_encode(cost_ns, env);
         let job = env.shared.jobs.submit(owner, lane, cost_ns, move || {
+            let chunks = encode_ahead(&mut partition, chunk_count);
             let listings = catch_up_on_background_work(&mut partition);
             let result = Output::of(work(&mut partition));
-            (partition, listings, result)
+            (partition, listings, result, chunks)
         });
         self.partition = Holding::Lent(Box::new(Loan {
             job,
@@ -206,11 +212,21 @@ impl Replica {
 
     /// Takes the result of a job. It may be one of an earlier replica of the group.
     pub(crate) fn on_job_done(&mut self, job: JobId, output: Output, env: &mut Env<'_>) {
+        if self.adapter.own_state().is_some() {
+            self.drive(env, |adapter, fx| {
+                adapter.own_state_mut().map(|state| state.on_job_done(job, output, fx))
+            });
+            return;
+        }
         if !matches!(&self.partition, Holding::Lent(loan) if loan.job == job) {
             return self.on_read_done(job, output, env);
         }
-        let (mut partition, listings, result): (Box<Partition>, Vec<(ListingId, Value)>, Output) =
-            output.take();
+        let (mut partition, listings, result, chunks): (
+            Box<Partition>,
+            Vec<(ListingId, Value)>,
+            Output,
+            Vec<Encoded>,
+        ) = output.take();
         let Holding::Lent(loan) = core::mem::replace(&mut self.partition, Holding::Absent) else {
             unreachable!("the loan was just matched");
         };
@@ -218,6 +234,7 @@ impl Replica {
         loan.adjustments.into_iter().for_each(|adjust| adjust(&mut partition));
         self.partition = Holding::Here(partition);
         env.shared.timers.cancel(TimerKey::Replica(self.group, ReplicaTimer::Loan));
+        self.continue_checkpoint(chunks, env);
         listings.into_iter().for_each(|(id, value)| self.end_listing(id, value, env));
         (loan.on_return)(self, result, env);
         if loan.is_reported && !self.is_bypassed && !env.shared.is_leaving {
@@ -228,7 +245,6 @@ impl Replica {
         self.advance(env);
         // A module may borrow the partition again before the next flush.
         self.advance_locks(env);
-        self.continue_checkpoint(env);
         env.shared.calls.extend(loan.notices.into_iter().map(|(to, notice)| Call::Notice(to, notice)));
         env.notify_all(Notice::Returned { group: self.group });
         env.shared.resumes.extend(loan.streams.0.iter().map(|origin| Resume::Stream(self.group, *origin)));

@@ -219,8 +219,8 @@ impl Replica {
         }
     }
 
-    /// Stops the replica for good. Returns its data, unless a job has that, for the caller to free.
-    pub(crate) fn stop(mut self, env: &mut Env<'_>) -> Option<Box<Partition>> {
+    /// Stops the replica for good. A worker frees its data and its log.
+    pub(crate) fn stop(mut self, env: &mut Env<'_>) {
         self.cancel_batch(env);
         self.fail_all(env);
         self.set_usage(crate::memory::Usage::default(), env);
@@ -235,6 +235,6 @@ impl Replica {
         ] {
             env.shared.timers.cancel(TimerKey::Replica(self.group, timer));
         }
-        self.partition.take()
+        env.shared.jobs.discard(self);
     }
 }

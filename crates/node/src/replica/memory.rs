@@ -77,7 +77,7 @@ impl Replica {
     }
 
     /// Decides whether the next flush may begin a checkpoint, and repacks the log.
-    pub(super) fn manage_log(&mut self, env: &Env<'_>) {
+    pub(super) fn manage_log(&mut self, env: &mut Env<'_>) {
         if self.group == CATALOG {
             return;
         }
@@ -93,6 +93,10 @@ impl Replica {
         if now_ns >= account.next_repack_ns {
             account.next_repack_ns = now_ns + REVIEW_NS;
             tail.repack();
+        }
+        let discarded = tail.take_discarded();
+        if !discarded.is_empty() {
+            env.shared.jobs.discard(discarded);
         }
     }
 
@@ -127,6 +131,7 @@ impl Replica {
             let own = state.usage(now_ns);
             usage = Usage { work: usage.work + own.work, replicas: 1, ..own };
         }
+        usage.work += u64::from(self.marks.is_pending());
         if self.account.catch_up_work > 0 {
             // Room must be left for the checkpoint that follows.
             usage.work += self.account.catch_up_work + self.memory_bytes();
@@ -142,9 +147,10 @@ impl Replica {
             .then_some(usage.charged)
     }
 
+    /// Releases the log from memory. A mark does that as well as a checkpoint.
     pub(crate) fn force_checkpoint(&mut self, env: &mut Env<'_>) {
         self.account.forced_index = self.applied_index();
         env.shared.memory.forced_checkpoints += 1;
-        self.step(Step::Compact, env);
+        self.drive(env, |adapter, fx| adapter.step(Step::Compact, fx));
     }
 }

@@ -7,6 +7,7 @@ mod apply;
 mod bypass;
 mod catch_up;
 mod chain;
+mod checkpoint;
 mod clocks;
 mod eviction;
 mod execute;
@@ -17,11 +18,13 @@ pub(crate) mod leader_follower;
 mod loan;
 mod locks;
 mod maintenance;
+pub(crate) mod marks;
 mod memory;
 pub(crate) mod raft;
 mod reads;
 mod redundant;
 mod reload;
+pub(crate) mod replay;
 mod reply_expiry;
 mod report;
 pub(crate) mod requests;
@@ -122,6 +125,8 @@ pub(crate) struct Replica {
     /// Until then, reads need not go through the protocol to keep it from going idle.
     direct_reads_until_ns: u64,
     snapshots: Snapshots,
+    marks: marks::Marks,
+    replay: replay::Replay,
     /// While this is set, `partition` is an empty placeholder.
     reload: Option<Box<reload::Reload>>,
     account: memory::Account,
@@ -142,7 +147,7 @@ impl Replica {
     pub(crate) fn new(
         group: GroupId,
         generation: Incarnation,
-        start_lsn: Lsn,
+        marks: marks::Marks,
         adapter: Box<dyn Adapter>,
         partition: Option<Box<Partition>>,
         config: &NodeConfig,
@@ -169,7 +174,8 @@ impl Replica {
             reads_at_work: reads::ReadsAtWork::default(),
             scripts: scripts::Scripts::default(),
             direct_reads_until_ns: 0,
-            snapshots: Snapshots::new(start_lsn),
+            snapshots: Snapshots::default(),
+            replay: replay::Replay::default(),
             reload: None,
             account: memory::Account::default(),
             maintenance: Maintenance::default(),
@@ -178,7 +184,8 @@ impl Replica {
             first_led_term: None,
             behind_since_ns: None,
             operations: 0,
-            applied_cost_ns: 0,
+            applied_cost_ns: marks.recovered_cost_ns(),
+            marks,
             waiters: waiters::Waiters::default(),
         };
         replica.follow_voters();
@@ -391,11 +398,13 @@ impl Replica {
         if let Some(bytes) = self.partition.memory_bytes() {
             self.adapter.weigh_state(bytes + self.partition().map_or(0, Partition::staged_bytes));
         }
+        self.complete_mark(env);
         self.manage_log(env);
         // Twice, because scripts may lend the partition, and the flush may apply entries.
         self.serve_waiters(env);
         self.run_scripts(env);
         self.drive(env, |adapter, fx| adapter.flush(fx));
+        self.checkpoint_last_mark(env);
         self.follow_voters();
         self.refresh_clocks(env.shared);
         self.publish_changes(env);
@@ -406,6 +415,7 @@ impl Replica {
         if self.has_backlog() {
             self.lend_for_backlog(env);
         }
+        self.lend_for_checkpoint(env);
         has_proposed || has_resumed || self.has_due_scripts(env)
     }
 

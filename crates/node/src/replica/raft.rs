@@ -7,7 +7,7 @@ use keypact_protocol::{Incarnation, Input, Lsn, NodeId, Protocol, ReadLevel, Rec
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, SyncNeed, View};
 use super::host::{Host, Hosted};
 use crate::api::raft_config::{config, founding_config};
-use crate::catalog::GroupDescriptor;
+use crate::catalog::{Feature, GroupDescriptor};
 use crate::{LogLevel, NodeConfig, PeerMessage, Traffic};
 
 pub(crate) fn begin_founding(
@@ -38,6 +38,7 @@ impl Recovering for raft::Recovering {
             recovered_index: raft.last().index,
             logged_membership: raft.membership_index(),
             is_leaving: false,
+            announced: 0,
             host: Host::new(raft, durable),
         }))
     }
@@ -94,6 +95,8 @@ pub(crate) struct RaftAdapter {
     logged_membership: u64,
     /// This replica led when the node began to shut down.
     is_leaving: bool,
+    /// In the catalog's group, the sum of the commit indexes last announced to the peers.
+    announced: u64,
 }
 
 impl RaftAdapter {
@@ -118,6 +121,17 @@ impl RaftAdapter {
         }
     }
 
+    /// A catalog write is answered once every live node has applied it, so no follower may wait for a heartbeat.
+    fn announce_commits(&mut self) {
+        let raft = self.host.protocol_mut();
+        raft.disable_spare_delay();
+        let commit = raft.commit_index();
+        let known = raft.peers().fold(0, |sum: u64, peer| sum.wrapping_add(peer.matched.min(commit)));
+        if core::mem::replace(&mut self.announced, known) != known {
+            raft.announce_commit();
+        }
+    }
+
     fn log_membership(&mut self, fx: &mut Effects<'_>) {
         self.logged_membership = self.raft().membership_index();
         let members = self.raft().membership().members().iter();
@@ -133,6 +147,9 @@ impl Adapter for RaftAdapter {
     }
 
     fn flush(&mut self, fx: &mut Effects<'_>) {
+        if fx.group == crate::CATALOG && fx.shared.catalog.supports(Feature::Keyspaces) {
+            self.announce_commits();
+        }
         self.host.flush(fx);
         if let Some(divergence) = self.raft().divergence() {
             fx.fatal(divergence.to_string());

@@ -100,6 +100,8 @@ fn a_leader_that_nobody_can_replace_refuses_writes_and_serves_reads() {
 #[test]
 fn losses_list_the_writes_inside_transactions_scripts_and_once() {
     let mut cluster = cluster_with("leader-follower ACKS 0");
+    // Until the followers have reported, none of them can take over.
+    cluster.advance(500);
     let leader = info(&mut cluster, "leader")[0];
     cluster.loses = Box::new(move |from, to, _| from == leader || to == leader);
     let script = "EVAL redis.call('INCR',KEYS[1]) 1 a:3";
@@ -193,9 +195,12 @@ fn a_script_waits_until_its_leader_knows_that_the_keyspace_is_active() {
     cluster.advance(5_000);
     let origin = catalog_leader(&cluster);
     let behind = origin % 3 + 1;
+    // The keyspace becomes active only after this node has written its manifest.
+    cluster.worlds.get_mut(&origin).unwrap().checkpoints_hang = true;
     cluster.ask(origin, 9, "KEYSPACE CREATE a PARTITIONS 3 REPLICAS 1");
     cluster.until(|cluster| cluster.nodes[&behind].catalog().groups().count() == 4);
     withhold_catalog(&mut cluster, behind);
+    cluster.worlds.get_mut(&origin).unwrap().checkpoints_hang = false;
     let is_active =
         |cluster: &Cluster, id| cluster.nodes[&id].catalog().resolve(0, b"a:0") != Some(crate::DEFAULT);
     cluster.until(|cluster| is_active(cluster, origin));

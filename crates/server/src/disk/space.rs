@@ -40,16 +40,19 @@ impl Usage {
         Ok(Usage { available_bytes: bytes(statistics.f_bavail), total_bytes: bytes(statistics.f_blocks) })
     }
 
-    /// Scales the default sizes of the log down to a small file system, which they would fill by themselves.
-    pub(crate) fn fit_log(self, limits: &mut Limits) {
+    /// Scales the default sizes of the log down to a small file system, which they would fill by themselves. Returns how far the
+    /// log's limit may grow with the data; one that the operator has set does not.
+    pub(crate) fn fit_log(self, limits: &mut Limits) -> u64 {
         let defaults = Limits::default();
         if limits.segment_bytes == defaults.segment_bytes {
             limits.segment_bytes = (self.total_bytes / 32 / MIB * MIB).clamp(MIB, defaults.segment_bytes);
         }
-        if limits.log_bytes == defaults.log_bytes {
-            limits.log_bytes =
-                (self.total_bytes / 8).max(limits.segment_bytes.saturating_mul(2)).min(defaults.log_bytes);
+        if limits.log_bytes != defaults.log_bytes {
+            return 0;
         }
+        limits.log_bytes =
+            (self.total_bytes / 8).max(limits.segment_bytes.saturating_mul(2)).min(defaults.log_bytes);
+        self.total_bytes / 4
     }
 }
 

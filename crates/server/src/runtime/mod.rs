@@ -87,16 +87,16 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     }
     // Before recovery, which can take long.
     options.validate()?;
-    if let Ok(usage) = Usage::of(&settings.folder) {
-        usage.fit_log(&mut settings.limits);
-    }
+    let log_ceiling_bytes =
+        Usage::of(&settings.folder).map_or(0, |usage| usage.fit_log(&mut settings.limits));
     let tls = options
         .tls
         .as_ref()
         .map(|files| Tls::start(files, &identity))
         .transpose()
         .map_err(system("set up TLS"))?;
-    let node_options = settings.node_options(&identity, &options, folder.version())?;
+    let mut node_options = settings.node_options(&identity, &options, folder.version())?;
+    node_options.log_ceiling_bytes = log_ceiling_bytes;
     let listeners = listeners::listen(&mut settings, &identity)?;
     if platform::is_portable() {
         tracing::info!("using the portable platform path: no io_uring, direct I/O or CLOCK_BOOTTIME");

@@ -17,6 +17,10 @@ const TRANSFER_MAX: Duration = Duration::from_secs(3);
 const REDIRECT_TIME: Duration = Duration::from_millis(50);
 /// Clients get at least this long to read their last replies.
 const CLOSE_MIN: Duration = Duration::from_millis(500);
+/// Longest wait for the checkpoints that shorten the next start.
+const CHECKPOINTS_MAX: Duration = Duration::from_secs(10);
+/// How often that wait is logged.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Asks a running node to stop, from any thread.
 #[derive(Clone, Default)]
@@ -88,6 +92,28 @@ impl Engine {
                 && Instant::now() >= stay_until
         };
         self.poll_until(limit.saturating_sub(began.elapsed()).max(CLOSE_MIN), &mut is_done).await;
+        self.write_last_checkpoints().await;
+    }
+
+    /// Giving up loses nothing: the next start applies the log instead.
+    async fn write_last_checkpoints(&self) {
+        let mut report_at = Instant::now();
+        let mut is_done = |core: &mut Core| {
+            core.node.transfer_leadership(core.context, &mut core.world);
+            let (partitions, replay_ms) = core.node.checkpoint_before_stop(core.context, &mut core.world);
+            if partitions > 0 && Instant::now() >= report_at {
+                report_at += PROGRESS_INTERVAL;
+                tracing::info!(
+                    partitions,
+                    replay_ms,
+                    "stopping: writing checkpoints to shorten the next start"
+                );
+            }
+            partitions == 0
+        };
+        if !self.poll_until(CHECKPOINTS_MAX, &mut is_done).await {
+            tracing::warn!("stopping: checkpoints did not finish in time; the next start replays their logs");
+        }
     }
 
     /// Runs batches until `is_done`, and returns whether that happened within `limit`.

@@ -48,7 +48,7 @@ impl Subscribers {
             if let Some(entries) = cx.catalog().entries_after(has) {
                 Message::Entries { first_index: has + 1, entries }.send(cx, node);
             } else {
-                let chunks = snapshot.get_or_insert_with(|| cx.catalog().to_chunks());
+                let chunks = snapshot.get_or_insert_with(|| cx.catalog().to_chunks().collect::<Vec<_>>());
                 count = chunks.len() as u32;
                 for (chunk, bytes) in (0..).zip(chunks.iter().cloned()) {
                     Message::Snapshot { index, chunk, count, bytes }.send(cx, node);

@@ -40,8 +40,16 @@ impl Silence {
 }
 
 impl GossipAdapter {
-    /// Does one bounded step. Returns whether more may be left.
-    pub(super) fn sweep(&mut self, fx: &mut Effects<'_>) -> bool {
+    /// Has the next step follow at once if more may be left.
+    fn continue_sweep(&mut self, has_more: bool, fx: &mut Effects<'_>) {
+        if has_more {
+            self.resume(fx);
+            fx.wake_at(fx.context().now_ns);
+        }
+    }
+
+    /// Does one step: a bounded number of keys, in a job if their values are large.
+    pub(super) fn sweep(&mut self, fx: &mut Effects<'_>) {
         let (view, own) = (self.host.protocol().view().clone(), self.host.protocol().replica());
         let (now, used, capacity) = (fx.context(), fx.shared.used_memory, fx.shared.memory.budget().data);
         let has_started = self.peers.uptime_ns(now.now_ns) >= STARTUP_NS;
@@ -58,23 +66,36 @@ impl GossipAdapter {
         } else {
             0
         });
-        let is_ignored =
-            |replica| view.members.iter().any(|row| row.replica == replica && silent.contains(&row.node));
-        let is_settled = |replica: ReplicaId| {
-            Some(replica) == own || !view.has_replica(replica) || (ignores_silent && is_ignored(replica))
+        let has_silent = !silent.is_empty();
+        let is_settled = move |replica: ReplicaId| {
+            let is_silent =
+                || view.members.iter().any(|row| row.replica == replica && silent.contains(&row.node));
+            Some(replica) == own || !view.has_replica(replica) || (ignores_silent && is_silent())
         };
+        let budget_ns = fx.shared.options.inline_budget_ns;
         if self.store().needs_sweep(before_ms, &is_settled) {
-            let swept =
-                self.mutate(None, fx, |store, origin| ((), store.sweep(origin, before_ms, &is_settled)));
-            return swept.is_ok_and(|((), changed)| changed);
+            return self.maintain_store(
+                self.store().sweep_cost_ns(None, before_ms, budget_ns),
+                fx,
+                move |store, origin| ((), store.sweep(origin, before_ms, &is_settled)),
+                |adapter, ((), changed), fx| adapter.continue_sweep(changed, fx),
+            );
         }
-        if used < capacity / 2 || silent.is_empty() || !self.store().needs_sweep(connected_ms, &|_| false) {
-            return false;
+        if used < capacity / 2 || !has_silent || !self.store().needs_sweep(connected_ms, &|_| false) {
+            return;
         }
         let (seen, mut cursor) = (self.silence.seen.clone(), self.silence.cursor);
-        let swept = self
-            .mutate(None, fx, |store, origin| store.sweep_unseen(origin, connected_ms, &seen, &mut cursor));
-        self.silence.cursor = cursor;
-        swept.is_ok_and(|(has_more, _)| has_more)
+        self.maintain_store(
+            self.store().sweep_cost_ns(cursor, connected_ms, budget_ns),
+            fx,
+            move |store, origin| {
+                let (has_more, delta) = store.sweep_unseen(origin, connected_ms, &seen, &mut cursor);
+                ((has_more, cursor), delta)
+            },
+            |adapter, ((has_more, cursor), _), fx| {
+                adapter.silence.cursor = cursor;
+                adapter.continue_sweep(has_more, fx);
+            },
+        );
     }
 }

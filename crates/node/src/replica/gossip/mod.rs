@@ -11,21 +11,23 @@ mod replies;
 mod state;
 #[cfg(test)]
 mod tests;
+mod work;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keypact_crdt::clock::DotContext;
 use keypact_data::Command;
-use keypact_data::convergent::{CheckpointWriter, Delta, KeyListing, Origin, Store};
-use keypact_protocol::{Input, Lsn, NodeId, Refusal, RequestId, Wire};
+use keypact_data::convergent::{CheckpointWriter, Store};
+use keypact_protocol::{Input, Lsn, NodeId, RequestId, Wire};
 use keypact_replication::gossip::{Body, Gossip, Message};
-use keypact_resp::Value;
 
 use super::adapter::{Adapter, Effects, OwnState, PeerProgress, Step, View};
 use super::host::{Host, Hosted};
 use super::leader_follower::quiescence::may_quiesce;
+use crate::api::job::JobId;
 use crate::catalog::{Durability, GroupDescriptor};
+use crate::jobs::Output;
 use crate::{LogLevel, Traffic};
 use peers::Peers;
 use replies::Replies;
@@ -33,8 +35,6 @@ use state::State;
 
 pub(crate) use recovery::{begin, first_view};
 
-/// `KEYS` commands in progress; each holds a snapshot.
-const LISTINGS_MAX: usize = 16;
 /// A quiesced replica's timers fire at multiples of this, together with those of the node's other groups.
 const QUIESCED_ROUND_NS: u64 = 10_000_000_000;
 
@@ -66,7 +66,7 @@ struct GossipAdapter {
     waits_for_sync: bool,
     checkpoint: Option<CheckpointWriter>,
     checkpoint_min_bytes: usize,
-    listings: VecDeque<(RequestId, KeyListing)>,
+    work: work::Work,
     /// Takes commands while this replica does not.
     substitute: Option<NodeId>,
     /// Takes them because this node's disk is full, or was until this wall-clock time.
@@ -88,7 +88,7 @@ impl GossipAdapter {
             waits_for_sync: true,
             checkpoint: None,
             checkpoint_min_bytes: protocol.config().checkpoint_after_bytes,
-            listings: VecDeque::new(),
+            work: work::Work::default(),
             substitute: None,
             bypass: None,
             repairs_logged: 0,
@@ -112,21 +112,6 @@ impl GossipAdapter {
         self.host.protocol_mut().maintain(|state| state.0.discard(snapshot));
     }
 
-    /// Runs `change` on the store and replicates its delta. Returns its result and whether it changed anything.
-    fn mutate<R>(
-        &mut self,
-        id: Option<RequestId>,
-        fx: &mut Effects<'_>,
-        change: impl FnOnce(&mut Store, Origin) -> (R, Delta),
-    ) -> Result<(R, bool), Refusal> {
-        self.host.with(fx, |protocol, context, sink| {
-            protocol.execute(id, context, sink, |state, writer| {
-                let origin = Origin::new(writer.replica, writer.stamp, context.wall_ms, writer.seed);
-                change(&mut state.0, origin)
-            })
-        })
-    }
-
     fn receive(&mut self, from: NodeId, message: Message, fx: &mut Effects<'_>) {
         let protocol = self.host.protocol();
         let is_member = message.view == protocol.view().number && protocol.view().row(from).is_some();
@@ -145,24 +130,29 @@ impl GossipAdapter {
         if begins_repair && !fx.shared.memory.admit_repair(self.bytes()) {
             return;
         }
-        self.host.input(Input::Message { from, message }, fx);
+        if let Some(message) = self.apply_in_job(from, message, fx) {
+            self.host.input(Input::Message { from, message }, fx);
+            self.merge_in_job(fx);
+        }
+    }
+
+    fn handle(&mut self, step: Step, fx: &mut Effects<'_>) {
+        if let Step::Message { from, bytes } = &step
+            && let Ok(message) = Message::decode(bytes.clone())
+        {
+            self.receive(*from, message, fx);
+        } else {
+            self.host.step(step, fx);
+        }
     }
 
     /// Does one bounded step of each kind of background work.
-    fn work(&mut self, fx: &mut Effects<'_>) {
-        self.host.with(fx, |protocol, context, sink| protocol.continue_repair(context, sink));
-        if let Some((id, listing)) = self.listings.front_mut()
-            && let Some((value, snapshot)) = listing.step()
-        {
-            self.replies.answer(*id, value, fx);
-            self.listings.pop_front();
-            self.discard(snapshot);
+    fn do_background_work(&mut self, fx: &mut Effects<'_>) {
+        self.drain(fx);
+        if self.work.is_changing() {
+            return;
         }
-        self.host.protocol_mut().maintain(|state| state.0.reclaim());
-        if self.sweep(fx) {
-            self.resume(fx);
-            fx.wake_at(fx.context().now_ns);
-        }
+        self.sweep(fx);
         let protocol = self.host.protocol();
         if protocol.replica().is_some() && !protocol.serves() && self.peers.all_are_joining(protocol.view()) {
             fx.log(
@@ -208,24 +198,23 @@ impl Adapter for GossipAdapter {
                 }
                 let next_round_ns = (now_ns + 1).next_multiple_of(QUIESCED_ROUND_NS);
                 self.quiesced_until_ns = may_quiesce(self.active_ns, fx).then_some(next_round_ns);
-                self.work(fx);
+                self.do_background_work(fx);
             }
             Step::Order(_) | Step::Unreachable(_) => self.resume(fx),
             _ => {}
         }
-        if let Step::Message { from, bytes } = &step
-            && let Ok(message) = Message::decode(bytes.clone())
-        {
-            self.receive(*from, message, fx);
-        } else {
-            self.host.step(step, fx);
+        match step {
+            Step::Message { .. } | Step::Order(_) if self.work.is_blocked() => {
+                self.enqueue(work::Input::Step(step), fx)
+            }
+            step => self.handle(step, fx),
         }
         self.replies.collect(fx);
     }
 
     fn flush(&mut self, fx: &mut Effects<'_>) {
         // A threshold proportional to the state bounds write amplification.
-        let threshold = self.checkpoint_min_bytes.max(self.store().memory_bytes() / 8);
+        let threshold = self.checkpoint_min_bytes.max(self.store().encoded_bytes() / 2);
         self.host.protocol_mut().set_checkpoint_after_bytes(threshold);
         let checkpoints = self.host.protocol().counters().checkpoints;
         self.host.flush(fx);
@@ -238,14 +227,16 @@ impl Adapter for GossipAdapter {
             self.repairs_logged = protocol.counters().transfers_joined;
             fx.log(LogLevel::Info, "gossip", format!("repaired from a peer; {} keys", self.keys()));
         }
-        let has_work =
-            protocol.has_repair_work() || self.store().has_discarded() || !self.listings.is_empty();
-        if has_work {
+        let has_work = self.work.is_blocked();
+        if has_work && !self.work.is_changing() {
             fx.wake_at(now_ns);
         }
         self.substitute = self.peers.substitute(protocol.view(), now_ns).or(self.substitute);
         if has_work || !self.is_converged() {
             self.resume(fx);
+        }
+        if self.store().has_discarded() {
+            fx.shared.jobs.discard(self.host.protocol_mut().maintain(|state| state.0.take_discarded()));
         }
         let recent_bytes = fx.shared.memory.recent_bytes();
         self.retained.update(self.host.protocol_mut(), self.checkpoint.is_some(), recent_bytes, now_ns);
@@ -320,25 +311,18 @@ impl Adapter for GossipAdapter {
 
 impl OwnState for GossipAdapter {
     fn execute(&mut self, id: RequestId, command: &Command, fx: &mut Effects<'_>) {
-        let busy = || Value::error("TRYAGAIN", "the gossip replica is busy; nothing was applied");
-        if let Some(listing) = KeyListing::new(self.store(), command, fx.context().wall_ms) {
-            if self.listings.len() >= LISTINGS_MAX {
-                return fx.answer(id, busy());
-            }
-            return self.listings.push_back((id, listing));
+        match self.work.is_blocked() {
+            true => self.enqueue(work::Input::Command(id, command.clone()), fx),
+            false => self.run(id, command, fx),
         }
-        let needs_acks = self.host.protocol().config().acks > 0;
-        let executed =
-            self.mutate(needs_acks.then_some(id), fx, |store, origin| store.execute(command, origin));
-        let Ok((value, changed)) = executed else { return fx.answer(id, busy()) };
-        if changed && self.waits_for_sync {
-            self.replies.require_sync(fx.output.last_lsn);
-        }
-        if changed && needs_acks {
-            self.replies.answer_after_acks(id, value);
-        } else {
-            self.replies.answer(id, value, fx);
-        }
+    }
+
+    fn on_job_done(&mut self, job: JobId, output: Output, fx: &mut Effects<'_>) {
+        self.finish_job(job, output, fx);
+    }
+
+    fn is_working(&self, now_ns: u64) -> bool {
+        self.work.is_working(now_ns)
     }
 
     fn next_chunk(&mut self, max_bytes: usize) -> Option<Bytes> {
@@ -362,7 +346,8 @@ impl OwnState for GossipAdapter {
     }
 
     fn usage(&self, now_ns: u64) -> crate::memory::Usage {
-        self.retained.usage(self.host.protocol(), now_ns)
+        let usage = self.retained.usage(self.host.protocol(), now_ns);
+        crate::memory::Usage { resident: usage.resident + self.work.queued_bytes(), ..usage }
     }
 
     fn state_hash(&self) -> u64 {

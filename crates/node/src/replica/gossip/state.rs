@@ -10,6 +10,9 @@ use keypact_data::convergent::{Delta, Origin, Store};
 use keypact_protocol::{DecodeError, Refusal, Wire};
 use keypact_replication::gossip::{Replicated, Writer};
 
+/// A part of a repair that takes longer to merge is left for a job.
+const INLINE_PART_NS: u64 = 1_000_000;
+
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct State(pub(super) Store);
 
@@ -79,7 +82,7 @@ impl Replicated for State {
     }
 
     fn apply_step(&mut self, part: Delta) -> bool {
-        self.0.apply_step(&part)
+        self.0.merge_cost_ns(&part) <= INLINE_PART_NS && self.0.apply_step(&part)
     }
 
     fn discard(&mut self, copy: State) {

@@ -1,0 +1,252 @@
+//! Writes a replica's state to disk while commands continue.
+//!
+//! The writer asks for one chunk at a time. A partition that is lent cannot give it one, so each job first encodes chunks in proportion
+//! to its own length, and the writer takes those while the next job runs.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use keypact_data::Partition;
+use keypact_log::CheckpointMeta;
+use keypact_protocol::SnapshotInput;
+
+use super::Replica;
+use super::adapter::Step;
+use super::loan::Holding;
+use crate::CATALOG;
+use crate::budgets::CHUNK_BYTES;
+use crate::catalog::CatalogWriter;
+use crate::env::{Env, MS};
+use crate::memory::{Usage, remaining_work};
+
+/// A job encodes one byte ahead for this much of its estimated time,
+const JOB_NS_PER_BYTE: u64 = 8;
+/// within these bounds, and in half of what is free of the snapshots' share of memory.
+const AHEAD_CHUNKS: (u64, u64) = (4, 256);
+/// A chunk can need all keys of a bucket encoded, which is one in 1,024 at about 150 ns each.
+const KEYS_PER_STEP_NS: u64 = 7;
+
+/// A chunk, or `None` after the last, with the entries that precede it and the entries in total.
+pub(super) type Encoded = (Option<Bytes>, (u64, u64));
+
+pub(super) struct Checkpoint {
+    meta: Bytes,
+    index: u64,
+    /// Whether the protocol waits for it.
+    is_requested: bool,
+    catalog: CatalogWriter,
+    /// Chunks that jobs have encoded.
+    ahead: VecDeque<Encoded>,
+    /// The writer waits for a chunk that a job must encode.
+    is_awaited: bool,
+    /// The writer has asked for a chunk, so the checkpoint no longer waits for others.
+    has_begun: bool,
+    is_finished: bool,
+    captured_ns: u64,
+    written_bytes: usize,
+    /// The size of the group's log at capture.
+    log_bytes: usize,
+    /// Entries written, and entries in total.
+    progress: (u64, u64),
+    /// The size of the data at capture.
+    data_bytes: u64,
+}
+
+impl Checkpoint {
+    /// What it uses of the memory budget, given the current size of the log.
+    pub(super) fn usage(&self, log_bytes: usize) -> Usage {
+        let (size, (done, total)) = (self.data_bytes, self.progress);
+        // A write replaces about as many bytes as it logs.
+        let replaced = (log_bytes.saturating_sub(self.log_bytes) as u64).min(size);
+        // The eighth stands for the final sync. Gossip does not count its entries.
+        let work = match total {
+            0 => remaining_work(size, self.written_bytes as u64),
+            _ => {
+                size / 8
+                    + (u128::from(size) * u128::from(total.saturating_sub(done)) / u128::from(total)) as u64
+            }
+        };
+        let ahead = self.ahead.iter().flat_map(|(chunk, _)| chunk).map(|chunk| chunk.len() as u64).sum();
+        Usage { replaced, duplicated: ahead, work: CHUNK_BYTES as u64 + work, ..Usage::default() }
+    }
+}
+
+fn encode(partition: &mut Partition) -> Encoded {
+    let progress = partition.snapshot_progress().unwrap_or((1, 1));
+    (partition.next_chunk(CHUNK_BYTES), progress)
+}
+
+/// The estimated time of the longest step of encoding: a bucket, or a value of average size.
+fn step_ns(partition: &Partition) -> u64 {
+    let keys = partition.len() as u64;
+    (keys / KEYS_PER_STEP_NS).max((partition.memory_bytes() / keys.max(1)).min(64 << 20) / 8)
+}
+
+/// Runs in a job. Encodes up to `count` chunks.
+pub(super) fn encode_ahead(partition: &mut Partition, count: usize) -> Vec<Encoded> {
+    let mut chunks: Vec<Encoded> = Vec::new();
+    while chunks.len() < count && chunks.last().is_none_or(|(chunk, _)| chunk.is_some()) {
+        chunks.push(encode(partition));
+    }
+    chunks
+}
+
+impl Replica {
+    /// Whether writes must wait. Once the log is twice its checkpoint threshold, it may fill its remaining room only as fast as the
+    /// checkpoint is written. Writers then slow down instead of hitting the limit and being refused.
+    #[inline]
+    pub(super) fn is_backpressured(&self, limit_bytes: usize) -> bool {
+        let is_log_ahead = |checkpoint: &Checkpoint| {
+            let free = (2 * self.view.checkpoint_due_bytes).min(limit_bytes / 4 * 3);
+            let (done, total) = checkpoint.progress;
+            // The last eighth is for entries already proposed, and for the time that the final sync takes.
+            let room = (limit_bytes / 8 * 7).saturating_sub(checkpoint.log_bytes);
+            let allowed = || (room as u128 * u128::from(done.min(total)) / u128::from(total.max(1))) as usize;
+            free > 0 && self.view.log_bytes > free && self.view.log_bytes > checkpoint.log_bytes + allowed()
+        };
+        self.snapshots.checkpoint.as_ref().is_some_and(is_log_ahead) || self.account.is_paced
+    }
+
+    /// Whether a checkpoint is being written, or waits for its index to be applied.
+    pub(crate) fn is_checkpointing(&self) -> bool {
+        self.snapshots.checkpoint.is_some() || self.snapshots.requested.is_some()
+    }
+
+    /// The gate may still hold deliveries that belong in the checkpoint, so it is captured when its index is applied.
+    pub(super) fn request_checkpoint(&mut self, meta: Bytes, env: &mut Env<'_>) {
+        let is_writing = self.snapshots.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.is_requested);
+        assert!(!is_writing && self.snapshots.requested.is_none(), "one checkpoint at a time");
+        let decoded = CheckpointMeta::decode(&meta).filter(|_| self.adapter.own_state().is_none());
+        self.snapshots.requested = Some((meta, decoded.map_or(0, |meta| meta.position.index)));
+        self.capture_checkpoint_if_due(env);
+    }
+
+    #[inline]
+    pub(super) fn capture_checkpoint_if_due(&mut self, env: &mut Env<'_>) {
+        let is_due = |index: u64| match &self.partition {
+            Holding::Absent => index <= env.shared.catalog.applied_index(),
+            Holding::Here(partition) => index <= partition.applied_index(),
+            Holding::Lent(_) => false,
+        };
+        if let Some((meta, index)) = self.snapshots.requested.take_if(|(_, index)| is_due(*index)) {
+            // A protocol requests no checkpoint while it receives a snapshot, so it has given that up.
+            self.snapshots.abandon_install(&mut env.shared.jobs);
+            if !self.mark_instead(&meta, index, env) {
+                self.capture_checkpoint(meta, index, true, env);
+            }
+        }
+    }
+
+    pub(super) fn capture_checkpoint(
+        &mut self,
+        meta: Bytes,
+        index: u64,
+        is_requested: bool,
+        env: &mut Env<'_>,
+    ) {
+        assert!(self.snapshots.checkpoint.is_none(), "one checkpoint at a time");
+        if let Some(partition) = self.partition.here_mut() {
+            partition.begin_snapshot();
+        }
+        self.snapshots.checkpoint = Some(Checkpoint {
+            meta: meta.clone(),
+            index,
+            is_requested,
+            catalog: if self.group == CATALOG {
+                env.shared.catalog.to_chunks()
+            } else {
+                CatalogWriter::default()
+            },
+            ahead: VecDeque::new(),
+            is_awaited: false,
+            has_begun: false,
+            is_finished: false,
+            captured_ns: env.now_ns(),
+            written_bytes: 0,
+            log_bytes: self.view.log_bytes,
+            progress: (0, self.partition.exists().into()),
+            data_bytes: self.memory_bytes(),
+        });
+        env.shared.counters.checkpoints += 1;
+        self.replay.on_captured(self.applied_cost_ns);
+        let stored_meta = self.label_checkpoint(meta, env.shared);
+        env.shared.budgets.queue_checkpoint(self.group, stored_meta, env.io);
+    }
+
+    /// How many chunks a job of this cost encodes before its own work.
+    pub(super) fn chunks_to_encode(&self, cost_ns: u64, env: &Env<'_>) -> usize {
+        let Some(checkpoint) =
+            self.snapshots.checkpoint.as_ref().filter(|it| it.has_begun && !it.is_finished)
+        else {
+            return 0;
+        };
+        let (memory, chunk_bytes) = (&env.shared.memory, CHUNK_BYTES as u64);
+        let wanted = (cost_ns / JOB_NS_PER_BYTE / chunk_bytes).clamp(AHEAD_CHUNKS.0, AHEAD_CHUNKS.1);
+        let missing = (wanted as usize).saturating_sub(checkpoint.ahead.len());
+        let fitting = (1..=missing).take_while(|count| memory.may_duplicate(2 * *count as u64 * chunk_bytes));
+        fitting.count().max(checkpoint.ahead.is_empty().into())
+    }
+
+    /// Takes the chunks that a job has encoded.
+    pub(super) fn continue_checkpoint(&mut self, chunks: Vec<Encoded>, env: &mut Env<'_>) {
+        let Some(checkpoint) = &mut self.snapshots.checkpoint else { return };
+        checkpoint.ahead.extend(chunks);
+        if checkpoint.is_awaited {
+            self.write_checkpoint_chunk(env);
+        }
+    }
+
+    /// Starts a job only to encode chunks, if the writer waits and no other job has begun. Called at the end of a flush.
+    pub(super) fn lend_for_checkpoint(&mut self, env: &mut Env<'_>) {
+        if self.snapshots.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.is_awaited)
+            && let Some(partition) = self.partition.here()
+        {
+            self.lend(step_ns(partition), env, |_| (), |_, (), _| ());
+        }
+    }
+
+    pub(crate) fn write_checkpoint_chunk(&mut self, env: &mut Env<'_>) {
+        let Some(checkpoint) = self.snapshots.checkpoint.as_mut().filter(|it| !it.is_finished) else {
+            return;
+        };
+        (checkpoint.has_begun, checkpoint.is_awaited) = (true, true);
+        let (chunk, progress) = match (checkpoint.ahead.pop_front(), &mut self.partition) {
+            (Some(encoded), _) => encoded,
+            (None, Holding::Here(partition)) if step_ns(partition) <= env.shared.options.inline_budget_ns => {
+                encode(partition)
+            }
+            (None, Holding::Here(_) | Holding::Lent(_)) => {
+                return env.shared.budgets.yield_checkpoint(self.group, env.io);
+            }
+            (None, Holding::Absent) => match self.adapter.own_state_mut() {
+                Some(state) => (state.next_chunk(CHUNK_BYTES), (0, 0)),
+                None => (checkpoint.catalog.next(), (0, 0)),
+            },
+        };
+        (checkpoint.is_awaited, checkpoint.is_finished, checkpoint.progress) =
+            (false, chunk.is_none(), progress);
+        checkpoint.written_bytes += chunk.as_ref().map_or(0, Bytes::len);
+        match chunk {
+            Some(chunk) => env.io.checkpoint_chunk(self.group, chunk),
+            None => env.io.checkpoint_finish(self.group),
+        }
+    }
+
+    pub(crate) fn on_checkpointed(&mut self, env: &mut Env<'_>) {
+        let Some(checkpoint) = self.snapshots.checkpoint.take() else { return };
+        let Checkpoint { meta, index, is_requested, captured_ns, written_bytes, .. } = checkpoint;
+        env.shared.budgets.end_checkpoint(self.group, env.io);
+        let took_ms = env.now_ns().saturating_sub(captured_ns) / MS;
+        env.log_group(
+            "checkpoint",
+            self.group,
+            format_args!("wrote a checkpoint at index {index}: {written_bytes} bytes in {took_ms} ms"),
+        );
+        self.replay.on_checkpointed();
+        self.follow_checkpoint(index, env);
+        if is_requested {
+            self.step(Step::Snapshot(SnapshotInput::Checkpointed { meta }), env);
+        }
+        self.begin_awaited_transfers(env);
+    }
+}

@@ -1,0 +1,314 @@
+//! Long work of a gossip replica.
+//!
+//! The store clones in constant time, so a job works on a copy. Nothing waits for a read. A change replaces the store with its copy
+//! when it ends; until then, commands and messages queue in order, while timers, checkpoints and status continue.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use keypact_data::Command;
+use keypact_data::convergent::{Delta, KeyListing, Origin, Store};
+use keypact_protocol::{NodeId, Refusal, RequestId};
+use keypact_replication::gossip::{Body, Detached, Message, Writer};
+use keypact_resp::Value;
+
+use super::GossipAdapter;
+use super::state::State;
+use crate::api::job::JobId;
+use crate::catalog::DEFAULT_KEYSPACE;
+use crate::env::Env;
+use crate::jobs::{Lane, Output, Owner};
+use crate::replica::Replica;
+use crate::replica::adapter::{Effects, Step};
+
+/// Limits on the queue. Further commands are refused; further messages are dropped, and a later round repairs the loss.
+const QUEUED_MAX: usize = 1 << 17;
+const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// Reads in jobs. Each keeps a copy of the store.
+const READS_MAX: usize = 4_096;
+/// What a queued input is charged, and what each of its bytes.
+const INPUT_NS: u64 = 3_000;
+const BYTE_NS: u64 = 30;
+
+/// An input that may change the store.
+pub(super) enum Input {
+    Command(RequestId, Command),
+    Step(Step),
+}
+
+impl Input {
+    fn bytes(&self) -> usize {
+        match self {
+            Input::Command(_, command) => command.encoded_len(),
+            Input::Step(Step::Message { bytes, .. } | Step::Order(bytes)) => bytes.len(),
+            Input::Step(_) => 0,
+        }
+    }
+}
+
+/// What remains to be done when a change returns from its job.
+type Ending = Box<dyn FnOnce(&mut GossipAdapter, Detached<State>, &mut Effects<'_>) + Send>;
+
+#[derive(Default)]
+pub(super) struct Work {
+    /// The job that changes the store, and when it becomes overdue.
+    change: Option<(JobId, u64)>,
+    reads: BTreeMap<JobId, (RequestId, u64)>,
+    queue: VecDeque<Input>,
+    queued_bytes: usize,
+}
+
+impl Work {
+    pub(super) fn is_changing(&self) -> bool {
+        self.change.is_some()
+    }
+
+    /// Whether an input must queue.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_changing() || !self.queue.is_empty()
+    }
+
+    /// Whether requests wait for work that can be expected to end.
+    pub(super) fn is_working(&self, now_ns: u64) -> bool {
+        match self.change {
+            Some((_, overdue_ns)) => now_ns < overdue_ns,
+            None => {
+                !self.queue.is_empty() || self.reads.last_key_value().is_some_and(|(_, read)| now_ns < read.1)
+            }
+        }
+    }
+
+    pub(super) fn queued_bytes(&self) -> u64 {
+        self.queued_bytes as u64
+    }
+}
+
+fn busy() -> Value {
+    Value::error("TRYAGAIN", "the gossip replica is busy; nothing was applied")
+}
+
+fn origin(writer: Writer, wall_ms: u64) -> Origin {
+    Origin::new(writer.replica, writer.stamp, wall_ms, writer.seed)
+}
+
+/// Returns the job and the time at which it becomes overdue.
+fn submit<T: Send + 'static>(
+    is_read: bool,
+    cost_ns: u64,
+    fx: &mut Effects<'_>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> (JobId, u64) {
+    let keyspace = fx.shared.catalog.group(fx.group).map_or(DEFAULT_KEYSPACE, |group| group.keyspace);
+    let lane = if is_read { Lane::Reads(keyspace) } else { Lane::Loans(keyspace) };
+    let job = fx.shared.jobs.submit(Owner::Replica(fx.group), lane, cost_ns, work);
+    (job, Replica::overdue_ns(cost_ns, &Env { shared: fx.shared, io: fx.io, context: fx.context }))
+}
+
+fn read(mut store: Store, command: &Command, writer: Writer, wall_ms: u64) -> Value {
+    let Some(mut listing) = KeyListing::new(&store, command, wall_ms) else {
+        return store.execute(command, origin(writer, wall_ms)).0;
+    };
+    loop {
+        if let Some((keys, _)) = listing.step() {
+            return keys;
+        }
+    }
+}
+
+impl GossipAdapter {
+    /// Queues an input behind a change. Unless one is running, the oldest input is handled, so the queue grows only during jobs.
+    pub(super) fn enqueue(&mut self, input: Input, fx: &mut Effects<'_>) {
+        if self.work.queue.len() < QUEUED_MAX && self.work.queued_bytes < QUEUED_BYTES_MAX {
+            self.work.queued_bytes += input.bytes();
+            self.work.queue.push_back(input);
+        } else if let Input::Command(id, _) = input {
+            fx.answer(id, busy());
+        }
+        self.drain(fx);
+    }
+
+    /// Handles one queued input, and more while the turn's budget lasts.
+    pub(super) fn drain(&mut self, fx: &mut Effects<'_>) {
+        while !self.work.is_changing()
+            && let Some(input) = self.work.queue.pop_front()
+        {
+            let bytes = input.bytes();
+            self.work.queued_bytes -= bytes;
+            match input {
+                Input::Command(id, command) => self.run(id, &command, fx),
+                Input::Step(step) => self.handle(step, fx),
+            }
+            if !fx.shared.jobs.try_charge(INPUT_NS + bytes as u64 * BYTE_NS) {
+                break;
+            }
+        }
+        if self.work.queue.is_empty() {
+            self.work.queue.shrink_to(64);
+        }
+    }
+
+    /// Executes a command, here or in a job.
+    pub(super) fn run(&mut self, id: RequestId, command: &Command, fx: &mut Effects<'_>) {
+        let cost_ns = self.store().cost_ns(command, fx.context.wall_ms);
+        let acked = (self.host.protocol().config().acks > 0).then_some(id);
+        let started = if fx.shared.jobs.admit_inline(cost_ns) {
+            let executed = self.mutate(acked, fx, |store, origin| store.execute(command, origin));
+            executed.map(|executed| self.answer(id, acked.is_some(), executed, fx))
+        } else if command.spec().is_write() {
+            let command = command.clone();
+            let change = move |store: &mut Store, origin| store.execute(&command, origin);
+            self.mutate_in_job(acked, cost_ns, fx, change, move |adapter, executed, fx| {
+                adapter.answer(id, acked.is_some(), executed, fx)
+            })
+        } else {
+            self.read_in_job(id, command.clone(), cost_ns, fx)
+        };
+        if started.is_err() {
+            fx.answer(id, busy());
+        }
+    }
+
+    fn answer(
+        &mut self,
+        id: RequestId,
+        needs_acks: bool,
+        (value, changed): (Value, bool),
+        fx: &mut Effects<'_>,
+    ) {
+        if changed && self.waits_for_sync {
+            self.replies.require_sync(fx.output.last_lsn);
+        }
+        if changed && needs_acks {
+            self.replies.answer_after_acks(id, value);
+        } else {
+            self.replies.answer(id, value, fx);
+        }
+    }
+
+    fn read_in_job(
+        &mut self,
+        id: RequestId,
+        command: Command,
+        cost_ns: u64,
+        fx: &mut Effects<'_>,
+    ) -> Result<(), Refusal> {
+        if self.work.reads.len() >= READS_MAX {
+            return Err(Refusal::Overloaded);
+        }
+        let writer = self.host.protocol_mut().admit_command(fx.context)?;
+        let (store, wall_ms) = (self.store().clone(), fx.context.wall_ms);
+        let (job, overdue_ns) = submit(true, cost_ns, fx, move || read(store, &command, writer, wall_ms));
+        self.work.reads.insert(job, (id, overdue_ns));
+        Ok(())
+    }
+
+    /// Runs `change` on the store and replicates its delta. Returns its result and whether it changed anything.
+    fn mutate<R>(
+        &mut self,
+        id: Option<RequestId>,
+        fx: &mut Effects<'_>,
+        change: impl FnOnce(&mut Store, Origin) -> (R, Delta),
+    ) -> Result<(R, bool), Refusal> {
+        self.host.with(fx, |protocol, context, sink| {
+            protocol.execute(id, context, sink, |state, writer| {
+                change(&mut state.0, origin(writer, context.wall_ms))
+            })
+        })
+    }
+
+    /// Like [`GossipAdapter::mutate`], but gives the result to `then`.
+    fn mutate_in_job<R: Send + 'static>(
+        &mut self,
+        id: Option<RequestId>,
+        cost_ns: u64,
+        fx: &mut Effects<'_>,
+        change: impl FnOnce(&mut Store, Origin) -> (R, Delta) + Send + 'static,
+        then: impl FnOnce(&mut GossipAdapter, (R, bool), &mut Effects<'_>) + Send + 'static,
+    ) -> Result<(), Refusal> {
+        let origin = origin(self.host.protocol_mut().admit_command(fx.context)?, fx.context.wall_ms);
+        self.change_in_job(cost_ns, fx, move |copy| {
+            let result = copy.execute(|state| change(&mut state.0, origin));
+            Box::new(move |adapter, copy, fx| {
+                let changed =
+                    adapter.host.with(fx, |protocol, now, sink| protocol.attach_write(id, copy, now, sink));
+                then(adapter, (result, changed), fx);
+            })
+        });
+        Ok(())
+    }
+
+    /// Makes a change that no client waits for, here or in a job.
+    pub(super) fn maintain_store<R: Send + 'static>(
+        &mut self,
+        cost_ns: u64,
+        fx: &mut Effects<'_>,
+        change: impl FnOnce(&mut Store, Origin) -> (R, Delta) + Send + 'static,
+        then: fn(&mut GossipAdapter, (R, bool), &mut Effects<'_>),
+    ) {
+        // A refused change is tried again by a later timer.
+        if !fx.shared.jobs.admit_inline(cost_ns) {
+            _ = self.mutate_in_job(None, cost_ns, fx, change, then);
+        } else if let Ok(result) = self.mutate(None, fx, change) {
+            then(self, result, fx);
+        }
+    }
+
+    fn change_in_job(
+        &mut self,
+        cost_ns: u64,
+        fx: &mut Effects<'_>,
+        change: impl FnOnce(&mut Detached<State>) -> Ending + Send + 'static,
+    ) {
+        assert!(!self.work.is_changing(), "one job changes the store at a time");
+        let mut copy = self.host.protocol_mut().detach();
+        self.work.change = Some(submit(false, cost_ns, fx, move || (change(&mut copy), copy)));
+    }
+
+    /// Applies a message with a long delta in a job. Returns any other message. Many short deltas are bounded by the message's size.
+    pub(super) fn apply_in_job(
+        &mut self,
+        from: NodeId,
+        message: Message,
+        fx: &mut Effects<'_>,
+    ) -> Option<Message> {
+        let Body::Deltas { stamp, deltas, answer } = &message.body else { return Some(message) };
+        let cost_ns = deltas.iter().map(|delta| self.store().delta_cost_ns(delta)).max().unwrap_or(0);
+        if !self.host.protocol().accepts(from, &message) || fx.shared.jobs.admit_inline(cost_ns) {
+            return Some(message);
+        }
+        let (header, deltas) = ((from, *stamp, *answer), deltas.clone());
+        self.change_in_job(cost_ns, fx, move |copy| {
+            copy.apply(deltas);
+            Box::new(move |adapter, copy, fx| {
+                adapter.host.with(fx, |protocol, now, sink| protocol.attach_deltas(header, copy, now, sink))
+            })
+        });
+        None
+    }
+
+    /// Merges the part of a repair that was too long for the main thread, if there is one.
+    pub(super) fn merge_in_job(&mut self, fx: &mut Effects<'_>) {
+        let Some(part) = self.host.protocol().merging_part().filter(|_| !self.work.is_changing()) else {
+            return;
+        };
+        self.change_in_job(self.store().delta_cost_ns(&part), fx, move |copy| {
+            copy.merge(part);
+            Box::new(|adapter, copy, fx| {
+                adapter.host.with(fx, |protocol, now, sink| protocol.attach_part(copy, now, sink))
+            })
+        });
+    }
+
+    /// Takes the result of a job, or frees that of an earlier replica's.
+    pub(super) fn finish_job(&mut self, job: JobId, output: Output, fx: &mut Effects<'_>) {
+        if let Some((id, _)) = self.work.reads.remove(&job) {
+            self.replies.answer(id, output.take(), fx);
+        } else if self.work.change.take_if(|(running, _)| *running == job).is_some() {
+            let (ending, copy): (Ending, Detached<State>) = output.take();
+            ending(self, copy, fx);
+            self.drain(fx);
+            self.replies.collect(fx);
+        } else {
+            fx.shared.jobs.discard(output);
+        }
+    }
+}

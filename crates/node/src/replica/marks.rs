@@ -1,0 +1,266 @@
+//! Marks: records in the write-ahead log that stand in for checkpoints of a large partition.
+//!
+//! A protocol requests a checkpoint to release entries from memory, long before the log is as large as the state. The replica then
+//! logs a mark with the checkpoint's metadata and reports that as the checkpoint, but keeps the log on disk.
+//!
+//! ```text
+//!   checkpoint            mark              mark
+//!  ─────┼──────────────────┼─────────────────┼──────────────┤
+//!       ├───────────────── on disk ─────────────────────────┤
+//!                                            ├─ in memory ──┤
+//! ```
+//! At a mark, recovery applies the entries before it and continues as if it had loaded that checkpoint, so it too holds few entries.
+//!
+//! Invariant: recovery is correct whichever marks it ignores. It follows only those that name the checkpoint that it loaded: others may
+//! cover entries that a snapshot has since rolled back.
+
+use bytes::Bytes;
+use keypact_data::Partition;
+use keypact_log::{CheckpointMeta, Kind, Tail};
+use keypact_protocol::{Delivery, GroupId, Lsn, SnapshotInput};
+use serde::{Deserialize, Serialize};
+
+use super::Replica;
+use super::adapter::{PeerProgress, Step, SyncNeed};
+use super::apply::replay;
+use crate::catalog::{Durability, Feature};
+use crate::env::{Env, MS, Shared};
+use crate::timers::{ReplicaTimer, TimerKey};
+
+/// The group of the marks in the write-ahead log. The catalog never allocates this id.
+pub(crate) const MARKS: GroupId = GroupId(u32::MAX as u64 - 1);
+/// Precedes a label. No protocol's metadata begins with it.
+const LABEL_TAG: u8 = 0xff;
+/// Partitions below this fraction of `checkpoint_after_bytes` get no marks: their checkpoints are cheap.
+const SMALL_DIVISOR: u64 = 64;
+
+/// How long entries before a mark stay in memory for a live peer that lacks them.
+const PEER_WAIT_NS: u64 = 1_000 * MS;
+
+/// Precedes the protocol's metadata in a mark, and in a checkpoint that marks may follow. It never leaves the node.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Label {
+    pub(crate) group: u64,
+    /// The checkpoint: the boot in which it was written, and its number in that boot.
+    pub(crate) checkpoint: (u64, u64),
+    /// The oldest record that the protocol needed.
+    pub(crate) needed_lsn: u64,
+}
+
+impl Label {
+    fn join(self, meta: &[u8]) -> Vec<u8> {
+        let mut bytes = postcard::to_extend(&self, vec![LABEL_TAG]).expect("a vector takes any length");
+        bytes.extend_from_slice(meta);
+        bytes
+    }
+
+    /// The label, if there is one, and the protocol's metadata.
+    pub(crate) fn split(bytes: Bytes) -> (Option<Label>, Bytes) {
+        match bytes.strip_prefix(&[LABEL_TAG]).and_then(|rest| postcard::take_from_bytes(rest).ok()) {
+            Some((label, meta)) => (Some(label), Bytes::copy_from_slice(meta)),
+            None => (None, bytes),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Marks {
+    /// The checkpoint on disk and the one being written, if they have labels.
+    checkpoint: Option<(u64, u64)>,
+    next_checkpoint: Option<(u64, u64)>,
+    /// The metadata and index of the newest mark, until a checkpoint includes it.
+    last: Option<(Bytes, u64)>,
+    /// That mark's record, until it is durable.
+    unsynced: Option<Lsn>,
+    /// While the protocol waits for that mark, the time at which it no longer waits for peers.
+    pending_until_ns: Option<u64>,
+    /// The size of the entries between the newest checkpoint and that mark.
+    marked_bytes: u64,
+    /// A mark would not do: the log must shrink on disk, or a peer needs a snapshot.
+    needs_checkpoint: bool,
+    /// The oldest record that the protocol needs, and the oldest that recovery does.
+    protocol_lsn: Lsn,
+    recovery_lsn: Lsn,
+    /// The estimated time that recovery spent on the entries before marks.
+    recovered_cost_ns: u64,
+}
+
+impl Marks {
+    pub(crate) fn new(start_lsn: Lsn) -> Marks {
+        Marks { protocol_lsn: start_lsn, recovery_lsn: start_lsn, ..Marks::default() }
+    }
+
+    /// For a checkpoint that recovery has loaded.
+    pub(crate) fn after(label: Label) -> Marks {
+        Marks { checkpoint: Some(label.checkpoint), ..Marks::new(Lsn(label.needed_lsn)) }
+    }
+
+    pub(crate) fn is_followed_by(&self, mark: Label) -> bool {
+        self.checkpoint == Some(mark.checkpoint)
+    }
+
+    pub(crate) fn protocol_lsn(&self) -> Lsn {
+        self.protocol_lsn
+    }
+
+    pub(super) fn recovered_cost_ns(&self) -> u64 {
+        self.recovered_cost_ns
+    }
+
+    /// Applies the recovered entries that precede a mark.
+    pub(crate) fn recover(
+        &mut self,
+        label: Label,
+        meta: Bytes,
+        tail: &Tail,
+        partition: &mut Partition,
+    ) -> Result<(), String> {
+        let end = CheckpointMeta::decode(&meta).ok_or("a mark cannot be decoded")?.position;
+        let slots = tail.slots_from(partition.applied_index() + 1);
+        let slots = slots.filter(|_| tail.term_at(end.index) == Some(end.term));
+        let entries = slots.ok_or("the log lacks entries that a mark covers")?.map(|slot| &slot.entry);
+        for entry in entries.take_while(|entry| entry.index() <= end.index) {
+            let header = entry.header();
+            let command = if header.kind == Kind::Command { entry.command() } else { Bytes::new() };
+            let (index, stamp_ms, seed) = (header.index, header.stamp_ms, header.seed);
+            let cost_ns = replay(partition, &Delivery { index, stamp_ms, seed, command, request: None })?;
+            self.recovered_cost_ns = self.recovered_cost_ns.wrapping_add(cost_ns);
+            self.marked_bytes += entry.len_bytes() as u64;
+        }
+        self.last = Some((meta, end.index));
+        self.protocol_lsn = self.protocol_lsn.max(Lsn(label.needed_lsn));
+        Ok(())
+    }
+
+    pub(super) fn is_ahead_of_checkpoint(&self) -> bool {
+        self.last.is_some()
+    }
+
+    /// Whether the protocol waits for a mark.
+    pub(super) fn is_pending(&self) -> bool {
+        self.pending_until_ns.is_some()
+    }
+
+    /// A peer's snapshot is about to replace the checkpoint.
+    pub(super) fn forget_checkpoint(&mut self) {
+        self.checkpoint = None;
+    }
+
+    pub(super) fn on_installed(&mut self) {
+        assert!(!self.is_pending(), "a protocol installs no snapshot while it waits for a checkpoint");
+        (self.last, self.marked_bytes, self.needs_checkpoint) = (None, 0, false);
+    }
+}
+
+impl Replica {
+    pub(crate) fn oldest_needed_lsn(&self) -> Lsn {
+        self.marks.recovery_lsn
+    }
+
+    pub(crate) fn sync_need(&self) -> SyncNeed {
+        if self.marks.unsynced.is_some() { SyncNeed::Now } else { self.adapter.sync_need() }
+    }
+
+    /// Releases the log on disk, by a checkpoint if there are entries.
+    pub(crate) fn compact(&mut self, env: &mut Env<'_>) {
+        if self.snapshots.checkpoint.is_none() {
+            self.marks.needs_checkpoint = true;
+        } else if self.marks.checkpoint.is_some() {
+            return;
+        }
+        self.step(Step::Compact, env);
+    }
+
+    pub(super) fn release_log_before(&mut self, lsn: Lsn, env: &mut Env<'_>) {
+        self.marks.protocol_lsn = self.marks.protocol_lsn.max(lsn);
+        if self.marks.last.is_none() {
+            self.marks.recovery_lsn = self.marks.protocol_lsn;
+            env.shared.budgets.note_log_released();
+        }
+    }
+
+    fn label(&self, checkpoint: (u64, u64)) -> Label {
+        Label { group: self.group.0, checkpoint, needed_lsn: self.marks.protocol_lsn.0 }
+    }
+
+    /// The metadata to store with a checkpoint that was just captured.
+    pub(super) fn label_checkpoint(&mut self, meta: Bytes, shared: &Shared) -> Bytes {
+        let least_bytes = shared.options.config.checkpoint_after_bytes as u64 / SMALL_DIVISOR;
+        let may_mark = self.partition.memory_bytes().is_some_and(|bytes| bytes > least_bytes)
+            && self.descriptor.as_ref().is_some_and(|it| it.policy.durability != Durability::None)
+            && shared.catalog.supports(Feature::LogMarks)
+            && Feature::LogMarks.is_in(shared.peers.directory_version());
+        // A mark may be logged while this checkpoint is written.
+        let id =
+            (may_mark || self.marks.last.is_some()).then_some((shared.boot_id, shared.counters.checkpoints));
+        (self.marks.next_checkpoint, self.marks.marked_bytes, self.marks.needs_checkpoint) = (id, 0, false);
+        id.map(|id| self.label(id).join(&meta).into()).unwrap_or(meta)
+    }
+
+    /// The checkpoint at this index is durable.
+    pub(super) fn follow_checkpoint(&mut self, index: u64, env: &mut Env<'_>) {
+        self.marks.checkpoint = self.marks.next_checkpoint.take();
+        if self.marks.last.take_if(|(_, marked)| *marked <= index).is_some() {
+            self.release_log_before(self.marks.protocol_lsn, env);
+        }
+    }
+
+    /// Logs a mark for a requested checkpoint, unless the log since the last one is half as large as the state. Returns whether it did.
+    pub(super) fn mark_instead(&mut self, meta: &Bytes, index: u64, env: &mut Env<'_>) -> bool {
+        let Some(checkpoint) = self.marks.checkpoint else { return false };
+        let marked_bytes = self.marks.marked_bytes + self.view.log_bytes as u64;
+        let is_due = self.marks.needs_checkpoint || marked_bytes >= self.memory_bytes() / 2;
+        if is_due && self.snapshots.checkpoint.is_none() {
+            return false;
+        }
+        let record = self.label(checkpoint).join(meta);
+        self.output.last_lsn = env.io.append(MARKS, &|buffer| buffer.extend_from_slice(&record));
+        self.marks.unsynced = Some(self.output.last_lsn);
+        self.marks.pending_until_ns = Some(env.now_ns() + PEER_WAIT_NS);
+        (self.marks.last, self.marks.marked_bytes) = (Some((meta.clone(), index)), marked_bytes);
+        true
+    }
+
+    /// The write-ahead log is durable up to `lsn`.
+    pub(crate) fn on_durable(&mut self, lsn: Lsn, env: &mut Env<'_>) {
+        self.marks.unsynced.take_if(|mark| *mark <= lsn);
+        self.step(Step::Durable(lsn), env);
+    }
+
+    /// Reports a durable mark to the protocol, which then drops the entries before it. A peer that lacks one would need a snapshot.
+    #[inline]
+    pub(super) fn complete_mark(&mut self, env: &mut Env<'_>) {
+        let Some(until_ns) = self.marks.pending_until_ns.filter(|_| self.marks.unsynced.is_none()) else {
+            return;
+        };
+        let (meta, index) = self.marks.last.clone().expect("no checkpoint includes a pending mark");
+        let in_memory = self.adapter.tail().map_or(0, |tail| tail.base().index)..index;
+        let is_awaited =
+            |peer: &PeerProgress| in_memory.contains(&peer.matched) && env.shared.peers.is_alive(peer.node);
+        if env.now_ns() < until_ns && self.adapter.peers().iter().any(is_awaited) {
+            return env
+                .shared
+                .timers
+                .set_no_later(TimerKey::Replica(self.group, ReplicaTimer::Background), until_ns);
+        }
+        self.marks.pending_until_ns = None;
+        self.step(Step::Snapshot(SnapshotInput::Checkpointed { meta }), env);
+        if self.marks.needs_checkpoint {
+            self.step(Step::Compact, env);
+        }
+    }
+
+    /// Writes a needed checkpoint if no entry follows the last mark. The protocol would not request it, since it has one there.
+    #[inline]
+    pub(super) fn checkpoint_last_mark(&mut self, env: &mut Env<'_>) {
+        if self.marks.needs_checkpoint
+            && let Some((meta, index)) = &self.marks.last
+            && self.partition().is_some_and(|partition| partition.applied_index() == *index)
+            && self.marks.checkpoint.is_some()
+            && !self.marks.is_pending()
+            && !(self.is_checkpointing() || self.is_installing() || self.has_backlog())
+        {
+            self.capture_checkpoint(meta.clone(), *index, false, env);
+        }
+    }
+}
