@@ -44,7 +44,8 @@ type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
 const DAMAGE: FaultSet =
     FaultSet::of(&[FaultKind::BitRot, FaultKind::DiskLost, FaultKind::MisdirectedWrite, FaultKind::DiskFull]);
 
-const SOMETIMES: [&str; 33] = [
+const SOMETIMES: [&str; 34] = [
+    "read-on-clones",
     "job-completed",
     "crash-during-job",
     "leader-change-during-job",

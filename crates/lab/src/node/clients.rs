@@ -116,6 +116,8 @@ pub struct NodeClients {
     clients: Vec<Client>,
     asked: Vec<Asked>,
     next_element: u64,
+    /// Whether increments and every third append are scripts, which need cluster version 2.
+    pub(crate) uses_scripts: bool,
     finishing: bool,
     /// What was asked before: whether the cluster serves again it does not tell.
     asked_before: usize,
@@ -147,6 +149,7 @@ impl NodeClients {
             clients,
             asked: Vec::new(),
             next_element: 0,
+            uses_scripts: false,
             finishing: false,
             asked_before: 0,
             unexpected: None,
@@ -317,6 +320,10 @@ impl NodeClients {
         };
         let mut parts: Vec<&[u8]> = vec![name.as_bytes(), key.as_bytes()];
         parts.extend(values.iter().map(|value| value.as_bytes()));
+        let is_scripted = matches!(work, Work::Increment) || matches!(work, Work::Append(at) if at % 3 == 0);
+        if self.uses_scripts && is_scripted {
+            parts.splice(..0, ["EVAL", "return redis.call(unpack(ARGV))", "1", key].map(str::as_bytes));
+        }
         Command::parse(Arguments::from_parts(&parts)).expect("the workload generates only valid commands")
     }
 

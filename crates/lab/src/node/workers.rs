@@ -53,6 +53,17 @@ impl WorkerModel {
         WorkerModel { inline_budget_ns: self.inline_budget_ns.map(|budget_ns| budget_ns.max(4_000)), ..self }
     }
 
+    /// The same, with most commands in jobs, and a stall during about 40 % of the time.
+    pub(crate) fn with_frequent_stalls(self, random: &mut Random) -> WorkerModel {
+        let inline_budget_ns = Some(random.pick(&[0, 1_000, 2_000]));
+        WorkerModel {
+            inline_budget_ns,
+            stall_max_ns: 1_500 * MILLISECOND_NS,
+            stall_gap_ns: 2 * SECOND_NS,
+            ..self
+        }
+    }
+
     pub(crate) fn install(self, disks: &mut [NodeDisk]) {
         disks.iter_mut().for_each(|disk| disk.workers = self);
     }

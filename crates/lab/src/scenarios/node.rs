@@ -92,6 +92,8 @@ enum Theme {
     ChangingMembers,
     LostFolders,
     DeposedLeaders,
+    SlowWorkers,
+    ExpiringKeys,
 }
 
 /// Writes are sparse, so that keys are read after their expiry time and before any entry has passed it.
@@ -158,6 +160,25 @@ fn deposed_leaders(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut 
     // With so much under way at once the checker could not decide about registers.
     workload.keys = [1, random.below(2) as u16, 0];
     workload.padding = 0;
+}
+
+/// Short outages while jobs stall, so that a replica with a backlog becomes the leader or needs a snapshot.
+fn slow_workers(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Random) {
+    deposed_leaders(swarm, workload, random);
+    swarm.nodes = 3;
+    swarm.faults = FaultSet::of(&[FaultKind::Pause, FaultKind::Partition]);
+    (swarm.fault_gap_ns, swarm.fault_max_ns) = (300 * MILLISECOND_NS, 600 * MILLISECOND_NS);
+    workload.pipeline = 5;
+}
+
+fn draw_workers(theme: Theme, swarm: &Swarm, random: &mut Random) -> WorkerModel {
+    let workers = WorkerModel::draw(swarm, random);
+    match theme {
+        // Only a read that is answered at once can be compared with its key's expiry time.
+        Theme::ExpiringKeys => workers.with_inline_reads(),
+        Theme::SlowWorkers => workers.with_frequent_stalls(random),
+        _ => workers,
+    }
 }
 
 /// Nodes come and go by operators' wish, and leadership is handed over, while leaders come and go by themselves.
@@ -227,24 +248,29 @@ impl Scenario for NodeScenario {
         let mut workload = NodeWorkload::draw(random);
         let (anything, torn) = (Theme::Anything, Theme::TornWrites);
         let (members, folders) = (Theme::ChangingMembers, Theme::LostFolders);
-        let (rotten, deposed) = (Theme::RottenLogs, Theme::DeposedLeaders);
+        let (rotten, deposed, slow) = (Theme::RottenLogs, Theme::DeposedLeaders, Theme::SlowWorkers);
         let theme = random.pick(&[
             anything, anything, anything, torn, torn, rotten, rotten, members, folders, deposed, deposed,
+            slow, slow,
         ]);
-        let has_expiring_keys = theme == Theme::Anything && random.chance(300_000);
+        let theme = if theme == anything && random.chance(300_000) { Theme::ExpiringKeys } else { theme };
         match theme {
-            Theme::Anything if has_expiring_keys => expiring_keys(&mut workload),
+            Theme::ExpiringKeys => expiring_keys(&mut workload),
             Theme::Anything => {}
             Theme::ChangingMembers => changing_members(&mut swarm, &mut workload, random),
             Theme::LostFolders => lost_folders(&mut swarm, &mut workload, random),
             Theme::DeposedLeaders => deposed_leaders(&mut swarm, &mut workload, random),
+            Theme::SlowWorkers => slow_workers(&mut swarm, &mut workload, random),
             Theme::TornWrites => torn_writes(&mut swarm, &mut workload, random),
             Theme::RottenLogs => rotten_logs(&mut swarm, &mut workload, random),
         }
         let mut configs = draw_setups(swarm.nodes, swarm.drift_max_ppm, random);
-        if theme == Theme::DeposedLeaders {
+        if theme == deposed || theme == slow {
             // The next leader is there before a connection falls silent.
             configs.iter_mut().for_each(|config| config.election_timeout(150));
+        }
+        if theme == slow {
+            configs.iter_mut().for_each(|config| config.node.checkpoint_after_bytes = 2_000);
         }
         if theme == Theme::RottenLogs {
             // Every sync fills a page, so a short log would drop the damaged segment before a restart reads it.
@@ -261,12 +287,14 @@ impl Scenario for NodeScenario {
             configs.iter_mut().for_each(|config| config.operator_ms = operator_ms);
         }
         let mut disks = draw_disks(configs.len(), random);
-        let workers = WorkerModel::draw(&swarm, random);
-        // Only a read that is answered at once can be compared with its key's expiry time.
-        let workers = if has_expiring_keys { workers.with_inline_reads() } else { workers };
-        workers.install(&mut disks);
+        let mut clients = NodeClients::new(workload);
+        // A leader is then often deposed between the parts of a script's effects.
+        if theme == slow && random.chance(500_000) {
+            clients.uses_scripts = true;
+            disks.fill_with(NodeDisk::current);
+        }
+        draw_workers(theme, &swarm, random).install(&mut disks);
         let observer = NodeWatch::new(swarm.nodes, founders, swarm.drift_max_ppm);
-        let clients = NodeClients::new(workload);
         Setup { swarm, configs, disks, clients, observer }
     }
 
@@ -281,7 +309,8 @@ impl Scenario for NodeScenario {
 }
 
 /// What whole nodes should reach over many seeds.
-pub(crate) const NODE_SOMETIMES: [&str; 41] = [
+pub(crate) const NODE_SOMETIMES: [&str; 42] = [
+    "read-on-clones",
     "job-completed",
     "crash-during-job",
     "leader-change-during-job",
