@@ -6,6 +6,7 @@ pub(crate) mod evaluation;
 pub(crate) mod services;
 
 use bytes::Bytes;
+use keypact_protocol::Bug;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use crate::command::Command;
@@ -109,7 +110,7 @@ impl Partition {
         let stamp_ms = if command.id() == STAGE { self.applied_stamp_ms } else { stamp_ms };
         self.advance(index, stamp_ms);
         if !is_effects && command.id() != STAGE {
-            self.store.staged = None;
+            self.store.staged.take_if(|_| !Bug::StagedPartsUnchecked.is_planted());
             self.store.remove_expired(stamp_ms, EXPIRED_PER_APPLY);
         }
         let reply = Write::new(&mut self.store, index, stamp_ms, seed).execute(command);
@@ -140,7 +141,7 @@ impl Partition {
     /// As [`Partition::apply`].
     pub fn skip(&mut self, index: u64, stamp_ms: u64) {
         self.advance(index, stamp_ms);
-        self.store.staged = None;
+        self.store.staged.take_if(|_| !Bug::StagedPartsUnchecked.is_planted());
         self.store.remove_expired(stamp_ms, EXPIRED_PER_SKIP);
         self.finish_entry();
     }

@@ -159,6 +159,14 @@ plants! {
     (TopicEchoedEarly, "topic-echoed-early", "topics", "a node delivers its own messages before the log has ordered them"),
     (RelayNeverUsed, "relay-never-used", "partial-partitions", "a node keeps sending over a failed link although a relay answers"),
     (OneWayPeerAnswered, "one-way-peer-answered", "partial-partitions", "a node that hears nobody keeps its leases by sending renewals"),
+    (EntrySkippedWhileLent, "entry-skipped-while-lent", "node", "an entry that is delivered while a job has the partition is skipped"),
+    (DeliveredTakenAsApplied, "delivered-taken-as-applied", "node", "a lease read is served although delivered entries wait for a job"),
+    (ReadResumesUnchecked, "read-resumes-unchecked", "node", "a read that waited for a job resumes before its index is applied"),
+    (JobPassesCheckpoint, "job-passes-checkpoint", "node", "a job applies entries beyond the index of a requested checkpoint"),
+    (SnapshotUnderBacklog, "snapshot-under-backlog", "node", "a snapshot is installed while older entries wait for a job"),
+    (JobPassesRead, "job-passes-read", "node", "a job applies a connection's next write before the read that precedes it"),
+    (LockWhileLent, "lock-while-lent", "transactions", "a transaction is granted locks while a job has the partition"),
+    (StagedPartsUnchecked, "staged-parts-unchecked", "node", "a script's effects are applied with the parts that a deposed leader staged"),
 }
 
 impl Bug {

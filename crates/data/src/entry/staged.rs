@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
+use keypact_protocol::Bug;
 use keypact_resp::{Arguments, Value};
 
 use super::{MALFORMED, STALE, can_evaluate};
@@ -43,7 +44,8 @@ impl Staged {
 
     /// Whether it holds the stream of the header's evaluation exactly up to the header's offset.
     fn ends_at(&self, header: &[u8]) -> bool {
-        header.starts_with(&self.id) && self.bytes == u64_at(header, ID_BYTES)
+        (header.starts_with(&self.id) && self.bytes == u64_at(header, ID_BYTES))
+            || Bug::StagedPartsUnchecked.is_planted()
     }
 
     /// Removes the next bytes of the stream. Parts are freed as they are used up, and only a write that spans two is copied.
@@ -101,6 +103,7 @@ pub(crate) fn split(id: [u64; 3], writes: Vec<Bytes>, part_bytes: usize) -> (Vec
 pub(crate) fn apply_part(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let header = argument(arguments, 1);
     let mut staged = match u64_at(header, ID_BYTES) {
+        0 if Bug::StagedPartsUnchecked.is_planted() => write.store.staged.take().unwrap_or_default(),
         0 => Box::default(),
         _ => write.store.staged.take().filter(|staged| staged.ends_at(header)).ok_or(STALE)?,
     };

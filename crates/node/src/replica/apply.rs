@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use keypact_data::{Command, Partition, Place};
-use keypact_protocol::{Delivery, RequestId};
+use keypact_protocol::{Bug, Delivery, RequestId};
 use keypact_resp::Value;
 
 use super::Replica;
@@ -109,6 +109,11 @@ impl Replica {
     /// Does all the waiting work that the main thread may do now.
     pub(super) fn advance(&mut self, env: &mut Env<'_>) {
         if self.is_lent() {
+            if Bug::EntrySkippedWhileLent.is_planted() {
+                let unawaited =
+                    self.output.deliveries.iter_mut().filter(|delivery| delivery.request.is_none());
+                unawaited.for_each(|delivery| delivery.command.clear());
+            }
             return;
         }
         self.capture_checkpoint_if_due(env);
@@ -118,6 +123,8 @@ impl Replica {
         self.answer_queued_reads(env);
         if !self.has_backlog() {
             self.output.deliveries.shrink_to(4_096);
+            self.continue_install(env);
+        } else if Bug::SnapshotUnderBacklog.is_planted() {
             self.continue_install(env);
         }
     }
@@ -197,8 +204,11 @@ impl Replica {
         let mut candidates = self.output.deliveries.iter().take(JOB_ENTRIES_MAX);
         let count = candidates.len();
         let is_last = |delivery: &Delivery| {
-            checkpoint_index.is_some_and(|index| delivery.index >= index)
-                || delivery.request.is_some_and(|id| requests.has_reads_behind(id))
+            checkpoint_index
+                .is_some_and(|index| delivery.index >= index && !Bug::JobPassesCheckpoint.is_planted())
+                || delivery
+                    .request
+                    .is_some_and(|id| requests.has_reads_behind(id) && !Bug::JobPassesRead.is_planted())
         };
         candidates.position(is_last).map_or(count, |last| last + 1)
     }

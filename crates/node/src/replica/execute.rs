@@ -123,7 +123,8 @@ impl Replica {
     /// The partition, if it has applied all that the protocol has delivered. A protocol's checks for reads assume that.
     #[inline]
     pub(super) fn delivered_state(&self) -> Option<&Partition> {
-        self.partition().filter(|_| self.output.deliveries.is_empty())
+        self.partition()
+            .filter(|_| self.output.deliveries.is_empty() || Bug::DeliveredTakenAsApplied.is_planted())
     }
 
     /// Answers a read at once if nothing has to be waited for. Its stream must have nothing in flight.
@@ -340,7 +341,8 @@ impl Replica {
     }
 
     fn can_read_at(&self, index: u64) -> bool {
-        index <= self.applied_index() && !self.is_lent()
+        let is_unchecked = Bug::ReadResumesUnchecked.is_planted() && self.has_backlog();
+        (index <= self.applied_index() || is_unchecked) && !self.is_lent()
     }
 
     pub(super) fn answer_queued_reads(&mut self, env: &mut Env<'_>) {

@@ -128,7 +128,7 @@ impl Replica {
     }
 
     pub(super) fn is_locked(&self, locks: &[Lock]) -> bool {
-        self.is_lent()
+        (self.is_lent() && !Bug::LockWhileLent.is_planted())
             || conflicts(&self.locks.reserved, locks)
             || self.partition().is_some_and(|partition| conflicts(partition.prepared_locks(), locks))
     }

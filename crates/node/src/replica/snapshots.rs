@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_data::{Loader, Partition};
-use keypact_protocol::{GroupId, NodeId, SnapshotChunk, SnapshotInput, SnapshotRead};
+use keypact_protocol::{Bug, GroupId, NodeId, SnapshotChunk, SnapshotInput, SnapshotRead};
 
 use super::Replica;
 use super::adapter::{Step, StorageRequest};
@@ -257,7 +257,7 @@ impl Replica {
     pub(super) fn continue_install(&mut self, env: &mut Env<'_>) {
         while !self.snapshots.written.is_empty()
             && !self.is_lent()
-            && !self.has_backlog()
+            && (!self.has_backlog() || Bug::SnapshotUnderBacklog.is_planted())
             && let Some(chunk) = self.snapshots.written.pop_front()
         {
             self.take_written_chunk(chunk, env);
