@@ -147,7 +147,7 @@ impl Replica {
     }
 
     #[inline]
-    fn follow_leadership(&mut self) {
+    pub(super) fn follow_leadership(&mut self) {
         let term = (self.leads() && self.partition.exists()).then_some(self.view.term);
         if core::mem::replace(&mut self.locks.term, term) != term {
             self.drop_reservations();

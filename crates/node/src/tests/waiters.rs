@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use keypact_coordination::raft::Body;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
@@ -9,7 +10,7 @@ use super::cluster::{Asked, Cluster};
 use crate::errors::has_code;
 use crate::wire::Frame;
 use crate::wire::session::Message;
-use crate::{DEFAULT, Event, SessionId};
+use crate::{DEFAULT, Event, PeerMessage, SessionId};
 
 /// The connection of the first waiter. The others follow.
 const FIRST: u64 = 100;
@@ -377,4 +378,59 @@ fn a_failure_during_a_burst_loses_and_repeats_no_element() {
         let taken: BTreeSet<String> = received(&mut cluster, &waiters).into_iter().collect();
         assert_eq!(taken, elements(COUNT, "").into_iter().collect(), "after {delivered} frames");
     }
+}
+
+#[test]
+fn a_missing_stream_is_reported_behind_another_waiter() {
+    let mut cluster = Cluster::current(1, |_| ());
+    assert!(cluster.call(1, 1, "XGROUP CREATE s g $ MKSTREAM").is_ok());
+    block(&mut cluster, &[1], 1, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
+    let reply = cluster.call(1, 2, "XREADGROUP GROUP g c BLOCK 0 STREAMS s missing > >");
+    assert!(has_code(&reply, "NOGROUP"), "{reply:?}");
+}
+
+#[test]
+fn a_new_leader_does_not_report_a_key_as_empty_before_it_has_applied_its_log() {
+    let mut cluster = three_nodes();
+    let (leader, ..) = roles(&cluster);
+    let committed = entries(&cluster);
+    // The followers never learn that the push is committed, and the next leader can commit nothing.
+    cluster.loses = Box::new(move |from, _, frame| match &frame.0 {
+        Frame::Message(PeerMessage::Group { group: DEFAULT, message }) => match &message.body {
+            Body::Append { commit, .. } => from != leader || *commit > committed,
+            _ => from == leader,
+        },
+        Frame::Message(PeerMessage::Heartbeats { .. }) => from == leader,
+        _ => false,
+    });
+    assert_eq!(cluster.call(leader, 1, "RPUSH q e0"), Value::Integer(1));
+    cluster.crash(leader, true);
+    cluster.until(|cluster| cluster.leader().is_some());
+    let successor = cluster.leader().expect("one node leads");
+    let waiter = cluster.ask(successor, FIRST, "BLPOP q 1");
+    cluster.advance(1_100);
+    assert_eq!(entries(&cluster), committed);
+    assert_eq!(cluster.told(waiter), "nothing");
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(received(&mut cluster, &[waiter]), ["e0"]);
+}
+
+#[test]
+fn a_withdrawal_does_not_affect_a_later_read_that_does_not_block() {
+    let mut cluster = three_nodes();
+    let (leader, follower, _) = roles(&cluster);
+    transact(&mut cluster, ["XADD s 1 f e0", "XGROUP CREATE s g 0"].map(String::from));
+    // The leader gives up on an attempt that is never made.
+    cluster.loses = Box::new(|_, _, frame| match &frame.0 {
+        Frame::Module { module: crate::notices::Module::Session, bytes } => {
+            matches!(Message::decode(bytes), Some((Message::Wake { .. }, _)))
+        }
+        _ => false,
+    });
+    let waiter = block(&mut cluster, &[follower], 1, "BLPOP q 3")[0];
+    cluster.call(leader, 1, "RPUSH q e");
+    cluster.advance(3_001);
+    assert_eq!(cluster.answer(waiter), Some(&Value::NullArray));
+    let read = cluster.ask(follower, FIRST, "XREADGROUP GROUP g c STREAMS s >");
+    assert_eq!(received(&mut cluster, &[read]), ["e0"]);
 }

@@ -145,8 +145,9 @@ impl Replica {
         let Some(demand) = demand else {
             return send(env, ticket.node, &Message::Arrived { ticket, position, is_queued: false });
         };
+        let may_report = session.is_some() && self.is_up_to_date();
         let answer = match self.partition() {
-            Some(partition) if session.is_some() && !partition.can_serve(&command) => {
+            Some(partition) if may_report && !partition.can_serve(&command) => {
                 Message::Empty { ticket, position }
             }
             _ => Message::Arrived { ticket, position, is_queued: true },
@@ -159,6 +160,15 @@ impl Replica {
             now_ns,
         );
         table.unchecked.extend(is_lent.then_some((ticket, command)));
+    }
+
+    /// Whether this leader has applied all acknowledged writes, including those of earlier terms.
+    fn is_up_to_date(&mut self) -> bool {
+        self.follow_leadership();
+        let applied = self.applied_index();
+        !self.is_recovering()
+            && !self.has_backlog()
+            && self.raft().is_none_or(|raft| raft.term_start().is_some_and(|start| applied >= start))
     }
 
     /// Registers a waiter whose attempt found nothing. One without a position is placed by its node's clock.
@@ -241,7 +251,14 @@ impl Replica {
 
 /// Whether a command that takes up to `count` elements may wait without a first attempt.
 fn may_queue(partition: &mut Partition, command: &Command, count: u64) -> bool {
-    (count > TRIAL_ELEMENTS_MAX && partition.can_serve(command)) || partition.can_defer(command)
+    // `can_serve` also holds if a stream or group is missing, which a first attempt must report.
+    let has_all_sources = |demand: Demand| {
+        demand.sources.iter().all(|(key, wanted)| partition.supply(key, wanted).elements.is_some())
+    };
+    let skips_trial = count > TRIAL_ELEMENTS_MAX
+        && partition.can_serve(command)
+        && Demand::of(command).is_some_and(has_all_sources);
+    skips_trial || partition.can_defer(command)
 }
 
 /// Answers a message for a group that this node does not lead.

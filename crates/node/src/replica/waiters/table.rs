@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use keypact_data::internal::{Demand, Supply};
-use keypact_data::{Command, Partition, once};
+use keypact_data::{Command, Partition, blocking, once};
 use keypact_protocol::{GroupId, NodeId};
 
 use super::queues::{QueueId, Queues, Rank};
@@ -183,7 +183,11 @@ impl Table {
             return false;
         }
         self.put_to_sleep(ticket, env);
-        self.waiters.get_mut(&ticket).expect(IS_REGISTERED).session = session;
+        let waiter = self.waiters.get_mut(&ticket).expect(IS_REGISTERED);
+        // Without a session, it may have been left asleep behind another node's waiters.
+        if core::mem::replace(&mut waiter.session, session) != session {
+            waiter.queues.iter().for_each(|&id| self.queues.mark(id));
+        }
         true
     }
 
@@ -297,7 +301,7 @@ impl Table {
         env: &mut Env<'_>,
     ) -> Turn {
         let ticket = self.clients.get(&client).copied();
-        let is_blocking = |command: &Command| command.spec().flags.contains(keypact_data::Flags::BLOCKING);
+        let is_blocking = |command: &Command| matches!(blocking::timeout_ms(command), Ok(Some(_)));
         let is_attempt =
             || is_blocking(command) || once::unwrap(command).is_some_and(|(_, inner)| is_blocking(&inner));
         if (ticket.is_none() && !self.withdrawn.contains_key(&client)) || !is_attempt() {
@@ -444,9 +448,10 @@ impl Table {
         }
     }
 
+    /// Its attempt may be waiting for a lent partition, with no client left to receive what it takes.
     fn expire(&mut self, ticket: Ticket, env: &mut Env<'_>) {
         env.waiter_allowance().spend_on_waiter(self.waiters[&ticket].queues.len());
-        self.remove(ticket, env);
+        self.withdraw(ticket, env);
     }
 
     /// When there is more to do without any input. Waiters can be woken from `wakes_from_ns` on.

@@ -134,7 +134,7 @@ impl Blocked {
     pub(super) fn has_found_nothing(&self, cx: &Services<'_>) -> bool {
         match self.evidence {
             Evidence::None => false,
-            // By now a deposed leader has stepped down, and the waiter has moved to the next, which would have woken it.
+            // By now a deposed leader has stepped down, and the waiter has registered at the next, which discards the report.
             Evidence::Reported { at_ns } => {
                 cx.now_ns() >= at_ns + 2 * cx.options().config.election_timeout_ms * MS
                     && self.registered.is_some_and(|(_, leader)| is_within_reach(cx, leader))
@@ -148,8 +148,9 @@ impl Blocked {
             self.leave(cx);
         }
         let Some((group, Some(leader))) = target else { return };
-        if let Evidence::Reported { at_ns } = &mut self.evidence {
-            *at_ns = cx.now_ns();
+        // The report may have come from a deposed leader, and the next wakes nobody until it has applied its log.
+        if matches!(self.evidence, Evidence::Reported { .. }) {
+            self.evidence = Evidence::None;
         }
         let (ticket, position) = (self.ticket, self.position);
         (self.registered, self.is_unknown) = (Some((group, leader)), false);
