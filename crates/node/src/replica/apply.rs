@@ -78,6 +78,9 @@ pub(super) fn replay(partition: &mut Partition, delivery: &Delivery) -> Result<u
     let command = decode(delivery)?;
     let cost_ns = cost_ns(partition, command.as_ref());
     apply(partition, delivery, command);
+    if partition.has_discarded() {
+        _ = partition.reclaim(usize::MAX);
+    }
     Ok(cost_ns)
 }
 

@@ -70,7 +70,9 @@ pub(crate) struct Marks {
     next_checkpoint: Option<(u64, u64)>,
     /// The metadata and index of the newest mark, until a checkpoint includes it.
     last: Option<(Bytes, u64)>,
-    /// That mark's record, until it is durable.
+    /// A request that arrived while a checkpoint was being written: its metadata, its index and the size of the log.
+    deferred: Option<(Bytes, u64, u64)>,
+    /// The newest mark's record, until it is durable.
     unsynced: Option<Lsn>,
     /// While the protocol waits for that mark, the time at which it no longer waits for peers.
     pending_until_ns: Option<u64>,
@@ -190,7 +192,7 @@ impl Replica {
             && self.descriptor.as_ref().is_some_and(|it| it.policy.durability != Durability::None)
             && shared.catalog.supports(Feature::LogMarks)
             && Feature::LogMarks.is_in(shared.peers.directory_version());
-        // A mark may be logged while this checkpoint is written.
+        // A request that arrives while this checkpoint is written becomes a mark, which must name it.
         let id =
             (may_mark || self.marks.last.is_some()).then_some((shared.boot_id, shared.counters.checkpoints));
         (self.marks.next_checkpoint, self.marks.marked_bytes, self.marks.needs_checkpoint) = (id, 0, false);
@@ -203,22 +205,45 @@ impl Replica {
         if self.marks.last.take_if(|(_, marked)| *marked <= index).is_some() {
             self.release_log_before(self.marks.protocol_lsn, env);
         }
+        // Always a mark: the state may be past this index, so it can no longer be captured.
+        if let Some((meta, marked, log_bytes)) = self.marks.deferred.take() {
+            let checkpoint = self.marks.checkpoint.expect("a checkpoint at a mark has a label");
+            self.log_mark(checkpoint, meta, marked, log_bytes, env);
+        }
     }
 
-    /// Logs a mark for a requested checkpoint, unless the log since the last one is half as large as the state. Returns whether it did.
+    /// Logs a mark for a requested checkpoint, unless the log since the last one is half as large as the state. Returns whether it did,
+    /// or will once the checkpoint in progress is durable.
     pub(super) fn mark_instead(&mut self, meta: &Bytes, index: u64, env: &mut Env<'_>) -> bool {
         let Some(checkpoint) = self.marks.checkpoint else { return false };
-        let marked_bytes = self.marks.marked_bytes + self.view.log_bytes as u64;
-        let is_due = self.marks.needs_checkpoint || marked_bytes >= self.memory_bytes() / 2;
-        if is_due && self.snapshots.checkpoint.is_none() {
+        let log_bytes = self.view.log_bytes as u64;
+        if self.snapshots.checkpoint.is_some() {
+            // A mark now would name the checkpoint that is being replaced, and would end the backpressure of the new one.
+            self.marks.deferred = Some((meta.clone(), index, log_bytes));
+        } else if self.marks.needs_checkpoint
+            || self.marks.marked_bytes + log_bytes >= self.memory_bytes() / 2
+        {
             return false;
+        } else {
+            self.log_mark(checkpoint, meta.clone(), index, log_bytes, env);
         }
-        let record = self.label(checkpoint).join(meta);
+        true
+    }
+
+    fn log_mark(
+        &mut self,
+        checkpoint: (u64, u64),
+        meta: Bytes,
+        index: u64,
+        log_bytes: u64,
+        env: &mut Env<'_>,
+    ) {
+        let record = self.label(checkpoint).join(&meta);
         self.output.last_lsn = env.io.append(MARKS, &|buffer| buffer.extend_from_slice(&record));
         self.marks.unsynced = Some(self.output.last_lsn);
         self.marks.pending_until_ns = Some(env.now_ns() + PEER_WAIT_NS);
-        (self.marks.last, self.marks.marked_bytes) = (Some((meta.clone(), index)), marked_bytes);
-        true
+        self.marks.last = Some((meta, index));
+        self.marks.marked_bytes += log_bytes;
     }
 
     /// The write-ahead log is durable up to `lsn`.

@@ -88,8 +88,16 @@ impl Replica {
         let done = core::mem::replace(&mut account.catch_up_work, work).saturating_sub(work);
         account.pacer_limit = env.config().tail_limit_bytes as u64 / 4 * 3;
         account.pacer.update(account.pacer_limit, self.view.log_bytes as u64, work, done);
+        // A transfer that waits for a checkpoint to begin must not also postpone it.
+        let blocks_transfer = !account.awaiting_checkpoint.is_empty()
+            && self.marks.is_ahead_of_checkpoint()
+            && self.snapshots.checkpoint.is_none();
         let Some(tail) = self.adapter.tail_mut() else { return };
-        tail.set_retained(if work > 0 { Some(true) } else { memory.is_tight().then_some(false) });
+        tail.set_retained(if work > 0 && !blocks_transfer {
+            Some(true)
+        } else {
+            (blocks_transfer || memory.is_tight()).then_some(false)
+        });
         if now_ns >= account.next_repack_ns {
             account.next_repack_ns = now_ns + REVIEW_NS;
             tail.repack();
