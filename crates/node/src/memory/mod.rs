@@ -13,6 +13,8 @@ use crate::NodeOptions;
 
 /// The most that one gossip replica keeps of its recent deltas.
 const RECENT_BYTES_MAX: u64 = 4 << 20;
+/// Bounds on the limit of one gossip replica's queue.
+const GOSSIP_QUEUE_BYTES: (u64, u64) = (128 << 10, 64 << 20);
 
 /// What one replica, or all together, use of the budget. Sizes are in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -121,6 +123,12 @@ impl Memory {
     /// How much of its recent deltas each gossip replica may keep.
     pub(crate) fn recent_bytes(&self) -> u64 {
         (self.budget.logs / 8 / self.usage.gossip_replicas.max(1)).min(RECENT_BYTES_MAX)
+    }
+
+    /// The size at which a gossip replica's queue takes no more input. An empty queue takes an input of any size.
+    pub(crate) fn gossip_queue_bytes(&self) -> u64 {
+        (self.budget.total / 8 / self.usage.gossip_replicas.max(1))
+            .clamp(GOSSIP_QUEUE_BYTES.0, GOSSIP_QUEUE_BYTES.1)
     }
 
     /// How much log should be released by checkpoints that have not begun.

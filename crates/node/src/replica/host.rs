@@ -42,6 +42,15 @@ fn encoded(message: &impl Wire) -> Bytes {
     bytes.into()
 }
 
+/// Whether the disk has room for a message's data. An exhausted disk is charged for it, so call this once per message.
+#[inline]
+pub(super) fn admit_to_disk<P: Hosted>(message: &P::Message, fx: &mut Effects<'_>) -> bool {
+    !fx.shared.disks.is_own_exhausted()
+        || P::traffic(message) != Traffic::Bulk
+        || fx.group == crate::CATALOG
+        || fx.shared.exhausted_disk_takes(encoded(message).len() as u64, P::is_snapshot(message))
+}
+
 /// Effects that the host keeps instead of passing on at once.
 struct Retained<P: Protocol> {
     timers: SmallVec<[(u64, P::Timer); 4]>,
@@ -109,11 +118,8 @@ impl<P: Hosted> Host<P> {
 
     #[inline]
     pub(crate) fn input(&mut self, input: Input<P>, fx: &mut Effects<'_>) {
-        if fx.shared.disks.is_own_exhausted()
-            && let Input::Message { message, .. } = &input
-            && P::traffic(message) == Traffic::Bulk
-            && fx.group != crate::CATALOG
-            && !fx.shared.exhausted_disk_takes(encoded(message).len() as u64, P::is_snapshot(message))
+        if let Input::Message { message, .. } = &input
+            && !admit_to_disk::<P>(message, fx)
         {
             return;
         }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use keypact_data::Command;
 use keypact_data::convergent::{Delta, KeyListing, Origin, Store};
 use keypact_protocol::{NodeId, Refusal, RequestId};
-use keypact_replication::gossip::{Body, Detached, Message, Writer};
+use keypact_replication::gossip::{Body, Detached, Gossip, Message, Writer};
 use keypact_resp::Value;
 
 use super::GossipAdapter;
@@ -19,10 +19,11 @@ use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
 use crate::replica::Replica;
 use crate::replica::adapter::{Effects, Step};
+use crate::replica::host::admit_to_disk;
 
-/// Limits on the queue. Further commands are refused; further messages are dropped, and a later round repairs the loss.
+/// Limits the queue, as does the memory budget. Further commands are refused; further messages are dropped, and a later round repairs
+/// the loss.
 const QUEUED_MAX: usize = 1 << 17;
-const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// Reads in jobs. Each keeps a copy of the store.
 const READS_MAX: usize = 4_096;
 /// What a queued input is charged, and what each of its bytes.
@@ -117,7 +118,9 @@ fn read(mut store: Store, command: &Command, writer: Writer, wall_ms: u64) -> Va
 impl GossipAdapter {
     /// Queues an input behind a change. Unless one is running, the oldest input is handled, so the queue grows only during jobs.
     pub(super) fn enqueue(&mut self, input: Input, fx: &mut Effects<'_>) {
-        if self.work.queue.len() < QUEUED_MAX && self.work.queued_bytes < QUEUED_BYTES_MAX {
+        if self.work.queue.len() < QUEUED_MAX
+            && self.work.queued_bytes() < fx.shared.memory.gossip_queue_bytes()
+        {
             self.work.queued_bytes += input.bytes();
             self.work.queue.push_back(input);
         } else if let Input::Command(id, _) = input {
@@ -144,6 +147,8 @@ impl GossipAdapter {
         if self.work.queue.is_empty() {
             self.work.queue.shrink_to(64);
         }
+        // A queued message may have acknowledged writes.
+        self.replies.collect(fx);
     }
 
     /// Executes a command, here or in a job.
@@ -275,6 +280,9 @@ impl GossipAdapter {
         if !self.host.protocol().accepts(from, &message) || fx.shared.jobs.admit_inline(cost_ns) {
             return Some(message);
         }
+        if !admit_to_disk::<Gossip<State>>(&message, fx) {
+            return None;
+        }
         let (header, deltas) = ((from, *stamp, *answer), deltas.clone());
         self.change_in_job(cost_ns, fx, move |copy| {
             copy.apply(deltas);
@@ -306,7 +314,6 @@ impl GossipAdapter {
             let (ending, copy): (Ending, Detached<State>) = output.take();
             ending(self, copy, fx);
             self.drain(fx);
-            self.replies.collect(fx);
         } else {
             fx.shared.jobs.discard(output);
         }
