@@ -107,14 +107,14 @@ impl DataPlane {
             return;
         }
         self.on_peer_heard(from, env);
-        if let Some(frame) = env.shared.large_frames.pass(from, frame) {
+        if let Some(frame) = env.shared.large_frames.pass(from, frame, env.context.now_ns) {
             self.handle(from, frame, env);
         }
     }
 
     /// Takes a large frame, and those that have waited behind it.
     pub(crate) fn on_frame_decoded(&mut self, job: JobId, output: Output, env: &mut Env<'_>) {
-        let (from, frames) = env.shared.large_frames.on_decoded(job, output);
+        let (from, frames) = env.shared.large_frames.on_decoded(job, output, env.context.now_ns);
         for frame in frames {
             self.handle(from, frame, env);
             self.settle(env);

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use keypact_data::once;
 use keypact_protocol::NodeId;
 
 use crate::api::job::JobId;
@@ -27,19 +28,29 @@ const QUEUED_BYTES_MAX: usize = 2 * PART_BYTES;
 const PART_WAIT_NS: u64 = 100 * MS;
 /// The expected time to join and decode one byte.
 const DECODE_NS_PER_BYTE: u64 = 3;
+/// A resend that waits longer at its sender or its receiver is dropped, because the stored reply to its first copy could expire before it
+/// runs. Its stream then times out, as for any lost frame. The sum must stay below half of the router's retention margin.
+const RESEND_OUTGOING_NS: u64 = 5_000 * MS;
+const RESEND_INCOMING_NS: u64 = 2_000 * MS;
 
 type Key = (NodeId, Flow);
 
+/// Each with the time after which it is dropped.
 enum Outgoing {
-    Small(Frame),
-    Encoding(JobId),
-    Encoded(Bytes),
+    Small(Frame, u64),
+    Encoding(JobId, u64),
+    Encoded(Bytes, u64),
 }
 
+/// Each with the time at which it arrived.
 enum Incoming {
-    Decoding(JobId),
+    Decoding(JobId, u64),
     /// `None` if it was malformed.
-    Decoded(Option<Frame>),
+    Decoded(Option<Frame>, u64),
+}
+
+fn is_resend(frame: &Frame) -> bool {
+    matches!(frame, Frame::Forward { forward, .. } if once::is_resend(&forward.command))
 }
 
 /// The frames that are ready for one peer. It assembles one at a time.
@@ -77,17 +88,18 @@ pub(crate) fn send(to: NodeId, frame: Frame, env: &mut Env<'_>) {
 
 fn enqueue(to: NodeId, frame: Frame, is_small: bool, env: &mut Env<'_>) {
     let key = (to, Flow::of(&frame).expect("only frames with a flow can be large"));
+    let expires_ns = if is_resend(&frame) { env.now_ns() + RESEND_OUTGOING_NS } else { u64::MAX };
     let shared = &mut *env.shared;
     if is_small {
         return match shared.large_frames.outgoing.get_mut(&key) {
-            Some(queue) => queue.push_back(Outgoing::Small(frame)),
+            Some(queue) => queue.push_back(Outgoing::Small(frame, expires_ns)),
             None => env.send(to, Traffic::Bulk, frame),
         };
     }
     let cost_ns = parts::single_frame_cost_ns(&frame).unwrap_or(10 * MS);
     let job =
         shared.jobs.submit(Owner::FrameEncoder, Lane::Payloads, cost_ns, move || (key, parts::encode(frame)));
-    shared.large_frames.outgoing.entry(key).or_default().push_back(Outgoing::Encoding(job));
+    shared.large_frames.outgoing.entry(key).or_default().push_back(Outgoing::Encoding(job, expires_ns));
     // This batch may have started its jobs already.
     shared.timers.set(TimerKey::LargeFrames, env.context.now_ns);
 }
@@ -96,9 +108,13 @@ pub(crate) fn on_encoded(job: JobId, output: Output, env: &mut Env<'_>) {
     let ((to, flow), bytes): (Key, Bytes) = output.take();
     let LargeFrames { outgoing, transfers, .. } = &mut env.shared.large_frames;
     let queue = outgoing.get_mut(&(to, flow)).expect("a frame stays queued until it is sent");
-    let at = queue.iter().position(|frame| matches!(frame, Outgoing::Encoding(id) if *id == job));
-    queue[at.expect("a frame is encoded once")] = Outgoing::Encoded(bytes);
-    if at == Some(0) {
+    let found = queue.iter().enumerate().find_map(|(at, frame)| match frame {
+        Outgoing::Encoding(id, expires_ns) if *id == job => Some((at, *expires_ns)),
+        _ => None,
+    });
+    let (at, expires_ns) = found.expect("a frame is encoded once");
+    queue[at] = Outgoing::Encoded(bytes, expires_ns);
+    if at == 0 {
         transfers.entry(to).or_default().flows.push_back(flow);
     }
 }
@@ -114,7 +130,8 @@ pub(crate) fn flush(env: &mut Env<'_>) {
 fn send_parts(env: &mut Env<'_>) {
     let now_ns = env.now_ns();
     for (to, mut transfer) in core::mem::take(&mut env.shared.large_frames.transfers) {
-        let has_room = env.io.queued_bytes(to) < QUEUED_BYTES_MAX;
+        let next_hop = env.shared.peers.overlay().relayed().get(&to).map_or(to, |relays| NodeId(relays[0]));
+        let has_room = env.io.queued_bytes(next_hop) < QUEUED_BYTES_MAX;
         let mut left = if has_room || now_ns >= transfer.sent_ns + PART_WAIT_NS { PART_BYTES } else { 0 };
         while left > 0 && !transfer.flows.is_empty() {
             left = left.saturating_sub(send_part(to, &mut transfer, env));
@@ -130,7 +147,9 @@ fn send_parts(env: &mut Env<'_>) {
 fn send_part(to: NodeId, transfer: &mut Transfer, env: &mut Env<'_>) -> usize {
     let (key, frames) = ((to, transfer.flows[0]), &mut env.shared.large_frames);
     let mut queue = frames.outgoing.remove(&key).expect("a flow that is being sent has frames");
-    let Some(Outgoing::Encoded(bytes)) = queue.front() else { unreachable!("its first frame is encoded") };
+    let Some(Outgoing::Encoded(bytes, expires_ns)) = queue.front() else {
+        unreachable!("its first frame is encoded")
+    };
     if transfer.offset == 0 {
         frames.count += 1;
         transfer.id = env.shared.boot_id.wrapping_add(frames.count);
@@ -138,16 +157,22 @@ fn send_part(to: NodeId, transfer: &mut Transfer, env: &mut Env<'_>) -> usize {
     let part = Part::at(transfer.id, bytes, transfer.offset);
     let length = part.len();
     (transfer.offset, transfer.sent_ns) = (transfer.offset + length, env.now_ns());
-    env.send(to, Traffic::Bulk, Frame::Part(part));
-    if transfer.offset == bytes.len() {
+    let is_expired = env.now_ns() > *expires_ns;
+    if !is_expired {
+        env.send(to, Traffic::Bulk, Frame::Part(part));
+    }
+    if is_expired || transfer.offset == bytes.len() {
         transfer.offset = 0;
         transfer.flows.pop_front();
         queue.pop_front();
-        while let Some(Outgoing::Small(frame)) = queue.pop_front_if(|next| matches!(next, Outgoing::Small(_)))
+        while let Some(Outgoing::Small(frame, expires_ns)) =
+            queue.pop_front_if(|next| matches!(next, Outgoing::Small(..)))
         {
-            env.send(to, Traffic::Bulk, frame);
+            if env.now_ns() <= expires_ns {
+                env.send(to, Traffic::Bulk, frame);
+            }
         }
-        if matches!(queue.front(), Some(Outgoing::Encoded(_))) {
+        if matches!(queue.front(), Some(Outgoing::Encoded(..))) {
             transfer.flows.push_back(key.1);
         }
     }
@@ -171,7 +196,8 @@ pub(crate) fn receive_part(from: NodeId, part: Part, env: &mut Env<'_>) {
     let cost_ns = DECODE_NS_PER_BYTE * pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
     let work = move || ((from, flow), parts::decode(pieces));
     let job = shared.jobs.submit(Owner::FrameDecoder, Lane::Payloads, cost_ns, work);
-    shared.large_frames.incoming.entry((from, flow)).or_default().push_back(Incoming::Decoding(job));
+    let decoding = Incoming::Decoding(job, env.context.now_ns);
+    shared.large_frames.incoming.entry((from, flow)).or_default().push_back(decoding);
 }
 
 impl LargeFrames {
@@ -184,29 +210,39 @@ impl LargeFrames {
         self.arriving.get(&peer).filter(|(flow, _)| *flow == replies).map_or(0, |(_, at_ns)| *at_ns)
     }
 
+    /// Whether a reply to the session of `peer` is queued here. Such a queue drains, at one part per [`PART_WAIT_NS`] or faster.
+    pub(crate) fn holds_reply(&self, peer: NodeId, SessionId(session): SessionId) -> bool {
+        self.outgoing.contains_key(&(peer, Flow::Replies(session)))
+    }
+
     /// Returns a received frame, unless it must wait for a large one.
     #[inline]
-    pub(crate) fn pass(&mut self, from: NodeId, frame: Frame) -> Option<Frame> {
+    pub(crate) fn pass(&mut self, from: NodeId, frame: Frame, now_ns: u64) -> Option<Frame> {
         if !self.incoming.is_empty()
             && let Some(queue) = Flow::of(&frame).and_then(|flow| self.incoming.get_mut(&(from, flow)))
         {
-            queue.push_back(Incoming::Decoded(Some(frame)));
+            queue.push_back(Incoming::Decoded(Some(frame), now_ns));
             return None;
         }
         Some(frame)
     }
 
     /// Returns the sender, and its frames that no longer wait.
-    pub(crate) fn on_decoded(&mut self, job: JobId, output: Output) -> (NodeId, Vec<Frame>) {
+    pub(crate) fn on_decoded(&mut self, job: JobId, output: Output, now_ns: u64) -> (NodeId, Vec<Frame>) {
         let (key, frame): (Key, Option<Frame>) = output.take();
         let queue = self.incoming.get_mut(&key).expect("a frame stays queued until it is decoded");
-        let place = queue.iter_mut().find(|frame| matches!(frame, Incoming::Decoding(id) if *id == job));
-        *place.expect("a frame is decoded once") = Incoming::Decoded(frame);
+        let found = queue.iter().enumerate().find_map(|(at, frame)| match frame {
+            Incoming::Decoding(id, arrived_ns) if *id == job => Some((at, *arrived_ns)),
+            _ => None,
+        });
+        let (at, arrived_ns) = found.expect("a frame is decoded once");
+        queue[at] = Incoming::Decoded(frame, arrived_ns);
         let mut ready = Vec::new();
-        while let Some(Incoming::Decoded(frame)) =
-            queue.pop_front_if(|next| matches!(next, Incoming::Decoded(_)))
+        while let Some(Incoming::Decoded(frame, arrived_ns)) =
+            queue.pop_front_if(|next| matches!(next, Incoming::Decoded(..)))
         {
-            ready.extend(frame);
+            ready
+                .extend(frame.filter(|frame| now_ns <= arrived_ns + RESEND_INCOMING_NS || !is_resend(frame)));
         }
         if queue.is_empty() {
             self.incoming.remove(&key);

@@ -318,10 +318,14 @@ impl Inbound {
         let stream = self.ids.get(&key).and_then(|id| self.streams.get_mut(id));
         let Some(stream) = stream.filter(|stream| stream.sender.generation == generation) else { return };
         stream.used_ns = env.now_ns();
-        let progress_ns = env.shared.progress.of(key.group).local_ns;
+        // Its reply may wait behind the large replies of other sessions.
+        let is_replying =
+            place < stream.next_place && env.shared.large_frames.holds_reply(from, SessionId(session));
+        let progress_ns = if is_replying { env.now_ns() } else { env.shared.progress.of(key.group).local_ns };
         let Some(replica) = groups.get(key.group).filter(|_| progress_ns > 0) else { return };
         let status = StreamStatus {
-            has_command: stream.in_flight.binary_search(&place).is_ok()
+            has_command: is_replying
+                || stream.in_flight.binary_search(&place).is_ok()
                 || (place == stream.next_place && stream.parked.contains_key(&place)),
             idle_ns: env.now_ns().saturating_sub(progress_ns),
             unapplied_from: (replica.leads() && !replica.view().paused).then_some(stream.unapplied_from),
