@@ -96,6 +96,8 @@ pub(super) struct Connection {
     /// No queued command is routed while it runs.
     job: Option<JobId>,
     key_plan: Option<offload::KeyPlan>,
+    /// The barrier has had to wait, so its further jobs only repeat work.
+    has_stalled: bool,
 }
 
 impl Connection {
@@ -108,6 +110,7 @@ impl Connection {
             is_listed: false,
             job: None,
             key_plan: None,
+            has_stalled: false,
         }
     }
 
@@ -359,7 +362,7 @@ impl Connection {
     fn follow_progress(&mut self, header: Header, progress: Progress, scope: &mut Scope<'_, '_>) {
         match progress {
             Progress::Done(reply) => self.end_barrier(reply, scope.env),
-            Progress::Stalled => self.queue.is_stalled = true,
+            Progress::Stalled => (self.queue.is_stalled, self.has_stalled) = (true, true),
             Progress::Send(parts) => {
                 let header = Header {
                     routed_ns: scope.env.now_ns(),
@@ -377,6 +380,7 @@ impl Connection {
 
     fn end_barrier(&mut self, reply: Value, env: &mut Env<'_>) {
         let (header, barrier) = *self.barrier.take().expect("a barrier ends once");
+        self.has_stalled = false;
         // Time spent behind a blocking command, or behind transactions that make progress, does not count against a deadline.
         let restarts_deadlines = match barrier {
             Barrier::FanOut(_) | Barrier::FanOutInJob => false,

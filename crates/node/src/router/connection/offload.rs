@@ -81,8 +81,18 @@ impl Connection {
     }
 
     pub(in crate::router) fn on_job_done(&mut self, output: Output, scope: &mut Scope<'_, '_>) {
-        (self.job, self.queue.progress_ns) = (None, scope.env.now_ns());
-        match output.take() {
+        self.job = None;
+        let outcome: Outcome = output.take();
+        // Retries after wrong-partition replies must run into the deadline.
+        let is_retry = match &outcome {
+            Outcome::Advanced(_, Progress::Stalled) => true,
+            Outcome::Advanced(_, Progress::Send(_)) => self.has_stalled,
+            Outcome::Advanced(_, Progress::Done(_)) | Outcome::Planned(_) => false,
+        };
+        if !is_retry {
+            self.queue.progress_ns = scope.env.now_ns();
+        }
+        match outcome {
             Outcome::Planned(plan) => self.key_plan = Some(plan),
             Outcome::Advanced(fan_out, progress) => {
                 let (header, barrier) = self.barrier.as_deref_mut().expect("a fan-out outlasts its job");
