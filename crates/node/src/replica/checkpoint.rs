@@ -95,7 +95,7 @@ impl Replica {
     /// Whether writes must wait. Once the log is twice its checkpoint threshold, it may fill its remaining room only as fast as the
     /// checkpoint is written. Writers then slow down instead of hitting the limit and being refused.
     #[inline]
-    pub(super) fn is_backpressured(&self, limit_bytes: usize) -> bool {
+    pub(crate) fn is_backpressured(&self, limit_bytes: usize) -> bool {
         let is_log_ahead = |checkpoint: &Checkpoint| {
             let free = (2 * self.view.checkpoint_due_bytes).min(limit_bytes / 4 * 3);
             let (done, total) = checkpoint.progress;

@@ -57,6 +57,12 @@ impl Services<'_> {
         self.replica(group).map(|replica| commands.iter().any(|command| replica.is_fenced(command)))
     }
 
+    /// Whether the log must not grow before the next checkpoint.
+    pub(crate) fn is_log_full(&self, group: GroupId) -> bool {
+        let limit_bytes = self.options().config.tail_limit_bytes;
+        self.replica(group).is_some_and(|replica| replica.is_backpressured(limit_bytes))
+    }
+
     /// Whether writes must wait for a checkpoint or for evictions.
     pub(crate) fn is_backpressured(&self, group: GroupId) -> bool {
         self.replica(group).is_some_and(|replica| replica.is_backpressured_now(self.env.shared))

@@ -80,4 +80,9 @@ impl Services<'_> {
     pub(crate) fn send_in_parts(&mut self, to: NodeId, bytes: Bytes) {
         crate::large_frames::send(to, Frame::Module { module: self.module, bytes }, &mut self.env);
     }
+
+    /// Tells a peer whose boot id is known that a large message for it is being prepared.
+    pub(crate) fn send_keepalive(&mut self, to: NodeId) {
+        self.env.send(to, Traffic::Bulk, Frame::Part(crate::wire::parts::Part::keepalive()));
+    }
 }

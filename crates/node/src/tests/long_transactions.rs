@@ -187,3 +187,18 @@ fn a_transactions_script_runs_in_a_job() {
     assert_eq!(cluster.until_told(&[asked]), [":1"]);
     assert_eq!(cluster.call(3, 2, "MGET a:k b:k"), Value::Array(vec![Value::bulk("1"); 2]));
 }
+
+#[test]
+fn replanning_does_not_extend_the_deadline_while_the_catalog_cannot_commit() {
+    let mut cluster = Cluster::current(3, |options| options.command_timeout_ms = 2_000);
+    for text in ["KEYSPACE CREATE a", "KEYSPACE CREATE b", "SET a:k 0", "SET b:k 0"] {
+        assert_eq!(cluster.call(1, 1, text), Value::ok(), "{text}");
+    }
+    // The coordinator's group cannot be created.
+    cluster.loses = Box::new(
+        |_, _, frame| matches!(frame.0, Frame::Message(PeerMessage::Group { group, .. }) if group == crate::CATALOG),
+    );
+    let asked = cluster.ask(1, 2, &format!("MSET{}", " a:k 1 b:k 1".repeat(1_100)));
+    cluster.advance(3_000);
+    assert!(matches!(cluster.answer(asked), Some(Value::Error(_))), "{}", cluster.told(asked));
+}

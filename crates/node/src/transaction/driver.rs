@@ -23,6 +23,8 @@ use crate::{CATALOG, errors};
 
 /// The pause before a retry doubles up to 2 to this power, in milliseconds.
 const BACKOFF_DOUBLINGS: u16 = 5;
+/// From this many failed attempts on, progress no longer extends the deadline, which then counts from the first failure.
+const FAILURES_MAX: u16 = 5;
 
 /// How an attempt ends.
 pub(super) enum Ending {
@@ -62,6 +64,10 @@ pub(super) struct Driver {
     progress_ns: u64,
     /// The group without a leader that keeps attempts from starting, and since when.
     leaderless: Option<(GroupId, u64)>,
+    /// How many attempts have failed, and when the first did.
+    failures: Option<(u16, u64)>,
+    /// Only the first plan counts as progress, because every retry makes another.
+    has_planned: bool,
     is_ordered: bool,
     needs_coordinator: bool,
 }
@@ -77,6 +83,8 @@ impl Driver {
             arrived_ns: cx.now_ns(),
             progress_ns: cx.now_ns(),
             leaderless: None,
+            failures: None,
+            has_planned: false,
             is_ordered: false,
             needs_coordinator: false,
         }
@@ -103,7 +111,9 @@ impl Driver {
 
     pub(super) fn planned(&mut self, cx: &mut Services<'_>, common: &mut Common, planned: Planned) {
         assert!(matches!(self.state, State::Planning), "a driver waits for its plan");
-        self.progress_ns = cx.now_ns();
+        if !core::mem::replace(&mut self.has_planned, true) {
+            self.progress_ns = cx.now_ns();
+        }
         (self.planned, self.state) = (Some(Box::new(planned)), State::Waiting { until_ns: 0 });
         self.wake(cx, common);
     }
@@ -241,6 +251,13 @@ impl Driver {
         self.end(cx, common, ending);
     }
 
+    /// Counts a failed attempt. Returns whether to stop retrying.
+    fn note_failure(&mut self, cx: &Services<'_>) -> bool {
+        let (count, first_ns) = self.failures.get_or_insert((0, cx.now_ns()));
+        *count = count.saturating_add(1);
+        *count >= FAILURES_MAX && cx.now_ns() > *first_ns + cx.options().command_timeout_ms * MS
+    }
+
     fn time_out(&self, cx: &mut Services<'_>) -> Ending {
         Ending::Aborted(match self.leaderless {
             Some((group, _)) => cx.no_leader_error(group),
@@ -265,6 +282,9 @@ impl Driver {
                     return;
                 }
             }
+        }
+        if matches!(ending, Ending::Failed) && self.note_failure(cx) {
+            ending = self.time_out(cx);
         }
         let stats = &mut common.stats;
         let (counter, reply) = match ending {

@@ -80,6 +80,15 @@ impl Link {
         !self.inbox.is_empty()
     }
 
+    pub(super) fn is_decoding(&self, from: NodeId) -> bool {
+        self.decoding.contains_key(&from)
+    }
+
+    /// Tells each peer whose renewals wait behind an encoding job that a large frame is on its way.
+    pub(super) fn report_progress(&self, cx: &mut Services<'_>) {
+        self.encoding.iter().for_each(|to| cx.send_keepalive(*to));
+    }
+
     pub(super) fn receive(&mut self, cx: &mut Services<'_>, from: NodeId, bytes: Bytes) {
         if let Some(later) = self.decoding.get_mut(&from) {
             later.push_back(bytes);

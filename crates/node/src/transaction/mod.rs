@@ -264,6 +264,7 @@ impl Transactions {
         self.is_ticking = false;
         self.deliver(cx);
         self.suspended.clear();
+        self.common.link.report_progress(cx);
         self.for_each_driver(&mut |driver, common| driver.tick(cx, common));
         self.surveys.retain(|_, survey| !survey.tick(cx));
         let busy: Vec<GroupId> =

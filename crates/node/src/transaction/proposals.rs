@@ -7,12 +7,15 @@ use keypact_data::internal::Staging;
 use keypact_data::transaction::{Record, records_entry};
 use keypact_protocol::GroupId;
 
-use crate::services::Services;
+use crate::env::MS;
+use crate::services::{Cause, Services};
 
 /// Records share an entry up to this size.
 const ENTRY_BYTES: usize = 32 << 10;
 /// A part of staged operations waits while this many proposals are in flight, which bounds the work of one turn.
 const PARTS_IN_FLIGHT_MAX: usize = 2;
+/// Staging that waits for a checkpoint counts as progress for this long.
+const PAUSE_NS_MAX: u64 = 60_000 * MS;
 
 /// Records that are not proposed yet, each with the reservation that its locks replace.
 pub(super) type Queue = VecDeque<(Record, Option<TransactionId>)>;
@@ -40,6 +43,8 @@ pub(super) struct Proposals {
     pub(super) in_flight: VecDeque<Proposal>,
     /// By reservation, the operations that must be logged directly before its record.
     pub(super) stagings: BTreeMap<TransactionId, Staging>,
+    /// Since when the next part has waited for a checkpoint.
+    paused_ns: Option<u64>,
 }
 
 impl Proposals {
@@ -55,9 +60,11 @@ impl Proposals {
         {
             let part = match owner.and_then(|owner| self.stagings.get_mut(&owner)) {
                 Some(_) if self.in_flight.len() >= PARTS_IN_FLIGHT_MAX => return,
+                Some(_) if cx.is_log_full(group) => return self.pause(cx, group),
                 Some(staging) => staging.next_part(super::part_bytes(cx)),
                 None => None,
             };
+            self.paused_ns = None;
             *last_tag += 1;
             let mut proposal = Proposal { tag: *last_tag, ..Proposal::default() };
             let entry = part.unwrap_or_else(|| {
@@ -67,6 +74,14 @@ impl Proposals {
             });
             cx.propose(group, proposal.tag, &entry);
             self.in_flight.push_back(proposal);
+        }
+    }
+
+    /// The site's next tick tries again.
+    fn pause(&mut self, cx: &mut Services<'_>, group: GroupId) {
+        let since_ns = *self.paused_ns.get_or_insert(cx.now_ns());
+        if cx.now_ns() < since_ns + PAUSE_NS_MAX {
+            cx.note_progress(group, Cause::Jobs);
         }
     }
 

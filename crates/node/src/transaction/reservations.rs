@@ -23,6 +23,8 @@ use crate::services::{Cause, Services};
 
 /// A reservation ends after this many ticks without a renewal. Counting ticks excuses a stall of this node.
 const LEASE_TICKS: u32 = 10;
+/// Large frames from the driver's node excuse at most this many ticks without a renewal, because they may be other clients'.
+const EXCUSED_TICKS_MAX: u32 = 600;
 /// Among many keys, one may expire during every attempt. From this attempt on that is tolerated, and exclusive locks hide it.
 const TOLERANT_ATTEMPT: u16 = 3;
 const RESERVATIONS_MAX: usize = 16_384;
@@ -46,6 +48,7 @@ struct Reservation {
     scripts: Option<RunId>,
     owes_response: bool,
     idle_ticks: u32,
+    excused_ticks: u32,
 }
 
 impl Reservation {
@@ -144,7 +147,7 @@ impl Reservations {
                 link.respond(cx, self.group, id, Response::Aborted);
             }
             (Call::Renew { calls }, Some(reservation)) => {
-                reservation.idle_ticks = 0;
+                (reservation.idle_ticks, reservation.excused_ticks) = (0, 0);
                 if !reservation.owes_response {
                     link.respond(cx, self.group, id, Response::Idle { calls });
                 }
@@ -188,6 +191,7 @@ impl Reservations {
             scripts: None,
             owes_response: true,
             idle_ticks: 0,
+            excused_ticks: 0,
         };
         self.by_owner.insert(owner, reservation);
         if may_wait || !cx.is_lent(self.group) {
@@ -331,11 +335,17 @@ impl Reservations {
         owners.into_iter().for_each(|owner| self.end(cx, owner));
     }
 
-    pub(super) fn expire(&mut self, cx: &mut Services<'_>) {
-        for reservation in self.by_owner.values_mut() {
-            // Renewals may be queued behind a large message that is still arriving.
-            reservation.idle_ticks +=
-                u32::from(!cx.is_recent(cx.peers().part_received_ns(reservation.id.node)));
+    pub(super) fn expire(&mut self, cx: &mut Services<'_>, link: &Link) {
+        // Renewals may be queued behind a large message that is being decoded, or is still arriving.
+        for reservation in
+            self.by_owner.values_mut().filter(|reservation| !link.is_decoding(reservation.id.node))
+        {
+            let is_arriving = cx.is_recent(cx.peers().part_received_ns(reservation.id.node));
+            if is_arriving && reservation.excused_ticks < EXCUSED_TICKS_MAX {
+                reservation.excused_ticks += 1;
+            } else {
+                reservation.idle_ticks += 1;
+            }
         }
         self.end_where(cx, &|reservation| reservation.idle_ticks > LEASE_TICKS);
     }

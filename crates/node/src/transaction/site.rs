@@ -194,7 +194,7 @@ impl Site {
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, link: &mut Link) {
         self.has_ticked = true;
         self.follow_progress(cx, link);
-        self.reservations.expire(cx);
+        self.reservations.expire(cx, link);
         self.step_participant(cx, Input::Tick);
         self.step_coordinator(cx, Input::Tick);
     }
