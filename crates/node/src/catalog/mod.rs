@@ -118,7 +118,7 @@ pub struct Catalog {
     cluster: String,
     roster: Roster,
     summaries: Vec<Keyspace>,
-    topology: Box<Topology>,
+    topology: Arc<Topology>,
     records: Records,
     routes: Arc<Routes>,
     history: History,
@@ -180,7 +180,7 @@ impl Catalog {
             }
             Update::Upgrade { nodes } if !self.supports(Feature::Keyspaces) && nodes == self.nodes() => {
                 let reads = self.summaries.first().map_or("", |default| &default.reads);
-                *self.topology = Topology::new(&self.roster, read_policy(reads), None)?;
+                self.topology = Arc::new(Topology::new(&self.roster, read_policy(reads), None)?);
                 self.version = Version(Feature::Keyspaces.version());
             }
             Update::Found { .. } | Update::FoundAt { .. } | Update::Upgrade { .. } => {
@@ -191,9 +191,9 @@ impl Catalog {
             Update::Records(changes) => return Ok(self.change_records(changes)),
             Update::Join { member, ticket } => self.join(&member, ticket),
             Update::Controllers(states) => {
-                states.into_iter().for_each(|state| self.topology.save_controller(state))
+                states.into_iter().for_each(|state| Arc::make_mut(&mut self.topology).save_controller(state))
             }
-            Update::Topology(change) => self.topology.apply(change, &self.roster)?,
+            Update::Topology(change) => Arc::make_mut(&mut self.topology).apply(change, &self.roster)?,
         }
         if self.revision() != revision {
             self.rebuild_routes();
@@ -210,7 +210,7 @@ impl Catalog {
         default: Option<Layout>,
     ) -> Result<(), String> {
         let roster = Roster::of(nodes);
-        *self.topology = Topology::new(&roster, read_policy(reads), default)?;
+        self.topology = Arc::new(Topology::new(&roster, read_policy(reads), default)?);
         (self.version, self.cluster, self.roster) = (Version(version), cluster, roster);
         Ok(())
     }
@@ -220,7 +220,7 @@ impl Catalog {
         let before = revisions(self);
         let result = self.records.apply(changes);
         if revisions(self) != before {
-            self.topology.raise_revision();
+            Arc::make_mut(&mut self.topology).raise_revision();
         }
         result
     }
@@ -241,7 +241,7 @@ impl Catalog {
     fn admit(&mut self, member: &Member) {
         let has_room = self.roster.node(member.node_id()).is_some() || self.nodes().len() < self.nodes_max();
         if self.is_founded() && has_room && self.roster.admit(member) && self.supports(Feature::Keyspaces) {
-            self.topology.admit(member, &self.roster);
+            Arc::make_mut(&mut self.topology).admit(member, &self.roster);
         }
         assert!(self.nodes().len() <= self.nodes_max(), "a cluster's size is bounded");
     }
@@ -271,7 +271,7 @@ impl Catalog {
             && self.roster.dismiss(node, incarnation)
             && self.supports(Feature::Keyspaces)
         {
-            self.topology.dismiss(node, &self.roster);
+            Arc::make_mut(&mut self.topology).dismiss(node, &self.roster);
         }
     }
 
@@ -323,7 +323,7 @@ impl Catalog {
         keyspace.is_none_or(|keyspace| self.database_groups(keyspace.database).binary_search(&group).is_ok())
     }
 
-    /// A copy that has only the keyspaces and their groups, for a job that routes keys. O(groups).
+    /// A copy that has only the keyspaces and their groups, for a job that routes keys. O(1).
     pub(crate) fn clone_routing(&self) -> Catalog {
         let (topology, routes) = (self.topology.clone(), self.routes());
         Catalog { version: self.version, topology, routes, ..Catalog::default() }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use keypact_protocol::DecodeError;
@@ -45,7 +46,7 @@ impl Catalog {
         }
         out.extend_from_slice(MAGIC);
         put(&(SECTION_MEMBERS, index, &self.cluster, roster), out);
-        put(&(SECTION_TOPOLOGY, &self.topology), out);
+        put(&(SECTION_TOPOLOGY, &*self.topology), out);
         put(&(SECTION_RECORDS, self.records.0.len()), out);
         writer.tables = self.records.0.clone();
         writer.version = self.supports(Feature::StoredVersion).then_some(self.version());
@@ -59,7 +60,7 @@ impl Catalog {
     pub fn from_chunk(bytes: &[u8]) -> Result<Catalog, DecodeError> {
         let Some(mut rest) = bytes.strip_prefix(MAGIC) else { return from_version_1(bytes) };
         let (applied_index, cluster, roster) = section(SECTION_MEMBERS, &mut rest)?;
-        let topology = section(SECTION_TOPOLOGY, &mut rest)?;
+        let topology = Arc::new(section(SECTION_TOPOLOGY, &mut rest)?);
         let records = section(SECTION_RECORDS, &mut rest)?;
         let version = stored_version(&mut rest)?;
         let mut catalog =

@@ -115,7 +115,7 @@ impl Catalog {
         }
         self.version = Version(version);
         // Makes every node store the version with its manifest.
-        self.topology.raise_revision();
+        std::sync::Arc::make_mut(&mut self.topology).raise_revision();
         Ok(())
     }
 }
