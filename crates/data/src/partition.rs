@@ -208,6 +208,13 @@ impl Partition {
         })
     }
 
+    /// Whether any key's deadline lies after the applied stamp, at or before `wall_ms`. O(log n).
+    #[doc(hidden)]
+    pub fn has_unapplied_deadline(&self, wall_ms: u64) -> bool {
+        self.applied_stamp_ms < wall_ms
+            && self.store.contents.deadlines.any_in(self.applied_stamp_ms + 1, wall_ms)
+    }
+
     /// Whether some key, removed or not, has a deadline at or before `at_ms`. O(1) in practice.
     pub fn has_deadline_at_or_before(&self, at_ms: u64) -> bool {
         self.next_deadline_ms().is_some_and(|deadline| deadline <= at_ms)

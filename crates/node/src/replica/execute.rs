@@ -113,7 +113,7 @@ impl Replica {
         let meets_deadline = |partition: &Partition| {
             let wall_ms = self.context(env.context).wall_ms;
             match command.arguments().len() > LOOKED_UP_KEYS_MAX {
-                true => partition.has_deadline_at_or_before(wall_ms),
+                true => partition.has_unapplied_deadline(wall_ms),
                 false => partition.read_meets_deadline(command, wall_ms),
             }
         };
