@@ -118,7 +118,8 @@ impl Run {
     }
 
     fn execute(&mut self, parts: &[Vec<u8>]) -> Value {
-        let command = Command::from_parts(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>()).unwrap();
+        let command = Command::from_parts(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>())
+            .expect("the templates are commands");
         let index = self.partition.applied_index() + 1;
         self.partition.apply(index, index, self.random, &command)
     }

@@ -33,14 +33,14 @@ fn rows() -> impl Iterator<Item = &'static Spec> {
 
 /// A command of any row, also of one that no client can name.
 fn of_row(name: &str, parts: &[&[u8]]) -> Command {
-    let id = rows().find(|row| row.name == name).unwrap().id;
+    let id = rows().find(|row| row.name == name).expect("the row exists").id;
     let (mut encoded, mut end) = ([&id.0.to_le_bytes()[..], &(parts.len() as u32).to_le_bytes()].concat(), 0);
     for part in parts {
         end += part.len() as u32;
         encoded.extend(end.to_le_bytes());
     }
     encoded.extend(parts.concat());
-    Command::decode(encoded.into()).unwrap()
+    Command::decode(encoded.into()).expect("the row takes these arguments")
 }
 
 fn with_text(partition: &mut Partition, head: &str, bytes: usize) {
@@ -81,9 +81,9 @@ fn special_cases(size: usize) -> Vec<(Partition, Command)> {
         let mut partition = sets();
         partition.begin_evaluation(1000, 0);
         partition.evaluate(&union);
-        partition.end_evaluation().unwrap()
+        partition.end_evaluation().expect("the commands write")
     };
-    let token = once::parse(&parse("once t")).unwrap().0;
+    let token = once::parse(&parse("once t")).expect("it is a token").0;
     let trimming = parse("zremrangebyrank zset 0 -2");
     vec![
         (sets(), entry::batch(None, &[parse("get a"), parse("zrange zset 0 -1")])),
@@ -125,7 +125,7 @@ fn node_cases(size: usize) -> Vec<(Partition, Command)> {
     vec![
         (staging, of_row("entry-staged-effects", &[&header])),
         (list(), export),
-        (list(), of_row("entry-put-key", &[b"new", exported.as_bytes().unwrap(), b""])),
+        (list(), of_row("entry-put-key", &[b"new", exported.as_bytes().expect("the key exists"), b""])),
         (list(), of_row("entry-probe", &[b"list", &sort])),
         (answered, once::expire_replies(1)),
     ]

@@ -79,9 +79,10 @@ impl Uplink {
         let (source, target) = (cx.catalog().group(split.source)?, cx.catalog().group(split.target)?);
         let Span::Range { start, .. } = &target.span else { return None };
         let has_new_end = |partition: &Partition| partition.ends_at(Some(start)) && !partition.ends_at(None);
-        let halves: [(_, &dyn Fn(&Partition) -> bool); 2] =
-            [(source, &has_new_end), (target, &Partition::has_imported)];
-        for (half, is_done) in halves {
+        for half in [source, target] {
+            let is_done = |partition: &Partition| {
+                if half.id == source.id { has_new_end(partition) } else { partition.has_imported() }
+            };
             let was_done = cx.is_lent(half.id) && before.contains(&(half.id, target.id));
             if half.placement(cx.id()).is_none() || cx.partition(half.id).map_or(was_done, is_done) {
                 self.copied_halves.insert((half.id, target.id));

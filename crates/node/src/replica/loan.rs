@@ -59,6 +59,14 @@ impl Summary {
     }
 }
 
+/// What a job brings back: its own result, and those of the partition's background work.
+struct Returned {
+    partition: Box<Partition>,
+    result: Output,
+    listings: Vec<(ListingId, Value)>,
+    chunks: Vec<Encoded>,
+}
+
 type Adjustment = Box<dyn FnOnce(&mut Partition) + Send>;
 type Continuation = Box<dyn FnOnce(&mut Replica, Output, &mut Env<'_>) + Send>;
 
@@ -173,7 +181,7 @@ impl Replica {
             let chunks = encode_ahead(&mut partition, chunk_count);
             let listings = catch_up_on_background_work(&mut partition);
             let result = Output::of(work(&mut partition));
-            (partition, listings, result, chunks)
+            Returned { partition, listings, result, chunks }
         });
         self.partition = Holding::Lent(Box::new(Loan {
             job,
@@ -221,12 +229,7 @@ impl Replica {
         if !matches!(&self.partition, Holding::Lent(loan) if loan.job == job) {
             return self.on_read_done(job, output, env);
         }
-        let (mut partition, listings, result, chunks): (
-            Box<Partition>,
-            Vec<(ListingId, Value)>,
-            Output,
-            Vec<Encoded>,
-        ) = output.take();
+        let Returned { mut partition, listings, result, chunks } = output.take();
         let Holding::Lent(loan) = core::mem::replace(&mut self.partition, Holding::Absent) else {
             unreachable!("the loan was just matched");
         };

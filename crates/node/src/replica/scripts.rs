@@ -175,7 +175,8 @@ impl Replica {
                 self.partition.here().is_some_and(|partition| partition.cost_ns(command) <= MS)
             };
             for (id, command) in self.scripts.held.iter().take(BATCH_REQUESTS_MAX) {
-                if !script::is_call(command) && !(entry::can_evaluate(command) && is_short(command)) {
+                let joins = script::is_call(command) || (entry::can_evaluate(command) && is_short(command));
+                if !joins {
                     break;
                 }
                 length += 1;

@@ -146,7 +146,6 @@ fn checkpoints_of_a_large_partition_write_at_most_twice_the_log() {
         for id in 1..=3 {
             let ratio =
                 checkpoints(&cluster, id).iter().sum::<usize>() as f64 / (2 * KEYS * VALUE_BYTES) as f64;
-            println!("{policy}, budget {budget:?}, node {id}: {ratio:.2}");
             assert!((1.0..2.1).contains(&ratio), "{policy}, {budget:?}, node {id}: {ratio}");
             assert!(cluster.nodes[&id].memory_report().log_bytes < BUDGET / 2);
         }
@@ -203,6 +202,30 @@ fn a_peer_behind_a_mark_gets_a_new_checkpoint() {
             until_converged(&mut cluster, group);
             cluster.advance(3_000);
         }
+    }
+}
+
+/// The protocol postpones checkpoints while it sends a snapshot, and the snapshot waits for a checkpoint beyond the mark.
+#[test]
+fn a_snapshot_whose_first_chunk_was_lost_starts_again_after_a_mark() {
+    for policy in LOGGED {
+        let (mut cluster, group) = large(policy, |_| ());
+        cluster.crash(3, true);
+        cluster.advance(3_000);
+        (1..=2).for_each(|id| cluster.input(id, Event::LogLong(group)));
+        write(&mut cluster, 1_000..1_040);
+        let is_cut = std::rc::Rc::new(std::cell::Cell::new(false));
+        let has_lost_chunk = is_cut.clone();
+        cluster.loses = Box::new(move |from, to, frame| {
+            is_cut.set(is_cut.get() || (to == 3 && super::cluster::encoded(frame).len() > 200_000));
+            is_cut.get() && (from == 3 || to == 3)
+        });
+        cluster.start(3);
+        cluster.until(|_| has_lost_chunk.get());
+        cluster.advance(3_000);
+        write(&mut cluster, 2_000..2_040);
+        cluster.loses = Box::new(|_, _, _| false);
+        until_converged(&mut cluster, group);
     }
 }
 

@@ -41,7 +41,7 @@ fn refuse<L: Replicated>(id: RequestId, why: Refusal, out: &mut impl Sink<Gossip
 }
 
 /// The events and the encoding of a local mutation.
-pub(super) fn encoded(delta: &(impl Delta + Wire)) -> (DotContext, Bytes) {
+pub(super) fn encoded(delta: &impl Delta) -> (DotContext, Bytes) {
     let (events, mut bytes) = (delta.events(), Vec::with_capacity(delta.encoded_len()));
     assert!(events.is_empty() == delta.is_empty(), "every change has an event, so that peers can detect it");
     delta.encode(&mut bytes);

@@ -78,7 +78,7 @@ pub(super) fn restore_cost(meter: &Meter<'_>) -> Estimate {
     let each_ns = match payload {
         [rdb::tag::STRING, COMPRESSED, ..] => 30.0 * PAYLOAD_BYTE,
         [rdb::tag::STRING, ..] => PAYLOAD_BYTE,
-        [..=rdb::tag::SORTED_SET, ..] => 15.0 * PAYLOAD_BYTE,
+        [tag, ..] if *tag <= rdb::tag::SORTED_SET => 15.0 * PAYLOAD_BYTE,
         _ => 100.0 * PAYLOAD_BYTE,
     };
     Ok(payload.len() as f64 * each_ns + cost::drops_keys(meter)?)

@@ -16,6 +16,7 @@ const NS_PER_KEY: u64 = 100;
 /// The plan for the command with this order, by the catalog of this revision.
 pub(super) type KeyPlan = ((u64, u64), Plan);
 
+#[expect(clippy::large_enum_variant, reason = "a job's result is boxed as a whole")]
 enum Outcome {
     Planned(KeyPlan),
     /// Without the fan-out once that is done.
