@@ -36,7 +36,7 @@ def test_a_large_partition_recovers_from_its_checkpoint_and_marks(make_cluster):
     # One checkpoint for each quarter of `tail_limit_bytes` would make 48.
     assert 0 < len(checkpoint_indexes(node)) < 20
     node.kill()
-    assert node.start().wait_ready()("MGET", *range(400)) == [f"{n:08000}" for n in range(400, 800)]
+    assert node.start().wait_ready()("MGET", *range(400)) == [b"%08000d" % n for n in range(400, 800)]
 
 
 def test_a_loaded_script_is_at_every_node(cluster):
@@ -52,7 +52,7 @@ def test_long_gossip_commands_keep_their_order(cluster):
         connection.send("SADD", "cart:s", *range(MEMBERS))
         for line in ("SINTERCARD 1 cart:s", "SET cart:s v", "GET cart:s"):
             connection.send(*line.split())
-        assert [connection.read() for _ in range(4)] == [MEMBERS, MEMBERS, "OK", "v"]
+        assert [connection.read() for _ in range(4)] == [MEMBERS, MEMBERS, "OK", b"v"]
     for node in others:
-        wait_for(lambda node=node: node("GET", "cart:s") == "v", f"the overwrite to reach {node}")
+        wait_for(lambda node=node: node("GET", "cart:s") == b"v", f"the overwrite to reach {node}")
     assert first("KEYSPACE", "DROP", "cart") == "OK"
