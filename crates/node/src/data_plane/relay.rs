@@ -28,6 +28,9 @@ impl DataPlane {
             Frame::Overlay(OverlayFrame::Relayed(envelope, bytes)) => {
                 self.receive_relayed(envelope, bytes, env)
             }
+            Frame::Forward { .. } | Frame::Part(_) if env.shared.peers.overlay().ignores(from) => {
+                env.shared.peers.overlay_mut().note_dropped_command(from)
+            }
             _ if env.shared.peers.overlay().ignores(from) => {}
             frame => self.receive(from, frame, env),
         }
@@ -104,6 +107,10 @@ impl DataPlane {
                 env.shared.peers.ping(peer, env.context.wall_ms, env.io);
                 self.on_frames_lost(peer, env);
             }
+        }
+        // The link may have healed just before the command came. Its sender would wait for the forwarding timeout.
+        for peer in env.shared.peers.overlay_mut().take_owed_notices() {
+            env.send(peer, Traffic::Bulk, Frame::Overlay(OverlayFrame::PathChanged));
         }
         // No connection is left whose closing would report these.
         for peer in env.shared.peers.lost_behind_relay() {

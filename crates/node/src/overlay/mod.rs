@@ -73,6 +73,8 @@ pub(crate) struct Overlay {
     relayed: BTreeMap<NodeId, Vec<u64>>,
     /// Peers whose direct frames are dropped.
     ignored: BTreeSet<NodeId>,
+    /// Peers that do not know yet that a command of theirs was dropped.
+    owed_notice: BTreeSet<NodeId>,
 }
 
 impl Overlay {
@@ -85,6 +87,7 @@ impl Overlay {
             links: BTreeMap::new(),
             relayed: BTreeMap::new(),
             ignored: BTreeSet::new(),
+            owed_notice: BTreeSet::new(),
         }
     }
 
@@ -123,6 +126,18 @@ impl Overlay {
     #[inline]
     pub(crate) fn ignores(&self, peer: NodeId) -> bool {
         self.ignored.contains(&peer)
+    }
+
+    /// A command of an ignored peer was dropped. One that has moved to a relay has already given up what it sent directly.
+    pub(crate) fn note_dropped_command(&mut self, peer: NodeId) {
+        if self.links.get(&peer).is_some_and(|link| link.one_way_rounds >= ONE_WAY_ROUNDS) {
+            self.owed_notice.insert(peer);
+        }
+    }
+
+    /// The peers whose commands were dropped, and that can hear this node again.
+    pub(crate) fn take_owed_notices(&mut self) -> Vec<NodeId> {
+        self.owed_notice.extract_if(.., |peer| !self.ignored.contains(peer)).collect()
     }
 
     /// Whether no connection to the peer is known to be open.

@@ -133,6 +133,25 @@ fn a_peer_that_hears_nobody_counts_as_down() {
 }
 
 #[test]
+fn a_command_that_was_dropped_while_its_sender_seemed_deaf_is_sent_again() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let (leader, follower) = cluster.pair();
+    capture(&mut cluster, move |_, to, _| to == follower);
+    cluster.until(|cluster| cluster.nodes[&leader].shared.peers.overlay().ignores(NodeId(follower)));
+    // The follower hears again, but the leader has yet to learn that.
+    capture(&mut cluster, move |from, _, frame| from == follower && matches!(frame, Frame::Overlay(_)));
+    cluster.advance(100);
+    let forwarded = cluster.nodes[&follower].counters().forwarded;
+    let asked = cluster.ask(follower, 1, "GET k");
+    cluster.until(|cluster| cluster.nodes[&follower].counters().forwarded > forwarded);
+    assert_eq!(cluster.told(asked), "nothing");
+    let healed_ns = cluster.now_ns;
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.until_told(&[asked]), ["_"]);
+    assert!(cluster.now_ns - healed_ns < 1_000_000_000, "it does not wait for the forwarding timeout");
+}
+
+#[test]
 fn nothing_is_relayed_while_a_member_runs_an_earlier_release() {
     let mut cluster = Cluster::current(3, |options| {
         (options.format, options.highest_version) = (2, if options.config.id.0 == 3 { 2 } else { 3 })
