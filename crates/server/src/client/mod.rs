@@ -6,6 +6,7 @@ mod dispatch;
 mod input;
 mod intake;
 mod large_command;
+mod number;
 mod output;
 mod pause;
 mod read_window;
@@ -16,5 +17,7 @@ mod transaction;
 pub(crate) use connection::{Connection, ReplyMode};
 pub(crate) use dispatch::Classes;
 pub(crate) use large_command::Parsed;
+#[allow(unused_imports)]
+pub(crate) use number::is_client_of;
 pub(crate) use pause::Pause;
 pub(crate) use registry::{CONNECTIONS_MAX, Clients};

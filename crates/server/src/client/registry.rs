@@ -5,12 +5,14 @@ use std::os::fd::AsFd;
 use std::rc::Rc;
 
 use keypact_node::SessionId;
+use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use tokio::net::TcpStream;
 
 use super::Pause;
 use super::connection::{Connection, Phase};
 use super::dispatch::{FollowUp, loggable_text};
+use super::number::client_number;
 use super::output::{self, Garbage};
 use crate::admin::Statistics;
 use crate::platform::clock;
@@ -29,6 +31,7 @@ pub(crate) struct Clients {
     free: Vec<usize>,
     /// The high bits of ids count up from the start time, so that they are not reused after a restart either.
     first_serial: u64,
+    node: u64,
     pub(crate) accepted: u64,
     /// To be read and dispatched. May name closed connections, as may the other lists.
     pub(super) scheduled: VecDeque<SessionId>,
@@ -72,8 +75,8 @@ fn find(table: &mut [Option<Box<Connection>>], id: SessionId) -> Option<&mut Con
 }
 
 impl Clients {
-    pub(crate) fn new(wall_ms: u64) -> Clients {
-        Clients { first_serial: wall_ms, ..Clients::default() }
+    pub(crate) fn new(node: NodeId, wall_ms: u64) -> Clients {
+        Clients { first_serial: wall_ms, node: node.0, ..Clients::default() }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -106,7 +109,7 @@ impl Clients {
         }
         self.accepted += 1;
         let id = SessionId((self.first_serial + self.accepted) << INDEX_BITS | index as u64);
-        (connection.id, connection.number) = (id, self.accepted);
+        (connection.id, connection.number) = (id, client_number(NodeId(self.node), self.accepted));
         self.table[index] = Some(Box::new(connection));
         id
     }

@@ -134,7 +134,7 @@ fn serve(
     tell_addresses(&listeners);
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
     let (workers, job_results) = Workers::new(&options);
-    let world = World::new(links, recovered.appender, checkpoints, workers, &options);
+    let world = World::new(node.id(), links, recovered.appender, checkpoints, workers, &options);
     let mut core = Core::new(node, identity, world, log, witness, settings, options);
     core.tls.clone_from(&tls);
     core.access.exposure = Exposure::new(&listeners, &core.access.users);

@@ -41,6 +41,7 @@ pub(crate) struct World {
 
 impl World {
     pub(super) fn new(
+        node: NodeId,
         links: Links,
         appender: Appender,
         checkpoints: CheckpointThread,
@@ -48,7 +49,7 @@ impl World {
         options: &Options,
     ) -> World {
         World {
-            clients: Clients::new(clock::wall_ms()),
+            clients: Clients::new(node, clock::wall_ms()),
             links,
             sockets: Sockets::new(),
             console: Console::new(),
