@@ -1,4 +1,4 @@
-//! Seeded random commands against a real `redis-server` 7.0: replies and keyspace events must agree, in RESP2 and RESP3.
+//! Seeded random commands against real Redis and Valkey servers: replies and keyspace events must agree, in RESP2 and RESP3.
 
 use std::collections::BTreeSet;
 
@@ -6,9 +6,9 @@ use bytes::BytesMut;
 use keypact_data::{Command, EventClasses, Flags, Support, table};
 use keypact_resp::{Limits, Value, ValueParser, Version};
 
-use crate::redis::{Connection, Redis};
+use crate::redis::{Connection, Control, Redis};
 use crate::replica::{Replica, parse};
-use crate::workload::{Workload, seeds};
+use crate::workload::{Workload, sections, seeds};
 
 const COMMANDS_PER_SEED: usize = 1500;
 /// `XINFO` fields that depend on the time or on Redis's data structures.
@@ -145,8 +145,13 @@ fn exchange_dumps(replica: &mut Replica, redis: &mut Connection) {
     }
 }
 
-fn compare(seed: u64, redis: &mut Connection, subscriber: &mut Connection) -> Result<(), String> {
-    let (mut workload, mut replica) = (Workload::new(seed, false), Replica::new());
+fn compare(
+    control: Control,
+    seed: u64,
+    redis: &mut Connection,
+    subscriber: &mut Connection,
+) -> Result<(), String> {
+    let (mut workload, mut replica) = (Workload::for_control(control, seed), Replica::new());
     replica.partition.set_notifications(EventClasses::parse(b"EA").expect("classes"));
     redis.answer(&[b"FLUSHALL"]);
     for step in 0..COMMANDS_PER_SEED {
@@ -182,37 +187,58 @@ fn compare(seed: u64, redis: &mut Connection, subscriber: &mut Connection) -> Re
             ));
         }
     }
-    exchange_dumps(&mut replica, redis);
+    if control == Control::Redis7 {
+        exchange_dumps(&mut replica, redis);
+    }
     events(subscriber);
     replica.partition.assert_invariants();
     Ok(())
 }
 
-#[test]
-#[ignore = "needs redis-server 7.0"]
-fn random_commands_get_the_replies_and_events_of_redis() {
-    let server = Redis::start();
+/// Each section is the focus of four seeds, two of them with large values.
+fn compare_with(control: Control) {
+    let server = Redis::start(control);
     let (mut redis, mut subscriber) = (server.connect(), server.connect());
     redis.answer(&[b"CONFIG", b"SET", b"notify-keyspace-events", b"EA", b"sanitize-dump-payload", b"yes"]);
     subscriber.answer(&[b"PSUBSCRIBE", b"*"]);
-    let failures: Vec<String> =
-        seeds(32).filter_map(|seed| compare(seed, &mut redis, &mut subscriber).err()).collect();
+    let failures: Vec<String> = seeds(4 * sections(Some(control)).len() as u64)
+        .filter_map(|seed| compare(control, seed, &mut redis, &mut subscriber).err())
+        .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+#[ignore = "needs redis-server 7.0"]
+fn random_commands_get_the_replies_and_events_of_redis_7() {
+    compare_with(Control::Redis7);
+}
+
+#[test]
+#[ignore = "needs Redis 8.8, named by KEYPACT_REDIS_8"]
+fn random_commands_get_the_replies_and_events_of_redis_8() {
+    compare_with(Control::Redis8);
+}
+
+#[test]
+#[ignore = "needs valkey-server 9.1"]
+fn random_commands_get_the_replies_and_events_of_valkey() {
+    compare_with(Control::Valkey);
 }
 
 /// Version 1 commands have the recorded replies in `tests/commands`. Those left out here have their own tests.
 #[test]
-fn the_workload_reaches_every_version_2_command() {
+fn the_workload_reaches_every_later_command() {
     let mut succeeded = BTreeSet::new();
-    for seed in 0..8 {
-        let (mut workload, mut replica) = (Workload::new(seed, false), Replica::new());
+    let focuses = |control| (0..sections(Some(control)).len() as u64).map(move |seed| (control, seed));
+    for (control, seed) in Control::ALL.into_iter().flat_map(focuses) {
+        let (mut workload, mut replica) = (Workload::for_control(control, seed), Replica::new());
         for command in (0..COMMANDS_PER_SEED).filter_map(|_| parse(&workload.command()).ok()) {
             if !matches!(replica.apply(&command), Value::Error(_)) {
                 succeeded.insert(command.id());
             }
         }
     }
-    for spec in table::TABLE.iter().filter(|spec| spec.min_cluster_version() == 2) {
+    for spec in table::TABLE.iter().filter(|spec| spec.min_cluster_version() > 1) {
         // The node runs `MOVE` as a transaction, which `tests/e2e` covers.
         let left_out = ["move", "object", "memory", "keyrange", "dump", "restore"]
             .iter()

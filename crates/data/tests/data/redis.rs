@@ -18,6 +18,40 @@ use keypact_resp::{Arguments, Limits, Value, ValueParser, encode_command};
 
 use crate::story;
 
+/// A real server that replies are compared with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Control {
+    /// Redis 7.0: `redis-server` in the path.
+    Redis7,
+    /// Redis 8.8: the program that `KEYPACT_REDIS_8` names.
+    Redis8,
+    /// Valkey 9.1: `valkey-server` in the path.
+    Valkey,
+}
+
+impl Control {
+    pub(crate) const ALL: [Control; 3] = [Control::Redis7, Control::Redis8, Control::Valkey];
+
+    /// Its name in `workload.txt`.
+    pub(crate) fn tag(self) -> &'static str {
+        match self {
+            Control::Redis7 => "@redis7",
+            Control::Redis8 => "@redis8",
+            Control::Valkey => "@valkey",
+        }
+    }
+
+    fn program(self) -> PathBuf {
+        match self {
+            Control::Redis7 => "redis-server".into(),
+            Control::Redis8 => {
+                std::env::var_os("KEYPACT_REDIS_8").expect("KEYPACT_REDIS_8 names a redis-server 8.8").into()
+            }
+            Control::Valkey => "valkey-server".into(),
+        }
+    }
+}
+
 /// A server of its own, behind a socket in the file system: a port that was free a moment ago may be another test's by now, or the caller's own.
 pub(crate) struct Redis {
     process: Child,
@@ -39,19 +73,19 @@ impl Drop for Redis {
 }
 
 impl Redis {
-    pub(crate) fn start() -> Redis {
+    pub(crate) fn start(control: Control) -> Redis {
         static STARTED: AtomicUsize = AtomicUsize::new(0);
         let name =
             format!("keypact-redis-{}-{}", std::process::id(), STARTED.fetch_add(1, Ordering::Relaxed));
         let socket = std::env::temp_dir().join(name);
-        let mut process = Command::new("redis-server")
+        let mut process = Command::new(control.program())
             .args(["--port", "0", "--save", "", "--appendonly", "no", "--proto-max-bulk-len", "1mb"])
             .arg("--unixsocket")
             .arg(&socket)
             .env("LC_ALL", "C")
             .stdout(Stdio::null())
             .spawn()
-            .expect("redis-server is installed");
+            .unwrap_or_else(|error| panic!("cannot start {}: {error}", control.program().display()));
         while UnixStream::connect(&socket).is_err() {
             assert!(process.try_wait().expect("our child").is_none(), "redis-server ended");
             std::thread::yield_now();
@@ -105,7 +139,7 @@ impl Connection {
 #[test]
 #[ignore = "needs redis-server 7.0"]
 fn stories_are_told_by_redis() {
-    let server = Redis::start();
+    let server = Redis::start(Control::Redis7);
     let redis = std::cell::RefCell::new(server.connect());
     let mut failed = Vec::new();
     for path in story::files() {
@@ -122,7 +156,7 @@ fn stories_are_told_by_redis() {
 #[test]
 #[ignore = "needs redis-server 7.0"]
 fn command_info_is_that_of_redis() {
-    let server = Redis::start();
+    let server = Redis::start(Control::Redis7);
     let (mut redis, mut compared, mut failed) = (server.connect(), 0, Vec::new());
     for spec in table::TABLE.iter().filter(|spec| !matches!(spec.support(), Support::Unsupported(_))) {
         let parts: [&[u8]; 3] = [b"COMMAND", b"INFO", spec.name.as_bytes()];

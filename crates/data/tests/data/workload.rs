@@ -7,6 +7,8 @@ use core::ops::Range;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
+use crate::redis::Control;
+
 const KINDS: [&str; 6] = ["str", "list", "set", "zset", "hash", "stream"];
 const JUNK: [&str; 10] = ["", "x", "-1", "0", "1.5", "nan", "(", "COUNT", "LIMIT", "99999999999999999999"];
 const EXTREMES: [&str; 9] = [
@@ -29,6 +31,16 @@ pub(crate) fn seeds(count: u64) -> Range<u64> {
     first.parse().expect("a seed")..end.parse().expect("a seed")
 }
 
+/// The templates of each section whose heading names `control`, or of all sections.
+pub(crate) fn sections(control: Option<Control>) -> Vec<Vec<&'static str>> {
+    let sections = include_str!("workload.txt").split("\n== ").skip(1).map(str::lines);
+    let selected = sections.filter_map(|mut lines| {
+        let heading = lines.next()?;
+        control.is_none_or(|control| heading.contains(control.tag())).then(|| lines.collect())
+    });
+    selected.collect()
+}
+
 pub(crate) struct Workload {
     random: ChaCha8Rng,
     families: Vec<Vec<&'static str>>,
@@ -42,9 +54,17 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
+    /// Commands of all sections.
     pub(crate) fn new(seed: u64, extreme: bool) -> Workload {
-        let sections = include_str!("workload.txt").split("\n== ").skip(1);
-        let families: Vec<Vec<_>> = sections.map(|section| section.lines().skip(1).collect()).collect();
+        Workload::of_sections(sections(None), seed, extreme)
+    }
+
+    /// Commands of the sections that are compared with `control`.
+    pub(crate) fn for_control(control: Control, seed: u64) -> Workload {
+        Workload::of_sections(sections(Some(control)), seed, false)
+    }
+
+    fn of_sections(families: Vec<Vec<&'static str>>, seed: u64, extreme: bool) -> Workload {
         let (focus, large) = (seed as usize % families.len(), seed as usize / families.len() % 2 == 1);
         Workload { random: ChaCha8Rng::seed_from_u64(seed), families, focus, large, extreme, stream_ms: 0 }
     }

@@ -10,6 +10,9 @@ use crate::repository::Repository;
 /// Tells the tests which Python has the `redis` module.
 const PYTHON_VARIABLE: &str = "KEYPACT_TEST_PYTHON";
 
+/// Names the `redis-server` of Redis 8.8; the one in the path is 7.0.
+const REDIS_8_VARIABLE: &str = "KEYPACT_REDIS_8";
+
 /// A program that some test needs: how to ask for its version, and what brings it on Debian.
 struct Program {
     name: &'static str,
@@ -34,6 +37,17 @@ pub(super) fn check(context: &Context) -> Result<String, Failure> {
             Err(_) => {
                 missing.push(format!("{} is missing: apt-get install {}", program.name, program.package))
             }
+        }
+    }
+    let redis_8 = std::env::var_os(REDIS_8_VARIABLE).map(PathBuf::from);
+    for (name, program, remedy) in [
+        ("Valkey", Some("valkey-server".into()), "put valkey-server 9.1 in the path".to_owned()),
+        ("Redis 8", redis_8, format!("name a redis-server 8.8 in {REDIS_8_VARIABLE}")),
+    ] {
+        match program.and_then(|program| Task::new(repository, &program).argument("--version").output().ok())
+        {
+            Some(version) => println!("  {name}: {}", version.trim()),
+            None => missing.push(format!("{name} is missing: {remedy}; conda-forge has it")),
         }
     }
     let python = python_with_redis(repository);
