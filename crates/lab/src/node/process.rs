@@ -72,6 +72,9 @@ pub struct NodeProcess {
     seen: Seen,
 }
 
+// Part of the released API. Only the queued jobs lack it, and a panic consumes a job with all its inputs.
+impl core::panic::UnwindSafe for NodeProcess {}
+
 /// What the partition showed whenever no job had it.
 #[derive(Default)]
 pub(crate) struct Seen {

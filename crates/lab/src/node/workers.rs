@@ -88,9 +88,6 @@ pub(crate) struct Workers {
     pub(super) coverage: Counters,
 }
 
-// A job owns its inputs, and a panic consumes it.
-impl core::panic::UnwindSafe for Workers {}
-
 impl Workers {
     pub(super) fn new(model: WorkerModel, seed: u64, now_ns: u64) -> Workers {
         let mut random = Random::new(!seed);
