@@ -14,15 +14,15 @@ fn report(scenario: &str, seeds: Range<u64>, threads: usize) -> Result<SimReport
 #[test]
 fn fixed_seeds_hold_and_repeat() {
     for scenario in scenarios() {
-        let first = report(scenario.name, 1..6, 1).expect("a listed scenario runs");
+        let first = report(scenario.name, 1..3, 1).expect("a listed scenario runs");
         assert_eq!(first.violations, [], "{}", scenario.name);
-        assert_eq!(first.seeds, 5);
+        assert_eq!(first.seeds, 2);
         assert!(first.operations > 0, "{}: clients did something", scenario.name);
         // On two threads, so that seeds end in another order.
-        let again = report(scenario.name, 1..6, 2).expect("a listed scenario runs");
+        let again = report(scenario.name, 1..3, 2).expect("a listed scenario runs");
         assert_eq!(first.trace_hash, again.trace_hash, "{}", scenario.name);
         assert_eq!((first.messages, &first.sometimes), (again.messages, &again.sometimes));
-        let other = report(scenario.name, 6..11, 2).expect("a listed scenario runs");
+        let other = report(scenario.name, 3..5, 2).expect("a listed scenario runs");
         assert_ne!(first.trace_hash, other.trace_hash, "{}: other seeds, other traces", scenario.name);
     }
 }

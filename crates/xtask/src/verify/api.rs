@@ -19,8 +19,15 @@ pub(super) fn check(context: &Context) -> Result<String, Failure> {
     // One rustdoc run per workspace: left to itself, the checker builds each crate's dependencies again.
     as_json(repository, Task::cargo(repository, DOCUMENT.iter().copied())).run()?;
     let (mut broken, mut summaries) = (Vec::new(), Vec::new());
-    for release in &RELEASES {
-        let checked = compare(repository, &checker, release, &mut broken)?;
+    // The checker keeps only one core busy.
+    let comparisons = std::thread::scope(|scope| {
+        let threads =
+            RELEASES.each_ref().map(|release| scope.spawn(|| compare(repository, &checker, release)));
+        threads.map(|thread| thread.join().expect("a comparison does not panic"))
+    });
+    for (release, comparison) in RELEASES.iter().zip(comparisons) {
+        let (checked, mut breaks) = comparison?;
+        broken.append(&mut breaks);
         summaries.push(format!("{checked} crates against {}", release.commit));
     }
     none_found(broken)?;
@@ -34,16 +41,15 @@ pub(super) fn document(repository: &Repository, release: &Release) -> Result<Pat
     Ok(target)
 }
 
-/// Adds the libraries that break the release's API to `broken`, and returns how many were compared.
+/// Returns how many libraries were compared, and those that break the release's API.
 fn compare(
     repository: &Repository,
     checker: &Path,
     release: &Release,
-    broken: &mut Vec<String>,
-) -> Result<usize, Failure> {
+) -> Result<(usize, Vec<String>), Failure> {
     let (release_target, released) =
         (document(repository, release)?, release.sources(repository)?.join("crates"));
-    let mut checked = 0;
+    let (mut checked, mut broken) = (0, Vec::new());
     let libraries = repository.packages.iter().filter(|package| package.is_library());
     for package in libraries.filter(|package| released.join(package.bare_name()).is_dir()) {
         let json = format!("doc/{}.json", package.name.replace('-', "_"));
@@ -59,7 +65,7 @@ fn compare(
         );
         checked += 1;
     }
-    Ok(checked)
+    Ok((checked, broken))
 }
 
 fn as_json(repository: &Repository, task: Task) -> Task {

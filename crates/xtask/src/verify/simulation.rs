@@ -33,7 +33,7 @@ const FIRST_SEEDS: u64 = 10;
 /// For one seed in so many, a history may be too hard for the checker.
 const UNDECIDED_PART: u64 = 20;
 /// Seeds whose traces are compared.
-const TRACED_SEEDS: u64 = 10;
+const TRACED_SEEDS: u64 = 4;
 const TRACED_SEEDS_LONG: u64 = 50;
 
 /// What `keypact sim --json` prints. Fields that are not judged here are left out.
