@@ -57,6 +57,7 @@ pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};
 pub mod internal {
     pub use crate::cost::{CostClass, cost_class};
     pub use crate::demand::{Changes, Demand, Supply, Wanted};
+    pub use crate::rdb::file::{FileEncoder, LibrarySource};
     pub use crate::script::call::{Program, program};
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};
     pub use crate::store::eviction::Cohort;

@@ -84,6 +84,7 @@ pub mod internal {
     pub use crate::capacity::disks::DiskSpace;
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
+    pub use crate::session::library_source;
 
     pub mod health {
         pub use crate::health::*;

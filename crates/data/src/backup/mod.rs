@@ -30,7 +30,7 @@ const COMMAND: u8 = 0x42;
 /// A key, a field and a value of the largest size fit.
 const RECORD_BYTES_MAX: usize = 64 << 20;
 
-const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "the backup contains a malformed record");
+pub(crate) const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "the backup contains a malformed record");
 
 /// Appends the record that says which database the following keys belong to.
 pub fn put_database(database: u8, out: &mut BytesMut) {

@@ -31,6 +31,12 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(266 "monitor" 1, OPERATOR, NONE &[], Server "1.0.0" "O(1)",
         "Streams the commands that this node receives.", "", &[], Node)
         .differs("Shows commands when they arrive, also inside `MULTI`, and a script's commands at its leader after the commit."),
+    row!(500 "sync" 1, OPERATOR.and(Flags::NO_MULTI), NONE &[], Server "1.0.0" "O(N) in keys",
+        "Sends one consistent RDB file of the whole cluster, for `redis-cli --rdb`.", "", &[], Node)
+        .differs("Needs `REPLCONF capa eof rdb-only 1`: there is no replication stream."),
+    row!(501 "replconf" -1, OPERATOR, NONE &[], Server "3.0.0" "O(1)",
+        "Sets this connection's options for `SYNC`.", "[option value ...]", &[], Node)
+        .differs("Takes only the options that `redis-cli --rdb` and `--functions-rdb` send."),
     row!(270 "client" -2, Flags::CONTAINER, NONE &[], Connection "2.4.0" "as its subcommands",
         "Inspects and manages connections.", "", &[], Node),
     row!(271 "client|setname" 3, CONNECTION, NONE &[], Connection "2.6.9" "O(1)",

@@ -6,6 +6,7 @@
 //! The public items are shared with `keypact import`.
 
 mod codec;
+pub(crate) mod file;
 mod listpack;
 mod normalize;
 mod stream;

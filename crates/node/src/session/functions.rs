@@ -31,6 +31,11 @@ struct Function {
     flags: Vec<String>,
 }
 
+/// The source code of the library that a catalog row holds.
+pub fn library_source(row: &[u8]) -> Option<Vec<u8>> {
+    postcard::from_bytes::<Library>(row).ok().map(|library| library.source)
+}
+
 impl Library {
     pub(super) fn load(engine: &mut Engine, source: &[u8]) -> Result<Library, ErrorReply> {
         let loaded = engine.load_library_within(LOAD_MS, &script::digest(source), source)?;

@@ -24,6 +24,7 @@ use keypact_resp::{ErrorReply, Value};
 
 pub use self::api::{ClientState, SessionStats};
 use self::blocking::Blocking;
+pub use self::functions::library_source;
 use self::kills::Kills;
 use self::scripts::Scripts;
 pub(crate) use self::scripts::put;

@@ -55,7 +55,7 @@ pub(crate) fn answers(spec: &Spec) -> bool {
 
 pub(crate) fn is_allowed_in_transaction(command: &Command) -> bool {
     match command.spec().name {
-        "monitor" | "client|reply" | "acl|setuser" | "acl|deluser" => false,
+        "monitor" | "sync" | "client|reply" | "acl|setuser" | "acl|deluser" => false,
         "config|set" => !config::changes_catalog(command),
         _ => true,
     }
@@ -101,6 +101,7 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
         ("slowlog", subcommand) => core.world.clients.statistics.slow_log.execute(subcommand, command),
         ("latency", subcommand) => latency::execute(&mut core.world.clients.statistics, subcommand, command),
         ("monitor", _) => Ok(monitor::start(&mut core.world.clients, id)),
+        ("replconf", _) => core.world.clients.current(id).profile.sync_options.configure(command),
         ("keypact", _) => operator::execute(core, command),
         _ => Err(unsupported(command)),
     };

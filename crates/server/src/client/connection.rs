@@ -19,6 +19,7 @@ use tokio::task::AbortHandle;
 use super::dispatch::FollowUp;
 use super::input::{Input, ReadBuffer, reparse};
 use super::output::{self, Garbage, Output, reply_bytes};
+use super::rdb_transfer::{RdbTransfer, SyncOptions};
 use super::read_window::ReadWindow;
 use super::transaction::Transaction;
 use crate::access::Account;
@@ -52,6 +53,7 @@ pub(crate) struct Profile {
     pub(crate) is_select_refused: bool,
     pub(crate) is_subscribed: bool,
     pub(crate) is_monitor: bool,
+    pub(crate) sync_options: SyncOptions,
     pub(crate) no_evict: bool,
     pub(crate) reply_mode: ReplyMode,
 }
@@ -133,6 +135,7 @@ pub(crate) struct Connection {
     /// No further command runs until the one with this number is answered.
     pub(super) awaited: Option<(u64, FollowUp)>,
     pub(super) transaction: Option<Box<Transaction>>,
+    pub(super) rdb_transfer: Option<Box<RdbTransfer>>,
     /// Dispatch stopped with input possibly left, and resumes when [`Connection::can_dispatch`].
     pub(super) is_waiting: bool,
     /// The socket may hold bytes of which the system will not notify again.
@@ -189,6 +192,7 @@ impl Connection {
             held: None,
             awaited: None,
             transaction: None,
+            rdb_transfer: None,
             is_waiting: false,
             is_readable: false,
             has_hung_up: false,

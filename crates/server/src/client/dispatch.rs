@@ -47,6 +47,7 @@ enum Class {
     Watch,
     Reset,
     Quit,
+    Sync,
 }
 
 /// The [`Class`] of each command id.
@@ -85,6 +86,7 @@ fn classify(spec: &Spec) -> Class {
         "watch" => Class::Watch,
         "reset" => Class::Reset,
         "quit" => Class::Quit,
+        "sync" => Class::Sync,
         "set" | "once" => Class::Fast,
         "wait" => Class::Blocking,
         name if name.ends_with("subscribe") => Class::Subscription,
@@ -106,6 +108,7 @@ pub(super) enum FollowUp {
     Subscription,
     Multi,
     Exec,
+    RdbTransfer,
 }
 
 fn may_write(command: &Command) -> bool {
@@ -230,12 +233,16 @@ impl Core {
         let (spec, class) = (command.spec(), self.classes.of(&command));
         let pause = self.world.clients.pause;
         let connection = self.world.clients.current(id);
+        if class == Class::Sync && connection.rdb_transfer.is_some() {
+            return self.continue_rdb_transfer(id, command);
+        }
         connection.last_command = spec.name;
         if let Some(error) = refusal(&connection.profile, &command, class) {
             self.world.clients.statistics.count_rejection(spec.id);
             return self.reject(id, error, class == Class::Select);
         }
-        let is_barrier = matches!(class, Class::Server | Class::Select | Class::Subscription | Class::Reset);
+        let is_barrier =
+            matches!(class, Class::Server | Class::Select | Class::Subscription | Class::Reset | Class::Sync);
         if (is_barrier && connection.in_flight() > 0)
             || pause.is_some_and(|p| {
                 is_paused(p, connection, &command) && (p.is_total || !self.node.is_read_only_script(&command))
@@ -274,6 +281,7 @@ impl Core {
             Class::Quit => return self.serve(id, &command),
             _ if is_in_transaction => return self.dispatch_in_transaction(id, command, class),
             Class::Immediate | Class::Server => return self.serve(id, &command),
+            Class::Sync => return self.begin_rdb_transfer(id, command),
             Class::Data if is_long_read => Some(FollowUp::None),
             Class::Fast | Class::Data | Class::Exec | Class::Discard | Class::Watch => None,
             Class::Blocking => Some(FollowUp::Blocking),
@@ -286,7 +294,13 @@ impl Core {
 
     /// Gives a command to the node. With a follow-up, the connection waits for the reply.
     #[inline]
-    fn submit(&mut self, id: SessionId, command: Command, is_timed: bool, follow_up: Option<FollowUp>) {
+    pub(super) fn submit(
+        &mut self,
+        id: SessionId,
+        command: Command,
+        is_timed: bool,
+        follow_up: Option<FollowUp>,
+    ) {
         let clients = &mut self.world.clients;
         if is_timed {
             clients.now_ns = clock::now_ns();
@@ -353,7 +367,7 @@ impl Core {
             Class::Exec | Class::Discard => connection.transaction = None,
             // The node answers these with an error and keeps the transaction.
             Class::Multi | Class::Watch => {}
-            Class::Immediate | Class::Server | Class::Select | Class::Subscription => {
+            Class::Immediate | Class::Server | Class::Select | Class::Subscription | Class::Sync => {
                 if !admin::is_allowed_in_transaction(&command) {
                     return self.reject(
                         id,
@@ -411,6 +425,7 @@ impl Core {
                 FollowUp::Subscription => self.refresh_subscribed(id),
                 FollowUp::Multi => connection.transaction.insert(Box::default()).is_refused = !value.is_ok(),
                 FollowUp::Exec => value = self.finish_exec(id, value),
+                FollowUp::RdbTransfer => value = self.on_backup_reply(id, value),
             }
             self.world.clients.deliver(id, seq, value, Some(follow_up));
         }

@@ -9,6 +9,7 @@ mod large_command;
 mod number;
 mod output;
 mod pause;
+mod rdb_transfer;
 mod read_window;
 mod registry;
 mod tasks;
@@ -20,4 +21,5 @@ pub(crate) use large_command::Parsed;
 #[allow(unused_imports)]
 pub(crate) use number::is_client_of;
 pub(crate) use pause::Pause;
+pub(crate) use rdb_transfer::Encoded;
 pub(crate) use registry::{CONNECTIONS_MAX, Clients};

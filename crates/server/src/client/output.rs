@@ -150,6 +150,12 @@ impl Output {
         }
     }
 
+    /// Appends bytes that are not RESP.
+    pub(super) fn push_raw(&mut self, bytes: Bytes) {
+        self.queue_bytes += bytes.len();
+        self.queue.push_back(Queued::Encoded(bytes.into()));
+    }
+
     fn enqueue_small(&mut self, value: &Value, version: Version) {
         let has_room = |last: &BytesMut| last.len() < BUFFER_BYTES - SMALL_BYTES;
         if !matches!(self.queue.back(), Some(Queued::Encoded(last)) if has_room(last)) {

@@ -236,6 +236,7 @@ impl Engine {
             match core.world.workers.finish(finished, clock::now_ns()) {
                 Done::Job(job) => core.inbox.push(Event::JobDone(job)),
                 Done::Parsed(parsed) => core.on_parsed(*parsed),
+                Done::Encoded(encoded) => core.on_encoded(*encoded),
                 Done::Freed => {}
                 Done::Panicked => return self.fail(ServeError::Panicked { task: "worker" }),
             }

@@ -1,5 +1,5 @@
 //! The threads for long work. The node decides when its jobs run, so they never queue here: each gets an idle thread or a new one. The
-//! server's own tasks, parsing large commands and freeing large replies, use the same threads.
+//! server's own tasks, such as parsing large commands and freeing large replies, use the same threads.
 //!
 //! The main thread owns the list of idle threads. It shares no lock with a worker, which has a lower priority and could be preempted while
 //! holding one. Workers are never joined: a job does no I/O, so shutdown need not wait for it.
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use keypact_node::internal::{Job, JobId};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use crate::client::Parsed;
+use crate::client::{Encoded, Parsed};
 use crate::{Options, platform};
 
 /// Twice the usual stack of a main thread. Only the pages that are used take memory.
@@ -27,6 +27,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) enum Done {
     Job(JobId),
     Parsed(Box<Parsed>),
+    Encoded(Box<Encoded>),
     Freed,
     Panicked,
 }
@@ -129,7 +130,7 @@ impl Workers {
     /// Takes a thread back, and returns its result.
     pub(super) fn finish(&mut self, Finished { done, thread }: Finished, now_ns: u64) -> Done {
         self.idle.extend(thread.map(|thread| (thread, now_ns)));
-        if matches!(done, Done::Parsed(_) | Done::Freed) {
+        if matches!(done, Done::Parsed(_) | Done::Encoded(_) | Done::Freed) {
             self.free_slots += 1;
             self.start_waiting();
         }

@@ -75,6 +75,7 @@ impl Connection {
         if self.answered_bytes > 0 {
             self.garbage.push(Box::new(std::mem::take(&mut self.slots)));
         }
+        self.garbage.extend(self.rdb_transfer.take().map(|transfer| transfer as Box<dyn Send>));
         std::mem::take(&mut self.garbage)
     }
 
