@@ -112,7 +112,7 @@ fn a_connection_ends_its_tasks() {
 #[test]
 fn a_late_reply_cannot_reach_the_next_connection() {
     let runtime = runtime();
-    let mut clients = Clients::new(7);
+    let mut clients = Clients::new(keypact_protocol::NodeId(1), 7);
     let first = clients.insert(connection(&runtime).0);
     assert!(clients.remove(first).is_some() && clients.remove(first).is_none());
     let second = clients.insert(connection(&runtime).0);
