@@ -15,6 +15,7 @@ use keypact_resp::{Arguments, ErrorReply};
 use crate::partition::context::typed;
 use crate::store::Store;
 use crate::store::contents::LARGE_ELEMENT_BYTES;
+use crate::store::deadlines::Deadlines;
 use crate::store::garbage::MIN_DEFERRED_BYTES;
 use crate::store::slot::Slot;
 use crate::types::Kind;
@@ -29,6 +30,10 @@ const LONG_NS: f64 = 10_000_000.0;
 const MAX_NS: f64 = 600e9;
 /// Copying this many elements is short unless one of them is large.
 const FEW: usize = 8;
+/// How long after a deadline an idle leader may take to log a tick.
+const TICK_LAG_MS: u64 = 2_000;
+/// Removing up to this many expired fields fits in one turn of the main thread.
+const MANY_FIELDS: usize = 1024;
 /// How many elements an estimate inspects to learn whether a search ends early.
 pub(crate) const PROBED: usize = 256;
 
@@ -192,12 +197,26 @@ impl<'a> Meter<'a> {
         sum
     }
 
-    /// About how many keys have expired but are not yet removed.
+    /// About how many keys have expired, or have fields that have, but are not yet removed.
     pub(crate) fn expiry_backlog(&self) -> usize {
-        let deadlines = &self.store.contents.deadlines;
+        self.backlog(&self.store.contents.deadlines) + self.backlog(&self.store.contents.field_deadlines)
+    }
+
+    /// About how many entries of an index are due.
+    pub(crate) fn backlog(&self, deadlines: &Deadlines) -> usize {
         Some(deadlines.count_until(self.at_ms, PROBED))
             .filter(|count| *count < PROBED)
             .unwrap_or(deadlines.len())
+    }
+
+    /// Removing a hash's expired fields from a copy of it. A command in an entry runs later than the applied stamp, so
+    /// the next fields to expire count too if they are many.
+    pub(crate) fn expired_fields_ns(&self, slot: &Slot) -> f64 {
+        let Some(hash) = slot.expiring_hash() else { return 0.0 };
+        let next_ms = hash.deadline_after(self.at_ms).unwrap_or(self.at_ms);
+        let next = Some(hash.expired_count(next_ms.saturating_add(TICK_LAG_MS)))
+            .filter(|count| *count > MANY_FIELDS);
+        next.unwrap_or_else(|| hash.expired_count(self.at_ms)) as f64 * FIELD_DEADLINE
     }
 
     /// Checking every watched key.

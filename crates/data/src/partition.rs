@@ -10,6 +10,7 @@ use keypact_protocol::Bug;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use crate::command::Command;
+use crate::commands::hash::named_fields;
 use crate::commands::internal::{EFFECTS, STAGE, STAGED_EFFECTS};
 use crate::snapshot::{Snapshot, SnapshotMeta, records};
 use crate::store::Store;
@@ -193,26 +194,32 @@ impl Partition {
     /// read must then first commit a tick, or a reader whose clock is behind could see the key again.
     /// O(log n) if nothing expires up to `wall_ms`, which is nearly always.
     pub fn read_meets_deadline(&self, command: &Command, wall_ms: u64) -> bool {
-        let Some(after) = self.applied_stamp_ms.checked_add(1) else { return false };
-        if after > wall_ms || !self.store.contents.deadlines.any_in(after, wall_ms) {
+        if !self.has_unapplied_deadline(wall_ms) {
             return false;
         }
         if command.spec().flags.contains(Flags::KEYSPACE) || command.reads_undeclared_keys() {
             return true;
         }
-        command.keys().any(|key| {
-            self.store
-                .find(key)
-                .and_then(|slot| slot.deadline())
-                .is_some_and(|at| (after..=wall_ms).contains(&at))
+        let is_unapplied = |at_ms: u64| self.applied_stamp_ms < at_ms && at_ms <= wall_ms;
+        command.keys().filter_map(|key| self.store.find(key)).any(|slot| {
+            slot.end_ms().is_some_and(is_unapplied)
+                || slot.expiring_hash().is_some_and(|hash| match named_fields(command) {
+                    Some(mut fields) => {
+                        fields.any(|field| hash.field_deadline(field).is_some_and(is_unapplied))
+                    }
+                    None => hash.deadline_after(self.applied_stamp_ms).is_some_and(is_unapplied),
+                })
         })
     }
 
-    /// Whether any key's deadline lies after the applied stamp, at or before `wall_ms`. O(log n).
+    /// Whether any deadline may lie after the applied stamp, at or before `wall_ms`. O(log n).
     #[doc(hidden)]
     pub fn has_unapplied_deadline(&self, wall_ms: u64) -> bool {
+        let contents = &self.store.contents;
+        // Only a hash's first deadline is indexed, and it may hide later ones.
         self.applied_stamp_ms < wall_ms
-            && self.store.contents.deadlines.any_in(self.applied_stamp_ms + 1, wall_ms)
+            && (contents.deadlines.any_in(self.applied_stamp_ms + 1, wall_ms)
+                || contents.field_deadlines.first_until(wall_ms).is_some())
     }
 
     /// Whether some key, removed or not, has a deadline at or before `at_ms`. O(1) in practice.
@@ -220,11 +227,14 @@ impl Partition {
         self.next_deadline_ms().is_some_and(|deadline| deadline <= at_ms)
     }
 
-    /// The earliest deadline among keys and tokens that are not yet removed. The node commits a tick when it has passed and nothing
-    /// else is proposed; each tick removes up to 256 expired keys.
+    /// The earliest deadline among keys, fields and tokens that are not yet removed. The node commits a tick when it has passed and nothing
+    /// else is proposed; each tick removes up to 256 expired keys and 1,024 fields.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let store = &self.store;
-        [store.contents.deadlines.first(), store.tokens.next_deadline_ms()].into_iter().flatten().min()
+        [store.contents.deadlines.first(), store.next_field_deadline(), store.tokens.next_deadline_ms()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Index of the last applied entry; 0 before the first.

@@ -8,8 +8,9 @@
 
 mod bucket;
 pub(crate) mod contents;
-mod deadlines;
+pub(crate) mod deadlines;
 pub(crate) mod eviction;
+mod fields;
 pub(crate) mod garbage;
 mod journal;
 pub(crate) mod listing;
@@ -50,6 +51,8 @@ use watches::Watches;
 pub(crate) const BUCKETS: usize = 1024;
 /// XXH3 needs at least 136 bytes of secret.
 const SECRET_BYTES: usize = 192;
+/// An expiry pass removes this many fields for each key that it may remove.
+const FIELDS_PER_KEY: usize = 4;
 /// The number of entries whose cache misses are overlapped.
 pub(crate) const PREFETCH: usize = 16;
 
@@ -235,9 +238,8 @@ impl Store {
             return false;
         }
         let existed = old.as_ref().is_some_and(|old| old.is_visible(self.now_ms));
-        if old.is_some() && !existed {
-            self.local.expired += u64::from(!self.is_evaluating());
-            self.notify(Class::Expired, "expired", key);
+        if let Some(old) = old.as_ref().filter(|_| !existed) {
+            self.report_expired(old);
         }
         if kind.is_some() && !existed {
             self.notify(Class::New, "new", key);
@@ -364,10 +366,13 @@ impl Store {
         }
     }
 
-    /// Removes up to `limit` entries that have expired at `stamp_ms`, by deadline, location and key.
+    /// Removes up to `limit` entries that have expired at `stamp_ms`, by deadline, location and key, and some expired fields.
     pub(crate) fn remove_expired(&mut self, stamp_ms: u64, limit: usize) {
         self.now_ms = stamp_ms;
         self.changed |= self.watches.remove_one_expired(stamp_ms);
+        if self.contents.field_deadlines.len() > 0 {
+            self.remove_expired_fields(limit * FIELDS_PER_KEY);
+        }
         for _ in 0..limit {
             let Some((deadline, at)) = self.contents.deadlines.first_until(stamp_ms) else { return };
             let key = crate::types::join(&[self.contents.expiring(deadline, at).key()]);
@@ -405,6 +410,9 @@ impl Store {
             assert!(self.contents.find(at, slot.key()).is_some(), "an entry can be found");
             let indexed = |deadline| self.contents.deadlines.contains(deadline, at);
             assert!(slot.deadline().is_none_or(indexed), "a deadline is in the index");
+            let indexed = |deadline| self.contents.field_deadlines.contains(deadline, at);
+            assert!(slot.first_field_deadline().is_none_or(indexed), "a field deadline is in the index");
+            slot.expiring_hash().inspect(|hash| hash.assert_deadlines());
         }
         let ordered = self.scope.order.map_or(0, |_| self.contents.len());
         assert!(self.contents.ordered.len() == ordered, "a range partition indexes every key");

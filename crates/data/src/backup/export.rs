@@ -83,7 +83,8 @@ impl Partition {
                 work += record.encoded_len();
                 if owns(record.key) {
                     *keys += u64::from(!record.is_continuation());
-                    in_unix_time(record, *clock_offset_ms).encode(unsent);
+                    in_unix_time(record, *clock_offset_ms)
+                        .with_shifted_fields(-clock_offset_ms.cast_signed(), |record| record.encode(unsent));
                 }
             });
         }

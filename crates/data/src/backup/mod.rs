@@ -46,6 +46,12 @@ pub(crate) fn put_command(command: &Command, out: &mut BytesMut) {
     Record { tag: COMMAND, key: &[], value: &command.to_bytes(), number: 0 }.encode(out);
 }
 
+/// Whether an encoded record holds deadlines of hash fields.
+#[doc(hidden)]
+pub fn has_field_deadlines(record: &[u8]) -> bool {
+    record.first() == Some(&crate::snapshot::records::FIELD_DEADLINES)
+}
+
 fn parse_command(bytes: &[u8]) -> Result<Command, ErrorReply> {
     let is_allowed = |command: &Command| {
         command.id() == ONCE_RECORD || matches!(command.spec().name, "set" | "hset" | "sadd" | "pexpireat")

@@ -147,5 +147,10 @@ fn load(write: &mut Write<'_>, mut record: Record<'_>) -> Result<(), ErrorReply>
     } else {
         false
     };
-    if has_expired || record.load(write.store) { Ok(()) } else { Err(MALFORMED) }
+    let offset_ms = write.store.clock_offset_ms.cast_signed();
+    if has_expired || record.with_shifted_fields(offset_ms, |record| record.load(write.store)) {
+        Ok(())
+    } else {
+        Err(MALFORMED)
+    }
 }

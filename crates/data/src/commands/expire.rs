@@ -90,10 +90,10 @@ impl Write<'_> {
 /// The conditions after `EXPIRE key seconds`.
 #[derive(Default)]
 pub(crate) struct Conditions {
-    missing: bool,
-    present: bool,
-    greater: bool,
-    less: bool,
+    pub(super) missing: bool,
+    pub(super) present: bool,
+    pub(super) greater: bool,
+    pub(super) less: bool,
 }
 
 impl Conditions {

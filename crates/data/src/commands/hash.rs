@@ -1,6 +1,10 @@
 //! Hash commands.
 
+pub(super) mod expiry;
+mod options;
+
 use super::*;
+use crate::Command;
 use crate::extended::Extended;
 
 #[rustfmt::skip]
@@ -41,15 +45,41 @@ pub(crate) const ROWS: &[Spec] = &[
         Cost::Arguments(10.0 * TREE_READ)),
     row!(74 "hrandfield" -2, Flags::READONLY, ONE LOOK, Hash "6.2.0" "O(M log N)",
         "Picks fields at random.", "key [count [WITHVALUES]]", &[VARIES], Read(hrandfield),
-        Data(WORD, |meter| random::cost(meter, Kind::Hash))),
+        Data(WORD, |meter| Ok(random::cost(meter, Kind::Hash)? + expired_cost(meter)))),
     row!(75 "hscan" -3, Flags::READONLY, ONE LOOK, Hash "2.8.0" "O(log N + M)",
-        "Lists fields incrementally.", "key cursor [MATCH pattern] [COUNT count]",
+        "Lists fields incrementally.", "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
         &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::Hash)),
         Data(WORD, |meter| scan::collection_cost(meter, Kind::Hash))),
 ];
 
+/// The hash, which may still hold expired fields.
 fn hash<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {
     view.collection(argument(arguments, 1), Kind::Hash)
+}
+
+/// The hash without its expired fields.
+fn live_hash<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {
+    Ok(hash(view, arguments)?.without_expired(view.at_ms))
+}
+
+/// The only fields on which the reply to a read depends, among other words; `None` if it may depend on any.
+pub(crate) fn named_fields(command: &Command) -> Option<impl Iterator<Item = &[u8]>> {
+    let names_fields = matches!(
+        command.spec().name,
+        "hget" | "hmget" | "hexists" | "hstrlen" | "httl" | "hpttl" | "hexpiretime" | "hpexpiretime"
+    );
+    names_fields.then(|| command.arguments().iter().skip(2))
+}
+
+/// [`Write::edit`] for a command on one field, which is the second argument.
+fn edit_field(
+    write: &mut Write<'_>,
+    arguments: &Arguments,
+    event: &'static str,
+    change: impl FnOnce(&mut Collection<'_>) -> Reply,
+) -> Reply {
+    write.store.remove_if_expired(argument(arguments, 1), [argument(arguments, 2)].into_iter());
+    write.edit(argument(arguments, 1), Kind::Hash, event, change)
 }
 
 fn set(write: &mut Write<'_>, arguments: &Arguments, name: &str) -> Reply {
@@ -57,64 +87,72 @@ fn set(write: &mut Write<'_>, arguments: &Arguments, name: &str) -> Reply {
         return Err(wrong_arity(name));
     }
     let pair = |index| (argument(arguments, 2 + 2 * index), argument(arguments, 3 + 2 * index));
+    let fields = || arguments.iter().skip(2).step_by(2);
+    write.store.remove_if_expired(argument(arguments, 1), fields());
     write.edit(argument(arguments, 1), Kind::Hash, "hset", |hash| {
+        hash.persist_fields(fields());
         Ok(number(hash.set_fields(arguments.len() / 2 - 1, pair)))
     })
 }
 
 fn hsetnx(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (field, value) = (argument(arguments, 2), argument(arguments, 3));
-    write.edit(argument(arguments, 1), Kind::Hash, "hset", |hash| {
+    edit_field(write, arguments, "hset", |hash| {
         Ok(number(hash.field(field).is_none() && hash.set_field(field, value)))
     })
 }
 
 fn hget(view: &View<'_>, arguments: &Arguments) -> Reply {
-    Ok(hash(view, arguments)?.field(argument(arguments, 2)).map_or(Value::Null, |value| view.bulk(value)))
+    Ok(hash(view, arguments)?
+        .live_field(argument(arguments, 2), view.at_ms)
+        .map_or(Value::Null, |value| view.bulk(value)))
 }
 
 fn hmget(view: &View<'_>, arguments: &Arguments) -> Reply {
     let hash = hash(view, arguments)?;
-    let values: Vec<_> = arguments.iter().skip(2).map(|field| hash.field(field)).collect();
+    let values: Vec<_> = arguments.iter().skip(2).map(|field| hash.live_field(field, view.at_ms)).collect();
     view.check_room(values.iter().flatten().map(|value| value.len()))?;
     Ok(array(values.into_iter().map(|value| value.map_or(Value::Null, |value| view.bulk(value)))))
 }
 
 fn hdel(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.store.remove_if_expired(argument(arguments, 1), arguments.iter().skip(2));
     write.edit(argument(arguments, 1), Kind::Hash, "hdel", |hash| {
+        hash.persist_fields(arguments.iter().skip(2));
         Ok(number(hash.remove_fields(arguments.len() - 2, |index| argument(arguments, 2 + index))))
     })
 }
 
 fn hlen(view: &View<'_>, arguments: &Arguments) -> Reply {
-    Ok(number(hash(view, arguments)?.len()))
+    let hash = hash(view, arguments)?;
+    Ok(number(hash.len().saturating_sub(hash.expired_count(view.at_ms))))
 }
 
 fn hstrlen(view: &View<'_>, arguments: &Arguments) -> Reply {
-    Ok(number(hash(view, arguments)?.field(argument(arguments, 2)).map_or(0, <[u8]>::len)))
+    Ok(number(hash(view, arguments)?.live_field(argument(arguments, 2), view.at_ms).map_or(0, <[u8]>::len)))
 }
 
 fn hexists(view: &View<'_>, arguments: &Arguments) -> Reply {
-    Ok(number(hash(view, arguments)?.field(argument(arguments, 2)).is_some()))
+    Ok(number(hash(view, arguments)?.live_field(argument(arguments, 2), view.at_ms).is_some()))
 }
 
 fn hkeys(view: &View<'_>, arguments: &Arguments) -> Reply {
-    Ok(array(hash(view, arguments)?.fields().map(|(field, _)| view.bulk(field))))
+    Ok(array(live_hash(view, arguments)?.fields().map(|(field, _)| view.bulk(field))))
 }
 
 fn hvals(view: &View<'_>, arguments: &Arguments) -> Reply {
-    Ok(array(hash(view, arguments)?.fields().map(|(_, value)| view.bulk(value))))
+    Ok(array(live_hash(view, arguments)?.fields().map(|(_, value)| view.bulk(value))))
 }
 
 fn hgetall(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let hash = hash(view, arguments)?;
+    let hash = live_hash(view, arguments)?;
     view.check_range(&hash, 0..hash.len())?;
     Ok(Value::Map(hash.fields().map(|(field, value)| (view.bulk(field), view.bulk(value))).collect()))
 }
 
 fn hincrby(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (field, increment) = (argument(arguments, 2), integer_at(arguments, 3)?);
-    write.edit(argument(arguments, 1), Kind::Hash, "hincrby", |hash| {
+    edit_field(write, arguments, "hincrby", |hash| {
         let old = hash.field(field).map_or(Some(0), integer).ok_or(error("hash value is not an integer"))?;
         let sum = old.checked_add(increment).ok_or(OVERFLOW)?;
         hash.set_field(field, itoa::Buffer::new().format(sum).as_bytes());
@@ -126,7 +164,7 @@ fn hincrbyfloat(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (field, increment) =
         (argument(arguments, 2), Extended::parse(argument(arguments, 3)).ok_or(NOT_A_FLOAT)?);
     require(increment.add(Extended::ZERO).is_some(), "value is NaN or Infinity")?;
-    write.edit(argument(arguments, 1), Kind::Hash, "hincrbyfloat", |hash| {
+    edit_field(write, arguments, "hincrbyfloat", |hash| {
         let old = hash.field(field).map_or(Some(Extended::ZERO), Extended::parse);
         let sum = old.ok_or(error("hash value is not a float"))?.add(increment).ok_or(NOT_FINITE)?.to_text();
         hash.set_field(field, sum.as_bytes());
@@ -136,7 +174,7 @@ fn hincrbyfloat(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 
 fn hrandfield(view: &View<'_>, arguments: &Arguments) -> Reply {
     let (count, with_values) = random::parse_count(arguments, "withvalues")?;
-    random_fields(view, &hash(view, arguments)?, count, with_values)
+    random_fields(view, &live_hash(view, arguments)?, count, with_values)
 }
 
 pub(super) fn random_fields(
@@ -166,5 +204,13 @@ fn values_cost(meter: &Meter<'_>) -> Estimate {
 }
 
 fn whole_cost(meter: &Meter<'_>, each_ns: f64) -> Estimate {
-    Ok(cost::whole_ns(&meter.first(Kind::Hash)?, each_ns))
+    Ok(cost::whole_ns(&meter.first(Kind::Hash)?, each_ns) + expired_cost(meter))
+}
+
+/// What [`live_hash`] adds.
+fn expired_cost(meter: &Meter<'_>) -> f64 {
+    match meter.store.contents.field_deadlines.len() {
+        0 => 0.0,
+        _ => meter.each_key(1..2, |slot| meter.expired_fields_ns(slot)),
+    }
 }

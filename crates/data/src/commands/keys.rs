@@ -148,7 +148,7 @@ fn kind(view: &View<'_>, arguments: &Arguments) -> Reply {
 
 fn dbsize(view: &View<'_>, _: &Arguments) -> Reply {
     let contents = &view.store.contents;
-    Ok(number(contents.len() - contents.deadlines.count_until(view.at_ms, MAX_EXPIRED_COUNTED)))
+    Ok(number(contents.len() - contents.count_expired(view.at_ms, MAX_EXPIRED_COUNTED)))
 }
 
 /// `SYNC` and `ASYNC` mean the same: memory is always freed incrementally.
@@ -204,7 +204,9 @@ fn across_databases(_: &View<'_>, _: &Arguments) -> Reply {
 }
 
 fn dbsize_cost(meter: &Meter<'_>) -> Estimate {
-    Ok(meter.expiry_backlog().min(MAX_EXPIRED_COUNTED) as f64 * SCANNED_ITEM)
+    let counted = |deadlines| meter.backlog(deadlines).min(MAX_EXPIRED_COUNTED) as f64;
+    let contents = &meter.store.contents;
+    Ok(counted(&contents.deadlines) * SCANNED_ITEM + counted(&contents.field_deadlines) * (KEY + TREE_READ))
 }
 
 /// A paged value is shared, and any other is copied.

@@ -107,7 +107,7 @@ mod bitmap;
 mod cluster;
 pub(crate) mod expire;
 mod geo;
-mod hash;
+pub(crate) mod hash;
 mod hyperloglog;
 pub(crate) mod internal;
 pub(crate) mod key_range;
@@ -140,6 +140,7 @@ pub(crate) const FAMILIES: &[&[Spec]] = &[
     string::ROWS,
     keys::ROWS,
     hash::ROWS,
+    hash::expiry::ROWS,
     list::ROWS,
     set::ROWS,
     sorted_set::ROWS,

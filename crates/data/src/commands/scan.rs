@@ -26,13 +26,15 @@ pub(crate) struct ScanOptions<'a> {
     pub(crate) pattern: &'a [u8],
     pub(crate) count: usize,
     pub(crate) kind: Option<&'a [u8]>,
+    pub(crate) omits_values: bool,
 }
 
 impl<'a> ScanOptions<'a> {
-    /// Options start at 2 for `SCAN`, which alone takes `TYPE`, and at 3 for the scans of one key.
-    pub(crate) fn parse(arguments: &'a Arguments, from: usize) -> Result<ScanOptions<'a>, ErrorReply> {
-        let mut options = ScanOptions { pattern: b"*", count: DEFAULT_COUNT, kind: None };
-        let mut words = Words::new(arguments, from);
+    /// `of` is the type of the scanned key; `None` for `SCAN`.
+    pub(crate) fn parse(arguments: &'a Arguments, of: Option<Kind>) -> Result<ScanOptions<'a>, ErrorReply> {
+        let mut options =
+            ScanOptions { pattern: b"*", count: DEFAULT_COUNT, kind: None, omits_values: false };
+        let mut words = Words::new(arguments, if of.is_some() { 3 } else { 2 });
         while !words.is_empty() {
             if words.keyword("count", 1) {
                 options.count = usize::try_from(words.integer()?)
@@ -42,8 +44,11 @@ impl<'a> ScanOptions<'a> {
                     .min(MAX_COUNT);
             } else if let Some(pattern) = words.option("match") {
                 options.pattern = pattern;
+            } else if words.flag("novalues") {
+                require(of == Some(Kind::Hash), "NOVALUES option can only be used in HSCAN")?;
+                options.omits_values = true;
             } else {
-                options.kind = Some(words.option("type").filter(|_| from == 2).ok_or(SYNTAX)?);
+                options.kind = Some(words.option("type").filter(|_| of.is_none()).ok_or(SYNTAX)?);
             }
         }
         Ok(options)
@@ -60,7 +65,7 @@ fn page(next: u64, found: Value) -> Value {
 
 /// Visits `COUNT` entries from the cursor on. A key that exists throughout the scan is listed exactly once.
 pub(super) fn scan(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let (cursor, options) = (cursor(argument(arguments, 1))?, ScanOptions::parse(arguments, 2)?);
+    let (cursor, options) = (cursor(argument(arguments, 1))?, ScanOptions::parse(arguments, None)?);
     if cursor >= 1 << CURSOR_BITS {
         return Ok(page(0, array([])));
     }
@@ -86,7 +91,7 @@ pub(super) fn scan_collection(view: &View<'_>, arguments: &Arguments, kind: Kind
     if collection.is_empty() {
         return Ok(page(0, array([])));
     }
-    let options = ScanOptions::parse(arguments, 3)?;
+    let options = ScanOptions::parse(arguments, Some(kind))?;
     if kind == Kind::SortedSet {
         let (members, next) = collection.scan_members(cursor, options.count);
         let found = members.into_iter().filter(|(member, _)| options.matches(member));
@@ -96,8 +101,10 @@ pub(super) fn scan_collection(view: &View<'_>, arguments: &Arguments, kind: Kind
         ));
     }
     let (fields, next) = collection.scan_fields(cursor, options.count);
-    let width = if kind == Kind::Hash { 2 } else { 1 };
-    let found = fields.into_iter().filter(|(field, _)| options.matches(field));
+    let width = if kind == Kind::Hash && !options.omits_values { 2 } else { 1 };
+    let found = fields
+        .into_iter()
+        .filter(|(field, _)| options.matches(field) && !collection.has_expired(field, view.at_ms));
     Ok(page(
         next,
         array(
@@ -161,15 +168,16 @@ pub(super) fn keys_cost(meter: &Meter<'_>) -> Estimate {
 }
 
 pub(super) fn scan_cost(meter: &Meter<'_>) -> Estimate {
-    let options = ScanOptions::parse(meter.arguments, 2)?;
+    let options = ScanOptions::parse(meter.arguments, None)?;
     Ok(listing_ns(meter, options.pattern, options.count))
 }
 
 pub(super) fn collection_cost(meter: &Meter<'_>, kind: Kind) -> Estimate {
-    let (options, collection) = (ScanOptions::parse(meter.arguments, 3)?, meter.first(kind)?);
+    let (options, collection) = (ScanOptions::parse(meter.arguments, Some(kind))?, meter.first(kind)?);
     let count = if collection.is_packed() { collection.len() } else { options.count.min(collection.len()) };
     let bytes = cost::sample_ns(&collection, count, 0.0) / BYTE;
     let each_ns = 2.0 * ITEM + if kind == Kind::SortedSet { SCORE } else { 0.0 };
+    let each_ns = each_ns + if collection.deadline_count() > 0 { TREE_READ } else { 0.0 };
     Ok(count as f64 * each_ns + bytes * BYTE + cost::glob_ns(options.pattern, count, bytes))
 }
 

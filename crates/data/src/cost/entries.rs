@@ -269,7 +269,9 @@ pub(crate) fn trim_range(meter: &Meter<'_>) -> Estimate {
 pub(crate) fn export_key(meter: &Meter<'_>) -> Estimate {
     let limit = transaction::staged::STAGED_BYTES_MAX as u64;
     Ok(meter.each_key(1..2, |slot| {
-        slot.payload_bytes().min(limit) as f64 * if slot.kind() == Kind::String { BYTE } else { 4.0 * BYTE }
+        meter.expired_fields_ns(slot)
+            + slot.payload_bytes().min(limit) as f64
+                * if slot.kind() == Kind::String { BYTE } else { 4.0 * BYTE }
     }))
 }
 

@@ -23,6 +23,8 @@ pub(crate) const SCORE: f64 = 300.0;
 pub(crate) const TREE_READ: f64 = 300.0;
 /// Adding or removing an item anywhere in a large tree.
 pub(crate) const TREE_WRITE: f64 = 600.0;
+/// Setting a hash field's deadline, or removing a field that has one.
+pub(crate) const FIELD_DEADLINE: f64 = 1500.0;
 /// An item's share of sorting a large collection.
 pub(crate) const SORTED_ITEM: f64 = 400.0;
 /// Comparing a byte with an element of a glob pattern.

@@ -131,7 +131,9 @@ pub(crate) fn apply_watch(write: &mut Write<'_>, arguments: &Arguments) -> Reply
     for key in &keys {
         let at = store.locate(key);
         match store.visible(at, key, write.stamp_ms) {
-            Some(slot) => keys_deadline = keys_deadline.min(slot.deadline().unwrap_or(u64::MAX)),
+            Some(slot) => {
+                keys_deadline = keys_deadline.min(slot.deadline_after(write.stamp_ms).unwrap_or(u64::MAX))
+            }
             // Removing an already expired key later would look like a change.
             None => _ = store.replace(at, key, None),
         }

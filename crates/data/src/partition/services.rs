@@ -33,6 +33,10 @@ pub struct Statistics {
     pub tokens: u64,
     /// Their size, as counted against the table's limit.
     pub token_bytes: u64,
+    /// Hashes in which some field has an expiry.
+    pub expiring_hashes: u64,
+    /// Hash fields removed because they expired.
+    pub expired_fields: u64,
 }
 
 impl Partition {
@@ -50,13 +54,15 @@ impl Partition {
             changes: local.changes,
             tokens: self.store.tokens.records,
             token_bytes: self.store.tokens.bytes,
+            expiring_hashes: self.store.contents.field_deadlines.len() as u64,
+            expired_fields: local.expired_fields,
         }
     }
 
     /// Sets the counters of [`Statistics`] to zero.
     pub fn reset_statistics(&mut self) {
         let local = &mut self.store.local;
-        (local.hits, local.misses, local.expired, local.evicted) = Default::default();
+        (local.hits, local.misses, local.expired, local.expired_fields, local.evicted) = Default::default();
     }
 
     /// What to add to the wall clock to get stamp time, which every method of a partition uses. It is zero until an
@@ -95,9 +101,11 @@ impl Partition {
         self.store.local.classes = if published { classes } else { EventClasses::default() };
     }
 
-    /// Whether this replica collects `expired` events.
+    /// Whether this replica collects `expired` events, or `hexpired` events and has fields that expire.
     pub fn notifies_expiry(&self) -> bool {
-        self.store.local.classes.has(Class::Expired)
+        let classes = self.store.local.classes;
+        classes.has(Class::Expired)
+            || (classes.has(Class::Hash) && self.store.next_field_deadline().is_some())
     }
 
     /// Whether [`Partition::take_events`] has any.

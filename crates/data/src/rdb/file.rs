@@ -84,7 +84,7 @@ impl File {
             self.unsent.push(EXPIRY_MS);
             self.unsent.extend(deadline_ms.to_le_bytes());
         }
-        let payload = super::dump(slot, store);
+        let payload = super::dump(slot, store, 0);
         self.unsent.push(payload[0]);
         put_string(&mut self.unsent, &key);
         self.unsent.extend_from_slice(&payload[1..payload.len() - PAYLOAD_FOOTER_BYTES]);

@@ -7,6 +7,7 @@
 
 mod codec;
 pub(crate) mod file;
+mod field_deadlines;
 mod listpack;
 mod normalize;
 mod stream;
@@ -48,8 +49,12 @@ pub mod tag {
 
 type Element<'a> = Cow<'a, [u8]>;
 
-pub(crate) fn dump(slot: &Slot, store: &Store) -> Vec<u8> {
-    let (kind, value) = (slot.kind(), slot.collection());
+/// The payload of a value as it is at `at_ms`.
+pub(crate) fn dump(slot: &Slot, store: &Store, at_ms: u64) -> Vec<u8> {
+    let (kind, value) = (slot.kind(), slot.collection().without_expired(at_ms));
+    if value.deadline_count() > 0 {
+        return field_deadlines::dump(&value, store.clock_offset_ms);
+    }
     let mut out = vec![[STRING, LIST, SET, HASH, SORTED_SET, STREAM_2][kind as usize]];
     if !matches!(kind, Kind::String | Kind::Stream) {
         put_length(&mut out, value.len() as u64);
@@ -203,7 +208,7 @@ mod tests {
             partition.apply(index, 1, 0, &Command::from_parts(&parts).unwrap());
         }
         let (store, mut refused) = (&partition.store, 0);
-        let body = |slot: &_| super::verify(&super::dump(slot, store)).unwrap().to_vec();
+        let body = |slot: &_| super::verify(&super::dump(slot, store, 1)).unwrap().to_vec();
         let mut bodies: Vec<_> = store.contents.iter().map(body).collect();
         // Forms that only Redis writes: an LZF string, an intset, a quicklist.
         let foreign: [&[u8]; 3] = [

@@ -10,8 +10,8 @@ pub(super) fn info(command: &Command, partition: &Partition, database: u8) -> Va
     let keyspace = match figures.keys {
         0 => String::new(),
         keys => format!(
-            "db{database}:keys={keys},expires={},avg_ttl={}\r\n",
-            figures.expires, figures.average_ttl_ms
+            "db{database}:keys={keys},expires={},avg_ttl={},subexpiry={}\r\n",
+            figures.expires, figures.average_ttl_ms, figures.expiring_hashes
         ),
     };
     let sections = [

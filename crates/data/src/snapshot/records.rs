@@ -9,6 +9,7 @@
 //! 0x20 + kind  empty                 deadline; starts a paged collection
 //! 2, 3         packed items          rank of the first, in the collection's items (2) or index (3)
 //! 4            a section             section tag
+//! 5            packed items          as for 3, in a hash: its field deadlines, which need cluster version 3
 //! ```
 //! Items are cut into records by size alone, so equal values give equal records on every replica.
 
@@ -21,6 +22,7 @@ use crate::store::slot::{self, Paged, Slot};
 use crate::store::walk::Walk;
 use crate::store::{PREFETCH, Store};
 use crate::types::collection::Collection;
+use crate::types::expiring::shift_deadlines;
 use crate::types::{Kind, packed, tail};
 
 pub(super) const HEADER_BYTES: usize = 17;
@@ -28,6 +30,7 @@ pub(crate) const STRING: u8 = 1;
 const ITEMS: u8 = 2;
 const INDEX: u8 = 3;
 pub(crate) const SECTION: u8 = 4;
+pub(crate) const FIELD_DEADLINES: u8 = 5;
 const PACKED: u8 = 0x10;
 const PAGED: u8 = 0x20;
 
@@ -79,7 +82,16 @@ impl<'a> Record<'a> {
 
     /// Whether this adds items to an entry that an earlier record started.
     pub(crate) fn is_continuation(self) -> bool {
-        matches!(self.tag, ITEMS | INDEX)
+        matches!(self.tag, ITEMS | INDEX | FIELD_DEADLINES)
+    }
+
+    /// Passes the record on with `delta_ms` added to the field deadlines in it, if it has any.
+    pub(crate) fn with_shifted_fields<T>(self, delta_ms: i64, then: impl FnOnce(Record<'_>) -> T) -> T {
+        if self.tag == FIELD_DEADLINES && delta_ms != 0 {
+            then(Record { value: &shift_deadlines(self.value, delta_ms), ..self })
+        } else {
+            then(self)
+        }
     }
 
     /// Adds the record to a store. Returns false, with no change, if it is malformed or out of place.
@@ -109,9 +121,10 @@ impl<'a> Record<'a> {
 
     fn append_items(self, slot: &mut Slot) -> bool {
         let Some(Paged::Collection(collection)) = slot.paged_mut() else { return false };
+        let index_tag = if collection.kind() == Kind::Hash { FIELD_DEADLINES } else { INDEX };
         let Some([items, index]) = collection.trees_mut() else { return false };
         let tree = if self.tag == ITEMS { items } else { index };
-        let follows = tree.len() as u64 == self.number;
+        let follows = tree.len() as u64 == self.number && [ITEMS, index_tag].contains(&self.tag);
         if follows {
             tree.extend(packed::Reader(self.value), false);
         }
@@ -135,6 +148,7 @@ pub(crate) fn emit_record(slot: &Slot, offset: usize, emit: &mut dyn FnMut(Recor
     } else {
         let (tag, tree, rank) = match (offset - 1).checked_sub(items.len()) {
             None => (ITEMS, items, offset - 1),
+            Some(rank) if kind == Kind::Hash => (FIELD_DEADLINES, index, rank),
             Some(rank) => (INDEX, index, rank),
         };
         let mut value = Vec::new();

@@ -20,6 +20,8 @@ pub(crate) const LARGE_ELEMENT_BYTES: usize = 256 * 1024;
 pub(crate) struct Contents {
     pub(super) buckets: Vec<Bucket>,
     pub(crate) deadlines: Deadlines,
+    /// The earliest field deadline of each hash that has one.
+    pub(crate) field_deadlines: Deadlines,
     /// In a range partition, the position of every key.
     pub(crate) ordered: Tree,
     /// Key counts by a hash of the keyspace prefix. They let a fence skip the scan for nearly every unused prefix.
@@ -32,7 +34,8 @@ pub(crate) struct Contents {
 
 /// What one entry adds to [`Contents::memory_bytes`], apart from the ordered index.
 pub(crate) fn entry_bytes(slot: &Slot) -> u64 {
-    slot.payload_bytes() + ENTRY_BYTES + slot.deadline().map_or(0, |_| DEADLINE_BYTES)
+    let deadlines = u64::from(slot.deadline().is_some()) + u64::from(slot.expiring_hash().is_some());
+    slot.payload_bytes() + ENTRY_BYTES + deadlines * DEADLINE_BYTES
 }
 
 /// The size of a string, or of a collection's largest item, if that is large; otherwise 0.
@@ -54,6 +57,7 @@ impl Default for Contents {
         Contents {
             buckets: (0..BUCKETS).map(|_| Bucket::default()).collect(),
             deadlines: Deadlines::default(),
+            field_deadlines: Deadlines::default(),
             ordered: Tree::default(),
             prefix_counts: vec![0; PREFIX_CLASSES],
             len: 0,
@@ -70,7 +74,8 @@ impl Contents {
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let indexes = self.deadlines.len() as u64 * DEADLINE_BYTES + self.ordered.memory_bytes() as u64;
+        let deadlines = self.deadlines.len() + self.field_deadlines.len();
+        let indexes = deadlines as u64 * DEADLINE_BYTES + self.ordered.memory_bytes() as u64;
         self.payload_bytes + self.len as u64 * ENTRY_BYTES + indexes
     }
 
@@ -115,6 +120,26 @@ impl Contents {
         slots.find(|slot| slot.deadline() == Some(deadline)).expect("the index names an entry")
     }
 
+    /// The same for the index of field deadlines.
+    pub(super) fn with_first_field_deadline(&self, deadline: u64, at: Location) -> &Slot {
+        let mut slots = self.bucket(at.bucket.into()).iter_from(at.tag);
+        slots.find(|slot| slot.first_field_deadline() == Some(deadline)).expect("the index names an entry")
+    }
+
+    /// The number of keys that are gone at `at_ms` but not yet removed. It looks at `limit` places of each index.
+    pub(crate) fn count_expired(&self, at_ms: u64, limit: usize) -> usize {
+        let due = self.field_deadlines.iter().take_while(|(deadline, _)| *deadline <= at_ms).take(limit);
+        let hashes = due.flat_map(|(deadline, at)| {
+            let slots = self.bucket(at.bucket.into()).iter_from(at.tag);
+            slots
+                .take_while(move |slot| slot.tag() == at.tag)
+                .filter(move |slot| slot.first_field_deadline() == Some(deadline))
+        });
+        let emptied =
+            hashes.filter(|slot| !slot.is_visible(at_ms) && slot.deadline().is_none_or(|own| own > at_ms));
+        self.deadlines.count_until(at_ms, limit) + emptied.count()
+    }
+
     /// False if no key starts with `prefix`. O(1).
     pub(crate) fn may_have_prefix(&self, prefix: &[u8]) -> bool {
         prefix_class(prefix).is_none_or(|class| self.prefix_counts[class] > 0)
@@ -134,6 +159,7 @@ impl Contents {
         order: Option<KeyOrder>,
     ) -> Option<Slot> {
         let (exists, deadline) = (new.is_some(), new.as_ref().and_then(Slot::deadline));
+        let field_deadline = new.as_ref().and_then(Slot::first_field_deadline);
         let old = match new {
             None => Some(self.buckets[usize::from(at.bucket)].remove(at.tag, key)?),
             Some(slot) => {
@@ -145,6 +171,7 @@ impl Contents {
         self.payload_bytes -= old.as_ref().map_or(0, Slot::payload_bytes);
         self.large_element_bytes -= old.as_ref().map_or(0, large_element_bytes);
         self.deadlines.replace(old.as_ref().and_then(Slot::deadline), deadline, at);
+        self.field_deadlines.replace(old.as_ref().and_then(Slot::first_field_deadline), field_deadline, at);
         if exists != old.is_some() {
             self.len = if exists { self.len + 1 } else { self.len - 1 };
             let key_bytes = key.len() as u64;
@@ -171,7 +198,9 @@ impl Contents {
     ) -> Option<T> {
         let slot = self.buckets[usize::from(at.bucket)].find_mut(at.tag, key)?;
         let (bytes, large, deadline) = (slot.payload_bytes(), large_element_bytes(slot), slot.deadline());
+        let field_deadline = slot.first_field_deadline();
         let result = change(slot);
+        self.field_deadlines.replace(field_deadline, slot.first_field_deadline(), at);
         self.large_element_bytes = self.large_element_bytes - large + large_element_bytes(slot);
         self.payload_bytes = self.payload_bytes - bytes + slot.payload_bytes();
         self.deadlines.replace(deadline, slot.deadline(), at);
@@ -187,6 +216,10 @@ impl Contents {
         assert!(
             self.iter().filter_map(Slot::deadline).count() == self.deadlines.len(),
             "no deadline is left over"
+        );
+        assert!(
+            self.iter().filter_map(Slot::expiring_hash).count() == self.field_deadlines.len(),
+            "no field deadline is left over"
         );
         let sum = |size: fn(&Slot) -> u64| self.iter().map(size).sum::<u64>();
         assert!(sum(|slot| slot.key().len() as u64) == self.key_bytes, "key_bytes is the sum");

@@ -37,7 +37,7 @@ impl Garbage {
         let Some(contents) = Arc::into_inner(contents).filter(|contents| contents.len() > 0) else { return };
         let used = contents.buckets.into_iter().filter(|bucket| bucket.len() > 0);
         self.slots.extend(used.map(super::bucket::Bucket::into_slots));
-        self.deadlines.push(contents.deadlines.into_entries());
+        self.deadlines.extend([contents.deadlines.into_entries(), contents.field_deadlines.into_entries()]);
         self.trees.push(contents.ordered);
     }
 

@@ -41,6 +41,7 @@ pub(crate) struct Local {
     pub(crate) hits: Counter,
     pub(crate) misses: Counter,
     pub(crate) expired: u64,
+    pub(crate) expired_fields: u64,
     pub(crate) evicted: u64,
     /// Changes to keys since the last snapshot began.
     pub(crate) changes: u64,

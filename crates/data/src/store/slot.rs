@@ -215,10 +215,38 @@ impl Slot {
         self.deadline_ms = deadline.unwrap_or(0);
     }
 
-    /// A key is gone at its deadline.
+    /// The value, if it is a hash in which some field has a deadline.
+    #[inline]
+    pub(crate) fn expiring_hash(&self) -> Option<&Collection<'static>> {
+        match self.paged().filter(|_| self.kind() == Kind::Hash)? {
+            Paged::Collection(hash) if hash.deadline_count() > 0 => Some(hash),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn first_field_deadline(&self) -> Option<u64> {
+        self.expiring_hash()?.nth_deadline(0)
+    }
+
+    /// When the key is gone: at its deadline, or when its last field expires.
+    #[inline]
+    pub(crate) fn end_ms(&self) -> Option<u64> {
+        match self.expiring_hash().and_then(Collection::last_field_deadline) {
+            None => self.deadline(),
+            Some(last_ms) => Some(self.deadline().map_or(last_ms, |own_ms| own_ms.min(last_ms))),
+        }
+    }
+
     #[inline]
     pub(crate) fn is_visible(&self, at_ms: u64) -> bool {
-        self.deadline_ms == 0 || at_ms < self.deadline_ms
+        self.end_ms().is_none_or(|end_ms| at_ms < end_ms)
+    }
+
+    /// The first time after `at_ms` at which the key or one of its fields expires.
+    pub(crate) fn deadline_after(&self, at_ms: u64) -> Option<u64> {
+        let of_field = self.expiring_hash().and_then(|hash| hash.deadline_after(at_ms));
+        of_field.into_iter().chain(self.deadline()).min().filter(|_| self.is_visible(at_ms))
     }
 
     #[inline]

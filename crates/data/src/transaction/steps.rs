@@ -1,6 +1,6 @@
 //! Internal commands into which a command over several partitions is divided.
 //!
-//! An exported value is its Unix deadline (0 for none), followed by its snapshot records.
+//! An exported value is its Unix deadline (0 for none), followed by its snapshot records, also in Unix time.
 
 use bytes::{BufMut, BytesMut};
 use keypact_resp::{Arguments, ErrorReply, Value};
@@ -11,6 +11,7 @@ use crate::entry::{self, MALFORMED};
 use crate::events::Class;
 use crate::partition::{Reply, View, Write, argument};
 use crate::snapshot::records::{Record, emit_record};
+use crate::store::slot::Slot;
 use crate::types::{tail, u64_at};
 use crate::{Command, table};
 
@@ -31,11 +32,16 @@ pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
     let Some(slot) = view.slot(argument(arguments, 1)) else { return Ok(Value::Null) };
     let (mut out, mut next) = (BytesMut::new(), Some(0));
     out.put_u64(slot.deadline().map_or(0, |at| view.unix_ms(at).max(1)));
-    let slot = slot.clone().with_deadline(None);
+    // The receiver's clock may be behind, and must not bring expired fields back.
+    let slot = match slot.expiring_hash() {
+        Some(hash) => Slot::of_collection(slot.key(), hash.clone().without_expired(view.at_ms)),
+        None => slot.clone().with_deadline(None),
+    };
+    let offset_ms = view.store.clock_offset_ms.cast_signed();
     while let Some(offset) = next {
         next = emit_record(&slot, offset, &mut |mut record| {
             record.key = &[];
-            record.encode(&mut out);
+            record.with_shifted_fields(-offset_ms, |record| record.encode(&mut out));
         });
         if out.len() > STAGED_BYTES_MAX {
             return Err(TOO_LARGE);
@@ -59,7 +65,7 @@ pub(crate) fn apply_put(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         let mut record = Record::parse(records).ok_or(MALFORMED)?;
         records = &records[record.encoded_len()..];
         record.key = key;
-        if !record.load(store) {
+        if !record.with_shifted_fields(store.clock_offset_ms.cast_signed(), |record| record.load(store)) {
             return Err(MALFORMED);
         }
     }

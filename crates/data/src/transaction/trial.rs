@@ -2,7 +2,7 @@
 //!
 //! Each round is evaluated as scripts are, on top of the earlier rounds, and then undone. A commit replays the writes
 //! with their original time and seeds. The locks keep out every other change except expiry, so a trial is valid only
-//! until the first of its keys expires. Once it is prepared, expired keys stay until its outcome.
+//! until the first of its keys or their fields expires. Once it is prepared, expired keys stay until its outcome.
 //!
 //! ```text
 //! operations   valid until u64, Unix time of the evaluation u64, one packed effects entry per round
@@ -57,9 +57,10 @@ impl Trial {
     /// The caller must keep others from reading any of its keys.
     pub fn tolerating_expiry(partition: &Partition, stamp_ms: u64, locks: &[Lock]) -> Trial {
         let (mut trial, mut copies, mut bytes) = (Trial::new(partition, stamp_ms, &[]), Vec::new(), 0);
-        let is_soon = |at| at > stamp_ms && at - stamp_ms <= PRESERVED_WITHIN_MS;
+        let is_soon = |at: u64| at - stamp_ms <= PRESERVED_WITHIN_MS;
         for Lock { key, .. } in locks.iter().filter(|lock| lock.mode == Mode::Exclusive) {
-            if let Some(slot) = partition.store.find(key).filter(|slot| slot.deadline().is_some_and(is_soon))
+            if let Some(slot) = partition.store.find(key)
+                && slot.deadline_after(stamp_ms).is_some_and(is_soon)
                 && bytes + slot.payload_bytes() <= PRESERVED_BYTES_MAX
                 && let value @ Value::Bulk(_) = partition.read(stamp_ms, &export(key))
             {
@@ -80,8 +81,8 @@ impl Trial {
         let deadline = partition
             .store
             .find(key)
-            .and_then(|slot| slot.deadline())
-            .filter(|at| *at > self.stamp_ms && !self.preserved.contains(key));
+            .and_then(|slot| slot.deadline_after(self.stamp_ms))
+            .filter(|_| !self.preserved.contains(key));
         self.valid_until_ms = self.valid_until_ms.min(deadline.unwrap_or(u64::MAX));
     }
 
@@ -126,7 +127,8 @@ impl Trial {
     pub fn close(&mut self, partition: &Partition, effects: Option<Command>) {
         assert!(!partition.store.is_evaluating(), "a round is undone before the next");
         let Some(effects) = effects else { return };
-        if partition.store.contents.deadlines.first().is_some() {
+        let contents = &partition.store.contents;
+        if contents.deadlines.len() + contents.field_deadlines.len() > 0 {
             // A script may have written keys that it did not declare.
             let arguments = effects.arguments();
             for write in (3..arguments.len()).filter_map(|index| Command::decode(arguments.slice(index)).ok())

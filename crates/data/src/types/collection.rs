@@ -3,7 +3,7 @@
 //! | type | packed items | paged items | index |
 //! |---|---|---|---|
 //! | list | element | the same | |
-//! | hash | field, value; in insertion order | hash and field, value; sorted | |
+//! | hash | field, value; in insertion order | hash and field, value; sorted | [deadlines](super::expiring) |
 //! | set | member; integers sorted | hash and member; sorted | |
 //! | sorted set | score and member; sorted | the same | hash and member, score |
 //! | stream | never packed | id, packed fields; sorted | header and consumer groups |
@@ -102,7 +102,7 @@ impl<'a> Collection<'a> {
 
     /// Whether a key can hold this. Only a stream exists without items, by its header.
     pub(crate) fn exists(&self) -> bool {
-        !self.is_empty() || !self.index.is_empty()
+        !self.is_empty() || (!self.index.is_empty() && self.kind != Kind::Hash)
     }
 
     pub(crate) fn is_packed(&self) -> bool {
@@ -268,9 +268,14 @@ impl<'a> Collection<'a> {
         let Items::Packed { len, data } = &self.items else { return };
         let is_map = matches!(self.kind, Kind::Hash | Kind::Set);
         let max_bytes = if is_map { MAX_PACKED_BYTES } else { MAX_PACKED_SEQUENCE_BYTES };
-        if *len <= MAX_PACKED_ITEMS && data.len() <= max_bytes {
-            return;
+        if *len > MAX_PACKED_ITEMS || data.len() > max_bytes {
+            self.page();
         }
+    }
+
+    pub(super) fn page(&mut self) {
+        let Items::Packed { data, .. } = &self.items else { return };
+        let is_map = matches!(self.kind, Kind::Hash | Kind::Set);
         let mut tree = Tree::default();
         for (key, value) in Reader(data) {
             match is_map {

@@ -4,6 +4,7 @@
 //! [`tree::Tree`] once large. Snapshots, memory accounting and freeing therefore need no code per type.
 
 pub(crate) mod collection;
+pub(crate) mod expiring;
 pub(crate) mod geo;
 pub(crate) mod hyperloglog;
 pub(crate) mod map;

@@ -9,7 +9,7 @@ use keypact_resp::ErrorReply;
 
 use super::layout::{self, TABLES};
 use crate::Catalog;
-use crate::catalog::{DATABASES, RecordChange, Table, quoted};
+use crate::catalog::{DATABASES, Feature, RecordChange, Table, quoted};
 use crate::session::put;
 
 /// More than the catalog's tables can hold, counting [`ROW_BYTES`] for each row.
@@ -81,6 +81,10 @@ impl Sink for Dividing<'_> {
         let database = self.state.database;
         let missing = || ErrorReply::err(format!("database {database} has no keyspace"));
         let group = self.catalog.resolve(database, key).ok_or_else(missing)?;
+        if keypact_data::backup::has_field_deadlines(record) && !self.catalog.supports(Feature::FieldExpiry) {
+            let key = quoted(key);
+            return Err(ErrorReply::err(format!("fields of {key} have an expiry; upgrade all nodes first")));
+        }
         if !layout::is_gossip(self.catalog, group) {
             self.shares.records.entry(group).or_default().extend_from_slice(record);
             return Ok(());

@@ -74,6 +74,8 @@ features! {
     StagedOperations = 3,
     /// Marks in the write-ahead log, and the labels of the checkpoints that they follow.
     LogMarks = 3,
+    /// The records of snapshots and backups that hold the deadlines of hash fields.
+    FieldExpiry = 3,
 }
 
 impl Feature {

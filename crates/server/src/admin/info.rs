@@ -187,6 +187,8 @@ fn stats(info: &mut Info<'_>) {
     for (name, count) in names.into_iter().zip(key_counters(&core.node)) {
         info.put(name, &count);
     }
+    let expired_fields = core.node.partition_statistics().map(|(_, figures)| figures.expired_fields);
+    info.put("expired_subkeys", &expired_fields.sum::<u64>());
     let sessions = core.node.session_stats();
     info.put("pubsub_channels", &sessions.pubsub_channels);
     info.put("pubsub_patterns", &sessions.pubsub_patterns);
@@ -260,18 +262,23 @@ fn cluster(info: &mut Info<'_>) {
 
 fn keyspace(info: &mut Info<'_>) {
     let node = &info.core.node;
-    let ttls: BTreeMap<u64, u64> =
-        node.partition_statistics().map(|(group, figures)| (group.0, figures.average_ttl_ms)).collect();
-    let mut databases: BTreeMap<u8, (u64, u64, u128)> = BTreeMap::new();
+    let statistics: BTreeMap<u64, _> =
+        node.partition_statistics().map(|(group, figures)| (group.0, figures)).collect();
+    let mut databases: BTreeMap<u8, (u64, u64, u128, u64)> = BTreeMap::new();
     for replica in node.replica_reports(info.core.context).into_iter().filter(|replica| replica.keys > 0) {
-        let (keys, expires, ttl_sum) = databases.entry(replica.database).or_default();
+        let (keys, expires, ttl_sum, hashes) = databases.entry(replica.database).or_default();
+        let figures = statistics.get(&replica.group).copied().unwrap_or_default();
         *keys += replica.keys;
         *expires += replica.expires;
-        *ttl_sum += u128::from(replica.expires) * u128::from(*ttls.get(&replica.group).unwrap_or(&0));
+        *ttl_sum += u128::from(replica.expires) * u128::from(figures.average_ttl_ms);
+        *hashes += figures.expiring_hashes;
     }
-    for (database, (keys, expires, ttl_sum)) in databases.into_iter().filter(|(database, _)| *database < 16) {
+    for (database, (keys, expires, ttl_sum, hashes)) in
+        databases.into_iter().filter(|(database, _)| *database < 16)
+    {
         let average = ttl_sum / u128::from(expires.max(1));
-        info.put(&format!("db{database}"), &format_args!("keys={keys},expires={expires},avg_ttl={average}"));
+        let line = format!("keys={keys},expires={expires},avg_ttl={average},subexpiry={hashes}");
+        info.put(&format!("db{database}"), &line);
     }
 }
 

@@ -5,7 +5,7 @@ use crate::rdb;
 
 pub(super) fn dump(view: &View<'_>, arguments: &Arguments) -> Reply {
     let slot = view.slot(argument(arguments, 1)).filter(|slot| view.charge(slot.payload_bytes() as usize));
-    Ok(slot.map_or(Value::Null, |slot| Value::bulk(rdb::dump(slot, view.store))))
+    Ok(slot.map_or(Value::Null, |slot| Value::bulk(rdb::dump(slot, view.store, view.at_ms))))
 }
 
 #[derive(Default)]
@@ -66,7 +66,12 @@ pub(super) fn dump_cost(meter: &Meter<'_>) -> Estimate {
             let value = slot.collection();
             let pending = if kind == Kind::Stream { value.total_pending() } else { 0 };
             let items = value.len() as f64 * if kind == Kind::Stream { 3.0 * ITEM } else { SCANNED_ITEM };
-            items + pending as f64 * TREE_READ + value.bytes_in(0..value.len()) as f64 * PAYLOAD_BYTE
+            let deadlines = value.deadline_count().min(1) * value.len();
+            meter.expired_fields_ns(slot)
+                + deadlines as f64 * TREE_READ
+                + items
+                + pending as f64 * TREE_READ
+                + value.bytes_in(0..value.len()) as f64 * PAYLOAD_BYTE
         }
     }))
 }

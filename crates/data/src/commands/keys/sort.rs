@@ -66,7 +66,7 @@ fn look_up<'a>(view: &View<'a>, pattern: &[u8], element: &'a [u8]) -> Result<Fou
             view.slot(&key).and_then(|slot| match (slot.kind(), arrow) {
                 (Kind::String, None) => Some(slot.text().whole()),
                 (Kind::Hash, Some(arrow)) => {
-                    Some(slot.collection().field(&rest[arrow + 2..])?.to_vec().into())
+                    Some(slot.collection().live_field(&rest[arrow + 2..], view.at_ms)?.to_vec().into())
                 }
                 _ => None,
             })

@@ -135,13 +135,14 @@ pub(super) fn scan(call: &mut Call<'_, '_>, section: Section) -> Reply {
     if call.edit.items().kind(key).is_none() {
         return keys::scan_reply(0, found);
     }
-    let options = ScanOptions::parse(call.command.arguments(), 3)?;
+    let kind = if section == Section::Hash { crate::types::Kind::Hash } else { crate::types::Kind::Set };
+    let options = ScanOptions::parse(call.command.arguments(), Some(kind))?;
     let cells =
         call.edit.items().fields(key, section, cursor).map(|entry| (entry.order.1, entry.item.cell()));
     let next = keys::page(cells, options.count, |cell| {
         if keys::matches(options.pattern, cell.field) {
             found.push(call.bulk(cell.field));
-            found.extend((section == Section::Hash).then(|| call.value(cell)));
+            found.extend((section == Section::Hash && !options.omits_values).then(|| call.value(cell)));
         }
     });
     keys::scan_reply(next, found)

@@ -122,6 +122,8 @@ pub(super) fn reason(spec: &Spec) -> &'static str {
     match (spec.name, spec.family()) {
         ("setnx" | "msetnx" | "hsetnx" | "renamenx" | "watch" | "once", _) => CONDITIONAL,
         ("incrbyfloat" | "hincrbyfloat", _) => "Only integer counters are merged.",
+        ("hgetdel", _) => "Use HMGET and HDEL.",
+        (_, Family::Hash) => "Only whole keys expire.",
         ("wait", _) => "Set the keyspace's ACKS instead.",
         ("keyrange", _) => "It needs range partitioning.",
         (_, Family::Scripting) => "A script needs a single order of writes.",

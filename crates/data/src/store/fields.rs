@@ -1,0 +1,96 @@
+//! Removing the expired fields of hashes.
+//!
+//! No result depends on when this happens, since commands treat an expired field as missing.
+
+use super::slot::{Paged, Slot};
+use super::{FIELDS_PER_KEY, Location, Store};
+use crate::events::Class;
+use crate::types::collection::Collection;
+use crate::types::join;
+
+impl Store {
+    /// The earliest deadline of a field that may be removed. None may during a split, whose cursor counts fields.
+    #[inline]
+    pub(crate) fn next_field_deadline(&self) -> Option<u64> {
+        self.contents.field_deadlines.first().filter(|_| !self.scope.splitting)
+    }
+
+    /// Removes up to `limit` fields that have expired. Each hash counts as at least [`FIELDS_PER_KEY`], and one that
+    /// has no other fields as no more.
+    pub(super) fn remove_expired_fields(&mut self, mut limit: usize) {
+        let now_ms = self.now_ms;
+        while limit > 0
+            && !self.scope.splitting
+            && let Some((deadline, at)) = self.contents.field_deadlines.first_until(now_ms)
+        {
+            let slot = self.contents.with_first_field_deadline(deadline, at);
+            let (key, is_visible) = (join(&[slot.key()]), slot.is_visible(now_ms));
+            if self.transactions.pins(&key) {
+                return;
+            }
+            let removed = match is_visible {
+                true => self.expire_fields(at, &key, |hash| hash.remove_expired(now_ms, limit)),
+                false => self.replace(at, &key, None).into(),
+            };
+            limit = limit.saturating_sub(removed.max(FIELDS_PER_KEY));
+        }
+    }
+
+    /// Removes those of `fields` that have expired, so that a write finds them missing.
+    #[inline]
+    pub(crate) fn remove_if_expired<'f>(&mut self, key: &[u8], fields: impl Iterator<Item = &'f [u8]>) {
+        let now_ms = self.now_ms;
+        if self.contents.field_deadlines.first_until(now_ms).is_none() {
+            return;
+        }
+        let at = self.locate(key);
+        let hash = self.visible(at, key, now_ms).and_then(Slot::expiring_hash);
+        let Some(hash) = hash.filter(|hash| hash.expired_count(now_ms) > 0) else { return };
+        let expired: Vec<&[u8]> = fields.filter(|field| hash.has_expired(field, now_ms)).collect();
+        if !expired.is_empty() {
+            self.expire_fields(at, key, |hash| {
+                expired.iter().filter(|field| hash.delete_field(field)).count()
+            });
+        }
+    }
+
+    /// Lets `remove` take expired fields from a hash that has others, and returns how many it took. This is not an access.
+    /// It does not end watches either: a registration ends by itself at the first deadline that follows it.
+    fn expire_fields(
+        &mut self,
+        at: Location,
+        key: &[u8],
+        remove: impl FnOnce(&mut Collection<'static>) -> usize,
+    ) -> usize {
+        if self.must_save(at, key) {
+            self.save(at, key, self.contents.find(at, key).cloned());
+        }
+        let removed = self.contents.modify(at, key, |slot| {
+            let Some(Paged::Collection(hash)) = slot.paged_mut() else { return 0 };
+            let count = remove(hash);
+            hash.take_changed();
+            count
+        });
+        let (count, watches) = (removed.unwrap_or(0), core::mem::take(&mut self.watches));
+        self.mark_changed(key, None);
+        self.watches = watches;
+        self.report_expired_fields(key, count);
+        count
+    }
+
+    fn report_expired_fields(&mut self, key: &[u8], count: usize) {
+        self.local.expired_fields += if self.is_evaluating() { 0 } else { count as u64 };
+        self.notify(Class::Hash, "hexpired", key);
+    }
+
+    /// Counts and announces the removal of an entry that had expired, by its own deadline or by its last field's.
+    pub(super) fn report_expired(&mut self, old: &Slot) {
+        if old.deadline().is_some_and(|deadline| deadline <= self.now_ms) {
+            self.local.expired += u64::from(!self.is_evaluating());
+            self.notify(Class::Expired, "expired", old.key());
+        } else {
+            self.report_expired_fields(old.key(), old.collection().len());
+            self.notify(Class::Generic, "del", old.key());
+        }
+    }
+}
