@@ -1,15 +1,16 @@
-//! Commands and internal entries of transactions across partitions: ids 768 to 799.
+//! Commands and internal entries of transactions across partitions: ids 768 to 799, and 1552.
 
 use super::internal::internal;
 use super::*;
 use crate::cost::entries;
-use crate::transaction::{state, steps};
+use crate::transaction::{fields, state, steps};
 
 pub(crate) const REQUEST: CommandId = CommandId(780);
 pub(crate) const RECORDS: CommandId = CommandId(781);
 pub(crate) const EXPORT_KEY: CommandId = CommandId(782);
 pub(crate) const PUT_KEY: CommandId = CommandId(783);
 pub(crate) const PROBE: CommandId = CommandId(784);
+pub(crate) const PUT_FIELDS: CommandId = CommandId(1552);
 
 const INSPECT: Flags = Flags::STALE.and(Flags::NOSCRIPT).and(Flags::NO_MULTI);
 
@@ -29,5 +30,7 @@ pub(crate) const ROWS: &[Spec] = &[
     internal(EXPORT_KEY, "entry-export-key", 2, Flags::READONLY, ONE, Read(steps::read_export),
         Data(WORD, entries::export_key)),
     internal(PUT_KEY, "entry-put-key", 4, Flags::WRITE, ONE, Mutate(steps::apply_put), Data(WORD, entries::put_key)),
+    internal(PUT_FIELDS, "entry-put-fields", 3, Flags::WRITE, ONE, Mutate(fields::apply_put_fields),
+        Data(WORD, entries::put_fields)),
     internal(PROBE, "entry-probe", 3, Flags::WRITE, ONE, Mutate(steps::apply_probe), Data(KEY, entries::carrier)),
 ];

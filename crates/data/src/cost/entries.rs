@@ -281,6 +281,10 @@ pub(crate) fn put_key(meter: &Meter<'_>) -> Estimate {
     Ok(drops_keys(meter)? + if is_string { 0.0 } else { records.len() as f64 * LOADED_BYTE })
 }
 
+pub(crate) fn put_fields(meter: &Meter<'_>) -> Estimate {
+    Ok(crate::types::packed::count(meter.argument(2)).unwrap_or(0) as f64 * FIELD_DEADLINE)
+}
+
 pub(crate) fn restore_check(meter: &Meter<'_>) -> Estimate {
     Ok(meter.expiry_backlog() as f64 * SCANNED_KEY)
 }

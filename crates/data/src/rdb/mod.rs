@@ -6,8 +6,8 @@
 //! The public items are shared with `keypact import`.
 
 mod codec;
-pub(crate) mod file;
 mod field_deadlines;
+pub(crate) mod file;
 mod listpack;
 mod normalize;
 mod stream;

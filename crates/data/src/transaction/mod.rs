@@ -8,6 +8,7 @@
 //! | [`Trial`] | evaluates a partition's share at its leader, without changing the data |
 //! | [`Record`], [`records_entry`] | the two-phase commit records in a partition's log |
 
+pub(crate) mod fields;
 mod locks;
 mod program;
 mod request;

@@ -6,7 +6,7 @@ use bytes::{BufMut, BytesMut};
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use super::staged::STAGED_BYTES_MAX;
-use crate::commands::txn::{EXPORT_KEY, PROBE, PUT_KEY};
+use crate::commands::txn::{EXPORT_KEY, PROBE, PUT_FIELDS, PUT_KEY};
 use crate::entry::{self, MALFORMED};
 use crate::events::Class;
 use crate::partition::{Reply, View, Write, argument};
@@ -101,5 +101,5 @@ pub(crate) fn apply_probe(write: &mut Write<'_>, arguments: &Arguments) -> Reply
 
 /// Whether the command is one of this module's.
 pub(crate) fn is_step(command: &Command) -> bool {
-    matches!(command.id(), EXPORT_KEY | PUT_KEY | PROBE)
+    matches!(command.id(), EXPORT_KEY | PUT_KEY | PUT_FIELDS | PROBE)
 }

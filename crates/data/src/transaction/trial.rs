@@ -34,7 +34,7 @@ pub struct Trial {
     stamp_ms: u64,
     unix_ms: u64,
     valid_until_ms: u64,
-    /// Keys whose values the first round restores, in case they expire.
+    /// Keys whose values or fields the first round restores, in case they expire.
     preserved: BTreeSet<Bytes>,
 }
 
@@ -57,18 +57,27 @@ impl Trial {
     /// The caller must keep others from reading any of its keys.
     pub fn tolerating_expiry(partition: &Partition, stamp_ms: u64, locks: &[Lock]) -> Trial {
         let (mut trial, mut copies, mut bytes) = (Trial::new(partition, stamp_ms, &[]), Vec::new(), 0);
-        let is_soon = |at: u64| at - stamp_ms <= PRESERVED_WITHIN_MS;
+        let soon_ms = stamp_ms.saturating_add(PRESERVED_WITHIN_MS);
         for Lock { key, .. } in locks.iter().filter(|lock| lock.mode == Mode::Exclusive) {
-            if let Some(slot) = partition.store.find(key)
-                && slot.deadline_after(stamp_ms).is_some_and(is_soon)
+            let Some(slot) = partition.store.find(key).filter(|slot| slot.is_visible(stamp_ms)) else {
+                continue;
+            };
+            let copy = if slot.end_ms().is_some_and(|end_ms| end_ms <= soon_ms)
                 && bytes + slot.payload_bytes() <= PRESERVED_BYTES_MAX
                 && let value @ Value::Bulk(_) = partition.read(stamp_ms, &export(key))
             {
-                let copy = put(key, &value, "").to_bytes();
-                bytes += copy.len() as u64;
-                copies.push(copy);
-                trial.preserved.insert(key.clone());
-            }
+                put(key, &value, "").to_bytes()
+            } else if bytes < PRESERVED_BYTES_MAX
+                && let Some((copy, valid_until_ms)) = super::fields::preserve(slot, stamp_ms, soon_ms)
+            {
+                trial.valid_until_ms = trial.valid_until_ms.min(valid_until_ms);
+                copy.to_bytes()
+            } else {
+                continue;
+            };
+            bytes += copy.len() as u64;
+            copies.push(copy);
+            trial.preserved.insert(key.clone());
         }
         trial.close(
             partition,

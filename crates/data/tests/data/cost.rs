@@ -126,6 +126,7 @@ fn node_cases(size: usize) -> Vec<(Partition, Command)> {
         (staging, of_row("entry-staged-effects", &[&header])),
         (list(), export),
         (list(), of_row("entry-put-key", &[b"new", exported.as_bytes().expect("the key exists"), b""])),
+        (list(), of_row("entry-put-fields", &[b"hash", &[0, 0].repeat(size)])),
         (list(), of_row("entry-probe", &[b"list", &sort])),
         (answered, once::expire_replies(1)),
     ]

@@ -41,6 +41,7 @@ fn normalize(name: &str, mut reply: Value) -> Value {
         "KEYS" | "HKEYS" | "HVALS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" => sort(&mut reply, 1),
         "HGETALL" => sort(&mut reply, 2),
         "SCAN" | "SSCAN" => children(&mut reply).into_iter().for_each(|part| sort(part, 1)),
+        "HSCAN NOVALUES" => children(&mut reply).into_iter().for_each(|part| sort(part, 1)),
         "HSCAN" | "ZSCAN" => children(&mut reply).into_iter().for_each(|part| sort(part, 2)),
         _ => {}
     }
@@ -165,13 +166,15 @@ fn compare(
             replica.apply(&command)
         });
         let ours = as_received(ours, resp3);
-        let theirs = (normalize(&words[0], ask(redis, &words, &ours)), events(subscriber));
+        let omits_values = words[0] == "HSCAN" && words.iter().any(|word| word == "NOVALUES");
+        let name = if omits_values { "HSCAN NOVALUES" } else { &words[0] };
+        let theirs = (normalize(name, ask(redis, &words, &ours)), events(subscriber));
         let our_events = replica
             .partition
             .take_events()
             .into_iter()
             .map(|event| format!("{} {}", event.name.replace("spop", "srem"), event.key.escape_ascii()));
-        let ours = (normalize(&words[0], ours), our_events.collect());
+        let ours = (normalize(name, ours), our_events.collect());
         // Cursors are each server's own, so only whole scans can be compared.
         let partial_scan = words[0].ends_with("SCAN")
             && !words.join(" ").contains(" 0 COUNT 60000")

@@ -33,7 +33,10 @@ pub(crate) fn seeds(count: u64) -> Range<u64> {
 
 /// The templates of each section whose heading names `control`, or of all sections.
 pub(crate) fn sections(control: Option<Control>) -> Vec<Vec<&'static str>> {
-    let sections = include_str!("workload.txt").split("\n== ").skip(1).map(str::lines);
+    let sections = concat!(include_str!("workload.txt"), include_str!("field_expiry.txt"))
+        .split("\n== ")
+        .skip(1)
+        .map(str::lines);
     let selected = sections.filter_map(|mut lines| {
         let heading = lines.next()?;
         control.is_none_or(|control| heading.contains(control.tag())).then(|| lines.collect())
@@ -64,7 +67,7 @@ impl Workload {
         Workload::of_sections(sections(Some(control)), seed, false)
     }
 
-    fn of_sections(families: Vec<Vec<&'static str>>, seed: u64, extreme: bool) -> Workload {
+    pub(crate) fn of_sections(families: Vec<Vec<&'static str>>, seed: u64, extreme: bool) -> Workload {
         let (focus, large) = (seed as usize % families.len(), seed as usize / families.len() % 2 == 1);
         Workload { random: ChaCha8Rng::seed_from_u64(seed), families, focus, large, extreme, stream_ms: 0 }
     }

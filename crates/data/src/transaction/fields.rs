@@ -1,0 +1,41 @@
+//! Keeps a transaction valid while fields expire in a hash that it writes. Its first write puts those fields back,
+//! so that the others find what they were evaluated against.
+
+use keypact_resp::{Arguments, Value};
+
+use crate::Command;
+use crate::commands::txn::PUT_FIELDS;
+use crate::partition::{Reply, Write, argument};
+use crate::store::slot::Slot;
+use crate::types::{Kind, packed, tail, u64_at};
+
+const PRESERVED_BYTES_MAX: usize = 256 * 1024;
+
+/// The command that puts back the first fields to expire after `stamp_ms`, up to `until_ms`, and the time from which that no
+/// longer suffices. `None` if it would hold no field.
+pub(super) fn preserve(slot: &Slot, stamp_ms: u64, until_ms: u64) -> Option<(Command, u64)> {
+    let (hash, mut fields) = (slot.expiring_hash()?, Vec::new());
+    let mut valid_until_ms = slot.end_ms().unwrap_or(u64::MAX);
+    for (field, deadline_ms) in hash.expiring_after(stamp_ms) {
+        let value = hash.field(field)?;
+        if deadline_ms > until_ms || fields.len() + field.len() + value.len() > PRESERVED_BYTES_MAX {
+            valid_until_ms = valid_until_ms.min(deadline_ms);
+            break;
+        }
+        packed::push(&mut fields, (&[&deadline_ms.to_be_bytes(), field].concat(), value));
+    }
+    (!fields.is_empty()).then(|| (Command::internal(PUT_FIELDS, &[slot.key(), &fields]), valid_until_ms))
+}
+
+pub(crate) fn apply_put_fields(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.edit(argument(arguments, 1), Kind::Hash, "", |hash| {
+        for (head, value) in packed::Reader(argument(arguments, 2)) {
+            let field = tail(head, 8);
+            if hash.field(field).is_none() {
+                hash.set_field(field, value);
+                hash.set_field_deadline(field, u64_at(head, 0));
+            }
+        }
+        Ok(Value::ok())
+    })
+}
