@@ -4,6 +4,8 @@ local native = ...
 local type, error, rawget, select, pcall, xpcall = type, error, rawget, select, pcall, xpcall
 local find, format, freeze = string.find, string.format, table.freeze
 local MAX_RESULTS, COMPILE_NS_PER_BYTE, CHECK_ONLY = 8000, 250, 0
+-- Beyond the end of every string, and the first number that overflows a position in Lua 5.1.
+local MAX_POSITION, OVERFLOW = 2 ^ 31 - 2, 2 ^ 63
 
 -- State of the current call.
 local host, protocol, registered
@@ -29,6 +31,7 @@ local env = pick(_G, [[assert error gcinfo getmetatable ipairs next pairs rawequ
     tonumber type]])
 env._G, env._VERSION = env, "Lua 5.1"
 env.bit, env.cjson, env.cmsgpack, env.struct = native.bit, native.cjson, native.cmsgpack, native.struct
+env.os = { clock = native.clock }
 
 -- Errors -------------------------------------------------------------------------------------------------
 
@@ -119,7 +122,16 @@ function env.collectgarbage(option)
     return 0
 end
 
-env.string = pick(string, "byte char len lower rep reverse sub upper")
+env.string = pick(string, "char len lower rep reverse upper")
+
+-- Positions have 32 bits in Luau and 64 in Lua 5.1. `+ 0` converts a string without the cost of a call.
+for name, slice in pairs(pick(string, "byte sub")) do
+    env.string[name] = function(text, first, last)
+        if first and first + 0 > MAX_POSITION and first + 0 < OVERFLOW then first = MAX_POSITION end
+        if last and last + 0 > MAX_POSITION and last + 0 < OVERFLOW then last = MAX_POSITION end
+        return slice(text, first, last)
+    end
+end
 
 function env.string.format(template, ...)
     if type(template) ~= "string" or not find(template, "s", 1, true) then return format(template, ...) end
@@ -134,6 +146,7 @@ end
 -- Backtracking is interruptible. A plain search and a run of one character class are not, and both can take
 -- time proportional to subject length times pattern length.
 for name, search in pairs(pick(string, "find gmatch gsub match")) do
+    local takes_position = name == "find" or name == "match"
     env.string[name] = function(subject, pattern, ...)
         if type(subject) == "string" and type(pattern) == "string" then
             local work = #subject * #pattern
@@ -141,6 +154,11 @@ for name, search in pairs(pick(string, "find gmatch gsub match")) do
                 error("pattern is too long for a subject of this size", 2)
             elseif work > 2 ^ 18 then
                 native.expect(work * 4)
+            end
+            -- Lua 5.1 moves a position beyond the end to the end.
+            local first, plain = ...
+            if takes_position and first and first + 0 > #subject + 1 and first + 0 < OVERFLOW then
+                return search(subject, pattern, #subject + 1, plain)
             end
         end
         return search(subject, pattern, ...)
@@ -161,7 +179,17 @@ env.string.gfind = env.string.gmatch
 getmetatable("").__index = env.string
 freeze(getmetatable(""))
 
-env.table = pick(table, "getn insert maxn remove")
+env.table = pick(table, "getn maxn remove")
+
+-- Lua 5.1 also shifts the elements for a position below 1.
+local insert = table.insert
+function env.table.insert(...)
+    local list, position, value = ...
+    if value ~= nil and type(list) == "table" and position and position + 0 < 1 then
+        for index = rawlen(list), math.modf(position), -1 do rawset(list, index + 1, rawget(list, index)) end
+    end
+    insert(...)
+end
 
 function env.table.concat(list, separator, first, last)
     if type(list) ~= "table" then return table.concat(list) end
@@ -199,6 +227,10 @@ local redis = {
 }
 env.redis = redis
 
+-- Valkey's name for the table, and the release of Valkey whose data commands scripts may expect.
+env.server = redis
+redis.SERVER_NAME, redis.VALKEY_VERSION, redis.VALKEY_VERSION_NUM = "valkey", "9.1.0", 0x090100
+
 function redis.call(...)
     local reply, failed = host(protocol, ...)
     if failed then error(reply) end
@@ -209,7 +241,8 @@ function redis.pcall(...) return (host(protocol, ...)) end
 
 function redis.sha1hex(...)
     if select("#", ...) ~= 1 then fail("wrong number of arguments") end
-    return native.sha1hex((...) or "")
+    local text = __text((...))
+    return native.sha1hex(type(text) == "string" and text or "")
 end
 
 function redis.status_reply(...)
@@ -232,7 +265,7 @@ function redis.setresp(...)
 end
 
 function redis.set_repl(...)
-    if select("#", ...) ~= 1 then fail("redis.set_repl() requires two arguments.") end
+    if select("#", ...) ~= 1 then fail("redis.set_repl() requires one argument.") end
     local flags = tonumber((...)) or 0
     if flags < 0 or flags > 3 then
         fail("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
@@ -246,7 +279,7 @@ function redis.debug() end
 function redis.log(level, ...)
     if select("#", ...) == 0 then fail("redis.log() requires two arguments or more.") end
     level = tonumber(level) or fail("First argument must be a number (log level).")
-    if level < 0 or level > 3 then fail("Invalid debug level.") end
+    if level < 0 or level > 3 then fail("Invalid log level.") end
     if level < redis.LOG_NOTICE then return end
     local words = {}
     for _, word in ipairs({ ... }) do words[#words + 1] = env.tostring(word) end
@@ -287,7 +320,8 @@ local function named_arguments(given)
     return entry
 end
 
-local loader = pick(redis, "log LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING REDIS_VERSION REDIS_VERSION_NUM")
+local loader = pick(redis, [[log LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING REDIS_VERSION REDIS_VERSION_NUM
+    SERVER_NAME VALKEY_VERSION VALKEY_VERSION_NUM]])
 
 function loader.register_function(...)
     if not registered then fail("redis.register_function can only be called on FUNCTION LOAD command") end
@@ -311,12 +345,13 @@ end
 
 local inputs = strict({})
 for _, library in pairs(env) do
-    if type(library) == "table" and library ~= env then freeze(library) end
+    if type(library) == "table" and library ~= env and not table.isfrozen(library) then freeze(library) end
 end
 native.seal(setmetatable(env, { __index = inputs, __metatable = freeze({}) }))
 
 -- While a library loads it sees only `redis.register_function` and `redis.log`.
-local loading = strict({ redis = native.seal(strict(loader)), __text = env.__text })
+native.seal(strict(loader))
+local loading = strict({ redis = loader, server = loader, __text = env.__text })
 local library_scope = { __index = env, __metatable = freeze({}) }
 local library_env = native.seal(setmetatable({}, library_scope))
 

@@ -46,6 +46,14 @@ fn assert_error(reply: &Value, expected: &str, source: &str) {
 }
 
 #[test]
+fn without_a_clock_os_clock_advances_alike_in_every_run() {
+    let source = "local start, n = os.clock(), 0 while os.clock() - start < 1e-4 do n = n + 1 end return n";
+    let run = || evaluate(&mut Partition::new([1; 16]), &[call(source)]).replies;
+    assert!(matches!(run()[..], [Value::Integer(100..)]));
+    assert_eq!(run(), run());
+}
+
+#[test]
 fn a_batch_changes_the_partition_only_when_its_entry_is_applied() {
     let mut partition = Partition::new([1; 16]);
     let requests = [

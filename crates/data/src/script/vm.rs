@@ -199,8 +199,12 @@ fn compile(lua: &Lua, source: &[u8], name: &str, globals: &Table) -> mlua::Resul
     if source.len() > MAX_SOURCE_BYTES {
         return Err(Error::runtime(format!("1: the source is longer than {MAX_SOURCE_BYTES} bytes")));
     }
-    let source =
+    let mut source =
         concat::rewrite(source).ok_or_else(|| Error::runtime("1: `..=` and backticks are not Lua 5.1"))?;
+    // Luau takes compiler options from comments such as `--!optimize 2`, but only before the first token.
+    if source.windows(3).any(|bytes| bytes == b"--!") {
+        source = [b"do end ", &source[..]].concat();
+    }
     // Level 0 folds no constants and calls no built-in directly, which would bypass the sandbox's versions.
     let bytecode = Compiler::new().set_optimization_level(0).compile(source)?;
     lua.load(bytecode)
@@ -252,6 +256,8 @@ fn natives(lua: &Lua, budget: &Arc<Budget>) -> mlua::Result<Table> {
     native.set("compile", lua.create_function(load)?)?;
     let shared = Arc::clone(budget);
     native.set("expect", lua.create_function(move |_: &Lua, ns: f64| shared.expect(|| ns as u64))?)?;
+    let shared = Arc::clone(budget);
+    native.set("clock", lua.create_function(move |_: &Lua, ()| Ok(shared.now_ns() as f64 / 1e9))?)?;
     let seal = |_: &Lua, table: Table| {
         table.set_readonly(true);
         Ok(table)
