@@ -24,7 +24,7 @@ static ROWS: [Spec; row_count()] = all_rows().0;
 /// The highest id of a partition command at cluster version 1.
 const LAST_VERSION_1_ID: u16 = 59;
 /// Partition commands that cluster version 3 adds are numbered from here.
-const FIRST_VERSION_3_ID: u16 = 1_536;
+pub(crate) const FIRST_VERSION_3_ID: u16 = 1_536;
 
 /// The number of a command in the table, in the log and on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

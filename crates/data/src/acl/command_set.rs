@@ -2,8 +2,8 @@
 
 use std::sync::LazyLock;
 
-use super::{RuleError, SYNTAX, has_space};
-use crate::table::{self, MAX_IDS, TABLE};
+use super::{RuleError, SYNTAX, absent, has_space};
+use crate::table::{self, FIRST_VERSION_3_ID, MAX_IDS, TABLE};
 use crate::{Command, CommandId, Flags, describe};
 
 /// The command categories, in the order of `ACL CAT`.
@@ -57,8 +57,11 @@ impl CommandSet {
             return Ok(());
         }
         if let Some(category) = name.strip_prefix('@') {
-            let index = CATEGORIES.iter().position(|known| *known == category).ok_or(UNKNOWN)?;
-            MEMBERS[index].iter().for_each(|id| self.set(*id, is_allowed));
+            match CATEGORIES.iter().position(|known| *known == category) {
+                Some(index) => MEMBERS[index].iter().for_each(|id| self.set(*id, is_allowed)),
+                None if absent::is_category(category) => {}
+                None => return Err(UNKNOWN),
+            }
         } else {
             self.apply_command(is_allowed, &name)?;
         }
@@ -74,27 +77,42 @@ impl CommandSet {
         Ok(())
     }
 
-    fn apply_command(&mut self, is_allowed: bool, name: &str) -> Result<(), RuleError> {
-        let (name, rest) = name.split_once('|').map_or((name, None), |(name, rest)| (name, Some(rest)));
-        let spec = table::find(name.as_bytes()).ok_or(UNKNOWN)?;
-        match (rest, spec.flags.contains(Flags::CONTAINER)) {
-            (None, false) => self.set(spec.id, is_allowed),
-            (None, true) => spec.subcommands().chain([spec]).for_each(|row| self.set(row.id, is_allowed)),
+    fn apply_command(&mut self, is_allowed: bool, full_name: &str) -> Result<(), RuleError> {
+        let (name, rest) = split_name(full_name);
+        let spec = table::find(name.as_bytes());
+        let is_container = match spec {
+            Some(spec) => spec.flags.contains(Flags::CONTAINER),
+            None if absent::is_command(name) => absent::has_subcommands(name),
+            None => return Err(UNKNOWN),
+        };
+        match (rest, is_container) {
+            (None, false) => spec.iter().for_each(|spec| self.set(spec.id, is_allowed)),
+            (None, true) => {
+                let rows = spec.into_iter().flat_map(|spec| spec.subcommands().chain([spec]));
+                rows.for_each(|row| self.set(row.id, is_allowed));
+            }
             (Some(word), _) if is_allowed && (word.is_empty() || has_space(word.as_bytes())) => {
                 return Err(SYNTAX);
             }
             (Some(word), true) if is_allowed && word.contains('|') => {
                 return Err("Allowing first-arg of a subcommand is not supported");
             }
-            (Some(word), true) => {
-                self.set(table::find_subcommand(name, word.as_bytes()).ok_or(UNKNOWN)?.id, is_allowed)
-            }
+            (Some(word), true) => match table::find_subcommand(name, word.as_bytes()) {
+                Some(row) => self.set(row.id, is_allowed),
+                None if absent::is_command(full_name) => {}
+                None => return Err(UNKNOWN),
+            },
             (Some(word), false) if is_allowed && !word.contains('|') => {
-                self.first_arguments.push((spec.id, word.to_owned()))
+                self.first_arguments.extend(spec.map(|spec| (spec.id, word.to_owned())))
             }
             (Some(_), false) => return Err(UNKNOWN),
         }
         Ok(())
+    }
+
+    /// A rule that nodes of cluster version 2 cannot parse, because they do not know its name.
+    pub(super) fn version_3_rule(&self) -> Option<&str> {
+        self.rules.iter().map(String::as_str).find(|rule| !is_known_to_version_2(&rule[1..]))
     }
 
     fn set(&mut self, id: CommandId, is_allowed: bool) {
@@ -107,4 +125,21 @@ impl CommandSet {
         let start = if self.starts_full { "+@all" } else { "-@all" };
         self.rules.iter().fold(start.to_owned(), |text, rule| text + " " + rule)
     }
+}
+
+/// The command, and its subcommand or first argument.
+fn split_name(name: &str) -> (&str, Option<&str>) {
+    name.split_once('|').map_or((name, None), |(name, rest)| (name, Some(rest)))
+}
+
+fn is_known_to_version_2(full_name: &str) -> bool {
+    if let Some(category) = full_name.strip_prefix('@') {
+        return !absent::is_category(category);
+    }
+    let (name, rest) = split_name(full_name);
+    let row = table::find(name.as_bytes()).and_then(|spec| match rest {
+        Some(word) if spec.flags.contains(Flags::CONTAINER) => table::find_subcommand(name, word.as_bytes()),
+        _ => Some(spec),
+    });
+    row.is_some_and(|row| row.id.0 < FIRST_VERSION_3_ID && !absent::is_command(row.name))
 }

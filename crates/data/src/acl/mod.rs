@@ -3,6 +3,7 @@
 //! The client's node checks each command before it runs. A script is checked again at every `redis.call`, against
 //! the [`Caller`] that travels with it.
 
+mod absent;
 mod caller;
 mod command_set;
 mod selector;

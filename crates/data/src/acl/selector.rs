@@ -35,6 +35,8 @@ impl Selector {
             (b"resetkeys", _) => self.keys.clear(),
             (b"allchannels" | b"&*", _) => self.channels = vec![b"*".to_vec()],
             (b"resetchannels", _) => self.channels.clear(),
+            // Valkey 9.1 writes this into every user. Its rules that restrict databases are refused.
+            (b"alldbs", _) => {}
             (b"allcommands", _) => self.commands.apply(true, b"@all")?,
             (b"nocommands", _) => self.commands.apply(false, b"@all")?,
             (_, [sign @ (b'+' | b'-'), name @ ..]) => self.commands.apply(*sign == b'+', name)?,
@@ -76,6 +78,10 @@ impl Selector {
 
     fn has_all_channels(&self) -> bool {
         self.channels == [b"*"]
+    }
+
+    pub(super) fn version_3_rule(&self) -> Option<&str> {
+        self.commands.version_3_rule()
     }
 
     pub(super) fn is_unrestricted(&self) -> bool {

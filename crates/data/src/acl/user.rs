@@ -164,6 +164,12 @@ impl User {
         &self.permissions
     }
 
+    /// A rule that makes the user's record unreadable to nodes of cluster version 2.
+    #[doc(hidden)]
+    pub fn version_3_rule(&self) -> Option<&str> {
+        self.permissions.selectors().find_map(Selector::version_3_rule)
+    }
+
     fn login_rules(&self) -> String {
         let hashes = self.passwords.iter().map(|hash| format!("#{}", hash.escape_ascii()));
         self.flags().map(str::to_owned).chain(hashes).collect::<Vec<_>>().join(" ")

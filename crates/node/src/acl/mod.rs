@@ -114,8 +114,9 @@ fn set_user(catalog: &Catalog, command: &Command) -> Plan {
         }
         None => User::new(name, catalog.table_revision(Table::Users))?,
     };
-    let record = user.with_rules(&mut command.arguments().iter().skip(3))?.encode();
-    Ok((vec![unchanged(catalog, name), put(Table::Users, name, &record)], Value::ok()))
+    let user = user.with_rules(&mut command.arguments().iter().skip(3))?;
+    catalog.check_user(&user)?;
+    Ok((vec![unchanged(catalog, name), put(Table::Users, name, &user.encode())], Value::ok()))
 }
 
 fn delete_users(catalog: &Catalog, command: &Command) -> Plan {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use keypact_data::acl::User;
 use keypact_data::backup::{Reader, Sink};
 use keypact_data::{Command, Family};
 use keypact_protocol::GroupId;
@@ -68,6 +69,11 @@ impl Sink for Dividing<'_> {
     fn row(&mut self, table: u64, key: &[u8], value: &[u8]) -> Result<(), ErrorReply> {
         let table: Table =
             *TABLES.get(table as usize).ok_or(ErrorReply::err("the backup has an unknown table"))?;
+        if table == Table::Users
+            && let Some(user) = User::decode(value)
+        {
+            self.catalog.check_user(&user)?;
+        }
         let size = key.len() + value.len() + ROW_BYTES;
         self.state.rows_bytes += size;
         if self.state.rows_bytes > ROWS_BYTES_MAX {

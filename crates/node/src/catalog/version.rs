@@ -6,6 +6,9 @@
 //! The version never falls, but nodes learn of a rise at different times. A receiver must accept what a feature sends even if its own
 //! catalog is behind, and applying a data entry must never depend on the local catalog's version: the proposer decides, and logs it.
 
+use keypact_data::acl::User;
+use keypact_resp::ErrorReply;
+
 use super::Catalog;
 use crate::Member;
 
@@ -72,6 +75,8 @@ features! {
     CommandsInParts = 3,
     /// Entries that stage a transaction's writes in parts, and the snapshot section that holds those.
     StagedOperations = 3,
+    /// ACL rules that name commands and categories which version 2 lacks.
+    LaterAclNames = 3,
     /// Marks in the write-ahead log, and the labels of the checkpoints that they follow.
     LogMarks = 3,
     /// The records of snapshots and backups that hold the deadlines of hash fields.
@@ -108,6 +113,20 @@ impl Catalog {
     #[inline]
     pub(crate) fn supports(&self, feature: Feature) -> bool {
         feature.is_in(self.version())
+    }
+
+    /// Refuses a user whose record some member could not parse. That member would treat the user as off.
+    pub(crate) fn check_user(&self, user: &User) -> Result<(), ErrorReply> {
+        match user.version_3_rule().filter(|_| !self.supports(Feature::LaterAclNames)) {
+            Some(rule) => Err(ErrorReply::new(
+                "UNSUPPORTED",
+                format!(
+                    "the ACL rule '{}' needs cluster version 3: upgrade all nodes first",
+                    rule.escape_debug()
+                ),
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Applies [`Update::RaiseVersion`](super::Update::RaiseVersion).

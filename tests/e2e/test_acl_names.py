@@ -1,0 +1,81 @@
+"""ACL rules that name what Keypact lacks, or what it gained after a user was stored."""
+
+import os
+
+import pytest
+from harness import BINARY, Error, keypact, wait_for
+from reference_servers import REDIS_8, VALKEY, reference_server
+
+MISTAKES = "-nosuch +@nosuch -module|nosuch +module|load|x -debug|sleep -cluster|nosuch +debug| +module| -migratex"
+
+
+@pytest.mark.parametrize("program", [REDIS_8, VALKEY])
+def test_every_name_of_the_server_is_accepted_and_kept(node, tmp_path, program):
+    with reference_server(program, tmp_path) as theirs, node.connect() as ours:
+        names = [name.lower() for name in theirs("COMMAND", "LIST")] + [b"@" + name for name in theirs("ACL", "CAT")]
+        # A rule for a container replaces those for its subcommands.
+        names.sort()
+        for start, sign in [(b"+@all", b"-"), (b"-@all", b"+")]:
+            rules = [start, *(sign + name for name in names)]
+            assert ours("ACL", "SETUSER", "u", *rules) == "OK"
+            assert ours("ACL", "GETUSER", "u")[5].split() == rules
+        for rule in [*MISTAKES.split(), "+debug|sleep", "-MODULE|Load"]:
+            replies = [isinstance(side("ACL", "SETUSER", "v", rule), Error) for side in (ours, theirs)]
+            assert replies[0] == replies[1], rule
+
+
+def test_valkeys_restriction_to_databases_is_refused(node):
+    assert node("ACL", "SETUSER", "u", "alldbs", "(alldbs +get)", "-@json", "+ft.search") == "OK"
+    assert all("Syntax error" in node("ACL", "SETUSER", "u", rule) for rule in ["db=1", "resetdbs"])
+
+
+def allowed(connection, user, name):
+    arity = connection("COMMAND", "INFO", name)[0][1]
+    words = name.split(b"|")
+    reply = connection("ACL", "DRYRUN", user, *words, *["1"] * (abs(arity) - len(words)))
+    return not (isinstance(reply, bytes) and b"to run the" in reply)
+
+
+STORED = {
+    "all": "+@all -keys",
+    "safe": "+@all -@dangerous",
+    "reader": "+@read",
+    "hashes": "+@hash -@write +hset",
+    "fast": "+@fast +@connection -@stream",
+    "containers": "+client +memory +cluster -client|kill",
+}
+
+
+def test_users_during_and_after_an_upgrade(make_cluster, tmp_path):
+    old, new = nodes = make_cluster(2, binary=os.environ["KEYPACT_RELEASE_9c97376"]).nodes
+    for user, rules in STORED.items():
+        assert old("ACL", "SETUSER", user, "on", "nopass", "~*", "&*", *rules.split()) == "OK"
+    released = set(old("COMMAND", "LIST"))
+
+    def upgrade(node):
+        assert node.stop() == 0
+        node.binary = BINARY
+        node.start().wait_ready()
+
+    upgrade(new)
+    wait_for(lambda: new("ACL", "SETUSER", "known", "+@all", "-get", "-config|set", "+select|1") == "OK")
+    added = sorted(set(new("COMMAND", "LIST")) - released)
+    for name in [b"debug", b"@array", b"config|rewrite", *added]:
+        for rule in (b"+" + name, b"(+@all -" + name + b")"):
+            assert "needs cluster version 3" in new("ACL", "SETUSER", "later", rule), rule
+    source = make_cluster(1).nodes[0]
+    assert source("ACL", "SETUSER", "later", "+@all", "-debug") == "OK"
+    keypact("backup", tmp_path / "backup", "--port", source.port)
+    assert "needs cluster version 3" in new.cli("restore", tmp_path / "backup", check=False).stderr
+    new.cli("restore", "--abort")
+
+    upgrade(old)
+    wait_for(lambda: new("ACL", "SETUSER", "later", "+@all", "-debug", "-bgsave") == "OK", "cluster version 3")
+    assert all(node("ACL", "GETUSER", "later")[5] == b"+@all -debug -bgsave" for node in nodes)
+    for program in (REDIS_8, VALKEY):
+        with reference_server(program, tmp_path) as theirs, new.connect() as ours:
+            for user, rules in (STORED | {"later": "+@all -debug -bgsave"}).items():
+                assert theirs("ACL", "SETUSER", user, "~*", "&*", *rules.split()) == "OK"
+                names = set(added) & set(theirs("COMMAND", "LIST"))
+                assert [name for name in names if allowed(ours, user, name) != allowed(theirs, user, name)] == [], user
+            added = sorted(set(added) - names)
