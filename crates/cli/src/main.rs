@@ -21,6 +21,7 @@ mod ports;
 mod private;
 mod probe;
 mod random;
+mod redis_config;
 mod signals;
 mod tls;
 

@@ -10,7 +10,7 @@ use crate::{Arguments, ProtocolError};
 /// - `"..."` knows `\n \r \t \b \a`, `\xHH`, and any other escaped byte as itself; `'...'` knows only `\'`.
 /// - A quote may open within a word (`a"b c"` is one argument), but after it closes a space or the end must follow.
 /// - A NUL byte is a byte like any other. (Redis waits for more until the line is too long.)
-pub(crate) fn split(line: &[u8]) -> Result<Option<Arguments>, ProtocolError> {
+pub fn split(line: &[u8]) -> Result<Option<Arguments>, ProtocolError> {
     let mut words = Words { rest: line, buffer: BytesMut::with_capacity(line.len()) };
     let mut spans = SmallVec::new();
     while words.skip_blanks() {

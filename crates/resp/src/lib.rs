@@ -37,3 +37,9 @@ pub use encode::{Version, encode_bulk, encode_command};
 pub use error::ProtocolError;
 pub use limits::{Limits, MAX_DEPTH};
 pub use value::{Bulks, ErrorReply, Value};
+
+/// Plumbing for Keypact's own crates, outside the compatibility promise.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::inline::split as split_inline;
+}

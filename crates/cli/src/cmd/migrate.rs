@@ -10,12 +10,14 @@ use crate::connect::{Connect, Credentials};
 use crate::failure::Failure;
 use crate::migrate::{self, Server, Source};
 use crate::output::{grouped, say, say_json};
+use crate::redis_config;
 use crate::tls::tls_config;
 
 const IMPORT_HELP: &str = "\
 Examples:
   keypact import redis://old-host:6379 --port 7001
   keypact import dump.rdb --replace
+  keypact import --config redis.conf --acl users.acl
 
 Stop writes to a running source first: it is read key by key.
 
@@ -34,7 +36,10 @@ Exit codes: 0 all copied; 1 some keys were not copied, each named on standard er
 #[command(after_help = IMPORT_HELP)]
 pub(crate) struct Import {
     /// An RDB file, HOST:PORT, or a redis:// or rediss:// URL
-    source: PathBuf,
+    #[arg(required_unless_present = "files", conflicts_with = "files")]
+    source: Option<PathBuf>,
+    #[command(flatten)]
+    configuration: redis_config::Flags,
     #[command(flatten)]
     shared: Shared,
 }
@@ -75,10 +80,13 @@ struct Shared {
 
 impl Import {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        let Some(path) = self.source else {
+            return self.configuration.import(&self.shared.connect, self.shared.replace, self.shared.json);
+        };
         let is_address = |text: &&str| text.contains("://") || (text.contains(':') && !text.contains('/'));
-        let source = match self.source.to_str().filter(is_address) {
-            Some(url) if !self.source.exists() => Source::Server(self.shared.redis(url)?),
-            _ => Source::File(self.source),
+        let source = match path.to_str().filter(is_address) {
+            Some(url) if !path.exists() => Source::Server(self.shared.redis(url)?),
+            _ => Source::File(path),
         };
         self.shared.copy(&source, self.shared.cluster()?)
     }

@@ -1,0 +1,157 @@
+//! Reads a `redis.conf`, the files that it includes, and an ACL file. No error repeats a line, which may hold a password.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use keypact_data::glob;
+use keypact_resp::internal::split_inline;
+
+const FILE_BYTES_MAX: u64 = 32 << 20;
+const FILES_MAX: usize = 1_000;
+
+/// One line of a file.
+pub(super) struct Directive {
+    /// In lower case.
+    pub(super) name: String,
+    pub(super) arguments: Vec<Vec<u8>>,
+    pub(super) file: PathBuf,
+    pub(super) line: usize,
+}
+
+impl Directive {
+    pub(super) fn place(&self) -> String {
+        format!("{}:{}", self.file.display(), self.line)
+    }
+
+    /// The arguments, separated by spaces.
+    pub(super) fn value(&self) -> String {
+        String::from_utf8_lossy(&self.arguments.join(&b' ')).into_owned()
+    }
+}
+
+/// The directive of this name that takes effect.
+pub(super) fn last<'a>(directives: &'a [Directive], name: &str) -> Option<&'a Directive> {
+    directives.iter().rfind(|directive| directive.name == name)
+}
+
+/// All directives in the order in which Redis reads them. The lines of the ACL file are `user` directives at the end.
+pub(super) fn read(config: Option<&Path>, acl: Option<&Path>) -> Result<Vec<Directive>, String> {
+    let mut reader = Reader::default();
+    config.map_or(Ok(()), |path| reader.config(path))?;
+    match (acl, last(&reader.directives, "aclfile").filter(|named| !named.value().is_empty())) {
+        (Some(path), _) => reader.acl(path)?,
+        (None, Some(named)) => {
+            let (place, path) = (named.place(), reader.resolve(named));
+            reader.acl(&path).map_err(|error| format!("{place}: {error}; name the ACL file with --acl"))?;
+        }
+        (None, None) => {}
+    }
+    Ok(reader.directives)
+}
+
+#[derive(Default)]
+struct Reader {
+    directives: Vec<Directive>,
+    /// The files whose `include` is being followed.
+    open: Vec<PathBuf>,
+    files: usize,
+}
+
+impl Reader {
+    fn config(&mut self, path: &Path) -> Result<(), String> {
+        let (text, identity) = (contents(path)?, path.canonicalize().unwrap_or_else(|_| path.to_owned()));
+        self.files += 1;
+        if self.open.contains(&identity) {
+            return Err(format!("{} includes itself", path.display()));
+        } else if self.files > FILES_MAX {
+            return Err(format!("more than {FILES_MAX} files are included"));
+        }
+        self.open.push(identity);
+        for (line, text) in lines(&text) {
+            let words =
+                split_inline(text).map_err(|_| format!("{}:{line}: unbalanced quotes", path.display()))?;
+            let directive = directive(words.iter().flat_map(|words| words.iter()), path, line);
+            if directive.name != "include" {
+                self.directives.push(directive);
+                continue;
+            }
+            for included in expand(&self.resolve(&directive)) {
+                self.config(&included).map_err(|error| format!("{}: {error}", directive.place()))?;
+            }
+        }
+        self.open.pop();
+        Ok(())
+    }
+
+    /// An ACL file has no quoting.
+    fn acl(&mut self, path: &Path) -> Result<(), String> {
+        for (line, text) in lines(&contents(path)?) {
+            let directive =
+                directive(text.split(|byte| *byte == b' ').filter(|word| !word.is_empty()), path, line);
+            if directive.name != "user" {
+                return Err(format!("{}: a line of an ACL file starts with 'user'", directive.place()));
+            }
+            self.directives.push(directive);
+        }
+        Ok(())
+    }
+
+    /// Redis resolves a relative path in its working directory, which is unknown unless `dir` has set it.
+    fn resolve(&self, directive: &Directive) -> PathBuf {
+        let (path, beside) = (directive.value(), directive.file.parent().unwrap_or(Path::new("")));
+        let working = last(&self.directives, "dir").map(|dir| beside.join(dir.value()).join(&path));
+        let mut candidates = working.into_iter().chain([beside.join(&path), PathBuf::from(&path)]);
+        candidates
+            .find(|path| expand(path).iter().any(|file| file.exists()))
+            .unwrap_or_else(|| beside.join(&path))
+    }
+}
+
+fn contents(path: &Path) -> Result<Vec<u8>, String> {
+    let mut text = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text))
+        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    if text.contains(&0) || text.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!("{} is not a text file of at most {} MiB", path.display(), FILE_BYTES_MAX >> 20));
+    }
+    Ok(text)
+}
+
+/// With their numbers, and without comments and blank lines.
+fn lines(text: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+    let numbered = (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii));
+    numbered.filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#"))
+}
+
+fn directive<'a>(mut words: impl Iterator<Item = &'a [u8]>, file: &Path, line: usize) -> Directive {
+    let name = String::from_utf8_lossy(words.next().unwrap_or_default()).to_ascii_lowercase();
+    Directive { name, arguments: words.map(<[u8]>::to_vec).collect(), file: file.to_owned(), line }
+}
+
+/// The paths that a pattern stands for, sorted. Without wildcards that is the path itself, even if it does not exist.
+fn expand(pattern: &Path) -> Vec<PathBuf> {
+    let (mut paths, mut has_wildcard) = (vec![PathBuf::new()], false);
+    for part in pattern {
+        let wanted = part.as_encoded_bytes();
+        if !wanted.iter().any(|byte| b"*?[".contains(byte)) {
+            paths.iter_mut().for_each(|path| path.push(part));
+            continue;
+        }
+        has_wildcard = true;
+        let matches =
+            |name: &[u8]| glob::matches(wanted, name) && name.starts_with(b".") == wanted.starts_with(b".");
+        let children = |parent: &PathBuf| {
+            let entries = fs::read_dir(Path::new(".").join(parent)).into_iter().flatten().flatten();
+            let names =
+                entries.map(|entry| entry.file_name()).filter(|name| matches(name.as_encoded_bytes()));
+            names.map(|name| parent.join(name)).collect::<Vec<_>>()
+        };
+        paths = paths.iter().flat_map(children).collect();
+    }
+    paths.retain(|path| !has_wildcard || path.exists());
+    paths.sort();
+    paths
+}

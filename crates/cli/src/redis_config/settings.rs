@@ -1,0 +1,167 @@
+//! The counterpart of each directive other than those that define users. Only the values of carried directives are shown.
+
+use std::collections::BTreeMap;
+
+use keypact_data::{EventClasses, glob};
+use keypact_node::Eviction;
+use keypact_server::parse_bytes;
+
+use super::files::Directive;
+use super::report::{Outcome, Report};
+use super::{REPLY_TIMEOUT, Target};
+use crate::connect::Connect;
+use crate::failure::Failure;
+
+#[derive(Clone, Copy)]
+enum Treatment {
+    /// `CONFIG SET` at one node stores it for the cluster.
+    Cluster,
+    /// `CONFIG SET` at every node.
+    EachNode,
+    /// Left to `users`.
+    Users,
+    Manual(&'static str),
+    Ignored(&'static str),
+}
+
+/// Patterns of directive names. The first row that matches applies.
+#[rustfmt::skip]
+const TREATMENTS: &[(&str, Treatment)] = &[
+    ("maxmemory-policy notify-keyspace-events", Treatment::Cluster),
+    ("maxmemory maxclients timeout tcp-keepalive slowlog-log-slower-than slowlog-max-len latency-monitor-threshold \
+      acllog-max-len", Treatment::EachNode),
+    ("user requirepass aclfile acl-pubsub-default", Treatment::Users),
+    ("bind port tls-port", Treatment::Manual("set `resp` and `advertise` on each node")),
+    ("tls-cert-file", Treatment::Manual("set `tls_cert` on each node, to a certificate for its host")),
+    ("tls-key-file", Treatment::Manual("set `tls_key` on each node")),
+    ("tls-ca-cert-file tls-ca-cert-dir", Treatment::Manual("set `tls_ca` on each node")),
+    ("tls-auth-clients", Treatment::Manual("set `tls_client_auth` on each node")),
+    ("loglevel", Treatment::Manual("set the variable KEYPACT_LOG")),
+    ("client-query-buffer-limit", Treatment::Manual("set `input_bytes` on each node")),
+    ("client-output-buffer-limit", Treatment::Manual("set `output_bytes` and `subscriber_output_bytes` on each node")),
+    ("proto-max-bulk-len", Treatment::Manual("set `value_limit_bytes` on each node; at most 16 MiB")),
+    ("rename-command", Treatment::Manual("the command keeps its name and stays available; forbid it with an ACL rule")),
+    ("cluster-enabled", Treatment::Manual("for Redis Cluster clients, set `local_scans` on each node")),
+    ("appendfsync", Treatment::Manual("every write is synced, unless its keyspace has another DURABILITY")),
+    ("min-replicas-* min-slaves-*", Treatment::Manual("choose the keyspace's REPLICATION and ACKS")),
+    ("lua-time-limit busy-reply-threshold", Treatment::Ignored("there is no BUSY state; see `script_time_limit_ms`")),
+    ("databases", Treatment::Ignored("there are always 16 databases")),
+    ("protected-mode", Treatment::Ignored("a node without a password listens only on loopback")),
+    ("loadmodule", Treatment::Ignored("modules are not supported")),
+    ("unixsocket*", Treatment::Ignored("Unix sockets are not supported")),
+    ("tls-*", Treatment::Ignored("TLS has no further settings")),
+    ("save dir dbfilename rdb* append* aof-* auto-aof-* no-appendfsync-* stop-writes-on-*",
+        Treatment::Ignored("each node keeps its own log and checkpoints")),
+    ("repl* slave* master* primary* cluster-* sentinel", Treatment::Ignored("the cluster replicates and fails over by itself")),
+    ("daemonize supervised pidfile logfile syslog-*", Treatment::Ignored("a node runs in the foreground and logs to standard error")),
+    ("*-max-listpack-* *-max-ziplist-* *-max-intset-* list-compress-depth hll-* stream-node-* lazyfree-* active* jemalloc-* \
+      *hz io-threads* maxmemory-* lfu-*", Treatment::Ignored("tunes Redis's implementation")),
+];
+
+fn treatment(name: &str) -> Option<Treatment> {
+    let matches = |patterns: &str| {
+        patterns.split_ascii_whitespace().any(|pattern| glob::matches(pattern.as_bytes(), name.as_bytes()))
+    };
+    TREATMENTS.iter().find(|(patterns, _)| matches(patterns)).map(|(_, treatment)| *treatment)
+}
+
+/// A line that does not look like a directive may be part of a password.
+fn is_well_formed(directive: &Directive) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    !directive.arguments.is_empty() && directive.name.bytes().all(is_plain)
+}
+
+pub(super) fn carry_over(
+    directives: &[Directive],
+    connect: &Connect,
+    target: &mut Target,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    // Ordered by name, `maxmemory` would start to evict under the previous policy.
+    let effective: BTreeMap<_, _> =
+        directives.iter().map(|line| ((line.name == "maxmemory", &line.name), line)).collect();
+    let mut nodes = None;
+    for directive in effective.into_values() {
+        if !is_well_formed(directive) {
+            report.add(directive, "(unreadable)", Outcome::Ignored, "not a directive with a value");
+            continue;
+        }
+        let (outcome, detail) = match treatment(&directive.name) {
+            Some(Treatment::Users) => continue,
+            Some(Treatment::Cluster) => set_for_cluster(directive, target, report)?,
+            Some(Treatment::EachNode) => set_at_nodes(
+                directive,
+                nodes.get_or_insert_with(|| open_nodes(connect, target.is_dry_run)),
+                report,
+            ),
+            Some(Treatment::Manual(advice)) => (Outcome::Manual, advice.to_owned()),
+            Some(Treatment::Ignored(reason)) => (Outcome::Ignored, reason.to_owned()),
+            None => (Outcome::Ignored, "Keypact has no such setting".to_owned()),
+        };
+        report.add(directive, &directive.name, outcome, &detail);
+    }
+    Ok(())
+}
+
+fn set_for_cluster(
+    directive: &Directive,
+    target: &mut Target,
+    report: &mut Report,
+) -> Result<(Outcome, String), Failure> {
+    let (value, is_eviction) = (directive.value(), directive.name == "maxmemory-policy");
+    let policy = Eviction::from_name(&value.to_ascii_lowercase());
+    let detail = match policy {
+        Some(policy) if is_eviction => {
+            report.add_node_setting(format!("maxmemory_policy = \"{}\"", policy.name()));
+            format!("{value} for keyspace `default`; other keyspaces follow the nodes' `maxmemory_policy`")
+        }
+        _ if !is_eviction && EventClasses::parse(value.as_bytes()).is_some() => format!("\"{value}\""),
+        _ => return Ok((Outcome::Failed, "Keypact does not know this value".to_owned())),
+    };
+    Ok(match target.change(&[b"CONFIG", b"SET", directive.name.as_bytes(), value.as_bytes()])? {
+        Ok(()) => (Outcome::Applied, detail),
+        Err(refusal) => (Outcome::Failed, refusal),
+    })
+}
+
+/// A connection to each node with its address, or why there is none.
+type Nodes = Vec<Result<(String, Target), String>>;
+
+fn open_nodes(connect: &Connect, is_dry_run: bool) -> Nodes {
+    let open = || -> Result<Nodes, Failure> {
+        let asking = connect.asking(REPLY_TIMEOUT)?;
+        let answer = connect.first_answer(&asking)?;
+        let addresses = answer.nodes.iter().map(|member| answer.address_of(member));
+        let target = |address: &str| match asking.open(address) {
+            Ok(connection) => Ok((address.to_owned(), Target { connection, is_dry_run })),
+            Err(error) => Err(format!("{address}: {error}")),
+        };
+        Ok(addresses.map(target).collect())
+    };
+    open().unwrap_or_else(|failure| vec![Err(failure.text)])
+}
+
+fn set_at_nodes(directive: &Directive, nodes: &mut Nodes, report: &mut Report) -> (Outcome, String) {
+    let (name, value) = (directive.name.as_str(), directive.value());
+    let number = if name == "maxmemory" { parse_bytes(&value).map(i128::from) } else { value.parse().ok() };
+    let Some(number) = number.map(|number: i128| number.to_string()) else {
+        return (Outcome::Failed, "the value is not a number".to_owned());
+    };
+    let set = |node: &mut Result<(String, Target), String>| {
+        let (address, target) = node.as_mut().map_err(|error| error.clone())?;
+        let reply = target.change(&[b"CONFIG", b"SET", name.as_bytes(), number.as_bytes()]);
+        reply.unwrap_or_else(|failure| Err(failure.text)).map_err(|error| format!("{address}: {error}"))
+    };
+    let problems: Vec<String> = nodes.iter_mut().map(set).filter_map(Result::err).collect();
+    if problems.len() < nodes.len() {
+        match name {
+            "maxmemory" => report.add_node_setting(format!("maxmemory = {number}")),
+            "maxclients" => report.add_node_setting(format!("connections = {number}  # in [limits]")),
+            _ => {}
+        }
+    }
+    match problems.is_empty() {
+        true => (Outcome::Temporary, format!("{value} on every node, until it restarts")),
+        false => (Outcome::Failed, format!("not set on {}", problems.join("; "))),
+    }
+}
