@@ -1,4 +1,14 @@
 # A three-node cluster. It needs the image of deploy/Dockerfile and the Secret `keypact`; see docs/deployment.md.
+# Generated from deploy/helm/keypact by `UPDATE=1 cargo xtask e2e -- -k generated`.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: "keypact"
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: "keypact"}
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,33 +17,24 @@ spec:
   clusterIP: None
   # Nodes must find each other to become ready.
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: keypact}
+  selector: {app.kubernetes.io/name: "keypact"}
   ports:
     - {name: peer, port: 7101}
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  name: keypact
+  name: "keypact"
 spec:
-  selector: {app.kubernetes.io/name: keypact}
+  selector: {app.kubernetes.io/name: "keypact"}
   ports:
     - {name: client, port: 6379, targetPort: client}
     - {name: admin, port: 7201, targetPort: admin}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: keypact
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: keypact}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: keypact
+  name: "keypact"
 spec:
   serviceName: keypact-peers
   replicas: 3
@@ -41,10 +42,10 @@ spec:
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
-    matchLabels: {app.kubernetes.io/name: keypact}
+    matchLabels: {app.kubernetes.io/name: "keypact"}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: keypact}
+      labels: {app.kubernetes.io/name: "keypact"}
     spec:
       # Service links would set KEYPACT_PORT, which Keypact reads.
       enableServiceLinks: false
@@ -64,10 +65,10 @@ spec:
           whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: keypact}
+            matchLabels: {app.kubernetes.io/name: "keypact"}
       containers:
         - name: keypact
-          image: keypact:0.1.0
+          image: "keypact:0.1.0"
           args:
             - serve
             - --dir=/data/node
@@ -78,28 +79,32 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - name: KEYPACT_HOST
+              valueFrom:
+                fieldRef: {fieldPath: spec.nodeName}
             - name: KEYPACT_PASSWORD
               valueFrom:
-                secretKeyRef: {name: keypact, key: password}
+                secretKeyRef: {name: "keypact", key: password}
             - name: KEYPACT_JOIN_TOKEN
               valueFrom:
-                secretKeyRef: {name: keypact, key: join-token}
+                secretKeyRef: {name: "keypact", key: join-token}
             # The memory limit must be at least 1.5 times this plus 256 MiB.
-            - {name: KEYPACT_MAXMEMORY, value: 1gb}
+            - {name: KEYPACT_MAXMEMORY, value: "1gb"}
+            - {name: KEYPACT_SENTINEL_NAMES, value: "mymaster"}
           ports:
             - {name: client, containerPort: 7001}
             - {name: peer, containerPort: 7101}
             - {name: admin, containerPort: 7201}
           # HTTP starts after joining and log replay.
           startupProbe:
-            httpGet: {path: /health, port: admin}
+            httpGet: {path: /health, port: admin, scheme: HTTP}
             periodSeconds: 2
             failureThreshold: 450
           livenessProbe:
-            httpGet: {path: /health, port: admin}
+            httpGet: {path: /health, port: admin, scheme: HTTP}
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: /ready, port: admin}
+            httpGet: {path: /ready, port: admin, scheme: HTTP}
             periodSeconds: 2
             timeoutSeconds: 3
           lifecycle:
@@ -107,8 +112,11 @@ spec:
               exec:
                 command: [keypact, node, can-stop, --wait=240, --allow-unreplicated]
           resources:
-            requests: {cpu: "1", memory: 2Gi}
-            limits: {memory: 2Gi}
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

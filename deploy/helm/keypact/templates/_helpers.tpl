@@ -1,0 +1,45 @@
+{{/* The label that selects the release's pods. */}}
+{{- define "keypact.selector" -}}
+{app.kubernetes.io/name: {{ .Release.Name | quote }}}
+{{- end }}
+
+{{/* What follows a pod's name in its host name. */}}
+{{- define "keypact.domain" -}}
+{{ .Release.Name }}-peers{{ with .Values.clusterDomain }}.{{ $.Release.Namespace }}.svc.{{ . }}{{ end }}
+{{- end }}
+
+{{/* The nodes to join: at most three, so that growing the cluster further restarts no pod. */}}
+{{- define "keypact.seeds" -}}
+{{- range until (int (min .Values.size 3)) }}{{ if . }},{{ end }}{{ $.Release.Name }}-{{ . }}.{{ include "keypact.domain" $ }}:7001{{ end }}
+{{- end }}
+
+{{/* A value as text. Helm would print a large integer with an exponent. */}}
+{{- define "keypact.text" -}}
+{{ if kindIs "float64" . }}{{ int64 . }}{{ else }}{{ . }}{{ end }}
+{{- end }}
+
+{{/* The bytes in a size of Keypact or a quantity of Kubernetes; 0 for an unknown unit. */}}
+{{- define "keypact.bytes" -}}
+{{- $text := include "keypact.text" . | lower }}
+{{- $unit := regexFind "[a-z]*$" $text }}
+{{- $powers := dict "" 0 "k" 1 "m" 2 "g" 3 "t" 4 }}
+{{- if hasKey $powers (trunc 1 $unit) }}
+{{- $bytes := trimSuffix $unit $text | float64 }}
+{{- range until (get $powers (trunc 1 $unit)) }}{{ $bytes = mulf $bytes (ternary 1024 1000 (gt (len $unit) 1)) }}{{ end }}
+{{- int64 $bytes }}
+{{- else }}0{{ end }}
+{{- end }}
+
+{{/* Refuses values that would install a cluster which fails later. */}}
+{{- define "keypact.check" -}}
+{{- $limit := dig "limits" "memory" 0 (.Values.resources | default dict) | include "keypact.bytes" | int64 }}
+{{- $needed := add (div (mul (include "keypact.bytes" .Values.maxmemory) 3) 2) 268435456 }}
+{{- if and $limit (lt $limit $needed) }}
+{{- fail (printf "resources.limits.memory must be at least %dMi: 1.5 times maxmemory plus 256 MiB" (div (add $needed 1048575) 1048576)) }}
+{{- end }}
+{{- if and .Values.zones.names (not .Values.zones.enabled) }}{{ fail "zones.names needs zones.enabled" }}{{ end }}
+{{- if and .Values.tls.clientAuth (not .Values.tls.enabled) }}{{ fail "tls.clientAuth needs tls.enabled" }}{{ end }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" .Release.Name) }}
+{{- fail "the release's name must start with a letter, and have at most 52 letters, digits and hyphens" }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,182 @@
+"""The Helm chart and the manifest that is generated from it. No test has a kubelet: pods run as plain processes."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+import pytest
+import redis
+from chart import CHART, EVERYTHING, SECRET, Pod, find, helm, render
+from control_plane import control_plane
+from harness import ROOT, wait_for
+
+MANIFEST = ROOT / "deploy/kubernetes.yaml"
+HEADER = """\
+# A three-node cluster. It needs the image of deploy/Dockerfile and the Secret `keypact`; see docs/deployment.md.
+# Generated from deploy/helm/keypact by `UPDATE=1 cargo xtask e2e -- -k generated`.
+"""
+ZONE = "topology.kubernetes.io/zone"
+
+
+def test_the_manifest_is_generated_from_the_chart():
+    lines = render("keypact", {"clusterDomain": ""}).splitlines(keepends=True)
+    generated = HEADER + "".join(line for line in lines[1:] if line.strip() and not line.startswith("# Source:"))
+    if os.environ.get("UPDATE") == "1":
+        MANIFEST.write_text(generated)
+    assert MANIFEST.read_text() == generated
+
+
+def test_the_chart_passes_lint_and_matches_the_kubernetes_schemas(tmp_path):
+    for values in (None, EVERYTHING):
+        done = helm("lint", "--strict", CHART, values=values)
+        assert done.returncode == 0, done.stdout + done.stderr
+    (tmp_path / "all.yaml").write_text(render("store", EVERYTHING))
+    command = [Path(sys.executable).with_name("kubernetes-validate"), "--strict", MANIFEST, tmp_path / "all.yaml"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert (done.returncode, (done.stdout + done.stderr).count("passed")) == (0, 4 + 5), done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [
+        ({"size": 0}, "size"),
+        ({"replicas": 5}, "replicas"),
+        ({"maxmemory": "1 lot"}, "maxmemory"),
+        ({"maxmemory": "2gb"}, "at least 3328Mi"),
+        ({"settings": {"password": "x"}}, "password"),
+        ({"tls": {"clientAuth": True}}, "needs tls.enabled"),
+        ({"zones": {"names": ["a"]}}, "needs zones.enabled"),
+    ],
+)
+def test_bad_values_are_refused(values, error):
+    done = helm("template", "store", CHART, values=values)
+    assert done.returncode != 0 and error in done.stderr, done.stderr
+
+
+@pytest.fixture
+def start_pods(network, tmp_path):
+    pods = []
+
+    def start(manifests, name, domain=""):
+        stateful_set = find(manifests, "StatefulSet", name)
+        pods.extend(Pod(stateful_set, n, network, tmp_path, domain) for n in range(stateful_set["spec"]["replicas"]))
+        for pod in reversed(pods):
+            pod.start()
+        for pod in pods:
+            pod.wait_ready()
+        return pods
+
+    yield start
+    for pod in pods:
+        pod.kill()
+
+
+def test_pods_form_one_cluster_and_survive_a_lost_volume(start_pods):
+    def is_replicated(pod):
+        groups = json.loads(pod("KEYPACT", "STATUS"))["groups"]
+        return [member["seat"] for group in groups for member in group["members"]] == ["voter"] * 6
+
+    def settle():
+        for pod in pods:
+            pod.wait_ready()
+        wait_for(lambda: all(map(is_replicated, pods)), "three voters in both groups", 60)
+
+    pods = start_pods(MANIFEST.read_text(), "keypact")
+    settle()
+    wait_for(lambda: pods[0]("SET", "k", "kept") == b"OK", "a write")
+    for pod, loses_volume in [(pods[1], False), (pods[0], True)]:
+        pod.kill()
+        if loses_volume:
+            shutil.rmtree(pod.volumes["data"])
+        with pods[2].pre_stop() as hook:
+            try:
+                assert "waiting" in hook.stderr.readline()
+                pod.start()
+                assert hook.wait(60) == 0
+            finally:
+                hook.kill()
+        settle()
+        assert pod("GET", "k") == b"kept"
+
+
+def test_one_pod_is_a_cluster(start_pods):
+    [pod] = start_pods(render("one", {"size": 1, "clusterDomain": ""}), "one")
+    assert pod("INCR", "n") == 1
+
+
+def test_pods_with_tls_zones_and_sentinel(start_pods, tmp_path):
+    domain, secret = ".shop.svc.cluster.local", tmp_path / "secret"
+    secret.mkdir()
+    new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
+    names = f"-addext subjectAltName=DNS:*.store-peers{domain} -addext basicConstraints=CA:FALSE"
+    for command in [
+        f"{new} -subj /CN=ca -addext keyUsage=keyCertSign -keyout ca.key -out ca.crt",
+        f"{new} -subj /CN=store {names} -CA ca.crt -CAkey ca.key -keyout tls.key -out tls.crt",
+    ]:
+        subprocess.run(command.split(), cwd=secret, check=True, capture_output=True)
+    manifests = render("store", EVERYTHING)
+    pods = start_pods(manifests, "store", domain)
+    wait_for(lambda: len(json.loads(pods[4]("KEYPACT", "STATUS"))["nodes"]) == 5, "five members")
+    for pod, zone in zip(pods, "abcab", strict=True):
+        names = ["client-query-buffer-limit", "keypact-zone", "maxmemory", "maxmemory-policy"]
+        assert pod("CONFIG", "GET", *names)[1::2] == [b"200000000", zone.encode(), b"100000000", b"allkeys-lru"]
+    [port] = find(manifests, "Service", "store-sentinel")["spec"]["ports"]
+    question = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "cache")
+    host, client_port = pods[3](*question, port=port["targetPort"], password=SECRET["discovery"])
+    [master] = [pod for pod in pods if (pod.address, pod.ports["client"]) == (host.decode(), int(client_port))]
+    assert master("INCR", "n") == 1
+    with pytest.raises(redis.AuthenticationError):
+        pods[3](*question, port="sentinel", password=None)
+    with pods[4].pre_stop() as hook:
+        try:
+            assert hook.wait(60) == 0, hook.stderr.read()
+        finally:
+            hook.kill()
+
+
+def add_machine(api, name, zone):
+    labels = {"kubernetes.io/hostname": name, ZONE: zone, "pool": "stores"}
+    status = {"capacity": {"cpu": "8", "memory": "8Gi", "pods": "10"}}
+    api("POST", "/api/v1/nodes", {"metadata": {"name": name, "labels": labels}, "status": status})
+    api("PATCH", f"/api/v1/nodes/{name}", {"spec": {"taints": None}})
+
+
+def add_volume(api, name, storage_class):
+    spec = {"capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/unused"}}
+    api("POST", "/api/v1/persistentvolumes", {"metadata": {"name": name}, "spec": spec | storage_class})
+
+
+@pytest.mark.long
+def test_kubernetes_admits_and_schedules_the_pods(tmp_path):
+    def scheduled(release, count):
+        def pods():
+            items = api("GET", f"/api/v1/namespaces/shop/pods?labelSelector=app.kubernetes.io/name={release}")["items"]
+            return items if sum("nodeName" in pod["spec"] for pod in items) == count else None
+
+        return wait_for(pods, f"{count} scheduled pods of {release}", 120)
+
+    def apply(*args, values):
+        done = helm(*args, CHART, "--namespace", "shop", values=values, config=api.config)
+        assert done.returncode == 0 and "warning" not in done.stderr.lower(), done.stderr
+
+    with control_plane(tmp_path) as api:
+        labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
+        api("POST", "/api/v1/namespaces", {"metadata": {"name": "shop", "labels": labels}})
+        for n, zone in enumerate("aaabbcd"):
+            add_machine(api, f"machine-{n}", zone)
+        for n in range(9):
+            add_volume(api, f"volume-{n}", {"storageClassName": "fast"} if n < 6 else {})
+        apply("install", "keypact", values={"clusterDomain": ""})
+        assert len({pod["spec"]["nodeName"] for pod in scheduled("keypact", 3)}) == 3
+        apply("install", "store", values=EVERYTHING)
+        zones = Counter(pod["metadata"]["labels"][ZONE] for pod in scheduled("store", 5))
+        assert set(zones) == set("abc") and sorted(zones.values()) == [1, 2, 2]
+        apply("upgrade", "store", values=EVERYTHING | {"size": 6})
+        pods = scheduled("store", 6)
+        assert Counter(pod["metadata"]["labels"][ZONE] for pod in pods) == dict.fromkeys("abc", 2)
+        stateful_set = api("GET", "/apis/apps/v1/namespaces/shop/statefulsets/store")["status"]
+        assert stateful_set["currentRevision"] == stateful_set["updateRevision"], "growing restarts no pod"
