@@ -32,6 +32,11 @@ def chunked(head, n, item):
         yield [*head, *flatten(map(item, range(start, min(start + CHUNK, n))))]
 
 
+def expiring(key, n):
+    for command in chunked([], n, lambda i: [f"m{i}", i]):
+        yield ["HSETEX", key, "EX", 90_000, "FIELDS", len(command) // 2, *command]
+
+
 def stream(key, n):
     yield from (["XADD", key, f"{i + 1}-0", "field", i] for i in range(n))
     yield ["XGROUP", "CREATE", key, "g", 0]
@@ -53,6 +58,7 @@ VALUES = {
     "set": lambda key, n: chunked(["SADD", key], n, lambda i: [f"m{i}"]),
     "set2": lambda key, n: chunked(["SADD", key], n, lambda i: [f"m{i + n // 2}"]),
     "hash": lambda key, n: chunked(["HSET", key], n, lambda i: [f"m{i}", i]),
+    "expiring": expiring,
     "zset": lambda key, n: chunked(["ZADD", key], n, lambda i: [shuffled(i, n), f"m{i}"]),
     "zset2": lambda key, n: chunked(["ZADD", key], n, lambda i: [i, f"m{i + n // 2}"]),
     "lex": lambda key, n: chunked(["ZADD", key], n, lambda i: [0, f"m{i}"]),
@@ -142,7 +148,16 @@ def hash_cases(n, many):
     def fields(_):
         return flatten((f"m{i}", i) for i in range(pairs))
 
+    def counted(_):
+        return ["FIELDS", many, *members(0, many)]
+
+    deadlines = "HEXPIRE expiring 99000,HPEXPIRE expiring 99000000,HEXPIREAT expiring 4000000000"
+    deadlines += ",HPEXPIREAT expiring 4000000000000"
+    others = [f"{name} expiring" for name in "HTTL HPTTL HEXPIRETIME HPEXPIRETIME HPERSIST HGETDEL".split()]
     return [
+        Case("HSETEX new EX 90000 FIELDS ...", 1, lambda connection: [pairs, *fields(connection)]),
+        *(Case(f"{head} ...", many, counted) for head in [*deadlines.split(","), *others, "HGETEX expiring EX 99000"]),
+        Case("DUMP expiring", AtLeast(n)),
         Case("HSET new ...", pairs, fields),
         Case("HMSET new ...", "OK", fields),
         Case("HMGET hash ...", many, lambda _: members(0, many)),

@@ -28,6 +28,8 @@ const SETTLE_PAUSE: Duration = Duration::from_secs(1);
 /// A key that is gone this close to its expiry time may have expired by the target's clock.
 const CLOCK_SKEW_MS: i64 = 1_000;
 const LOST: &str = "the target no longer holds all of it: it was evicted, or a client changed it";
+const NO_FIELD_EXPIRY: &str = "some of its fields expire, which the target does not support (it needs Redis 7.4 or Valkey 9); \
+                               upgrade the target, or HPERSIST the fields";
 
 #[derive(Default, Serialize)]
 pub(crate) struct Report {
@@ -61,6 +63,11 @@ pub(super) struct Target {
 
 fn has_code(error: &str, codes: &[&str]) -> bool {
     codes.contains(&error.split(' ').next().unwrap_or_default())
+}
+
+/// Versions differ in how they quote the name.
+fn lacks_field_expiry(error: &str) -> bool {
+    error.strip_prefix("ERR unknown command ").is_some_and(|rest| rest.get(1..11) == Some("HPEXPIREAT"))
 }
 
 fn quoted(name: &[u8]) -> String {
@@ -287,6 +294,7 @@ fn check_item(head: Head, peer: &mut Peer, expect: Expect) -> io::Result<Option<
     Ok(match (head, expect) {
         (Head::Error(error), Expect::Entry) if error.contains("equal or smaller") => None,
         (Head::Error(error), Expect::Intact(_)) if has_code(&error, &["WRONGTYPE"]) => Some(LOST.to_owned()),
+        (Head::Error(error), _) if lacks_field_expiry(&error) => Some(NO_FIELD_EXPIRY.to_owned()),
         (Head::Error(error), _) => Some(error),
         (Head::Integer(found), Expect::Length(length)) if found as u64 != length => {
             Some(format!("the target has {found} elements instead of {length}"))

@@ -130,10 +130,11 @@ impl ClusterClients {
             return;
         }
         let keys = [(); 2].map(|()| random.pick(&open));
-        let Keyspace { name, removals, .. } = &mut self.keyspaces[keys[0].0];
+        let Keyspace { name, removals, replication, .. } = &mut self.keyspaces[keys[0].0];
         if self.healed_ns.is_none()
             && random.chance(500_000)
-            && let Some((index, step, command)) = removals::draw(name, removals, random)
+            && let Some((index, step, command)) =
+                removals::draw(name, *replication != Replication::Gossip, removals, random)
         {
             self.send(
                 id,
@@ -351,6 +352,7 @@ impl Clients<ClusterProcess> for ClusterClients {
         }
         for removal in self.keyspaces.iter().flat_map(|keyspace| &keyspace.removals) {
             counters.add(if removal.expires { "key-expired" } else { "key-deleted" }, removal.is_gone.into());
+            counters.add("field-expired", (removal.is_hash && removal.is_gone).into());
         }
         let is_audited = |keyspace: &&Keyspace| self.satisfied() && keyspace.state == State::Active;
         for keyspace in self

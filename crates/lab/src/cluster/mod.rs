@@ -62,6 +62,7 @@ const SOMETIMES: [&str; 34] = [
     "split",
     "key-deleted",
     "key-expired",
+    "field-expired",
     "node-joined",
     "upgraded-to-newest",
     "replicas-altered",

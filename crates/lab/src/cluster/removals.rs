@@ -1,4 +1,5 @@
 //! Keys that are set once and then deleted or left to expire. A key that is gone must never return, and no other may vanish.
+//! Some are hashes that expire with their only field.
 
 use keypact_resp::Value;
 use keypact_simulator::{Random, Violation};
@@ -17,6 +18,8 @@ pub(super) enum Step {
 pub(super) struct Removal {
     pub(super) key: String,
     pub(super) expires: bool,
+    /// The deadline is that of a field.
+    pub(super) is_hash: bool,
     is_set: bool,
     /// It has an expiry time, or a `DEL` was sent.
     may_be_gone: bool,
@@ -29,6 +32,7 @@ pub(super) struct Removal {
 /// A random step, with the index of its key and its command.
 pub(super) fn draw(
     keyspace: &str,
+    has_field_expiry: bool,
     removals: &mut Vec<Removal>,
     random: &mut Random,
 ) -> Option<(usize, Step, String)> {
@@ -37,8 +41,13 @@ pub(super) fn draw(
         // These sort between the other keys, so splits move them too.
         let (key, expires) = (format!("{keyspace}:k{}.{at}", at % 4), random.chance(500_000));
         let expiry = if expires { format!("PX {}", random.between(1, 1_500)) } else { String::new() };
-        let command = format!("SET {key} v {expiry}");
-        removals.push(Removal { key, expires, may_be_gone: expires, ..Removal::default() });
+        let is_hash = expires && has_field_expiry && at % 2 == 1;
+        let command = if is_hash {
+            format!("HSETEX {key} {expiry} FIELDS 1 f v")
+        } else {
+            format!("SET {key} v {expiry}")
+        };
+        removals.push(Removal { key, expires, is_hash, may_be_gone: expires, ..Removal::default() });
         return Some((at, Step::Set, command));
     };
     if !removal.is_set {
@@ -48,7 +57,12 @@ pub(super) fn draw(
         removal.may_be_gone = true;
         return Some((at, Step::Delete, format!("DEL {}", removal.key)));
     }
-    Some((at, Step::Read { must_be_gone: removal.is_gone }, format!("EXISTS {}", removal.key)))
+    let command = match (&removal.key, if removal.is_hash { random.index(3) } else { 0 }) {
+        (key, 0) => format!("EXISTS {key}"),
+        (key, 1) => format!("HLEN {key}"),
+        (key, _) => format!("HEXISTS {key} f"),
+    };
+    Some((at, Step::Read { must_be_gone: removal.is_gone }, command))
 }
 
 impl Removal {

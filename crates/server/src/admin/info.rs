@@ -86,8 +86,14 @@ fn offset(status: &Status) -> u64 {
 }
 
 pub(super) fn key_counters(node: &Node) -> KeyCounters {
-    node.partition_statistics().fold([0; 4], |[hits, misses, expired, evicted], (_, more)| {
-        [hits + more.hits, misses + more.misses, expired + more.expired, evicted + more.evicted]
+    node.partition_statistics().fold([0; 5], |[hits, misses, expired, evicted, fields], (_, more)| {
+        [
+            hits + more.hits,
+            misses + more.misses,
+            expired + more.expired,
+            evicted + more.evicted,
+            fields + more.expired_fields,
+        ]
     })
 }
 
@@ -183,12 +189,10 @@ fn stats(info: &mut Info<'_>) {
     info.put("instantaneous_output_kbps", &format_args!("{:.2}", output / 1024.0));
     info.put("rejected_connections", &counters.rejected_connections);
     info.put("evicted_clients", &counters.evicted_clients);
-    let names = ["keyspace_hits", "keyspace_misses", "expired_keys", "evicted_keys"];
+    let names = ["keyspace_hits", "keyspace_misses", "expired_keys", "evicted_keys", "expired_subkeys"];
     for (name, count) in names.into_iter().zip(key_counters(&core.node)) {
         info.put(name, &count);
     }
-    let expired_fields = core.node.partition_statistics().map(|(_, figures)| figures.expired_fields);
-    info.put("expired_subkeys", &expired_fields.sum::<u64>());
     let sessions = core.node.session_stats();
     info.put("pubsub_channels", &sessions.pubsub_channels);
     info.put("pubsub_patterns", &sessions.pubsub_patterns);

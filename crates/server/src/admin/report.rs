@@ -203,10 +203,11 @@ impl Report {
         }
         out.gauge("once_tokens", "ONCE tokens in the local replicas", self.once.0)?;
         out.gauge("once_bytes", "Memory used by those tokens and their replies", self.once.1)?;
-        let [hits, misses, expired, evicted] = self.key_counters;
+        let [hits, misses, expired, evicted, expired_fields] = self.key_counters;
         out.counter("key_hits", "Reads that found their key", hits)?;
         out.counter("key_misses", "Reads that did not find their key", misses)?;
         out.counter("keys_expired", "Keys removed because they expired", expired)?;
+        out.counter("fields_expired", "Hash fields removed because they expired", expired_fields)?;
         out.counter("keys_evicted", "Keys removed to free memory", evicted)
     }
 

@@ -45,7 +45,7 @@ pub(super) struct CommandCounts {
 }
 
 /// Hits, misses, expired keys and evicted keys of the local replicas.
-pub(super) type KeyCounters = [u64; 4];
+pub(super) type KeyCounters = [u64; 5];
 
 #[derive(Default)]
 pub(crate) struct Statistics {
