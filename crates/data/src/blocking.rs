@@ -5,22 +5,23 @@ use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value};
 
 use crate::commands::parse::{error, require};
-use crate::commands::stream::parse::{ReadOptions, strict_id};
+use crate::commands::stream::parse::ReadOptions;
 use crate::partition::argument;
 use crate::types::Kind;
 use crate::{Command, Family, Flags, Partition, float};
 
 /// Parses a timeout in seconds into milliseconds, rounding up.
-pub(crate) fn parse_timeout(text: &[u8]) -> Result<u64, ErrorReply> {
+pub(crate) fn parse_timeout(text: &[u8], revised: bool) -> Result<u64, ErrorReply> {
     let seconds = float::parse(text).ok_or(error("timeout is not a float or out of range"))?;
     let milliseconds = (seconds * 1000.0).ceil();
+    require(!revised || milliseconds < i64::MAX as f64, "timeout is out of range")?;
     // Redis 7.0 also calls a timeout negative if it overflows.
     require((0.0..i64::MAX as f64).contains(&milliseconds), "timeout is negative")?;
     Ok(milliseconds as u64)
 }
 
 pub(crate) fn read_options(command: &Command) -> Result<ReadOptions<'_>, ErrorReply> {
-    ReadOptions::parse(command.arguments(), command.spec().is_write())
+    ReadOptions::parse(command.arguments(), command.spec().is_write(), command.is_revised())
 }
 
 /// How long a command may wait: `None` if it does not block, 0 for no limit.
@@ -35,7 +36,8 @@ pub fn timeout_ms(command: &Command) -> Result<Option<u64>, ErrorReply> {
     if spec.family() == Family::Stream {
         return Ok(read_options(command)?.block_ms);
     }
-    parse_timeout(argument(arguments, if spec.first_key == 0 { 1 } else { arguments.len() - 1 })).map(Some)
+    let at = if spec.first_key == 0 { 1 } else { arguments.len() - 1 };
+    parse_timeout(argument(arguments, at), command.is_revised()).map(Some)
 }
 
 /// The keys that a blocking command waits for.
@@ -51,10 +53,29 @@ impl Partition {
     /// Whether a command may wait without a first attempt. It may not if that would fail, or would find nothing but
     /// still have an effect, such as creating a consumer. Changes nothing.
     pub fn can_defer(&mut self, command: &Command) -> bool {
+        if command.spec().name == "xreadgroup" && command.is_revised() {
+            // The attempt that ends the wait marks the consumer as seen, so that effect can be left out.
+            return self.has_all_consumers(command) && self.can_defer(&command.unrevised());
+        }
         self.begin_evaluation(0, 0);
         let reply = self.evaluate(command);
         let has_effect = self.end_evaluation().is_some();
         if reply.is_null() { !has_effect } else { !matches!(reply, Value::Error(_)) }
+    }
+
+    /// Whether an `XREADGROUP` without `CLAIM` names a consumer that exists in each of its streams.
+    fn has_all_consumers(&self, command: &Command) -> bool {
+        let Ok(options @ ReadOptions { group: Some((group, name)), min_idle_ms: None, .. }) =
+            read_options(command)
+        else {
+            return false;
+        };
+        options.streams.iter().all(|(key, _)| {
+            let stream = self.view(0).collection(key, Kind::Stream);
+            stream.is_ok_and(|stream| {
+                stream.group(group).and_then(|group| stream.consumer(group, name)).is_some()
+            })
+        })
     }
 
     /// Whether a blocked client should make another attempt: data of the right type is there, its consumer group is
@@ -76,7 +97,7 @@ impl Partition {
                         Some((name, _)) => {
                             id != b">" || stream.group(name).is_none_or(|group| has_after(group.last))
                         }
-                        None => strict_id(id).is_ok_and(has_after),
+                        None => options.awaited_id(id).is_ok_and(has_after),
                     }
                 })
             }),

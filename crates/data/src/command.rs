@@ -1,12 +1,14 @@
 //! One command: its row of the table and its arguments; and its bytes in the log and on the wire.
 //!
 //! ```text
-//! offset 0  id     u16            of the table; the top bit asks for a RESP3 reply
+//! offset 0  id     u16            of the table; bit 15 asks for a RESP3 reply, bit 14 marks a revised command
 //!        2  count  u32            arguments, the name not included
 //!        6  ends   u32 x count    where each argument ends, counted from the first argument's first byte
 //!           the arguments, one after the other
 //! ```
 //! All numbers are little-endian. The name itself is not sent: after decoding, argument 0 is empty.
+
+pub(crate) mod revision;
 
 use core::fmt;
 use std::sync::Arc;
@@ -22,6 +24,8 @@ use crate::table::{self, CommandId, Flags, Spec};
 
 const HEADER_BYTES: usize = 6;
 const RESP3_BIT: u16 = 1 << 15;
+const REVISED_BIT: u16 = 1 << 14;
+const ID_MASK: u16 = !(RESP3_BIT | REVISED_BIT);
 /// As much of the arguments as an error about an unknown command repeats.
 const MAX_ECHO_BYTES: usize = 128;
 
@@ -31,6 +35,8 @@ pub struct Command {
     spec: &'static Spec,
     arguments: Arguments,
     resp3: bool,
+    /// See [`revision`].
+    revised: bool,
     pub(crate) caller: Option<Arc<Caller>>,
 }
 
@@ -54,7 +60,8 @@ impl Command {
                 return Err(wrong_arity(spec.name));
             }
         }
-        Ok(Command { spec, arguments, resp3: false, caller: None })
+        let revised = spec.has_newer_option.is_some_and(|test| test(&arguments));
+        Ok(Command { spec, arguments, resp3: false, revised, caller: None })
     }
 
     /// Copies `parts` and parses them.
@@ -87,7 +94,7 @@ impl Command {
     pub(crate) fn internal_with(id: CommandId, arguments: Arguments) -> Command {
         let spec =
             table::by_id(id).filter(|spec| spec.takes(arguments.len())).expect("a row with this arity");
-        Command { spec, arguments, resp3: false, caller: None }
+        Command { spec, arguments, resp3: false, revised: false, caller: None }
     }
 
     pub(crate) fn replace_argument(&mut self, index: usize, value: &[u8]) {
@@ -153,8 +160,8 @@ impl Command {
     #[inline]
     pub fn key_indices(&self) -> impl Iterator<Item = usize> + use<> {
         let movable = match self.spec.movable {
-            Movable::None => 0..0,
-            movable => movable.indices(&self.arguments),
+            Movable::None => (0..0).step_by(1),
+            movable => movable.indices(&self.arguments).step_by(movable.step()),
         };
         self.spec.key_indices(self.arguments.len()).chain(movable)
     }
@@ -192,7 +199,7 @@ impl Command {
     /// The first fixed-position key of an encoded command, read from its bytes alone; `None` if it has none, or is none. O(1).
     pub fn first_key(encoded: &[u8]) -> Option<&[u8]> {
         let mut header = encoded.get(..HEADER_BYTES)?;
-        let spec = table::by_id(CommandId(header.get_u16_le() & !RESP3_BIT))?;
+        let spec = table::by_id(CommandId(header.get_u16_le() & ID_MASK))?;
         let count = header.get_u32_le() as usize;
         let index = usize::try_from(spec.first_key).ok().filter(|index| (1..=count).contains(index))?;
         let start = HEADER_BYTES.checked_add(count.checked_mul(4)?)?;
@@ -225,7 +232,8 @@ impl Command {
         let length = self.encoded_len();
         let before = out.len();
         out.reserve(length);
-        out.put_u16_le(self.spec.id.0 | if self.resp3 { RESP3_BIT } else { 0 });
+        let marks = if self.resp3 { RESP3_BIT } else { 0 } | if self.revised { REVISED_BIT } else { 0 };
+        out.put_u16_le(self.spec.id.0 | marks);
         out.put_u32_le(u32::try_from(self.arguments.len().saturating_sub(1)).expect("bounded by the parser"));
         let mut end = 0u32;
         for argument in self.arguments.iter().skip(1) {
@@ -246,7 +254,8 @@ impl Command {
     pub fn decode(bytes: Bytes) -> Result<Command, DecodeError> {
         let mut header = bytes.get(..HEADER_BYTES).ok_or(DecodeError::CutOff)?;
         let number = header.get_u16_le();
-        let (id, resp3) = (CommandId(number & !RESP3_BIT), number & RESP3_BIT != 0);
+        let (id, resp3, revised) =
+            (CommandId(number & ID_MASK), number & RESP3_BIT != 0, number & REVISED_BIT != 0);
         let count = header.get_u32_le() as usize;
         let spec = table::by_id(id).ok_or(DecodeError::UnknownCommand(id.0))?;
         if bytes.len() > u32::MAX as usize {
@@ -275,7 +284,7 @@ impl Command {
         if from != bytes.len() {
             return Err(DecodeError::BadOffset);
         }
-        Ok(Command { spec, arguments: Arguments { buffer: bytes, spans }, resp3, caller: None })
+        Ok(Command { spec, arguments: Arguments { buffer: bytes, spans }, resp3, revised, caller: None })
     }
 }
 

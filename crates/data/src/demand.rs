@@ -4,7 +4,6 @@
 use bytes::Bytes;
 
 use crate::blocking::{read_options, sources};
-use crate::commands::stream::parse::strict_id;
 use crate::types::Kind;
 use crate::{Command, Family, Partition};
 
@@ -20,6 +19,8 @@ pub enum Wanted {
     Undelivered(Bytes),
     /// Stream entries after this id. Reading them leaves them for the others.
     After(u128),
+    /// Pending entries of this consumer group that have been idle for so many milliseconds. Time alone can supply them.
+    Idle(Bytes, u64),
 }
 
 /// What a blocking command waits for.
@@ -58,11 +59,16 @@ impl Demand {
         let source = |&(key, id): &(&[u8], &[u8])| {
             let wanted = match options.group {
                 Some((name, _)) => (id == b">").then(|| Wanted::Undelivered(Bytes::copy_from_slice(name)))?,
-                None => Wanted::After(strict_id(id).ok()?),
+                None => Wanted::After(options.awaited_id(id).ok()?),
             };
             Some((Bytes::copy_from_slice(key), wanted))
         };
-        let sources = options.streams.iter().map(source).collect::<Option<_>>()?;
+        let mut sources: Vec<_> = options.streams.iter().map(source).collect::<Option<_>>()?;
+        if let Some(((name, _), min_idle_ms)) = options.group.zip(options.min_idle_ms) {
+            let wanted = Wanted::Idle(Bytes::copy_from_slice(name), min_idle_ms);
+            sources
+                .extend(options.streams.iter().map(|(key, _)| (Bytes::copy_from_slice(key), wanted.clone())));
+        }
         Some(Demand { sources, count: options.group.map_or(0, |_| options.count as u64) })
     }
 }
@@ -94,14 +100,14 @@ pub struct Changes {
 impl Partition {
     /// O(log N). Counts as no access to the key.
     #[doc(hidden)]
-    pub fn supply(&self, key: &[u8], wanted: &Wanted) -> Supply {
-        let view = self.view(0);
+    pub fn supply(&self, key: &[u8], wanted: &Wanted, wall_ms: u64) -> Supply {
+        let view = self.view(wall_ms);
         let slot = self.store.visible(self.store.locate(key), key, view.at_ms);
         let of_kind = |kind| slot.filter(|slot| slot.kind() == kind).map(|slot| slot.collection());
         let stream = of_kind(Kind::Stream);
         let last_id = stream.as_ref().map(|stream| stream.header().last);
         let after = match wanted {
-            Wanted::List | Wanted::SortedSet => None,
+            Wanted::List | Wanted::SortedSet | Wanted::Idle(..) => None,
             Wanted::After(id) => Some(*id),
             Wanted::Undelivered(name) => stream.as_ref().and_then(|stream| Some(stream.group(name)?.last)),
         };
@@ -109,6 +115,9 @@ impl Partition {
             _ if !self.owns(key) => None,
             Wanted::List => Some(of_kind(Kind::List).map_or(0, |list| list.len())),
             Wanted::SortedSet => Some(of_kind(Kind::SortedSet).map_or(0, |set| set.len())),
+            Wanted::Idle(name, min_idle_ms) => stream.and_then(|stream| {
+                Some(stream.idle_count(stream.group(name)?, view.now_ms.saturating_sub(*min_idle_ms)))
+            }),
             _ => after.map(|id| stream.map_or(0, |stream| stream.ranks_after(id).len())),
         };
         let grows_after = after.map(|id| id.max(last_id.unwrap_or(0)));

@@ -117,7 +117,10 @@ pub fn key_flags(command: &Command, nth: usize) -> &'static [&'static str] {
         "bitfield" if !has(2, b"set") && !has(2, b"incrby") => &["RO", "access"],
         "bitfield" => &["RW", "access", "update"],
         "set" if has(3, b"get") => &spec.key_flags[..3],
+        "set" if crate::commands::string::options::compares(command.arguments()) => &["RW", "update"],
         "set" => &["OW", "update"],
+        "delex" if command.argument(2).is_none() => &["RM", "delete"],
+        "delex" => &["RW", "delete"],
         _ if nth > 0 && !spec.other_key_flags.is_empty() => spec.other_key_flags,
         _ => spec.key_flags,
     }
@@ -252,6 +255,7 @@ fn key_specifications(spec: &Spec) -> Vec<Value> {
     let fixed_from = |first| {
         (index(first), range(if spec.last_key < 0 { spec.last_key } else { spec.last_key - first }, 0))
     };
+    let keynum = |each| step("keynum", numbers(&[("keynumidx", 0), ("firstkey", 1), ("keystep", each)]));
     let unknown = || (step("unknown", fields([])), step("unknown", fields([])));
     let other_flags = if spec.other_key_flags.is_empty() { spec.key_flags } else { spec.other_key_flags };
     let mut all = Vec::new();
@@ -269,10 +273,8 @@ fn key_specifications(spec: &Spec) -> Vec<Value> {
     }
     match spec.movable {
         Movable::None => {}
-        Movable::Counted(at) => add(
-            other_flags,
-            (index(at as i16), step("keynum", numbers(&[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]))),
-        ),
+        Movable::Counted(at) => add(other_flags, (index(at as i16), keynum(1))),
+        Movable::CountedPairs => add(other_flags, (index(1), keynum(2))),
         Movable::Streams => {
             add(other_flags, (keyword("STREAMS", if spec.is_write() { 4 } else { 1 }), range(-1, 2)))
         }

@@ -31,6 +31,31 @@ pub(crate) struct Extended {
 
 impl Extended {
     pub(crate) const ZERO: Extended = Extended { negative: false, mantissa: 0, exponent: 0, infinite: false };
+    /// The greatest finite number.
+    pub(crate) const MAX: Extended =
+        Extended { mantissa: u64::MAX, exponent: OVERFLOW_AT - MANTISSA_BITS, ..Extended::ZERO };
+
+    pub(crate) fn is_finite(self) -> bool {
+        !self.infinite
+    }
+
+    pub(crate) fn negated(self) -> Extended {
+        Extended { negative: !self.negative, ..self }
+    }
+
+    /// The numeric order, in which both zeros are equal.
+    pub(crate) fn compare(self, other: Extended) -> Ordering {
+        let key = |number: Extended| {
+            let Extended { negative, mantissa, exponent, infinite } = number.normalized();
+            let magnitude = match mantissa {
+                _ if infinite => i128::MAX,
+                0 => 0,
+                _ => i128::from(exponent - 2 * LOWEST_BIT) << MANTISSA_BITS | i128::from(mantissa),
+            };
+            if negative { -magnitude } else { magnitude }
+        };
+        key(self).cmp(&key(other))
+    }
 
     /// Reads decimal or hexadecimal text, `inf` or `infinity`, all of it. `None` for anything else, `nan`, and what is too
     /// great or too small for the format.

@@ -1,4 +1,4 @@
-//! Doubles in text, as Redis 7.0 reads and writes them.
+//! Doubles in text, as Redis reads and writes them.
 
 /// A score or coordinate. Refuses spaces, NaN, and numbers that overflow or underflow to zero.
 pub(crate) fn parse(text: &[u8]) -> Option<f64> {
@@ -44,6 +44,19 @@ pub(crate) fn format(value: f64) -> String {
         exponent @ -4..16 => trim_zeros(&format!("{value:.*}", (16 - exponent) as usize)).to_owned(),
         exponent => format!("{}e{exponent:+03}", trim_zeros(digits)),
     }
+}
+
+/// The fewest digits that read back as `value`, laid out as since Redis 7.2.
+pub(crate) fn format_shortest(value: f64) -> String {
+    if value.abs() <= (i64::MAX / 2) as f64 && value == (value as i64) as f64 && value != 0.0 {
+        return itoa::Buffer::new().format(value as i64).to_owned();
+    }
+    let scientific = format!("{value:e}");
+    let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
+    let exponent: i32 = exponent.parse().expect("an exponent is a number");
+    let decimals = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32 - 1 - exponent;
+    let is_plain = (-7..7).contains(&decimals) || (decimals > 0 && exponent.abs() < 4);
+    if is_plain { value.to_string() } else { format!("{mantissa}e{exponent:+}") }
 }
 
 /// Shortens a number that has a decimal point.

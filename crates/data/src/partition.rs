@@ -163,7 +163,14 @@ impl Partition {
     #[inline]
     pub(crate) fn view(&self, wall_ms: u64) -> View<'_> {
         let at_ms = self.applied_stamp_ms;
-        View { store: &self.store, at_ms, now_ms: wall_ms.max(at_ms), resp3: false, counted: false }
+        View {
+            store: &self.store,
+            at_ms,
+            now_ms: wall_ms.max(at_ms),
+            resp3: false,
+            revised: false,
+            counted: false,
+        }
     }
 
     /// Begins to answer a `KEYS` as of `at_ms` and of this moment, in slices ([`Partition::go_on_listing`]), whatever is

@@ -178,6 +178,8 @@ pub struct Spec {
     /// Flags of the keys after the first, where they differ from `key_flags`.
     pub(crate) other_key_flags: &'static [&'static str],
     pub(crate) support: Support,
+    /// Whether a call has an option that the command lacked when it was released.
+    pub(crate) has_newer_option: Option<fn(&Arguments) -> bool>,
 }
 
 impl Spec {
@@ -189,6 +191,12 @@ impl Spec {
     /// Records why the command is refused.
     pub(crate) const fn unsupported(self, reason: &'static str) -> Spec {
         Spec { support: Support::Unsupported(reason), ..self }
+    }
+
+    /// Records options that a released command has gained. A call that passes `test` is [revised](crate::command::revision),
+    /// and the handler must accept these options only then.
+    pub(crate) const fn newer_options(self, test: fn(&Arguments) -> bool) -> Spec {
+        Spec { has_newer_option: Some(test), ..self }
     }
 
     /// Sets the flags of the keys after the first.

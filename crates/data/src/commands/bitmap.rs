@@ -10,6 +10,9 @@ use crate::types::text::{PAGE_BYTES, Text};
 
 const BAD_OFFSET: ErrorReply = error("bit offset is not an integer or out of range");
 
+const OPERATIONS: [&str; 4] = ["and", "or", "xor", "not"];
+const NEWER_OPERATIONS: [&str; 4] = ["diff", "diff1", "andor", "one"];
+
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(200 "setbit" 4, GROW, ONE STEP, Bitmap "2.2.0" "O(1)",
@@ -18,13 +21,16 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(201 "getbit" 3, READ_FAST, ONE LOOK, Bitmap "2.2.0" "O(1)",
         "Returns a bit.", "key offset", &[], Read(getbit), CONSTANT),
     row!(202 "bitcount" -2, Flags::READONLY, ONE LOOK, Bitmap "2.6.0" "O(N)",
-        "Counts the set bits.", "key [start end [BYTE | BIT]]", &[], Read(bitcount), Data(WORD, bitcount_cost)),
+        "Counts the set bits.", "key [start [end [BYTE | BIT]]]", &[], Read(bitcount), Data(WORD, bitcount_cost))
+        .newer_options(|arguments| arguments.len() == 3),
     row!(203 "bitpos" -3, Flags::READONLY, ONE LOOK, Bitmap "2.8.7" "O(N)",
         "Finds the first set or clear bit.", "key bit [start [end [BYTE | BIT]]]", &[], Read(bitpos),
         Data(WORD, bitpos_cost)),
     row!(204 "bitop" -4, GROW, FROM_SECOND REPLACE, Bitmap "2.6.0" "O(N)",
-        "Stores the AND, OR, XOR or NOT of strings.", "operation destkey key [key ...]",
-        &[], Mutate(bitop), Data(WORD, bitop_cost)).other_keys(LOOK),
+        "Stores a bitwise combination of strings.",
+        "<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]",
+        &[], Mutate(bitop), Data(WORD, bitop_cost)).other_keys(LOOK)
+        .newer_options(|arguments| is_any(argument(arguments, 1), &NEWER_OPERATIONS)),
     row!(205 "bitfield" -2, GROW, ONE &["RW", "access", "update", "variable_flags"], Bitmap "3.2.0" "O(1) per operation",
         "Reads and writes integers at bit offsets.",
         "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset value | INCRBY \
@@ -95,15 +101,26 @@ fn count_ones(bytes: &[u8]) -> usize {
     words.chain(rest.iter().map(|byte| byte.count_ones())).sum::<u32>() as usize
 }
 
+/// The start and the end of a `BITCOUNT`.
+fn count_range(arguments: &Arguments, revised: bool) -> Result<(i64, i64), ErrorReply> {
+    match arguments.len() {
+        2 => Ok((0, -1)),
+        3 if revised => Ok((integer_at(arguments, 2)?, -1)),
+        4 | 5 => Ok((integer_at(arguments, 2)?, integer_at(arguments, 3)?)),
+        _ => Err(SYNTAX),
+    }
+}
+
 fn bitcount(view: &View<'_>, arguments: &Arguments) -> Reply {
+    // Redis 7.0 checks the arguments only if the key exists.
+    if view.revised {
+        count_range(arguments, true)?;
+        unit_bits(arguments.get(4))?;
+    }
     let Some(text) = view.string(argument(arguments, 1))?.map(Slot::text) else {
         return Ok(Value::Integer(0));
     };
-    let (start, end) = match arguments.len() {
-        2 => (0, -1),
-        4 | 5 => (integer_at(arguments, 2)?, integer_at(arguments, 3)?),
-        _ => return Err(SYNTAX),
-    };
+    let (start, end) = count_range(arguments, view.revised)?;
     if start < 0 && start > end {
         return Ok(Value::Integer(0));
     }
@@ -113,15 +130,24 @@ fn bitcount(view: &View<'_>, arguments: &Arguments) -> Reply {
     Ok(number(in_pages + head.chain(tail).filter(|bit| is_set(text, *bit)).count()))
 }
 
+/// The start, the end and the unit of a `BITPOS`.
+fn position_range(arguments: &Arguments) -> Result<(i64, Option<i64>, usize), ErrorReply> {
+    Words::new(arguments, 6).finish()?;
+    let (start, unit) = (arguments.get(3).map_or(Ok(0), integer_or_error)?, unit_bits(arguments.get(5))?);
+    Ok((start, arguments.get(4).map(integer_or_error).transpose()?, unit))
+}
+
 fn bitpos(view: &View<'_>, arguments: &Arguments) -> Reply {
     let wanted = integer_at(arguments, 2)?;
     require(matches!(wanted, 0 | 1), "The bit argument must be 1 or 0.")?;
+    let range = position_range(arguments);
+    if view.revised {
+        range.clone()?;
+    }
     let Some(text) = view.string(argument(arguments, 1))?.map(Slot::text) else {
         return Ok(Value::Integer(-wanted));
     };
-    Words::new(arguments, 6).finish()?;
-    let (start, unit) = (arguments.get(3).map_or(Ok(0), integer_or_error)?, unit_bits(arguments.get(5))?);
-    let end = arguments.get(4).map(integer_or_error).transpose()?;
+    let (start, end, unit) = range?;
     let bits = bit_range(text, start, end.unwrap_or(-1), unit);
     let ((head, pages, tail), skipped) = (divide(&bits), if wanted == 1 { 0 } else { u8::MAX });
     let bytes =
@@ -135,24 +161,22 @@ fn bitpos(view: &View<'_>, arguments: &Arguments) -> Reply {
         .map_or(Value::Integer(-1), number))
 }
 
-fn bitop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let operation = ["and", "or", "xor", "not"]
-        .into_iter()
-        .find(|name| is(argument(arguments, 1), name))
-        .ok_or(SYNTAX)?;
-    require(
-        operation != "not" || arguments.len() == 4,
-        "BITOP NOT must be called with a single source key.",
-    )?;
-    let sources =
-        arguments.iter().skip(3).map(|key| write.view().text(key)).collect::<Result<Vec<_>, _>>()?;
-    write
-        .view()
-        .check_room(sources.iter().map(|source| source.len() / 8))
-        .map_err(|_| error("the sources of BITOP exceed 4 GiB"))?;
-    let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
+/// The result of a `BITOP`. Shorter sources count as padded with zeros to `len` bytes.
+fn combine(operation: &str, sources: &[Text<'_>], len: usize) -> Vec<u8> {
+    if matches!(operation, "diff" | "diff1" | "andor") {
+        let (mut first, others) = (combine("or", &sources[..1], len), combine("or", &sources[1..], len));
+        let bytes = first.iter_mut().zip(others);
+        match operation {
+            "diff" => bytes.for_each(|(out, others)| *out &= !others),
+            "diff1" => bytes.for_each(|(out, others)| *out = !*out & others),
+            _ => bytes.for_each(|(out, others)| *out &= others),
+        }
+        return first;
+    }
     let mut result = vec![if matches!(operation, "and" | "not") { u8::MAX } else { 0 }; len];
-    for source in sources.into_iter().map(Text::whole) {
+    // For `ONE`, the bits that any earlier source has.
+    let mut seen = vec![0; if operation == "one" { len } else { 0 }];
+    for source in sources.iter().map(|source| source.whole()) {
         let bytes = result.iter_mut().zip(source.iter());
         match operation {
             "and" => {
@@ -160,10 +184,39 @@ fn bitop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
                 result.truncate(source.len());
             }
             "or" => bytes.for_each(|(out, byte)| *out |= byte),
+            "one" => bytes.zip(&mut seen).for_each(|((out, byte), seen)| {
+                *out = (*out & !byte) | (byte & !*seen);
+                *seen |= byte;
+            }),
             _ => bytes.for_each(|(out, byte)| *out ^= byte),
         }
     }
     result.resize(len, 0);
+    result
+}
+
+fn bitop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let operation = OPERATIONS
+        .into_iter()
+        .chain(NEWER_OPERATIONS.into_iter().filter(|_| write.revised))
+        .find(|name| is(argument(arguments, 1), name))
+        .ok_or(SYNTAX)?;
+    require(
+        operation != "not" || arguments.len() == 4,
+        "BITOP NOT must be called with a single source key.",
+    )?;
+    if matches!(operation, "diff" | "diff1" | "andor") && arguments.len() == 4 {
+        let name = operation.to_ascii_uppercase();
+        return Err(ErrorReply::err(format!("BITOP {name} must be called with at least two source keys.")));
+    }
+    let sources =
+        arguments.iter().skip(3).map(|key| write.view().text(key)).collect::<Result<Vec<_>, _>>()?;
+    write
+        .view()
+        .check_room(sources.iter().map(|source| source.len() / 8))
+        .map_err(|_| error("the sources of BITOP exceed 4 GiB"))?;
+    let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
+    let result = combine(operation, &sources, len);
     let key = argument(arguments, 2);
     if len == 0 {
         write.delete(key);

@@ -27,18 +27,22 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns the geohashes of members.", "key member [member ...]", &[], Read(geohash),
         Cost::Arguments(TREE_WRITE)),
     row!(219 "geosearch" -7, Flags::READONLY, ONE LOOK, Geo "6.2.0" "O(log N + M)",
-        "Lists the members in a circle or box.",
-        "key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | \
-         BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] \
+        "Lists the members in a circle, box or polygon.",
+        "key [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | \
+         BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices <longitude latitude ...>> \
+         [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] \
          [WITHHASH]",
         &[], Read(|view, arguments| search::read(view, arguments, Form::Search)),
-        Data(TREE_READ, |meter| search::cost(meter, Form::Search))),
+        Data(TREE_READ, |meter| search::cost(meter, Form::Search)))
+        .newer_options(|arguments| search::has_polygon(arguments, 2)),
     row!(220 "geosearchstore" -8, GROW, TWO REPLACE, Geo "6.2.0" "O(M log N)",
         "Stores the result of GEOSEARCH.",
-        "destination source <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | \
-         FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
+        "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | \
+         FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices <longitude latitude ...>> \
+         [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
         &[], Mutate(|write, arguments| search::write(write, arguments, Form::SearchStore)),
-        Data(TREE_READ, |meter| search::cost(meter, Form::SearchStore))).other_keys(LOOK),
+        Data(TREE_READ, |meter| search::cost(meter, Form::SearchStore)))
+        .newer_options(|arguments| search::has_polygon(arguments, 3)).other_keys(LOOK),
     row!(221 "georadius" -6, GROW, RADIUS_KEYS LOOK, Geo "3.2.0" "O(M log N)",
         "Lists or stores the members near a position.",
         "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count \

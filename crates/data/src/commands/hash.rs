@@ -49,7 +49,8 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(75 "hscan" -3, Flags::READONLY, ONE LOOK, Hash "2.8.0" "O(log N + M)",
         "Lists fields incrementally.", "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
         &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::Hash)),
-        Data(WORD, |meter| scan::collection_cost(meter, Kind::Hash))),
+        Data(WORD, |meter| scan::collection_cost(meter, Kind::Hash)))
+        .newer_options(|arguments| scan::has_flag(arguments, "novalues")),
 ];
 
 /// The hash, which may still hold expired fields.

@@ -59,16 +59,16 @@ pub(crate) const ROWS: &[Spec] = &[
         "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
         &[], Mutate(|write, arguments| multi_pop(write, arguments, 1)),
         Data(KEY, |meter| pop::multi_cost(meter, 1, ENDS))),
-    row!(97 "blpop" -3, Flags::WRITE.and(Flags::NOSCRIPT).and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, List "2.0.0" "O(log N)",
+    row!(97 "blpop" -3, Flags::WRITE.and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, List "2.0.0" "O(log N)",
         "Takes the head of the first list that exists, or waits.", "key [key ...] timeout",
         &[], Mutate(|write, arguments| blocking_pop(write, arguments, LEFT)), Elements(KEY, pop::end_cost)),
-    row!(98 "brpop" -3, Flags::WRITE.and(Flags::NOSCRIPT).and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, List "2.0.0" "O(log N)",
+    row!(98 "brpop" -3, Flags::WRITE.and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, List "2.0.0" "O(log N)",
         "Takes the tail of the first list that exists, or waits.", "key [key ...] timeout",
         &[], Mutate(|write, arguments| blocking_pop(write, arguments, RIGHT)), Elements(KEY, pop::end_cost)),
-    row!(99 "blmove" 6, GROW.and(Flags::NOSCRIPT).and(Flags::BLOCKING), TWO TAKE, List "6.2.0" "O(log N)",
+    row!(99 "blmove" 6, GROW.and(Flags::BLOCKING), TWO TAKE, List "6.2.0" "O(log N)",
         "LMOVE that waits for an element.", "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
         &[], Mutate(lmove), Elements(KEY, pop::end_cost)).other_keys(INSERT),
-    row!(100 "brpoplpush" 4, GROW.and(Flags::NOSCRIPT).and(Flags::BLOCKING), TWO TAKE, List "2.2.0" "O(log N)",
+    row!(100 "brpoplpush" 4, GROW.and(Flags::BLOCKING), TWO TAKE, List "2.2.0" "O(log N)",
         "RPOPLPUSH that waits for an element.", "source destination timeout",
         &[], Mutate(rpoplpush), Elements(KEY, pop::end_cost)).other_keys(INSERT),
     row!(101 "blmpop" -5, Flags::WRITE.and(Flags::BLOCKING), COUNT_2 TAKE, List "7.0.0" "O(log N + M)",
@@ -133,26 +133,28 @@ fn pop(write: &mut Write<'_>, arguments: &Arguments, right: bool) -> Reply {
 }
 
 fn blocking_pop(write: &mut Write<'_>, arguments: &Arguments, right: bool) -> Reply {
-    let Some(key) = MultiPop::single(arguments, right)?.source(&write.view(), arguments, Kind::List)? else {
+    let Some(key) =
+        MultiPop::single(arguments, right, write.revised)?.source(&write.view(), arguments, Kind::List)?
+    else {
         return Ok(Value::NullArray);
     };
     Ok(array([copied(key)].into_iter().chain(take(write, key, right, 1)?)))
 }
 
 fn multi_pop(write: &mut Write<'_>, arguments: &Arguments, numkeys_at: usize) -> Reply {
-    let pop = MultiPop::counted(arguments, numkeys_at, ENDS)?;
+    let pop = MultiPop::counted(arguments, numkeys_at, ENDS, write.revised)?;
     let Some(key) = pop.source(&write.view(), arguments, Kind::List)? else { return Ok(Value::NullArray) };
     Ok(array([copied(key), array(take(write, key, pop.from_tail, pop.count)?)]))
 }
 
 fn lmove(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (from, to) = (either(argument(arguments, 3), ENDS)?, either(argument(arguments, 4), ENDS)?);
-    arguments.get(5).map(parse_timeout).transpose()?;
+    arguments.get(5).map(|text| parse_timeout(text, write.revised)).transpose()?;
     move_element(write, arguments, from, to)
 }
 
 fn rpoplpush(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    arguments.get(3).map(parse_timeout).transpose()?;
+    arguments.get(3).map(|text| parse_timeout(text, write.revised)).transpose()?;
     move_element(write, arguments, RIGHT, LEFT)
 }
 

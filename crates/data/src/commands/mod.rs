@@ -12,7 +12,7 @@ use crate::integer::{integer, integer_or_error};
 use crate::partition::{Reply, View, Write, argument};
 use crate::store::slot::Slot;
 use crate::table::Handler::{Mutate, Node, Read};
-use crate::table::keys::Movable;
+use crate::table::keys::{Movable, is_any};
 use crate::table::owner::Owner;
 use crate::table::{CommandId, Family, Flags, Spec, Support};
 use crate::types::Kind;
@@ -90,6 +90,7 @@ macro_rules! row {
             movable: $keys.3,
             other_key_flags: &[],
             support: Support::Same,
+            has_newer_option: None,
             since: $since,
             complexity: $complexity,
             summary: $summary,

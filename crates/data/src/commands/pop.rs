@@ -15,13 +15,22 @@ pub(super) struct MultiPop {
 
 impl MultiPop {
     /// `key ... timeout`
-    pub(super) fn single(arguments: &Arguments, from_tail: bool) -> Result<MultiPop, ErrorReply> {
-        parse_timeout(argument(arguments, arguments.len() - 1))?;
+    pub(super) fn single(
+        arguments: &Arguments,
+        from_tail: bool,
+        revised: bool,
+    ) -> Result<MultiPop, ErrorReply> {
+        parse_timeout(argument(arguments, arguments.len() - 1), revised)?;
         Ok(MultiPop { keys: 1..arguments.len() - 1, from_tail, count: 1 })
     }
 
     /// `[timeout] numkeys key ... end [COUNT count]`, with `numkeys` at index `at`.
-    pub(super) fn counted(arguments: &Arguments, at: usize, ends: [&str; 2]) -> Result<MultiPop, ErrorReply> {
+    pub(super) fn counted(
+        arguments: &Arguments,
+        at: usize,
+        ends: [&str; 2],
+        revised: bool,
+    ) -> Result<MultiPop, ErrorReply> {
         let keys = at + 1..at + 1 + at_least(argument(arguments, at), 1, "numkeys should be greater than 0")?;
         let mut words = Words::new(arguments, keys.end);
         let from_tail = either(words.value()?, ends)?;
@@ -30,7 +39,7 @@ impl MultiPop {
             .map_or(Ok(1), |text| at_least(text, 1, "count should be greater than 0"))?;
         words.finish()?;
         if at > 1 {
-            parse_timeout(argument(arguments, 1))?;
+            parse_timeout(argument(arguments, 1), revised)?;
         }
         Ok(MultiPop { keys, from_tail, count })
     }
@@ -88,7 +97,7 @@ pub(super) fn end_cost(meter: &Meter<'_>) -> Estimate {
 
 /// `LMPOP`, `ZMPOP` and their blocking forms.
 pub(super) fn multi_cost(meter: &Meter<'_>, at: usize, ends: [&str; 2]) -> Estimate {
-    let MultiPop { keys, from_tail, count } = MultiPop::counted(meter.arguments, at, ends)?;
+    let MultiPop { keys, from_tail, count } = MultiPop::counted(meter.arguments, at, ends, false)?;
     Ok(if meter.is_few(count) {
         0.0
     } else {

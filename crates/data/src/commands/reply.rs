@@ -3,6 +3,9 @@
 use bytes::Bytes;
 use keypact_resp::Value;
 
+use crate::float;
+use crate::partition::View;
+
 pub(crate) fn copied(bytes: &[u8]) -> Value {
     Value::Bulk(Bytes::copy_from_slice(bytes))
 }
@@ -29,7 +32,30 @@ pub(crate) fn pairs(nested: bool, pairs: impl Iterator<Item = [Value; 2]>) -> Va
     if nested { array(pairs.map(array)) } else { array(pairs.flatten()) }
 }
 
-/// A score. In RESP2 it is the text that Redis 7.0 gives.
-pub(crate) fn double(resp3: bool, value: f64) -> Value {
-    if resp3 { Value::Double(value) } else { Value::bulk(crate::float::format(value)) }
+/// How a reply gives scores.
+#[derive(Clone, Copy)]
+pub(crate) enum ScoreFormat {
+    Double,
+    ShortestText,
+    /// As in Redis 7.0.
+    SeventeenDigits,
+}
+
+impl ScoreFormat {
+    pub(crate) fn of(view: &View<'_>) -> ScoreFormat {
+        if view.resp3 { ScoreFormat::Double } else { ScoreFormat::text(view) }
+    }
+
+    /// For the replies that have text in RESP3 too.
+    pub(crate) fn text(view: &View<'_>) -> ScoreFormat {
+        if view.revised { ScoreFormat::ShortestText } else { ScoreFormat::SeventeenDigits }
+    }
+
+    pub(crate) fn reply(self, score: f64) -> Value {
+        match self {
+            ScoreFormat::Double => Value::Double(score),
+            ScoreFormat::ShortestText => Value::bulk(float::format_shortest(score)),
+            ScoreFormat::SeventeenDigits => Value::bulk(float::format(score)),
+        }
+    }
 }

@@ -31,7 +31,11 @@ pub(crate) struct ScanOptions<'a> {
 
 impl<'a> ScanOptions<'a> {
     /// `of` is the type of the scanned key; `None` for `SCAN`.
-    pub(crate) fn parse(arguments: &'a Arguments, of: Option<Kind>) -> Result<ScanOptions<'a>, ErrorReply> {
+    pub(crate) fn parse(
+        arguments: &'a Arguments,
+        of: Option<Kind>,
+        revised: bool,
+    ) -> Result<ScanOptions<'a>, ErrorReply> {
         let mut options =
             ScanOptions { pattern: b"*", count: DEFAULT_COUNT, kind: None, omits_values: false };
         let mut words = Words::new(arguments, if of.is_some() { 3 } else { 2 });
@@ -44,7 +48,9 @@ impl<'a> ScanOptions<'a> {
                     .min(MAX_COUNT);
             } else if let Some(pattern) = words.option("match") {
                 options.pattern = pattern;
-            } else if words.flag("novalues") {
+            } else if revised && of == Some(Kind::SortedSet) && words.flag("noscores") {
+                options.omits_values = true;
+            } else if (revised || of.is_none()) && words.flag("novalues") {
                 require(of == Some(Kind::Hash), "NOVALUES option can only be used in HSCAN")?;
                 options.omits_values = true;
             } else {
@@ -65,7 +71,7 @@ fn page(next: u64, found: Value) -> Value {
 
 /// Visits `COUNT` entries from the cursor on. A key that exists throughout the scan is listed exactly once.
 pub(super) fn scan(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let (cursor, options) = (cursor(argument(arguments, 1))?, ScanOptions::parse(arguments, None)?);
+    let (cursor, options) = (cursor(argument(arguments, 1))?, ScanOptions::parse(arguments, None, false)?);
     if cursor >= 1 << CURSOR_BITS {
         return Ok(page(0, array([])));
     }
@@ -84,21 +90,32 @@ pub(super) fn scan(view: &View<'_>, arguments: &Arguments) -> Reply {
     Ok(page(0, array(found)))
 }
 
+/// Whether an `HSCAN` or `ZSCAN` has this flag.
+pub(super) fn has_flag(arguments: &Arguments, flag: &str) -> bool {
+    arguments.iter().skip(3).step_by(2).any(|word| is(word, flag))
+}
+
 /// `HSCAN`, `SSCAN` and `ZSCAN`.
 pub(super) fn scan_collection(view: &View<'_>, arguments: &Arguments, kind: Kind) -> Reply {
+    let text = argument(arguments, 2);
+    if view.revised && (text.is_empty() || integer(text).is_some_and(i64::is_negative)) {
+        return Err(INVALID_CURSOR);
+    }
     let (cursor, collection) =
         (cursor(argument(arguments, 2))?, view.collection(argument(arguments, 1), kind)?);
     if collection.is_empty() {
         return Ok(page(0, array([])));
     }
-    let options = ScanOptions::parse(arguments, Some(kind))?;
+    let options = ScanOptions::parse(arguments, Some(kind), view.revised)?;
     if kind == Kind::SortedSet {
         let (members, next) = collection.scan_members(cursor, options.count);
         let found = members.into_iter().filter(|(member, _)| options.matches(member));
-        return Ok(page(
-            next,
-            pairs(false, found.map(|(member, score)| [view.bulk(member), double(false, score)])),
-        ));
+        let scored = |(member, score)| [view.bulk(member), ScoreFormat::text(view).reply(score)];
+        let found = match options.omits_values {
+            true => array(found.map(|(member, _)| view.bulk(member))),
+            false => pairs(false, found.map(scored)),
+        };
+        return Ok(page(next, found));
     }
     let (fields, next) = collection.scan_fields(cursor, options.count);
     let width = if kind == Kind::Hash && !options.omits_values { 2 } else { 1 };
@@ -168,12 +185,13 @@ pub(super) fn keys_cost(meter: &Meter<'_>) -> Estimate {
 }
 
 pub(super) fn scan_cost(meter: &Meter<'_>) -> Estimate {
-    let options = ScanOptions::parse(meter.arguments, None)?;
+    let options = ScanOptions::parse(meter.arguments, None, false)?;
     Ok(listing_ns(meter, options.pattern, options.count))
 }
 
 pub(super) fn collection_cost(meter: &Meter<'_>, kind: Kind) -> Estimate {
-    let (options, collection) = (ScanOptions::parse(meter.arguments, Some(kind))?, meter.first(kind)?);
+    let (options, collection) =
+        (ScanOptions::parse(meter.arguments, Some(kind), meter.command.is_revised())?, meter.first(kind)?);
     let count = if collection.is_packed() { collection.len() } else { options.count.min(collection.len()) };
     let bytes = cost::sample_ns(&collection, count, 0.0) / BYTE;
     let each_ns = 2.0 * ITEM + if kind == Kind::SortedSet { SCORE } else { 0.0 };

@@ -31,12 +31,14 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(135 "zmscore" -3, READ_FAST, ONE LOOK, SortedSet "6.2.0" "O(log N) per member",
         "Returns the scores of several members.", "key member [member ...]", &[], Read(zmscore),
         Cost::Arguments(TREE_WRITE)),
-    row!(136 "zrank" 3, READ_FAST, ONE LOOK, SortedSet "2.0.0" "O(log N)",
-        "Returns a member's rank from the lowest score.", "key member",
-        &[], Read(|view, arguments| rank(view, arguments, ASCENDING)), Cost::Arguments(TREE_READ)),
-    row!(137 "zrevrank" 3, READ_FAST, ONE LOOK, SortedSet "2.0.0" "O(log N)",
-        "Returns a member's rank from the highest score.", "key member",
-        &[], Read(|view, arguments| rank(view, arguments, DESCENDING)), Cost::Arguments(TREE_READ)),
+    row!(136 "zrank" -3, READ_FAST, ONE LOOK, SortedSet "2.0.0" "O(log N)",
+        "Returns a member's rank from the lowest score.", "key member [WITHSCORE]",
+        &[], Read(|view, arguments| rank(view, arguments, ASCENDING)), Cost::Arguments(TREE_READ))
+        .newer_options(|arguments| arguments.len() > 3),
+    row!(137 "zrevrank" -3, READ_FAST, ONE LOOK, SortedSet "2.0.0" "O(log N)",
+        "Returns a member's rank from the highest score.", "key member [WITHSCORE]",
+        &[], Read(|view, arguments| rank(view, arguments, DESCENDING)), Cost::Arguments(TREE_READ))
+        .newer_options(|arguments| arguments.len() > 3),
     row!(138 "zcount" 4, READ_FAST, ONE LOOK, SortedSet "2.0.0" "O(log N)",
         "Counts the members between two scores.", "key min max",
         &[], Read(|view, arguments| range::count(view, arguments, By::Score)), Cost::Arguments(TREE_READ)),
@@ -96,10 +98,10 @@ pub(crate) const ROWS: &[Spec] = &[
         "numkeys key [key ...] <MIN | MAX> [COUNT count]",
         &[], Mutate(|write, arguments| multi_pop(write, arguments, 1)),
         Data(KEY, |meter| pop::multi_cost(meter, 1, ["min", "max"]))),
-    row!(153 "bzpopmin" -3, WRITE_FAST.and(Flags::NOSCRIPT).and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, SortedSet "5.0.0" "O(log N)",
+    row!(153 "bzpopmin" -3, WRITE_FAST.and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, SortedSet "5.0.0" "O(log N)",
         "Takes the lowest member of the first sorted set that exists, or waits.", "key [key ...] timeout",
         &[], Mutate(|write, arguments| blocking_pop(write, arguments, ASCENDING)), Elements(KEY, pop::end_cost)),
-    row!(154 "bzpopmax" -3, WRITE_FAST.and(Flags::NOSCRIPT).and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, SortedSet "5.0.0" "O(log N)",
+    row!(154 "bzpopmax" -3, WRITE_FAST.and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, SortedSet "5.0.0" "O(log N)",
         "Takes the highest member of the first sorted set that exists, or waits.", "key [key ...] timeout",
         &[], Mutate(|write, arguments| blocking_pop(write, arguments, DESCENDING)), Elements(KEY, pop::end_cost)),
     row!(155 "bzmpop" -5, Flags::WRITE.and(Flags::BLOCKING), COUNT_2 TAKE, SortedSet "7.0.0" "O(M log N)",
@@ -110,33 +112,38 @@ pub(crate) const ROWS: &[Spec] = &[
         "Picks members at random.", "key [count [WITHSCORES]]", &[VARIES], Read(zrandmember),
         Data(WORD, |meter| random::cost(meter, Kind::SortedSet))),
     row!(157 "zscan" -3, Flags::READONLY, ONE LOOK, SortedSet "2.8.0" "O(log N + M)",
-        "Lists members incrementally.", "key cursor [MATCH pattern] [COUNT count]",
+        "Lists members incrementally.", "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
         &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::SortedSet)),
-        Data(WORD, |meter| scan::collection_cost(meter, Kind::SortedSet))),
+        Data(WORD, |meter| scan::collection_cost(meter, Kind::SortedSet)))
+        .newer_options(|arguments| scan::has_flag(arguments, "noscores")),
     row!(158 "zunion" -3, Flags::READONLY, COUNT_1 LOOK, SortedSet "6.2.0" "O(N log N)",
         "Lists the members that any input has.",
-        "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
+        "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
         &[], Read(|view, arguments| combine::list(view, arguments, Union, "zunion")),
-        Data(KEY, |meter| combine::cost(meter, Union))),
+        Data(KEY, |meter| combine::cost(meter, Union)))
+        .newer_options(|arguments| combine::aggregates_count(arguments, 1)),
     row!(159 "zinter" -3, Flags::READONLY, COUNT_1 LOOK, SortedSet "6.2.0" "O(N log N)",
         "Lists the members that all inputs have.",
-        "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
+        "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
         &[], Read(|view, arguments| combine::list(view, arguments, Intersection, "zinter")),
-        Data(KEY, |meter| combine::cost(meter, Intersection))),
+        Data(KEY, |meter| combine::cost(meter, Intersection)))
+        .newer_options(|arguments| combine::aggregates_count(arguments, 1)),
     row!(160 "zdiff" -3, Flags::READONLY, COUNT_1 LOOK, SortedSet "6.2.0" "O(N log N)",
         "Lists the members that only the first input has.", "numkeys key [key ...] [WITHSCORES]",
         &[], Read(|view, arguments| combine::list(view, arguments, Difference, "zdiff")),
         Data(KEY, |meter| combine::cost(meter, Difference))),
     row!(161 "zunionstore" -4, GROW, ONE_AND_COUNTED REPLACE, SortedSet "2.0.0" "O(N log N)",
         "Stores the result of ZUNION.",
-        "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
+        "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
         &[], Mutate(|write, arguments| combine::store(write, arguments, Union, "zunionstore")),
-        Data(KEY, |meter| combine::cost(meter, Union))).other_keys(LOOK),
+        Data(KEY, |meter| combine::cost(meter, Union))).other_keys(LOOK)
+        .newer_options(|arguments| combine::aggregates_count(arguments, 2)),
     row!(162 "zinterstore" -4, GROW, ONE_AND_COUNTED REPLACE, SortedSet "2.0.0" "O(N log N)",
         "Stores the result of ZINTER.",
-        "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
+        "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
         &[], Mutate(|write, arguments| combine::store(write, arguments, Intersection, "zinterstore")),
-        Data(KEY, |meter| combine::cost(meter, Intersection))).other_keys(LOOK),
+        Data(KEY, |meter| combine::cost(meter, Intersection))).other_keys(LOOK)
+        .newer_options(|arguments| combine::aggregates_count(arguments, 2)),
     row!(163 "zdiffstore" -4, GROW, ONE_AND_COUNTED REPLACE, SortedSet "6.2.0" "O(N log N)",
         "Stores the result of ZDIFF.", "destination numkeys key [key ...]",
         &[], Mutate(|write, arguments| combine::store(write, arguments, Difference, "zdiffstore")),
@@ -152,9 +159,10 @@ pub(super) fn sorted_set<'a>(view: &View<'a>, arguments: &Arguments) -> Result<C
 
 fn members_reply<'a>(view: &View<'_>, members: impl Iterator<Item = Scored<'a>>, with_scores: bool) -> Value {
     match with_scores {
-        true => {
-            pairs(view.resp3, members.map(|(member, score)| [view.bulk(member), double(view.resp3, score)]))
-        }
+        true => pairs(
+            view.resp3,
+            members.map(|(member, score)| [view.bulk(member), ScoreFormat::of(view).reply(score)]),
+        ),
         false => array(members.map(|(member, _)| view.bulk(member))),
     }
 }
@@ -200,7 +208,7 @@ pub(super) fn add_members(
     members: &[Scored<'_>],
     options: AddOptions,
 ) -> Reply {
-    let (AddOptions { nx, xx, gt, lt, ch, incr }, resp3) = (options, write.resp3);
+    let (AddOptions { nx, xx, gt, lt, ch, incr }, format) = (options, ScoreFormat::of(&write.view()));
     write.edit(key, Kind::SortedSet, if incr { "zincr" } else { "zadd" }, |set| {
         let (mut count, mut last, mut is_number) = (0usize, None, true);
         set.set_scores(members, |old, given| {
@@ -218,12 +226,12 @@ pub(super) fn add_members(
         });
         // Only an increment can fail, and it has one member.
         require(is_number, "resulting score is not a number (NaN)")?;
-        Ok(if incr { score_reply(resp3, last) } else { number(count) })
+        Ok(if incr { score_reply(format, last) } else { number(count) })
     })
 }
 
-fn score_reply(resp3: bool, score: Option<f64>) -> Value {
-    score.map_or(Value::Null, |score| double(resp3, score))
+fn score_reply(format: ScoreFormat, score: Option<f64>) -> Value {
+    score.map_or(Value::Null, |score| format.reply(score))
 }
 
 fn zrem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
@@ -237,20 +245,28 @@ fn zcard(view: &View<'_>, arguments: &Arguments) -> Reply {
 }
 
 fn zscore(view: &View<'_>, arguments: &Arguments) -> Reply {
-    Ok(score_reply(view.resp3, sorted_set(view, arguments)?.score(argument(arguments, 2))))
+    Ok(score_reply(ScoreFormat::of(view), sorted_set(view, arguments)?.score(argument(arguments, 2))))
 }
 
 fn zmscore(view: &View<'_>, arguments: &Arguments) -> Reply {
     let set = sorted_set(view, arguments)?;
-    Ok(array(arguments.iter().skip(2).map(|member| score_reply(view.resp3, set.score(member)))))
+    Ok(array(arguments.iter().skip(2).map(|member| score_reply(ScoreFormat::of(view), set.score(member)))))
 }
 
 fn rank(view: &View<'_>, arguments: &Arguments, descending: bool) -> Reply {
+    if arguments.len() > 3 + usize::from(view.revised) {
+        return Err(wrong_arity(if descending { "zrevrank" } else { "zrank" }));
+    }
+    let mut words = Words::new(arguments, 3);
+    let with_score = words.flag("withscore");
+    words.finish()?;
     let (set, member) = (sorted_set(view, arguments)?, argument(arguments, 2));
-    let rank = set.score(member).map(|score| set.member_rank(member, score));
-    Ok(rank.map_or(Value::Null, |rank| {
-        number(if descending { set.len().saturating_sub(rank + 1) } else { rank })
-    }))
+    let Some(score) = set.score(member) else {
+        return Ok(if with_score { Value::NullArray } else { Value::Null });
+    };
+    let rank = set.member_rank(member, score);
+    let rank = number(if descending { set.len().saturating_sub(rank + 1) } else { rank });
+    Ok(if with_score { array([rank, ScoreFormat::of(view).reply(score)]) } else { rank })
 }
 
 fn take(
@@ -259,13 +275,13 @@ fn take(
     highest: bool,
     count: usize,
 ) -> Result<std::vec::IntoIter<[Value; 2]>, ErrorReply> {
-    let resp3 = write.resp3;
+    let format = ScoreFormat::of(&write.view());
     write.check_pop(key, Kind::SortedSet, count, highest)?;
     write.edit(key, Kind::SortedSet, if highest { "zpopmax" } else { "zpopmin" }, |set| {
         let ranks = set.end(count, highest);
         let taken: Vec<_> = set
             .scored(ranks.clone(), highest)
-            .map(|(member, score)| [copied(member), double(resp3, score)])
+            .map(|(member, score)| [copied(member), format.reply(score)])
             .collect();
         set.remove_members(ranks);
         Ok(taken.into_iter())
@@ -282,8 +298,11 @@ fn pop(write: &mut Write<'_>, arguments: &Arguments, highest: bool) -> Reply {
 }
 
 fn blocking_pop(write: &mut Write<'_>, arguments: &Arguments, highest: bool) -> Reply {
-    let Some(key) =
-        MultiPop::single(arguments, highest)?.source(&write.view(), arguments, Kind::SortedSet)?
+    let Some(key) = MultiPop::single(arguments, highest, write.revised)?.source(
+        &write.view(),
+        arguments,
+        Kind::SortedSet,
+    )?
     else {
         return Ok(Value::NullArray);
     };
@@ -291,7 +310,7 @@ fn blocking_pop(write: &mut Write<'_>, arguments: &Arguments, highest: bool) -> 
 }
 
 fn multi_pop(write: &mut Write<'_>, arguments: &Arguments, numkeys_at: usize) -> Reply {
-    let pop = MultiPop::counted(arguments, numkeys_at, ["min", "max"])?;
+    let pop = MultiPop::counted(arguments, numkeys_at, ["min", "max"], write.revised)?;
     let Some(key) = pop.source(&write.view(), arguments, Kind::SortedSet)? else {
         return Ok(Value::NullArray);
     };

@@ -2,29 +2,39 @@
 
 mod add;
 mod claim;
+mod delete;
 mod group;
+mod idempotence;
 mod info;
+mod nack;
 pub(crate) mod parse;
 mod read;
 
+use core::ops::Range;
+
 use super::*;
 use crate::types::packed::Reader;
-use crate::types::stream::{Group, Header, Id, Pending, id_text};
+use crate::types::stream::{Group, Header, Id, NO_CONSUMER, Pending, id_text};
 use parse::{any_id, end_id, start_id, strict_id};
 
 const APPROXIMATE: &str = "Trimming with `~` always works in blocks of 100 entries.";
+
+/// A delivery count stays here once `XNACK FATAL` has set it.
+const MAX_DELIVERIES: u64 = i64::MAX as u64;
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(170 "xadd" -5, GROW_FAST, ONE CHANGE, Stream "5.0.0" "O(log N)",
         "Appends an entry.",
-        "key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field \
-         value ...]",
+        "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [<MAXLEN | MINID> [= | ~] \
+         threshold [LIMIT count]] <* | id> field value [field value ...]",
         &[VARIES], Mutate(add::xadd), Data(WORD, |meter| add::cost(meter, true)))
+        .newer_options(add::has_newer_option)
         .differs(APPROXIMATE),
     row!(171 "xtrim" -4, Flags::WRITE, ONE DELETE, Stream "5.0.0" "O(log N + M)",
-        "Deletes the oldest entries.", "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]",
+        "Deletes the oldest entries.", "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
         &[VARIES], Mutate(add::xtrim), Data(WORD, |meter| add::cost(meter, false)))
+        .newer_options(add::has_newer_option)
         .differs(APPROXIMATE),
     row!(172 "xlen" 2, READ_FAST, ONE META, Stream "5.0.0" "O(1)",
         "Counts the entries.", "key", &[], Read(xlen), CONSTANT),
@@ -43,11 +53,14 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(177 "xread" -4, Flags::READONLY.and(Flags::BLOCKING), STREAMS LOOK, Stream "5.0.0" "O(log N + M)",
         "Lists the entries after an id, or waits for one.",
         "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]", &[], Read(read::xread),
-        Data(KEY, read::xread_cost)),
+        Data(KEY, read::xread_cost))
+        .newer_options(read::asks_for_last),
     row!(178 "xreadgroup" -7, Flags::WRITE.and(Flags::BLOCKING), STREAMS LOOK, Stream "5.0.0" "O(M log N)",
         "Delivers entries to a consumer, or waits for one.",
-        "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
-        &[], Mutate(read::xreadgroup), Data(KEY, read::xreadgroup_cost)),
+        "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key \
+         [key ...] id [id ...]",
+        &[], Mutate(read::xreadgroup), Data(KEY, read::xreadgroup_cost))
+        .newer_options(read::has_claim),
     row!(179 "xack" -4, WRITE_FAST, ONE CHANGE, Stream "5.0.0" "O(log N) per id",
         "Acknowledges delivered entries.", "key group id [id ...]", &[], Mutate(group::xack),
         Cost::Arguments(2.0 * TREE_WRITE)),
@@ -87,7 +100,8 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(191 "xinfo|stream" -3, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
         "Describes a stream.", "key [FULL [COUNT count]]", &[], Read(info::stream_info),
         Data(WORD, info::stream_cost))
-        .differs("`radix-tree-keys` and `radix-tree-nodes` are estimates, from blocks of 100 entries."),
+        .differs("`radix-tree-keys` and `radix-tree-nodes` are estimates, from blocks of 100 entries. As Redis 7.4 and \
+                  Valkey lack them, the fields about idempotent producers and `nacked-count` appear only once they apply."),
     row!(192 "xinfo|groups" 3, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
         "Describes the groups of a stream.", "key", &[], Read(info::groups), Data(WORD, info::groups_cost)),
     row!(193 "xinfo|consumers" 4, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
@@ -95,6 +109,26 @@ pub(crate) const ROWS: &[Spec] = &[
         Data(WORD, info::consumers_cost)),
     row!(194 "xinfo|help" 2, ALWAYS, NONE &[], Stream "5.0.0" "O(1)",
         "Lists the subcommands of XINFO.", "", &[], Node),
+    row!(1575 "xdelex" -5, WRITE_FAST, ONE DELETE, Stream "8.2.0" "O(log N) per id and group",
+        "Deletes entries, with regard to the groups that refer to them.",
+        "key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]", &[],
+        Mutate(|write, arguments| delete::delete(write, arguments, false)),
+        Data(2.0 * TREE_WRITE, |meter| delete::cost(meter, false))),
+    row!(1576 "xackdel" -6, WRITE_FAST, ONE &["RW", "update", "delete"], Stream "8.2.0" "O(log N) per id and group",
+        "Acknowledges entries and deletes them.", "key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]", &[],
+        Mutate(|write, arguments| delete::delete(write, arguments, true)),
+        Data(2.0 * TREE_WRITE + DELIVERY, |meter| delete::cost(meter, true))),
+    row!(1577 "xnack" -7, WRITE_FAST, ONE CHANGE, Stream "8.8.0" "O(log N) per id",
+        "Releases unacknowledged entries for other consumers.",
+        "key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]", &[],
+        Mutate(nack::xnack), Data(LISTED_DELIVERY, nack::cost)),
+    row!(1578 "xcfgset" -2, WRITE_FAST, ONE CHANGE, Stream "8.6.0" "O(N)",
+        "Sets how long and how many idempotent ids a stream remembers.",
+        "key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]", &[], Mutate(idempotence::xcfgset),
+        Data(WORD, idempotence::xcfgset_cost)),
+    row!(1579 "xidmprecord" 5, GROW_FAST, ONE CHANGE, Stream "8.6.2" "O(log N)",
+        "Records the idempotent id of an existing entry.", "key pid iid stream-id", &[],
+        Mutate(idempotence::xidmprecord), Cost::Arguments(2.0 * TREE_WRITE)),
 ];
 
 fn id_reply(id: Id) -> Value {
@@ -140,11 +174,26 @@ fn subcommand_syntax(arguments: &Arguments, container: &str) -> ErrorReply {
     ))
 }
 
-/// Marks a consumer as seen, creating it if needed. Returns its number.
-fn see_consumer(write: &mut Write<'_>, key: &[u8], group: Group, name: &[u8]) -> Result<u64, ErrorReply> {
+/// The delivery count after one more delivery.
+fn delivered_again(count: u64, revised: bool) -> u64 {
+    if revised && count == MAX_DELIVERIES { count } else { count.wrapping_add(1) }
+}
+
+/// Marks a consumer as seen, and as active if it gets entries, creating it if needed. Returns its number.
+fn see_consumer(
+    write: &mut Write<'_>,
+    key: &[u8],
+    group: Group,
+    name: &[u8],
+    is_active: bool,
+) -> Result<u64, ErrorReply> {
     let is_new = write.view().collection(key, Kind::Stream)?.consumer(group, name).is_none();
     let (event, now_ms) = (if is_new { "xgroup-createconsumer" } else { "" }, write.stamp_ms);
-    write.edit(key, Kind::Stream, event, |stream| Ok(stream.see_consumer(group, name, now_ms)))
+    let revised = write.revised;
+    write.edit(key, Kind::Stream, event, |stream| match revised {
+        true => Ok(stream.touch_consumer(group, name, now_ms, is_active)),
+        false => Ok(stream.see_consumer(group, name, now_ms)),
+    })
 }
 
 fn xlen(view: &View<'_>, arguments: &Arguments) -> Reply {
@@ -179,12 +228,8 @@ fn xdel(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
             return Ok(Value::Integer(0));
         }
         let before = stream.len();
-        for id in arguments.iter().skip(2).map(strict_id).collect::<Result<Vec<_>, _>>()? {
-            let (ranks, header) = (stream.entry_ranks(id, id), stream.header());
-            if !ranks.is_empty() {
-                stream.remove(ranks);
-                stream.set_header(Header { max_deleted: header.max_deleted.max(id), ..header });
-            }
+        for id in parse::ids_at(arguments, 2..arguments.len())? {
+            delete::delete_entry(stream, id);
         }
         Ok(number(before - stream.len()))
     })
@@ -206,12 +251,16 @@ fn xsetid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         }
     }
     write.store.local.has_stream_reset = true;
+    let revised = write.revised;
     write.edit(argument(arguments, 1), Kind::Stream, "xsetid", |stream| {
         if !stream.exists() {
             return Err(NO_SUCH_KEY);
         }
         let old = stream.header();
-
+        require(
+            !revised || last >= old.max_deleted,
+            "The ID specified in XSETID is smaller than current max_deleted_entry_id",
+        )?;
         require(
             stream.ranks_after(last).is_empty(),
             "The ID specified in XSETID is smaller than the target stream top item",
@@ -232,6 +281,17 @@ fn xsetid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 
 /// Recording or changing one pending entry.
 const DELIVERY: f64 = 2.0 * TREE_WRITE;
+/// The same in a group that keeps a list of idle entries.
+const LISTED_DELIVERY: f64 = 3.0 * DELIVERY;
+
+fn delivery_ns(stream: &Collection<'_>, group: Group) -> f64 {
+    if stream.has_idle_list(group) { LISTED_DELIVERY } else { DELIVERY }
+}
+
+/// Giving a group its list of idle entries.
+fn idle_list_ns(stream: &Collection<'_>, group: Group) -> f64 {
+    if stream.has_idle_list(group) { 0.0 } else { stream.pending_count(group, None) as f64 * 2.0 * DELIVERY }
+}
 
 /// Putting `count` entries with `bytes` in all into a reply. The one at `rank` shows how many fields that is.
 fn entries_ns(stream: &Collection<'_>, rank: usize, count: usize, bytes: f64) -> f64 {
@@ -245,7 +305,7 @@ fn entries_ns(stream: &Collection<'_>, rank: usize, count: usize, bytes: f64) ->
 }
 
 /// The same for the first or last `count` entries at `ranks`.
-fn slice_ns(stream: &Collection<'_>, ranks: core::ops::Range<usize>, count: usize, reverse: bool) -> f64 {
+fn slice_ns(stream: &Collection<'_>, ranks: Range<usize>, count: usize, reverse: bool) -> f64 {
     let count = count.min(ranks.len());
     let start = if reverse { ranks.end - count } else { ranks.start };
     entries_ns(stream, start, count, stream.bytes_in(start..start + count) as f64)

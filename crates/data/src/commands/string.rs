@@ -1,6 +1,9 @@
 //! String commands.
 
+mod compare;
+pub(crate) mod increx;
 mod lcs;
+pub(crate) mod msetex;
 mod numbers;
 pub(crate) mod options;
 
@@ -10,14 +13,18 @@ use super::*;
 use expire::{Clock, Expiry};
 use options::{Accepts, Condition, Options};
 
+const COUNTED_PAIRS: Keys = (0, 0, 0, Movable::CountedPairs);
+
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(1 "get" 2, READ_FAST, ONE LOOK, String "1.0.0" "O(1)",
         "Returns a key's value.", "key", &[], Read(get), Elements(KEY, cost::reads_strings)),
     row!(2 "set" -3, GROW, ONE &["RW", "access", "update", "variable_flags"], String "1.0.0" "O(1)",
         "Sets a key's value, whatever the key held before.",
-        "key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
-        &[], Mutate(set), Elements(KEY, cost::swaps_string)),
+        "key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds | PX milliseconds \
+         | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
+        &[], Mutate(set), Elements(KEY, compare::set_cost))
+        .newer_options(options::compares),
     row!(3 "mget" -2, READ_FAST, REST LOOK, String "1.0.0" "O(N) in keys",
         "Returns the values of several keys.", "key ...", &[MULTI], Read(mget), Elements(KEY, cost::reads_strings)),
     row!(4 "mset" -3, GROW, PAIRS &["OW", "update"], String "1.0.1" "O(N) in keys",
@@ -73,6 +80,25 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(229 "lcs" -3, Flags::READONLY, TWO LOOK, String "7.0.0" "O(N * M)",
         "Finds the longest common subsequence of two strings.",
         "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]", &[], Read(lcs::lcs), Data(WORD, lcs::cost)),
+    row!(1570 "digest" 2, READ_FAST, ONE LOOK, String "8.4.0" "O(N)",
+        "Returns the XXH3 hash of a value.", "key", &[], Read(compare::digest), Elements(KEY, compare::read_cost)),
+    row!(1571 "delex" -2, WRITE_FAST, ONE &["RW", "delete", "variable_flags"], String "8.4.0" "O(N)",
+        "Deletes a key if its value or digest passes a comparison.",
+        "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]", &[], Mutate(compare::delex),
+        Elements(KEY, compare::delete_cost)),
+    row!(1572 "delifeq" 3, WRITE_FAST, ONE &["RM", "delete"], String "9.0.0" "O(N)",
+        "Deletes a key if it has this value.", "key value", &[], Mutate(compare::delifeq),
+        Elements(KEY, compare::delete_cost)),
+    row!(1573 "msetex" -4, GROW, COUNTED_PAIRS REPLACE, String "8.4.0" "O(N) in keys",
+        "Sets several keys and their expiry at once.",
+        "numkeys <key value ...> [NX | XX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT \
+         unix-time-milliseconds | KEEPTTL]",
+        &[MULTI, ALL_OK], Mutate(msetex::msetex), Elements(2.0 * KEY, cost::drops_keys)),
+    row!(1574 "increx" -2, GROW_FAST, ONE STEP, String "8.8.0" "O(1)",
+        "Adds to a number within bounds, and changes when the key expires.",
+        "key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX \
+         milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
+        &[], Mutate(increx::increx), Elements(4.0 * KEY, cost::reads_strings)),
 ];
 
 impl Write<'_> {
@@ -85,6 +111,16 @@ impl Write<'_> {
         }
         self.store.set(self.store.locate(key), key, value, deadline);
         self.store.notify(Class::String, "set", key);
+    }
+
+    fn requested_deadline(
+        &self,
+        expiry: Expiry,
+        arguments: &Arguments,
+        name: &str,
+    ) -> Result<Option<u64>, ErrorReply> {
+        let Expiry::At(clock, index) = expiry else { return Ok(None) };
+        self.deadline(clock, argument(arguments, index), name).map(Some)
     }
 
     fn value(&self, key: &[u8]) -> Result<Option<Bytes>, ErrorReply> {
@@ -139,11 +175,8 @@ fn set(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         write.set_argument(arguments, 1, 2, None);
         return Ok(Value::ok());
     }
-    let options = Options::parse(arguments, 3, Accepts::Set)?;
-    let deadline = match options.expiry {
-        Expiry::At(clock, index) => Some(write.deadline(clock, argument(arguments, index), "set")?),
-        Expiry::Untouched | Expiry::Persist => None,
-    };
+    let options = Options::parse(arguments, 3, Accepts::set(write.revised))?;
+    let deadline = write.requested_deadline(options.expiry, arguments, "set")?;
     write.check_length(argument(arguments, 2).len())?;
     let key = argument(arguments, 1);
     let at = write.store.locate(key);
@@ -153,6 +186,9 @@ fn set(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         Condition::Always => false,
         Condition::Missing => before.is_some(),
         Condition::Present => before.is_none(),
+        Condition::Compare(comparison, index) => {
+            !comparison.holds(write.view().string(key)?, argument(arguments, index))?
+        }
     };
     if refused {
         return Ok(answer.unwrap_or(Value::Null));

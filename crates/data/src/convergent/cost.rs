@@ -86,7 +86,7 @@ impl Store {
             }
             "srandmember" | "hrandfield" => command.argument(2).map_or(0, magnitude).saturating_mul(KEY_NS),
             "lcs" => command.keys().map(string_bytes).fold(4, u64::saturating_mul),
-            "getrange" | "substr" | "getbit" | "bitcount" | "bitpos" | "bitfield_ro" => {
+            "digest" | "getrange" | "substr" | "getbit" | "bitcount" | "bitpos" | "bitfield_ro" => {
                 command.keys().map(string_bytes).sum::<u64>()
             }
             _ => 0,

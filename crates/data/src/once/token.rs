@@ -151,7 +151,7 @@ pub fn parse(once: &Command) -> Result<(Token, Option<Command>), ErrorReply> {
     }
     let spans = smallvec::SmallVec::from_slice(&arguments.spans[start..]);
     let mut command = Command::parse(Arguments { buffer: arguments.buffer.clone(), spans })?;
-    command.set_resp3(once.is_resp3());
+    command.inherit_from(once);
     command.caller.clone_from(&once.caller);
     check_supported(&command)?;
     Ok((token, Some(command)))

@@ -34,6 +34,8 @@ pub(crate) struct View<'a> {
     /// Remaining and idle times count from here; not before `at_ms`.
     pub(crate) now_ms: u64,
     pub(crate) resp3: bool,
+    /// Whether the command is [revised](crate::command::revision).
+    pub(crate) revised: bool,
     /// Whether lookups count as keyspace hits and misses.
     pub(crate) counted: bool,
 }
@@ -75,7 +77,8 @@ impl<'a> View<'a> {
         if !self.has_room(0) {
             return REPLY_TOO_LARGE.into();
         }
-        let reply = handler(&View { resp3: command.is_resp3(), counted: true, ..*self }, command.arguments());
+        let view = View { resp3: command.is_resp3(), revised: command.is_revised(), counted: true, ..*self };
+        let reply = handler(&view, command.arguments());
         if self.has_room(0) { table::reply(reply) } else { REPLY_TOO_LARGE.into() }
     }
 
@@ -166,6 +169,7 @@ pub(crate) struct Write<'a> {
     /// The log index of the entry.
     pub(crate) index: u64,
     pub(crate) resp3: bool,
+    pub(crate) revised: bool,
 }
 
 impl<'a> Write<'a> {
@@ -175,7 +179,7 @@ impl<'a> Write<'a> {
         store.local.observe_time(stamp_ms);
         store.local.random.set(seed);
         store.local.reply_bytes.set(0);
-        Write { store, stamp_ms, index, resp3: false }
+        Write { store, stamp_ms, index, resp3: false, revised: false }
     }
 
     /// Executes a read or a write. Entries, batches and scripts all come through here.
@@ -184,7 +188,7 @@ impl<'a> Write<'a> {
         match command.spec().handler {
             Handler::Mutate(_) if !self.view().owns(command) => WRONG_PARTITION.into(),
             Handler::Mutate(handler) => {
-                self.resp3 = command.is_resp3();
+                (self.resp3, self.revised) = (command.is_resp3(), command.is_revised());
                 table::reply(handler(self, command.arguments()))
             }
             Handler::Read(_) => self.view().execute(command),
@@ -208,6 +212,7 @@ impl<'a> Write<'a> {
             at_ms: self.stamp_ms,
             now_ms: self.stamp_ms,
             resp3: self.resp3,
+            revised: self.revised,
             counted: false,
         }
     }

@@ -45,8 +45,9 @@ pub(super) fn write(stream: &Collection<'_>, clock_offset_ms: u64, out: &mut Vec
             out.extend(pending.id.to_be_bytes().into_iter().chain(time(pending.delivered_ms)));
             put_length(out, pending.deliveries);
         }
-        put_length(out, stream.consumers(group).count() as u64);
-        for (name, consumer) in stream.consumers(group) {
+        let consumers = stream.consumers_with_released(group);
+        put_length(out, consumers.len() as u64);
+        for (name, consumer) in consumers {
             put_string(out, name);
             out.extend(time(consumer.seen_ms));
             put_length(out, stream.pending_count(group, Some(consumer.number)) as u64);

@@ -6,11 +6,16 @@ use super::call::Call;
 use super::limits::{Budget, Capacity};
 use super::source::ScriptFlags;
 use crate::acl::{DISK_FULL, Denial, Origin, Restrictions};
-use crate::{Command, CommandId, Flags, Partition, Place, blocking, entry};
+use crate::command::revision::REVISED_VERSION;
+use crate::{Command, CommandId, Flags, Partition, Place, entry};
 
 pub(super) const OUT_OF_MEMORY: ErrorReply =
     ErrorReply::fixed("OOM", "command not allowed when used memory > 'maxmemory'.");
 const NOT_ALLOWED: ErrorReply = ErrorReply::fixed("ERR", "This Redis command is not allowed from script");
+const NEEDS_UPGRADE: ErrorReply = ErrorReply::fixed(
+    "UNSUPPORTED",
+    "this command needs a later cluster version, which starts once every node is upgraded and connected",
+);
 const OTHER_PARTITION: ErrorReply = ErrorReply::fixed(
     "CROSSSLOT",
     "Script attempted to access keys outside its partition (use {tags} and one database); none of its writes were applied",
@@ -55,6 +60,12 @@ pub trait Environment {
     /// Which time limit applies, and what happens to a script that exceeds it.
     fn attempt(&self) -> Attempt {
         Attempt::Only
+    }
+
+    /// The cluster version, which decides the commands that a script may run.
+    #[doc(hidden)]
+    fn cluster_version(&self) -> u32 {
+        REVISED_VERSION
     }
 
     /// Replaces the standard limits.
@@ -163,11 +174,10 @@ impl Host<'_> {
         if let Some(restrictions) = &caller.restrictions {
             self.authorize(restrictions, &command)?;
         }
-        if spec.name.starts_with("xread") && blocking::timeout_ms(&command)?.is_some() {
-            return Err(ErrorReply::err(format!(
-                "{} command is not allowed with BLOCK option from scripts",
-                spec.name
-            )));
+        if self.environment.cluster_version() >= REVISED_VERSION {
+            command.revise();
+        } else if command.is_revised() {
+            return Err(NEEDS_UPGRADE);
         }
         if !caller.may_write && (spec.is_write() || spec.flags.contains(Flags::MAY_REPLICATE)) {
             return Err(ErrorReply::err("Write commands are not allowed from read-only scripts."));

@@ -12,6 +12,8 @@ pub(crate) enum Movable {
     None,
     /// The argument at this index counts the keys that follow it.
     Counted(usize),
+    /// The first argument counts the pairs of a key and a value that follow it.
+    CountedPairs,
     /// The first half of what follows `STREAMS`.
     Streams,
     /// The destination after `STORE` or `STOREDIST`; options start at this index.
@@ -19,11 +21,17 @@ pub(crate) enum Movable {
 }
 
 impl Movable {
-    /// The argument indices of these keys; empty if the arguments are malformed.
+    /// From one key to the next.
+    pub(crate) fn step(self) -> usize {
+        if self == Movable::CountedPairs { 2 } else { 1 }
+    }
+
+    /// The arguments that hold these keys; empty if the arguments are malformed.
     pub(crate) fn indices(self, arguments: &Arguments) -> Range<usize> {
         let found = match self {
             Movable::None => None,
-            Movable::Counted(at) => counted(arguments, at),
+            Movable::Counted(at) => counted(arguments, at, 1),
+            Movable::CountedPairs => counted(arguments, 1, 2),
             Movable::Streams => streams(arguments),
             Movable::Store(from) => options(arguments, from)
                 .filter(|&(at, name)| is_any(name, &["store", "storedist"]) && at + 1 < arguments.len())
@@ -34,8 +42,8 @@ impl Movable {
     }
 }
 
-fn counted(arguments: &Arguments, at: usize) -> Option<Range<usize>> {
-    let count = usize::try_from(integer(arguments.get(at)?)?).ok()?;
+fn counted(arguments: &Arguments, at: usize, step: usize) -> Option<Range<usize>> {
+    let count = usize::try_from(integer(arguments.get(at)?)?).ok()?.checked_mul(step)?;
     (count < arguments.len() - at).then(|| at + 1..at + 1 + count)
 }
 
@@ -70,6 +78,6 @@ pub(crate) fn options(arguments: &Arguments, mut next: usize) -> impl Iterator<I
     })
 }
 
-fn is_any(word: &[u8], names: &[&str]) -> bool {
+pub(crate) fn is_any(word: &[u8], names: &[&str]) -> bool {
     names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }

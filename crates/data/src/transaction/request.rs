@@ -84,6 +84,12 @@ impl Request {
         Some(request)
     }
 
+    /// The commands inside the result of [`Request::to_command`]; `None` for any other command.
+    pub(crate) fn carried_commands(command: &Command) -> Option<Vec<Command>> {
+        let request = Request::is_carried_by(command).then(|| Request::decode(command))??;
+        Some(request.commands.into_iter().map(|(_, command)| command).collect())
+    }
+
     fn unpack(command: Command, database: u8) -> Option<Request> {
         if Request::is_carried_by(&command) {
             return Request::decode(&command);

@@ -9,6 +9,8 @@ use keypact_resp::{ErrorReply, Value};
 use super::locks::{mode_of, needs_partition};
 use super::program::{Layout, Step};
 use super::steps::{export, probe, put};
+use crate::commands::string::msetex::MSetEx;
+use crate::commands::string::options::Condition;
 use crate::integer::database_index;
 use crate::partition::argument;
 use crate::{Command, EventClasses, Family, Flags, Partition, blocking};
@@ -19,6 +21,8 @@ const CROSS_PARTITION: ErrorReply = ErrorReply::fixed(
     "Keys in request don't hash to the same slot; a script, a blocking command, a SORT pattern, or a scan \
      inside MULTI must stay in one partition of one keyspace (use {tags}); nothing was applied",
 );
+/// Later than any stamp, so that an expiry which is valid at this time is valid at every partition.
+const LATEST_STAMP_MS: u64 = 1 << 48;
 const SAME_OBJECT: ErrorReply = ErrorReply::fixed("ERR", "source and destination objects are the same");
 
 #[derive(Debug)]
@@ -28,9 +32,11 @@ enum Method {
     /// `FLUSHALL`, `FLUSHDB`, `DBSIZE`.
     Everywhere(Vec<GroupId>),
     Invalid(ErrorReply),
-    /// `MGET`, `MSET`, `DEL`, `UNLINK`, `EXISTS`, `TOUCH`: each partition gets the command with its own keys.
+    /// `MGET`, `MSET`, `MSETEX`, `DEL`, `UNLINK`, `EXISTS`, `TOUCH`: each partition gets the command with its own keys.
     ByPartition,
     SetIfAbsent,
+    /// `MSETEX` with `NX` or `XX`.
+    SetIf,
     /// `RENAME`, `RENAMENX`, `COPY`, `MOVE`.
     Transfer {
         replace: bool,
@@ -127,6 +133,11 @@ impl Statement {
             }
             "mget" | "mset" | "del" | "unlink" | "exists" | "touch" => Method::ByPartition,
             "msetnx" => Method::SetIfAbsent,
+            "msetex" => match MSetEx::parse(arguments, LATEST_STAMP_MS) {
+                Ok(call) if call.options.condition == Condition::Always => Method::ByPartition,
+                Ok(_) => Method::SetIf,
+                Err(error) => Method::Invalid(error),
+            },
             "rename" | "renamenx" | "copy" | "move" => {
                 statement.plan_transfer(database, layout).unwrap_or_else(Method::Invalid)
             }
@@ -228,7 +239,7 @@ impl Statement {
                 steps.extend(groups.iter().map(|group| (*group, self.command.clone())))
             }
             Method::ByPartition => self.by_partition(self.name(), steps),
-            Method::SetIfAbsent => self.by_partition("exists", steps),
+            Method::SetIfAbsent | Method::SetIf => self.by_partition("exists", steps),
             Method::Transfer { .. } => steps.extend([exported(0), self.step("exists", 1, &[])]),
             Method::MoveElement => {
                 // Moving within the source checks the arguments and finds the element.
@@ -270,6 +281,14 @@ impl Statement {
                 self.by_partition("mset", steps);
                 Value::Integer(1)
             }
+            (Method::SetIf, _) => {
+                let call = MSetEx::parse(self.command.arguments(), LATEST_STAMP_MS);
+                let holds = call.is_ok_and(|call| call.allows(total(&replies) as usize));
+                if holds {
+                    self.by_partition("msetex", steps);
+                }
+                Value::Integer(holds.into())
+            }
             (Method::Transfer { replace }, _) => {
                 self.transfer(&replies[0], *replace || total(&replies) == 0, steps)
             }
@@ -293,14 +312,25 @@ impl Statement {
             shares
                 .entry(group)
                 .or_default()
-                .extend((index..=index + usize::from(name == "mset")).map(|at| self.argument(at)));
+                .extend((index..=index + usize::from(name.starts_with("mset"))).map(|at| self.argument(at)));
         }
-        steps.extend(shares.into_iter().map(|(group, arguments)| (group, build(name, &arguments))));
+        steps.extend(shares.into_iter().map(|(group, arguments)| match name {
+            "msetex" => (group, self.msetex_of(&arguments)),
+            _ => (group, build(name, &arguments)),
+        }));
+    }
+
+    /// The `MSETEX` with only these keys and values.
+    fn msetex_of(&self, pairs: &[&[u8]]) -> Command {
+        let count = (pairs.len() / 2).to_string();
+        let options: Vec<&[u8]> = self.command.arguments().iter().skip(2 + 2 * self.keys.len()).collect();
+        build("msetex", &[&[count.as_bytes()], pairs, &options].concat())
     }
 
     fn merge(&self, replies: Vec<Value>) -> Value {
         match self.name() {
             "mset" | "flushall" | "flushdb" => Value::ok(),
+            "msetex" => Value::Integer(1),
             "mget" => {
                 let groups: BTreeSet<GroupId> = self.keys.iter().map(|(_, group)| *group).collect();
                 let values = replies
@@ -359,7 +389,7 @@ impl Statement {
             arguments[first - 2] = b"1";
         }
         let mut command = build(self.name(), &arguments);
-        command.set_resp3(self.command.is_resp3());
+        command.inherit_from(&self.command);
         command
     }
 

@@ -144,9 +144,15 @@ impl Shape {
 
     /// Disjoint score ranges that together hold every point inside.
     pub(crate) fn score_ranges(self, centre: Point) -> Vec<Range<i64>> {
-        let bits = self.grid_bits(centre);
+        centre.neighbourhood(self.grid_bits(centre))
+    }
+}
+
+impl Point {
+    /// The scores of the point's cell and its neighbours, in a grid with so many bits per axis.
+    fn neighbourhood(self, bits: u32) -> Vec<Range<i64>> {
         let (column, row) =
-            (cell(centre.longitude, MAX_LONGITUDE, bits), cell(centre.latitude, MAX_LATITUDE, bits));
+            (cell(self.longitude, MAX_LONGITUDE, bits), cell(self.latitude, MAX_LATITUDE, bits));
         let (mask, size, mut ranges) = ((1 << bits) - 1, 1 << (2 * (BITS - bits)), Vec::new());
         for (east, north) in NEIGHBOURS {
             let start = interleave((column + east) & mask, (row + north) & mask) * size;
@@ -157,5 +163,44 @@ impl Shape {
         // Points exactly on the northern or eastern limit lie one cell outside the grid.
         ranges.push(1 << (2 * BITS)..4 << (2 * BITS));
         ranges
+    }
+}
+
+/// At least three vertices. As in Valkey, the edges are straight in longitude and latitude, and do not cross the 180th meridian.
+pub(crate) struct Polygon(pub(crate) Vec<Point>);
+
+impl Polygon {
+    /// The mean direction of the vertices, from which distances are measured.
+    pub(crate) fn centre(&self) -> Point {
+        let [x, y, z] = self.0.iter().fold([0.0; 3], |[x, y, z], vertex| {
+            let (longitude, latitude) = (vertex.longitude.to_radians(), vertex.latitude.to_radians());
+            [x + cos(latitude) * cos(longitude), y + cos(latitude) * sin(longitude), z + sin(latitude)]
+        });
+        let (longitude, latitude) = (libm::atan2(y, x), libm::atan2(z, libm::hypot(x, y)));
+        Point { longitude: longitude.to_degrees(), latitude: latitude.to_degrees() }
+    }
+
+    /// Whether a ray from the point to the east crosses an odd number of edges.
+    pub(crate) fn contains(&self, point: Point) -> bool {
+        let edges = self.0.iter().zip(self.0.last().into_iter().chain(&self.0));
+        let crossed = edges.filter(|(a, b)| {
+            let east = (b.longitude - a.longitude) * (point.latitude - a.latitude);
+            (a.latitude > point.latitude) != (b.latitude > point.latitude)
+                && point.longitude < east / (b.latitude - a.latitude) + a.longitude
+        });
+        crossed.count() % 2 == 1
+    }
+
+    /// Disjoint score ranges that together hold every point inside.
+    pub(crate) fn score_ranges(&self) -> Vec<Range<i64>> {
+        let extent = |axis: fn(&Point) -> f64| {
+            let degrees = || self.0.iter().map(axis);
+            (degrees().fold(f64::MAX, f64::min), degrees().fold(f64::MIN, f64::max))
+        };
+        let ((west, east), (south, north)) = (extent(|at| at.longitude), extent(|at| at.latitude));
+        // The neighbours of the middle's cell reach at least one cell's size in every direction.
+        let share = ((east - west) / MAX_LONGITUDE).max((north - south) / MAX_LATITUDE) / 4.0;
+        let bits = (1..=BITS).rev().find(|bits| share * f64::from(1 << bits) < 1.0).unwrap_or(1);
+        Point { longitude: west.midpoint(east), latitude: south.midpoint(north) }.neighbourhood(bits)
     }
 }

@@ -3,13 +3,17 @@
 //! ```text
 //! h                        last id, greatest deleted id, entries added
 //! g name                   a group: last delivered id, entries read
-//! c <group> name           a consumer: when it was last seen
+//! c <group> name           a consumer: when it was last seen and, since cluster version 3, last active
 //! p <group> id             a pending entry: delivery time, delivery count, consumer number
 //! o <group> <consumer> id  the same entry, listed under its consumer
 //! n <group> <consumer>     a consumer's name
 //! s                        the last number given to a group or consumer
 //! ```
-//! `<group>` and `<consumer>` are numbers, so that a long name is not repeated for every pending entry.
+//! `<group>` and `<consumer>` are numbers, so that a long name is not repeated for every pending entry. [`idle`] and
+//! [`producers`] add further keys.
+
+mod idle;
+pub(crate) mod producers;
 
 use core::ops::Range;
 
@@ -43,7 +47,12 @@ pub(crate) struct Group {
 pub(crate) struct Consumer {
     pub(crate) number: u64,
     pub(crate) seen_ms: u64,
+    /// When an entry was last delivered to it or claimed by it.
+    pub(crate) active_ms: Option<u64>,
 }
+
+/// The consumer number of a pending entry that `XNACK` has released. Its delivery time is 0.
+pub(crate) const NO_CONSUMER: u64 = 0;
 
 /// An entry that was delivered and is not yet acknowledged.
 #[derive(Clone, Copy)]
@@ -94,6 +103,8 @@ struct Extent {
     header: Header,
     first: Id,
     len: usize,
+    /// Whether to count as Redis 8 does, which knows more positions than 7.0 and avoids some wrong ones.
+    revised: bool,
 }
 
 impl Extent {
@@ -102,8 +113,19 @@ impl Extent {
         self.len > 0 && self.header.max_deleted != 0 && self.header.max_deleted >= id.max(self.first)
     }
 
+    /// Whether the entry that a group reads next is the next that was added.
+    fn continues(&self, group: Group, next: Id) -> bool {
+        match self.revised {
+            true => group.last >= self.first && !self.has_gap_from(group.last),
+            false => !self.has_gap_from(next),
+        }
+    }
+
     fn added_until(&self, id: Id) -> Option<u64> {
-        let Extent { header, first, len } = *self;
+        let Extent { header, first, len, revised } = *self;
+        if revised && len > 0 && id != 0 && id < header.max_deleted {
+            return None;
+        }
         if header.added == 0 || id == header.last || (len == 0 && id < header.last) {
             return Some(header.added);
         }
@@ -114,7 +136,9 @@ impl Extent {
 
 impl Consumer {
     fn decode(value: &[u8]) -> Consumer {
-        Consumer { number: u64_at(value, 0), seen_ms: u64_at(value, 8) }
+        let seen_ms = u64_at(value, 8);
+        let active_ms = if value.len() > 16 { u64_at(value, 16).checked_sub(1) } else { Some(seen_ms) };
+        Consumer { number: u64_at(value, 0), seen_ms, active_ms }
     }
 }
 
@@ -191,7 +215,7 @@ impl Collection<'_> {
 
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
         let Some(group) = self.group(name) else { return false };
-        for tag in *b"cpon" {
+        for tag in *b"cponitu" {
             self.index.remove(self.index.with_prefix(&group.key(tag, &[])));
         }
         self.changed = true;
@@ -207,6 +231,16 @@ impl Collection<'_> {
         self.index.range(ranks).map(|(key, value)| (tail(key, 9), Consumer::decode(value)))
     }
 
+    /// For formats in which every pending entry has a consumer: one more, with an unused name, holds the released entries.
+    pub(crate) fn consumers_with_released(&self, group: Group) -> Vec<(&[u8], Consumer)> {
+        const NAMES: &[u8] = &[b'?'; 1024];
+        let name =
+            (0..=NAMES.len()).map(|len| &NAMES[..len]).find(|name| self.consumer(group, name).is_none());
+        let name = name.filter(|_| self.pending_count(group, Some(NO_CONSUMER)) > 0);
+        let holder = Consumer { number: NO_CONSUMER, seen_ms: 0, active_ms: None };
+        self.consumers(group).chain(name.map(|name| (name, holder))).collect()
+    }
+
     pub(crate) fn consumer_name(&self, group: Group, consumer: u64) -> &[u8] {
         self.index.get(&group.key(b'n', &consumer.to_be_bytes())).unwrap_or_default()
     }
@@ -219,6 +253,17 @@ impl Collection<'_> {
             number
         });
         self.put_metadata(&group.key(b'c', name), &[&number.to_be_bytes(), &now_ms.to_be_bytes()]);
+        number
+    }
+
+    /// The same, but keeps the time of its last activity apart. That is now if `is_active`.
+    pub(crate) fn touch_consumer(&mut self, group: Group, name: &[u8], now_ms: u64, is_active: bool) -> u64 {
+        let before = self.consumer(group, name);
+        let number =
+            before.map_or_else(|| self.see_consumer(group, name, now_ms), |consumer| consumer.number);
+        let active_ms = if is_active { Some(now_ms) } else { before.and_then(|consumer| consumer.active_ms) };
+        let parts = [number, now_ms, active_ms.map_or(0, |at| at.saturating_add(1))].map(u64::to_be_bytes);
+        self.put_metadata(&group.key(b'c', name), &[parts.as_flattened()]);
         number
     }
 
@@ -287,6 +332,7 @@ impl Collection<'_> {
         }
         self.put_metadata(&group.pending_key(None, id), &[&pending.encode()]);
         self.put_metadata(&group.pending_key(Some(consumer), id), &[]);
+        self.note_deliveries(group, &[pending]);
     }
 
     /// [`Collection::set_pending`] for entries with distinct, ascending ids.
@@ -294,6 +340,7 @@ impl Collection<'_> {
         if entries.len() < MIN_BULK_ITEMS {
             return entries.iter().for_each(|pending| self.set_pending(group, *pending));
         }
+        self.note_deliveries(group, entries);
         let mut owners = vec![None; entries.len()];
         let edits =
             entries.iter().map(|pending| (group.pending_key(None, pending.id), Some(pending.encode())));
@@ -324,6 +371,7 @@ impl Collection<'_> {
         }
         ids.sort_unstable();
         ids.dedup();
+        self.forget_deliveries(group, &ids);
         let (edits, mut changes) =
             (ids.iter().map(|id| (group.pending_key(None, *id), None::<&[u8]>)), Vec::new());
         self.index
@@ -338,25 +386,26 @@ impl Collection<'_> {
     pub(crate) fn acknowledge(&mut self, group: Group, id: Id) -> bool {
         let Some(old) = self.pending(group, id) else { return false };
         self.changed = true;
+        self.forget_deliveries(group, &[id]);
         self.index.delete(&group.pending_key(Some(old.consumer), id));
         self.index.delete(&group.pending_key(None, id))
     }
 
-    fn extent(&self) -> Extent {
-        Extent { header: self.header(), first: self.first_id(), len: self.len() }
+    fn extent(&self, revised: bool) -> Extent {
+        Extent { header: self.header(), first: self.first_id(), len: self.len(), revised }
     }
 
     /// How many entries were ever added up to `id`, where the header is enough to tell.
     pub(crate) fn added_until(&self, id: Id) -> Option<u64> {
-        self.extent().added_until(id)
+        self.extent(false).added_until(id)
     }
 
     /// Moves a group past each of the entries `ids`.
-    pub(crate) fn advance_group(&self, group: &mut Group, ids: impl Iterator<Item = Id>) {
-        let extent = self.extent();
+    pub(crate) fn advance_group(&self, group: &mut Group, ids: impl Iterator<Item = Id>, revised: bool) {
+        let extent = self.extent(revised);
         for id in ids {
             group.read = match group.read {
-                Some(read) if !extent.has_gap_from(id) => Some(read.saturating_add(1)),
+                Some(read) if extent.continues(*group, id) => Some(read.saturating_add(1)),
                 _ => extent.added_until(id),
             };
             group.last = id;
@@ -364,8 +413,11 @@ impl Collection<'_> {
     }
 
     /// The number of entries that a group has yet to read, if known.
-    pub(crate) fn lag(&self, group: Group) -> Option<i64> {
-        let extent = self.extent();
+    pub(crate) fn lag(&self, group: Group, revised: bool) -> Option<i64> {
+        let extent = self.extent(revised);
+        if revised && (extent.len == 0 || group.last.max(extent.header.max_deleted) < extent.first) {
+            return Some(extent.len as i64);
+        }
         let added = extent.header.added;
         let counted = group.read.filter(|_| added > 0 && !extent.has_gap_from(group.last));
         counted.or_else(|| extent.added_until(group.last)).map(|read| added.wrapping_sub(read) as i64)

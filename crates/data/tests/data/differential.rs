@@ -14,6 +14,37 @@ const COMMANDS_PER_SEED: usize = 1500;
 /// `XINFO` fields that depend on the time or on Redis's data structures.
 const VARYING: [&[u8]; 3] = [b"idle", b"radix-tree-keys", b"radix-tree-nodes"];
 
+/// `XINFO` fields of Redis 8, which Keypact leaves out while they have these values.
+const OPTIONAL: [(&str, i64); 7] = [
+    ("idmp-duration", 100),
+    ("idmp-maxsize", 100),
+    ("pids-tracked", 0),
+    ("iids-tracked", 0),
+    ("iids-added", 0),
+    ("iids-duplicates", 0),
+    ("nacked-count", 0),
+];
+
+fn drop_optional_fields(value: &mut Value) {
+    let is_kept = |name: &Value, value: &Value| {
+        !OPTIONAL
+            .iter()
+            .any(|&(field, default)| *name == Value::bulk(field) && *value == Value::Integer(default))
+    };
+    match value {
+        Value::Map(pairs) => pairs.retain(|(name, value)| is_kept(name, value)),
+        Value::Array(items) => {
+            *items = items
+                .chunks(2)
+                .filter(|pair| is_kept(&pair[0], &pair[pair.len() - 1]))
+                .flatten()
+                .cloned()
+                .collect()
+        }
+        _ => {}
+    }
+}
+
 fn children(value: &mut Value) -> Vec<&mut Value> {
     match value {
         Value::Array(items) | Value::Set(items) => items.iter_mut().collect(),
@@ -41,7 +72,7 @@ fn normalize(name: &str, mut reply: Value) -> Value {
         "KEYS" | "HKEYS" | "HVALS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" => sort(&mut reply, 1),
         "HGETALL" => sort(&mut reply, 2),
         "SCAN" | "SSCAN" => children(&mut reply).into_iter().for_each(|part| sort(part, 1)),
-        "HSCAN NOVALUES" => children(&mut reply).into_iter().for_each(|part| sort(part, 1)),
+        "SCAN OF NAMES" => children(&mut reply).into_iter().for_each(|part| sort(part, 1)),
         "HSCAN" | "ZSCAN" => children(&mut reply).into_iter().for_each(|part| sort(part, 2)),
         _ => {}
     }
@@ -49,17 +80,26 @@ fn normalize(name: &str, mut reply: Value) -> Value {
         Value::Bulk(text) if name.contains("RAND") || (name.contains('Z') && text == "-0") => {
             *text = "0".into()
         }
+        // The digits of a scanned score depend on the server's encoding of the set.
+        Value::Bulk(text) if name == "ZSCAN" && text.contains(&b'.') | text.contains(&b'e') => {
+            if let Ok(score) = String::from_utf8_lossy(text).parse::<f64>() {
+                *text = score.to_string().into()
+            }
+        }
         Value::Double(score) if name.contains("RAND") => *score = 0.0,
         Value::Integer(time @ 1_000_000_000..) if name == "XINFO" => *time = 0,
-        Value::Array(row) if name == "XPENDING" => {
-            if let [_, _, Value::Integer(idle), _] = &mut row[..] {
+        Value::Array(row) if matches!(name, "XPENDING" | "XREADGROUP") => {
+            if let [_, _, Value::Integer(idle @ 0..), _] = &mut row[..] {
                 *idle = i64::from(*idle > 5_000_000);
             }
         }
         _ if name == "XINFO" => {
+            drop_optional_fields(value);
             for pair in children(value).chunks_exact_mut(2) {
                 if pair[0].as_bytes().is_some_and(|field| VARYING.contains(&field)) {
                     *pair[1] = Value::Null;
+                } else if *pair[0] == Value::bulk("inactive") && *pair[1] != Value::Integer(-1) {
+                    *pair[1] = Value::Integer(0);
                 }
             }
         }
@@ -146,6 +186,18 @@ fn exchange_dumps(replica: &mut Replica, redis: &mut Connection) {
     }
 }
 
+/// Whether Keypact follows another server than `control` for this command.
+fn is_disputed(control: Control, words: &[String]) -> bool {
+    let is_newer = || parse(words).is_ok_and(|command| command.is_revised());
+    match (control, &words[0][..]) {
+        // A corrupted command can turn into a newer form.
+        (Control::Redis7, _) => is_newer(),
+        (Control::Redis8, "BITCOUNT") => words.len() == 3,
+        (Control::Valkey, _) => words.iter().any(|word| word == "0x10"),
+        _ => false,
+    }
+}
+
 fn compare(
     control: Control,
     seed: u64,
@@ -160,14 +212,21 @@ fn compare(
         if step % 100 == 0 {
             redis.answer(&[b"HELLO", if resp3 { b"3" } else { b"2" }]);
         }
+        replica.now_ms += 1;
         let words = workload.command();
+        if is_disputed(control, &words) {
+            continue;
+        }
         let ours = parse(&words).map_or_else(Value::Error, |mut command| {
             command.set_resp3(resp3);
+            if control != Control::Redis7 {
+                command.revise();
+            }
             replica.apply(&command)
         });
         let ours = as_received(ours, resp3);
-        let omits_values = words[0] == "HSCAN" && words.iter().any(|word| word == "NOVALUES");
-        let name = if omits_values { "HSCAN NOVALUES" } else { &words[0] };
+        let omits_values = words.iter().any(|word| word == "NOVALUES" || word == "NOSCORES");
+        let name = if omits_values { "SCAN OF NAMES" } else { &words[0] };
         let theirs = (normalize(name, ask(redis, &words, &ours)), events(subscriber));
         let our_events = replica
             .partition

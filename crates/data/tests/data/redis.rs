@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::BytesMut;
-use keypact_data::{Support, describe, table};
+use keypact_data::{Place, Support, describe, table};
 use keypact_resp::{Arguments, Limits, Value, ValueParser, encode_command};
 
 use crate::story;
@@ -152,15 +152,23 @@ fn stories_are_told_by_redis() {
 }
 
 /// Every row of a partition's command, and of the node's that exist there, as `COMMAND INFO` tells it; but for the free
-/// text in key specifications.
+/// text in key specifications. The control is the first server that has the command in its current form.
 #[test]
-#[ignore = "needs redis-server 7.0"]
+#[ignore = "needs Redis 7.0, Redis 8.8 and Valkey"]
 fn command_info_is_that_of_redis() {
-    let server = Redis::start(Control::Redis7);
-    let (mut redis, mut compared, mut failed) = (server.connect(), 0, Vec::new());
+    const CHANGED_SINCE_7_0: [&str; 8] =
+        ["blpop", "brpop", "blmove", "brpoplpush", "bzpopmin", "bzpopmax", "zrank", "zrevrank"];
+    let servers = Control::ALL.map(Redis::start);
+    let (mut controls, mut compared, mut failed) = (servers.each_ref().map(Redis::connect), 0, Vec::new());
     for spec in table::TABLE.iter().filter(|spec| !matches!(spec.support(), Support::Unsupported(_))) {
         let parts: [&[u8]; 3] = [b"COMMAND", b"INFO", spec.name.as_bytes()];
-        let theirs = redis.answer(&parts);
+        let asked = match spec.place() {
+            Place::Partition => usize::from(CHANGED_SINCE_7_0.contains(&spec.name))..controls.len(),
+            Place::Node => 0..1,
+        };
+        let unknown = Value::Array(vec![Value::Null]);
+        let mut answers = controls[asked].iter_mut().map(|control| control.answer(&parts));
+        let theirs = answers.find(|answer| *answer != unknown).unwrap_or(unknown);
         let Value::Array(rows) = &theirs else { panic!("rows") };
         let ours = describe::info(&Arguments::from_parts(&parts));
         let known = !rows[0].is_null();

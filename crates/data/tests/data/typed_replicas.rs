@@ -8,7 +8,13 @@ use crate::replica::{Replica, parse, restore};
 use crate::workload::{Workload, seeds};
 
 fn client_command(workload: &mut Workload) -> Command {
-    core::iter::repeat_with(|| parse(&workload.command())).flatten().next().expect("endless")
+    let mut command =
+        core::iter::repeat_with(|| parse(&workload.command())).flatten().next().expect("endless");
+    // A log holds commands from before and after an upgrade.
+    if workload.below(4) > 0 {
+        command.revise();
+    }
+    command
 }
 
 fn any_command(workload: &mut Workload) -> Command {

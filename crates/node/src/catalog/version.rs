@@ -81,6 +81,8 @@ features! {
     LogMarks = 3,
     /// The records of snapshots and backups that hold the deadlines of hash fields.
     FieldExpiry = 3,
+    /// Commands that are marked to follow Redis 7.4 and later, and those that are numbered from 1536 on.
+    RevisedCommands = 3,
 }
 
 impl Feature {

@@ -165,6 +165,7 @@ impl Env<'_> {
             is_out_of_memory,
             is_monitored: interpreters.is_monitored,
             attempt: Attempt::First,
+            cluster_version: catalog.version(),
         };
         if !catalog.supports(Feature::StagedEffects) {
             scope.limit_to_one_entry();

@@ -62,6 +62,7 @@ pub(super) struct Scope {
     pub(super) is_out_of_memory: bool,
     pub(super) is_monitored: bool,
     pub(super) attempt: Attempt,
+    pub(super) cluster_version: u32,
 }
 
 impl Scope {
@@ -92,6 +93,10 @@ impl Environment for Scope {
 
     fn value_limits(&self) -> Limits {
         Limits { max_value_bytes: self.value_limit_bytes as u32 }
+    }
+
+    fn cluster_version(&self) -> u32 {
+        self.cluster_version
     }
 
     fn is_monitored(&self) -> bool {

@@ -447,6 +447,13 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
     if shared.awaits_catalog() {
         return Plan::Hold;
     }
+    let await_version = |needed| {
+        let is_imminent = needed <= shared.peers.common_version();
+        if is_imminent { Plan::Hold } else { Plan::Refuse(errors::needs_upgrade) }
+    };
+    if !catalog.supports(Feature::RevisedCommands) && command.has_revised_part() {
+        return await_version(Feature::RevisedCommands.version());
+    }
     if spec.place() != Place::Partition {
         let must_confirm = shared.catalog_confirmed_ns < Some(header.arrived_ns)
             && consistency::is_ahead_of(command, catalog);
@@ -455,8 +462,7 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
     let for_database = if header.database == 0 { 1 } else { Feature::Keyspaces.version() };
     let needed = spec.min_cluster_version().max(for_database);
     if needed > catalog.version() {
-        let is_imminent = needed <= shared.peers.common_version();
-        return if is_imminent { Plan::Hold } else { Plan::Refuse(errors::needs_upgrade) };
+        return await_version(needed);
     }
     if !catalog.supports(Feature::Keyspaces) {
         return Plan::Group(DEFAULT);

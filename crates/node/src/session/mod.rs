@@ -138,6 +138,9 @@ impl Sessions {
         mut command: Command,
     ) {
         command.normalize();
+        if cx.catalog().supports(Feature::RevisedCommands) {
+            command.revise();
+        }
         let spec = command.spec();
         if spec.place() == Place::Partition
             && !spec.flags.contains(Flags::BLOCKING)

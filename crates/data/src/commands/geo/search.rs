@@ -3,7 +3,7 @@
 use core::ops::Range;
 
 use super::*;
-use crate::types::geo::Shape;
+use crate::types::geo::{Polygon, Shape};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Form {
@@ -19,6 +19,8 @@ struct Query<'a> {
     from_position: Option<Point>,
     circle: Option<Shape>,
     rectangle: Option<Shape>,
+    /// With its centre.
+    polygon: Option<(Point, Polygon)>,
     unit_meters: f64,
     /// `WITHDIST`, `WITHHASH`, `WITHCOORD`
     with: [bool; 3],
@@ -41,6 +43,7 @@ impl<'a> Query<'a> {
         set: &Collection<'_>,
         form: Form,
         may_store: bool,
+        revised: bool,
     ) -> Result<Query<'a>, ErrorReply> {
         let (mut query, mut words) = (Query::default(), Words::new(arguments, 2));
         match form {
@@ -63,10 +66,12 @@ impl<'a> Query<'a> {
             }
             if form == Form::SearchStore && words.flag("storedist") {
                 query.stores_distance = true;
-            } else if is_search {
+            } else if is_search && revised && query.may_be_polygon() && words.keyword("bypolygon", 2) {
+                query.parse_polygon(&mut words)?;
+            } else if is_search && query.polygon.is_none() {
                 query.parse_area(&mut words, set)?;
             } else {
-                let (option, key) = words.pair().filter(|_| may_store).ok_or(SYNTAX)?;
+                let (option, key) = words.pair().filter(|_| may_store && !is_search).ok_or(SYNTAX)?;
                 (query.stores_distance, query.destination) =
                     (either(option, ["store", "storedist"])?, Some(key));
             }
@@ -76,12 +81,13 @@ impl<'a> Query<'a> {
 
     fn check(&self, is_search: bool) -> Result<(), ErrorReply> {
         let name = if self.destination.is_some() { "GEOSEARCHSTORE" } else { "GEOSEARCH" };
+        let needs_shape = is_search && self.polygon.is_none();
         let message = if self.destination.is_some() && self.with.contains(&true) {
             let subject = if is_search { name } else { "STORE option in GEORADIUS" };
             format!("{subject} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
-        } else if is_search && self.from_member.or(self.from_position).is_none() {
+        } else if needs_shape && self.from_member.or(self.from_position).is_none() {
             format!("exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
-        } else if is_search && self.circle.or(self.rectangle).is_none() {
+        } else if needs_shape && self.circle.or(self.rectangle).is_none() {
             format!("exactly one of BYRADIUS and BYBOX can be specified for {name}")
         } else {
             return require(!self.any || self.count.is_some(), "the ANY argument requires COUNT argument");
@@ -143,16 +149,48 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
+    fn may_be_polygon(&self) -> bool {
+        self.from_member.or(self.from_position).is_none() && self.circle.or(self.rectangle).is_none()
+    }
+
+    fn parse_polygon(&mut self, words: &mut Words<'_>) -> Result<(), ErrorReply> {
+        let count = integer(words.value()?).and_then(|count| i32::try_from(count).ok());
+        let count = count.ok_or(error("invalid number of vertices"))?;
+        let is_complete = count >= 3 && count as usize <= words.left() / 2;
+        require(is_complete, "GEOSEARCH BYPOLYGON must have at least 3 vertices")?;
+        let polygon = Polygon((0..count).map(|_| parse_point(words)).collect::<Result<_, _>>()?);
+        (self.polygon, self.unit_meters) = (Some((polygon.centre(), polygon)), 1.0);
+        Ok(())
+    }
+
     fn area(&self) -> Option<(Point, Shape)> {
         self.from_member.or(self.from_position).zip(self.circle.or(self.rectangle))
     }
 
+    /// The members in the grid cells that the area touches.
+    fn candidate_ranks(&self, set: &Collection<'_>) -> Vec<Range<usize>> {
+        let scores = match &self.polygon {
+            Some((_, polygon)) => polygon.score_ranges(),
+            None => self.area().map(|(centre, shape)| shape.score_ranges(centre)).unwrap_or_default(),
+        };
+        let rank = |score: i64| set.count_below_score(score as f64, false);
+        scores.into_iter().map(|scores| rank(scores.start)..rank(scores.end)).collect()
+    }
+
+    /// The meters from the area's centre to a member with this score, if it is inside.
+    fn distance_inside(&self, score: f64) -> Option<f64> {
+        let point = Point::of_score(score);
+        match &self.polygon {
+            Some((centre, polygon)) => polygon.contains(point).then(|| centre.meters_to(point)),
+            None => self.area().and_then(|(centre, shape)| shape.distance_inside(centre, point)),
+        }
+    }
+
     fn run<'s>(&self, set: &'s Collection<'_>) -> Vec<Match<'s>> {
-        let Some((centre, shape)) = self.area() else { return Vec::new() };
         let count = self.count.unwrap_or(usize::MAX);
-        let candidates = candidate_ranks(set, centre, shape).flat_map(|ranks| set.scored(ranks, false));
+        let candidates = self.candidate_ranks(set).into_iter().flat_map(|ranks| set.scored(ranks, false));
         let inside = candidates.filter_map(|(member, score)| {
-            let meters = shape.distance_inside(centre, Point::of_score(score))?;
+            let meters = self.distance_inside(score)?;
             Some(Match { member, score, distance: meters / self.unit_meters })
         });
         let mut found: Vec<_> = inside.take(if self.any { count } else { usize::MAX }).collect();
@@ -166,15 +204,20 @@ impl<'a> Query<'a> {
     }
 }
 
-/// The members in the grid cells that a shape touches.
-fn candidate_ranks(set: &Collection<'_>, centre: Point, shape: Shape) -> impl Iterator<Item = Range<usize>> {
-    let rank = |score: i64| set.count_below_score(score as f64, false);
-    shape.score_ranges(centre).into_iter().map(move |scores| rank(scores.start)..rank(scores.end))
+/// Whether a search whose options start at `from` has `BYPOLYGON`.
+pub(super) fn has_polygon(arguments: &Arguments, from: usize) -> bool {
+    let mut words = Words::new(arguments, from);
+    while !words.is_empty() && !words.flag("bypolygon") {
+        if words.option("frommember").is_none() {
+            words.next();
+        }
+    }
+    !words.is_empty()
 }
 
 pub(super) fn read(view: &View<'_>, arguments: &Arguments, form: Form) -> Reply {
     let set = sorted_set(view, arguments)?;
-    let query = Query::parse(arguments, &set, form, false)?;
+    let query = Query::parse(arguments, &set, form, false, view.revised)?;
     let found = query.run(&set);
     view.check_room(found.iter().map(|found| found.member.len()))?;
     Ok(array(found.into_iter().map(|Match { member, score, distance }| {
@@ -195,7 +238,7 @@ pub(super) fn write(write: &mut Write<'_>, arguments: &Arguments, form: Form) ->
     let (source, event) =
         if form == Form::SearchStore { (2, "geosearchstore") } else { (1, "georadiusstore") };
     let set = write.view().collection(argument(arguments, source), Kind::SortedSet)?;
-    let query = Query::parse(arguments, &set, form, true)?;
+    let query = Query::parse(arguments, &set, form, true, write.revised)?;
     let Some(destination) = query.destination else { return read(&write.view(), arguments, form) };
     let score = |found: &Match<'_>| if query.stores_distance { found.distance } else { found.score };
     let result =
@@ -207,23 +250,23 @@ pub(super) fn write(write: &mut Write<'_>, arguments: &Arguments, form: Form) ->
 pub(super) fn cost(meter: &Meter<'_>, form: Form) -> Estimate {
     /// Decoding a position and computing its distance.
     const DISTANCE: f64 = 150.0;
+    // Any two arguments may be a vertex, whose edge each candidate is tested against.
+    let candidate_ns = DISTANCE + meter.arguments.len() as f64;
     let source = meter.argument(if form == Form::SearchStore { 2 } else { 1 });
     let set = meter.collection(source, Kind::SortedSet)?;
-    let query = match Query::parse(meter.arguments, &set, form, true) {
+    let query = match Query::parse(meter.arguments, &set, form, true, meter.command.is_revised()) {
         Ok(query) if set.len() > cost::PROBED => query,
         // An earlier command of the entry may add the member at the centre.
         Err(error) if meter.written_ns(source) == 0.0 => return Err(error),
-        _ => return Ok(cost::whole_ns(&set, DISTANCE + SORTED_ITEM)),
+        _ => return Ok(cost::whole_ns(&set, candidate_ns + SORTED_ITEM)),
     };
-    let Some((centre, shape)) = query.area() else { return Ok(0.0) };
-    let (cells, count) =
-        (candidate_ranks(&set, centre, shape).collect::<Vec<_>>(), query.count.unwrap_or(usize::MAX));
+    let (cells, count) = (query.candidate_ranks(&set), query.count.unwrap_or(usize::MAX));
     let mut candidates: usize = cells.iter().map(Range::len).sum();
-    if query.any && count <= cost::PROBED && candidates > 16 * cost::PROBED {
+    if query.any && query.polygon.is_none() && count <= cost::PROBED && candidates > 16 * cost::PROBED {
         let first = cells.into_iter().flat_map(|ranks| set.scored(ranks, false)).take(cost::PROBED);
-        let mut inside = first.filter_map(|(_, score)| shape.distance_inside(centre, Point::of_score(score)));
+        let mut inside = first.filter_map(|(_, score)| query.distance_inside(score));
         candidates = inside.nth(count - 1).map_or(candidates, |_| cost::PROBED);
     }
     let details = query.with.iter().filter(|given| **given).count() as f64 * SCORE;
-    Ok(candidates as f64 * DISTANCE + cost::sample_ns(&set, candidates.min(count), SORTED_ITEM + details))
+    Ok(candidates as f64 * candidate_ns + cost::sample_ns(&set, candidates.min(count), SORTED_ITEM + details))
 }

@@ -8,6 +8,8 @@ use crate::types::sorted_set::{decode, sort};
 struct Input<'a> {
     set: Collection<'a>,
     weight: f64,
+    /// Whether all scores count as 1, as for a plain set or with `AGGREGATE COUNT`.
+    is_unscored: bool,
 }
 
 impl Input<'_> {
@@ -15,6 +17,9 @@ impl Input<'_> {
     fn members(&self) -> Box<dyn Iterator<Item = Scored<'_>> + '_> {
         match self.set.kind() {
             Kind::Set => Box::new(self.set.fields().map(|(member, _)| (member, self.weight))),
+            _ if self.is_unscored => {
+                Box::new(self.set.members_by_hash().map(|(member, _)| (member, self.weight)))
+            }
             _ => Box::new(
                 self.set.members_by_hash().map(|(member, score)| (member, defined(score * self.weight))),
             ),
@@ -23,9 +28,11 @@ impl Input<'_> {
 
     /// Looks weighted scores up.
     fn finder(&self) -> impl FnMut(&[u8]) -> Option<f64> {
-        let (mut finder, is_set) = (self.set.finder(), self.set.kind() == Kind::Set);
+        let mut finder = self.set.finder();
         move |member| {
-            finder.find(member).map(|score| if is_set { self.weight } else { decode(score) * self.weight })
+            finder
+                .find(member)
+                .map(|score| if self.is_unscored { self.weight } else { decode(score) * self.weight })
         }
     }
 }
@@ -37,6 +44,7 @@ fn defined(score: f64) -> f64 {
 
 type Aggregate = fn(f64, f64) -> f64;
 
+/// `COUNT` is the first of these, applied to scores of 1.
 const AGGREGATES: [(&str, Aggregate); 3] =
     [("sum", |a, b| defined(a + b)), ("min", f64::min), ("max", f64::max)];
 
@@ -51,10 +59,19 @@ fn inputs<'a>(view: &View<'a>, words: &mut Words<'_>, name: &str) -> Result<Vec<
     let input = |key| match view.slot(key) {
         Some(slot) if !matches!(slot.kind(), Kind::Set | Kind::SortedSet) => Err(WRONG_TYPE),
         slot => {
-            Ok(Input { set: slot.map_or_else(|| Collection::new(Kind::Set), Slot::collection), weight: 1.0 })
+            let set = slot.map_or_else(|| Collection::new(Kind::Set), Slot::collection);
+            Ok(Input { is_unscored: set.kind() == Kind::Set, set, weight: 1.0 })
         }
     };
     words.take(count as usize).map(input).collect()
+}
+
+/// Whether a call whose `numkeys` is at this index has `AGGREGATE COUNT`.
+pub(super) fn aggregates_count(arguments: &Arguments, numkeys: usize) -> bool {
+    let options = Movable::Counted(numkeys).indices(arguments).end..arguments.len() - 1;
+    options
+        .into_iter()
+        .any(|at| is(argument(arguments, at), "aggregate") && is(argument(arguments, at + 1), "count"))
 }
 
 /// Sets the inputs' weights. Returns the aggregate, and whether `WITHSCORES` was given.
@@ -63,21 +80,24 @@ fn parse_options(
     inputs: &mut [Input<'_>],
     operation: Operation,
     stores: bool,
+    revised: bool,
 ) -> Result<(Aggregate, bool), ErrorReply> {
-    let (mut aggregate, mut with_scores) = (AGGREGATES[0].1, false);
+    let (mut aggregate, mut counts, mut with_scores) = (AGGREGATES[0].1, false, false);
     while !words.is_empty() {
         if operation != Difference && words.keyword("weights", inputs.len()) {
             for input in inputs.iter_mut() {
                 input.weight = float::parse(words.value()?).ok_or(error("weight value is not a float"))?;
             }
         } else if operation != Difference && words.keyword("aggregate", 1) {
-            aggregate = AGGREGATES.iter().find(|(name, _)| words.flag(name)).ok_or(SYNTAX)?.1;
+            counts = revised && words.flag("count");
+            aggregate = AGGREGATES.iter().find(|(name, _)| counts || words.flag(name)).ok_or(SYNTAX)?.1;
         } else if !stores && words.flag("withscores") {
             with_scores = true;
         } else {
             return Err(SYNTAX);
         }
     }
+    inputs.iter_mut().for_each(|input| input.is_unscored |= counts);
     Ok((aggregate, with_scores))
 }
 
@@ -152,7 +172,7 @@ fn compute<'i>(inputs: &'i mut [Input<'_>], operation: Operation, aggregate: Agg
 pub(super) fn list(view: &View<'_>, arguments: &Arguments, operation: Operation, name: &str) -> Reply {
     let mut words = Words::new(arguments, 1);
     let mut inputs = inputs(view, &mut words, name)?;
-    let (aggregate, with_scores) = parse_options(words, &mut inputs, operation, false)?;
+    let (aggregate, with_scores) = parse_options(words, &mut inputs, operation, false, view.revised)?;
     let mut members = compute(&mut inputs, operation, aggregate);
     sort(&mut members);
     Ok(members_reply(view, members.into_iter().map(|(member, score)| (member, score + 0.0)), with_scores))
@@ -166,7 +186,7 @@ pub(super) fn store(
 ) -> Reply {
     let mut words = Words::new(arguments, 2);
     let mut inputs = inputs(&write.view(), &mut words, name)?;
-    let (aggregate, _) = parse_options(words, &mut inputs, operation, true)?;
+    let (aggregate, _) = parse_options(words, &mut inputs, operation, true, write.revised)?;
     let result = Collection::of_members(compute(&mut inputs, operation, aggregate));
     drop(inputs);
     Ok(write.store_result(argument(arguments, 1), name, result))

@@ -15,6 +15,7 @@ struct Claim {
     force: bool,
     just_id: bool,
     last: Id,
+    revised: bool,
     /// The entries to claim, in reply order.
     claimed: Vec<Id>,
     /// Their delivery counts afterwards.
@@ -30,7 +31,7 @@ fn claim_integer(text: &[u8], what: &str, command: &str) -> Result<i64, ErrorRep
 impl Claim {
     fn new(view: &View<'_>, arguments: &Arguments, command: &str) -> Result<Claim, ErrorReply> {
         let min_idle_ms = claim_integer(argument(arguments, 4), "min-idle-time", command)?.max(0) as u64;
-        Ok(Claim { min_idle_ms, delivered_ms: view.now_ms, ..Claim::default() })
+        Ok(Claim { min_idle_ms, delivered_ms: view.now_ms, revised: view.revised, ..Claim::default() })
     }
 
     fn parse_options(&mut self, view: &View<'_>, mut words: Words<'_>) -> Result<(), ErrorReply> {
@@ -71,12 +72,15 @@ impl Claim {
         let may_repeat = self.counts.last_key_value().is_some_and(|(last, _)| id <= *last);
         let repeated =
             may_repeat.then(|| self.counts.get(&id)).flatten().map(|count| (self.delivered_ms, *count));
+        let is_released = repeated.is_none() && old.is_some_and(|old| old.consumer == NO_CONSUMER);
+        let is_idle = |delivered_ms| is_released || now_ms.saturating_sub(delivered_ms) >= self.min_idle_ms;
         let count = match repeated.or(old.map(|old| (old.delivered_ms, old.deliveries))) {
-            Some((delivered_ms, count)) if now_ms.saturating_sub(delivered_ms) >= self.min_idle_ms => count,
+            Some((delivered_ms, count)) if is_idle(delivered_ms) => count,
             None if self.force => 1,
             _ => return,
         };
-        self.counts.insert(id, self.deliveries.unwrap_or(count.wrapping_add(u64::from(!self.just_id))));
+        let count = if self.just_id { count } else { delivered_again(count, self.revised) };
+        self.counts.insert(id, self.deliveries.unwrap_or(count));
         self.claimed.push(id);
     }
 
@@ -93,10 +97,10 @@ impl Claim {
 
     fn execute(&self, write: &mut Write<'_>, arguments: &Arguments, group: Group) -> Result<(), ErrorReply> {
         let key = argument(arguments, 1);
-        let consumer = if self.claimed.is_empty() {
-            0
+        let consumer = if self.claimed.is_empty() && !self.revised {
+            NO_CONSUMER
         } else {
-            see_consumer(write, key, group, argument(arguments, 3))?
+            see_consumer(write, key, group, argument(arguments, 3), !self.claimed.is_empty())?
         };
         write.edit(key, Kind::Stream, "", |stream| {
             if self.last > group.last {
@@ -174,5 +178,7 @@ pub(super) fn xautoclaim_cost(meter: &Meter<'_>) -> Estimate {
     let (count, pending) =
         (parse_automatic(meter.arguments)?.0, stream.pending_ranks(group, None, first, Id::MAX).len());
     let (inspected, claimed) = (pending.min(count * INSPECTED_PER_CLAIM), pending.min(count));
-    Ok(inspected as f64 * TREE_READ + claimed as f64 * DELIVERY + scattered_ns(&stream, claimed))
+    Ok(inspected as f64 * TREE_READ
+        + claimed as f64 * delivery_ns(&stream, group)
+        + scattered_ns(&stream, claimed))
 }

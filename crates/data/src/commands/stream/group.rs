@@ -21,13 +21,18 @@ fn parse_options(arguments: &Arguments, creates: bool) -> Result<(bool, Option<u
     Ok((make_stream, u64::try_from(read).ok()))
 }
 
+/// Since Redis 8, a group cannot have read more entries than were added.
+fn limit_read(stream: &Collection<'_>, read: Option<u64>, revised: bool) -> Option<u64> {
+    read.map(|read| if revised { read.min(stream.header().added) } else { read })
+}
+
 fn existing_group(stream: &Collection<'_>, arguments: &Arguments) -> Result<Group, ErrorReply> {
     require(stream.exists(), KEY_REQUIRED)?;
     subcommand_group(stream, arguments)
 }
 
 pub(super) fn create(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let (make_stream, read) = parse_options(arguments, true)?;
+    let ((make_stream, read), revised) = (parse_options(arguments, true)?, write.revised);
     let (name, id) = (argument(arguments, 3), argument(arguments, 4));
     write.edit(argument(arguments, 2), Kind::Stream, "xgroup-create", |stream| {
         require(make_stream || stream.exists(), KEY_REQUIRED)?;
@@ -37,17 +42,18 @@ pub(super) fn create(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         }
         stream.set_header(stream.header());
         let number = stream.next_number();
-        stream.set_group(name, Group { number, last, read });
+        stream.set_group(name, Group { number, last, read: limit_read(stream, read, revised) });
         Ok(Value::ok())
     })
 }
 
 pub(super) fn setid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let ((_, read), id) = (parse_options(arguments, false)?, argument(arguments, 4));
+    let ((_, read), id, revised) = (parse_options(arguments, false)?, argument(arguments, 4), write.revised);
     write.store.local.has_stream_reset = true;
     write.edit(argument(arguments, 2), Kind::Stream, "xgroup-setid", |stream| {
         let group = existing_group(stream, arguments)?;
         let last = if id == b"$" { stream.header().last } else { any_id(id, 0)? };
+        let read = limit_read(stream, read, revised);
         stream.set_group(argument(arguments, 3), Group { last, read, ..group });
         Ok(Value::ok())
     })
@@ -62,15 +68,15 @@ pub(super) fn destroy(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 }
 
 pub(super) fn create_consumer(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let (name, now_ms) = (argument(arguments, 4), write.stamp_ms);
-    write.edit(argument(arguments, 2), Kind::Stream, "xgroup-createconsumer", |stream| {
-        let group = existing_group(stream, arguments)?;
-        let is_new = stream.consumer(group, name).is_none();
-        if is_new {
-            stream.see_consumer(group, name, now_ms);
-        }
-        Ok(number(is_new))
-    })
+    let (key, name) = (argument(arguments, 2), argument(arguments, 4));
+    let stream = write.view().collection(key, Kind::Stream)?;
+    let group = existing_group(&stream, arguments)?;
+    let is_new = stream.consumer(group, name).is_none();
+    drop(stream);
+    if is_new {
+        see_consumer(write, key, group, name, false)?;
+    }
+    Ok(number(is_new))
 }
 
 pub(super) fn delete_consumer(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
@@ -82,7 +88,7 @@ pub(super) fn delete_consumer(write: &mut Write<'_>, arguments: &Arguments) -> R
 pub(super) fn xack(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     write.edit(argument(arguments, 1), Kind::Stream, "", |stream| {
         let Some(group) = stream.group(argument(arguments, 2)) else { return Ok(Value::Integer(0)) };
-        let ids = arguments.iter().skip(3).map(strict_id).collect::<Result<Vec<_>, _>>()?;
+        let ids = parse::ids_at(arguments, 3..arguments.len())?;
         Ok(number(stream.acknowledge_all(group, ids)))
     })
 }
@@ -102,7 +108,11 @@ pub(super) fn xpending(view: &View<'_>, arguments: &Arguments) -> Reply {
         Some(None) => return Ok(array([])),
         found => found.flatten().map(|consumer| consumer.number),
     };
-    let idle_ms = |pending: &Pending| view.now_ms.saturating_sub(pending.delivered_ms);
+    // A released entry has been idle for ever, which is shown as -1.
+    let idle_ms = |pending: &Pending| match pending.consumer {
+        NO_CONSUMER => u64::MAX,
+        _ => view.now_ms.saturating_sub(pending.delivered_ms),
+    };
     let idle = stream
         .pending_between(group, consumer, first, last)
         .filter(|pending| idle_ms(pending) >= min_idle_ms);
@@ -136,7 +146,8 @@ pub(super) fn delete_consumer_cost(meter: &Meter<'_>) -> Estimate {
     let stream = meter.collection(meter.argument(2), Kind::Stream)?;
     let Some(group) = stream.group(meter.argument(3)) else { return Ok(0.0) };
     let consumer = stream.consumer(group, meter.argument(4));
-    Ok(consumer.map_or(0, |consumer| stream.pending_count(group, Some(consumer.number))) as f64 * DELIVERY)
+    let count = consumer.map_or(0, |consumer| stream.pending_count(group, Some(consumer.number)));
+    Ok(count as f64 * delivery_ns(&stream, group))
 }
 
 /// With `IDLE`, every pending entry in the range may be inspected.

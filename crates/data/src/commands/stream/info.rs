@@ -3,16 +3,17 @@
 use super::*;
 
 const DEFAULT_COUNT: usize = 10;
+const NEVER: Value = Value::Integer(-1);
 
 fn existing<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {
     Some(view.collection(argument(arguments, 2), Kind::Stream)?).filter(Collection::exists).ok_or(NO_SUCH_KEY)
 }
 
-fn progress(stream: &Collection<'_>, group: Group) -> [(&'static str, Value); 3] {
+fn progress(view: &View<'_>, stream: &Collection<'_>, group: Group) -> [(&'static str, Value); 3] {
     [
         ("last-delivered-id", id_reply(group.last)),
         ("entries-read", group.read.map_or(Value::Null, unsigned)),
-        ("lag", stream.lag(group).map_or(Value::Null, Value::Integer)),
+        ("lag", stream.lag(group, view.revised).map_or(Value::Null, Value::Integer)),
     ]
 }
 
@@ -24,7 +25,7 @@ pub(super) fn groups(view: &View<'_>, arguments: &Arguments) -> Reply {
             ("consumers", number(stream.consumer_count(Some(group)))),
             ("pending", number(stream.pending_count(group, None))),
         ];
-        named(counts.into_iter().chain(progress(&stream, group)))
+        named(counts.into_iter().chain(progress(view, &stream, group)))
     })))
 }
 
@@ -32,11 +33,14 @@ pub(super) fn consumers(view: &View<'_>, arguments: &Arguments) -> Reply {
     let stream = existing(view, arguments)?;
     let group = subcommand_group(&stream, arguments)?;
     Ok(array(stream.consumers(group).map(|(name, consumer)| {
-        named([
+        let since = |at_ms| unsigned(view.now_ms.saturating_sub(at_ms));
+        let inactive = view.revised.then(|| ("inactive", consumer.active_ms.map_or(NEVER, since)));
+        let fields = [
             ("name", view.bulk(name)),
             ("pending", number(stream.pending_count(group, Some(consumer.number)))),
-            ("idle", unsigned(view.now_ms.saturating_sub(consumer.seen_ms))),
-        ])
+            ("idle", since(consumer.seen_ms)),
+        ];
+        named(fields.into_iter().chain(inactive))
     })))
 }
 
@@ -62,6 +66,17 @@ pub(super) fn stream_info(view: &View<'_>, arguments: &Arguments) -> Reply {
         ("entries-added", unsigned(header.added)),
         ("recorded-first-entry-id", id_reply(stream.first_id())),
     ];
+    if let Some(state) = stream.deduplication() {
+        let (producers, messages) = stream.tracked_counts(view.unix_ms(view.now_ms));
+        fields.extend([
+            ("idmp-duration", unsigned(state.duration_s)),
+            ("idmp-maxsize", unsigned(state.max_size)),
+            ("pids-tracked", number(producers)),
+            ("iids-tracked", number(messages)),
+            ("iids-added", unsigned(state.added)),
+            ("iids-duplicates", unsigned(state.duplicates)),
+        ]);
+    }
     let entries = |reverse| stream.entries(0..stream.len(), reverse).map(|entry| entry_reply(view, entry));
     if full {
         fields.push(("entries", array(entries(false).take(count))));
@@ -90,10 +105,14 @@ fn full_group(
     };
     let consumers = stream.consumers(group).map(|(name, consumer)| {
         let head = [("name", view.bulk(name)), ("seen-time", unsigned(view.unix_ms(consumer.seen_ms)))];
-        named(head.into_iter().chain(pending_of(Some(consumer.number))))
+        let active = consumer.active_ms.map_or(NEVER, |at_ms| unsigned(view.unix_ms(at_ms)));
+        let active = view.revised.then_some(("active-time", active));
+        named(head.into_iter().chain(active).chain(pending_of(Some(consumer.number))))
     });
-    let head = [("name", view.bulk(name))].into_iter().chain(progress(stream, group));
-    named(head.chain(pending_of(None)).chain([("consumers", array(consumers))]))
+    let head = [("name", view.bulk(name))].into_iter().chain(progress(view, stream, group));
+    let ([total, listed], released) = (pending_of(None), stream.pending_count(group, Some(NO_CONSUMER)));
+    let released = (released > 0).then(|| ("nacked-count", number(released)));
+    named(head.chain([total]).chain(released).chain([listed, ("consumers", array(consumers))]))
 }
 
 /// Describing one group or consumer.

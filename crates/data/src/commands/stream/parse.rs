@@ -22,7 +22,11 @@ pub(crate) fn strict_id(text: &[u8]) -> Result<Id, ErrorReply> {
     numeric_id(text, 0)
 }
 
-/// The same, or `-` or `+`.
+pub(super) fn ids_at(arguments: &Arguments, indices: core::ops::Range<usize>) -> Result<Vec<Id>, ErrorReply> {
+    indices.map(|index| strict_id(argument(arguments, index))).collect()
+}
+
+/// Like [`strict_id`], or `-` or `+`.
 pub(super) fn any_id(text: &[u8], default_sequence: u64) -> Result<Id, ErrorReply> {
     match text {
         b"-" => Ok(0),
@@ -51,11 +55,35 @@ pub(crate) struct ReadOptions<'a> {
     pub(crate) streams: Vec<(&'a [u8], &'a [u8])>,
     pub(crate) count: usize,
     pub(super) no_ack: bool,
+    /// `CLAIM`: pending entries that have been idle for so long are delivered first.
+    pub(crate) min_idle_ms: Option<u64>,
+    pub(super) revised: bool,
+}
+
+fn unbalanced(with_group: bool, revised: bool) -> &'static str {
+    match (revised, with_group) {
+        (false, _) => "Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
+        (true, false) => {
+            "Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified."
+        }
+        (true, true) => {
+            "Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified."
+        }
+    }
 }
 
 impl<'a> ReadOptions<'a> {
-    pub(crate) fn parse(arguments: &'a Arguments, with_group: bool) -> Result<ReadOptions<'a>, ErrorReply> {
-        let mut options = ReadOptions { count: usize::MAX, ..ReadOptions::default() };
+    /// The id after which an `XREAD` that found nothing waits for entries. With `+`, the stream was empty.
+    pub(crate) fn awaited_id(&self, text: &[u8]) -> Result<Id, ErrorReply> {
+        if self.revised && text == b"+" { Ok(0) } else { strict_id(text) }
+    }
+
+    pub(crate) fn parse(
+        arguments: &'a Arguments,
+        with_group: bool,
+        revised: bool,
+    ) -> Result<ReadOptions<'a>, ErrorReply> {
+        let mut options = ReadOptions { count: usize::MAX, revised, ..ReadOptions::default() };
         let mut words = Words::new(arguments, 1);
         while !words.keyword("streams", 1) {
             if let Some(text) = words.option("block") {
@@ -70,6 +98,15 @@ impl<'a> ReadOptions<'a> {
                     "The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
                 )?;
                 options.group = words.pair();
+            } else if revised && words.keyword("claim", 1) {
+                require(
+                    with_group,
+                    "The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
+                )?;
+                let time = integer(words.value()?)
+                    .ok_or(error("min-idle-time is not an integer or out of range"))?;
+                options.min_idle_ms =
+                    Some(u64::try_from(time).map_err(|_| error("min-idle-time must be a positive integer"))?);
             } else if words.flag("noack") {
                 require(
                     with_group,
@@ -80,10 +117,7 @@ impl<'a> ReadOptions<'a> {
                 return Err(SYNTAX);
             }
         }
-        require(
-            words.left().is_multiple_of(2),
-            "Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
-        )?;
+        require(words.left().is_multiple_of(2), unbalanced(with_group, revised))?;
         require(with_group == options.group.is_some(), "Missing GROUP option for XREADGROUP")?;
         let ids = Words::new(arguments, words.index + words.left() / 2);
         options.streams = words.zip(ids).collect();

@@ -10,6 +10,22 @@ const LAST_WITH_GROUP: ErrorReply = error(
     "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
      specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
 );
+const LAST_ENTRY_WITH_GROUP: ErrorReply = error(
+    "The + ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+     specifying a proper ID, or use the > ID to get new messages. The + ID would just return an empty result set.",
+);
+
+/// Whether an `XREAD` has the id `+`.
+pub(super) fn asks_for_last(arguments: &Arguments) -> bool {
+    let keys = Movable::Streams.indices(arguments);
+    (keys.end..keys.end + keys.len()).any(|index| argument(arguments, index) == b"+")
+}
+
+/// Whether an `XREADGROUP` has `CLAIM`.
+pub(super) fn has_claim(arguments: &Arguments) -> bool {
+    let names = crate::table::keys::options(arguments, 1).map(|(_, name)| name);
+    names.take_while(|name| !is(name, "streams")).any(|name| is(name, "claim"))
+}
 
 fn streams_reply(resp3: bool, streams: Vec<(Value, Value)>) -> Value {
     match resp3 {
@@ -20,11 +36,12 @@ fn streams_reply(resp3: bool, streams: Vec<(Value, Value)>) -> Value {
 }
 
 pub(super) fn xread(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let (options, mut found) = (ReadOptions::parse(arguments, false)?, Vec::new());
+    let (options, mut found) = (ReadOptions::parse(arguments, false, view.revised)?, Vec::new());
     for (key, id) in options.streams {
         let stream = view.collection(key, Kind::Stream)?;
         let ranks = match id {
             b"$" => continue,
+            b"+" if view.revised => stream.end(1, true),
             b">" => return Err(NEW_WITHOUT_GROUP),
             id => stream.ranks_after(strict_id(id)?),
         };
@@ -44,13 +61,43 @@ struct Delivery {
     is_new: bool,
     /// The entries, with how often each was delivered before.
     ids: Vec<(Id, u64)>,
+    /// The idle entries that `CLAIM` takes. They come before the others.
+    claimed: Vec<Pending>,
+    /// Idle entries that are no longer in the stream.
+    deleted: Vec<Id>,
 }
 
 impl Delivery {
     /// The entries with their fields, unless they were deleted.
     fn entries<'s>(&self, stream: &'s Collection<'_>) -> impl Iterator<Item = (Id, Option<&'s [u8]>)> {
         let mut find = stream.entry_finder();
-        self.ids.iter().map(move |&(id, _)| (id, find(id)))
+        let claimed = self.claimed.iter().map(|pending| pending.id);
+        claimed.chain(self.ids.iter().map(|(id, _)| *id)).map(move |id| (id, find(id)))
+    }
+
+    fn claim(&mut self, stream: &Collection<'_>, until_ms: u64, count: usize) {
+        let mut find = stream.entry_finder();
+        for id in stream.idle_ids(self.group, until_ms) {
+            match find(id) {
+                _ if self.claimed.len() == count => break,
+                Some(_) => self.claimed.extend(stream.pending(self.group, id)),
+                None => self.deleted.push(id),
+            }
+        }
+    }
+
+    /// With `CLAIM`, each entry also has its idle time and its earlier deliveries.
+    fn reply(&self, view: &View<'_>, stream: &Collection<'_>, has_claim: bool) -> Value {
+        let mut history =
+            self.claimed.iter().map(|old| [view.now_ms.saturating_sub(old.delivered_ms), old.deliveries]);
+        array(self.entries(stream).map(|(id, fields)| {
+            let Some(fields) = fields else { return array([id_reply(id), Value::NullArray]) };
+            let mut entry = entry_reply(view, (id, fields));
+            if let (true, Value::Array(parts)) = (has_claim && self.is_new, &mut entry) {
+                parts.extend(history.next().unwrap_or([0, 0]).map(unsigned));
+            }
+            entry
+        }))
     }
 }
 
@@ -58,19 +105,31 @@ fn plan(
     stream: &Collection<'_>,
     (key, id): (&[u8], &[u8]),
     options: &ReadOptions<'_>,
+    now_ms: u64,
 ) -> Result<Delivery, ErrorReply> {
     let (name, consumer) = options.group.unwrap_or_default();
     let group =
         stream.group(name).ok_or_else(|| no_key_or_group(key, name, " in XREADGROUP with GROUP option"))?;
     let first = match id {
         b"$" => return Err(LAST_WITH_GROUP),
+        b"+" if options.revised => return Err(LAST_ENTRY_WITH_GROUP),
         b">" => None,
         id => strict_id(id)?.checked_add(1),
     };
-    let ids = match (first, stream.consumer(group, consumer)) {
+    let mut delivery = Delivery {
+        group,
+        is_new: first.is_none(),
+        ids: Vec::new(),
+        claimed: Vec::new(),
+        deleted: Vec::new(),
+    };
+    if let Some(min_idle_ms) = options.min_idle_ms.filter(|_| delivery.is_new) {
+        delivery.claim(stream, now_ms.saturating_sub(min_idle_ms), options.count);
+    }
+    delivery.ids = match (first, stream.consumer(group, consumer)) {
         (None, _) => stream
             .entries(stream.ranks_after(group.last), false)
-            .take(options.count)
+            .take(options.count - delivery.claimed.len())
             .map(|(id, _)| (id, 0))
             .collect(),
         (Some(first), Some(consumer)) => {
@@ -79,16 +138,16 @@ fn plan(
         }
         (Some(_), None) => Vec::new(),
     };
-    Ok(Delivery { group, is_new: first.is_none(), ids })
+    Ok(delivery)
 }
 
 pub(super) fn xreadgroup(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let options = ReadOptions::parse(arguments, true)?;
+    let options = ReadOptions::parse(arguments, true, write.revised)?;
     // Check every stream, and the size of the reply, before the first change.
     let (view, mut reply_bytes) = (write.view(), 0);
     for &source in &options.streams {
         let stream = view.collection(source.0, Kind::Stream)?;
-        let delivery = plan(&stream, source, &options)?;
+        let delivery = plan(&stream, source, &options, view.now_ms)?;
         let entries = delivery.entries(&stream).map(|(_, fields)| fields.unwrap_or(&[0, 0]));
         reply_bytes = view.check_room(reply_lengths(entries).chain([reply_bytes]))?;
     }
@@ -96,15 +155,13 @@ pub(super) fn xreadgroup(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
     for &source @ (key, _) in &options.streams {
         let view = write.view();
         let stream = view.collection(key, Kind::Stream)?;
-        let delivery = plan(&stream, source, &options)?;
-        if delivery.is_new && delivery.ids.is_empty() {
+        let delivery = plan(&stream, source, &options, view.now_ms)?;
+        if !delivery.is_new || delivery.ids.len() + delivery.claimed.len() > 0 {
+            found.push((copied(key), delivery.reply(&view, &stream, options.min_idle_ms.is_some())));
+        } else if !options.revised {
+            // Redis 7.0 neither creates nor sees a consumer that gets nothing.
             continue;
         }
-        let entry = |(id, fields)| match fields {
-            Some(fields) => entry_reply(&view, (id, fields)),
-            None => array([id_reply(id), Value::NullArray]),
-        };
-        found.push((copied(key), array(delivery.entries(&stream).map(entry))));
         drop(stream);
         record(write, key, delivery, &options)?;
     }
@@ -117,22 +174,28 @@ fn record(
     delivery: Delivery,
     options: &ReadOptions<'_>,
 ) -> Result<(), ErrorReply> {
-    let (Delivery { mut group, is_new, ids }, (name, consumer)) =
+    let (Delivery { mut group, is_new, ids, claimed, deleted }, (name, consumer)) =
         (delivery, options.group.unwrap_or_default());
-    let (consumer, delivered_ms) = (see_consumer(write, key, group, consumer)?, write.stamp_ms);
+    let is_active = !claimed.is_empty() || (is_new && !options.no_ack && !ids.is_empty());
+    let (consumer, delivered_ms) = (see_consumer(write, key, group, consumer, is_active)?, write.stamp_ms);
     write.edit(key, Kind::Stream, "", |stream| {
+        let pending = |(id, before): (Id, u64)| Pending {
+            id,
+            delivered_ms,
+            deliveries: delivered_again(before, options.revised),
+            consumer,
+        };
+        if is_new && options.min_idle_ms.is_some() {
+            stream.ensure_idle_list(group);
+            stream.forget_deliveries(group, &deleted);
+            claimed.iter().for_each(|old| stream.set_pending(group, pending((old.id, old.deliveries))));
+        }
         if is_new {
-            stream.advance_group(&mut group, ids.iter().map(|(id, _)| *id));
+            stream.advance_group(&mut group, ids.iter().map(|(id, _)| *id), options.revised);
         }
         let mut find = stream.entry_finder();
         let recorded =
             ids.into_iter().filter(move |(id, _)| if is_new { !options.no_ack } else { find(*id).is_some() });
-        let pending = |(id, before): (Id, u64)| Pending {
-            id,
-            delivered_ms,
-            deliveries: before.wrapping_add(1),
-            consumer,
-        };
         let entries: Vec<Pending> = recorded.map(pending).collect();
         stream.set_all_pending(group, &entries);
         stream.set_group(name, group);
@@ -141,32 +204,47 @@ fn record(
 }
 
 pub(super) fn xread_cost(meter: &Meter<'_>) -> Estimate {
-    let (options, mut ns) = (ReadOptions::parse(meter.arguments, false)?, 0.0);
+    let (options, mut ns) = (ReadOptions::parse(meter.arguments, false, meter.command.is_revised())?, 0.0);
     for (key, id) in options.streams.into_iter().filter(|(_, id)| *id != b"$") {
-        let (Ok(stream), Ok(id)) = (meter.collection(key, Kind::Stream), strict_id(id)) else { break };
-        ns += slice_ns(&stream, stream.ranks_after(id), options.count, false);
+        let Ok(stream) = meter.collection(key, Kind::Stream) else { break };
+        let ranks = strict_id(id).map_or_else(|_| stream.end(1, true), |id| stream.ranks_after(id));
+        ns += slice_ns(&stream, ranks, options.count, false);
     }
     Ok(ns)
 }
 
+/// The time of the entry is not known yet, so every pending entry may be idle.
+fn claim_ns(stream: &Collection<'_>, group: Group, count: usize) -> f64 {
+    let (idle, mut find) = (stream.idle_count(group, u64::MAX), stream.entry_finder());
+    let meets_no_deleted = count <= cost::PROBED
+        && stream.has_idle_list(group)
+        && stream.idle_ids(group, u64::MAX).take(count).all(|id| find(id).is_some());
+    let visited = if meets_no_deleted { idle.min(count) } else { idle };
+    idle_list_ns(stream, group) + visited as f64 * LISTED_DELIVERY + scattered_ns(stream, idle.min(count))
+}
+
 pub(super) fn xreadgroup_cost(meter: &Meter<'_>) -> Estimate {
-    let (options, mut ns) = (ReadOptions::parse(meter.arguments, true)?, 0.0);
+    let (options, mut ns) = (ReadOptions::parse(meter.arguments, true, meter.command.is_revised())?, 0.0);
     let (name, consumer) = options.group.unwrap_or_default();
     for (key, id) in options.streams {
         let Ok(stream) = meter.collection(key, Kind::Stream) else { break };
         // An earlier command of the entry may create the group, or move it back.
         let group = stream.group(name).filter(|_| meter.written_ns(key) == 0.0);
+        if let Some(group) = stream.group(name).filter(|_| options.min_idle_ms.is_some()) {
+            ns += claim_ns(&stream, group, options.count);
+        }
+        let each_ns = group.map_or(DELIVERY, |group| delivery_ns(&stream, group));
         ns += match (group, strict_id(id)) {
             (Some(group), Ok(after)) if after < Id::MAX => {
                 let owner = stream.consumer(group, consumer).map(|consumer| consumer.number);
                 let pending =
                     owner.map_or(0, |_| stream.pending_ranks(group, owner, after + 1, Id::MAX).len());
                 let count = pending.min(options.count);
-                count as f64 * DELIVERY + scattered_ns(&stream, count)
+                count as f64 * each_ns + scattered_ns(&stream, count)
             }
             _ => {
                 let ranks = stream.ranks_after(group.map_or(0, |group| group.last));
-                ranks.len().min(options.count) as f64 * DELIVERY
+                ranks.len().min(options.count) as f64 * each_ns
                     + slice_ns(&stream, ranks, options.count, false)
             }
         };

@@ -1,7 +1,8 @@
-//! The options of `SET` and `GETEX`.
+//! The options of `SET`, `MSETEX` and `GETEX`.
 
 use keypact_resp::{Arguments, ErrorReply};
 
+use super::compare::Comparison;
 use crate::commands::SYNTAX;
 use crate::commands::expire::{Clock, Expiry};
 use crate::partition::argument;
@@ -9,8 +10,23 @@ use crate::partition::argument;
 /// Whose options.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Accepts {
+    /// `SET` as in Redis 7.0.
     Set,
+    /// The same with `IFEQ` and the other comparisons.
+    RevisedSet,
+    MSetEx,
     GetEx,
+}
+
+impl Accepts {
+    pub(crate) fn set(revised: bool) -> Accepts {
+        if revised { Accepts::RevisedSet } else { Accepts::Set }
+    }
+}
+
+/// Whether a `SET` has `IFEQ` or another comparison.
+pub(crate) fn compares(arguments: &Arguments) -> bool {
+    (3..arguments.len()).any(|index| Comparison::of_option(argument(arguments, index)).is_some())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -18,6 +34,8 @@ pub(crate) enum Condition {
     Always,
     Missing,
     Present,
+    /// With the argument at this index.
+    Compare(Comparison, usize),
 }
 
 pub(crate) struct Options {
@@ -36,8 +54,14 @@ impl Options {
         let mut index = from;
         while index < arguments.len() {
             let option = argument(arguments, index);
-            if accepts == Accepts::Set && options.take_of_set(option)? {
+            if accepts != Accepts::GetEx && options.take_of_set(option, accepts)? {
                 index += 1;
+            } else if accepts == Accepts::RevisedSet
+                && index + 1 < arguments.len()
+                && let Some(comparison) = Comparison::of_option(option)
+            {
+                options.condition = options.condition.or(Condition::Compare(comparison, index + 1))?;
+                index += 2;
             } else if accepts == Accepts::GetEx && option.eq_ignore_ascii_case(b"persist") {
                 if matches!(options.expiry, Expiry::At(..)) {
                     return Err(SYNTAX);
@@ -52,13 +76,13 @@ impl Options {
         Ok(options)
     }
 
-    /// Takes one of the options that only `SET` has; whether it was one.
-    fn take_of_set(&mut self, option: &[u8]) -> Result<bool, ErrorReply> {
+    /// Takes one of the options that `GETEX` lacks; whether it was one.
+    fn take_of_set(&mut self, option: &[u8], accepts: Accepts) -> Result<bool, ErrorReply> {
         if option.eq_ignore_ascii_case(b"nx") {
             self.condition = self.condition.or(Condition::Missing)?;
         } else if option.eq_ignore_ascii_case(b"xx") {
             self.condition = self.condition.or(Condition::Present)?;
-        } else if option.eq_ignore_ascii_case(b"get") {
+        } else if accepts != Accepts::MSetEx && option.eq_ignore_ascii_case(b"get") {
             self.get = true;
         } else if option.eq_ignore_ascii_case(b"keepttl") {
             if self.expiry != Expiry::Untouched {
@@ -85,6 +109,10 @@ impl Options {
 
 impl Condition {
     fn or(self, other: Condition) -> Result<Condition, ErrorReply> {
-        if self == Condition::Always || self == other { Ok(other) } else { Err(SYNTAX) }
+        match (self, other) {
+            (Condition::Compare(before, _), Condition::Compare(after, _)) if before == after => Ok(other),
+            _ if self == Condition::Always || self == other => Ok(other),
+            _ => Err(SYNTAX),
+        }
     }
 }

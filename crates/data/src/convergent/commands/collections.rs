@@ -136,7 +136,7 @@ pub(super) fn scan(call: &mut Call<'_, '_>, section: Section) -> Reply {
         return keys::scan_reply(0, found);
     }
     let kind = if section == Section::Hash { crate::types::Kind::Hash } else { crate::types::Kind::Set };
-    let options = ScanOptions::parse(call.command.arguments(), Some(kind))?;
+    let options = ScanOptions::parse(call.command.arguments(), Some(kind), call.command.is_revised())?;
     let cells =
         call.edit.items().fields(key, section, cursor).map(|entry| (entry.order.1, entry.item.cell()));
     let next = keys::page(cells, options.count, |cell| {

@@ -124,7 +124,7 @@ pub(super) fn matches(pattern: &[u8], text: &[u8]) -> bool {
 
 pub(super) fn scan(call: &mut Call<'_, '_>) -> Reply {
     let cursor = cursor(call.argument(1))?;
-    let options = ScanOptions::parse(call.command.arguments(), None)?;
+    let options = ScanOptions::parse(call.command.arguments(), None, call.command.is_revised())?;
     let wanted = |kind: Section| {
         options.kind.is_none_or(|name| name.eq_ignore_ascii_case(kind.type_name().as_bytes()))
     };

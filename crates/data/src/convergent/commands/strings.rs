@@ -6,6 +6,9 @@ use super::super::edit::ITEM_BYTES;
 use super::super::item::{Cell, Section};
 use super::{Call, Reply, count, keys, table, unsupported};
 use crate::commands::expire::{Clock, Expiry};
+use crate::commands::parse::wrong_arity;
+use crate::commands::string::increx::{IncrEx, Step};
+use crate::commands::string::msetex::MSetEx;
 use crate::commands::string::options::{Accepts, Condition, Options};
 use crate::integer::{NOT_AN_INTEGER, integer, integer_or_error};
 
@@ -35,6 +38,11 @@ fn replacement_bytes(call: &Call<'_, '_>, key: &[u8], value: &[u8]) -> usize {
 fn replace(call: &mut Call<'_, '_>, value: &[u8], deadline: Option<u64>) -> Reply {
     let key = call.argument(1);
     call.edit.check_room(replacement_bytes(call, key, value) + deadline.map_or(0, |_| key.len()))?;
+    put(call, key, value, deadline);
+    Ok(Value::ok())
+}
+
+fn put(call: &mut Call<'_, '_>, key: &[u8], value: &[u8], deadline: Option<u64>) {
     call.edit.delete_key(key);
     if deadline.is_none_or(|at_ms| at_ms >= call.now_ms()) {
         call.edit.put(Cell::string(key), value);
@@ -42,7 +50,6 @@ fn replace(call: &mut Call<'_, '_>, value: &[u8], deadline: Option<u64>) -> Repl
             call.edit.set_deadline(key, at_ms);
         }
     }
-    Ok(Value::ok())
 }
 
 fn requested_deadline(call: &Call<'_, '_>, expiry: Expiry) -> Result<Option<u64>, ErrorReply> {
@@ -51,10 +58,12 @@ fn requested_deadline(call: &Call<'_, '_>, expiry: Expiry) -> Result<Option<u64>
 }
 
 pub(super) fn set(call: &mut Call<'_, '_>) -> Reply {
-    let options = Options::parse(call.command.arguments(), 3, Accepts::Set)?;
+    let options = Options::parse(call.command.arguments(), 3, Accepts::set(call.command.is_revised()))?;
     let mut deadline = requested_deadline(call, options.expiry)?;
-    if options.condition != Condition::Always {
-        return Err(unsupported("set nx|xx", table::CONDITIONAL));
+    match options.condition {
+        Condition::Always => {}
+        Condition::Compare(..) => return Err(unsupported("set ifeq|ifne|ifdeq|ifdne", table::CONDITIONAL)),
+        Condition::Missing | Condition::Present => return Err(unsupported("set nx|xx", table::CONDITIONAL)),
     }
     if options.keep_ttl {
         deadline = call.edit.items().expires_at(call.argument(1));
@@ -74,6 +83,58 @@ pub(super) fn mset(call: &mut Call<'_, '_>) -> Reply {
         call.edit.put(Cell::string(key), value);
     }
     Ok(Value::ok())
+}
+
+pub(super) fn msetex(call: &mut Call<'_, '_>) -> Reply {
+    let parsed = MSetEx::parse(call.command.arguments(), call.now_ms())?;
+    if parsed.options.condition != Condition::Always {
+        return Err(unsupported("msetex nx|xx", table::CONDITIONAL));
+    }
+    let deadline = requested_deadline(call, parsed.options.expiry)?;
+    let pairs: Vec<_> = parsed.keys().map(|at| (call.argument(at), call.argument(at + 1))).collect();
+    let bytes = pairs.iter().map(|(key, value)| replacement_bytes(call, key, value) + key.len() + ITEM_BYTES);
+    call.edit.check_room(bytes.sum())?;
+    for (key, value) in pairs {
+        let kept = parsed.options.keep_ttl.then(|| call.edit.items().expires_at(key)).flatten();
+        put(call, key, value, deadline.or(kept));
+    }
+    count(1)
+}
+
+pub(super) fn delex(call: &mut Call<'_, '_>) -> Reply {
+    match call.command.arguments().len() {
+        2 => keys::del(call),
+        4 => Err(unsupported("delex ifeq|ifne|ifdeq|ifdne", table::CONDITIONAL)),
+        _ => Err(wrong_arity("delex")),
+    }
+}
+
+pub(super) fn increx(call: &mut Call<'_, '_>) -> Reply {
+    let parsed = IncrEx::parse(call.command.arguments())?;
+    let by = match parsed.step {
+        Step::Integer { by, lower: i64::MIN, upper: i64::MAX }
+            if !parsed.saturates && !parsed.keeps_deadline =>
+        {
+            by
+        }
+        Step::Integer { .. } => {
+            return Err(unsupported("increx lbound|ubound|saturate|enx", table::CONDITIONAL));
+        }
+        Step::Float { .. } => return Err(unsupported("increx byfloat", "Only integer counters are merged.")),
+    };
+    let (deadline, key) = (requested_deadline(call, parsed.expiry)?, call.typed_key(Section::String)?);
+    let before = call.edit.items().value(Cell::string(key)).map_or(Ok(0), |text| integer_or_error(&text))?;
+    let reply = |value, added| Ok(Value::Array(vec![Value::Integer(value), Value::Integer(added)]));
+    let Some(after) = before.checked_add(by) else { return reply(before, 0) };
+    // Nothing may fail after the increment.
+    call.edit.check_room(call.edit.removal_bytes(key) + 4 * (key.len() + ITEM_BYTES))?;
+    add(call, by)?;
+    if let Some(at_ms) = deadline {
+        keys::expire_at(call, at_ms)?;
+    } else if parsed.expiry == Expiry::Persist {
+        keys::persist(call)?;
+    }
+    reply(after, by)
 }
 
 pub(super) fn getset(call: &mut Call<'_, '_>) -> Reply {

@@ -32,6 +32,9 @@ pub(super) fn handler(spec: &Spec) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
         "set" => strings::set,
         "mget" => strings::mget,
         "mset" => strings::mset,
+        "msetex" => strings::msetex,
+        "increx" => strings::increx,
+        "delex" => strings::delex,
         "setex" => |call| strings::setex(call, Clock::SECONDS),
         "psetex" => |call| strings::setex(call, Clock::MILLISECONDS),
         "getset" => strings::getset,
@@ -83,7 +86,7 @@ pub(super) fn handler(spec: &Spec) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
         "sscan" => |call| collections::scan(call, Set),
         "srandmember" => |call| collections::random(call, Set),
         "getrange" | "substr" | "lcs" | "getbit" | "bitcount" | "bitpos" | "bitfield_ro" => scratch::read,
-        "sinter" | "sintercard" | "sunion" | "sdiff" => scratch::read,
+        "digest" | "sinter" | "sintercard" | "sunion" | "sdiff" => scratch::read,
         "entry-batch" | "entry-growing-batch" => super::batch,
         "entry-watch" => |_| Err(super::unsupported("watch", CONDITIONAL)),
         "entry-once" | "entry-growing-once" | "entry-once-call" => {
@@ -97,7 +100,9 @@ pub(super) fn handler(spec: &Spec) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
 
 fn difference(name: &str) -> Option<&'static str> {
     Some(match name {
-        "set" => "The last of concurrent writes wins. NX and XX are refused.",
+        "set" | "msetex" => "The last of concurrent writes wins. NX, XX and other conditions are refused.",
+        "delex" => "Concurrent writes survive. Conditions are refused.",
+        "increx" => "Concurrent increments add up. BYFLOAT, bounds, SATURATE and ENX are refused.",
         "mset" | "setex" | "psetex" | "hset" | "hmset" => "The last of concurrent writes wins.",
         "getset" | "getdel" | "spop" => "Clients of different replicas may receive the same value.",
         "incr" | "decr" | "incrby" | "decrby" | "hincrby" => {
@@ -120,7 +125,7 @@ pub(super) fn reason(spec: &Spec) -> &'static str {
         return everywhere;
     }
     match (spec.name, spec.family()) {
-        ("setnx" | "msetnx" | "hsetnx" | "renamenx" | "watch" | "once", _) => CONDITIONAL,
+        ("delifeq" | "setnx" | "msetnx" | "hsetnx" | "renamenx" | "watch" | "once", _) => CONDITIONAL,
         ("incrbyfloat" | "hincrbyfloat", _) => "Only integer counters are merged.",
         ("hgetdel", _) => "Use HMGET and HDEL.",
         (_, Family::Hash) => "Only whole keys expire.",

@@ -227,6 +227,7 @@ impl Replica {
     }
 
     fn serve_table(&mut self, env: &mut Env<'_>) {
+        let wall_ms = self.context(env.context).wall_ms;
         let (is_lent, waiters, now_ns) = (self.is_lent(), &mut self.waiters, env.now_ns());
         let (Some(table), leads) = (&mut waiters.table, waiters.term.is_some()) else { return };
         if core::mem::replace(&mut waiters.served_ns, now_ns) != now_ns {
@@ -236,7 +237,7 @@ impl Replica {
         // Held attempts go ahead of new wake-ups, and those ahead of the search for expired waiters.
         table.advance_turns(is_lent, env);
         if let Some(partition) = self.partition.here_mut().filter(|_| leads) {
-            table.serve(partition, now_ns >= waiters.recovered_ns, env);
+            table.serve(partition, now_ns >= waiters.recovered_ns, wall_ms, env);
         }
         table.sweep(leads, env);
         if table.is_empty() {
@@ -253,7 +254,7 @@ impl Replica {
 fn may_queue(partition: &mut Partition, command: &Command, count: u64) -> bool {
     // `can_serve` also holds if a stream or group is missing, which a first attempt must report.
     let has_all_sources = |demand: Demand| {
-        demand.sources.iter().all(|(key, wanted)| partition.supply(key, wanted).elements.is_some())
+        demand.sources.iter().all(|(key, wanted)| partition.supply(key, wanted, 0).elements.is_some())
     };
     let skips_trial = count > TRIAL_ELEMENTS_MAX
         && partition.can_serve(command)

@@ -10,11 +10,15 @@ use keypact_data::Partition;
 use keypact_data::internal::{Supply, Wanted};
 
 use crate::budgets::Allowance;
+use crate::env::MS;
 use crate::wire::session::{Position, Ticket};
 
 /// The order of waiters. Two leaders may have assigned the same position.
 pub(super) type Rank = (Position, Ticket);
 pub(super) type QueueId = u64;
+
+/// How often the queues that wait for idle entries are examined. No write announces that an entry has become idle.
+const POLL_NS: u64 = 25 * MS;
 
 const IS_LIVE: &str = "a queue lasts as long as it has members";
 
@@ -44,6 +48,10 @@ pub(super) struct Queues {
     /// All queues from this one on have yet to be marked dirty.
     unmarked: Option<QueueId>,
     dirty: VecDeque<QueueId>,
+    /// The queues that wait for idle entries, the next of them to be marked dirty, and when the next round begins.
+    polled: BTreeSet<QueueId>,
+    unpolled: Option<QueueId>,
+    poll_at_ns: u64,
 }
 
 impl Queues {
@@ -69,6 +77,9 @@ impl Queues {
             self.last_id += 1;
             self.last_id
         });
+        if matches!(source.1, Wanted::Idle(..)) {
+            self.polled.insert(id);
+        }
         let queue = self.queues.entry(id).or_insert_with(|| Queue {
             source,
             members: 0,
@@ -97,6 +108,7 @@ impl Queues {
                 self.queues.remove(&id).expect(IS_LIVE);
             assert!(turns.is_empty() && awake == 0 && claimed == 0, "only members are awake");
             self.ids.remove(&source);
+            self.polled.remove(&id);
             if let Some(at) = dormant_at {
                 self.dormant.remove(&(source.0, at, id));
             }
@@ -111,8 +123,11 @@ impl Queues {
         }
     }
 
-    /// Notes which queues the partition's latest entries may serve.
-    pub(super) fn follow(&mut self, partition: &mut Partition) {
+    /// Notes which queues the partition's latest entries, or the passing of time, may serve.
+    pub(super) fn follow(&mut self, partition: &mut Partition, now_ns: u64) {
+        if self.poll_due_ns().is_some_and(|due_ns| due_ns <= now_ns) {
+            (self.unpolled, self.poll_at_ns) = (self.unpolled.or(Some(0)), now_ns + POLL_NS);
+        }
         let changes = partition.take_changes();
         if changes.is_total {
             self.unmarked = Some(0);
@@ -122,7 +137,7 @@ impl Queues {
             let mut ids = self.ids.range(collections).map(|(_, id)| *id);
             [ids.next(), ids.next()].into_iter().flatten().for_each(|id| self.mark(id));
             let Some((at, _)) = self.first_dormant(&key) else { continue };
-            let last_id = partition.supply(&key, &Wanted::After(u128::MAX)).last_id;
+            let last_id = partition.supply(&key, &Wanted::After(u128::MAX), 0).last_id;
             match last_id {
                 _ if changes.has_stream_reset => self.grown.push_back((key, u128::MAX)),
                 Some(last_id) if last_id > at => self.grown.push_back((key, last_id - 1)),
@@ -136,14 +151,19 @@ impl Queues {
         (first == key).then_some((*at, *id))
     }
 
+    pub(super) fn poll_due_ns(&self) -> Option<u64> {
+        (!self.polled.is_empty()).then_some(self.poll_at_ns)
+    }
+
     pub(super) fn has_dirty(&self) -> bool {
-        !self.dirty.is_empty() || !self.grown.is_empty() || self.unmarked.is_some()
+        !self.dirty.is_empty() || !self.grown.is_empty() || self.unmarked.is_some() || self.unpolled.is_some()
     }
 
     /// The next queue to examine and what there is for it, if the allowance reaches that far.
     pub(super) fn next_dirty(
         &mut self,
         partition: &Partition,
+        wall_ms: u64,
         allowance: &mut Allowance,
     ) -> Option<(QueueId, Supply)> {
         while self.has_dirty() && allowance.has_room() {
@@ -164,9 +184,13 @@ impl Queues {
                 && let Some(queue) = self.queues.get_mut(&id)
             {
                 queue.is_dirty = false;
-                let supply = partition.supply(&queue.source.0, &queue.source.1);
+                let supply = partition.supply(&queue.source.0, &queue.source.1, wall_ms);
                 self.set_dormant(id, supply.grows_after);
                 return Some((id, supply));
+            } else if let Some(from) = self.unpolled {
+                let next = self.polled.range(from..).next().copied();
+                next.into_iter().for_each(|id| self.mark(id));
+                self.unpolled = next.map(|id| id + 1);
             }
         }
         None

@@ -325,8 +325,14 @@ impl Table {
     }
 
     /// Follows the partition's changes. With `may_wake`, wakes as many waiters as the allowance permits.
-    pub(super) fn serve(&mut self, partition: &mut Partition, may_wake: bool, env: &mut Env<'_>) {
-        self.queues.follow(partition);
+    pub(super) fn serve(
+        &mut self,
+        partition: &mut Partition,
+        may_wake: bool,
+        wall_ms: u64,
+        env: &mut Env<'_>,
+    ) {
+        self.queues.follow(partition, env.now_ns());
         while !self.unchecked.is_empty() && env.waiter_allowance().has_room() {
             let (ticket, command) = self.unchecked.pop_front().expect("it is not empty");
             let Some(waiter) = self.waiters.get(&ticket) else { continue };
@@ -336,7 +342,9 @@ impl Table {
                 send(env, ticket.node, &Message::Wake { ticket, key_is_gone: false });
             }
         }
-        while may_wake && let Some((id, supply)) = self.queues.next_dirty(partition, env.waiter_allowance()) {
+        while may_wake
+            && let Some((id, supply)) = self.queues.next_dirty(partition, wall_ms, env.waiter_allowance())
+        {
             self.serve_queue(id, supply, env);
         }
     }
@@ -459,6 +467,11 @@ impl Table {
         let has_rest = !self.releasable.is_empty() || self.sweep_from.is_some();
         let serve_ns = wakes_from_ns.filter(|_| self.queues.has_dirty() || !self.unchecked.is_empty());
         let turn_ns = self.wakes.front().map(|(woken_ns, _)| self.lent_ns.max(*woken_ns) + EXPIRY_NS);
-        [has_rest.then_some(0), serve_ns, turn_ns].into_iter().flatten().fold(self.sweep_at_ns, u64::min)
+        let poll_ns =
+            wakes_from_ns.zip(self.queues.poll_due_ns()).map(|(from_ns, due_ns)| from_ns.max(due_ns));
+        [has_rest.then_some(0), serve_ns, turn_ns, poll_ns]
+            .into_iter()
+            .flatten()
+            .fold(self.sweep_at_ns, u64::min)
     }
 }

@@ -134,6 +134,8 @@ impl Blocked {
     pub(super) fn has_found_nothing(&self, cx: &Services<'_>) -> bool {
         match self.evidence {
             Evidence::None => false,
+            // Only an attempt marks the consumer as seen.
+            Evidence::Reported { .. } if self.is_group_read() && self.command.is_revised() => false,
             // By now a deposed leader has stepped down, and the waiter has registered at the next, which discards the report.
             Evidence::Reported { at_ns } => {
                 cx.now_ns() >= at_ns + 2 * cx.options().config.election_timeout_ms * MS
@@ -175,9 +177,15 @@ impl Blocked {
         }
     }
 
-    /// Redis's errors for a consumer whose stream or group was removed while it waited.
+    fn is_group_read(&self) -> bool {
+        self.command.spec().name == "xreadgroup"
+    }
+
+    /// Redis 7.0's errors for a consumer whose stream or group was removed while it waited. Later versions give the attempt's.
     pub(super) fn translate(&self, reply: Value) -> Value {
-        match error_code(&reply).filter(|_| self.has_waited && self.command.spec().name == "xreadgroup") {
+        match error_code(&reply)
+            .filter(|_| self.has_waited && self.is_group_read() && !self.command.is_revised())
+        {
             Some("NOGROUP" | "WRONGTYPE") if self.key_is_gone => {
                 Value::error("UNBLOCKED", "the stream key no longer exists")
             }
@@ -215,6 +223,6 @@ fn with_argument(command: &Command, index: usize, argument: &[u8]) -> Command {
     (parts[0], parts[index]) = (command.spec().name.as_bytes(), argument);
     let mut changed =
         Command::from_parts(&parts).expect("the name and the number of arguments are unchanged");
-    changed.set_resp3(command.is_resp3());
+    changed.inherit_from(command);
     changed
 }

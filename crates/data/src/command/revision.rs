@@ -1,0 +1,160 @@
+//! Lets a command of an earlier release gain options and change its behaviour.
+//!
+//! Every replica must execute a logged command alike, whatever its release, and so must a later replay. The log therefore says which
+//! behaviour is meant. A *revised* command follows Redis 7.4 and later. Any other follows Redis 7.0, and refuses newer options.
+//!
+//! The mark is a bit of the encoded command number, which earlier releases do not know, so it needs cluster version 3. A command gets
+//! it in two ways: from [`Command::parse`] if it has a newer option, and from [`Command::revise`] once the cluster has that version.
+
+use super::Command;
+use crate::table::{Family, Place};
+use crate::transaction::Request;
+use crate::{entry, once, script};
+
+/// The cluster version that introduces revised commands.
+pub(crate) const REVISED_VERSION: u32 = 3;
+
+#[doc(hidden)]
+impl Command {
+    /// Whether the command follows Redis 7.4 and later, rather than 7.0.
+    #[inline]
+    pub fn is_revised(&self) -> bool {
+        self.revised || self.spec.min_cluster_version() >= REVISED_VERSION
+    }
+
+    /// Selects the current behaviour. Every member of the cluster must support version 3. The commands of version 1 have gained
+    /// only options, so they keep their encoding.
+    #[inline]
+    pub fn revise(&mut self) {
+        self.revised |= match self.spec.place() {
+            Place::Partition => self.spec.min_cluster_version() == 2 && self.spec.family != Family::Internal,
+            Place::Node => self.spec.name == "once",
+        };
+    }
+
+    /// The same command as Redis 7.0 understands it.
+    pub(crate) fn unrevised(&self) -> Command {
+        Command { revised: false, ..self.clone() }
+    }
+
+    /// Gives a command that was derived from `original` the same behaviour and reply shape.
+    pub fn inherit_from(&mut self, original: &Command) {
+        self.set_resp3(original.resp3);
+        if original.is_revised() {
+            self.revise();
+        }
+    }
+
+    /// Whether the command, or one that it carries, needs cluster version 3. Decodes all that it carries.
+    pub fn has_revised_part(&self) -> bool {
+        if self.spec.family != Family::Internal {
+            return self.is_revised();
+        }
+        let parts = once::unwrap(self)
+            .map(|(_, inner)| vec![inner])
+            .or_else(|| Some(entry::unpack_batch(self).or_else(|| script::unpack_transaction(self))?.1))
+            .or_else(|| Request::carried_commands(self));
+        parts.iter().flatten().any(Command::has_revised_part)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keypact_resp::Value;
+
+    use super::*;
+    use crate::Partition;
+
+    fn parse(line: &str) -> Command {
+        Command::from_parts(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap()
+    }
+
+    /// What an earlier release logs for the command.
+    fn as_released(command: &Command) -> Command {
+        let bytes = command.unrevised().to_bytes();
+        assert_eq!(bytes[..2], command.id().0.to_le_bytes());
+        Command::decode(bytes).unwrap()
+    }
+
+    fn partition() -> Partition {
+        let mut partition = Partition::new([0; 16]);
+        for line in
+            ["SET k 1", "HSET h f v", "ZADD z 0.1 m", "GEOADD g 1 1 m", "XADD s 1 f v", "XGROUP CREATE s g 0"]
+        {
+            partition.initialize(&parse(line));
+        }
+        partition
+    }
+
+    #[test]
+    fn a_newer_option_is_marked_and_replays_as_refused_without_the_mark() {
+        for line in [
+            "SET k 2 IFEQ 1",
+            "SET k 2 EX 5 ifne 0",
+            "SET k 2 IFDNE 0000000000000000",
+            "BITOP DIFF d k k",
+            "BITOP one d k",
+            "BITCOUNT k 0",
+            "ZRANK z m WITHSCORE",
+            "ZSCAN z 0 COUNT 5 NOSCORES",
+            "HSCAN h 0 NOVALUES",
+            "ZUNIONSTORE d 1 z AGGREGATE COUNT",
+            "ZINTER 1 z WEIGHTS 2 AGGREGATE COUNT",
+            "GEOSEARCHSTORE d g BYPOLYGON 3 0 0 4 0 0 4",
+            "XADD s NOMKSTREAM MAXLEN ~ 5 LIMIT 5 ACKED * f v",
+            "XADD s IDMP p 1 * f v",
+            "XTRIM s MINID = 5 DELREF",
+            "XREAD COUNT 1 STREAMS s s 0 +",
+            "XREADGROUP GROUP g c COUNT 1 CLAIM 5 STREAMS s >",
+        ] {
+            let (command, mut partition) = (parse(line), partition());
+            let before = partition.state_hash();
+            assert!(matches!(partition.apply(1, 1, 0, &as_released(&command)), Value::Error(_)), "{line}");
+            assert_eq!(partition.state_hash(), before, "{line}");
+            let logged = Command::decode(command.to_bytes()).unwrap();
+            assert!(logged.is_revised(), "{line}");
+            assert!(!matches!(partition.apply(2, 1, 0, &logged), Value::Error(_)), "{line}");
+        }
+    }
+
+    #[test]
+    fn data_that_is_spelled_like_an_option_is_not_marked() {
+        for line in [
+            "SET ifeq ifeq EX 5",
+            "BITOP AND diff one",
+            "ZSCAN z 0 MATCH noscores",
+            "ZUNION 2 aggregate count",
+            "XADD acked * idmp delref",
+            "XREAD STREAMS + 0",
+            "XREADGROUP GROUP claim claim STREAMS claim >",
+            "GEOSEARCH bypolygon FROMMEMBER bypolygon BYRADIUS 1 m",
+        ] {
+            assert!(!parse(line).is_revised(), "{line}");
+        }
+    }
+
+    #[test]
+    fn changed_behaviour_follows_the_mark() {
+        let (mut command, partition) = (parse("ZSCORE z m"), partition());
+        assert_eq!(partition.read(1, &command), Value::bulk("0.10000000000000001"));
+        command.revise();
+        assert_eq!(partition.read(1, &command), Value::bulk("0.1"));
+    }
+
+    #[test]
+    fn the_mark_is_found_inside_every_envelope() {
+        for (line, expected) in [("SET k 2 IFEQ 1", true), ("DELEX k", true), ("SET k 2 NX", false)] {
+            let commands = [parse("GET k"), parse(line)];
+            let token = once::parse(&parse("ONCE t")).unwrap().0;
+            let request = Request { commands: vec![(0, parse(line))], ..Request::default() };
+            let batch = entry::batch(None, &commands);
+            let envelopes = [
+                once::wrap(&token, &batch),
+                batch,
+                script::transaction(None, &commands),
+                request.to_command(),
+            ];
+            assert_eq!(envelopes.map(|envelope| envelope.has_revised_part()), [expected; 4], "{line}");
+        }
+    }
+}

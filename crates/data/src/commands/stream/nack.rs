@@ -1,0 +1,77 @@
+//! `XNACK`: releases pending entries, so that any consumer can claim them at once.
+
+use super::*;
+
+#[derive(Clone, Copy)]
+enum Deliveries {
+    /// `SILENT`: the last delivery does not count.
+    Decrement,
+    /// `FAIL`
+    Keep,
+    /// `FATAL`, or any mode with `RETRYCOUNT`.
+    Set(u64),
+}
+
+struct Release {
+    deliveries: Deliveries,
+    /// Also releases entries of the stream that are not pending.
+    force: bool,
+    ids: Vec<Id>,
+}
+
+fn parse(arguments: &Arguments) -> Result<Release, ErrorReply> {
+    let modes = [
+        ("silent", Deliveries::Decrement),
+        ("fail", Deliveries::Keep),
+        ("fatal", Deliveries::Set(MAX_DELIVERIES)),
+    ];
+    let mode = modes.into_iter().find(|(name, _)| is(argument(arguments, 3), name));
+    let mut deliveries = mode.ok_or(error("mode must be SILENT, FAIL, or FATAL"))?.1;
+    let (mut words, mut force, mut ids) = (Words::new(arguments, 4), false, None);
+    while !words.is_empty() {
+        if let Some(text) = words.option("ids") {
+            let count = at_least(text, 1, "numids must be a positive integer")?;
+            require(count <= words.left(), "number of IDs doesn't match numids")?;
+            ids = Some(words.index..words.index + count);
+            words.index += count;
+        } else if words.flag("force") {
+            force = true;
+        } else if words.keyword("retrycount", 1) {
+            let count = u64::try_from(words.integer()?);
+            deliveries = Deliveries::Set(count.map_err(|_| error("Invalid RETRYCOUNT value, must be >= 0"))?);
+        } else {
+            return Err(ErrorReply::err(format!("Unrecognized XNACK option '{}'", quoted(words.value()?))));
+        }
+    }
+    let ids = parse::ids_at(arguments, ids.ok_or(error("syntax error, expected IDS keyword"))?)?;
+    Ok(Release { deliveries, force, ids })
+}
+
+pub(super) fn xnack(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    let (group, release) = (named_group(&write.view(), arguments)?, parse(arguments)?);
+    write.edit(argument(arguments, 1), Kind::Stream, "", |stream| {
+        let mut released = 0usize;
+        for id in release.ids {
+            let before = match stream.pending(group, id) {
+                Some(pending) => pending.deliveries,
+                None if release.force && !stream.entry_ranks(id, id).is_empty() => 0,
+                None => continue,
+            };
+            let deliveries = match release.deliveries {
+                Deliveries::Decrement => before.saturating_sub(1),
+                Deliveries::Keep => before,
+                Deliveries::Set(count) => count,
+            };
+            // The list remembers the order of releases.
+            stream.ensure_idle_list(group);
+            stream.set_pending(group, Pending { id, delivered_ms: 0, deliveries, consumer: NO_CONSUMER });
+            released += 1;
+        }
+        Ok(number(released))
+    })
+}
+
+pub(super) fn cost(meter: &Meter<'_>) -> Estimate {
+    let stream = meter.first(Kind::Stream)?;
+    Ok(stream.group(meter.argument(2)).map_or(0.0, |group| idle_list_ns(&stream, group)))
+}
