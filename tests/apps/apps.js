@@ -23,7 +23,43 @@ async function listen(server, index = 0) {
   return `http://${host}:${server.address().port}`;
 }
 
+const password = process.env.PASSWORD;
+const sentinels = () => process.env.SENTINEL_PORTS.split(',').map((port) => ({ host, port: Number(port) }));
+
+// See "writers" in run.
+async function keepWriting(append, exists) {
+  for (let acknowledged = 0; ; await new Promise((resolve) => setTimeout(resolve, 20))) {
+    try {
+      await append(process.argv[2], String(acknowledged));
+      acknowledged = Date.now() / 1000;
+      if (await exists('stop')) return;
+    } catch (error) {
+      console.log(String(error));
+    }
+  }
+}
+
 const apps = {
+  async 'sentinel-ioredis'() {
+    const hangs = { failoverDetector: true, sentinelCommandTimeout: 500, disconnectTimeout: 100 };
+    const r = new (require('ioredis'))({ name: 'mymaster', sentinels: sentinels(), password, ...hangs }).on('error', console.log);
+    await keepWriting(r.rpush.bind(r), r.exists.bind(r));
+  },
+
+  async 'sentinel-node-redis'() {
+    const options = { name: 'mymaster', sentinelRootNodes: sentinels(), nodeClientOptions: { password } };
+    const r = await require('redis').createSentinel(options).on('error', console.log).connect();
+    await keepWriting(r.rPush.bind(r), r.exists.bind(r));
+  },
+
+  // Without useReplicas, the client forgets every node but the primaries.
+  async 'cluster-node-redis'() {
+    const recovery = { useReplicas: true, topologyRefreshOnReconnectionAttemptStrategy: 500 };
+    const options = { rootNodes: [{ socket: { host, port } }], defaults: { password }, ...recovery };
+    const r = await require('redis').createCluster(options).on('error', console.log).connect();
+    await keepWriting(r.rPush.bind(r), r.exists.bind(r));
+  },
+
   async ioredis() {
     const r = ioredis();
     same(await r.set(a, 1, 'EX', 100), 'OK');

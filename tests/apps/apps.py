@@ -234,6 +234,22 @@ def exporter():
     assert not missing and not zero, f"zero: {' '.join(zero)}; missing: {' '.join(missing)}"
 
 
+def sentinel_redis_py():
+    """See "writers" in run."""
+    sentinels = [(HOST, int(port)) for port in os.environ["SENTINEL_PORTS"].split(",")]
+    r = redis.Sentinel(sentinels, socket_timeout=0.5).master_for("mymaster", password=os.environ["PASSWORD"])
+    acknowledged = 0
+    while True:
+        try:
+            r.rpush(sys.argv[1], acknowledged)
+            acknowledged = time.time()
+            if r.exists("stop"):
+                return
+        except redis.RedisError as error:
+            print(repr(error))
+        time.sleep(0.02)
+
+
 if __name__ == "__main__":
     try:
         globals()[sys.argv[1].replace("-", "_")]()

@@ -70,6 +70,15 @@ struct File {
     maxmemory_policy: Option<Eviction>,
     disk_reserve: Option<Size>,
     local_scans: bool,
+    standalone: bool,
+    replica_roles: bool,
+    #[serde(deserialize_with = "names")]
+    sentinel_names: Option<Vec<String>>,
+    #[serde(deserialize_with = "listen_address")]
+    sentinel: Option<String>,
+    #[serde(deserialize_with = "secret")]
+    sentinel_password: Option<String>,
+    sentinel_password_file: Option<PathBuf>,
     #[serde(deserialize_with = "parsed")]
     default_keyspace: Option<Policy>,
     #[serde(deserialize_with = "parsed")]
@@ -229,6 +238,7 @@ impl File {
             &self.password_file,
             &self.join_token_file,
             &self.catalog_password_file,
+            &self.sentinel_password_file,
             &self.tls_key,
             &self.catalog_key,
         ];
@@ -247,6 +257,12 @@ impl File {
         options.maxmemory_policy = self.maxmemory_policy.unwrap_or(options.maxmemory_policy);
         options.disk_reserve_bytes = self.disk_reserve.map(u64::from);
         options.local_scans = self.local_scans;
+        (options.standalone, options.replica_roles) = (self.standalone, self.replica_roles);
+        let sentinel = &mut options.sentinel;
+        sentinel.password =
+            read_secret(base, "sentinel_password", &self.sentinel_password, &self.sentinel_password_file)?;
+        sentinel.address = self.sentinel;
+        sentinel.names = self.sentinel_names.unwrap_or_else(|| sentinel.names.clone());
         options.default_policy = self.default_keyspace;
         *first_start = FirstStart {
             advertise: self.advertise,
@@ -382,6 +398,16 @@ fn addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, 
     parsed
         .map(|address| address.map(|(host, port)| format!("{host}:{port}")).map_err(de::Error::custom))
         .collect()
+}
+
+/// An array, or one text with commas.
+fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
+    match toml::Value::deserialize(deserializer)? {
+        toml::Value::String(list) => Ok(Some(list.split(',').map(|name| name.trim().to_owned()).collect())),
+        array => {
+            array.try_into().map(Some).map_err(|_| de::Error::custom("expected a name, or a list of names"))
+        }
+    }
 }
 
 fn reads<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Reads>, D::Error> {

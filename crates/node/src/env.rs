@@ -86,6 +86,8 @@ pub(crate) struct Shared {
     /// Something that routing depends on changed in this batch.
     pub(crate) routes_changed: bool,
     pub(crate) is_leaving: bool,
+    /// Sentinel clients follow the leader of the first partition of `default`.
+    pub(crate) keeps_default_leader: bool,
     pub(crate) fatal: Option<String>,
 }
 
@@ -116,6 +118,7 @@ impl Shared {
             calls: VecDeque::new(),
             routes_changed: false,
             is_leaving: false,
+            keeps_default_leader: false,
             fatal: None,
         }
     }

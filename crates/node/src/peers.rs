@@ -27,6 +27,7 @@ struct Peer {
     is_silent: bool,
     wants_frequent_pings: bool,
     heard_ns: u64,
+    connected_ns: u64,
     disconnected_ns: u64,
     /// From its pings, so known only from cluster version 2 on.
     boot_id: Option<u64>,
@@ -140,6 +141,11 @@ impl Peers {
         self.peers.get(&id)?.boot_id
     }
 
+    /// Since when the peer is reachable.
+    pub(crate) fn connected_ns(&self, id: NodeId) -> Option<u64> {
+        self.peers.get(&id).filter(|peer| peer.is_reachable).map(|peer| peer.connected_ns)
+    }
+
     pub(crate) fn disconnected_ns(&self, id: NodeId) -> u64 {
         self.peers.get(&id).map_or(0, |peer| peer.disconnected_ns)
     }
@@ -150,6 +156,9 @@ impl Peers {
         peer.heard_ns = now_ns;
         if (peer.is_reachable && !peer.is_silent) || id == self.own || self.roster.node(id).is_none() {
             return false;
+        }
+        if !peer.is_reachable {
+            peer.connected_ns = now_ns;
         }
         (peer.is_reachable, peer.is_silent) = (true, false);
         true

@@ -70,6 +70,11 @@ impl<'a> Services<'a> {
         self.env.shared.is_leaving
     }
 
+    /// Whether Sentinel clients follow the leader of the first partition of `default`, so that it should not move without need.
+    pub(crate) fn keeps_default_leader(&self) -> bool {
+        self.env.shared.keeps_default_leader
+    }
+
     /// Stops the node with a fatal error.
     pub(crate) fn stop_node(&mut self, reason: String) {
         self.env.shared.fatal = Some(reason);

@@ -9,6 +9,7 @@
 //! | `peer` | handshake, probes, send queues | the caller's; `dns` |
 //! | `disk` | identity, recovery, log and checkpoint writing | `log`, `checkpoint` |
 //! | `admin` | server commands, statistics, HTTP | the caller's; `http` |
+//! | `sentinel` | discovery and failover events for Sentinel clients | the caller's |
 //! | `join` | admission of nodes with a join token | the caller's |
 //! | `etcd` | the catalog's log and the node's lease in etcd | `etcd` |
 //! | `access` | users, permissions, refusal of writes | the caller's |
@@ -29,6 +30,7 @@ mod options;
 mod peer;
 mod platform;
 mod runtime;
+mod sentinel;
 mod settings;
 #[cfg(test)]
 mod testing;
@@ -38,7 +40,7 @@ pub use disk::{Identity, identity_of, init, peek_identity};
 pub use error::ServeError;
 pub use etcd::check_etcd;
 pub use offline::read_stopped;
-pub use options::{Options, TlsFiles, parse_bytes};
+pub use options::{Options, SentinelOptions, TlsFiles, parse_bytes};
 pub use runtime::{Served, Shutdown, run, run_with};
 pub use settings::{Bind, Limits, Listeners, Settings};
 

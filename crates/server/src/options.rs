@@ -48,10 +48,55 @@ pub struct Options {
     pub workers: usize,
     /// Called once a second on the node's thread and on its workers, for the allocator to return free memory to the system.
     pub release_memory: Option<fn()>,
-    /// With certificates, all three ports accept only TLS.
+    /// With certificates, all ports accept only TLS.
     pub tls: Option<TlsFiles>,
     /// Writes are refused while the data directory's file system has less space than this. `None` chooses by its size.
     pub disk_reserve_bytes: Option<u64>,
+    /// How the node answers Sentinel clients.
+    pub sentinel: SentinelOptions,
+    /// Whether `CLUSTER` is refused, as a standalone Redis does.
+    pub standalone: bool,
+    /// Whether all nodes but the one that `SENTINEL` names report the role of a replica. They still accept writes.
+    pub replica_roles: bool,
+}
+
+/// How a node answers Sentinel clients. Start from [`SentinelOptions::default`].
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct SentinelOptions {
+    /// The service names that clients may ask for: at most 64, each of printable ASCII without spaces or commas.
+    pub names: Vec<String>,
+    /// Where to listen for clients that may only discover nodes, `host:port`.
+    pub address: Option<String>,
+    /// What those clients must send in `AUTH`.
+    pub password: Option<String>,
+}
+
+impl Default for SentinelOptions {
+    fn default() -> SentinelOptions {
+        SentinelOptions { names: vec!["mymaster".to_owned()], address: None, password: None }
+    }
+}
+
+impl std::fmt::Debug for SentinelOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SentinelOptions")
+            .field("names", &self.names)
+            .field("address", &self.address)
+            .finish_non_exhaustive()
+    }
+}
+
+impl SentinelOptions {
+    /// Events separate their fields by spaces, and `INFO` by commas.
+    fn has_valid_names(&self) -> bool {
+        let is_valid = |(at, name): (usize, &String)| {
+            (1..=256).contains(&name.len())
+                && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',')
+                && !self.names[..at].contains(name)
+        };
+        self.names.len() <= 64 && self.names.iter().enumerate().all(is_valid)
+    }
 }
 
 /// A node's PEM files. They are reloaded when they change.
@@ -99,6 +144,9 @@ impl Default for Options {
             release_memory: None,
             tls: None,
             disk_reserve_bytes: None,
+            sentinel: SentinelOptions::default(),
+            standalone: false,
+            replica_roles: false,
         }
     }
 }
@@ -127,6 +175,18 @@ impl Options {
             (self.once_max_bytes >= 1 << 10, "once_max_bytes must be at least 1 KiB"),
             (self.input_bytes >= 1 << 20, "input_bytes must be at least 1 MiB"),
             (self.subscriber_output_bytes > 0, "subscriber_output_bytes must be at least 1"),
+            (
+                self.sentinel.has_valid_names(),
+                "sentinel_names must be at most 64 different names of up to 256 printable ASCII characters, without spaces or commas",
+            ),
+            (
+                self.sentinel.password.is_none() || self.sentinel.address.is_some(),
+                "sentinel_password protects only the `sentinel` address, which is not set",
+            ),
+            (
+                !(self.standalone && self.local_scans),
+                "local_scans is for cluster clients, which standalone refuses",
+            ),
         ];
         checks
             .into_iter()

@@ -70,6 +70,7 @@ fn flag(key: Key) -> Arg {
     match key.name {
         _ if key.table.is_some() => arg.help_heading("Timeouts and limits").hide_short_help(true),
         name if name.starts_with("catalog") => arg.help_heading("Catalog in etcd"),
+        name if name.starts_with("sentinel") => arg.help_heading("Sentinel clients"),
         "join_token" => arg.alias("token"),
         _ => arg,
     }

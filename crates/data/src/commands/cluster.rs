@@ -1,4 +1,4 @@
-//! Rows of the `KEYSPACE` and `CLUSTER` commands: ids 640 to 767.
+//! Rows of the `KEYSPACE` and `CLUSTER` commands: ids 640 to 767, and 1720 to 1739.
 
 use super::*;
 
@@ -7,6 +7,8 @@ const ADMINISTER: Flags = INSPECT.and(Flags::ADMIN).and(Flags::DANGEROUS);
 
 const DEFAULT_MAP: &str =
     "Shows the partitions of keyspace `default`. Nodes forward commands and never send MOVED.";
+const BY_SCAN: &str =
+    "Scans the keys that `SCAN` covers at this node, which by default are all of the database.";
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
@@ -61,6 +63,31 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns a key's hash slot.", "key", &[], Node),
     row!(706 "cluster|myid" 2, INSPECT, NONE &[], Cluster "3.0.0" "O(1)",
         "Returns this node's id.", "", &[], Node),
+    row!(1720 "cluster|myshardid" 2, INSPECT, NONE &[], Cluster "7.2.0" "O(N) in partitions",
+        "Returns the id of this node's shard.", "", &[VARIES], Node)
+        .differs("It is the id of the shard's primary, so a failover changes it."),
+    row!(1721 "cluster|replicas" 3, ADMINISTER, NONE &[], Cluster "5.0.0" "O(N) in nodes and partitions",
+        "Describes the replicas of a primary.", "node-id", &[VARIES], Node).differs(DEFAULT_MAP),
+    row!(1722 "cluster|slaves" 3, ADMINISTER, NONE &[], Cluster "3.0.0" "O(N) in nodes and partitions",
+        "The same as CLUSTER REPLICAS.", "node-id", &[VARIES], Node).differs(DEFAULT_MAP),
+    row!(1723 "cluster|links" 2, INSPECT, NONE &[], Cluster "7.0.0" "O(N) in nodes",
+        "Lists this node's links to and from its peers.", "", &[VARIES], Node),
+    row!(1724 "cluster|count-failure-reports" 3, ADMINISTER, NONE &[], Cluster "3.0.0" "O(N) in nodes",
+        "Counts the reports that a node has failed.", "node-id", &[VARIES], Node)
+        .differs("Counts only this node's own view: 0 or 1."),
+    row!(1725 "cluster|countkeysinslot" 3, INSPECT, NONE &[], Cluster "3.0.0" "O(N) in all keys",
+        "Counts the keys in a hash slot.", "slot", &[], Node).differs(BY_SCAN),
+    row!(1726 "cluster|getkeysinslot" 4, INSPECT, NONE &[], Cluster "3.0.0" "O(N) in all keys",
+        "Lists keys in a hash slot.", "slot count", &[VARIES], Node).differs(BY_SCAN),
+    row!(1727 "cluster|slot-stats" -4, INSPECT, NONE &[], Cluster "8.2.0" "O(N) in all keys",
+        "Counts the keys in each hash slot.", "SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]",
+        &[VARIES, SHARDS], Node)
+        .differs("Scans as `CLUSTER COUNTKEYSINSLOT` does. Every node lists all slots, and the only metric is `key-count`."),
+    row!(1728 "cluster|getslotmigrations" 2, ADMINISTER, NONE &[], Cluster "9.0.0" "O(1)",
+        "Lists slot migrations.", "", &[], Node).differs("Always empty; see `KEYSPACE MOVES`."),
+    row!(1729 "cluster|migration" -4, ADMINISTER, NONE &[], Cluster "8.4.0" "O(1)",
+        "Lists slot migrations.", "STATUS ALL | STATUS ID task-id", &[], Node)
+        .differs("Only `STATUS`, which is always empty; see `KEYSPACE MOVES`."),
     row!(707 "cluster|help" 2, ALWAYS, NONE &[], Cluster "5.0.0" "O(1)",
         "Lists the subcommands of CLUSTER.", "", &[], Node),
 ];

@@ -119,6 +119,7 @@ mod pop;
 mod random;
 pub(crate) mod reply;
 pub(crate) mod scan;
+mod sentinel;
 mod server;
 mod session;
 mod set;
@@ -158,4 +159,5 @@ pub(crate) const FAMILIES: &[&[Spec]] = &[
     topic::ROWS,
     backup::ROWS,
     acl::ROWS,
+    sentinel::ROWS,
 ];

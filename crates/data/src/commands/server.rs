@@ -27,7 +27,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns this node's wall clock.", "", &[VARIES], Node),
     row!(265 "role" 1, CONNECTION.and(Flags::FAST).and(Flags::DANGEROUS), NONE &[], Server "2.8.12" "O(N) in local replicas",
         "Returns the replication role.", "", &[], Node)
-        .differs("Always `master` without replicas, because every node accepts writes."),
+        .differs("`master` without replicas, because every node accepts writes, unless `replica_roles` is set."),
     row!(266 "monitor" 1, OPERATOR, NONE &[], Server "1.0.0" "O(1)",
         "Streams the commands that this node receives.", "", &[], Node)
         .differs("Shows commands when they arrive, also inside `MULTI`, and a script's commands at its leader after the commit."),

@@ -63,6 +63,8 @@ features! {
     CapacityReports = 3,
     /// Servers send each other their observations of health, and their use of disk and CPU.
     HealthReports = 3,
+    /// Servers announce their leadership, their stopping and their Sentinel address to each other.
+    Announcements = 3,
     /// Messages that tell a waiting router or transaction that long work is progressing.
     ProgressReports = 3,
     /// Script effects that are staged in several entries, and snapshots that hold such parts.

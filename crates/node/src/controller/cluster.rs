@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use keypact_data::Command;
 use keypact_partitioning::hash::SLOTS;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
+use super::MILLISECOND_NS;
 use super::reply::{integer, map, text};
 use super::survey::Statuses;
 use crate::catalog::{DEFAULT_KEYSPACE, Replication};
@@ -19,6 +21,49 @@ use crate::{DEFAULT, Member};
 /// A node id in Redis's form: 40 hexadecimal digits.
 pub(super) fn node_name(node: NodeId) -> String {
     format!("{:040x}", node.0)
+}
+
+/// The member with this id in Redis's form.
+pub(super) fn find_node(cx: &Services<'_>, name: &[u8]) -> Result<NodeId, String> {
+    let mut nodes = cx.roster().nodes().iter().map(Member::node_id).chain([cx.id()]);
+    let unknown = || format!("Unknown node {}", String::from_utf8_lossy(&name[..name.len().min(128)]));
+    nodes.find(|node| node_name(*node).as_bytes() == name).ok_or_else(unknown)
+}
+
+/// `CLUSTER LINKS`. Peers share their connections for both directions, so what is unsent counts towards the outbound link.
+pub(super) fn links(cx: &Services<'_>) -> Value {
+    let mut links = Vec::new();
+    for node in cx.peers().others() {
+        let Some(connected_ns) = cx.peers().connected_ns(node) else { continue };
+        let created_ms =
+            cx.wall_ms().saturating_sub(cx.now_ns().saturating_sub(connected_ns) / MILLISECOND_NS);
+        for (direction, unsent) in [("to", cx.queued_bytes(node)), ("from", 0)] {
+            links.push(map(vec![
+                ("direction", text(direction)),
+                ("node", text(node_name(node))),
+                ("create-time", integer(created_ms)),
+                ("events", text(if unsent > 0 { "rw" } else { "r" })),
+                ("send-buffer-allocated", integer(unsent)),
+                ("send-buffer-used", integer(unsent)),
+            ]));
+        }
+    }
+    Value::Array(links)
+}
+
+/// `CLUSTER MIGRATION`. A slot never changes its partition.
+pub(super) fn migration(command: &Command) -> Result<Value, String> {
+    let is = |at: usize, word: &str| {
+        command.argument(at).is_some_and(|given| given.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    match command.arguments().len() {
+        4 if is(2, "STATUS") && is(3, "ALL") => Ok(Value::Array(Vec::new())),
+        5 if is(2, "STATUS") && is(3, "ID") => Ok(Value::Array(Vec::new())),
+        _ if is(2, "IMPORT") || is(2, "CANCEL") => {
+            Err("slots do not migrate; move replicas with KEYSPACE MOVE".to_owned())
+        }
+        _ => Err("unknown argument".to_owned()),
+    }
 }
 
 pub(super) fn default_groups(cx: &Services<'_>) -> Vec<GroupId> {
@@ -155,26 +200,39 @@ impl<'a> SlotMap<'a> {
         Value::Array(shards.collect())
     }
 
-    pub(super) fn nodes(&self) -> Value {
-        let mut lines = String::new();
-        for (&node, &(member, is_up)) in &self.nodes {
-            let (name, (host, port), (_, bus)) =
-                (node_name(node), endpoint(&member.resp), endpoint(&member.peer));
-            let myself = if node == self.own { "myself," } else { "" };
-            let (role, primary) =
-                self.replicas.get(&node).map_or(("master", "-".to_owned()), |of| ("slave", node_name(*of)));
-            let (fail, link) = if is_up { ("", "connected") } else { (",fail", "disconnected") };
-            let _ = write!(
-                lines,
-                "{name} {host}:{port}@{bus} {myself}{role}{fail} {primary} 0 0 {} {link}",
-                self.epoch
-            );
-            for range in self.ranges_of(node) {
-                let _ = write!(lines, " {}-{}", range.first, range.last);
-            }
-            lines.push('\n');
+    fn line(&self, member: &Member, is_up: bool) -> String {
+        let node = member.node_id();
+        let (name, (host, port), (_, bus)) =
+            (node_name(node), endpoint(&member.resp), endpoint(&member.peer));
+        let myself = if node == self.own { "myself," } else { "" };
+        let (role, primary) =
+            self.replicas.get(&node).map_or(("master", "-".to_owned()), |of| ("slave", node_name(*of)));
+        let (fail, link) = if is_up { ("", "connected") } else { (",fail", "disconnected") };
+        let mut line =
+            format!("{name} {host}:{port}@{bus} {myself}{role}{fail} {primary} 0 0 {} {link}", self.epoch);
+        for range in self.ranges_of(node) {
+            let _ = write!(line, " {}-{}", range.first, range.last);
         }
+        line
+    }
+
+    pub(super) fn nodes(&self) -> Value {
+        let lines: String =
+            self.nodes.values().map(|&(member, is_up)| self.line(member, is_up) + "\n").collect();
         Value::Verbatim { format: *b"txt", text: lines.into() }
+    }
+
+    pub(super) fn replicas(&self, primary: NodeId) -> Result<Value, String> {
+        if self.replicas.contains_key(&primary) {
+            return Err("The specified node is not a master".to_owned());
+        }
+        Ok(Value::Array(
+            self.shard(primary).skip(1).map(|(member, is_up)| text(self.line(member, is_up))).collect(),
+        ))
+    }
+
+    pub(super) fn shard_id(&self) -> Value {
+        text(node_name(self.replicas.get(&self.own).copied().unwrap_or(self.own)))
     }
 
     pub(super) fn info(&self) -> Value {

@@ -137,13 +137,14 @@ impl Controller {
         self.has_input = true;
         let surveyed = match command.spec().name {
             "cluster|shards" => cluster::default_groups(cx),
-            "cluster|slots" | "cluster|nodes" | "cluster|info" => cluster::remote_groups(cx),
+            "cluster|slots" | "cluster|nodes" | "cluster|info" | "cluster|replicas" | "cluster|slaves"
+            | "cluster|myshardid" => cluster::remote_groups(cx),
             "keyspace|info" => {
                 let keyspace = cx.catalog().keyspace_named(command.argument(2).unwrap_or_default());
                 keyspace.map(|keyspace| keyspace.groups.clone()).unwrap_or_default()
             }
-            "cluster|keyslot" | "cluster|myid" | "cluster|help" | "keyspace|list" | "keyspace|contract"
-            | "keyspace|help" => Vec::new(),
+            "keyspace|list" | "keyspace|contract" | "keyspace|help" => Vec::new(),
+            name if name.starts_with("cluster|") => Vec::new(),
             _ if command.encoded_len() > COMMAND_BYTES_MAX => {
                 return cx.reply(
                     session,
@@ -287,6 +288,17 @@ fn answer(cx: &Services<'_>, command: &Command, statuses: &Statuses) -> Result<V
         "cluster|shards" => SlotMap::new(cx, statuses).shards(),
         "cluster|nodes" => SlotMap::new(cx, statuses).nodes(),
         "cluster|info" => SlotMap::new(cx, statuses).info(),
+        "cluster|replicas" | "cluster|slaves" => {
+            SlotMap::new(cx, statuses).replicas(cluster::find_node(cx, argument)?)?
+        }
+        "cluster|myshardid" => SlotMap::new(cx, statuses).shard_id(),
+        "cluster|links" => cluster::links(cx),
+        "cluster|count-failure-reports" => {
+            let node = cluster::find_node(cx, argument)?;
+            reply::integer(u8::from(node != cx.id() && !cx.is_alive(node)))
+        }
+        "cluster|getslotmigrations" => Value::Array(Vec::new()),
+        "cluster|migration" => cluster::migration(command)?,
         "cluster|keyslot" => reply::integer(Slot::of(argument).number()),
         "cluster|myid" => reply::text(cluster::node_name(cx.id())),
         "cluster|help" => describe::help("cluster"),

@@ -250,11 +250,11 @@ impl Node {
             .map_or(0, |replica| replica.clock_ahead_ms(context))
     }
 
-    fn default_groups(&self) -> &[GroupId] {
+    pub(super) fn default_groups(&self) -> &[GroupId] {
         self.catalog().keyspace(DEFAULT_KEYSPACE).map_or(&[DEFAULT], |keyspace| &keyspace.groups)
     }
 
-    fn leader_of(&self, group: GroupId) -> Option<NodeId> {
+    pub(super) fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         self.plane.router.leader_of(group, &self.plane.groups, &self.shared)
     }
 

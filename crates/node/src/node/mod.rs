@@ -2,6 +2,7 @@
 
 mod backup;
 mod capacity;
+mod discovery;
 mod inspect;
 mod relay;
 mod sessions;

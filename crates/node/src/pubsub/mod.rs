@@ -9,6 +9,7 @@ mod topics;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use keypact_data::{Command, glob};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
@@ -208,6 +209,10 @@ impl PubSub {
     pub(crate) fn broadcast(&self, cx: &mut Services<'_>, publish: &Command) {
         Message::Ask { id: None }.send(cx, &peers(cx), Some(publish));
         self.deliver(cx, publish);
+    }
+
+    pub(crate) fn publish_locally(&self, cx: &mut Services<'_>, channel: &Bytes, payload: &Bytes) {
+        self.subscriptions.deliver(cx, Kind::Channel, channel, payload);
     }
 
     pub(crate) fn asked(&self, cx: &mut Services<'_>, from: NodeId, id: Option<u64>, command: &Command) {

@@ -307,7 +307,7 @@ impl Connection {
         Request { header, command }: Request,
         scope: &mut Scope<'_, '_>,
     ) -> Result<Barrier, Value> {
-        if command.spec().place() == Place::Partition {
+        if command.spec().place() == Place::Partition || super::slot_keys::SlotScan::answers(&command) {
             return FanOut::new(command, header.database).map(Barrier::FanOut);
         }
         if let Some(module) = module_of(&command) {
@@ -364,6 +364,11 @@ impl Connection {
             Progress::Done(reply) => self.end_barrier(reply, scope.env),
             Progress::Stalled => (self.queue.is_stalled, self.has_stalled) = (true, true),
             Progress::Send(parts) => {
+                if let Some((_, Barrier::FanOut(fan_out))) = self.barrier.as_deref_mut()
+                    && fan_out.take_progress()
+                {
+                    self.queue.progress_ns = scope.env.now_ns();
+                }
                 let header = Header {
                     routed_ns: scope.env.now_ns(),
                     recipient: Recipient::FanOut,

@@ -6,6 +6,7 @@ use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry}
 use keypact_protocol::GroupId;
 use keypact_resp::{Bulks, Value};
 
+use super::slot_keys::SlotScan;
 use super::{Scope, scan_cursor};
 use crate::catalog::{DATABASES, KeyspaceState, Partitioning, Span};
 use crate::env::{MS, Shared};
@@ -49,6 +50,7 @@ enum Kind {
         groups: Vec<GroupId>,
         answered: usize,
     },
+    Slots(Box<SlotScan>),
     /// Keys, given by position, go from `pending` to a part in `planned`, and with that to `sent` for one round.
     KeyByKey {
         is_begun: bool,
@@ -106,6 +108,7 @@ impl FanOut {
                 Kind::Scan { start, group, position, rounds: 0 }
             }
             "keyrange" => Kind::Range { groups: Vec::new(), answered: 0 },
+            _ if SlotScan::answers(&command) => Kind::Slots(Box::new(SlotScan::new(&command)?)),
             _ if command.keys().next().is_some() => {
                 let (pending, planned, sent) = Default::default();
                 Kind::KeyByKey { is_begun: false, pending, planned, sent, total: 0 }
@@ -116,7 +119,7 @@ impl FanOut {
     }
 
     pub(super) fn round(&self, arrived_ns: u64, scope: &Scope<'_, '_>) -> Round {
-        let needs_groups = matches!(self.kind, Kind::Broadcast | Kind::Scan { .. });
+        let needs_groups = matches!(self.kind, Kind::Broadcast | Kind::Scan { .. } | Kind::Slots(_));
         let groups = if needs_groups { self.groups(scope) } else { Vec::new() };
         Round { groups, is_late: scope.is_past_deadline(arrived_ns), now_ns: scope.env.now_ns() }
     }
@@ -156,13 +159,19 @@ impl FanOut {
         if is_outdated && round.is_late {
             return self.fail(errors::repartitioning());
         }
-        match self.kind {
+        match &mut self.kind {
             Kind::KeyByKey { .. } => self.advance_keys(replies, catalog),
             _ if is_outdated => Progress::Stalled,
             Kind::Broadcast => self.advance_broadcast(replies, round),
             Kind::Scan { .. } => self.advance_scan(replies, &round.groups),
             Kind::Range { .. } => self.advance_range(replies, catalog),
+            Kind::Slots(scan) => advance_slots(scan, replies, &round.groups),
         }
+    }
+
+    /// Whether a command whose number of rounds grows with the data has finished one since the last call.
+    pub(super) fn take_progress(&mut self) -> bool {
+        if let Kind::Slots(scan) = &mut self.kind { scan.take_progress() } else { false }
     }
 
     fn fail(&self, error: Value) -> Progress {
@@ -316,6 +325,21 @@ impl FanOut {
             sent.push(positions);
         }
         Progress::Send(commands)
+    }
+}
+
+fn advance_slots(scan: &mut SlotScan, replies: Vec<Value>, groups: &[GroupId]) -> Progress {
+    for reply in replies {
+        let mut fields = elements(reply).into_iter();
+        let cursor = fields.next();
+        scan.add_page(
+            cursor.as_ref().and_then(Value::as_bytes).unwrap_or(b"0"),
+            fields.flat_map(elements).collect(),
+        );
+    }
+    match scan.next_page(groups) {
+        Some(part) => Progress::Send(vec![part]),
+        None => Progress::Done(scan.finish()),
     }
 }
 

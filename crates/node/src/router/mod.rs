@@ -15,6 +15,7 @@ pub(crate) mod inbound;
 mod leaders;
 mod queue;
 mod scan_cursor;
+mod slot_keys;
 mod stream;
 
 use keypact_data::Command;

@@ -66,6 +66,11 @@ impl Services<'_> {
         self.env.shared.peers.is_reachable(peer)
     }
 
+    /// The bytes that wait to be sent to the peer.
+    pub(crate) fn queued_bytes(&self, peer: NodeId) -> usize {
+        self.env.io.queued_bytes(peer)
+    }
+
     /// Sends to the same module on a node, which may be this one. Dropped unless the peer is known to understand version 2.
     pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, bytes: Bytes) {
         if to == self.id() {

@@ -1,5 +1,6 @@
 //! The state of client sessions as a driver sees it. `node/sessions.rs` has the public methods.
 
+use bytes::Bytes;
 use keypact_data::{Command, EventClasses};
 use keypact_resp::{ErrorReply, Value};
 
@@ -57,6 +58,10 @@ impl Sessions {
 
     pub(crate) fn subscriptions_of(&self, session: SessionId) -> impl Iterator<Item = (&[u8], bool)> {
         self.pubsub.subscriptions().names_of(session)
+    }
+
+    pub(crate) fn publish_locally(&self, cx: &mut Services<'_>, channel: &Bytes, payload: &Bytes) {
+        self.pubsub.publish_locally(cx, channel, payload);
     }
 
     pub(crate) fn stats(&self, catalog: &Catalog) -> SessionStats {

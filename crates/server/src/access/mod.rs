@@ -94,6 +94,15 @@ pub(crate) fn check_permissions(
 }
 
 impl Core {
+    pub(crate) fn is_on_sentinel_port(&self, id: SessionId) -> bool {
+        self.world.clients.get(id).is_some_and(|connection| connection.profile.sentinel.is_some())
+    }
+
+    /// The users that a connection may log in as.
+    pub(crate) fn users_for(&self, id: SessionId) -> &Users {
+        if self.is_on_sentinel_port(id) { &self.sentinel.users } else { &self.access.users }
+    }
+
     /// Whether [`Core::admit`] may refuse commands for lack of disk space.
     #[inline]
     pub(crate) fn knows_of_full_disk(&self) -> bool {
@@ -226,6 +235,9 @@ impl Core {
     }
 
     fn update_connection(&mut self, id: SessionId, was_joining: bool) {
+        if self.is_on_sentinel_port(id) {
+            return;
+        }
         let Some(old) = self.world.clients.current(id).profile.account.clone() else {
             return self.set_account(id, self.access.users.anonymous());
         };

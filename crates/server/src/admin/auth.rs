@@ -22,7 +22,7 @@ fn authenticate(
     user: &[u8],
     password: &[u8],
 ) -> Result<Arc<Account>, ErrorReply> {
-    core.access.users.authenticate(user, password).ok_or_else(|| {
+    core.users_for(id).authenticate(user, password).ok_or_else(|| {
         core.log_failed_login(id, command, user);
         ErrorReply::fixed("WRONGPASS", "invalid username-password pair or user is disabled.")
     })
@@ -30,7 +30,7 @@ fn authenticate(
 
 pub(super) fn auth(core: &mut Core, id: SessionId, command: &Command) -> Reply {
     let (user, password) = match command.arguments().len() {
-        2 if core.access.users.anonymous().is_some() => return Err(ErrorReply::err(NO_PASSWORD_SET)),
+        2 if core.users_for(id).anonymous().is_some() => return Err(ErrorReply::err(NO_PASSWORD_SET)),
         2 => (DEFAULT_USER, argument(command, 1)),
         3 => (argument(command, 1), argument(command, 2)),
         _ => return Err(SYNTAX),
@@ -68,6 +68,8 @@ pub(super) fn hello(core: &mut Core, id: SessionId, command: &Command) -> Reply 
     if account.is_none() {
         return Err(ErrorReply::fixed("NOAUTH", HELLO_NEEDS_AUTH));
     }
+    let mode = if core.is_on_sentinel_port(id) { "sentinel" } else { "standalone" };
+    let role = if crate::sentinel::is_replica(core) { "replica" } else { "master" };
     let connection = core.world.clients.current(id);
     (connection.profile.version, connection.profile.name) = (version, name);
     let fields = [
@@ -75,10 +77,11 @@ pub(super) fn hello(core: &mut Core, id: SessionId, command: &Command) -> Reply 
         ("version", Value::bulk(REDIS_VERSION)),
         ("proto", Value::Integer(if version == Version::Resp3 { 3 } else { 2 })),
         ("id", integer(connection.number)),
-        ("mode", Value::bulk("standalone")),
-        ("role", Value::bulk("master")),
+        ("mode", Value::bulk(mode)),
+        ("role", Value::bulk(role)),
         ("modules", Value::Array(Vec::new())),
     ];
     core.set_account(id, account);
-    Ok(Value::Map(fields.map(|(name, value)| (Value::bulk(name), value)).into()))
+    let fields = fields.into_iter().filter(|(name, _)| *name != "role" || mode != "sentinel");
+    Ok(Value::Map(fields.map(|(name, value)| (Value::bulk(name), value)).collect()))
 }

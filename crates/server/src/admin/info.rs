@@ -11,6 +11,7 @@ use super::statistics::KeyCounters;
 use super::{REDIS_VERSION, config, integer};
 use crate::platform::{self, clock};
 use crate::runtime::{Core, turns};
+use crate::sentinel;
 
 struct Info<'a> {
     core: &'a Core,
@@ -22,7 +23,7 @@ struct Info<'a> {
 /// Title, whether it is shown by default, and its writer.
 type Section = (&'static str, bool, fn(&mut Info<'_>));
 
-const SECTIONS: [Section; 13] = [
+const SECTIONS: [Section; 14] = [
     ("Server", true, server),
     ("Clients", true, clients),
     ("Memory", true, memory),
@@ -36,7 +37,11 @@ const SECTIONS: [Section; 13] = [
     ("Cluster", true, cluster),
     ("Keyspace", true, keyspace),
     ("Keypact", true, keypact),
+    ("Sentinel", false, sentinel),
 ];
+
+/// The Sentinel port shows nothing about the data or the other clients.
+const SENTINEL_SECTIONS: [Section; 2] = [("Server", true, server), ("Sentinel", true, sentinel)];
 
 impl Info<'_> {
     fn put(&mut self, name: &str, value: &dyn Display) {
@@ -65,7 +70,8 @@ pub(super) fn info(core: &Core, caller: SessionId, command: &Command) -> String 
     let wants_all = names("all") || names("everything");
     let wants_default = command.arguments().len() == 1 || names("default");
     let mut info = Info { core, caller, status: core.node.status(), text: String::new() };
-    for (title, is_default, section) in SECTIONS {
+    let sections = if core.is_on_sentinel_port(caller) { &SENTINEL_SECTIONS[..] } else { &SECTIONS };
+    for &(title, is_default, section) in sections {
         if wants_all || (is_default && wants_default) || names(title) {
             let separator = if info.text.is_empty() { "" } else { "\r\n" };
             info.text.extend([separator, "# ", title, "\r\n"]);
@@ -75,9 +81,8 @@ pub(super) fn info(core: &Core, caller: SessionId, command: &Command) -> String 
     info.text
 }
 
-/// Every node accepts writes, so to a client each is a master.
-pub(super) fn role(core: &Core) -> Value {
-    Value::Array(vec![Value::bulk("master"), integer(offset(&core.node.status())), Value::Array(Vec::new())])
+pub(super) fn role(core: &Core, caller: SessionId) -> Value {
+    sentinel::role(core, core.is_on_sentinel_port(caller), integer(offset(&core.node.status())))
 }
 
 /// Entries applied by the local data replicas.
@@ -105,7 +110,7 @@ fn server(info: &mut Info<'_>) {
     info.put("redis_git_sha1", &"00000000");
     info.put("redis_git_dirty", &0);
     info.put("keypact_version", &env!("CARGO_PKG_VERSION"));
-    info.put("redis_mode", &"standalone");
+    info.put("redis_mode", &if core.is_on_sentinel_port(info.caller) { "sentinel" } else { "standalone" });
     info.put("os", &std::env::consts::OS);
     info.put("arch_bits", &usize::BITS);
     info.put("process_id", &std::process::id());
@@ -217,10 +222,17 @@ fn replication(info: &mut Info<'_>) {
         Some(Role::Candidate) => "candidate",
         _ => "follower",
     };
-    info.put("role", &"master");
-    info.put("connected_slaves", &0);
+    for (name, value) in sentinel::info_replication(info.core, offset(&info.status)) {
+        info.put(&name, &value);
+    }
     info.put("master_repl_offset", &offset(&info.status));
     info.put("keypact_role", &role);
+}
+
+fn sentinel(info: &mut Info<'_>) {
+    for (name, value) in sentinel::info_sentinel(info.core, info.core.is_on_sentinel_port(info.caller)) {
+        info.put(&name, &value);
+    }
 }
 
 fn cpu(info: &mut Info<'_>) {

@@ -50,12 +50,14 @@ pub(crate) enum Outcome {
 
 /// Whether [`execute`] answers this command.
 pub(crate) fn answers(spec: &Spec) -> bool {
-    (256..512).contains(&spec.id.0) || spec.container() == Some("acl") || spec.name.ends_with("|help")
+    (256..512).contains(&spec.id.0)
+        || matches!(spec.container(), Some("acl" | "sentinel"))
+        || spec.name.ends_with("|help")
 }
 
 pub(crate) fn is_allowed_in_transaction(command: &Command) -> bool {
     match command.spec().name {
-        "monitor" | "sync" | "client|reply" | "acl|setuser" | "acl|deluser" => false,
+        "monitor" | "sync" | "client|reply" | "acl|setuser" | "acl|deluser" | "sentinel|failover" => false,
         "config|set" => !config::changes_catalog(command),
         _ => true,
     }
@@ -63,6 +65,10 @@ pub(crate) fn is_allowed_in_transaction(command: &Command) -> bool {
 
 pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outcome {
     let name = command.spec().name;
+    // Clients check the role of the node that a Sentinel has just named.
+    if core.options.replica_roles && matches!(name, "role" | "info" | "hello") {
+        core.review_primary();
+    }
     let reply = match name.split_once('|').unwrap_or((name, "")) {
         ("ping", _) => ping(core, id, command),
         ("echo", _) => Ok(copy(argument(command, 1))),
@@ -72,7 +78,16 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
         }
         ("auth", _) => auth::auth(core, id, command),
         ("hello", _) => auth::hello(core, id, command),
+        ("cluster", _) if core.options.standalone => {
+            Err(ErrorReply::err("This instance has cluster support disabled"))
+        }
         ("command", _) | (_, "help") => Ok(describe::answer(command)),
+        ("sentinel", subcommand) => return crate::sentinel::execute(core, id, subcommand, command),
+        // Clients set up all their connections alike, and these options mean nothing where no keys are read.
+        ("client", "tracking" | "no-touch" | "no-evict" | "capa") if core.is_on_sentinel_port(id) => {
+            Ok(Value::ok())
+        }
+        (name, _) if name.ends_with("subscribe") => crate::sentinel::change_subscriptions(core, id, command),
         ("acl", subcommand) => {
             return acl::execute(core, id, subcommand, command)
                 .unwrap_or_else(|error| Outcome::Reply(error.into()));
@@ -90,7 +105,7 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
             Ok(Value::ok())
         }
         ("info", _) => Ok(verbatim(info::info(core, id, command))),
-        ("role", _) => Ok(info::role(core)),
+        ("role", _) => Ok(info::role(core, id)),
         ("time", _) => {
             let now = clock::wall();
             Ok(Value::Array(vec![

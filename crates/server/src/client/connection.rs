@@ -56,6 +56,8 @@ pub(crate) struct Profile {
     pub(crate) sync_options: SyncOptions,
     pub(crate) no_evict: bool,
     pub(crate) reply_mode: ReplyMode,
+    /// Present if, and only if, it came through the Sentinel port, which has no `RESET`.
+    pub(crate) sentinel: Option<Box<crate::sentinel::Subscriptions>>,
 }
 
 impl Profile {

@@ -15,6 +15,7 @@ use crate::access::{Account, is_keypact};
 use crate::admin::{self, Outcome};
 use crate::platform::clock;
 use crate::runtime::Core;
+use crate::sentinel;
 
 const SELECT_REFUSED: &str =
     "the last SELECT on this connection failed, so this command was not run; SELECT a valid database first";
@@ -54,10 +55,12 @@ enum Class {
 pub(crate) struct Classes(Vec<Class>);
 
 impl Classes {
-    pub(crate) fn new() -> Classes {
+    /// With `is_standalone`, the server answers `CLUSTER`, with an error.
+    pub(crate) fn new(is_standalone: bool) -> Classes {
         let mut classes = vec![Class::Data; table::MAX_IDS];
         for spec in table::TABLE.iter() {
-            classes[usize::from(spec.id.0)] = classify(spec);
+            let is_refused = is_standalone && spec.container() == Some("cluster");
+            classes[usize::from(spec.id.0)] = if is_refused { Class::Server } else { classify(spec) };
         }
         Classes(classes)
     }
@@ -119,6 +122,7 @@ pub(super) fn is_paused(pause: Pause, connection: &Connection, command: &Command
     match command.spec().name {
         // Operators can always inspect the node and end the pause.
         "keypact" | "auth" | "client|unpause" => false,
+        _ if connection.profile.sentinel.is_some() => false,
         _ if pause.is_total => true,
         "exec" => connection.transaction.as_ref().is_some_and(|transaction| transaction.has_writes),
         _ => may_write(command),
@@ -129,6 +133,11 @@ pub(super) fn is_paused(pause: Pause, connection: &Connection, command: &Command
 #[inline]
 fn refusal(profile: &Profile, command: &Command, class: Class) -> Option<ErrorReply> {
     let spec = command.spec();
+    if profile.sentinel.is_some()
+        && let Some(error) = sentinel::refusal(command)
+    {
+        return Some(error);
+    }
     if profile.account.is_none() && !spec.flags.contains(Flags::NO_AUTH) && !is_keypact(command, "join") {
         return Some(ErrorReply::fixed("NOAUTH", "Authentication required."));
     }
@@ -194,7 +203,8 @@ impl Core {
     }
 
     pub(crate) fn set_account(&mut self, id: SessionId, account: Option<Arc<Account>>) {
-        let limits = self.resp_limits(account.is_some());
+        let is_on_client_port = self.world.clients.current(id).profile.sentinel.is_none();
+        let limits = self.resp_limits(account.is_some() && is_on_client_port);
         let connection = self.world.clients.current(id);
         let [old, new] =
             [&connection.profile.account, &account].map(|account| Some(account.as_ref()?.user.permissions()));
@@ -202,7 +212,7 @@ impl Core {
         if let Some(transaction) = &mut connection.transaction {
             transaction.has_stale_permissions |= is_limited && old != new;
         }
-        connection.profile.is_restricted = is_limited || self.access.is_joining;
+        connection.profile.is_restricted = is_limited || (self.access.is_joining && is_on_client_port);
         connection.profile.account = account;
         connection.input.set_limits(limits);
     }
@@ -215,6 +225,12 @@ impl Core {
             Ok(command) => self.dispatch(id, command),
             Err(error) => self.reject(id, error, is_select),
         }
+    }
+
+    /// A client that has left is answered at once, so that its connection can close.
+    fn awaits_election(&mut self, id: SessionId, command: &Command) -> bool {
+        let connection = self.world.clients.current(id);
+        !connection.is_at_eof && connection.transaction.is_none() && sentinel::must_wait(self, command)
     }
 
     #[cold]
@@ -232,6 +248,7 @@ impl Core {
     pub(super) fn dispatch(&mut self, id: SessionId, mut command: Command) {
         let (spec, class) = (command.spec(), self.classes.of(&command));
         let pause = self.world.clients.pause;
+        let awaits_election = class == Class::Server && self.awaits_election(id, &command);
         let connection = self.world.clients.current(id);
         if class == Class::Sync && connection.rdb_transfer.is_some() {
             return self.continue_rdb_transfer(id, command);
@@ -244,6 +261,7 @@ impl Core {
         let is_barrier =
             matches!(class, Class::Server | Class::Select | Class::Subscription | Class::Reset | Class::Sync);
         if (is_barrier && connection.in_flight() > 0)
+            || awaits_election
             || pause.is_some_and(|p| {
                 is_paused(p, connection, &command) && (p.is_total || !self.node.is_read_only_script(&command))
             })
@@ -255,6 +273,7 @@ impl Core {
             command.set_resp3(true);
         }
         let is_in_transaction = connection.transaction.is_some();
+        let is_on_sentinel_port = connection.profile.sentinel.is_some();
         // The read window starts before any reply shows how large they are, and would let many huge ones pile up.
         let is_long_read = class == Class::Data
             && connection.in_flight() > 0
@@ -277,6 +296,7 @@ impl Core {
             admin::feed_monitors(&mut self.world, id, &command);
         }
         let follow_up = match class {
+            _ if is_on_sentinel_port => return self.serve(id, &command),
             Class::Reset => return self.reset(id, command),
             Class::Quit => return self.serve(id, &command),
             _ if is_in_transaction => return self.dispatch_in_transaction(id, command, class),

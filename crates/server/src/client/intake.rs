@@ -101,7 +101,8 @@ impl Core {
             Ok(0) | Err(_) => connection.is_at_eof = true,
         }
         connection.end_read(buffer);
-        let limit_bytes = match connection.profile.account.is_some() {
+        let limit_bytes = match connection.profile.account.is_some() && connection.profile.sentinel.is_none()
+        {
             true => self.options.input_bytes,
             false => UNAUTHENTICATED_INPUT_BYTES,
         };

@@ -290,6 +290,12 @@ impl Clients {
         }
     }
 
+    /// Has the commands that were held back dispatched again. O(connections).
+    pub(crate) fn resume_held(&mut self) {
+        let held: Vec<SessionId> = self.iter().filter(|c| c.held.is_some()).map(|c| c.id).collect();
+        held.into_iter().for_each(|id| self.schedule(id));
+    }
+
     /// Whether `CLIENT PAUSE` holds this connection's next command.
     pub(crate) fn is_paused(&self, connection: &Connection) -> bool {
         let (Some(pause), Some(command)) = (self.pause, &connection.held) else { return false };

@@ -12,6 +12,7 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, Shutdown};
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::connection::Connection;
@@ -32,6 +33,12 @@ const EXTRA_HANDSHAKES: usize = 8;
 /// How long an evicted subscriber has to read the reason.
 const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Port {
+    Client,
+    Sentinel,
+}
 
 async fn write_all(socket: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
@@ -66,15 +73,33 @@ async fn linger(socket: &TcpStream) -> io::Result<()> {
 }
 
 impl Engine {
-    pub(crate) async fn accept_clients(self: Rc<Self>, listener: TcpListener) {
+    /// Starts the tasks that accept connections on the client port, and on the Sentinel port if there is one.
+    pub(crate) fn start_accepting(
+        self: &Rc<Self>,
+        clients: TcpListener,
+        sentinel: Option<std::net::TcpListener>,
+    ) -> io::Result<Vec<AbortHandle>> {
+        let mut tasks = vec![self.spawn("clients", self.clone().accept_clients(clients, Port::Client))];
+        if let Some(listener) = sentinel {
+            let (core, address) = (&mut *self.core.borrow_mut(), listener.local_addr()?);
+            let configured = core.options.sentinel.address.as_deref().unwrap_or_default();
+            core.sentinel.set_address(configured, address, core.identity.me());
+            tracing::info!(%address, "listening for Sentinel clients");
+            let task = self.clone().accept_clients(TcpListener::from_std(listener)?, Port::Sentinel);
+            tasks.push(self.spawn("clients", task));
+        }
+        Ok(tasks)
+    }
+
+    async fn accept_clients(self: Rc<Self>, listener: TcpListener, port: Port) {
         let tls = self.core.borrow().tls.clone();
         loop {
             match listener.accept().await {
                 Ok((socket, address)) if let Some(tls) = &tls => {
-                    self.start_handshake(tls.clone(), socket, address)
+                    self.start_handshake(tls.clone(), socket, address, port)
                 }
                 Ok((socket, address)) => {
-                    if let Err(error) = self.admit_client(socket, address, None) {
+                    if let Err(error) = self.admit_client(socket, address, port, None) {
                         tracing::debug!(client = %address, %error, "cannot set up a client connection");
                     }
                 }
@@ -86,7 +111,7 @@ impl Engine {
         }
     }
 
-    fn start_handshake(self: &Rc<Self>, tls: Arc<Tls>, socket: TcpStream, address: SocketAddr) {
+    fn start_handshake(self: &Rc<Self>, tls: Arc<Tls>, socket: TcpStream, address: SocketAddr, port: Port) {
         let core = &mut *self.core.borrow_mut();
         let (limit, clients) = (core.max_clients() + EXTRA_HANDSHAKES, &mut core.world.clients);
         if clients.len() + clients.handshakes + clients.lingering.saturating_sub(LINGERING_FREE) >= limit {
@@ -97,8 +122,8 @@ impl Engine {
         let engine = self.clone();
         self.spawn("handshake", async move {
             let accepted = tls.accept_client(socket).await;
-            let admitted =
-                accepted.and_then(|(socket, session)| engine.admit_client(socket, address, Some(session)));
+            let admitted = accepted
+                .and_then(|(socket, session)| engine.admit_client(socket, address, port, Some(session)));
             let clients = &mut engine.core.borrow_mut().world.clients;
             clients.handshakes -= 1;
             if let Err(error) = admitted {
@@ -115,6 +140,7 @@ impl Engine {
         self: &Rc<Self>,
         socket: TcpStream,
         address: SocketAddr,
+        port: Port,
         tls: Option<Session>,
     ) -> io::Result<()> {
         let core = &mut *self.core.borrow_mut();
@@ -134,9 +160,10 @@ impl Engine {
         // The first commands may have arrived with the end of the handshake.
         let may_have_input = tls.is_some();
         (connection.tls, connection.is_readable) = (tls, may_have_input);
+        connection.profile.sentinel = (port == Port::Sentinel).then(Box::default);
         let socket = connection.socket.clone();
         let id = core.world.clients.insert(connection);
-        core.set_account(id, core.access.users.anonymous());
+        core.set_account(id, core.users_for(id).anonymous());
         if may_have_input {
             core.world.clients.schedule(id);
             self.touch();

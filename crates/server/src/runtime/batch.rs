@@ -19,6 +19,7 @@ use crate::client::Classes;
 use crate::disk::LogThread;
 use crate::disk::space::Space;
 use crate::platform::{clock, descriptors, random};
+use crate::sentinel::Sentinel;
 use crate::tls::Tls;
 use crate::{Identity, Limits, Options, ServeError, Settings};
 
@@ -43,6 +44,7 @@ pub(crate) struct Core {
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) space: Space,
     pub(crate) health: HealthMonitor,
+    pub(crate) sentinel: Sentinel,
     pub(crate) directory: String,
     pub(crate) started_ns: u64,
     /// Identifies this run in `INFO`.
@@ -80,7 +82,8 @@ impl Core {
             witness,
             inbox: vec![Event::Start],
             context: clock::context(),
-            classes: Classes::new(),
+            classes: Classes::new(options.standalone),
+            sentinel: Sentinel::new(options.sentinel.password.as_deref()),
             files: descriptors::raise_limit(settings.limits.connections),
             client_limits: settings.limits.clone(),
             limits: settings.limits,
@@ -134,6 +137,7 @@ impl Core {
         let events = self.step_inbox();
         self.follow_users();
         self.complete_awaited();
+        self.review_primary_if_due();
         self.dispatch_clients(readable);
         // The leader waits for a follower's disk, not for what the follower applies.
         if self.node.only_follows() {

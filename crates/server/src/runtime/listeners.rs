@@ -1,7 +1,7 @@
-//! Binds the three listeners, and refuses to expose a node without authentication.
+//! Binds the listeners, and refuses to expose a node without authentication.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
 use crate::{Identity, Listeners, ServeError, Settings, platform};
 
@@ -22,6 +22,17 @@ pub(super) fn listen(settings: &mut Settings, identity: &Identity) -> Result<Lis
         )?;
     }
     Ok(listeners)
+}
+
+/// The Sentinel port gives no access to data, so it needs no password wherever it listens.
+pub(super) fn listen_for_sentinel_clients(name: &str) -> Result<TcpListener, ServeError> {
+    let (address, use_for) = (name.to_owned(), "Sentinel clients");
+    let resolved =
+        resolve(name).map_err(|source| ServeError::Address { address: address.clone(), use_for, source })?;
+    let listener =
+        platform::listen::listen(resolved).map_err(|source| ServeError::Bind { address, use_for, source })?;
+    platform::prepare_listener(&listener).map_err(super::system("prepare a listening socket"))?;
+    Ok(listener)
 }
 
 fn bind_all(settings: &Settings, identity: &Identity) -> Result<Listeners, ServeError> {

@@ -98,11 +98,13 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     let mut node_options = settings.node_options(&identity, &options, folder.version())?;
     node_options.log_ceiling_bytes = log_ceiling_bytes;
     let listeners = listeners::listen(&mut settings, &identity)?;
+    let sentinel =
+        options.sentinel.address.as_deref().map(listeners::listen_for_sentinel_clients).transpose()?;
     if platform::is_portable() {
         tracing::info!("using the portable platform path: no io_uring, direct I/O or CLOCK_BOOTTIME");
     }
     let opened = disk::recover(&settings, &identity, node_options, &files, folder)?;
-    serve(settings, options, opened, identity, tls, listeners, shutdown)
+    serve(settings, options, opened, identity, tls, (listeners, sentinel), shutdown)
 }
 
 fn system(operation: &'static str) -> impl Fn(io::Error) -> ServeError {
@@ -116,7 +118,7 @@ fn serve(
     opened: Opened,
     identity: Identity,
     tls: Option<Arc<Tls>>,
-    listeners: Listeners,
+    (listeners, sentinel): (Listeners, Option<std::net::TcpListener>),
     shutdown: &Shutdown,
 ) -> Result<Served, ServeError> {
     let Opened { node, recovered, checkpoints, folder, witness } = opened;
@@ -155,7 +157,8 @@ fn serve(
         engine.spawn("jobs", engine.clone().receive_job_results(job_results));
         engine.spawn("http", engine.clone().answer_http(http_questions));
         engine.spawn("console", engine.clone().serve_console(console_requests));
-        let acceptor = engine.spawn("clients", engine.clone().accept_clients(resp));
+        let acceptors =
+            engine.start_accepting(resp, sentinel).map_err(system("watch the Sentinel socket"))?;
         engine.start_etcd().map_err(system("start the etcd thread"))?;
         engine.start_links(peer);
         engine.touch();
@@ -163,7 +166,7 @@ fn serve(
         tokio::select! {
             () = async {
                 shutdown.asked().await;
-                acceptor.abort();
+                acceptors.iter().for_each(tokio::task::AbortHandle::abort);
                 engine.drain().await;
             } => Ok(()),
             error = engine.failure() => Err(error),

@@ -67,6 +67,7 @@ impl Engine {
         let began = Instant::now();
         let limit = Duration::from_millis(self.core.borrow().options.drain_ms);
         self.core.borrow_mut().is_stopping = true;
+        self.core.borrow_mut().review_primary();
         tracing::info!(
             clients = self.core.borrow().world.clients.len(),
             "stopping: answering the commands in flight"

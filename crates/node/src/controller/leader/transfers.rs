@@ -8,6 +8,7 @@ use super::nodes::Nodes;
 use super::roles::Roles;
 use crate::catalog::{GroupDescriptor, Replication};
 use crate::controller::SECOND_NS;
+use crate::controller::cluster::default_groups;
 use crate::controller::message::Message;
 use crate::controller::placement::has_movable_leader;
 use crate::services::Services;
@@ -88,10 +89,15 @@ impl Transfers {
         }
         let stable: Vec<(NodeId, u64)> =
             self.returned.extract_if(.., |node, due_ns| now_ns >= *due_ns && nodes.is_alive(*node)).collect();
-        for (node, _) in stable {
+        for (node, due_ns) in stable {
+            let kept = default_groups(cx)
+                .first()
+                .copied()
+                .filter(|_| due_ns != AT_ONCE && cx.keeps_default_leader());
             let raft_groups =
                 cx.catalog().groups().filter(|group| group.policy.replication == Replication::Raft);
-            for group in raft_groups.filter(|group| displaced_leader(nodes, group) == Some(node)) {
+            let movable = raft_groups.filter(|group| Some(group.id) != kept);
+            for group in movable.filter(|group| displaced_leader(nodes, group) == Some(node)) {
                 self.begin(cx, group.id, node);
             }
         }

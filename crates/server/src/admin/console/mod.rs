@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::platform::clock;
 use crate::runtime::{Core, Engine};
+use crate::sentinel::Announcement;
 use history::History;
 pub(crate) use routes::routes;
 use sampler::{Resources, Sampler};
@@ -79,6 +80,7 @@ enum Message {
         resources: Vec<Option<Resources>>,
     },
     Observation(Observation),
+    Announcement(Announcement),
 }
 
 pub(crate) struct Console {
@@ -218,6 +220,14 @@ pub(super) fn broadcast_observation(core: &mut Core, observation: &Observation) 
     }
 }
 
+pub(crate) fn broadcast_announcement(core: &mut Core, announcement: Announcement) {
+    let bytes = encode(&Message::Announcement(announcement));
+    let members = core.node.roster().nodes().iter().map(|member| member.node_id());
+    for peer in members.filter(|peer| *peer != core.node.id() && core.node.is_alive(*peer)) {
+        core.node.send_to_peer(peer, Traffic::Control, PeerFrame::for_driver(bytes.clone()), &mut core.world);
+    }
+}
+
 /// Takes a message from a peer's server.
 #[cold]
 pub(crate) fn receive(core: &mut Core, from: NodeId, payload: &[u8]) {
@@ -236,6 +246,7 @@ pub(crate) fn receive(core: &mut Core, from: NodeId, payload: &[u8]) {
             (now_ms, history.with_resources(resources))
         }
         Ok(Message::Observation(observation)) => return core.health.receive(from, observation),
+        Ok(Message::Announcement(announcement)) => return core.sentinel.receive(from, announcement),
         Err(error) => return tracing::debug!(peer = from.0, %error, "ignored a console message"),
     };
     let skew_ms = clock::wall_ms().wrapping_sub(now_ms);

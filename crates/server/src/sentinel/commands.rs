@@ -1,0 +1,187 @@
+//! The subcommands of `SENTINEL`.
+
+use keypact_data::{Command, glob};
+use keypact_node::{Member, SessionId};
+use keypact_resp::{ErrorReply, Value};
+
+use super::{Choice, endpoint};
+use crate::admin::Outcome;
+use crate::runtime::Core;
+
+const NO_SUCH_NAME: ErrorReply = ErrorReply::fixed("ERR", "No such master with that name");
+
+type Fields = Vec<(&'static str, String)>;
+
+/// Whether a command must wait for the end of an election. A client that was given the failed node's address would spend a
+/// retry on it, or a whole timeout if that node hangs.
+pub(crate) fn must_wait(core: &mut Core, command: &Command) -> bool {
+    let Some(subcommand) = command.spec().name.strip_prefix("sentinel|") else { return false };
+    core.review_primary();
+    core.sentinel.choice == Choice::Undecided
+        && !matches!(subcommand, "sentinels" | "ckquorum" | "myid" | "reset" | "help")
+}
+
+pub(crate) fn execute(core: &mut Core, id: SessionId, subcommand: &str, command: &Command) -> Outcome {
+    let is_on_sentinel_port = core.world.clients.current(id).profile.sentinel.is_some();
+    core.sentinel.own.has_clients = true;
+    let view = View { core, is_on_sentinel_port };
+    let (names, argument) = (&core.options.sentinel.names, command.argument(2).unwrap_or_default());
+    let name = names.iter().find(|name| name.as_bytes() == argument);
+    Outcome::Reply(match (subcommand, name) {
+        ("masters" | "primaries", _) => Value::Array(names.iter().map(|name| view.primary(name)).collect()),
+        ("myid", _) => Value::bulk(run_id(core.identity.me())),
+        ("reset", _) => {
+            Value::Integer(names.iter().filter(|name| glob::matches(argument, name.as_bytes())).count() as i64)
+        }
+        ("get-master-addr-by-name" | "get-primary-addr-by-name", _) => {
+            match name.and(core.sentinel.serving()) {
+                Some(primary) => {
+                    let (host, port) = endpoint(&primary.resp);
+                    Value::Array(vec![Value::bulk(host.to_owned()), Value::bulk(port.to_owned())])
+                }
+                None => Value::NullArray,
+            }
+        }
+        (_, None) => NO_SUCH_NAME.into(),
+        ("master" | "primary", Some(name)) => view.primary(name),
+        ("replicas" | "slaves", _) => {
+            Value::Array(view.replicas().map(|member| view.replica(member)).collect())
+        }
+        ("sentinels", _) => {
+            Value::Array(view.sentinels().map(|(member, at)| view.sentinel(member, at)).collect())
+        }
+        ("ckquorum", _) => view.check_quorum(),
+        ("failover", _) => {
+            let words = ["KEYSPACE", "FAILOVER", "default", "PARTITION", "0"].map(str::as_bytes);
+            return Outcome::Delegate(Command::from_parts(&words).expect("it is in the table"));
+        }
+        (other, _) => unreachable!("SENTINEL {other} is answered elsewhere"),
+    })
+}
+
+/// The same as the node's id in `CLUSTER NODES`.
+fn run_id(member: &Member) -> String {
+    format!("{:040x}", member.id)
+}
+
+fn map(fields: Fields) -> Value {
+    Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), Value::bulk(value))).collect())
+}
+
+/// The cluster as one connection is to see it.
+pub(super) struct View<'a> {
+    pub(super) core: &'a Core,
+    pub(super) is_on_sentinel_port: bool,
+}
+
+impl<'a> View<'a> {
+    /// The node that was last named; before the first, this one.
+    pub(super) fn named(&self) -> &'a Member {
+        self.core.sentinel.primary.as_ref().unwrap_or(self.core.identity.me())
+    }
+
+    pub(super) fn replicas(&self) -> impl Iterator<Item = &'a Member> {
+        let primary = self.named().id;
+        self.core.node.roster().nodes().iter().filter(move |member| member.id != primary)
+    }
+
+    /// The other nodes, each with its address of the kind that this connection uses: the client has the password for that kind.
+    pub(super) fn sentinels(&self) -> impl Iterator<Item = (&'a Member, &'a str)> {
+        let View { core, is_on_sentinel_port } = *self;
+        let others = core.node.roster().nodes().iter().filter(|member| member.node_id() != core.node.id());
+        others.filter_map(move |member| match is_on_sentinel_port {
+            true => Some((member, core.sentinel.peers.get(&member.node_id())?.address.as_deref()?)),
+            false => Some((member, member.resp.as_str())),
+        })
+    }
+
+    pub(super) fn is_usable(&self, member: &Member) -> bool {
+        self.core.sentinel.usable.contains(&member.node_id())
+    }
+
+    fn quorum(&self) -> usize {
+        self.core.node.roster().nodes().len() / 2 + 1
+    }
+
+    /// The fields that all kinds of instance have. Clients parse the timers, for which there is no counterpart.
+    fn instance(&self, name: &str, member: &Member, address: &str, flags: &str) -> Fields {
+        let (host, port) = endpoint(address);
+        let mut fields = vec![
+            ("name", name.to_owned()),
+            ("ip", host.to_owned()),
+            ("port", port.to_owned()),
+            ("runid", run_id(member)),
+            ("flags", flags.to_owned()),
+            ("link-pending-commands", "0".to_owned()),
+            ("link-refcount", "1".to_owned()),
+        ];
+        fields.extend(
+            ["last-ping-sent", "last-ok-ping-reply", "last-ping-reply"].map(|name| (name, "0".to_owned())),
+        );
+        fields.push(("down-after-milliseconds", self.core.node.config().election_timeout_ms.to_string()));
+        fields
+    }
+
+    fn primary(&self, name: &str) -> Value {
+        let (primary, sentinel) = (self.named(), &self.core.sentinel);
+        let flags = if sentinel.serving().is_some() { "master" } else { "s_down,master,disconnected" };
+        let mut fields = self.instance(name, primary, &primary.resp, flags);
+        fields.extend([
+            ("info-refresh", "0".to_owned()),
+            ("role-reported", "master".to_owned()),
+            ("role-reported-time", "0".to_owned()),
+            ("config-epoch", sentinel.epoch.to_string()),
+            ("num-slaves", self.replicas().count().to_string()),
+            ("num-other-sentinels", self.sentinels().count().to_string()),
+            ("quorum", self.quorum().to_string()),
+            ("failover-timeout", self.core.options.command_timeout_ms.to_string()),
+            ("parallel-syncs", "1".to_owned()),
+        ]);
+        map(fields)
+    }
+
+    fn replica(&self, member: &Member) -> Value {
+        let is_up = self.is_usable(member);
+        let flags = if is_up { "slave" } else { "s_down,slave,disconnected" };
+        let is_linked = is_up && self.core.sentinel.serving().is_some();
+        let (host, port) = endpoint(&self.named().resp);
+        let mut fields = self.instance(&member.resp, member, &member.resp, flags);
+        fields.extend(
+            [
+                ("info-refresh", "0"),
+                ("role-reported", "slave"),
+                ("role-reported-time", "0"),
+                ("master-link-down-time", "0"),
+                ("master-link-status", if is_linked { "ok" } else { "err" }),
+                ("master-host", host),
+                ("master-port", port),
+                ("slave-priority", "100"),
+                ("slave-repl-offset", "0"),
+                ("replica-announced", "1"),
+            ]
+            .map(|(name, value)| (name, value.to_owned())),
+        );
+        map(fields)
+    }
+
+    fn sentinel(&self, member: &Member, address: &str) -> Value {
+        let flags = if self.is_usable(member) { "sentinel" } else { "s_down,sentinel,disconnected" };
+        let mut fields = self.instance(&run_id(member), member, address, flags);
+        let votes = [("last-hello-message", "0"), ("voted-leader", "?"), ("voted-leader-epoch", "0")];
+        fields.extend(votes.map(|(name, value)| (name, value.to_owned())));
+        map(fields)
+    }
+
+    fn check_quorum(&self) -> Value {
+        let usable = self.core.sentinel.usable.len();
+        if usable >= self.quorum() {
+            let text =
+                format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
+            return Value::Status(text.into());
+        }
+        let text = format!(
+            "{usable} usable Sentinels. Not enough available Sentinels to reach the majority and authorize a failover"
+        );
+        Value::error("NOQUORUM", text)
+    }
+}
