@@ -39,6 +39,25 @@ async function keepWriting(append, exists) {
   }
 }
 
+// Each value must reach the cache, and then be served from it. `fault` runs before the third is written.
+async function clientSideCache(fault) {
+  const { createClient, BasicClientSideCache } = require('redis');
+  const cache = new BasicClientSideCache();
+  const options = { url: `redis://${host}:${port}`, RESP: 3, clientSideCache: cache };
+  const [reader, writer] = [await createClient(options).on('error', fail).connect(), await nodeRedis()];
+  const until = async (attempt) => {
+    while (!(await attempt().catch(() => false))) await new Promise((resolve) => setTimeout(resolve, 20));
+  };
+  for (const value of ['1', '2', '3', '4']) {
+    if (value === '3') fault();
+    await until(() => writer.set(a, value));
+    await until(async () => {
+      const hits = cache.stats().hitCount;
+      return (await reader.get(a)) === value && cache.stats().hitCount > hits;
+    });
+  }
+}
+
 const apps = {
   async 'sentinel-ioredis'() {
     const hangs = { failoverDetector: true, sentinelCommandTimeout: 500, disconnectTimeout: 100 };
@@ -86,6 +105,10 @@ const apps = {
     const r = await nodeRedis();
     same(await r.multi().incr(a).hSet(b, 'f', 'v').hGet(b, 'f').exec(), [1, 1, 'v']);
   },
+
+  'node-redis-cache': () => clientSideCache(() => {}),
+
+  'node-redis-cache-failover': () => clientSideCache(() => process.kill(Number(process.env.LEADER_PID), 'SIGKILL')),
 
   async 'connect-redis'() {
     const store = new (await import('connect-redis')).RedisStore({ client: await nodeRedis() });

@@ -27,6 +27,7 @@ mod extended;
 mod float;
 pub mod glob;
 mod integer;
+mod key_log;
 pub mod once;
 mod partition;
 #[doc(hidden)]
@@ -57,6 +58,7 @@ pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};
 pub mod internal {
     pub use crate::cost::{CostClass, cost_class};
     pub use crate::demand::{Changes, Demand, Supply, Wanted};
+    pub use crate::key_log::{ChangedKeys, Extent, KeyLog};
     pub use crate::rdb::file::{FileEncoder, LibrarySource};
     pub use crate::script::call::{Program, program};
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};

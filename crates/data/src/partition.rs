@@ -114,7 +114,9 @@ impl Partition {
             self.store.staged.take_if(|_| !Bug::StagedPartsUnchecked.is_planted());
             self.store.remove_expired(stamp_ms, EXPIRED_PER_APPLY);
         }
+        self.store.local.changed_keys.attribute(Some(index));
         let reply = Write::new(&mut self.store, index, stamp_ms, seed).execute(command);
+        self.store.local.changed_keys.attribute(None);
         if is_effects {
             self.store.staged = None;
             self.store.remove_expired(stamp_ms, EXPIRED_PER_SKIP);

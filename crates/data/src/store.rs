@@ -4,7 +4,7 @@
 //! that grows alone, so a resize pauses for one bucket at most.
 //!
 //! Every write is a [`Store::replace`], a [`Store::modify`] or a [`Store::clear`]. These keep the indexes and memory
-//! totals, save the old entry for walks or the undo log, invalidate watches and report ready keys.
+//! totals, save the old entry for walks or the undo log, invalidate watches and report ready and changed keys.
 
 mod bucket;
 pub(crate) mod contents;
@@ -31,6 +31,7 @@ use xxhash_rust::xxh3::xxh3_64_with_secret;
 use crate::backup;
 use crate::entry::staged::Staged;
 use crate::events::{Class, KeyEvent};
+use crate::key_log::Extent;
 use crate::once::streams::Streams;
 use crate::once::table::Tokens;
 use crate::partition::Limits;
@@ -276,6 +277,9 @@ impl Store {
 
     /// Removes everything. O(buckets): the memory is freed later.
     pub(crate) fn clear(&mut self) {
+        if !self.is_evaluating() {
+            self.local.changed_keys.widen(Extent::Flushed);
+        }
         if self.contents.len() == 0 {
             return;
         }
@@ -296,6 +300,7 @@ impl Store {
     /// Call after the partition has given up keys: their watches and blocked clients cannot stay.
     pub(crate) fn scope_narrowed(&mut self) {
         self.watches.invalidate_where(&|key| !self.scope.owns(key));
+        self.local.changed_keys.widen(Extent::Unknown);
         self.local.all_ready = self.local.tracks_ready;
         self.changed = true;
     }
@@ -304,6 +309,9 @@ impl Store {
     fn mark_changed(&mut self, key: &[u8], kind: Option<Kind>) {
         self.changed = true;
         self.local.changes += u64::from(!self.is_evaluating());
+        if self.local.changed_keys.is_enabled() && !self.is_evaluating() {
+            self.local.changed_keys.record(key);
+        }
         if !self.watches.0.is_empty() {
             self.watches.invalidate(key);
         }
@@ -390,6 +398,7 @@ impl Store {
         self.garbage.append(old.garbage);
         old.local.observe_time(self.local.access_ms.get());
         self.local = Local { all_ready: old.local.tracks_ready, ..old.local };
+        self.local.changed_keys.widen(Extent::Unknown);
     }
 
     pub(crate) fn abort_snapshot(&mut self) {

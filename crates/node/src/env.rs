@@ -13,6 +13,7 @@ use crate::capacity::limits::Limits;
 use crate::capacity::usage::Usage;
 use crate::catalog::Feature;
 use crate::completion::{Completion, Origin};
+use crate::feeds::Feeds;
 use crate::holds::Holds;
 use crate::interpreters::Interpreters;
 use crate::jobs::Jobs;
@@ -73,6 +74,7 @@ pub(crate) struct Shared {
     pub(crate) progress: Progress,
     pub(crate) interpreters: Interpreters,
     pub(crate) large_frames: LargeFrames,
+    pub(crate) feeds: Feeds,
     pub(crate) holds: Holds,
     pub(crate) arena: DraftArena,
     /// The memory used by all replicas' data, as of their last flush.
@@ -107,6 +109,7 @@ impl Shared {
             counters: Counters::default(),
             budgets: Budgets::default(),
             large_frames: LargeFrames::default(),
+            feeds: Feeds::default(),
             holds: Holds::default(),
             arena: DraftArena::default(),
             used_memory: 0,

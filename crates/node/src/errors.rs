@@ -79,6 +79,7 @@ pub(crate) fn needs_upgrade() -> Value {
     )
 }
 
+#[inline]
 pub(crate) fn has_code(value: &Value, code: &str) -> bool {
     matches!(value, Value::Error(error) if error.code == code)
 }

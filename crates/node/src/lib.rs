@@ -30,6 +30,7 @@ mod controller;
 mod data_plane;
 mod env;
 mod errors;
+mod feeds;
 mod groups;
 #[doc(hidden)]
 mod health;
@@ -80,11 +81,13 @@ pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::api::invalidation::{Invalidation, Redirect};
     pub use crate::api::job::{Job, JobId};
     pub use crate::capacity::disks::DiskSpace;
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
     pub use crate::session::library_source;
+    pub use crate::session::{TrackingOptions, TrackingStats};
 
     pub mod health {
         pub use crate::health::*;

@@ -99,6 +99,12 @@ pub(crate) enum Notice {
     },
     /// Session: see `Services::notify_when_idle`.
     Idle(SessionId),
+    /// Session: a read was sent to a replica that may be behind, and that does not report its changes to this node.
+    UnreportedRead {
+        session: SessionId,
+        group: GroupId,
+        command: Command,
+    },
     /// Session: a committed script published this.
     Publish(Command),
     /// Session: the connection's next reply comes from a `ONCE` token, and nothing was executed.

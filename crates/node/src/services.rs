@@ -4,6 +4,7 @@
 
 mod catalog;
 mod clients;
+mod feeds;
 mod jobs;
 mod journal;
 mod locks;

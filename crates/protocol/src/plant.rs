@@ -167,6 +167,8 @@ plants! {
     (JobPassesRead, "job-passes-read", "node", "a job applies a connection's next write before the read that precedes it"),
     (LockWhileLent, "lock-while-lent", "transactions", "a transaction is granted locks while a job has the partition"),
     (StagedPartsUnchecked, "staged-parts-unchecked", "node", "a script's effects are applied with the parts that a deposed leader staged"),
+    (CacheKeptAfterFailover, "cache-kept-after-failover", "caching", "clients keep their caches when another replica takes over the reports of changed keys"),
+    (FollowerReadUntracked, "follower-read-untracked", "caching", "a stale read at a follower is invalidated only by the leader's report, which may have come first"),
 }
 
 impl Bug {

@@ -138,6 +138,12 @@ impl Permissions {
         Err(closest)
     }
 
+    /// Whether some command could read this key.
+    #[doc(hidden)]
+    pub fn allows_reading(&self, key: &[u8]) -> bool {
+        self.selectors().any(|selector| selector.allows_reading(key))
+    }
+
     /// Whether a subscription to this channel or pattern may continue.
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))

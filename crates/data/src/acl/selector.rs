@@ -144,6 +144,10 @@ impl Selector {
         readable.filter_map(|(pattern, _)| pattern.strip_suffix(b"*")).any(|start| prefix.starts_with(start))
     }
 
+    pub(super) fn allows_reading(&self, key: &[u8]) -> bool {
+        self.keys.iter().any(|(pattern, access)| access & READ != 0 && glob::matches(pattern, key))
+    }
+
     /// A pattern must be granted literally.
     pub(super) fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         let grants =

@@ -127,6 +127,7 @@ mod sorted_set;
 pub(crate) mod stream;
 pub(crate) mod string;
 pub(crate) mod topic;
+mod tracking;
 pub(crate) mod txn;
 
 /// The rows that a module of the node answers, except those that run on a partition.
@@ -153,6 +154,7 @@ pub(crate) const FAMILIES: &[&[Spec]] = &[
     key_range::ROWS,
     internal::ROWS,
     server::ROWS,
+    tracking::ROWS,
     session::ROWS,
     cluster::ROWS,
     txn::ROWS,

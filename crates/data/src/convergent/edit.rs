@@ -159,6 +159,7 @@ impl<'a> Edit<'a> {
             self.store.remove_dots(&observed, usize::MAX);
             self.removed.extend(observed.spans());
         }
+        self.store.items.changed_keys.widen(crate::key_log::Extent::Flushed);
     }
 
     /// Writes a register or a set member. The caller deletes what it replaces.

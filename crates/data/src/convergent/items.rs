@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::delta::header;
 use super::index::Index;
 use super::item::{Cell, Count, Deadline, Item, NEVER, Section, keep_latest, resolve};
+use crate::key_log::{ChangedKeys, Extent};
 
 /// An item with the leading part of its sort key, so that most comparisons do not follow the pointer.
 #[derive(Clone, Debug)]
@@ -22,7 +23,7 @@ pub(super) struct Entry {
 /// Approximate bytes per item besides its key, field and value: the allocation and its index entries.
 const ITEM_OVERHEAD: usize = size_of::<Item>() + 16 + 3 * size_of::<Entry>();
 
-/// All fields but `removed_bytes` are functions of the seed and the set of live items.
+/// All fields but the last two are functions of the seed and the set of live items.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Items {
     seed: u64,
@@ -42,6 +43,7 @@ pub(super) struct Items {
     checksum: u64,
     /// The total size of the items removed so far.
     pub(super) removed_bytes: u64,
+    pub(super) changed_keys: ChangedKeys,
 }
 
 fn dot_order(dot: Dot) -> (u64, u64) {
@@ -86,7 +88,9 @@ impl Items {
 
     /// No items, under the same seed.
     pub(super) fn emptied(&self) -> Items {
-        Items { removed_bytes: self.removed_bytes + self.bytes as u64, ..Items::new(self.seed) }
+        let mut changed_keys = self.changed_keys.clone();
+        changed_keys.widen(Extent::Unknown);
+        Items { removed_bytes: self.removed_bytes + self.bytes as u64, changed_keys, ..Items::new(self.seed) }
     }
 
     pub(super) fn into_indexes(self) -> [Index<Entry>; 5] {
@@ -242,6 +246,15 @@ impl Items {
         self.deadlines.rank(|entry| entry.order.0 < now_ms)
     }
 
+    /// Records the keys whose deadlines lie between two times as changed.
+    pub(super) fn record_expired(&mut self, from_ms: u64, to_ms: u64) {
+        let ranks = self.due(from_ms.min(to_ms))..self.due(from_ms.max(to_ms));
+        if ranks.len() > crate::key_log::KEYS_MAX {
+            return self.changed_keys.widen(Extent::Unknown);
+        }
+        self.deadlines.range(ranks).for_each(|entry| self.changed_keys.record(entry.item.key()));
+    }
+
     pub(super) fn passed_deadline(&self, key: &[u8], now_ms: u64) -> Option<Deadline> {
         self.deadlines.get(0).filter(|first| first.order.0 < now_ms)?;
         self.deadline(key).filter(|deadline| deadline.at_ms < now_ms)
@@ -331,6 +344,7 @@ impl Items {
     }
 
     fn update_secondary(&mut self, item: &Arc<Item>, live: bool) {
+        self.changed_keys.record(item.key());
         let mut seed = 0_u64;
         header(item, &mut |number| {
             seed = (seed.rotate_left(23) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15)

@@ -82,6 +82,22 @@ impl Store {
         self.items.removed_bytes
     }
 
+    /// The log of changed keys. A clone continues its own copy.
+    #[doc(hidden)]
+    pub fn changed_keys(&mut self) -> &mut crate::internal::ChangedKeys {
+        &mut self.items.changed_keys
+    }
+
+    /// Logs the keys that expired between two readings of the clock. Returns the milliseconds until the next one does, or `u64::MAX`
+    /// if all have; `None` if there is no deadline.
+    #[doc(hidden)]
+    pub fn record_expired(&mut self, since_ms: u64, now_ms: u64) -> Option<u64> {
+        self.items.deadlines().get(0)?;
+        self.items.record_expired(since_ms, now_ms);
+        let next = self.items.deadlines().get(self.items.due(now_ms));
+        Some(next.map_or(u64::MAX, |next| next.order.0 - now_ms + 1))
+    }
+
     /// A hash of the live items, equal on replicas that have converged. O(1).
     #[must_use]
     pub fn state_hash(&self) -> u64 {

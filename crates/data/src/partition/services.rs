@@ -119,6 +119,12 @@ impl Partition {
         core::mem::take(&mut self.store.local.events)
     }
 
+    /// The log of changed keys. A change's cause is the index of its entry; expiry has none.
+    #[doc(hidden)]
+    pub fn changed_keys(&mut self) -> &mut crate::internal::ChangedKeys {
+        &mut self.store.local.changed_keys
+    }
+
     /// Turns the collection of ready keys on or off.
     pub fn track_ready_keys(&mut self, on: bool) {
         let local = &mut self.store.local;

@@ -12,6 +12,7 @@ use super::limits::{Allowance, Budget, Exceeded, KillSwitch, Limits};
 use super::source::{Digest, Library};
 use super::vm::Vm;
 use crate::acl::{Denial, Origin};
+use crate::key_log::KeyLog;
 use crate::{Command, Flags, Partition, entry, once};
 
 /// A batch takes no further request after this much time or output.
@@ -54,6 +55,9 @@ pub struct Evaluation {
     pub called: Vec<Called>,
     /// The commands that their users may not run.
     pub denials: Vec<(Origin, Denial)>,
+    /// While the partition logs changed keys: the keys that the scripts read. The cause is the request's place in the batch.
+    #[doc(hidden)]
+    pub reads: KeyLog,
     /// Lines from `redis.log`, escaped.
     pub log: Vec<String>,
     /// Whether a script ran out of time, or is left for a second attempt for another reason.
@@ -146,6 +150,7 @@ impl Engine {
             messages: Vec::new(),
             called: Vec::new(),
             denials: Vec::new(),
+            reads: KeyLog::default(),
             traced_bytes: 0,
             output_bytes: 0,
             max_effects_bytes: 0,
@@ -157,6 +162,7 @@ impl Engine {
         let entry_limit = environment.value_limits().max_entry_bytes();
         for request in requests {
             self.allowance = Allowance::of(&self.limits, environment, replies.is_empty());
+            host.reads.cause = Some(replies.len() as u64);
             let max_bytes = if replies.is_empty() { usize::MAX } else { entry_limit };
             let Some(reply) = self.run_if_fits(request, max_bytes, &mut host, &mut optional_records) else {
                 break;
@@ -187,6 +193,7 @@ impl Engine {
             messages: host.messages,
             called: host.called,
             denials: host.denials,
+            reads: host.reads,
             log,
             has_timed_out: self.has_timed_out,
             has_exceeded_limit: self.has_exceeded_limit,

@@ -7,6 +7,7 @@ use super::limits::{Budget, Capacity};
 use super::source::ScriptFlags;
 use crate::acl::{DISK_FULL, Denial, Origin, Restrictions};
 use crate::command::revision::REVISED_VERSION;
+use crate::key_log::KeyLog;
 use crate::{Command, CommandId, Flags, Partition, Place, entry};
 
 pub(super) const OUT_OF_MEMORY: ErrorReply =
@@ -114,6 +115,7 @@ pub(super) struct Host<'a> {
     pub(super) messages: Vec<Command>,
     pub(super) called: Vec<Called>,
     pub(super) denials: Vec<(Origin, Denial)>,
+    pub(super) reads: KeyLog,
     pub(super) traced_bytes: usize,
     /// Of the messages and replies.
     pub(super) output_bytes: usize,
@@ -194,6 +196,9 @@ impl Host<'_> {
         });
         let reply = match spec.place() {
             Place::Partition if caller.database == self.environment.database() => {
+                if self.partition.changed_keys().is_enabled() && spec.flags.contains(Flags::READONLY) {
+                    command.keys().for_each(|key| self.reads.record(key));
+                }
                 self.evaluate(&command, &mut 0)
             }
             Place::Partition => self.violation.insert(OTHER_PARTITION).clone().into(),

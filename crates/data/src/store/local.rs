@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::eviction::EvictionPolicy;
 use crate::events::{EventClasses, KeyEvent};
+use crate::key_log::ChangedKeys;
 
 /// A number that reads update. One thread uses it; it is atomic only so that [`crate::Loader`] is `Sync`.
 #[derive(Default)]
@@ -58,6 +59,7 @@ pub(crate) struct Local {
     pub(crate) policy: EvictionPolicy,
     pub(crate) classes: EventClasses,
     pub(crate) events: Vec<KeyEvent>,
+    pub(crate) changed_keys: ChangedKeys,
     pub(crate) tracks_ready: bool,
     pub(crate) ready: Vec<Bytes>,
     pub(crate) all_ready: bool,

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use keypact_coordination::raft;
+use keypact_node::internal::{Invalidation, TrackingOptions};
 use keypact_node::{
     Event, LogEvent, Member, Node, NodeIo, NodeOptions, NodeRecovery, PeerFrame, Roster, SessionId,
 };
@@ -83,6 +84,8 @@ pub(crate) struct World {
     sends: Vec<(NodeId, Traffic, PeerFrame)>,
     replies: Vec<(SessionId, u64, Value)>,
     last_push: BTreeMap<SessionId, u64>,
+    /// The number of commands that each tracking connection has sent.
+    tracked: BTreeMap<SessionId, u64>,
     disk_jobs: Vec<(u64, DiskWork)>,
     alarm: Alarm,
     workers: Workers,
@@ -147,6 +150,7 @@ fn recover(
         sends: Vec::new(),
         replies: Vec::new(),
         last_push: BTreeMap::new(),
+        tracked: BTreeMap::new(),
         disk_jobs: Vec::new(),
         alarm: Alarm::OFF,
         workers: Workers::new(disk.workers, seed, now_ns),
@@ -221,6 +225,15 @@ impl NodeDriver {
             return None;
         }
         *next = Some(place + 1);
+        if command.spec().name == "client|tracking" {
+            let options = TrackingOptions::parse(&command, &|_| None).expect("clients give valid options");
+            self.world.tracked.insert(session, place);
+            if let Err(error) = self.node.set_tracking(session, options, context, &mut self.world) {
+                self.world.reply(session, place, error.into());
+                return None;
+            }
+        }
+        self.world.tracked.entry(session).and_modify(|count| *count = place + 1);
         self.step(Event::Command { session, seq: place, command }, context);
         self.world
             .replies
@@ -421,6 +434,13 @@ impl NodeIo for World {
     fn push(&mut self, session: SessionId, value: Value) {
         let place = self.last_push.entry(session).and_modify(|place| *place += 1).or_insert(PUSH);
         self.replies.push((session, *place, value));
+    }
+
+    /// The server would hold it back. Here it begins with the number of replies that the client must take first.
+    fn invalidate(&mut self, session: SessionId, invalidation: Invalidation) {
+        let Value::Push(mut parts) = invalidation.into_push(&[]) else { unreachable!("it is a push") };
+        parts.insert(0, Value::Integer(self.tracked[&session].cast_signed()));
+        self.push(session, Value::Push(parts));
     }
 
     fn checkpoint_delete(&mut self, group: GroupId) {

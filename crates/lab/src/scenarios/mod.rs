@@ -33,6 +33,7 @@ mod two_phase_commit;
 use std::ops::Range;
 
 use crate::cluster::ClusterScenario;
+use crate::cluster::caching::CachingScenario;
 use crate::cluster::partial_partitions::PartialPartitionsScenario;
 use crate::cluster::topics::TopicsScenario;
 use crate::cluster::transactions::TransactionsScenario;
@@ -113,6 +114,9 @@ pub(crate) static ENTRIES: &[Entry] = &[
     ),
     entry("topics", "whole nodes with publishers and subscribers of each order", |seeds, options| {
         run_scenario(&TopicsScenario, seeds, options)
+    }),
+    entry("caching", "whole nodes with clients whose caches must not stay stale", |seeds, options| {
+        run_scenario(&CachingScenario, seeds, options)
     }),
     entry(
         "partial-partitions",

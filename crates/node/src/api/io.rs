@@ -7,6 +7,7 @@ use keypact_coordination::raft;
 use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk};
 use keypact_resp::Value;
 
+use super::invalidation::Invalidation;
 use super::job::Job;
 use crate::{PeerFrame, Roster, SessionId, StoreRequest};
 
@@ -66,6 +67,11 @@ pub trait NodeIo {
     /// Sends an error to a client, then closes its connection.
     fn disconnect(&mut self, session: SessionId, reason: Value) {
         self.push(session, reason);
+    }
+    /// Sends an invalidation to a tracking client, after the replies to all commands that it has in flight, except a blocking one.
+    #[doc(hidden)]
+    fn invalidate(&mut self, session: SessionId, invalidation: Invalidation) {
+        self.push(session, invalidation.into_push(&["invalidate"]));
     }
     /// Asks for `Wake` at this time, replacing the previous request.
     fn wake_at(&mut self, at_ns: u64);

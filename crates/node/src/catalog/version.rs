@@ -71,6 +71,8 @@ features! {
     StagedEffects = 3,
     /// `SCRIPT KILL` and `FUNCTION KILL` reach the other nodes.
     ScriptKill = 3,
+    /// Subscriptions to changed keys, for client-side caching.
+    Tracking = 3,
     /// Blocked clients name their connection, so that a leader can wake those of several nodes at once, and are renewed in batches.
     WaiterTurns = 3,
     /// A large forwarded command travels in parts.

@@ -6,6 +6,7 @@ mod discovery;
 mod inspect;
 mod relay;
 mod sessions;
+mod tracking;
 mod users;
 
 use keypact_data::Partition;

@@ -202,6 +202,9 @@ pub(crate) trait OwnState {
     /// The next chunk of the checkpoint that the protocol requested.
     fn next_chunk(&mut self, max_bytes: usize) -> Option<Bytes>;
 
+    /// Lends the data for work that does not change its value.
+    fn with_store(&mut self, work: &mut dyn FnMut(&mut keypact_data::convergent::Store));
+
     fn keys(&self) -> u64;
 
     fn expires(&self) -> u64;

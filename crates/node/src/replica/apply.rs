@@ -123,6 +123,7 @@ impl Replica {
         if let Err((index, reason)) = self.apply_inline(env) {
             return self.stop_at_undecodable(index, &reason, env);
         }
+        self.report_changes(env);
         self.answer_queued_reads(env);
         if !self.has_backlog() {
             self.output.deliveries.shrink_to(4_096);

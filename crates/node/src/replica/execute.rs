@@ -159,6 +159,7 @@ impl Replica {
     pub(crate) fn execute(
         &mut self,
         ticket: Ticket,
+        client: super::feed::Client,
         command: Command,
         freshness: Freshness,
         env: &mut Env<'_>,
@@ -182,9 +183,10 @@ impl Replica {
             return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
         }
         let is_held = has_log && (self.scripts.is_holding() || keypact_data::script::is_call(&command));
-        let (id, previous) = self
-            .requests
-            .begin_write(ticket.origin, Pending::Write { ticket, term: self.view.term, reads: Vec::new() });
+        let (id, previous) = self.requests.begin_write(
+            ticket.origin,
+            Pending::Write { ticket, client, term: self.view.term, reads: Vec::new() },
+        );
         if !has_log {
             let counters = &mut env.shared.counters;
             *if command.spec().is_write() {
@@ -291,7 +293,10 @@ impl Replica {
     pub(super) fn on_applied(&mut self, id: RequestId, applied: Applied, env: &mut Env<'_>) {
         let Applied { index, value, command } = applied;
         let reads = match self.requests.remove(id) {
-            Some(Pending::Write { ticket, term, reads, .. }) => {
+            Some(Pending::Write { ticket, client, term, reads }) => {
+                if command.is_some() {
+                    self.feed.note_writer(index, client);
+                }
                 let token = self.partition.exists().then_some(Token { term, index });
                 env.shared.counters.writes_applied += u64::from(token.is_some());
                 let ending = match command {
@@ -316,7 +321,12 @@ impl Replica {
                     Notice::Done { group: self.group, tag, outcome: Outcome::Applied(value) },
                 );
             }
-            Some(Pending::Scripts) => return self.scripts.end(Outcome::Applied(value)),
+            Some(Pending::Scripts) => {
+                if let Some(client) = command.and_then(|_| self.sole_script_client()) {
+                    self.feed.note_writer(index, client);
+                }
+                return self.scripts.end(Outcome::Applied(value));
+            }
             Some(Pending::Maintenance) | None => return,
             Some(Pending::Read { .. }) => unreachable!("a read is never proposed"),
         };

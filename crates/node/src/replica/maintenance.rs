@@ -18,7 +18,7 @@ use crate::timers::{ReplicaTimer, TimerKey};
 
 /// A tick follows an expiry time by this much, so that it also removes the keys that expire meanwhile.
 const TICK_DELAY_NS: u64 = 1_000 * MS;
-/// The same while clients may be waiting for `expired` events: Redis's default period.
+/// The same while clients may be waiting for `expired` events or invalidations: Redis's default period.
 const NOTIFYING_TICK_DELAY_NS: u64 = 100 * MS;
 /// The gap between ticks while more keys have expired than one tick removes.
 const BACKLOG_GAP_NS: u64 = 10 * MS;
@@ -160,7 +160,8 @@ impl Replica {
         let wait_ms = deadline_ms.saturating_sub(self.context(env.context).wall_ms).min(EXPIRY_HORIZON_MS);
         // No tick removes a key that a prepared transaction has locked.
         let is_backlog = deadline_ms <= partition.applied_stamp_ms() && partition.prepared_count() == 0;
-        let delay_ns = if partition.notifies_expiry() { NOTIFYING_TICK_DELAY_NS } else { TICK_DELAY_NS };
+        let is_awaited = partition.notifies_expiry() || self.feed.is_logging();
+        let delay_ns = if is_awaited { NOTIFYING_TICK_DELAY_NS } else { TICK_DELAY_NS };
         let at_ns = env.now_ns() + if is_backlog { BACKLOG_GAP_NS } else { wait_ms * MS + delay_ns };
         self.maintenance.expiry_timer_for_ms = Some(deadline_ms);
         env.shared.timers.set(TimerKey::Replica(self.group, ReplicaTimer::Expiry), at_ns);
@@ -222,6 +223,7 @@ impl Replica {
     /// Stops the replica for good. A worker frees its data and its log.
     pub(crate) fn stop(mut self, env: &mut Env<'_>) {
         self.cancel_batch(env);
+        self.end_feed(env);
         self.fail_all(env);
         self.set_usage(crate::memory::Usage::default(), env);
         self.account(0, env.shared);

@@ -12,6 +12,7 @@ mod clocks;
 mod eviction;
 mod execute;
 pub(crate) mod external;
+mod feed;
 pub(crate) mod gossip;
 pub(crate) mod host;
 pub(crate) mod leader_follower;
@@ -141,6 +142,7 @@ pub(crate) struct Replica {
     /// The sum of the estimated costs of all entries applied in this boot; wraps around.
     applied_cost_ns: u64,
     waiters: waiters::Waiters,
+    feed: feed::Feed,
 }
 
 impl Replica {
@@ -187,6 +189,7 @@ impl Replica {
             applied_cost_ns: marks.recovered_cost_ns(),
             marks,
             waiters: waiters::Waiters::default(),
+            feed: feed::Feed::default(),
         };
         replica.follow_voters();
         replica
@@ -408,6 +411,7 @@ impl Replica {
         self.follow_voters();
         self.refresh_clocks(env.shared);
         self.publish_changes(env);
+        self.update_feed(env);
         self.serve_waiters(env);
         let has_resumed = self.advance_locks(env);
         let has_proposed = self.maintain(env);

@@ -91,6 +91,10 @@ impl Scripts {
         self.held.push_back((id, command));
     }
 
+    pub(super) fn request_at(&self, place: usize) -> Option<RequestId> {
+        self.held.get(place).map(|(id, _)| *id)
+    }
+
     /// The stream is resumed when the staging ends.
     pub(super) fn await_tick(&mut self, origin: Origin) {
         if self.awaiting_tick.last() != Some(&origin) {
@@ -149,6 +153,14 @@ impl Replica {
 
     fn leads_script_term(&self) -> bool {
         self.leads() && self.view.term == self.scripts.term
+    }
+
+    /// The client of the current batch's requests, if they all have the same and changes are reported.
+    pub(super) fn sole_script_client(&mut self) -> Option<super::feed::Client> {
+        let count = self.scripts.batch.as_ref().filter(|_| self.feed.is_logging())?.replies.len();
+        let mut clients = (0..count).map(|place| self.client_of(self.scripts.request_at(place)?));
+        let first = clients.next()?;
+        first.filter(|_| clients.all(|client| client == first))
     }
 
     fn has_messages(&self) -> bool {
@@ -267,6 +279,7 @@ impl Replica {
 
     fn log_batch(&mut self, mut evaluation: Evaluation, env: &mut Env<'_>) {
         assert!(!evaluation.replies.is_empty(), "a batch answers its first request");
+        self.report_script_reads(core::mem::take(&mut evaluation.reads), env);
         let parts = VecDeque::from(core::mem::take(&mut evaluation.parts));
         // They are taken from the end.
         evaluation.messages.reverse();

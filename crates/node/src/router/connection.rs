@@ -118,6 +118,10 @@ impl Connection {
         self.queue.routed == 0 && self.queue.unrouted.is_empty() && self.barrier.is_none()
     }
 
+    pub(super) fn has_uncertain_write(&self) -> bool {
+        self.queue.has_uncertain_write
+    }
+
     pub(super) fn waiting_since_ns(&self) -> u64 {
         self.streams.iter().filter_map(Stream::waiting_since_ns).min().unwrap_or(0)
     }

@@ -148,7 +148,7 @@ impl Stream {
             self.sender.reply(place, Resolution::Value(value), None, env);
         } else {
             self.in_flight.push_back(place);
-            replica.execute(Ticket { origin, number: place }, command, freshness, env);
+            replica.execute(Ticket { origin, number: place }, client, command, freshness, env);
         }
         true
     }

@@ -208,6 +208,10 @@ impl Router {
         self.connections.get(&session).is_none_or(Connection::is_idle)
     }
 
+    pub(crate) fn has_uncertain_write(&self, session: SessionId) -> bool {
+        self.connections.get(&session).is_some_and(Connection::has_uncertain_write)
+    }
+
     pub(crate) fn notify_when_idle(&mut self, session: SessionId, env: &mut Env<'_>) {
         self.connections.entry(session).or_insert_with(|| Connection::new(session)).notify_when_idle(env);
     }

@@ -78,6 +78,8 @@ pub(super) struct Queue {
     pub(super) is_read_only: bool,
     /// `SESSION SET` was used.
     pub(super) has_session: bool,
+    /// A write was answered with `UNCERTAIN`, so it may take effect at any later time.
+    pub(super) has_uncertain_write: bool,
     /// When a command of the connection last showed progress. The deadlines of unrouted commands count from then.
     pub(super) progress_ns: u64,
     /// The number of resends of each unanswered write that may already be applied, by its order.
@@ -96,6 +98,7 @@ impl Queue {
             notifies_idle: false,
             is_read_only: false,
             has_session: false,
+            has_uncertain_write: false,
             progress_ns: 0,
             resends: BTreeMap::new(),
         }
@@ -125,6 +128,7 @@ impl Queue {
     #[inline]
     pub(super) fn reply(&mut self, header: &Header, value: Value, env: &mut Env<'_>) {
         let (session, seq) = (self.session, header.seq);
+        self.has_uncertain_write |= errors::has_code(&value, "UNCERTAIN");
         match header.recipient {
             Recipient::Client => env.io.reply(session, seq, value),
             Recipient::Session => env.notify(Module::Session, Notice::ClientReply { session, seq, value }),

@@ -6,6 +6,7 @@
 
 mod deadlines;
 mod resend;
+mod tracking;
 
 use std::collections::VecDeque;
 
@@ -256,6 +257,9 @@ impl Stream {
             queue.reroute(self.group, request, false, env);
             return None;
         }
+        if env.shared.feeds.is_subscribed && !header.is_write {
+            replica.prepare_cached_read(freshness, env);
+        }
         if !header.is_write
             && self.local.is_empty()
             && let Some(value) = replica.read_directly(&request.command, freshness, env)
@@ -273,7 +277,13 @@ impl Stream {
         }
         let command = self.prepare_local(request, queue, env);
         self.local.push_back(header);
-        replica.execute(Ticket { origin, number: header.order }, command, freshness, env);
+        replica.execute(
+            Ticket { origin, number: header.order },
+            (env.id(), queue.session),
+            command,
+            freshness,
+            env,
+        );
         None
     }
 
@@ -329,6 +339,9 @@ impl Stream {
             command: envelope.unwrap_or_else(|| request.command.clone()),
         };
         route.next_place += 1;
+        if scope.env.shared.feeds.is_subscribed && !request.header.is_write {
+            self.check_source(&request, target.node, reader.filter(|_| !is_relaxed), queue, scope.env);
+        }
         self.sent.push_back(Sent {
             request,
             place: forward.place,

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use keypact_data::{Command, EventClasses};
 use keypact_resp::{ErrorReply, Value};
 
-use super::Sessions;
 use super::transaction::Transaction;
+use super::{Sessions, TrackingOptions, TrackingStats};
 use crate::services::Services;
 use crate::{Catalog, SessionId};
 
@@ -89,6 +89,35 @@ impl Sessions {
         let done = self.blocking.cancel(cx, id, reply);
         self.complete(cx, done);
         true
+    }
+
+    pub(crate) fn set_tracking(
+        &mut self,
+        cx: &mut Services<'_>,
+        session: SessionId,
+        options: Option<TrackingOptions>,
+    ) -> Result<bool, ErrorReply> {
+        let Some(options) = options else {
+            self.tracking.disable(session);
+            return Ok(false);
+        };
+        self.tracking.enable(cx, session, options)
+    }
+
+    pub(crate) fn tracking_of(&self, session: SessionId) -> Option<(&TrackingOptions, bool)> {
+        self.tracking.options_of(session)
+    }
+
+    pub(crate) fn invalidate_cache(&mut self, cx: &mut Services<'_>, session: SessionId) {
+        self.tracking.flush_cache(cx, session);
+    }
+
+    pub(crate) fn tracking_stats(&self) -> TrackingStats {
+        self.tracking.stats()
+    }
+
+    pub(crate) fn set_tracking_keys_max(&mut self, keys_max: usize) {
+        self.tracking.set_keys_max(keys_max);
     }
 
     pub(crate) fn is_read_only_script(&self, catalog: &Catalog, command: &Command) -> bool {

@@ -11,6 +11,7 @@ mod kills;
 mod message;
 mod once;
 mod scripts;
+mod tracking;
 mod transaction;
 mod watch;
 
@@ -28,6 +29,8 @@ pub use self::functions::library_source;
 use self::kills::Kills;
 use self::scripts::Scripts;
 pub(crate) use self::scripts::put;
+use self::tracking::Tracking;
+pub use self::tracking::{TrackingOptions, TrackingStats};
 use self::transaction::{Execution, Transaction};
 use self::watch::Watches;
 use crate::catalog::Feature;
@@ -48,6 +51,8 @@ pub(crate) mod tag {
     pub(crate) const KILLS: u64 = 5;
     pub(crate) const COMPILER: u64 = 6;
     pub(crate) const EVENTS: u64 = 7;
+    pub(crate) const TRACKING: u64 = 14;
+    pub(crate) const EVICTIONS: u64 = 15;
     pub(crate) const FIRST_FREE: u64 = 16;
 }
 
@@ -113,6 +118,7 @@ pub(crate) struct Sessions {
     kills: Kills,
     pubsub: PubSub,
     notifications: Notifications,
+    tracking: Tracking,
 }
 
 impl Sessions {
@@ -125,6 +131,7 @@ impl Sessions {
             kills: Kills::default(),
             pubsub: PubSub::new(seed),
             notifications: Notifications::default(),
+            tracking: Tracking::default(),
         }
     }
 
@@ -149,6 +156,9 @@ impl Sessions {
             let client = self.clients.get(&session);
             if client.is_none_or(|c| c.pending == 0 && c.backlog.is_empty() && c.transaction.is_none()) {
                 let database = client.map_or(0, |client| client.database);
+                if self.tracking.is_used() {
+                    self.tracking.observe(cx, Caller { session, seq }, database, &command);
+                }
                 return cx.execute(session, seq, command, Routing { database, ..Routing::default() });
             }
         }
@@ -191,11 +201,15 @@ impl Sessions {
     ) -> Result<Started, ErrorReply> {
         let client = self.clients.entry(caller.session).or_default();
         let (spec, routing) = (command.spec(), Routing { database: client.database, group: None, capture });
+        if self.tracking.is_used() && client.transaction.is_none() {
+            self.tracking.observe(cx, caller, client.database, &command);
+        }
         match (spec.name, &mut client.transaction) {
             ("reset", _) => {
                 (client.database, client.transaction) = (0, None);
                 self.watches.release(cx, caller.session);
                 self.pubsub.close(caller.session);
+                self.tracking.disable(caller.session);
                 cx.reset_connection(caller.session);
                 return Ok(Started::Answered(Value::Simple("RESET")));
             }
@@ -217,6 +231,8 @@ impl Sessions {
             ("multi", None) => client.transaction = Some(Transaction::default()),
             ("watch", None) => return self.watches.watch(cx, caller, client.database, &command),
             ("select", None) => client.database = selected_database(cx, &command)?,
+            ("client|tracking", None) => return Ok(self.tracking.await_start(caller)),
+            ("client|caching", None) => self.tracking.mark(caller, &command, capture)?,
             _ => return self.dispatch(cx, caller, command, routing),
         }
         Ok(Started::Answered(Value::ok()))
@@ -255,6 +271,7 @@ impl Sessions {
     fn exec(&mut self, cx: &mut Services<'_>, caller: Caller) -> Result<Started, ErrorReply> {
         let client = self.clients.entry(caller.session).or_default();
         let transaction = client.transaction.take().ok_or(ErrorReply::err("EXEC without MULTI"))?;
+        self.tracking.observe_transaction(cx, caller.session, client.database, transaction.commands());
         let plan = transaction.plan(cx, &mut self.scripts, client.database, self.watches.of(caller.session));
         let plan = match plan {
             Ok(plan) => plan,
@@ -302,12 +319,14 @@ impl Sessions {
             {
                 client.pending = client.pending.checked_sub(1).expect("a command completes once");
                 cx.reply(caller.session, caller.seq, value);
+                self.tracking.on_reply(cx, caller.session);
                 self.drain(cx, caller.session);
             }
         }
     }
 
     pub(crate) fn notice(&mut self, cx: &mut Services<'_>, mut notice: Notice) {
+        self.tracking.notice(cx, &notice);
         if self.pubsub.notice(cx, &mut notice) {
             return;
         }
@@ -389,6 +408,8 @@ impl Sessions {
                 return self.kills.answered(from, id, has_killed);
             }
             Some((Message::Notifications { classes }, _)) => self.notifications.adopt(cx, classes),
+            Some((Message::Subscribe { id }, _)) => Tracking::on_subscribe(cx, from, id),
+            Some((Message::Report(report), _)) => self.tracking.on_report(cx, from, report),
             _ => cx.log(
                 LogLevel::Warn,
                 "peer",
@@ -400,6 +421,8 @@ impl Sessions {
     }
 
     pub(crate) fn flush(&mut self, cx: &mut Services<'_>) {
+        let started = self.tracking.flush(cx);
+        self.complete(cx, started);
         while let Some(done) = self.pubsub.flush(cx) {
             self.complete(cx, done);
         }

@@ -90,6 +90,10 @@ impl Transaction {
         self.commands.len() + usize::from(self.token.is_some())
     }
 
+    pub(super) fn commands(&self) -> &[Command] {
+        &self.commands
+    }
+
     pub(super) fn has_node_commands(&self) -> bool {
         !self.commands.iter().all(is_for_partition)
     }

@@ -8,6 +8,7 @@ pub(crate) mod overlay;
 pub(crate) mod parts;
 pub(crate) mod resp_value;
 pub(crate) mod session;
+pub(crate) mod tracking;
 pub(crate) mod value;
 
 use bytes::{Buf, Bytes};

@@ -141,6 +141,11 @@ pub(crate) enum Message {
         group: GroupId,
         ticket: Ticket,
     },
+    /// Starts or renews the sender's subscription to changed keys. This and [`Message::Report`] need `Feature::Tracking`.
+    Subscribe {
+        id: u64,
+    },
+    Report(super::tracking::Report),
 }
 
 impl Message {

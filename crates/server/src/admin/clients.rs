@@ -68,16 +68,21 @@ fn describe_all(core: &Core, connections: &mut dyn Iterator<Item = &Connection>)
 /// The line of `CLIENT LIST`.
 pub(crate) fn describe(core: &Core, connection: &Connection) -> String {
     let (profile, state) = (&connection.profile, core.node.client_state(connection.id));
+    let tracking = core.node.tracking(connection.id);
     let flags = [
         ('O', profile.is_monitor),
         ('P', profile.is_subscribed),
         ('x', connection.queued().is_some()),
         ('b', state.blocked || core.world.clients.is_paused(connection)),
+        ('t', tracking.is_some()),
+        ('R', profile.is_redirect_broken),
+        ('B', tracking.is_some_and(|(options, _)| options.is_broadcast)),
         ('e', profile.no_evict),
     ];
     let flags: String = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
     let seconds_since = |ns: u64| core.context.now_ns.saturating_sub(ns) / 1_000_000_000;
     let (multi, multi_mem) = connection.queued().map_or((-1, 0), |(count, bytes)| (count as i64, bytes));
+    let redirect = super::tracking::redirect(core, connection.id);
     let (qbuf, qbuf_free) = connection.input_bytes();
     let (obl, rbs, oll) = connection.output_layout();
     let (argv_mem, omem) = (connection.in_flight_bytes(), connection.output_bytes() - obl);
@@ -85,7 +90,7 @@ pub(crate) fn describe(core: &Core, connection: &Connection) -> String {
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={multi} qbuf={qbuf} \
          qbuf-free={qbuf_free} argv-mem={argv_mem} multi-mem={multi_mem} rbs={rbs} rbp={rbs} obl={obl} oll={oll} omem={omem} \
-         tot-mem={total} events={} cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={} in-flight={}\n",
+         tot-mem={total} events={} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={} in-flight={}\n",
         connection.number,
         connection.address,
         connection.local_address,

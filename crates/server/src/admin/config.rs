@@ -53,13 +53,15 @@ impl Default for Tunables {
 type Numeric = (&'static str, i64, i64, fn(&Core) -> i64, fn(&mut Core, i64));
 
 #[rustfmt::skip]
-const NUMERIC: [Numeric; 8] = [
+const NUMERIC: [Numeric; 9] = [
     ("acllog-max-len", 0, 10_000,
         |core| core.access.log.capacity as i64, |core, n| core.access.log.capacity = n as usize),
     ("maxmemory", 0, i64::MAX,
         |core| core.node.options().maxmemory_bytes as i64, |core, n| core.node.set_maxmemory(n as u64)),
     ("maxclients", 1, CONNECTIONS_MAX as i64 - 1,
         |core| core.max_clients() as i64, |core, n| core.set_max_clients(n as usize)),
+    ("tracking-table-max-keys", 0, i64::MAX,
+        |core| core.node.tracking_stats().keys_max as i64, |core, n| core.node.set_tracking_keys_max(n as usize)),
     ("tcp-keepalive", 0, i16::MAX as i64,
         |core| core.tunables.keepalive_seconds as i64, |core, n| core.tunables.keepalive_seconds = n as u64),
     ("timeout", 0, i32::MAX as i64,

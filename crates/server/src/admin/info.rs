@@ -129,6 +129,7 @@ fn clients(info: &mut Info<'_>) {
     info.put("client_recent_max_input_buffer", &clients.iter().map(|c| c.input_bytes().0).max().unwrap_or(0));
     info.put("client_recent_max_output_buffer", &clients.iter().map(|c| c.output_bytes()).max().unwrap_or(0));
     info.put("blocked_clients", &(core.node.session_stats().blocked_clients + paused));
+    info.put("tracking_clients", &core.node.tracking_stats().clients);
     info.put("pubsub_clients", &clients.iter().filter(|c| c.profile.is_subscribed).count());
 }
 
@@ -202,6 +203,11 @@ fn stats(info: &mut Info<'_>) {
     info.put("pubsub_channels", &sessions.pubsub_channels);
     info.put("pubsub_patterns", &sessions.pubsub_patterns);
     info.put("pubsubshard_channels", &sessions.pubsub_shard_channels);
+    let tracking = core.node.tracking_stats();
+    info.put("tracking_total_keys", &tracking.keys);
+    info.put("tracking_total_items", &tracking.items);
+    info.put("tracking_total_prefixes", &tracking.prefixes);
+    info.put("tracking_total_flushes", &tracking.flushes);
     info.put("total_error_replies", &counters.error_replies);
     info.put("client_query_buffer_limit_disconnections", &counters.input_limit_disconnections);
     info.put("client_output_buffer_limit_disconnections", &counters.output_limit_disconnections);

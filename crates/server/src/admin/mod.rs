@@ -16,6 +16,7 @@ mod operator;
 mod report;
 mod slow_log;
 mod statistics;
+mod tracking;
 
 use std::str::FromStr;
 
@@ -51,6 +52,7 @@ pub(crate) enum Outcome {
 /// Whether [`execute`] answers this command.
 pub(crate) fn answers(spec: &Spec) -> bool {
     (256..512).contains(&spec.id.0)
+        || matches!(spec.name, "client|tracking" | "client|getredir" | "client|trackinginfo")
         || matches!(spec.container(), Some("acl" | "sentinel"))
         || spec.name.ends_with("|help")
 }
@@ -93,6 +95,11 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
                 .unwrap_or_else(|error| Outcome::Reply(error.into()));
         }
         ("metrics", _) => Ok(verbatim(Box::new(core.report()).encode())),
+        ("client", "tracking") => {
+            return tracking::switch(core, id, command).unwrap_or_else(|error| Outcome::Reply(error.into()));
+        }
+        ("client", "getredir") => Ok(Value::Integer(tracking::redirect(core, id))),
+        ("client", "trackinginfo") => Ok(tracking::info(core, id)),
         ("client", subcommand) => clients::execute(core, id, subcommand, command),
         ("config", "get") => Ok(config::get(core, id, command)),
         ("config", "set") => match config::set(core, id, command) {

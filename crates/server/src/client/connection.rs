@@ -18,6 +18,7 @@ use tokio::task::AbortHandle;
 
 use super::dispatch::FollowUp;
 use super::input::{Input, ReadBuffer, reparse};
+use super::invalidations::Held;
 use super::output::{self, Garbage, Output, reply_bytes};
 use super::rdb_transfer::{RdbTransfer, SyncOptions};
 use super::read_window::ReadWindow;
@@ -54,6 +55,8 @@ pub(crate) struct Profile {
     pub(crate) is_subscribed: bool,
     pub(crate) is_monitor: bool,
     pub(crate) sync_options: SyncOptions,
+    /// The connection that should get this one's invalidations was found closed.
+    pub(crate) is_redirect_broken: bool,
     pub(crate) no_evict: bool,
     pub(crate) reply_mode: ReplyMode,
     /// Present if, and only if, it came through the Sentinel port, which has no `RESET`.
@@ -130,6 +133,7 @@ pub(crate) struct Connection {
     last_output: BytesMut,
     pub(super) input: Input,
     pub(super) output: Output,
+    pub(super) invalidations: Held,
     pub(super) garbage: Garbage,
     pub(super) phase: Phase,
     /// A parsed command that waits for earlier replies or for the end of a pause.
@@ -189,6 +193,7 @@ impl Connection {
             last_output: BytesMut::new(),
             input,
             output: Output::default(),
+            invalidations: Held::default(),
             garbage: Garbage::new(),
             phase: Phase::Open,
             held: None,

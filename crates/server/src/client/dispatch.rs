@@ -90,7 +90,7 @@ fn classify(spec: &Spec) -> Class {
         "reset" => Class::Reset,
         "quit" => Class::Quit,
         "sync" => Class::Sync,
-        "set" | "once" => Class::Fast,
+        "set" | "once" | "client|caching" => Class::Fast,
         "wait" => Class::Blocking,
         name if name.ends_with("subscribe") => Class::Subscription,
         _ if admin::answers(spec) => Class::Server,
@@ -476,6 +476,14 @@ impl Core {
                     finish_select(&mut self.world.clients.current(id).profile, database_of(&command), reply);
                 }
                 Class::Subscription => self.refresh_subscribed(id),
+                _ if command.spec().name == "client|tracking" => {
+                    // The transaction does not wait for the leaders, and its reads have run already.
+                    let outcome = self.execute_timed(id, &command);
+                    replies.push(if let Outcome::Reply(value) = outcome { value } else { Value::ok() });
+                    if from_node.len() > 0 {
+                        self.node.invalidate_cache(id, self.context, &mut self.world);
+                    }
+                }
                 _ => match self.execute_timed(id, &command) {
                     Outcome::Reply(value) => replies.push(value),
                     Outcome::Delegate(_) => unreachable!("such commands are not allowed in a transaction"),

@@ -5,6 +5,7 @@ mod connection;
 mod dispatch;
 mod input;
 mod intake;
+mod invalidations;
 mod large_command;
 mod number;
 mod output;

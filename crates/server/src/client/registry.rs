@@ -194,9 +194,13 @@ impl Clients {
         if self.statistics.count_completion(request.id, elapsed_ns, has_failed) {
             self.statistics.slow_log.record(&loggable_text(&request), elapsed_ns, connection);
         }
+        let has_invalidations = !connection.invalidations.is_empty();
         // A blocking command that was queued behind this one could not be cancelled until now.
         if connection.is_in_blocking_command() {
             self.schedule(id);
+        }
+        if has_invalidations {
+            self.release_invalidations(id);
         }
         self.touch(id);
     }

@@ -115,6 +115,10 @@ impl NodeIo for World {
         self.push_to_client(session, value);
     }
 
+    fn invalidate(&mut self, session: SessionId, invalidation: internal::Invalidation) {
+        self.clients.invalidate(session, invalidation, self.subscriber_output_bytes);
+    }
+
     fn disconnect(&mut self, session: SessionId, reason: Value) {
         self.clients.disconnect(session, reason);
     }

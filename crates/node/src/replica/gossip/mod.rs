@@ -333,6 +333,10 @@ impl OwnState for GossipAdapter {
         chunk
     }
 
+    fn with_store(&mut self, work: &mut dyn FnMut(&mut Store)) {
+        self.host.protocol_mut().maintain(|state| work(&mut state.0));
+    }
+
     fn keys(&self) -> u64 {
         self.store().key_count() as u64
     }

@@ -104,6 +104,14 @@ fn submit<T: Send + 'static>(
     (job, Replica::overdue_ns(cost_ns, &Env { shared: fx.shared, io: fx.io, context: fx.context }))
 }
 
+/// Executes a command as the cause of its changes.
+fn execute(store: &mut Store, id: RequestId, command: &Command, origin: Origin) -> (Value, Delta) {
+    store.changed_keys().attribute(Some(id.0));
+    let result = store.execute(command, origin);
+    store.changed_keys().attribute(None);
+    result
+}
+
 fn read(mut store: Store, command: &Command, writer: Writer, wall_ms: u64) -> Value {
     let Some(mut listing) = KeyListing::new(&store, command, wall_ms) else {
         return store.execute(command, origin(writer, wall_ms)).0;
@@ -156,11 +164,11 @@ impl GossipAdapter {
         let cost_ns = self.store().cost_ns(command, fx.context.wall_ms);
         let acked = (self.host.protocol().config().acks > 0).then_some(id);
         let started = if fx.shared.jobs.admit_inline(cost_ns) {
-            let executed = self.mutate(acked, fx, |store, origin| store.execute(command, origin));
+            let executed = self.mutate(acked, fx, |store, origin| execute(store, id, command, origin));
             executed.map(|executed| self.answer(id, acked.is_some(), executed, fx))
         } else if command.spec().is_write() {
             let command = command.clone();
-            let change = move |store: &mut Store, origin| store.execute(&command, origin);
+            let change = move |store: &mut Store, origin| execute(store, id, &command, origin);
             self.mutate_in_job(acked, cost_ns, fx, change, move |adapter, executed, fx| {
                 adapter.answer(id, acked.is_some(), executed, fx)
             })

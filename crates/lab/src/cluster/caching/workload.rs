@@ -1,0 +1,77 @@
+//! The keyspaces, and the commands of the writers and the administrator.
+
+use keypact_simulator::{MILLISECOND_NS, Random};
+
+/// A new key comes into use this often in each keyspace,
+const KEY_GAP_NS: u64 = 250 * MILLISECOND_NS;
+/// and the newest so many are written.
+const WRITTEN_KEYS: u64 = 2;
+
+/// Each with whether a leader answers its reads.
+const REPLICATIONS: [(&str, bool); 9] = [
+    ("raft", true),
+    ("raft READS stale", false),
+    ("chain READS tail", false),
+    ("chain READS any", false),
+    ("leader-follower ACKS 1", true),
+    ("leader-follower ACKS 0", false),
+    ("leader-follower ACKS 0 READS stale", false),
+    ("gossip", false),
+    ("gossip REPLICAS 2", false),
+];
+
+#[derive(Debug)]
+pub(super) struct Keyspace {
+    pub(super) name: String,
+    options: String,
+    pub(super) is_read_at_leader: bool,
+    /// Whether it may be missing.
+    pub(super) must_be_created: bool,
+}
+
+impl Keyspace {
+    pub(super) fn draw(number: usize, random: &mut Random) -> Keyspace {
+        let (replication, is_read_at_leader) = random.pick(&REPLICATIONS);
+        let layouts = ["hash", "hash PARTITIONS 2", "range"];
+        let layout = random.pick(&layouts[..if replication.starts_with("gossip") { 2 } else { 3 }]);
+        let options = format!("REPLICATION {replication} PARTITIONING {layout}");
+        Keyspace { name: format!("s{number}"), options, is_read_at_leader, must_be_created: true }
+    }
+
+    pub(super) fn create(&self) -> String {
+        format!("KEYSPACE CREATE {} {}", self.name, self.options)
+    }
+
+    /// One of the newest `count` keys.
+    pub(super) fn recent_key(&self, count: u64, now_ns: u64, random: &mut Random) -> String {
+        format!("{}:k{:03}", self.name, (now_ns / KEY_GAP_NS).saturating_sub(random.below(count)))
+    }
+
+    /// A write of a value that no other has, and its keys.
+    pub(super) fn write(&self, value: u64, now_ns: u64, random: &mut Random) -> (String, [String; 2]) {
+        let [key, other] = [(); 2].map(|()| self.recent_key(WRITTEN_KEYS, now_ns, random));
+        let command = match random.below(8) {
+            0 => format!("DEL {key}"),
+            1 => format!("SET {key} {value} PX {}", random.between(100, 900)),
+            2 => format!("EVAL return(redis.call(unpack(ARGV))) 1 {key} SET {key} {value}"),
+            3 => format!("MSET {key} {value} {other} {value}"),
+            _ => format!("SET {key} {value}"),
+        };
+        (command, [key, other])
+    }
+
+    /// A change that may be refused.
+    pub(super) fn change(&mut self, nodes: u64, now_ns: u64, random: &mut Random) -> String {
+        let (name, [from, to]) = (&self.name, [(); 2].map(|()| random.between(1, nodes)));
+        match random.below(12) {
+            0 => "FLUSHALL".to_owned(),
+            1 => {
+                self.must_be_created = true;
+                format!("KEYSPACE DROP {name}")
+            }
+            2..=4 => format!("KEYSPACE SPLIT {name} {}", self.recent_key(WRITTEN_KEYS, now_ns, random)),
+            5..=8 => format!("KEYSPACE FAILOVER {name}"),
+            _ => format!("KEYSPACE MOVE {name} 0 {from} {to}"),
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! What a tracking client is told.
+
+use bytes::Bytes;
+use keypact_resp::Value;
+
+use crate::SessionId;
+
+/// The connection that gets another one's invalidations.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Redirect {
+    /// Its `CLIENT ID`.
+    pub id: i64,
+    /// The connection.
+    pub session: SessionId,
+}
+
+/// Keys that a client must drop from its cache.
+#[derive(Clone, Debug)]
+pub struct Invalidation {
+    /// `None` stands for all keys.
+    pub keys: Option<Vec<Bytes>>,
+    /// Where the client wants it.
+    pub redirect: Option<Redirect>,
+    /// The keys matched a prefix, so the client's user may have no right to know of them.
+    pub is_broadcast: bool,
+}
+
+impl Invalidation {
+    /// A push message of `header` and the keys.
+    pub fn into_push(self, header: &[&'static str]) -> Value {
+        let keys =
+            self.keys.map_or(Value::Null, |keys| Value::Array(keys.into_iter().map(Value::Bulk).collect()));
+        Value::Push(
+            header
+                .iter()
+                .map(|word| Value::Bulk(Bytes::from_static(word.as_bytes())))
+                .chain([keys])
+                .collect(),
+        )
+    }
+}

@@ -1,0 +1,31 @@
+//! Keeps tracking clients from caching a value whose replacement may have been reported already.
+
+use keypact_protocol::NodeId;
+
+use super::Stream;
+use crate::catalog::ReadPolicy;
+use crate::env::Env;
+use crate::notices::{Module, Notice};
+use crate::router::queue::{Queue, Request};
+
+impl Stream {
+    /// Called when a read is forwarded to `target`. `tail` is a chain's tail if the connection wants a strong read.
+    pub(super) fn check_source(
+        &self,
+        request: &Request,
+        target: NodeId,
+        tail: Option<NodeId>,
+        queue: &Queue,
+        env: &mut Env<'_>,
+    ) {
+        let (group, session) = (self.group, queue.session);
+        let policy = env.shared.catalog.group(group).map(|descriptor| descriptor.policy.reads);
+        let is_strong = tail == Some(target) && policy != Some(ReadPolicy::Stale);
+        if !is_strong && !env.shared.feeds.sources.contains(&(group, target)) {
+            env.notify(
+                Module::Session,
+                Notice::UnreportedRead { session, group, command: request.command.clone() },
+            );
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! This node's subscription to the changes of all nodes: which groups are reported, and where reports may have been missed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_protocol::{Bug, GroupId, NodeId};
+
+use crate::Member;
+use crate::catalog::{Feature, Replication};
+use crate::env::MS;
+use crate::services::Services;
+use crate::session::DATABASES;
+use crate::wire::session::Message;
+use crate::wire::tracking::{Event, Report};
+
+/// A stream that is silent for this long is broken.
+const SILENCE_NS: u64 = 2_000 * MS;
+
+struct Stream {
+    subscription: u64,
+    /// The sender's number, from its first report.
+    feed: Option<u64>,
+    next_sequence: u64,
+    heard_ns: u64,
+}
+
+/// What caches can no longer be trusted for.
+#[derive(Default)]
+pub(super) struct Losses {
+    pub(super) groups: BTreeSet<GroupId>,
+    /// Databases whose keys are routed differently now.
+    pub(super) databases: BTreeSet<u8>,
+    pub(super) is_total: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Subscription {
+    streams: BTreeMap<NodeId, Stream>,
+    opened: u64,
+    /// Whether a majority of the catalog's voters reports. If not, a leader that does may have been replaced without knowing it.
+    has_quorum: bool,
+    /// The groups of each database, and the catalog's revision when they were read.
+    routes: (Vec<Vec<GroupId>>, u64),
+    pub(super) losses: Option<Losses>,
+}
+
+fn routes(cx: &Services<'_>) -> (Vec<Vec<GroupId>>, u64) {
+    let groups = (0..DATABASES as u8).map(|database| cx.catalog().database_groups(database).to_vec());
+    (groups.collect(), cx.catalog().revision())
+}
+
+impl Subscription {
+    pub(super) fn start(&mut self, cx: &mut Services<'_>) {
+        cx.feeds_mut().is_subscribed = true;
+        self.routes = routes(cx);
+        self.renew(cx);
+    }
+
+    /// The other nodes stop reporting when their leases end.
+    pub(super) fn stop(&mut self, cx: &mut Services<'_>) {
+        *self = Subscription { opened: self.opened, ..Subscription::default() };
+        cx.feeds_mut().is_subscribed = false;
+        cx.feeds_mut().sources.clear();
+        cx.expire_feeds(Some(cx.id()));
+    }
+
+    /// Whether this node hears of every change in the group.
+    pub(super) fn covers(&self, cx: &Services<'_>, group: GroupId) -> bool {
+        let is_gossip =
+            || cx.catalog().group(group).is_some_and(|it| it.policy.replication == Replication::Gossip);
+        cx.feeds().source_of(group).is_some() && (self.has_quorum || is_gossip())
+    }
+
+    pub(super) fn covers_all(&self, cx: &Services<'_>) -> bool {
+        self.routes.0.iter().flatten().all(|group| self.covers(cx, *group))
+    }
+
+    /// Breaks silent streams, and asks every node for a heartbeat or a new stream.
+    pub(super) fn renew(&mut self, cx: &mut Services<'_>) {
+        let is_silent = |stream: &Stream| stream.feed.is_some() && cx.now_ns() > stream.heard_ns + SILENCE_NS;
+        let silent = self.streams.iter().filter(|(node, stream)| **node != cx.id() && is_silent(stream));
+        for node in silent.map(|(node, _)| *node).collect::<Vec<_>>() {
+            self.break_stream(cx, node);
+        }
+        if cx.catalog().supports(Feature::Tracking) {
+            let peers = cx.roster().nodes().iter().map(Member::node_id).filter(|node| cx.is_reachable(*node));
+            for node in peers.chain([cx.id()]).collect::<Vec<_>>() {
+                self.subscribe(cx, node);
+            }
+        }
+    }
+
+    fn subscribe(&mut self, cx: &mut Services<'_>, node: NodeId) {
+        let stream = self.streams.entry(node).or_insert_with(|| {
+            self.opened += 1;
+            Stream {
+                subscription: cx.boot_id().wrapping_add(self.opened),
+                feed: None,
+                next_sequence: 0,
+                heard_ns: 0,
+            }
+        });
+        match node == cx.id() {
+            // At once, so that the lease cannot lapse while the node is paused.
+            true => cx.renew_feed(node, stream.subscription),
+            false => Message::Subscribe { id: stream.subscription }.send(cx, &[node], None),
+        }
+    }
+
+    pub(super) fn break_stream(&mut self, cx: &mut Services<'_>, node: NodeId) {
+        if self.streams.remove(&node).is_none() {
+            return;
+        }
+        let lost: Vec<_> = cx.feeds_mut().sources.extract_if(.., |(_, source)| *source == node).collect();
+        lost.into_iter().for_each(|(group, _)| self.lose(group));
+        self.count_quorum(cx);
+    }
+
+    fn lose(&mut self, group: GroupId) {
+        if !Bug::CacheKeptAfterFailover.is_planted() {
+            self.losses.get_or_insert_default().groups.insert(group);
+        }
+    }
+
+    fn count_quorum(&mut self, cx: &Services<'_>) {
+        let voters =
+            || cx.roster().nodes().iter().map(Member::node_id).filter(|node| cx.catalog().is_voter(*node));
+        let is_reporting = |node: &NodeId| self.streams.get(node).is_some_and(|stream| stream.feed.is_some());
+        let has_quorum =
+            2 * voters().filter(is_reporting).count() > voters().count() || voters().next().is_none();
+        if core::mem::replace(&mut self.has_quorum, has_quorum) != has_quorum {
+            let doubted = cx.feeds().sources.iter().map(|(group, _)| *group).filter(|group| {
+                cx.catalog().group(*group).is_none_or(|it| it.policy.replication != Replication::Gossip)
+            });
+            doubted.for_each(|group| self.lose(group));
+        }
+    }
+
+    /// Takes a report, and returns its event if that is about keys.
+    pub(super) fn receive(&mut self, cx: &mut Services<'_>, from: NodeId, report: Report) -> Option<Event> {
+        let stream =
+            self.streams.get_mut(&from).filter(|it| it.subscription == report.stream.subscription)?;
+        let is_same = *stream.feed.get_or_insert(report.stream.feed) == report.stream.feed;
+        if is_same && report.sequence < stream.next_sequence {
+            return None;
+        }
+        if !is_same || report.sequence > stream.next_sequence {
+            self.break_stream(cx, from);
+            self.subscribe(cx, from);
+            return None;
+        }
+        (stream.next_sequence, stream.heard_ns) = (report.sequence + 1, cx.now_ns());
+        let group = GroupId(report.group);
+        match report.event {
+            Event::Heartbeat if report.sequence == 0 => self.count_quorum(cx),
+            Event::Heartbeat => {}
+            // The new source has applied changes that the old one may never report.
+            Event::Begin => {
+                cx.feeds_mut().sources.insert((group, from));
+                cx.learn_leader(group, from, Some(from));
+                self.lose(group);
+            }
+            Event::End => {
+                cx.feeds_mut().sources.remove(&(group, from));
+                self.lose(group);
+            }
+            Event::Unknown => self.losses.get_or_insert_default().groups.extend([group]),
+            Event::Flushed => self.losses.get_or_insert_default().is_total = true,
+            event @ (Event::Changed(_) | Event::Read { .. }) => return Some(event),
+        }
+        None
+    }
+
+    /// After a split, or when a keyspace is created or dropped, a key may be in another group than the one it was read from.
+    pub(super) fn follow_catalog(&mut self, cx: &mut Services<'_>) {
+        self.count_quorum(cx);
+        if self.routes.1 != cx.catalog().revision() {
+            let (before, _) = core::mem::replace(&mut self.routes, routes(cx));
+            for (database, _) in
+                (0..).zip(before.iter().zip(&self.routes.0)).filter(|(_, (old, new))| old != new)
+            {
+                self.losses.get_or_insert_default().databases.insert(database);
+            }
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Which connections may have cached which keys. As in Redis, a key's name stands for that key in every database.
+//!
+//! Both tables are trees, because growing a large hash table would stall the main thread.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use crate::SessionId;
+
+/// The table's memory limit, whatever its limit on keys.
+const BYTES_MAX: usize = 256 << 20;
+/// What a key takes besides its name, including its share of the tree.
+const KEY_BYTES: usize = 112;
+
+/// Sorted.
+type Readers = SmallVec<[SessionId; 2]>;
+
+/// The keys that were read since they last changed. Closed connections are removed lazily.
+#[derive(Default)]
+pub(super) struct KeyTable {
+    keys: BTreeMap<Bytes, Readers>,
+    /// The number of pairs of key and connection.
+    items: usize,
+    name_bytes: usize,
+    /// The last key that was evicted. Eviction goes round, so that it does not hit the same keys each time.
+    cursor: Bytes,
+}
+
+impl KeyTable {
+    pub(super) fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub(super) fn items(&self) -> usize {
+        self.items
+    }
+
+    pub(super) fn insert(&mut self, key: &[u8], session: SessionId, is_open: impl Fn(SessionId) -> bool) {
+        let Some(readers) = self.keys.get_mut(key) else {
+            self.keys.insert(Bytes::copy_from_slice(key), Readers::from_slice(&[session]));
+            (self.items, self.name_bytes) = (self.items + 1, self.name_bytes + key.len());
+            return;
+        };
+        if readers.binary_search(&session).is_ok() {
+            return;
+        }
+        self.items -= readers.len();
+        if readers.len() == readers.capacity() {
+            readers.retain(|reader| is_open(*reader));
+            // The next pass over them is as far away as it is long.
+            readers.reserve(readers.len());
+        }
+        readers.insert(readers.partition_point(|reader| *reader < session), session);
+        self.items += readers.len();
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<(Bytes, Readers)> {
+        let (key, readers) = self.keys.remove_entry(key)?;
+        (self.items, self.name_bytes) = (self.items - readers.len(), self.name_bytes - key.len());
+        Some((key, readers))
+    }
+
+    /// A `keys_max` of 0 means no limit on keys.
+    pub(super) fn is_over_limit(&self, keys_max: usize) -> bool {
+        let bytes = self.name_bytes + self.len() * KEY_BYTES + self.items * size_of::<SessionId>();
+        (keys_max > 0 && self.len() > keys_max) || bytes > BYTES_MAX
+    }
+
+    pub(super) fn evict(&mut self) -> Option<(Bytes, Readers)> {
+        let after = self.keys.range::<[u8], _>((Bound::Excluded(&self.cursor[..]), Bound::Unbounded));
+        self.cursor = after.chain(&self.keys).next()?.0.clone();
+        self.remove(&self.cursor.clone())
+    }
+}
+
+/// The prefixes of `BCAST` connections.
+#[derive(Default)]
+pub(super) struct PrefixTable {
+    prefixes: BTreeMap<Bytes, BTreeSet<SessionId>>,
+    /// How many prefixes there are of each length.
+    lengths: BTreeMap<usize, usize>,
+}
+
+impl PrefixTable {
+    pub(super) fn len(&self) -> usize {
+        self.prefixes.len()
+    }
+
+    pub(super) fn insert(&mut self, prefix: &Bytes, session: SessionId) {
+        let sessions = self.prefixes.entry(prefix.clone()).or_default();
+        if sessions.is_empty() {
+            *self.lengths.entry(prefix.len()).or_default() += 1;
+        }
+        sessions.insert(session);
+    }
+
+    pub(super) fn remove(&mut self, prefix: &Bytes, session: SessionId) {
+        let sessions = self.prefixes.get_mut(prefix).expect("a connection's prefixes are in the table");
+        sessions.remove(&session);
+        if sessions.is_empty() {
+            self.prefixes.remove(prefix);
+            let count = self.lengths.remove(&prefix.len()).expect("each prefix is counted");
+            self.lengths.extend((count > 1).then_some((prefix.len(), count - 1)));
+        }
+    }
+
+    /// The prefixes of a key, each with its connections.
+    pub(super) fn matches(&self, key: &[u8]) -> impl Iterator<Item = (&Bytes, &BTreeSet<SessionId>)> {
+        self.lengths
+            .range(..=key.len())
+            .filter_map(move |(length, _)| self.prefixes.get_key_value(&key[..*length]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closed_connections_do_not_pile_up_under_a_key_that_never_changes() {
+        let mut table = KeyTable::default();
+        for session in 1..1_000 {
+            table.insert(b"key", SessionId(session), |reader| reader.0 == 1);
+        }
+        assert!(table.items() <= 4, "{} items", table.items());
+        assert!(table.remove(b"key").is_some_and(|(_, readers)| readers.contains(&SessionId(1))));
+        assert_eq!((table.len(), table.items(), table.name_bytes), (0, 0, 0));
+    }
+
+    #[test]
+    fn eviction_goes_round() {
+        let mut table = KeyTable::default();
+        [b"a", b"b", b"c"].into_iter().for_each(|key| table.insert(key, SessionId(1), |_| true));
+        let mut evicted = Vec::new();
+        for _ in 0..4 {
+            let (key, _) = table.evict().unwrap();
+            table.insert(&key, SessionId(1), |_| true);
+            evicted.extend_from_slice(&key);
+        }
+        assert_eq!(evicted, b"abca");
+    }
+}

@@ -1,0 +1,43 @@
+//! The messages by which a node with tracking clients learns of changed keys. They need `Feature::Tracking`.
+
+use serde::{Deserialize, Serialize};
+
+/// The ids of a client's node and session.
+pub(crate) type Writer = (u64, u64);
+
+/// Identifies a stream of reports. Each side draws its number, so a restart of either begins another stream.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct StreamId {
+    pub(crate) subscription: u64,
+    pub(crate) feed: u64,
+}
+
+/// What a replica tells a subscribed node about its group. New variants go at the end.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Event {
+    /// Concerns no group.
+    Heartbeat,
+    /// From now on the sender reports every change of the group.
+    Begin,
+    End,
+    /// Each key with the client that changed it, if that is known.
+    Changed(Vec<(Vec<u8>, Option<Writer>)>),
+    /// Any key of the group may have changed.
+    Unknown,
+    /// `FLUSHDB` or `FLUSHALL` removed its keys.
+    Flushed,
+    /// A script of one of the subscriber's clients has read these keys.
+    Read {
+        session: u64,
+        keys: Vec<Vec<u8>>,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) stream: StreamId,
+    /// Counts the stream's reports from 0, so that a lost one is noticed.
+    pub(crate) sequence: u64,
+    pub(crate) group: u64,
+    pub(crate) event: Event,
+}

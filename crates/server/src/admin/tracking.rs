@@ -1,0 +1,43 @@
+//! `CLIENT TRACKING`, `GETREDIR` and `TRACKINGINFO`. The node keeps the state, and answers `CLIENT CACHING` so that it can be pipelined.
+
+use keypact_data::Command;
+use keypact_node::SessionId;
+use keypact_node::internal::TrackingOptions;
+use keypact_resp::{ErrorReply, Value};
+
+use super::Outcome;
+use crate::runtime::Core;
+
+pub(super) fn switch(core: &mut Core, id: SessionId, command: &Command) -> Result<Outcome, ErrorReply> {
+    let find = |wanted| core.world.clients.iter().find(|c| c.number.cast_signed() == wanted).map(|c| c.id);
+    let options = TrackingOptions::parse(command, &find)?;
+    let must_wait = core.node.set_tracking(id, options, core.context, &mut core.world)?;
+    core.world.clients.current(id).profile.is_redirect_broken = false;
+    Ok(if must_wait { Outcome::Delegate(command.clone()) } else { Outcome::Reply(Value::ok()) })
+}
+
+/// The id of the client that gets the invalidations; 0 for the connection itself, and -1 without tracking.
+pub(super) fn redirect(core: &Core, id: SessionId) -> i64 {
+    core.node.tracking(id).map_or(-1, |(options, _)| options.redirect.map_or(0, |redirect| redirect.id))
+}
+
+pub(super) fn info(core: &Core, id: SessionId) -> Value {
+    let (tracking, off) = (core.node.tracking(id), TrackingOptions::default());
+    let (options, is_marked) = tracking.unwrap_or((&off, false));
+    let flags = [
+        (if tracking.is_some() { "on" } else { "off" }, true),
+        ("bcast", options.is_broadcast),
+        ("optin", options.is_opt_in),
+        ("caching-yes", options.is_opt_in && is_marked),
+        ("optout", options.is_opt_out),
+        ("caching-no", options.is_opt_out && is_marked),
+        ("noloop", options.skips_own_writes),
+        ("broken_redirect", core.world.clients.get(id).is_some_and(|c| c.profile.is_redirect_broken)),
+    ];
+    let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| Value::bulk(flag));
+    Value::Map(vec![
+        (Value::bulk("flags"), Value::Set(flags.collect())),
+        (Value::bulk("redirect"), Value::Integer(redirect(core, id))),
+        (Value::bulk("prefixes"), Value::Array(options.prefixes.iter().cloned().map(Value::Bulk).collect())),
+    ])
+}

@@ -1,0 +1,114 @@
+//! Delivers invalidations to tracking clients.
+//!
+//! Invariant: an invalidation follows the replies to all commands that were in flight when it arrived, except a blocking one. A client
+//! would otherwise drop the key first, and then cache the old value for good.
+
+use std::collections::VecDeque;
+
+use keypact_node::SessionId;
+use keypact_node::internal::Invalidation;
+use keypact_resp::{Value, Version};
+
+use super::Clients;
+
+/// The channel on which a RESP2 connection gets the invalidations that are redirected to it.
+const CHANNEL: &str = "__redis__:invalidate";
+/// More than this for one connection are replaced by one invalidation of everything.
+const HELD_BYTES_MAX: usize = 8 << 20;
+
+/// Invalidations that wait for replies.
+#[derive(Default)]
+pub(super) struct Held {
+    /// Each with the number of the first command whose reply it need not wait for.
+    queue: VecDeque<(u64, Invalidation)>,
+    bytes: usize,
+    /// The limit on unread output that came with the last one.
+    limit_bytes: usize,
+}
+
+fn bytes_of(invalidation: &Invalidation) -> usize {
+    let keys = invalidation.keys.iter().flatten();
+    size_of::<Invalidation>() + keys.map(|key| size_of_val(key) + key.len()).sum::<usize>()
+}
+
+impl Held {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    fn push(&mut self, until: u64, mut invalidation: Invalidation) {
+        if self.bytes + bytes_of(&invalidation) > HELD_BYTES_MAX {
+            (self.queue, self.bytes, invalidation.keys) = (VecDeque::new(), 0, None);
+        }
+        self.bytes += bytes_of(&invalidation);
+        self.queue.push_back((until, invalidation));
+    }
+
+    fn pop(&mut self, first_unanswered: Option<u64>) -> Option<Invalidation> {
+        let (_, invalidation) =
+            self.queue.pop_front_if(|(until, _)| first_unanswered.is_none_or(|first| *until <= first))?;
+        self.bytes -= bytes_of(&invalidation);
+        Some(invalidation)
+    }
+}
+
+impl Clients {
+    /// Sends or holds an invalidation. Its receiver is disconnected if `limit_bytes` are unread.
+    pub(crate) fn invalidate(&mut self, id: SessionId, mut invalidation: Invalidation, limit_bytes: usize) {
+        let Some(connection) = self.get_mut(id) else { return };
+        connection.invalidations.limit_bytes = limit_bytes;
+        if let Some(keys) = &mut invalidation.keys
+            && invalidation.is_broadcast
+            && connection.profile.is_restricted
+        {
+            let permissions = connection.profile.account.as_ref().map(|account| account.user.permissions());
+            keys.retain(|key| permissions.is_some_and(|permissions| permissions.allows_reading(key)));
+            if keys.is_empty() {
+                return;
+            }
+        }
+        let awaited = connection.in_flight() - usize::from(connection.is_in_blocking_command());
+        match connection.first_unanswered().filter(|_| awaited > 0) {
+            Some(first) => connection.invalidations.push(first + awaited as u64, invalidation),
+            None => self.send_invalidation(id, invalidation, limit_bytes),
+        }
+    }
+
+    /// Sends the invalidations whose replies have left.
+    pub(super) fn release_invalidations(&mut self, id: SessionId) {
+        while let Some(connection) = self.get_mut(id)
+            && let first = connection.first_unanswered()
+            && let Some(invalidation) = connection.invalidations.pop(first)
+        {
+            let limit_bytes = connection.invalidations.limit_bytes;
+            self.send_invalidation(id, invalidation, limit_bytes);
+        }
+    }
+
+    fn send_invalidation(&mut self, id: SessionId, invalidation: Invalidation, limit_bytes: usize) {
+        let redirect = invalidation.redirect;
+        let target = redirect.map_or(id, |redirect| redirect.session);
+        match (
+            self.get(target).map(|connection| (connection.profile.version, connection.profile.is_subscribed)),
+            redirect,
+        ) {
+            (Some((Version::Resp3, _)), _) => {
+                self.push(target, invalidation.into_push(&["invalidate"]), limit_bytes)
+            }
+            (Some((_, true)), Some(_)) => {
+                self.push(target, invalidation.into_push(&["message", CHANNEL]), limit_bytes)
+            }
+            (None, Some(redirect)) => {
+                let profile = &mut self.current(id).profile;
+                profile.is_redirect_broken = true;
+                if profile.version == Version::Resp3 {
+                    let message = vec![Value::bulk("tracking-redir-broken"), Value::Integer(redirect.id)];
+                    self.push(id, Value::Push(message), limit_bytes);
+                }
+            }
+            // RESP2 has no other way to carry it.
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,302 @@
+"""`CLIENT TRACKING`: the same messages as Valkey's, and no stale cache when the cluster changes."""
+
+import os
+import subprocess
+from contextlib import ExitStack
+
+import pytest
+import redis
+from harness import Connection, Error, encode, wait_for
+from ports import free_port
+from redis.cache import CacheConfig
+
+VALKEY = os.environ.get("KEYPACT_VALKEY_BIN", "valkey-server")
+EVERYTHING = None
+
+
+class Push(list):
+    pass
+
+
+class Client(Connection):
+    """A RESP3 connection that collects the pushes between its replies."""
+
+    def __init__(self, address, *tracking, protocol=3):
+        super().__init__(*address)
+        self.pushes = []
+        self("HELLO", protocol)
+        assert not tracking or self("CLIENT", "TRACKING", *tracking) == "OK"
+
+    def read_any(self):
+        kind = self.input.peek(1)[:1]
+        if not kind or kind not in b">~%*_=":
+            return super().read()
+        line = self.input.readline()
+        count = -1 if kind == b"_" else int(line[1:])
+        if count < 0:
+            return None
+        if kind == b"=":
+            return self.input.read(count + 2)[4:-2]
+        items = [self.read_any() for _ in range(count * (2 if kind == b"%" else 1))]
+        return Push(items) if kind == b">" else items
+
+    def read(self):
+        while isinstance(value := self.read_any(), Push):
+            self.pushes.append(value)
+        return value
+
+    def invalidated(self):
+        """The keys that were invalidated since the last call."""
+        self("PING")
+        pushes, self.pushes = self.pushes, []
+        return [key and key.decode() for _, keys in pushes for key in keys or [EVERYTHING]]
+
+    def cache(self, key):
+        """Reads a key until the reply may be cached."""
+
+        def is_cached():
+            self.invalidated()
+            return not isinstance(self("GET", key), Error) and not self.invalidated()
+
+        wait_for(is_cached, f"{key} to be cached")
+
+    def wait_for_invalidation(self, key):
+        wait_for(lambda: {key, EVERYTHING} & set(self.invalidated()), f"the invalidation of {key}")
+
+
+@pytest.fixture
+def connect():
+    with ExitStack() as cleanup:
+        yield lambda node, *args, **options: cleanup.enter_context(Client((node.host, node.port), *args, **options))
+
+
+@pytest.fixture(scope="module")
+def valkey(tmp_path_factory):
+    class Server:
+        host, port = "127.0.0.1", free_port()
+
+    command = [VALKEY, "--bind", Server.host, "--port", str(Server.port), "--save", "", "--logfile", "log"]
+    with subprocess.Popen(command, cwd=tmp_path_factory.mktemp("valkey")) as process:
+        try:
+            wait_for(lambda: Connection(Server.host, Server.port), "Valkey").close()
+            yield Server
+        finally:
+            process.kill()
+
+
+# `a` tracks, `b` writes and `s` is subscribed with RESP2. `$s` is a connection's id.
+SCRIPTS = {
+    "default": """a CLIENT TRACKING ON; a GET k; a HGETALL h; a MGET m n; b SET k 1; b SET k 2; b HSET h f v; b SET other 1;
+        b MSET m 1 n 2; a GET k; a INCR k; a GETSET k 1; b DEL k; a EXISTS k; b DEL k; a CLIENT TRACKING OFF; b SET k 1""",
+    "flush": "a CLIENT TRACKING ON; a GET k; b FLUSHALL; b SET k 1; a GET k; b FLUSHDB; b FLUSHDB",
+    "bcast": """a CLIENT TRACKING ON BCAST PREFIX a: PREFIX b:; b MSET a:1 1 a:2 2 c:1 3; b INCR b:1; a INCR b:1;
+        a CLIENT TRACKING ON BCAST PREFIX c:; b DEL c:1; a CLIENT TRACKINGINFO; a CLIENT TRACKING OFF;
+        a CLIENT TRACKING ON BCAST; b SET any 1; a CLIENT TRACKINGINFO""",
+    "noloop": """a CLIENT TRACKING ON NOLOOP; a MGET k l m; a SET k 1; b SET l 1; a EVAL redis.call('set','m',1) 1 m;
+        a CLIENT TRACKING OFF; a CLIENT TRACKING ON BCAST NOLOOP; a SET k 2; b SET l 2; a MULTI; a INCR k; a EXEC""",
+    "optin": """a CLIENT TRACKING ON OPTIN; a GET k; a CLIENT CACHING YES; a CLIENT TRACKINGINFO; a GET l; a GET m;
+        b MSET k 1 l 1 m 1; a CLIENT CACHING YES; a MULTI; a GET k; a GET l; a EXEC; a GET m; b SET k 2; b SET l 2;
+        b SET m 2; a MULTI; a GET k; a CLIENT CACHING YES; a GET l; a EXEC; a GET m; b MSET k 3 l 3 m 3""",
+    "optout": "a CLIENT TRACKING ON OPTOUT; a GET k; a CLIENT CACHING NO; a GET l; a GET m; b SET k 1; b SET l 1; b SET m 1",
+    "scripts": """a CLIENT TRACKING ON; a EVAL redis.call('get','undeclared') 1 declared; b SET declared 1;
+        b SET undeclared 1; a EVAL redis.call('incr','k') 1 k; b INCR k; a EVAL_RO redis.call('get',KEYS[1]) 1 k;
+        b EVAL redis.call('incr','k') 1 k""",
+    "redirect": """a HELLO 2; a CLIENT TRACKING ON REDIRECT $s; a GET k; b SET k 1; b FLUSHALL; a CLIENT TRACKING OFF;
+        a CLIENT TRACKING ON REDIRECT $b BCAST; a SET k 2; a CLIENT TRACKING OFF; a CLIENT TRACKING ON; a GET k; b DEL k""",
+    "broken redirect": """a CLIENT TRACKING ON REDIRECT $s; a CLIENT GETREDIR; a GET k; b CLIENT KILL ID $s; b SET k 1;
+        a CLIENT TRACKINGINFO; a CLIENT TRACKING ON; a CLIENT TRACKINGINFO""",
+    "reset": "a CLIENT TRACKING ON; a GET k; a RESET; a HELLO 3; a CLIENT GETREDIR; a CLIENT TRACKINGINFO; b SET k 1",
+    "errors": """a CLIENT CACHING YES; a CLIENT TRACKING MAYBE; a CLIENT TRACKING ON PREFIX; a CLIENT TRACKING ON PREFIX a;
+        a CLIENT TRACKING ON REDIRECT x; a CLIENT TRACKING ON REDIRECT 999999; a CLIENT TRACKING ON OPTIN OPTOUT;
+        a CLIENT TRACKING ON REDIRECT $s REDIRECT $b; a CLIENT TRACKING ON BCAST OPTIN;
+        a CLIENT TRACKING ON BCAST PREFIX ab PREFIX x PREFIX a; a CLIENT TRACKING ON OPTIN; a CLIENT CACHING NO;
+        a CLIENT CACHING MAYBE; a CLIENT TRACKING ON OPTOUT; a CLIENT TRACKING ON BCAST; a CLIENT TRACKING OFF;
+        a CLIENT TRACKING ON BCAST PREFIX ab; a CLIENT CACHING YES; a CLIENT TRACKING ON BCAST PREFIX abc;
+        a CLIENT TRACKING ON""",
+}
+
+
+def transcript(script, server, connect):
+    """Each command with its reply, and with the pushes that have arrived when a later PING is answered."""
+    clients = {"a": connect(server), "b": connect(server), "s": connect(server, protocol=2)}
+    ids = {f"${name}": client("CLIENT", "ID") for name, client in clients.items()}
+    names = {number: name for name, number in ids.items()}
+    clients["b"]("FLUSHALL")
+    clients["s"]("SUBSCRIBE", "__redis__:invalidate")
+
+    def anonymous(value):
+        return [anonymous(item) for item in value] if isinstance(value, list) else names.get(value, value)
+
+    def received(client):
+        messages = [client("PING")]
+        while messages[-1][0] == b"message":
+            messages.append(client.read())
+        pushes, client.pushes = client.pushes, []
+        return anonymous(pushes + messages[:-1])
+
+    lines = []
+    for line in script.split(";"):
+        name, *words = line.split()
+        reply = clients[name](*[ids.get(word, word) for word in words])
+        reply = anonymous(reply) if words[-1] in ("GETREDIR", "TRACKINGINFO") else reply
+        lines.append((line.strip(), None if words[0] == "HELLO" else reply))
+        if "KILL" in words:
+            del clients["s"]
+        # A PING would be queued, or use up CLIENT CACHING.
+        if reply != "QUEUED" and words[0] != "MULTI" and not {"CACHING", "TRACKINGINFO"} & set(words):
+            lines.append({name: received(client) for name, client in clients.items()})
+    clients["a"]("RESET")
+    return lines
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_replies_and_messages_are_valkeys(shared_cluster, valkey, connect, name):
+    expected = transcript(SCRIPTS[name], valkey, connect)
+    for node in (shared_cluster.leader(), shared_cluster.followers()[0]):
+        connect(node, "ON").cache("warm")
+        assert transcript(SCRIPTS[name], node, connect) == expected, node
+
+
+def test_an_invalidation_follows_the_replies_in_flight_except_a_blocked_one(shared_cluster, connect):
+    node = shared_cluster.followers()[0]
+    client, writer = connect(node, "ON"), connect(node)
+    client.cache("order")
+    client.socket.sendall(b"".join(encode("GET", "order") + encode("INCR", "order") for _ in range(200)))
+    is_cached, replies = False, 0
+    while replies < 400 or is_cached:
+        is_push = isinstance(client.read_any(), Push)
+        is_cached = not is_push and (is_cached or replies % 2 == 0)
+        replies += not is_push
+    client.cache("order")
+    client.send("BLPOP", "nothing", 0)
+    wait_for(lambda: b"blocked_clients:1" in node("INFO", "clients"))
+    writer("INCR", "order")
+    assert client.read_any() == [b"invalidate", [b"order"]]
+    writer("RPUSH", "nothing", 1)
+    assert client.read_any() == [b"nothing", b"1"]
+
+
+def test_the_table_is_bounded_and_reported(shared_cluster, connect):
+    node = shared_cluster.followers()[1]
+    client, broadcast = connect(node, "ON"), connect(node, "ON", "BCAST", "PREFIX", "none:", "NOLOOP")
+    client.cache("bounded:0")
+    client("MGET", *[f"bounded:{n}" for n in range(3_000)])
+    info = node.client().info()
+    assert (info["tracking_clients"], info["tracking_total_prefixes"]) == (2, 1)
+    assert info["tracking_total_items"] >= info["tracking_total_keys"] >= 3_000
+    assert b" flags=t " in client("CLIENT", "INFO") and b" redir=0 " in client("CLIENT", "INFO")
+    assert b" flags=tB " in broadcast("CLIENT", "INFO")
+    assert node("CONFIG", "SET", "tracking-table-max-keys", 10) == "OK"
+    wait_for(lambda: node.client().info()["tracking_total_keys"] == 10)
+    client("MGET", *[f"more:{n}" for n in range(100)])
+    assert node.client().info()["tracking_total_keys"] == 10 and len(set(client.invalidated())) >= 3_090
+    assert node("CONFIG", "SET", "tracking-table-max-keys", 1_000_000) == "OK"
+    client.close()
+    broadcast.close()
+    wait_for(lambda: node.client().info()["tracking_total_keys"] == 0)
+
+
+def test_bcast_names_only_keys_that_the_user_may_read(shared_cluster, connect):
+    node = shared_cluster.leader()
+    assert node("ACL", "SETUSER", "narrow", "on", "nopass", "+@all", "%R~seen:*", "%W~written:*") == "OK"
+    client = connect(node)
+    wait_for(lambda: client("AUTH", "narrow", "any") == "OK")
+    assert client("CLIENT", "TRACKING", "ON", "BCAST") == "OK"
+    node("MSET", "seen:1", 1, "written:1", 1, "secret", 1)
+    assert client.invalidated() == ["seen:1"]
+
+
+@pytest.mark.parametrize(
+    "replication", ["raft", "raft READS stale", "chain", "leader-follower READS stale", "gossip", "gossip REPLICAS 2"]
+)
+def test_writes_and_expiry_at_any_node_invalidate_only_their_key(shared_cluster, connect, replication):
+    name, nodes = replication.replace(" ", "-").lower(), shared_cluster.nodes
+    assert nodes[0]("KEYSPACE", "CREATE", name, "REPLICATION", *replication.split()) == "OK"
+    wait_for(lambda: all(node("KEYSPACE", "INFO", name)[0] != "E" for node in nodes))
+    clients = [connect(node, "ON") for node in nodes]
+    for number, node in enumerate(nodes):
+        key = f"{name}:{number}"
+        for client in clients:
+            client.cache(key)
+        assert node("SET", key, 1) == "OK"
+        for client in clients:
+            client.wait_for_invalidation(key)
+    for client in clients:
+        client.cache(f"{name}:kept")
+    key = f"{name}:expiring"
+    assert nodes[0]("SET", key, 1, "PX", 400) == "OK"
+    cached = [client("GET", key) for client in clients]
+    seen = []
+
+    def is_fresh(at):
+        seen.extend(keys := clients[at].invalidated())
+        cached[at] = clients[at]("GET", key) if keys else cached[at]
+        return cached[at] is None
+
+    wait_for(lambda: all([is_fresh(at) for at in range(3)]), "the key to leave all caches")
+    assert f"{name}:kept" not in seen
+
+
+def test_eviction_splits_drops_and_new_databases_invalidate(shared_cluster, connect):
+    writer, client = shared_cluster.nodes[0], connect(shared_cluster.nodes[1], "ON")
+    assert writer("KEYSPACE", "CREATE", "small", "MAXMEMORY", "100kb", "EVICTION", "volatile-random") == "OK"
+    assert writer("KEYSPACE", "CREATE", "ranged", "PARTITIONING", "range") == "OK"
+    assert writer("SET", "small:victim", "v" * 60_000, "EX", 1_000) == writer("SET", "ranged:z", 1) == "OK"
+    wait_for(lambda: client("EXISTS", "small:victim", "ranged:z") == 2)
+    for key, commands in [
+        ("small:victim", [("SET", "small:large", "v" * 60_000)]),
+        ("ranged:z", [("KEYSPACE", "SPLIT", "ranged", "m"), ("SET", "ranged:z", 2)]),
+        ("ranged:z", [("KEYSPACE", "DROP", "ranged")]),
+    ]:
+        client.cache(key)
+        for command in commands:
+            wait_for(lambda command=command: not isinstance(writer(*command), Error), command[:2])
+        client.wait_for_invalidation(key)
+    assert client("SELECT", 7) == "OK"
+    client.cache("new")
+    other = connect(writer)
+    assert other("SELECT", 7) == other("SET", "new", 1) == "OK"
+    client.wait_for_invalidation("new")
+
+
+def test_a_cache_survives_a_lost_follower_but_not_a_lost_leader(cluster, connect):
+    leader, (near, far) = cluster.leader(), cluster.followers()
+    client = connect(near, "ON")
+    client.cache("k")
+    client("GET", "other")
+    far.kill()
+    assert leader("SET", "other", 1) == "OK"
+    seen = []
+    wait_for(lambda: seen.extend(client.invalidated()) or seen)
+    assert seen == ["other"]
+    far.start().wait_ready()
+    leader.lead()
+    client.cache("k")
+    leader.pause()
+    assert wait_for(client.invalidated)[0] is EVERYTHING
+    leader.resume()
+    client.cache("k")
+    wait_for(lambda: far("SET", "k", 1) == "OK")
+    client.wait_for_invalidation("k")
+
+
+def test_redis_pys_cache_follows_writes_through_a_failover(cluster, valkey):
+    def check(reader, writer, fail_over):
+        cached = redis.Redis(reader.host, reader.port, protocol=3, cache_config=CacheConfig())
+        plain, statistics = redis.Redis(writer.host, writer.port), redis.Redis(reader.host, reader.port)
+
+        def reads():
+            return statistics.info("commandstats").get("cmdstat_get", {}).get("calls")
+
+        def is_served_from_cache(value):
+            before = reads()
+            return [cached.get("page") for _ in range(10)] == [value] * 10 and reads() == before
+
+        for value, fault in [(b"1", None), (b"2", None), (b"3", fail_over), (b"4", None)]:
+            if fault:
+                fault()
+            wait_for(lambda value=value: plain.set("page", value))
+            wait_for(lambda value=value: is_served_from_cache(value), f"{value} to be cached")
+
+    check(valkey, valkey, None)
+    check(*cluster.followers(), cluster.leader().kill)
