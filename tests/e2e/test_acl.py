@@ -82,7 +82,7 @@ def test_replies_match_redis(node, reference):
         # Keypact also logs denied SORT patterns.
         assert [entry for entry in logs[0] if entry[7] not in (b"BY", b"GET")] == logs[1]
         assert re.fullmatch(b"[0-9a-f]{64}", ours("ACL", "GENPASS")) and len(ours("ACL", "GENPASS", 5)) == 2
-        always_refused = {b"move", b"swapdb"}
+        always_refused = {b"move"}
         common = set(ours("COMMAND", "LIST")) & set(reference("COMMAND", "LIST")) - always_refused
         differences = {
             (category, name)

@@ -79,6 +79,7 @@ struct File {
     #[serde(deserialize_with = "secret")]
     sentinel_password: Option<String>,
     sentinel_password_file: Option<PathBuf>,
+    cluster_clients: bool,
     #[serde(deserialize_with = "parsed")]
     default_keyspace: Option<Policy>,
     #[serde(deserialize_with = "parsed")]
@@ -263,6 +264,7 @@ impl File {
             read_secret(base, "sentinel_password", &self.sentinel_password, &self.sentinel_password_file)?;
         sentinel.address = self.sentinel;
         sentinel.names = self.sentinel_names.unwrap_or_else(|| sentinel.names.clone());
+        options.cluster_clients = self.cluster_clients;
         options.default_policy = self.default_keyspace;
         *first_start = FirstStart {
             advertise: self.advertise,

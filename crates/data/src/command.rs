@@ -1,7 +1,7 @@
 //! One command: its row of the table and its arguments; and its bytes in the log and on the wire.
 //!
 //! ```text
-//! offset 0  id     u16            of the table; bit 15 asks for a RESP3 reply, bit 14 marks a revised command
+//! offset 0  id     u16            of the table; bit 15 asks for RESP3, 14 marks a revised command, 13 `CLIENT NO-TOUCH`
 //!        2  count  u32            arguments, the name not included
 //!        6  ends   u32 x count    where each argument ends, counted from the first argument's first byte
 //!           the arguments, one after the other
@@ -25,7 +25,8 @@ use crate::table::{self, CommandId, Flags, Spec};
 const HEADER_BYTES: usize = 6;
 const RESP3_BIT: u16 = 1 << 15;
 const REVISED_BIT: u16 = 1 << 14;
-const ID_MASK: u16 = !(RESP3_BIT | REVISED_BIT);
+const NO_TOUCH_BIT: u16 = 1 << 13;
+const ID_MASK: u16 = !(RESP3_BIT | REVISED_BIT | NO_TOUCH_BIT);
 /// As much of the arguments as an error about an unknown command repeats.
 const MAX_ECHO_BYTES: usize = 128;
 
@@ -37,6 +38,7 @@ pub struct Command {
     resp3: bool,
     /// See [`revision`].
     revised: bool,
+    pub(crate) no_touch: bool,
     pub(crate) caller: Option<Arc<Caller>>,
 }
 
@@ -61,7 +63,7 @@ impl Command {
             }
         }
         let revised = spec.has_newer_option.is_some_and(|test| test(&arguments));
-        Ok(Command { spec, arguments, resp3: false, revised, caller: None })
+        Ok(Command { spec, arguments, resp3: false, revised, no_touch: false, caller: None })
     }
 
     /// Copies `parts` and parses them.
@@ -79,6 +81,12 @@ impl Command {
         self.resp3 = resp3 && (self.spec.min_cluster_version() > 1 || self.spec.name == "once");
     }
 
+    /// Keeps a read other than `TOUCH` from counting as a use of its keys. Only nodes of cluster version 3 can decode such a command.
+    #[doc(hidden)]
+    pub fn set_no_touch(&mut self) {
+        self.no_touch = matches!(self.spec.handler, table::Handler::Read(_)) && self.spec.name != "touch";
+    }
+
     /// Restricts the script that this command runs. [`Command::encode`] drops the caller; a script call carries it.
     pub fn set_caller(&mut self, caller: Caller) {
         self.caller = Some(Arc::new(caller));
@@ -94,7 +102,7 @@ impl Command {
     pub(crate) fn internal_with(id: CommandId, arguments: Arguments) -> Command {
         let spec =
             table::by_id(id).filter(|spec| spec.takes(arguments.len())).expect("a row with this arity");
-        Command { spec, arguments, resp3: false, revised: false, caller: None }
+        Command { spec, arguments, resp3: false, revised: false, no_touch: false, caller: None }
     }
 
     pub(crate) fn replace_argument(&mut self, index: usize, value: &[u8]) {
@@ -232,7 +240,8 @@ impl Command {
         let length = self.encoded_len();
         let before = out.len();
         out.reserve(length);
-        let marks = if self.resp3 { RESP3_BIT } else { 0 } | if self.revised { REVISED_BIT } else { 0 };
+        let marks = (u16::from(self.resp3) * RESP3_BIT)
+ | (u16::from(self.revised) * REVISED_BIT) | (u16::from(self.no_touch) * NO_TOUCH_BIT);
         out.put_u16_le(self.spec.id.0 | marks);
         out.put_u32_le(u32::try_from(self.arguments.len().saturating_sub(1)).expect("bounded by the parser"));
         let mut end = 0u32;
@@ -284,7 +293,13 @@ impl Command {
         if from != bytes.len() {
             return Err(DecodeError::BadOffset);
         }
-        Ok(Command { spec, arguments: Arguments { buffer: bytes, spans }, resp3, revised, caller: None })
+        Ok(Command {
+            spec,
+            arguments: Arguments { buffer: bytes, spans },
+            resp3, revised,
+            no_touch: number & NO_TOUCH_BIT != 0,
+            caller: None,
+        })
     }
 }
 

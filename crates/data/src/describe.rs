@@ -204,13 +204,19 @@ fn flag_names(spec: &Spec) -> Vec<&'static str> {
         .collect()
 }
 
+/// The version of Redis whose commands are all served. `script/sandbox.lua` repeats it.
+#[doc(hidden)]
+pub const REDIS_VERSION: &str = "7.4.0";
+
 /// The ACL categories, which family and flags decide.
 pub fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
     let has = |flag| spec.flags.contains(flag);
     let runs = !has(Flags::CONTAINER) || spec.arity == -1;
     let of = |family| runs && spec.family == family;
-    let of_connection =
-        ["command", "readonly", "readwrite", "wait", "asking"].iter().any(|name| spec.name.starts_with(name));
+    let of_connection = matches!(
+        spec.container().unwrap_or(spec.name),
+        "command" | "readonly" | "readwrite" | "wait" | "waitaof" | "asking"
+    );
     let sorts = spec.name.starts_with("sort");
     let all = [
         ((of(Family::Generic) && !sorts && !of_connection) || spec.is_keyspace_wide(), "@keyspace"),
@@ -226,7 +232,7 @@ pub fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
         (of(Family::Geo), "@geo"),
         (of(Family::Stream), "@stream"),
         (has(Flags::PUBSUB), "@pubsub"),
-        (has(Flags::ADMIN) || spec.name == "role", "@admin"),
+        (has(Flags::ADMIN) || matches!(spec.name, "role" | "lastsave"), "@admin"),
         (has(Flags::FAST), "@fast"),
         (!has(Flags::FAST), "@slow"),
         (has(Flags::BLOCKING), "@blocking"),

@@ -188,11 +188,6 @@ impl Spec {
         Spec { support: Support::Different(difference), ..self }
     }
 
-    /// Records why the command is refused.
-    pub(crate) const fn unsupported(self, reason: &'static str) -> Spec {
-        Spec { support: Support::Unsupported(reason), ..self }
-    }
-
     /// Records options that a released command has gained. A call that passes `test` is [revised](crate::command::revision),
     /// and the handler must accept these options only then.
     pub(crate) const fn newer_options(self, test: fn(&Arguments) -> bool) -> Spec {

@@ -230,6 +230,19 @@ impl DataPlane {
                     env,
                 );
             }
+            Signal::AskSynced { session, group, token } => {
+                if let Some(leads) = self.groups.check_synced(GroupId(group), token) {
+                    env.send(
+                        from,
+                        Traffic::Control,
+                        Frame::Signal(Signal::Synced { session, group, token, leads }),
+                    );
+                }
+            }
+            Signal::Synced { session, group, token, leads } => {
+                let input = Input::Synced { from, group: GroupId(group), token, leads };
+                self.router.step(SessionId(session), input, &mut self.groups, env);
+            }
             Signal::Working { group, cause } => env.shared.progress.record_leader(
                 GroupId(group),
                 cause,

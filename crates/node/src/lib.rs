@@ -86,6 +86,7 @@ pub mod internal {
     pub use crate::capacity::disks::DiskSpace;
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
+    pub use crate::node::operations::{Save, SaveProgress};
     pub use crate::session::library_source;
     pub use crate::session::{TrackingOptions, TrackingStats};
 

@@ -31,6 +31,8 @@ pub struct Options {
     pub maxmemory_policy: keypact_node::Eviction,
     /// Whether `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` cover only the partitions that this node leads.
     pub local_scans: bool,
+    /// Whether `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK` at this node cover the clients of all nodes.
+    pub cluster_clients: bool,
     /// A command that does not block is answered within this time of its arrival or last progress.
     pub command_timeout_ms: u64,
     /// How long a stopping node waits for commands in flight, and for clients to read the replies.
@@ -134,6 +136,7 @@ impl Default for Options {
             maxmemory_bytes: 0,
             maxmemory_policy: keypact_node::Eviction::NoEviction,
             local_scans: false,
+            cluster_clients: false,
             command_timeout_ms: 10_000,
             drain_ms: 4_000,
             peer_silence_ms: 5_000,

@@ -119,6 +119,8 @@ const TOP_LEVEL: &[(&str, Kind, &str, &str)] = &[
         "A file that holds the password of that address."),
     ("sentinel_password", Kind::Secret, "\"...\"",
         "For AUTH at the `sentinel` address. By default it needs none."),
+    ("cluster_clients", Kind::Switch, "false",
+        "CLIENT LIST, KILL and UNBLOCK cover the clients of all nodes."),
     ("default_keyspace", Kind::Text("OPTIONS"), "\"REPLICATION raft\"",
         "Options of KEYSPACE CREATE for `default`. Used only when the cluster first starts."),
     ("catalog", Kind::Text("URL"), "\"etcd://etcd1:2379\"",

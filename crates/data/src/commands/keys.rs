@@ -8,7 +8,6 @@ use super::*;
 
 const SORT_KEYS: Keys = (1, 1, 1, Movable::Store(2));
 const SORT_PATTERNS: &str = "`BY` and `GET` patterns need a keyspace with one partition, and must begin with its prefix. `ALPHA` compares bytes.";
-const ACROSS_DATABASES: &str = "Each database is a separate keyspace, with its own policy and replicas.";
 const OTHER_DATABASE: ErrorReply = ErrorReply::fixed("UNSUPPORTED", "a script cannot reach another database");
 const LOCAL_ACCESSES: &str = "Counts only the accesses that the answering replica has seen.";
 
@@ -124,10 +123,10 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(244 "move" 3, WRITE_FAST, ONE STEP, Generic "1.0.0" "O(N)",
         "Moves a key to another database.", "key db", &[], Mutate(|_, _| Err(OTHER_DATABASE)), CONSTANT)
         .differs("Refused in scripts."),
-    // Refused as a read, so that it costs no log entry.
-    row!(245 "swapdb" 3, READ_FAST.and(WHOLE), NONE &[], Server "4.0.0" "O(1)",
-        "Exchanges two databases.", "index1 index2", &[], Read(across_databases),
-        CONSTANT).unsupported(ACROSS_DATABASES),
+    // The node changes the catalog instead. Only a script, or a transaction logged by an earlier release, reaches the handler.
+    row!(245 "swapdb" 3, FLUSH.and(Flags::FAST), NONE &[], Server "4.0.0" "O(N) in partitions",
+        "Exchanges two databases.", "index1 index2", &[], Mutate(|_, _| Err(OTHER_DATABASE)), CONSTANT)
+        .differs("[Policies move with the data](keyspaces.md#swapping-databases). Refused in scripts and inside `MULTI`."),
 ];
 
 fn del(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
@@ -197,10 +196,6 @@ fn copy(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         write.store.notify(Class::Generic, "copy_to", destination);
     }
     Ok(number(copies))
-}
-
-fn across_databases(_: &View<'_>, _: &Arguments) -> Reply {
-    Err(ErrorReply::fixed("UNSUPPORTED", ACROSS_DATABASES))
 }
 
 fn dbsize_cost(meter: &Meter<'_>) -> Estimate {

@@ -70,12 +70,12 @@ const CONSTANT: Cost = Cost::Arguments(WORD);
 
 macro_rules! row {
     ($id:literal $name:literal $arity:literal, $flags:expr, $keys:ident $key_flags:expr, $group:ident $since:literal
-     $complexity:literal, $summary:literal, $syntax:literal, $tips:expr, $handler:expr) => {
+     $complexity:literal, $summary:literal, $syntax:expr, $tips:expr, $handler:expr) => {
         row!($id $name $arity, $flags, $keys $key_flags, $group $since $complexity, $summary, $syntax, $tips,
             $handler, Cost::Node)
     };
     ($id:literal $name:literal $arity:literal, $flags:expr, $keys:ident $key_flags:expr, $group:ident $since:literal
-     $complexity:literal, $summary:literal, $syntax:literal, $tips:expr, $handler:expr, $cost:expr) => {
+     $complexity:literal, $summary:literal, $syntax:expr, $tips:expr, $handler:expr, $cost:expr) => {
         Spec {
             id: CommandId($id),
             name: $name,
@@ -114,6 +114,7 @@ pub(crate) mod internal;
 pub(crate) mod key_range;
 mod keys;
 mod list;
+mod operations;
 pub(crate) mod parse;
 mod pop;
 mod random;
@@ -155,6 +156,7 @@ pub(crate) const FAMILIES: &[&[Spec]] = &[
     internal::ROWS,
     server::ROWS,
     tracking::ROWS,
+    operations::ROWS,
     session::ROWS,
     cluster::ROWS,
     txn::ROWS,

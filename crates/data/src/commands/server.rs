@@ -5,6 +5,10 @@ use super::*;
 const SLOWLOG: Flags = ALWAYS.and(Flags::ADMIN).and(Flags::DANGEROUS);
 const NODES: &str = "request_policy:all_nodes";
 const SPECIAL: &str = "response_policy:special";
+const SCOPE: &str =
+    "Covers this node, or [all nodes](operations.md#clients-of-all-nodes) with `cluster_clients`.";
+const FILTERS: &str = "[ID client-id ...] [TYPE type] [USER username] [ADDR address] [LADDR address] [SKIPME yes-or-no] \
+    [MAXAGE seconds] [IDLE seconds] [NAME name] [FLAGS flags] [LIB-NAME name] [LIB-VER version] [DB index] [CAPA capabilities] [IP ip]";
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
@@ -50,11 +54,11 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(275 "client|info" 2, CONNECTION, NONE &[], Connection "6.2.0" "O(1)",
         "Describes the connection.", "", &[VARIES], Node),
     row!(310 "client|list" -2, OPERATOR, NONE &[], Connection "2.4.0" "O(N) in clients",
-        "Lists this node's clients.", "[TYPE type] [ID client-id ...]", &[VARIES], Node),
+        "Lists clients.", FILTERS, &[VARIES], Node).differs(SCOPE),
     row!(311 "client|kill" -3, OPERATOR, NONE &[], Connection "2.4.0" "O(N) in clients",
-        "Closes connections to this node.", "[ID client-id] [TYPE type] [USER username] [ADDR address] [LADDR address] [SKIPME yes-or-no]", &[], Node),
+        "Closes connections.", FILTERS, &[], Node).differs(SCOPE),
     row!(312 "client|unblock" -3, OPERATOR, NONE &[], Connection "5.0.0" "O(N) in clients",
-        "Ends a blocked client's wait.", "client-id [TIMEOUT | ERROR]", &[], Node),
+        "Ends a blocked client's wait.", "client-id [TIMEOUT | ERROR]", &[], Node).differs(SCOPE),
     row!(313 "client|pause" -3, OPERATOR, NONE &[], Connection "3.0.0" "O(1)",
         "Delays the commands of this node's clients.", "timeout [WRITE | ALL]", &[], Node)
         .differs("Expiry and clients of other nodes continue; `CLIENT UNPAUSE` is never delayed."),

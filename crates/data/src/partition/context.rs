@@ -77,8 +77,10 @@ impl<'a> View<'a> {
         if !self.has_room(0) {
             return REPLY_TOO_LARGE.into();
         }
+        self.store.local.no_touch.set(command.no_touch.into());
         let view = View { resp3: command.is_resp3(), revised: command.is_revised(), counted: true, ..*self };
         let reply = handler(&view, command.arguments());
+        self.store.local.no_touch.set(0);
         if self.has_room(0) { table::reply(reply) } else { REPLY_TOO_LARGE.into() }
     }
 
@@ -92,7 +94,9 @@ impl<'a> View<'a> {
 
     #[inline]
     pub(crate) fn slot(&self, key: &[u8]) -> Option<&'a Slot> {
-        self.peek(key).inspect(|slot| self.store.local.touch(slot, Some(slot)))
+        let (found, local) = (self.peek(key), &self.store.local);
+        found.filter(|_| local.no_touch.get() == 0).inspect(|slot| local.touch(slot, Some(slot)));
+        found
     }
 
     #[inline]

@@ -31,7 +31,7 @@ impl Partition {
         if view.owns(command) {
             for slot in command.keys().filter_map(|key| view.peek(key)) {
                 store.share_entry(slot);
-                if is_access(command) {
+                if is_access(command) && !command.no_touch {
                     self.store.local.touch(slot, Some(slot));
                 }
             }

@@ -15,7 +15,7 @@ pub(super) fn info(command: &Command, partition: &Partition, database: u8) -> Va
         ),
     };
     let sections = [
-        ("Server", "redis_version:7.0.15\r\n".to_owned()),
+        ("Server", format!("redis_version:{}\r\n", crate::describe::REDIS_VERSION)),
         ("Memory", format!("used_memory:{}\r\n", partition.memory_bytes())),
         ("Replication", "role:master\r\n".to_owned()),
         ("Keyspace", keyspace),

@@ -54,6 +54,8 @@ pub(crate) struct Local {
     pub(super) sampling: Counter,
     /// The latest time of any read or write.
     pub(crate) access_ms: Counter,
+    /// 1 during a read of a client with `CLIENT NO-TOUCH`.
+    pub(crate) no_touch: Counter,
     /// Bytes in the reply being built.
     pub(crate) reply_bytes: Counter,
     pub(crate) policy: EvictionPolicy,

@@ -107,7 +107,7 @@ impl Statement {
         let mut statement = Statement { command: command.clone(), keys, method: Method::Whole(first) };
         if command.spec().is_keyspace_wide() {
             match layout.groups(Some(database).filter(|_| name != "flushall")) {
-                groups if groups.len() <= 1 || name == "swapdb" => {}
+                groups if groups.len() <= 1 => {}
                 groups if matches!(name, "flushall" | "flushdb" | "dbsize") => {
                     statement.method = Method::Everywhere(groups)
                 }

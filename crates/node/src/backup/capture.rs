@@ -53,6 +53,8 @@ pub(super) struct Capture {
     give_up_ns: u64,
     renew_ns: u64,
     groups: Vec<GroupId>,
+    /// The catalog's at the survey.
+    swap_revision: u64,
     /// The newest catalog that any node reported. An older one might lack a keyspace.
     catalog_index: u64,
     versions: Versions,
@@ -75,6 +77,7 @@ impl Capture {
             give_up_ns: now_ns + BEGIN_NS,
             renew_ns: now_ns,
             groups: Vec::new(),
+            swap_revision: 0,
             catalog_index: 0,
             versions: Versions::default(),
             parts: BTreeMap::new(),
@@ -143,6 +146,7 @@ impl Capture {
         }
         (self.groups, self.deadline_ns) = (layout::groups(cx.catalog()), cx.now_ns() + ATTEMPT_NS);
         (self.parts, self.versions) = Default::default();
+        self.swap_revision = cx.catalog().swap_revision();
         self.enter(Phase::Survey, to_replicas(cx, &self.groups, &|_| Question::Position));
     }
 
@@ -161,7 +165,9 @@ impl Capture {
     }
 
     fn finish_opening(&mut self, cx: &Services<'_>) {
-        if layout::groups(cx.catalog()) != self.groups || cx.holds().is_restoring {
+        let is_swapped =
+            cx.catalog().pending_swap().is_some() || cx.catalog().swap_revision() != self.swap_revision;
+        if is_swapped || layout::groups(cx.catalog()) != self.groups || cx.holds().is_restoring {
             return self.retry(cx, String::from("the keyspaces keep changing"));
         }
         assert!(self.parts.len() == self.groups.len(), "every partition has exactly one snapshot");

@@ -18,7 +18,7 @@ pub(super) const TABLES: [Table; 5] =
 pub struct KeyspaceSummary {
     /// Its name.
     pub name: String,
-    /// 0 if it owns a prefix.
+    /// That of `default` if it owns a prefix.
     pub database: u8,
     /// Its policy, with the current range boundaries as split points.
     pub policy: Policy,
@@ -37,7 +37,7 @@ pub(super) fn groups(catalog: &Catalog) -> Vec<GroupId> {
 
 pub(super) fn database(catalog: &Catalog, group: GroupId) -> u8 {
     let keyspace = catalog.group(group).and_then(|group| catalog.keyspace(group.keyspace));
-    keyspace.map_or(0, |keyspace| keyspace.database)
+    keyspace.map_or(0, |keyspace| catalog.database_of(keyspace))
 }
 
 pub(super) fn is_gossip(catalog: &Catalog, group: GroupId) -> bool {
@@ -56,7 +56,7 @@ pub(super) fn describe(catalog: &Catalog, group: GroupId) -> String {
 pub(super) fn summaries(catalog: &Catalog, keys: &dyn Fn(GroupId) -> u64) -> Vec<KeyspaceSummary> {
     let summary = |keyspace: &KeyspaceDescriptor| KeyspaceSummary {
         name: keyspace.name.clone(),
-        database: keyspace.database,
+        database: catalog.database_of(keyspace),
         policy: portable_policy(catalog, keyspace),
         keys: keyspace.groups.iter().map(|group| keys(*group)).sum(),
     };

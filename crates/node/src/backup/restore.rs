@@ -86,8 +86,9 @@ pub(super) struct Restore {
     round: Round,
     versions: Versions,
     router: Router,
-    /// The partitions at the first load.
+    /// The partitions and the catalog's revision of swaps at the first load.
     groups: Vec<GroupId>,
+    swap_revision: u64,
     /// Set while a command of the client is running.
     deadline_ns: Option<u64>,
     /// Reported once the remaining steps are done.
@@ -155,8 +156,13 @@ impl Restore {
         if cx.catalog().table_revision(Table::Backup) > self.revision {
             return Err(ErrorReply::err(TAKEN_OVER));
         }
-        if !self.groups.is_empty() && self.groups != layout::groups(cx.catalog()) {
-            return Err(ErrorReply::err("a keyspace was created, dropped or split during the restore"));
+        if !self.groups.is_empty()
+            && (self.groups != layout::groups(cx.catalog())
+                || self.swap_revision != cx.catalog().swap_revision())
+        {
+            return Err(ErrorReply::err(
+                "a keyspace was created, dropped, split or swapped during the restore",
+            ));
         }
         self.deadline_ns = Some(cx.now_ns() + STALL_NS);
         Ok(())
@@ -166,7 +172,7 @@ impl Restore {
     pub(super) fn load(&mut self, cx: &Services<'_>, bytes: &[u8]) -> Result<(), ErrorReply> {
         self.begin_command(cx)?;
         if self.groups.is_empty() && !bytes.is_empty() {
-            self.groups = layout::groups(cx.catalog());
+            (self.groups, self.swap_revision) = (layout::groups(cx.catalog()), cx.catalog().swap_revision());
         }
         let shares = self.router.divide(cx.catalog(), bytes)?;
         for (group, records) in shares.records {

@@ -57,7 +57,7 @@ pub(crate) enum KeyspaceState {
 pub(crate) struct KeyspaceDescriptor {
     pub(crate) id: KeyspaceId,
     pub(crate) name: String,
-    /// In database 0 a keyspace owns a prefix; any other database it owns whole.
+    /// Its [home](super::databases). In home 0 a keyspace owns a prefix; any other it owns whole.
     pub(crate) database: u8,
     pub(crate) policy: Policy,
     pub(crate) state: KeyspaceState,

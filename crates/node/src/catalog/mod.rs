@@ -4,6 +4,7 @@
 //! the copy in its manifest, and, on a node without a vote, by the catalog's leader. So it may be ahead of the local replica.
 
 mod command;
+mod databases;
 mod descriptor;
 mod fences;
 mod history;
@@ -29,6 +30,7 @@ use keypact_protocol::{DecodeError, GroupId, Incarnation, NodeId};
 use keypact_resp::Value;
 
 pub use command::{CatalogCommand, Keyspace};
+pub(crate) use databases::{Swap, SwapStep};
 pub use descriptor::Location;
 pub use descriptor::partition_name;
 pub(crate) use descriptor::{
@@ -50,6 +52,7 @@ pub(crate) use version::Feature;
 
 use crate::Member;
 use crate::roster::{NODES_MAX, Roster};
+use databases::Databases;
 use history::History;
 use records::Records;
 pub(crate) use routes::Routes;
@@ -193,7 +196,12 @@ impl Catalog {
             Update::Controllers(states) => {
                 states.into_iter().for_each(|state| Arc::make_mut(&mut self.topology).save_controller(state))
             }
-            Update::Topology(change) => Arc::make_mut(&mut self.topology).apply(change, &self.roster)?,
+            Update::Topology(change) => {
+                if let Change::Swap(step) = change {
+                    self.apply_swap_step(step)?;
+                }
+                Arc::make_mut(&mut self.topology).apply(change, &self.roster)?
+            }
         }
         if self.revision() != revision {
             self.rebuild_routes();
@@ -226,7 +234,8 @@ impl Catalog {
     }
 
     fn rebuild_routes(&mut self) {
-        self.routes = Arc::new(Routes::new(&self.topology));
+        let map = Databases::stored_in(self).expect("the record was checked when the catalog was decoded");
+        self.routes = Arc::new(Routes::new(&self.topology, map));
         let active =
             self.topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
         let summaries = active.map(|KeyspaceDescriptor { name, policy, .. }| Keyspace {
@@ -320,7 +329,9 @@ impl Catalog {
     /// Another node may learn first that a new group is active. Until this one has too, the group's keys would look foreign to a script.
     pub(crate) fn is_routed(&self, group: GroupId) -> bool {
         let keyspace = self.group(group).and_then(|descriptor| self.keyspace(descriptor.keyspace));
-        keyspace.is_none_or(|keyspace| self.database_groups(keyspace.database).binary_search(&group).is_ok())
+        keyspace.is_none_or(|keyspace| {
+            self.database_groups(self.database_of(keyspace)).binary_search(&group).is_ok()
+        })
     }
 
     /// A copy that has only the keyspaces and their groups, for a job that routes keys. O(1).
@@ -379,7 +390,7 @@ impl Catalog {
         self.keyspace(self.routes.find(database, key)?.keyspace)
     }
 
-    /// The keyspace that a database is; `default` for database 0.
+    /// The keyspace that a database is; `default` for database 0, until that is swapped.
     pub(crate) fn database(&self, database: u8) -> Option<&KeyspaceDescriptor> {
         self.keyspace_of(database, b"")
     }

@@ -22,6 +22,8 @@ pub(crate) enum Table {
     Backup,
     /// By node id, the ticket with which its current data directory joined.
     Joins,
+    /// One row, once `SWAPDB` has been used.
+    Databases,
 }
 
 impl Table {

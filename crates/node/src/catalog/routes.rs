@@ -6,6 +6,7 @@ use keypact_partitioning::hash::{SLOTS, Slot};
 use keypact_partitioning::range::{KeyOrder, RangeKey};
 use keypact_protocol::GroupId;
 
+use super::databases::Databases;
 use super::descriptor::{DEFAULT_KEYSPACE, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Span};
 use super::topology::Topology;
 use super::{DATABASES, NAME_BYTES_MAX};
@@ -59,7 +60,10 @@ struct Database {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Routes {
     databases: [Database; DATABASES],
-    /// Keyspaces of database 0, by name.
+    pub(super) map: Databases,
+    /// The database that has the prefixes.
+    prefixed: u8,
+    /// Its keyspaces, by name.
     prefixes: BTreeMap<Vec<u8>, Route>,
     /// Whether any name begins with this byte: most keys of `default` skip the search.
     first_bytes: [bool; 256],
@@ -83,15 +87,21 @@ impl Default for Routes {
 
 impl Routes {
     fn empty() -> Routes {
-        Routes { databases: Default::default(), prefixes: BTreeMap::new(), first_bytes: [false; 256] }
+        Routes {
+            databases: Default::default(),
+            map: Databases::default(),
+            prefixed: 0,
+            prefixes: BTreeMap::new(),
+            first_bytes: [false; 256],
+        }
     }
 
     /// O(groups · log groups).
-    pub(super) fn new(topology: &Topology) -> Routes {
-        let mut routes = Routes::empty();
+    pub(super) fn new(topology: &Topology, map: Databases) -> Routes {
+        let mut routes = Routes { prefixed: map.number_of(0), map, ..Routes::empty() };
         for keyspace in topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active) {
             let route = Route::new(keyspace, topology);
-            let database = &mut routes.databases[usize::from(keyspace.database)];
+            let database = &mut routes.databases[usize::from(routes.map.number_of(keyspace.database))];
             database.groups.extend(&keyspace.groups);
             if let Some(prefix) = keyspace.prefix() {
                 routes.first_bytes[usize::from(prefix.as_bytes()[0])] = true;
@@ -119,7 +129,7 @@ impl Routes {
     }
 
     pub(super) fn find(&self, database: u8, key: &[u8]) -> Option<&Route> {
-        if database == 0
+        if database == self.prefixed
             && key.first().is_some_and(|byte| self.first_bytes[usize::from(*byte)])
             && let Some(colon) = key.iter().take(NAME_BYTES_MAX + 1).position(|byte| *byte == b':')
             && let Some(route) = self.prefixes.get(&key[..colon])

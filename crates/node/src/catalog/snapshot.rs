@@ -65,7 +65,11 @@ impl Catalog {
         let version = stored_version(&mut rest)?;
         let mut catalog =
             Catalog { applied_index, version, cluster, roster, topology, records, ..Catalog::default() };
-        if !rest.is_empty() || !catalog.roster.is_sound() || !catalog.topology.is_consistent() {
+        if !rest.is_empty()
+            || !catalog.roster.is_sound()
+            || !catalog.topology.is_consistent()
+            || super::Databases::stored_in(&catalog).is_none()
+        {
             return Err(INVALID);
         }
         catalog.rebuild_routes();

@@ -108,6 +108,7 @@ pub(crate) enum Change {
     Voters(#[serde(with = "repr")] Vec<NodeId>),
     /// Replaces this target group by an empty one, unless keys are routed to it.
     RestartSplit(#[serde(with = "repr")] GroupId),
+    Swap(super::SwapStep),
 }
 
 impl Update {

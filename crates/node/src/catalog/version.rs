@@ -87,6 +87,12 @@ features! {
     FieldExpiry = 3,
     /// Commands that are marked to follow Redis 7.4 and later, and those that are numbered from 1536 on.
     RevisedCommands = 3,
+    /// Replicas tell `WAITAOF` whether they have synced a write.
+    SyncReports = 3,
+    /// `SWAPDB`: the catalog's map from database numbers to keyspaces, and the steps that change it.
+    DatabaseSwaps = 3,
+    /// Servers list and close each other's clients, and commands carry `CLIENT NO-TOUCH`.
+    ClientControls = 3,
 }
 
 impl Feature {

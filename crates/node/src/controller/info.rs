@@ -41,7 +41,7 @@ fn summary(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Vec<(&'static st
     let mut fields = vec![
         ("name", text(&keyspace.name)),
         ("state", text(state)),
-        ("database", integer(keyspace.database)),
+        ("database", integer(cx.catalog().database_of(keyspace))),
         ("prefix", keyspace.prefix().map_or(Value::Null, text)),
         ("replication", text(policy.replication.name())),
         ("partitioning", text(policy.partitioning.name())),

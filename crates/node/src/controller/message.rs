@@ -6,7 +6,7 @@ use keypact_resp::{Limits, Value, ValueParser, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::repr::{self, Repr};
-use crate::catalog::{Location, Options, System};
+use crate::catalog::{Location, Options, Swap, System};
 use crate::services::Services;
 use crate::{Member, Traffic};
 
@@ -78,6 +78,8 @@ pub(super) enum Message {
         member: Member,
         ticket: u128,
     },
+    /// To the catalog's leader: the sender holds new commands for this swap's databases, and has none in flight.
+    Drained(Swap),
 }
 
 impl Message {
@@ -187,6 +189,8 @@ pub(super) enum Request {
     ResumeCreate(Vec<Vec<u8>>),
     /// Changes nothing. The response's index covers every change that was committed before the request.
     Confirm,
+    /// `SWAPDB`.
+    Swap([u8; 2]),
 }
 
 impl Request {

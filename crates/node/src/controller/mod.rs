@@ -18,6 +18,7 @@ mod reconfigure;
 mod reply;
 mod requests;
 mod survey;
+mod swap;
 mod uplink;
 
 use bytes::Bytes;
@@ -83,6 +84,7 @@ pub(crate) struct Controller {
     uplink: Uplink,
     requests: Requests,
     surveys: Surveys,
+    drain: swap::Drain,
     leader: Option<Box<Leader>>,
     /// Something arrived since the last flush.
     has_input: bool,
@@ -97,6 +99,7 @@ impl Controller {
             uplink: Uplink::default(),
             requests: Requests::new(seed),
             surveys: Surveys::new(seed),
+            drain: swap::Drain::default(),
             leader: None,
             has_input: false,
             is_tick_due: false,
@@ -132,10 +135,19 @@ impl Controller {
         }
     }
 
-    /// Takes a `KEYSPACE` or `CLUSTER` command.
+    /// Takes a `KEYSPACE`, `CLUSTER` or `SWAPDB` command.
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
         self.has_input = true;
         let surveyed = match command.spec().name {
+            "swapdb" => {
+                return match swap::databases(cx, &command) {
+                    Ok([a, b]) if a == b => cx.reply(session, seq, Value::ok()),
+                    Ok(pair) => {
+                        self.requests.push(cx, Origin::Client(session, seq), Request::Swap(pair), false)
+                    }
+                    Err(error) => cx.reply(session, seq, error),
+                };
+            }
             "cluster|shards" => cluster::default_groups(cx),
             "cluster|slots" | "cluster|nodes" | "cluster|info" | "cluster|replicas" | "cluster|slaves"
             | "cluster|myshardid" => cluster::remote_groups(cx),
@@ -202,12 +214,14 @@ impl Controller {
         self.uplink.refresh(cx);
         // Timeouts are checked after the batch's messages, which may have been waiting while this node stalled.
         if core::mem::take(&mut self.is_tick_due) {
+            self.drain.tick();
             self.members.tick(cx, self.uplink.leader().is_some());
             self.reconfiguration.tick(cx).into_iter().for_each(|group| self.uplink.group_changed(group));
             self.leader.iter_mut().for_each(|leader| leader.tick(cx));
         }
         self.leader.iter_mut().for_each(|leader| leader.advance(cx));
         self.uplink.flush(cx);
+        self.drain.flush(cx, self.uplink.leader());
         self.requests.advance(cx, self.uplink.leader());
         for (query, statuses) in self.surveys.take_finished(cx) {
             let value = answer(cx, &query.command, &statuses).unwrap_or_else(reply::refusal);
@@ -238,7 +252,8 @@ impl Controller {
         match (message, &mut self.leader) {
             (Message::Heartbeat(heartbeat), Some(leader)) => leader.heartbeat(cx, from, heartbeat),
             (Message::Reports(reports), Some(leader)) => leader.reports(cx, from, reports),
-            (Message::Heartbeat(_) | Message::Reports(_), None) => {}
+            (Message::Drained(swap), Some(leader)) => leader.drained(cx, from, swap),
+            (Message::Heartbeat(_) | Message::Reports(_) | Message::Drained(_), None) => {}
             (Message::Request { id, term, request }, Some(leader)) if leader.term() == term => {
                 leader.request(cx, from, id, request)
             }

@@ -270,6 +270,16 @@ impl Groups {
         self.sync_due = self.sync_due.max(self.last_lsn);
     }
 
+    /// If the local replica has this write on disk, whether it leads. Otherwise the log is synced without the usual delay.
+    pub(crate) fn check_synced(&mut self, group: GroupId, token: crate::wire::Token) -> Option<bool> {
+        let replica = self.get(group)?;
+        if replica.has_synced(token) {
+            return Some(replica.leads());
+        }
+        self.on_lazy_sync_due();
+        None
+    }
+
     /// Lets the driver drop the records that no group needs. `pinned` is what stopped replicas need.
     pub(crate) fn release_log(&mut self, pinned: impl FnOnce() -> Option<Lsn>, env: &mut Env<'_>) {
         if !env.shared.budgets.take_log_released() {

@@ -150,7 +150,7 @@ impl Env<'_> {
             topics: Arc::clone(&interpreters.topics.0),
             audience: Arc::clone(&interpreters.audience),
             group,
-            database: keyspace.map_or(0, |keyspace| keyspace.database),
+            database: keyspace.map_or(0, |keyspace| catalog.database_of(keyspace)),
             sole_partition_of: match keyspace {
                 Some(keyspace) => (keyspace.groups.len() == 1).then(|| keyspace.name.clone()),
                 None => Some(String::new()),

@@ -4,6 +4,7 @@ mod backup;
 mod capacity;
 mod discovery;
 mod inspect;
+pub(crate) mod operations;
 mod relay;
 mod sessions;
 mod tracking;

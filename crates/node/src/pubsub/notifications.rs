@@ -94,7 +94,10 @@ impl Notifications {
         let keyspace =
             cx.catalog().group(group).and_then(|descriptor| cx.catalog().keyspace(descriptor.keyspace));
         let count = events.len();
-        self.unpublished.push_back((keyspace.map_or(0, |keyspace| keyspace.database), events.into_iter()));
+        self.unpublished.push_back((
+            keyspace.map_or(0, |keyspace| cx.catalog().database_of(keyspace)),
+            events.into_iter(),
+        ));
         // Ordinary writes pay for their own events, so a backlog can only shrink.
         self.publish(cx, pubsub, if count > EVENTS_AT_ONCE_MAX { SLICE_EVENTS } else { count });
     }

@@ -32,6 +32,8 @@ pub(super) type Encoded = (Option<Bytes>, (u64, u64));
 pub(super) struct Checkpoint {
     meta: Bytes,
     index: u64,
+    /// Counts the node's checkpoints in the order of their capture.
+    number: u64,
     /// Whether the protocol waits for it.
     is_requested: bool,
     catalog: CatalogWriter,
@@ -112,6 +114,19 @@ impl Replica {
         self.snapshots.checkpoint.is_some() || self.snapshots.requested.is_some()
     }
 
+    /// Whether the checkpoint on disk has all data that the replica had when the node had captured `checkpoints` of them.
+    /// Gossip does not tell whether it has changed, but declines a request unless it has; `was_asked` means that it has had one.
+    pub(crate) fn is_saved_since(&self, checkpoints: u64, was_asked: bool) -> bool {
+        let is_unchanged = match self.statistics() {
+            Some(figures) => {
+                figures.changes == 0 || (self.view.log_bytes == 0 && !self.marks.is_ahead_of_checkpoint())
+            }
+            None => was_asked,
+        };
+        self.snapshots.last_checkpoint > checkpoints
+            || (is_unchanged && !self.is_checkpointing() && !self.is_installing())
+    }
+
     /// The gate may still hold deliveries that belong in the checkpoint, so it is captured when its index is applied.
     pub(super) fn request_checkpoint(&mut self, meta: Bytes, env: &mut Env<'_>) {
         let is_writing = self.snapshots.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.is_requested);
@@ -151,6 +166,7 @@ impl Replica {
         self.snapshots.checkpoint = Some(Checkpoint {
             meta: meta.clone(),
             index,
+            number: env.shared.counters.checkpoints + 1,
             is_requested,
             catalog: if self.group == CATALOG {
                 env.shared.catalog.to_chunks()
@@ -234,6 +250,7 @@ impl Replica {
 
     pub(crate) fn on_checkpointed(&mut self, env: &mut Env<'_>) {
         let Some(checkpoint) = self.snapshots.checkpoint.take() else { return };
+        self.snapshots.last_checkpoint = checkpoint.number;
         let Checkpoint { meta, index, is_requested, captured_ns, written_bytes, .. } = checkpoint;
         env.shared.budgets.end_checkpoint(self.group, env.io);
         let took_ms = env.now_ns().saturating_sub(captured_ns) / MS;

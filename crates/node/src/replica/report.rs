@@ -61,6 +61,18 @@ impl Replica {
         self.leads().then(|| self.adapter.peers().iter().filter(has_copy).count() as u64)
     }
 
+    /// Whether this replica has the write on disk, in its log or in a checkpoint.
+    pub(crate) fn has_synced(&self, token: Token) -> bool {
+        let Some(tail) = self.adapter.tail().filter(|tail| tail.durable_index() >= token.index) else {
+            return false;
+        };
+        // Before it has followed the write's leader, a replica may have another entry at that index.
+        let is_applied = self.applied_index() >= token.index && self.view.term >= token.term;
+        token.index == 0
+            || ((is_applied || tail.term_at(token.index) == Some(token.term))
+                && !self.adapter.has_lost(token.term, token.index))
+    }
+
     pub(crate) fn report(&self, shared: &Shared, now_ns: u64) -> ReplicaReport {
         let (view, peers) = (self.view(), self.adapter.peers());
         let keyspace =
@@ -76,7 +88,7 @@ impl Replica {
             group: self.group.0,
             keyspace: shared.keyspace_name(self.group).to_owned(),
             partition: shared.partition_number(self.group).map(|(number, _)| number as u32),
-            database: keyspace.map_or(0, |keyspace| keyspace.database),
+            database: keyspace.map_or(0, |keyspace| shared.catalog.database_of(keyspace)),
             replication: keyspace.map_or(founding, |keyspace| keyspace.policy.replication.name()),
             role: view.role,
             term: view.term,

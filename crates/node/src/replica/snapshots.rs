@@ -83,6 +83,8 @@ pub(crate) struct Snapshots {
     /// A requested checkpoint and its index, until that index is applied.
     pub(super) requested: Option<(Bytes, u64)>,
     pub(super) checkpoint: Option<Checkpoint>,
+    /// The number of the last checkpoint that was completed since the start.
+    pub(super) last_checkpoint: u64,
     install: Option<Install>,
     /// Incoming chunks that were written while the replica had other work.
     written: VecDeque<u32>,

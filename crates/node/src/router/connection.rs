@@ -1,6 +1,7 @@
 //! Assigns a connection's commands to groups, in order.
 
 mod offload;
+mod swaps;
 
 use keypact_data::internal::Owner;
 use keypact_data::{Command, Partition, Place, transaction};
@@ -11,6 +12,7 @@ use super::consistency::{self, Wait};
 use super::fan_out::{FanOut, Progress};
 use super::queue::{Header, Queue, Queued, Recipient, Request};
 use super::stream::Stream;
+use super::sync_wait::SyncWait;
 use super::{Input, Routing, SWEEP_NS, Scope};
 use crate::api::job::JobId;
 use crate::catalog::Feature;
@@ -52,6 +54,7 @@ enum Barrier {
     FanOut(FanOut),
     FanOutInJob,
     Wait(Wait),
+    SyncWait(SyncWait),
     /// A module has the command, and enforces its deadline.
     Admin,
     /// The same, but the deadlines of later commands keep running unless it reports progress.
@@ -218,6 +221,12 @@ impl Connection {
             }
             Input::ResumeStream(group) => self.streams.of(group).dispatch(queue, scope),
             Input::Resume => self.advance(scope),
+            Input::Synced { from, group, token, leads } => {
+                if let Some((_, Barrier::SyncWait(wait))) = self.barrier.as_deref_mut() {
+                    wait.record(from, group, token, leads);
+                    self.advance(scope);
+                }
+            }
             Input::Copies { group, token, count } => {
                 if let Some((_, Barrier::Wait(wait))) = self.barrier.as_deref_mut() {
                     wait.record(group, token, count);
@@ -311,6 +320,9 @@ impl Connection {
         Request { header, command }: Request,
         scope: &mut Scope<'_, '_>,
     ) -> Result<Barrier, Value> {
+        if swaps::is_swap(&command) {
+            return Ok(self.hand_to(Module::Controller, Request { header, command }, scope));
+        }
         if command.spec().place() == Place::Partition || super::slot_keys::SlotScan::answers(&command) {
             return FanOut::new(command, header.database).map(Barrier::FanOut);
         }
@@ -319,6 +331,9 @@ impl Connection {
         }
         match command.spec().name {
             "wait" => Wait::new(&command, header.database, &self.streams, scope.env).map(Barrier::Wait),
+            "waitaof" => {
+                SyncWait::new(&command, header.database, &self.streams, scope.env).map(Barrier::SyncWait)
+            }
             _ => Err(consistency::answer(
                 &command,
                 &mut self.streams,
@@ -347,6 +362,10 @@ impl Connection {
             let progress = match barrier {
                 Barrier::Admin | Barrier::Transaction | Barrier::FanOutInJob => return false,
                 Barrier::Wait(wait) => match wait.poll(self.queue.session, scope) {
+                    Some(reply) => Progress::Done(reply),
+                    None => return false,
+                },
+                Barrier::SyncWait(wait) => match wait.poll(self.queue.session, scope) {
                     Some(reply) => Progress::Done(reply),
                     None => return false,
                 },
@@ -394,7 +413,7 @@ impl Connection {
         let restarts_deadlines = match barrier {
             Barrier::FanOut(_) | Barrier::FanOutInJob => false,
             Barrier::Transaction => !matches!(reply, Value::Error(_)),
-            Barrier::Wait(_) | Barrier::Admin => true,
+            Barrier::Wait(_) | Barrier::SyncWait(_) | Barrier::Admin => true,
         };
         self.queue.reply(&header, reply, env);
         if restarts_deadlines {
@@ -423,7 +442,10 @@ impl Connection {
                 || (scope.env.shared.awaits_catalog()
                     && scope.has_passed(arrived_ns, scope.env.config().hold_ms))
         };
-        let is_blocked = matches!(self.barrier.as_deref(), Some((_, Barrier::Wait(_) | Barrier::Admin)));
+        let is_blocked = matches!(
+            self.barrier.as_deref(),
+            Some((_, Barrier::Wait(_) | Barrier::SyncWait(_) | Barrier::Admin))
+        );
         while let Some(queued) =
             self.queue.unrouted.pop_front_if(|queued| !is_blocked && is_late(queued, scope))
         {
@@ -451,7 +473,20 @@ impl Connection {
 }
 
 #[inline]
-fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, shared: &Shared) -> Plan {
+fn plan(request: &Request, pinned_to: Option<GroupId>, shared: &Shared) -> Plan {
+    let plan = plan_by_catalog(request, pinned_to, shared);
+    match shared.catalog.pending_swap() {
+        Some(swap) if swaps::must_wait(request, plan, swap) => Plan::Hold,
+        _ => plan,
+    }
+}
+
+#[inline]
+fn plan_by_catalog(
+    Request { header, command }: &Request,
+    pinned_to: Option<GroupId>,
+    shared: &Shared,
+) -> Plan {
     let (spec, catalog) = (command.spec(), &shared.catalog);
     if shared.awaits_catalog() {
         return Plan::Hold;
@@ -463,7 +498,7 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
     if !catalog.supports(Feature::RevisedCommands) && command.has_revised_part() {
         return await_version(Feature::RevisedCommands.version());
     }
-    if spec.place() != Place::Partition {
+    if spec.place() != Place::Partition || swaps::is_swap(command) {
         let must_confirm = shared.catalog_confirmed_ns < Some(header.arrived_ns)
             && consistency::is_ahead_of(command, catalog);
         return if must_confirm { Plan::Unconfirmed } else { Plan::Barrier };
@@ -487,9 +522,12 @@ fn plan(Request { header, command }: &Request, pinned_to: Option<GroupId>, share
     if header.is_write && command.arguments().buffer.len() > limit && command.encoded_len() > limit {
         return Plan::Refuse(errors::too_large);
     }
+    // The group may have been chosen before a swap.
+    let pinned_to = pinned_to.filter(|group| {
+        catalog.swap_revision() == 0 || catalog.database_groups(header.database).contains(group)
+    });
     // Other writes create the database, and so learn of one that exists.
-    if header.database != 0
-        && catalog.database_groups(header.database).is_empty()
+    if catalog.database_groups(header.database).is_empty()
         && (!header.is_write || command.covers_keyspace())
         && shared.catalog_confirmed_ns < Some(header.arrived_ns)
     {

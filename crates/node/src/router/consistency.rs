@@ -74,6 +74,36 @@ fn parse_token(text: &[u8]) -> Option<Vec<(GroupId, Token)>> {
     parts.map(parse).collect()
 }
 
+pub(super) fn integer(command: &Command, at: usize) -> Option<i64> {
+    str::from_utf8(command.argument(at)?).ok()?.parse().ok()
+}
+
+/// When the timeout in the command's last argument ends.
+pub(super) fn deadline_ns(command: &Command, env: &Env<'_>) -> Result<u64, Value> {
+    let timeout_ms = integer(command, command.arguments().len() - 1)
+        .ok_or(Value::error("ERR", "timeout is not an integer or out of range"))?;
+    match u64::try_from(timeout_ms).map_err(|_| Value::error("ERR", "timeout is negative"))? {
+        0 => Ok(u64::MAX),
+        timeout_ms => Ok(env.now_ns().saturating_add(timeout_ms.saturating_mul(MS))),
+    }
+}
+
+/// The groups of the connection's writes. Without any, as in Redis, the connected followers count.
+pub(super) fn last_writes(streams: &Streams, database: u8, catalog: &Catalog) -> Vec<(GroupId, Token)> {
+    let mut writes: Vec<_> = tokens(streams).collect();
+    if writes.is_empty() {
+        let group =
+            catalog.resolve(database, b"").or_else(|| catalog.resolve(catalog.default_database(), b""));
+        writes.extend(group.map(|group| (group, Token::default())));
+    }
+    writes
+}
+
+/// The pause before replicas are asked again, which grows with the wait.
+pub(super) fn poll_interval_ns(waited_ns: u64) -> u64 {
+    (waited_ns / 2).clamp(FAST_SWEEP_NS / 5, SWEEP_NS)
+}
+
 /// A `WAIT` in progress. Its reply is the lowest number of followers that have the connection's last write to a group.
 pub(super) struct Wait {
     writes: Vec<(GroupId, Token, Option<u64>)>,
@@ -90,21 +120,15 @@ impl Wait {
         streams: &Streams,
         env: &Env<'_>,
     ) -> Result<Wait, Value> {
-        let integer = |at: usize| str::from_utf8(command.argument(at)?).ok()?.parse::<i64>().ok();
-        let wanted = integer(1).ok_or(Value::error("ERR", "value is not an integer or out of range"))?;
-        let timeout_ms =
-            integer(2).ok_or(Value::error("ERR", "timeout is not an integer or out of range"))?;
-        let timeout_ms = u64::try_from(timeout_ms).map_err(|_| Value::error("ERR", "timeout is negative"))?;
+        let wanted =
+            integer(command, 1).ok_or(Value::error("ERR", "value is not an integer or out of range"))?;
+        let deadline_ns = deadline_ns(command, env)?;
         let catalog = &env.shared.catalog;
         if !catalog.supports(Feature::SessionTokens) {
             return Err(errors::needs_upgrade());
         }
-        let mut writes: Vec<_> = tokens(streams).map(|(group, token)| (group, token, None)).collect();
-        if writes.is_empty() {
-            // As in Redis, the connected followers count.
-            let group = catalog.resolve(database, b"").or_else(|| catalog.resolve(0, b""));
-            writes.extend(group.map(|group| (group, Token::default(), None)));
-        }
+        let writes = last_writes(streams, database, catalog).into_iter();
+        let writes: Vec<_> = writes.map(|(group, token)| (group, token, None)).collect();
         if writes.iter().any(|(group, ..)| catalog.group(*group).is_some_and(keeps_own_state)) {
             return Err(Value::error(
                 "UNSUPPORTED",
@@ -112,8 +136,6 @@ impl Wait {
             ));
         }
         let began_ns = env.now_ns();
-        let deadline_ns =
-            if timeout_ms == 0 { u64::MAX } else { began_ns.saturating_add(timeout_ms.saturating_mul(MS)) };
         Ok(Wait { writes, wanted, began_ns, deadline_ns, next_poll_ns: began_ns })
     }
 
@@ -128,7 +150,7 @@ impl Wait {
     pub(super) fn poll(&mut self, session: SessionId, scope: &mut Scope<'_, '_>) -> Option<Value> {
         let now_ns = scope.env.now_ns();
         if now_ns >= self.next_poll_ns {
-            self.next_poll_ns = now_ns + ((now_ns - self.began_ns) / 2).clamp(FAST_SWEEP_NS / 5, SWEEP_NS);
+            self.next_poll_ns = now_ns + poll_interval_ns(now_ns - self.began_ns);
             self.writes.retain(|(group, ..)| scope.env.shared.catalog.group(*group).is_some());
             for (group, token, copies) in &mut self.writes {
                 match scope.common.leaders.leader(*group, scope.groups, scope.env.shared) {

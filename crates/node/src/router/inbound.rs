@@ -139,7 +139,9 @@ impl Stream {
             && conditions.revision <= env.shared.catalog.revision()
         {
             self.sender.reply(place, Resolution::Value(errors::loading()), None, env);
-        } else if conditions.revision < replica.span_revision() && command.covers_keyspace() {
+        } else if (conditions.revision < replica.span_revision() && command.covers_keyspace())
+            || env.shared.catalog.is_renumbered_since(group, conditions.revision)
+        {
             self.sender.reply(place, Resolution::Value(errors::wrong_partition()), None, env);
         } else if !is_write
             && self.in_flight.is_empty()

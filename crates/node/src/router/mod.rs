@@ -4,6 +4,7 @@
 //! connection.rs   database and keys -> group; barriers          fan_out.rs      commands over several groups
 //! stream.rs       one connection's commands for one group       consistency.rs  READONLY, SESSION, WAIT
 //! leaders.rs      group -> node                                 inbound.rs      streams forwarded by other nodes
+//! sync_wait.rs    WAITAOF
 //! ```
 //! A connection's commands take effect in order within a partition. Commands over several partitions are barriers: they wait for all
 //! earlier commands, and later ones wait for them.
@@ -17,12 +18,14 @@ mod queue;
 mod scan_cursor;
 mod slot_keys;
 mod stream;
+mod sync_wait;
 
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 
 pub(crate) use self::fan_out::goes_key_by_key;
 use crate::api::job::JobId;
+use crate::catalog::{Catalog, Swap};
 use crate::env::{Env, MS, Shared, Table};
 use crate::groups::Groups;
 use crate::jobs::{Jobs, Output};
@@ -106,6 +109,12 @@ pub(crate) enum Input {
         group: GroupId,
         token: Token,
         count: u64,
+    },
+    Synced {
+        from: NodeId,
+        group: GroupId,
+        token: Token,
+        leads: bool,
     },
     Status {
         from: NodeId,
@@ -210,6 +219,15 @@ impl Router {
 
     pub(crate) fn has_uncertain_write(&self, session: SessionId) -> bool {
         self.connections.get(&session).is_some_and(Connection::has_uncertain_write)
+    }
+
+    /// Whether no command that was routed before the swap began is still in flight. O(busy connections).
+    pub(crate) fn is_drained_for(&self, swap: Swap, catalog: &Catalog) -> bool {
+        !self
+            .busy
+            .iter()
+            .filter_map(|session| self.connections.get(session))
+            .any(|it| it.delays(swap, catalog))
     }
 
     pub(crate) fn notify_when_idle(&mut self, session: SessionId, env: &mut Env<'_>) {

@@ -253,7 +253,9 @@ impl Stream {
                 return None;
             }
         }
-        if queue.revision < replica.span_revision() && request.command.covers_keyspace() {
+        if (queue.revision < replica.span_revision() && request.command.covers_keyspace())
+            || env.shared.catalog.is_renumbered_since(self.group, queue.revision)
+        {
             queue.reroute(self.group, request, false, env);
             return None;
         }

@@ -54,6 +54,11 @@ impl Services<'_> {
         self.plane.router.is_idle(session)
     }
 
+    /// Whether no command that this node routed before the swap began is still in flight.
+    pub(crate) fn is_drained_for(&self, swap: crate::catalog::Swap) -> bool {
+        self.plane.router.is_drained_for(swap, self.catalog())
+    }
+
     /// Asks for one [`Notice::Idle`](super::Notice::Idle).
     pub(crate) fn notify_when_idle(&mut self, session: SessionId) {
         self.plane.router.notify_when_idle(session, &mut self.env);

@@ -25,6 +25,8 @@ pub struct ClientState {
     pub queued: Option<usize>,
     /// Whether a blocking command is unanswered.
     pub blocked: bool,
+    /// Keys that it watches.
+    pub watched: usize,
 }
 
 /// This node's counts, for `INFO`.
@@ -33,6 +35,10 @@ pub struct ClientState {
 pub struct SessionStats {
     /// Connections that wait in a blocking command.
     pub blocked_clients: usize,
+    /// Connections that watch a key.
+    pub watching_clients: usize,
+    /// The keys that they watch, each once per connection.
+    pub watched_keys: usize,
     /// Channels with a subscriber.
     pub pubsub_channels: usize,
     /// Patterns with a subscriber.
@@ -53,7 +59,15 @@ impl Sessions {
         let [channels, patterns, shard_channels] = self.pubsub.subscriptions().counts_of(session);
         let queued = client.transaction.as_ref().map(Transaction::len);
         let blocked = self.blocking.id_of(session).is_some();
-        ClientState { database: client.database, channels, patterns, shard_channels, queued, blocked }
+        ClientState {
+            database: client.database,
+            channels,
+            patterns,
+            shard_channels,
+            queued,
+            blocked,
+            watched: self.watches.key_count(session),
+        }
     }
 
     pub(crate) fn subscriptions_of(&self, session: SessionId) -> impl Iterator<Item = (&[u8], bool)> {
@@ -67,7 +81,10 @@ impl Sessions {
     pub(crate) fn stats(&self, catalog: &Catalog) -> SessionStats {
         let [pubsub_channels, pubsub_patterns, pubsub_shard_channels] = self.pubsub.subscriptions().counts();
         let (libraries, functions) = self.scripts.functions().counts();
+        let (watching_clients, watched_keys) = self.watches.counts();
         SessionStats {
+            watching_clients,
+            watched_keys,
             blocked_clients: self.blocking.blocked_count(),
             pubsub_channels,
             pubsub_patterns,

@@ -272,7 +272,8 @@ impl Sessions {
         let client = self.clients.entry(caller.session).or_default();
         let transaction = client.transaction.take().ok_or(ErrorReply::err("EXEC without MULTI"))?;
         self.tracking.observe_transaction(cx, caller.session, client.database, transaction.commands());
-        let plan = transaction.plan(cx, &mut self.scripts, client.database, self.watches.of(caller.session));
+        let watches = self.watches.of(caller.session, cx.catalog());
+        let plan = transaction.plan(cx, &mut self.scripts, client.database, watches);
         let plan = match plan {
             Ok(plan) => plan,
             Err(reply) => {

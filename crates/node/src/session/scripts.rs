@@ -222,6 +222,11 @@ impl Scripts {
                     .map(|name| Value::Integer(self.find(cx.catalog(), name).is_some().into()));
                 Ok((Vec::new(), Value::Array(found.collect())))
             }
+            "script|show" => {
+                let missing = ErrorReply::fixed("NOSCRIPT", "No matching script.");
+                let (_, source) = self.find(cx.catalog(), arguments[0]).ok_or(missing)?;
+                Ok((Vec::new(), Value::bulk(source.to_vec())))
+            }
             "script|flush" if is_flush_mode(&arguments) => {
                 let mark = [cx.boot_id().to_le_bytes(), self.tags_drawn.to_le_bytes()].concat();
                 Ok((

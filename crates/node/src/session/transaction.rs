@@ -105,7 +105,9 @@ impl Transaction {
         command: Command,
     ) -> Result<Value, ErrorReply> {
         self.bytes += command.encoded_len();
-        let refusal = if command.spec().flags.contains(Flags::NO_MULTI) || command.spec().name == "keyrange" {
+        let refusal = if command.spec().flags.contains(Flags::NO_MULTI)
+            || matches!(command.spec().name, "keyrange" | "swapdb")
+        {
             ErrorReply::err("Command not allowed inside a transaction")
         } else if command.spec().name == "once" {
             match super::once::parse(cx, &command) {
@@ -266,6 +268,10 @@ fn plan_node_command(
         "script|load" => scripts.cache(cx, command.argument(2).unwrap_or_default()).map(|_| command),
         // Inside a transaction nothing blocks.
         "wait" => Command::from_parts(&[b"wait", b"0", command.argument(2).unwrap_or_default()]),
+        "waitaof" => {
+            let [local, replicas] = [1, 2].map(|at| command.argument(at).unwrap_or_default());
+            Command::from_parts(&[b"waitaof", local, replicas, b"1"])
+        }
         _ => Ok(command),
     };
     planned.map_or_else(|error| Source::Known(error.into()), Source::Node)

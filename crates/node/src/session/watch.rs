@@ -12,7 +12,7 @@ use keypact_resp::{ErrorReply, Value};
 
 use super::{Caller, Started, route, tag};
 use crate::SessionId;
-use crate::catalog::Feature;
+use crate::catalog::{Catalog, Feature};
 use crate::services::{Routing, Services};
 
 const TTL_MS: u64 = 120_000;
@@ -24,6 +24,8 @@ const KEY_OVERHEAD_BYTES: usize = 64;
 struct Registration {
     id: u128,
     keys: BTreeSet<Bytes>,
+    /// The catalog's when it began.
+    revision: u64,
 }
 
 #[derive(Default)]
@@ -40,9 +42,13 @@ struct Watcher {
 }
 
 impl Watcher {
+    fn key_count(&self) -> usize {
+        self.registrations.values().map(|registration| registration.keys.len()).sum()
+    }
+
     /// Sends an entry to each registration's partition.
     fn submit(&self, cx: &mut Services<'_>, entry: fn(u128) -> Command) {
-        for ((database, _), Registration { id, keys }) in &self.registrations {
+        for ((database, _), Registration { id, keys, .. }) in &self.registrations {
             if let Some(group) = keys.first().and_then(|key| cx.locate(*database, key)) {
                 cx.submit(group, tag::WATCHES, entry(*id));
             }
@@ -58,8 +64,17 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    /// The connection's registrations; `None` if one of them failed.
-    pub(super) fn of(&self, session: SessionId) -> Option<Vec<Watch>> {
+    pub(super) fn key_count(&self, session: SessionId) -> usize {
+        self.by_session.get(&session).map_or(0, Watcher::key_count)
+    }
+
+    /// The watching connections, and their keys.
+    pub(super) fn counts(&self) -> (usize, usize) {
+        (self.by_session.len(), self.by_session.values().map(Watcher::key_count).sum())
+    }
+
+    /// The connection's registrations; `None` if one of them failed, or its database was swapped.
+    pub(super) fn of(&self, session: SessionId, catalog: &Catalog) -> Option<Vec<Watch>> {
         let Some(watcher) = self.by_session.get(&session) else { return Some(Vec::new()) };
         let watches = watcher.registrations.iter().map(|((database, _), registration)| {
             let mut watch = Watch::default();
@@ -67,7 +82,11 @@ impl Watches {
             watch.keys.extend(registration.keys.iter().cloned());
             watch
         });
-        (!watcher.is_incomplete).then(|| watches.collect())
+        let is_swapped = watcher
+            .registrations
+            .iter()
+            .any(|((database, _), it)| catalog.is_swapped_since(*database, it.revision));
+        (!watcher.is_incomplete && !is_swapped).then(|| watches.collect())
     }
 
     pub(super) fn watch(
@@ -89,10 +108,11 @@ impl Watches {
         for (group, keys) in shares {
             self.issued += 1;
             let id = u128::from(cx.boot_id()) << 64 | u128::from(cx.id().0.reverse_bits() ^ self.issued);
-            let registration = watcher
-                .registrations
-                .entry((database, group))
-                .or_insert(Registration { id, keys: BTreeSet::new() });
+            let registration = watcher.registrations.entry((database, group)).or_insert(Registration {
+                id,
+                keys: BTreeSet::new(),
+                revision: cx.catalog().revision(),
+            });
             for key in keys.iter().filter(|key| registration.keys.insert(Bytes::copy_from_slice(key))) {
                 watcher.bytes += key.len() + KEY_OVERHEAD_BYTES;
             }

@@ -64,7 +64,10 @@ impl Reservation {
         let start = match self.claim.take() {
             Some(claim) => {
                 let span_revision = cx.span_revision(group).ok_or(Response::Failed)?;
-                if (claim.is_whole && claim.revision < span_revision) || cx.holds().is_restoring {
+                if (claim.is_whole && claim.revision < span_revision)
+                    || cx.catalog().is_renumbered_since(group, claim.revision)
+                    || cx.holds().is_restoring
+                {
                     return Err(Response::Failed);
                 }
                 let tolerates_expiry = self.id.attempt >= TOLERANT_ATTEMPT;

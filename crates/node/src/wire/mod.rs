@@ -84,6 +84,18 @@ pub(crate) enum Signal {
     Inquire(Inquiry),
     /// The answer to an inquiry, if the replica has ever had long work.
     Status(Inquiry, StreamStatus),
+    /// For `WAITAOF`: is this write on the receiver's disk? Only a yes is answered.
+    AskSynced {
+        session: u64,
+        group: u64,
+        token: Token,
+    },
+    Synced {
+        session: u64,
+        group: u64,
+        token: Token,
+        leads: bool,
+    },
 }
 
 /// Asks about the oldest unanswered command of a forwarded stream.

@@ -7,6 +7,7 @@ use keypact_data::{Command, EventClasses, glob};
 use keypact_node::{Durability, Eviction, Policy, SessionId};
 use keypact_resp::{ErrorReply, Value};
 
+use super::command_log::{LARGE_REPLY, LARGE_REQUEST, SLOW};
 use super::{SYNTAX, argument, keyword, number, quotable};
 use crate::client::CONNECTIONS_MAX;
 use crate::runtime::Core;
@@ -16,6 +17,7 @@ const EVICTION: &str = "maxmemory-policy";
 const PASSWORD: &str = "requirepass";
 const NOTIFICATIONS: &str = "notify-keyspace-events";
 const LOCAL_SCANS: &str = "keypact-local-scans";
+const CLUSTER_CLIENTS: &str = "keypact-cluster-clients";
 /// Patterns of one `CONFIG GET`.
 const PATTERNS_MAX: usize = 1_024;
 
@@ -53,7 +55,7 @@ impl Default for Tunables {
 type Numeric = (&'static str, i64, i64, fn(&Core) -> i64, fn(&mut Core, i64));
 
 #[rustfmt::skip]
-const NUMERIC: [Numeric; 9] = [
+const NUMERIC: [Numeric; 13] = [
     ("acllog-max-len", 0, 10_000,
         |core| core.access.log.capacity as i64, |core, n| core.access.log.capacity = n as usize),
     ("maxmemory", 0, i64::MAX,
@@ -66,16 +68,32 @@ const NUMERIC: [Numeric; 9] = [
         |core| core.tunables.keepalive_seconds as i64, |core, n| core.tunables.keepalive_seconds = n as u64),
     ("timeout", 0, i32::MAX as i64,
         |core| core.tunables.idle_timeout_seconds as i64, |core, n| core.tunables.idle_timeout_seconds = n as u64),
-    ("slowlog-log-slower-than", -1, i64::MAX,
-        |core| core.world.clients.statistics.slow_log.threshold_us,
-        |core, n| core.world.clients.statistics.slow_log.threshold_us = n),
-    ("slowlog-max-len", 0, 100_000,
-        |core| core.world.clients.statistics.slow_log.capacity as i64,
-        |core, n| core.world.clients.statistics.slow_log.capacity = n as usize),
+    log_threshold::<SLOW>("commandlog-execution-slower-than"),
+    log_threshold::<LARGE_REQUEST>("commandlog-request-larger-than"),
+    log_threshold::<LARGE_REPLY>("commandlog-reply-larger-than"),
+    log_capacity::<SLOW>("commandlog-slow-execution-max-len"),
+    log_capacity::<LARGE_REQUEST>("commandlog-large-request-max-len"),
+    log_capacity::<LARGE_REPLY>("commandlog-large-reply-max-len"),
     ("latency-monitor-threshold", 0, i64::MAX,
         |core| core.world.clients.statistics.spikes.threshold_ms as i64,
         |core, n| core.world.clients.statistics.spikes.threshold_ms = n as u64),
 ];
+
+/// Redis's names of parameters, and Valkey's.
+const ALIASES: [(&str, &str); 2] = [
+    ("slowlog-log-slower-than", "commandlog-execution-slower-than"),
+    ("slowlog-max-len", "commandlog-slow-execution-max-len"),
+];
+
+const fn log_threshold<const LOG: usize>(name: &'static str) -> Numeric {
+    let get = |core: &Core| core.world.clients.statistics.command_logs.0[LOG].threshold;
+    (name, -1, i64::MAX, get, |core, n| core.world.clients.statistics.command_logs.0[LOG].threshold = n)
+}
+
+const fn log_capacity<const LOG: usize>(name: &'static str) -> Numeric {
+    let get = |core: &Core| core.world.clients.statistics.command_logs.0[LOG].capacity as i64;
+    (name, 0, 100_000, get, |core, n| core.world.clients.statistics.command_logs.0[LOG].capacity = n as usize)
+}
 
 /// The name and policy of the keyspace behind the connection's database, once it exists.
 fn keyspace(core: &Core, id: SessionId) -> Option<(&str, &Policy)> {
@@ -118,6 +136,7 @@ fn parameters(core: &Core, id: SessionId) -> BTreeMap<String, String> {
         (EVICTION, &eviction(core, id)),
         (NOTIFICATIONS, &core.node.notifications()),
         (LOCAL_SCANS, &if options.local_scans { "yes" } else { "no" }),
+        (CLUSTER_CLIENTS, &if core.options.cluster_clients { "yes" } else { "no" }),
         ("keypact-cluster", &config.cluster),
         ("keypact-node", &config.id.0),
         ("keypact-zone", &options.location.zone()),
@@ -129,6 +148,7 @@ fn parameters(core: &Core, id: SessionId) -> BTreeMap<String, String> {
     let mut all: BTreeMap<_, _> =
         texts.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())).collect();
     all.extend(NUMERIC.map(|(name, _, _, get, _)| (name.to_owned(), get(core).to_string())));
+    all.extend(ALIASES.map(|(alias, name)| (alias.to_owned(), all[name].clone())));
     for (name, value) in &core.tunables.thresholds {
         all.extend(
             [(*name).to_owned(), name.replace("listpack", "ziplist")].map(|name| (name, value.to_string())),
@@ -153,6 +173,7 @@ enum Change {
     Numeric(fn(&mut Core, i64), i64),
     Threshold(&'static str, i64),
     LocalScans(bool),
+    ClusterClients(bool),
     Notifications(String),
     /// The `KEYSPACE ALTER` that sets the eviction policy.
     Eviction(Command),
@@ -189,6 +210,8 @@ pub(super) fn set(core: &mut Core, id: SessionId, command: &Command) -> Result<O
     for at in (2..command.arguments().len()).step_by(2) {
         let (written, value) = (quotable(argument(command, at)), quotable(argument(command, at + 1)));
         let name = keyword(command, at).replace("ziplist", "listpack");
+        let name =
+            ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, name)| (*name).to_owned());
         let failed = |why: &str| {
             ErrorReply::err(format!("CONFIG SET failed (possibly related to argument '{written}') - {why}"))
         };
@@ -211,6 +234,7 @@ pub(super) fn set(core: &mut Core, id: SessionId, command: &Command) -> Result<O
             Change::Numeric(set, number) => set(core, number),
             Change::Threshold(name, number) => core.tunables.thresholds.extend([(name, number)]),
             Change::LocalScans(is_on) => core.node.set_local_scans(is_on),
+            Change::ClusterClients(is_on) => core.options.cluster_clients = is_on,
             Change::Notifications(classes) => {
                 core.node.set_notifications(&classes, core.context, &mut core.world)?
             }
@@ -232,7 +256,8 @@ fn parse(core: &Core, id: SessionId, name: &str, value: &str) -> Result<Change, 
     }
     match (name, value.to_ascii_lowercase().as_str()) {
         (LOCAL_SCANS, switch @ ("yes" | "no")) => Ok(Change::LocalScans(switch == "yes")),
-        (LOCAL_SCANS, _) => Err("argument must be 'yes' or 'no'".to_owned()),
+        (CLUSTER_CLIENTS, switch @ ("yes" | "no")) => Ok(Change::ClusterClients(switch == "yes")),
+        (LOCAL_SCANS | CLUSTER_CLIENTS, _) => Err("argument must be 'yes' or 'no'".to_owned()),
         (NOTIFICATIONS, _) if EventClasses::parse(value.as_bytes()).is_some() => {
             Ok(Change::Notifications(value.to_owned()))
         }

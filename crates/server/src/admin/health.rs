@@ -75,7 +75,22 @@ impl Core {
         self.assess(self.observe(), &self.health.peers)
     }
 
+    /// Why the other nodes cannot do without this one now.
+    pub(super) fn obstacle_to_stopping(&self) -> Option<String> {
+        let obstacles =
+            self.snapshot(self.observe(), &self.health.peers).obstacles_to_stopping(self.node.id().0);
+        obstacles
+            .into_iter()
+            .next()
+            .filter(|_| self.node.roster().nodes().len() > 1)
+            .map(|obstacle| obstacle.message)
+    }
+
     fn assess(&self, own: Observation, peers: &BTreeMap<u64, (u64, Observation)>) -> Health {
+        self.snapshot(own, peers).assess()
+    }
+
+    fn snapshot(&self, own: Observation, peers: &BTreeMap<u64, (u64, Observation)>) -> Snapshot {
         let layout = self.node.health_layout();
         let reachable = layout.nodes.iter().filter(|id| !own.unreachable.contains(id));
         let state = |id: &u64| {
@@ -83,7 +98,7 @@ impl Core {
         };
         let mut nodes: BTreeMap<u64, NodeState> = reachable.map(|id| (*id, state(id))).collect();
         nodes.insert(self.node.id().0, NodeState::Observed(own));
-        Snapshot::new(layout, nodes).assess()
+        Snapshot::new(layout, nodes)
     }
 
     /// Runs once a second. A healthy node sends a few bytes to each peer every [`REFRESH_NS`].

@@ -128,8 +128,11 @@ fn clients(info: &mut Info<'_>) {
     info.put("maxclients", &core.max_clients());
     info.put("client_recent_max_input_buffer", &clients.iter().map(|c| c.input_bytes().0).max().unwrap_or(0));
     info.put("client_recent_max_output_buffer", &clients.iter().map(|c| c.output_bytes()).max().unwrap_or(0));
-    info.put("blocked_clients", &(core.node.session_stats().blocked_clients + paused));
+    let sessions = core.node.session_stats();
+    info.put("blocked_clients", &(sessions.blocked_clients + paused));
     info.put("tracking_clients", &core.node.tracking_stats().clients);
+    info.put("watching_clients", &sessions.watching_clients);
+    info.put("total_watched_keys", &sessions.watched_keys);
     info.put("pubsub_clients", &clients.iter().filter(|c| c.profile.is_subscribed).count());
 }
 
@@ -175,8 +178,13 @@ fn memory(info: &mut Info<'_>) {
 fn persistence(info: &mut Info<'_>) {
     // A node answers only after recovery, always writes its log, and stops when a write fails.
     info.put("loading", &0);
+    info.put("async_loading", &0);
     let changes: u64 = info.core.node.partition_statistics().map(|(_, figures)| figures.changes).sum();
     info.put("rdb_changes_since_last_save", &changes);
+    let saves = &info.core.tasks.saves;
+    info.put("rdb_last_save_time", &saves.last_saved_seconds);
+    saves.fields(info.core.context.now_ns).for_each(|(name, value)| info.put(name, &value));
+    info.put("aof_rewrite_scheduled", &0);
     info.put("aof_enabled", &1);
     info.put("aof_last_write_status", &"ok");
     info.put("aof_current_size", &info.core.log.len_bytes());

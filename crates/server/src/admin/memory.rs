@@ -1,8 +1,15 @@
-//! The memory budget and its use, for `INFO` and the metrics.
+//! The memory budget and its use, for `MEMORY`, `INFO` and the metrics.
 
+use keypact_data::Command;
 use keypact_node::internal::MemoryReport;
+use keypact_resp::Value;
 
+use super::{Reply, integer, unsupported, verbatim};
+use crate::platform;
 use crate::runtime::Core;
+
+/// `MEMORY DOCTOR` ignores differences below this size.
+const NOTABLE_BYTES: u64 = 64 << 20;
 
 /// One use of the budget.
 #[derive(Clone, Copy, Debug)]
@@ -38,5 +45,91 @@ impl MemoryFigures {
 
     pub(super) fn used_bytes(&self) -> u64 {
         self.shares.iter().map(|share| share.used_bytes).sum()
+    }
+}
+
+pub(super) fn execute(core: &Core, subcommand: &str, command: &Command) -> Reply {
+    match subcommand {
+        "stats" => Ok(stats(core)),
+        "doctor" => Ok(verbatim(diagnosis(core))),
+        "purge" => {
+            core.options.release_memory.into_iter().for_each(|release| release());
+            Ok(Value::ok())
+        }
+        "malloc-stats" => Ok(verbatim("Stats not supported for the current allocator".to_owned())),
+        _ => Err(unsupported(command)),
+    }
+}
+
+/// Redis's names for what has a counterpart, then the budget.
+fn stats(core: &Core) -> Value {
+    let (figures, data) = (MemoryFigures::of(core), core.node.used_memory());
+    let ([logs, _, clients, peers], overhead) = (figures.shares, figures.used_bytes());
+    let total = data + overhead;
+    let peak = core.world.clients.statistics.counters.peak_memory_bytes.max(data) + overhead;
+    let keys: u64 = core.node.replica_reports(core.context).iter().map(|replica| replica.keys).sum();
+    let ratio = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
+    let mut fields = vec![
+        ("peak.allocated", integer(peak)),
+        ("total.allocated", integer(total)),
+        ("replication.backlog", integer(logs.used_bytes)),
+        ("clients.slaves", integer(0)),
+        ("clients.normal", integer(clients.used_bytes)),
+        ("cluster.links", integer(peers.used_bytes)),
+        ("overhead.total", integer(overhead)),
+        ("keys.count", integer(keys)),
+        ("keys.bytes-per-key", integer(data.checked_div(keys).unwrap_or(0))),
+        ("dataset.bytes", integer(data)),
+        ("dataset.percentage", Value::Double(100.0 * ratio(data, total))),
+        ("peak.percentage", Value::Double(100.0 * ratio(total, peak))),
+    ];
+    if let Some(usage) = platform::usage() {
+        fields.push(("fragmentation", Value::Double(ratio(usage.resident_bytes, total))));
+        fields.push(("fragmentation.bytes", integer(usage.resident_bytes.saturating_sub(total))));
+    }
+    fields.extend([
+        ("budget.bytes", integer(figures.node.budget.total)),
+        ("limit.bytes", integer(figures.limit_bytes)),
+    ]);
+    Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
+}
+
+fn diagnosis(core: &Core) -> String {
+    let (figures, data, maxmemory) =
+        (MemoryFigures::of(core), core.node.used_memory(), core.node.options().maxmemory_bytes);
+    let resident = platform::usage().map_or(0, |usage| usage.resident_bytes);
+    let total = data + figures.used_bytes();
+    let is_near = |bytes: u64, limit: u64| limit > 0 && bytes >= limit / 10 * 9;
+    let mut findings = Vec::new();
+    if is_near(data, maxmemory) {
+        findings.push(format!(
+            "The data takes {data} bytes, and maxmemory is {maxmemory}. At the limit, keys are evicted or writes are refused."
+        ));
+    }
+    if is_near(resident, figures.limit_bytes) {
+        findings.push(format!(
+            "The process uses {resident} of the {} bytes that the system allows. Lower maxmemory, or add memory or nodes.",
+            figures.limit_bytes
+        ));
+    }
+    for Share { name, budget_bytes, used_bytes } in figures.shares {
+        if is_near(used_bytes, budget_bytes) {
+            findings.push(format!("The {name} use {used_bytes} bytes of their budget of {budget_bytes}."));
+        }
+    }
+    if figures.node.is_pacing {
+        findings.push("Writes are slowed down until checkpoints have released memory.".to_owned());
+    }
+    if resident > total / 2 * 3 + NOTABLE_BYTES {
+        findings.push(format!(
+            "The process uses {resident} bytes for {total} bytes of data and buffers. That is usual after many keys were \
+             deleted; MEMORY PURGE returns the pages that are wholly free."
+        ));
+    }
+    match findings.is_empty() {
+        true => "No memory problems were found on this node.\n".to_owned(),
+        false => findings.iter().fold("Memory problems on this node:\n\n".to_owned(), |text, finding| {
+            text + " * " + finding + "\n"
+        }),
     }
 }

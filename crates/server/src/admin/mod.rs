@@ -2,7 +2,10 @@
 
 mod acl;
 mod auth;
+mod client_filter;
 mod clients;
+mod cluster_clients;
+mod command_log;
 mod config;
 pub(crate) mod console;
 mod health;
@@ -14,30 +17,33 @@ mod memory;
 mod monitor;
 mod operator;
 mod report;
-mod slow_log;
+mod save;
+mod shutdown;
 mod statistics;
+mod tasks;
 mod tracking;
 
 use std::str::FromStr;
 
 use bytes::Bytes;
+use keypact_data::describe::REDIS_VERSION;
 use keypact_data::table::Spec;
 use keypact_data::{Command, describe};
 use keypact_node::SessionId;
 use keypact_resp::{ErrorReply, Value, Version};
 
 pub(crate) use clients::describe as describe_client;
+pub(crate) use command_log::Measures;
 pub(crate) use config::Tunables;
 pub(crate) use health::HealthMonitor;
 pub(crate) use histogram::Log2;
 pub(crate) use monitor::{feed_monitors, may_hold_secret, redacted, report_script_commands};
 pub(crate) use statistics::Statistics;
+pub(crate) use tasks::{Task, Tasks};
 
 use crate::platform::clock;
 use crate::runtime::Core;
 
-/// The version of Redis whose behaviour is followed.
-const REDIS_VERSION: &str = "7.0.15";
 const SYNTAX: ErrorReply = ErrorReply::fixed("ERR", "syntax error");
 const NOT_AN_INTEGER: ErrorReply = ErrorReply::fixed("ERR", "value is not an integer or out of range");
 
@@ -47,11 +53,15 @@ pub(crate) enum Outcome {
     Reply(Value),
     /// The node runs this command instead, and its reply goes to the client.
     Delegate(Command),
+    /// The connection waits until the task replies.
+    Later(Task),
 }
 
 /// Whether [`execute`] answers this command.
 pub(crate) fn answers(spec: &Spec) -> bool {
-    (256..512).contains(&spec.id.0)
+    let is_operation = (1_620..1_700).contains(&spec.id.0) && !matches!(spec.name, "waitaof" | "script|show");
+    is_operation
+        || (256..512).contains(&spec.id.0)
         || matches!(spec.name, "client|tracking" | "client|getredir" | "client|trackinginfo")
         || matches!(spec.container(), Some("acl" | "sentinel"))
         || spec.name.ends_with("|help")
@@ -59,7 +69,7 @@ pub(crate) fn answers(spec: &Spec) -> bool {
 
 pub(crate) fn is_allowed_in_transaction(command: &Command) -> bool {
     match command.spec().name {
-        "monitor" | "sync" | "client|reply" | "acl|setuser" | "acl|deluser" | "sentinel|failover" => false,
+        "monitor" | "sync" | "save" | "shutdown" | "client|reply" | "acl|setuser" | "acl|deluser" | "sentinel|failover" => false,
         "config|set" => !config::changes_catalog(command),
         _ => true,
     }
@@ -100,6 +110,13 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
         }
         ("client", "getredir") => Ok(Value::Integer(tracking::redirect(core, id))),
         ("client", "trackinginfo") => Ok(tracking::info(core, id)),
+        ("client", "list" | "kill" | "unblock") => return later(cluster_clients::execute(core, id, command)),
+        ("save", _) => return later(save::save(core)),
+        ("shutdown", _) => return later(shutdown::execute(core, command)),
+        ("bgsave", _) => save::bgsave(core, command),
+        ("bgrewriteaof", _) => save::bgrewriteaof(core),
+        ("lastsave", _) => Ok(integer(core.tasks.saves.last_saved_seconds)),
+        ("memory", subcommand) => memory::execute(core, subcommand, command),
         ("client", subcommand) => clients::execute(core, id, subcommand, command),
         ("config", "get") => Ok(config::get(core, id, command)),
         ("config", "set") => match config::set(core, id, command) {
@@ -120,7 +137,9 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
                 Value::bulk(now.subsec_micros().to_string()),
             ]))
         }
-        ("slowlog", subcommand) => core.world.clients.statistics.slow_log.execute(subcommand, command),
+        ("slowlog" | "commandlog", subcommand) => {
+            core.world.clients.statistics.command_logs.execute(subcommand, command)
+        }
         ("latency", subcommand) => latency::execute(&mut core.world.clients.statistics, subcommand, command),
         ("monitor", _) => Ok(monitor::start(&mut core.world.clients, id)),
         ("replconf", _) => core.world.clients.current(id).profile.sync_options.configure(command),
@@ -128,6 +147,10 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
         _ => Err(unsupported(command)),
     };
     Outcome::Reply(reply.unwrap_or_else(Value::Error))
+}
+
+fn later(outcome: Result<Outcome, ErrorReply>) -> Outcome {
+    outcome.unwrap_or_else(|error| Outcome::Reply(error.into()))
 }
 
 fn ping(core: &mut Core, id: SessionId, command: &Command) -> Reply {

@@ -6,8 +6,8 @@ use keypact_data::table::{self, CommandId, Spec};
 use keypact_resp::Value;
 
 use super::Log2;
+use super::command_log::CommandLogs;
 use super::latency::Spikes;
-use super::slow_log::SlowLog;
 
 /// Scripts can invent error codes; beyond this many, new ones count only in the total.
 const ERROR_CODES_MAX: usize = 128;
@@ -52,7 +52,7 @@ pub(crate) struct Statistics {
     pub(crate) counters: Counters,
     /// Not affected by `CONFIG RESETSTAT`.
     pub(crate) lifetime_commands: u64,
-    pub(crate) slow_log: SlowLog,
+    pub(crate) command_logs: CommandLogs,
     pub(super) spikes: Spikes,
     /// Commands, input bytes and output bytes per second, between the last two samples.
     pub(super) rates: [f64; 3],
@@ -98,15 +98,13 @@ impl Statistics {
         self.of(id).rejected += 1;
     }
 
-    /// Returns whether the command belongs in the slow log.
     #[inline]
-    pub(crate) fn count_completion(&mut self, id: CommandId, elapsed_ns: u64, has_failed: bool) -> bool {
+    pub(crate) fn count_completion(&mut self, id: CommandId, elapsed_ns: u64, has_failed: bool) {
         let (counts, elapsed_us) = (self.of(id), elapsed_ns / 1_000);
         counts.failed += u64::from(has_failed);
         counts.nanoseconds = counts.nanoseconds.saturating_add(elapsed_ns);
         counts.latency_us.record(elapsed_us);
         self.spikes.observe("command", elapsed_ns);
-        u64::try_from(self.slow_log.threshold_us).is_ok_and(|threshold_us| elapsed_us >= threshold_us)
     }
 
     /// Returns whether the reply is an error.

@@ -58,6 +58,9 @@ pub(crate) struct Profile {
     /// The connection that should get this one's invalidations was found closed.
     pub(crate) is_redirect_broken: bool,
     pub(crate) no_evict: bool,
+    pub(crate) no_touch: bool,
+    /// `CLIENT CAPA REDIRECT`, which is only shown: a node never redirects.
+    pub(crate) takes_redirects: bool,
     pub(crate) reply_mode: ReplyMode,
     /// Present if, and only if, it came through the Sentinel port, which has no `RESET`.
     pub(crate) sentinel: Option<Box<crate::sentinel::Subscriptions>>,
@@ -67,6 +70,13 @@ impl Profile {
     pub(crate) fn user_name(&self) -> &[u8] {
         self.account.as_ref().map_or(DEFAULT_USER, |account| &account.name)
     }
+}
+
+/// What a connection has done since it was accepted.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Totals {
+    pub(crate) input_bytes: u64,
+    pub(crate) output_bytes: u64,
 }
 
 /// A command that the node is executing.
@@ -127,6 +137,7 @@ pub(crate) struct Connection {
     /// When bytes were last received or sent.
     pub(crate) active_ns: u64,
     pub(crate) last_command: &'static str,
+    pub(crate) totals: Totals,
     pub(crate) socket: Rc<TcpStream>,
     pub(super) tls: Option<Session>,
     /// Sent after the connection has left the registry.
@@ -167,7 +178,7 @@ pub(crate) struct Connection {
     running_bytes: usize,
     answered_bytes: usize,
     /// Size of the last reply, as an estimate for those to come.
-    last_reply_bytes: usize,
+    pub(super) last_reply_bytes: usize,
     reads: ReadWindow,
 }
 
@@ -188,6 +199,7 @@ impl Connection {
             created_ns: now_ns,
             active_ns: now_ns,
             last_command: "NULL",
+            totals: Totals::default(),
             socket: Rc::new(socket),
             tls: None,
             last_output: BytesMut::new(),
@@ -223,6 +235,11 @@ impl Connection {
     /// Commands from the first unanswered one on.
     pub(crate) fn in_flight(&self) -> usize {
         self.slots.len()
+    }
+
+    /// Commands that were answered.
+    pub(crate) fn answered(&self) -> u64 {
+        self.first
     }
 
     pub(crate) fn in_flight_bytes(&self) -> usize {

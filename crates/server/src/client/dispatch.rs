@@ -11,6 +11,7 @@ use keypact_resp::{Arguments, ErrorReply, Limits as RespLimits, Value, Version};
 use super::Pause;
 use super::connection::{Connection, Profile, Request};
 use super::input::reparse;
+use super::output::reply_bytes;
 use crate::access::{Account, is_keypact};
 use crate::admin::{self, Outcome};
 use crate::platform::clock;
@@ -91,7 +92,7 @@ fn classify(spec: &Spec) -> Class {
         "quit" => Class::Quit,
         "sync" => Class::Sync,
         "set" | "once" | "client|caching" => Class::Fast,
-        "wait" => Class::Blocking,
+        "wait" | "waitaof" => Class::Blocking,
         name if name.ends_with("subscribe") => Class::Subscription,
         _ if admin::answers(spec) => Class::Server,
         _ if spec.flags.contains(Flags::BLOCKING) => Class::Blocking,
@@ -105,7 +106,7 @@ fn classify(spec: &Spec) -> Class {
 pub(super) enum FollowUp {
     None,
     Blocking,
-    /// A blocking command of a client that has left or has to leave.
+    /// A blocking command of a client that has left or has to leave, or `SHUTDOWN`.
     Cancelled,
     Select(u8),
     Subscription,
@@ -272,6 +273,9 @@ impl Core {
         if connection.profile.version == Version::Resp3 {
             command.set_resp3(true);
         }
+        if connection.profile.no_touch {
+            command.set_no_touch();
+        }
         let is_in_transaction = connection.transaction.is_some();
         let is_on_sentinel_port = connection.profile.sentinel.is_some();
         // The read window starts before any reply shows how large they are, and would let many huge ones pile up.
@@ -321,6 +325,22 @@ impl Core {
         is_timed: bool,
         follow_up: Option<FollowUp>,
     ) {
+        let seq = self.begin(id, &command, is_timed, follow_up);
+        self.step(Event::Command { session: id, seq, command });
+        if follow_up.is_some() {
+            self.complete_awaited();
+        }
+    }
+
+    /// Reserves a position for a reply that comes later.
+    #[inline]
+    fn begin(
+        &mut self,
+        id: SessionId,
+        command: &Command,
+        is_timed: bool,
+        follow_up: Option<FollowUp>,
+    ) -> u64 {
         let clients = &mut self.world.clients;
         if is_timed {
             clients.now_ns = clock::now_ns();
@@ -332,10 +352,7 @@ impl Core {
         let connection = clients.current(id);
         let seq = connection.begin(request);
         connection.awaited = follow_up.map(|follow_up| (seq, follow_up));
-        self.step(Event::Command { session: id, seq, command });
-        if follow_up.is_some() {
-            self.complete_awaited();
-        }
+        seq
     }
 
     /// Runs a command that the server answers.
@@ -343,6 +360,12 @@ impl Core {
         match self.execute_timed(id, command) {
             Outcome::Reply(value) => self.world.clients.reply_now(id, value),
             Outcome::Delegate(command) => self.submit(id, command, true, Some(FollowUp::None)),
+            Outcome::Later(task) => {
+                let follow_up = if task.ends_connection() { FollowUp::Cancelled } else { FollowUp::None };
+                let seq = self.begin(id, command, true, Some(follow_up));
+                task.start(self, (id, seq));
+                self.complete_awaited();
+            }
         }
     }
 
@@ -351,10 +374,14 @@ impl Core {
         let outcome = admin::execute(self, id, command);
         let clients = &mut self.world.clients;
         clients.now_ns = clock::now_ns();
-        let has_failed = matches!(outcome, Outcome::Reply(Value::Error(_)));
+        // The others are counted when they are answered.
+        let Outcome::Reply(reply) = &outcome else { return outcome };
         let elapsed_ns = clients.now_ns - started_ns;
-        if clients.statistics.count_completion(command.id(), elapsed_ns, has_failed) {
-            clients.log_slow(id, &resp_text(&admin::redacted(command)), elapsed_ns);
+        clients.statistics.count_completion(command.id(), elapsed_ns, matches!(reply, Value::Error(_)));
+        let measures =
+            [elapsed_ns / 1_000, command.arguments().buffer.len() as u64, reply_bytes(reply) as u64];
+        if clients.statistics.command_logs.wants(measures) {
+            clients.log_command(id, &resp_text(&admin::redacted(command)), measures);
         }
         outcome
     }
@@ -486,6 +513,7 @@ impl Core {
                 }
                 _ => match self.execute_timed(id, &command) {
                     Outcome::Reply(value) => replies.push(value),
+                    Outcome::Later(task) => replies.push(task.run_in_transaction(self, id)),
                     Outcome::Delegate(_) => unreachable!("such commands are not allowed in a transaction"),
                 },
             }

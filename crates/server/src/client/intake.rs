@@ -91,7 +91,8 @@ impl Core {
         clients.statistics.counters.input_bytes += *result.as_ref().unwrap_or(&0) as u64;
         let connection = clients.current(id);
         match result.map_err(|error| error.kind()) {
-            Ok(1..) => {
+            Ok(bytes @ 1..) => {
+                connection.totals.input_bytes += bytes as u64;
                 connection.active_ns = now_ns;
                 connection.is_readable =
                     connection.has_hung_up || buffer.bytes.capacity() == buffer.bytes.len();

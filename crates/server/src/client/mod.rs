@@ -19,7 +19,6 @@ mod transaction;
 pub(crate) use connection::{Connection, ReplyMode};
 pub(crate) use dispatch::Classes;
 pub(crate) use large_command::Parsed;
-#[allow(unused_imports)]
 pub(crate) use number::is_client_of;
 pub(crate) use pause::Pause;
 pub(crate) use rdb_transfer::Encoded;

@@ -14,7 +14,6 @@ pub(super) fn client_number(node: NodeId, serial: u64) -> u64 {
 }
 
 /// Whether this node gives out that client id.
-#[allow(dead_code)]
 pub(crate) fn is_client_of(node: NodeId, number: u64) -> bool {
     number / PER_NODE == node.0 % NODES
 }

@@ -14,7 +14,7 @@ use super::connection::{Connection, Phase};
 use super::dispatch::{FollowUp, loggable_text};
 use super::number::client_number;
 use super::output::{self, Garbage};
-use crate::admin::Statistics;
+use crate::admin::{Measures, Statistics};
 use crate::platform::clock;
 use crate::platform::sockets::Call;
 
@@ -191,8 +191,10 @@ impl Clients {
             Some(FollowUp::Blocking | FollowUp::Cancelled) => 0,
             _ => self.now_ns.saturating_sub(request.started_ns),
         };
-        if self.statistics.count_completion(request.id, elapsed_ns, has_failed) {
-            self.statistics.slow_log.record(&loggable_text(&request), elapsed_ns, connection);
+        self.statistics.count_completion(request.id, elapsed_ns, has_failed);
+        let measures = [elapsed_ns / 1_000, request.text.len() as u64, connection.last_reply_bytes as u64];
+        if self.statistics.command_logs.wants(measures) {
+            self.statistics.command_logs.record(&loggable_text(&request), measures, connection);
         }
         let has_invalidations = !connection.invalidations.is_empty();
         // A blocking command that was queued behind this one could not be cancelled until now.
@@ -205,9 +207,9 @@ impl Clients {
         self.touch(id);
     }
 
-    pub(super) fn log_slow(&mut self, id: SessionId, text: &[u8], elapsed_ns: u64) {
+    pub(super) fn log_command(&mut self, id: SessionId, text: &[u8], measures: Measures) {
         if let Some(connection) = find(&mut self.table, id) {
-            self.statistics.slow_log.record(text, elapsed_ns, connection);
+            self.statistics.command_logs.record(text, measures, connection);
         }
     }
 
@@ -274,6 +276,7 @@ impl Clients {
                 let bytes = results.next().expect("each send has a result");
                 connection.advance(bytes);
                 connection.active_ns = self.now_ns;
+                connection.totals.output_bytes += bytes as u64;
                 self.statistics.counters.output_bytes += bytes as u64;
             }
         }

@@ -12,9 +12,9 @@ use keypact_node::{Event, Node};
 use keypact_protocol::{Context, Lsn};
 use keypact_storage::{FileDisk, StorageError, Witness};
 
-use super::World;
+use super::{Shutdown, World};
 use crate::access::{Access, Users, hex};
-use crate::admin::{HealthMonitor, Tunables};
+use crate::admin::{HealthMonitor, Tasks, Tunables};
 use crate::client::Classes;
 use crate::disk::LogThread;
 use crate::disk::space::Space;
@@ -45,6 +45,9 @@ pub(crate) struct Core {
     pub(crate) space: Space,
     pub(crate) health: HealthMonitor,
     pub(crate) sentinel: Sentinel,
+    pub(crate) tasks: Tasks,
+    /// Asked by `SHUTDOWN`. The one that the caller of `run` holds may be shared with other nodes.
+    pub(crate) shutdown: Shutdown,
     pub(crate) directory: String,
     pub(crate) started_ns: u64,
     /// Identifies this run in `INFO`.
@@ -92,6 +95,8 @@ impl Core {
             tls: None,
             space: Space::default(),
             health: HealthMonitor::default(),
+            tasks: Tasks::default(),
+            shutdown: Shutdown::new(),
             directory: settings.folder.display().to_string(),
             started_ns: clock::now_ns(),
             run_id: hex(&random::bytes::<20>()),
@@ -139,6 +144,7 @@ impl Core {
         self.complete_awaited();
         self.review_primary_if_due();
         self.dispatch_clients(readable);
+        self.poll_tasks();
         // The leader waits for a follower's disk, not for what the follower applies.
         if self.node.only_follows() {
             self.submit_log();
@@ -183,13 +189,18 @@ impl Core {
                 _ => self.step(event),
             }
         }
+        // Closing a connection for a peer queues events.
+        events.append(&mut self.inbox);
         self.inbox = events;
         count
     }
 
     /// When a batch is needed even without an event.
     pub(super) fn wake_at_ns(&self) -> u64 {
-        self.world.wake_at_ns.min(self.world.clients.paused_until_ns().unwrap_or(u64::MAX))
+        self.world
+            .wake_at_ns
+            .min(self.world.clients.paused_until_ns().unwrap_or(u64::MAX))
+            .min(self.tasks.wake_at_ns())
     }
 
     pub(super) fn fire_timer(&mut self, now_ns: u64) {

@@ -165,7 +165,7 @@ fn serve(
         turns::reset();
         tokio::select! {
             () = async {
-                shutdown.asked().await;
+                engine.stop_requested(shutdown).await;
                 acceptors.iter().for_each(tokio::task::AbortHandle::abort);
                 engine.drain().await;
             } => Ok(()),

@@ -62,6 +62,15 @@ impl Shutdown {
 }
 
 impl Engine {
+    /// Waits for `shutdown`, or for a client's `SHUTDOWN`.
+    pub(super) async fn stop_requested(&self, shutdown: &Shutdown) {
+        let by_client = self.core.borrow().shutdown.clone();
+        tokio::select! {
+            () = shutdown.asked() => {}
+            () = by_client.asked() => {}
+        }
+    }
+
     /// Runs after the client listener is closed.
     pub(super) async fn drain(&self) {
         let began = Instant::now();
@@ -93,7 +102,9 @@ impl Engine {
                 && Instant::now() >= stay_until
         };
         self.poll_until(limit.saturating_sub(began.elapsed()).max(CLOSE_MIN), &mut is_done).await;
-        self.write_last_checkpoints().await;
+        if !self.core.borrow().tasks.stops_unsaved {
+            self.write_last_checkpoints().await;
+        }
     }
 
     /// Giving up loses nothing: the next start applies the log instead.

@@ -8,7 +8,7 @@ use crate::failure::Failure;
 
 pub(super) const DEFAULT: &str = "default";
 
-/// A subcommand of `KEYSPACE` and its arguments.
+/// A subcommand of `KEYSPACE` and its arguments, or a whole `SWAPDB`.
 pub(super) type Words = Vec<Vec<u8>>;
 
 #[derive(Default)]
@@ -46,10 +46,23 @@ pub(super) fn fit(keyspace: &Keyspace, nodes: usize, warnings: &mut Vec<String>)
     Ok(policy)
 }
 
+/// The keyspaces as they are once `default` is database 0, and the `SWAPDB` between both states, if they differ.
+fn unswap(keyspaces: &[Keyspace]) -> (Vec<Keyspace>, Option<Words>) {
+    let default =
+        keyspaces.iter().find(|keyspace| keyspace.name == DEFAULT).map_or(0, |keyspace| keyspace.database);
+    let mut keyspaces = keyspaces.to_vec();
+    for keyspace in keyspaces.iter_mut().filter(|keyspace| [0, default].contains(&keyspace.database)) {
+        keyspace.database = default - keyspace.database;
+    }
+    (keyspaces, (default != 0).then(|| words(&format!("SWAPDB 0 {default}"))))
+}
+
 impl Plan {
     pub(super) fn new(saved: &[Keyspace], cluster: &Info) -> Result<Plan, Failure> {
-        let mut plan = Plan::default();
-        for existing in cluster.keyspaces.iter().filter(|existing| existing.name != DEFAULT) {
+        // Keyspaces with a prefix can be created only while `default` is database 0.
+        let ((saved, swap_back), (present, swap)) = (unswap(saved), unswap(&cluster.keyspaces));
+        let mut plan = Plan { before_loading: swap.into_iter().collect(), ..Plan::default() };
+        for existing in present.iter().filter(|existing| existing.name != DEFAULT) {
             let collides = |keyspace: &Keyspace| {
                 keyspace.name == existing.name
                     || (existing.database > 0 && keyspace.database == existing.database)
@@ -58,7 +71,7 @@ impl Plan {
                 plan.before_loading.push(words(&format!("DROP {}", existing.name)));
             }
         }
-        for keyspace in saved {
+        for keyspace in &saved {
             let policy = fit(keyspace, cluster.nodes, &mut plan.warnings)?;
             if policy.max_memory > 0 || policy.eviction != Eviction::NoEviction {
                 let (name, bytes) = (&keyspace.name, policy.max_memory);
@@ -75,6 +88,7 @@ impl Plan {
                 None => plan.create(keyspace, policy),
             }
         }
+        plan.before_loading.extend(swap_back);
         Ok(plan)
     }
 

@@ -199,8 +199,8 @@ fn change_keyspaces(session: &mut Session, commands: &[Words]) -> Result<(), Err
         if command[0] == b"CREATE" {
             note(format!("creating keyspace {}", command[1].escape_ascii()));
         }
-        let words: Vec<&[u8]> =
-            [&b"KEYSPACE"[..]].into_iter().chain(command.iter().map(Vec::as_slice)).collect();
+        let container = (command[0] != b"SWAPDB").then_some(&b"KEYSPACE"[..]);
+        let words: Vec<&[u8]> = container.into_iter().chain(command.iter().map(Vec::as_slice)).collect();
         let mut attempt = 1;
         while let Err(error) = session.call(&words) {
             if command[0] != b"ALTER" || !error.is_failover() || attempt == ATTEMPTS {

@@ -13,7 +13,7 @@ pub(super) const CONDITIONAL: &str = "A condition checked at one replica may be 
 #[must_use]
 pub fn support(spec: &Spec) -> Support {
     let served = match spec.place() {
-        Place::Partition => handler(spec).is_some(),
+        Place::Partition => handler(spec).is_some() || spec.name == "swapdb",
         _ => !matches!(
             spec.name,
             "once" | "wait" | "watch" | "eval" | "evalsha" | "eval_ro" | "evalsha_ro" | "fcall" | "fcall_ro"
@@ -114,6 +114,7 @@ fn difference(name: &str) -> Option<&'static str> {
             "Concurrent writes do not expire. NX, XX, GT and LT are refused."
         }
         "getex" | "persist" => "Of concurrent deadlines the latest wins; none is the latest.",
+        "waitaof" => "Needs DURABILITY always, and counts at most ACKS replicas.",
         "exec" => "Atomic, but not isolated from writes at other replicas.",
         _ => return None,
     })

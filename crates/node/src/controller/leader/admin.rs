@@ -9,8 +9,8 @@ use super::transfers::{current_leader, displaced_leader};
 use super::{Shared, moves};
 use crate::catalog::{
     Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
-    NAME_BYTES_MAX, Options, PlacementState, Policy, Replication, SYSTEM_DATABASE, Span, System, number,
-    quoted,
+    NAME_BYTES_MAX, Options, PlacementState, Policy, Replication, SYSTEM_DATABASE, Span, Swap, SwapStep,
+    System, number, quoted,
 };
 use crate::controller::info::find_keyspace;
 use crate::controller::members::removal_obstacle;
@@ -31,6 +31,7 @@ pub(super) enum Goal {
     /// The split of this group has ended.
     Split(GroupId),
     Failover(Vec<(GroupId, Option<NodeId>)>),
+    Swapped(Swap),
 }
 
 pub(super) struct Decision {
@@ -61,7 +62,7 @@ pub(super) fn decide(
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"create", [name, options @ ..]) => {
             let (name, options) = (valid_name(name)?, Options::parse(options)?);
-            create(catalog, shared, name, options.database()?, options.create()?)
+            create(catalog, shared, name, free_home(catalog, options.database()?)?, options.create()?)
         }
         (b"alter", [name, options @ ..]) => {
             alter(catalog, shared, active(catalog, name)?, &Options::parse(options)?)
@@ -129,6 +130,25 @@ fn partition<'a>(
     Ok(catalog.group(keyspace.groups[index as usize]).expect("an active keyspace has all its groups"))
 }
 
+/// The home of a new keyspace that is to be this database, or with 0, to own a prefix.
+fn free_home(catalog: &Catalog, database: u8) -> Result<u8, String> {
+    let default = catalog.default_database();
+    match catalog.database(database) {
+        _ if database == 0 && default != 0 => Err(format!(
+            "only the database of 'default' has prefixes, and SWAPDB has made that database {default}; swap it back first"
+        )),
+        Some(owner) if database > 0 => {
+            Err(format!("database {database} is already keyspace '{}'", owner.name))
+        }
+        _ => Ok(catalog.home_of(database)),
+    }
+}
+
+pub(super) fn swap(catalog: &Catalog, databases: [u8; 2]) -> Decision {
+    let swap = Swap { id: catalog.revision(), databases };
+    Decision::change(Change::Swap(SwapStep::Begin(swap)), Goal::Swapped(swap))
+}
+
 fn create(
     catalog: &Catalog,
     shared: &Shared,
@@ -163,14 +183,14 @@ pub(super) fn resume_create(catalog: &Catalog, words: &[Vec<u8>]) -> Option<Deci
     let mut policy = options.create().ok()?;
     policy.split_points.clear();
     let goal = Goal::Active { name: keyspace.name.clone(), failure: None };
-    (policy == keyspace.policy && options.database() == Ok(keyspace.database))
+    (policy == keyspace.policy && options.database() == Ok(catalog.database_of(keyspace)))
         .then(|| Decision { goal, ..Decision::reply(Value::ok()) })
 }
 
 /// Creates the keyspace of a database on its first write.
 pub(super) fn create_database(cx: &Services<'_>, shared: &Shared, database: u8) -> Result<Decision, String> {
-    let catalog = cx.catalog();
-    if let Some(existing) = catalog.topology().keyspaces().find(|keyspace| keyspace.database == database) {
+    let (catalog, home) = (cx.catalog(), cx.catalog().home_of(database));
+    if let Some(existing) = catalog.topology().keyspaces().find(|keyspace| keyspace.database == home) {
         let goal = Goal::Active { name: existing.name.clone(), failure: None };
         return Ok(Decision { goal, ..Decision::reply(Value::ok()) });
     }
@@ -180,7 +200,7 @@ pub(super) fn create_database(cx: &Services<'_>, shared: &Shared, database: u8) 
     }
     let mut policy = Policy::default();
     policy.reads = cx.options().config.reads.into();
-    create(catalog, shared, name, database, policy)
+    create(catalog, shared, name, home, policy)
 }
 
 pub(super) fn create_system(catalog: &Catalog, shared: &Shared, system: System) -> Result<Decision, String> {

@@ -12,6 +12,7 @@ mod operations;
 mod roles;
 mod splits;
 mod subscribers;
+mod swaps;
 mod transfers;
 mod upgrade;
 
@@ -21,7 +22,7 @@ use keypact_resp::Value;
 use super::message::{Envelope, Heartbeat, Request};
 use super::placement::Planner;
 use super::{MILLISECOND_NS, SECOND_NS, silence_limit_ns};
-use crate::catalog::{Catalog, CatalogCommand, Feature, Keyspace, Update};
+use crate::catalog::{Catalog, CatalogCommand, Feature, Keyspace, Swap, Update};
 use crate::services::Services;
 use calls::{Call, Calls};
 use keyspaces::Keyspaces;
@@ -67,6 +68,7 @@ pub(super) struct Leader {
     keyspaces: Keyspaces,
     mover: Mover,
     splits: Splits,
+    swaps: swaps::Swaps,
     operations: Operations,
 }
 
@@ -88,6 +90,7 @@ impl Leader {
             keyspaces: Keyspaces::default(),
             mover: Mover::default(),
             splits: Splits::default(),
+            swaps: swaps::Swaps::default(),
             operations: Operations::default(),
         }
     }
@@ -114,6 +117,10 @@ impl Leader {
 
     pub(super) fn request(&mut self, cx: &mut Services<'_>, from: NodeId, id: u64, request: Request) {
         self.operations.push(cx, from, id, request);
+    }
+
+    pub(super) fn drained(&mut self, cx: &Services<'_>, from: NodeId, swap: Swap) {
+        self.swaps.drained(cx, from, swap);
     }
 
     pub(super) fn complete(&mut self, cx: &Services<'_>, tag: u64, value: Value) {
@@ -151,6 +158,7 @@ impl Leader {
         }
         self.keyspaces.advance(cx, &mut self.shared);
         self.splits.advance(cx, &mut self.shared);
+        self.swaps.advance(cx, &mut self.shared);
         self.operations.advance(cx, &mut self.shared, &self.keyspaces);
         self.shared.roles.flush(cx, &mut self.shared.calls);
     }

@@ -93,11 +93,15 @@ impl Operations {
         // Decisions about the topology are made in order, each on the result of the one before.
         let mut is_blocked = !new_locations(cx.catalog(), shared).is_empty();
         let extended_ns = awaited_progress_ns(cx) + cx.options().command_timeout_ms * MILLISECOND_NS;
+        // A swap waits until the one before has been answered, by when every node has routed the commands that it held.
+        let mut is_swapping = cx.catalog().pending_swap().is_some();
         self.running.retain_mut(|operation| {
+            let is_swap = matches!(operation.request, Request::Swap(_));
             if matches!(operation.stage, Stage::Waiting(_)) {
                 operation.deadline_ns = operation.deadline_ns.max(extended_ns);
             }
             if matches!(operation.stage, Stage::Queued)
+                && !(is_swap && is_swapping)
                 && (!is_blocked || matches!(operation.request, Request::Records(_) | Request::Confirm))
             {
                 operation.start(cx, shared);
@@ -106,6 +110,7 @@ impl Operations {
                 operation.stage = stage;
             }
             is_blocked |= operation.is_changing_topology();
+            is_swapping |= is_swap;
             let id = operation.id;
             match operation.stage {
                 Stage::Done { index } => {
@@ -133,6 +138,7 @@ impl Operation {
                 .unwrap_or_else(|| Decision::reply(uncertain("the catalog lost its leader")))),
             Request::Database(database) => admin::create_database(cx, shared, *database),
             Request::System(system) => admin::create_system(cx.catalog(), shared, *system),
+            Request::Swap(databases) => Ok(admin::swap(cx.catalog(), *databases)),
             Request::Confirm => {
                 self.stage = Stage::Confirming(shared.calls.confirm_leadership(cx));
                 return;
@@ -221,6 +227,11 @@ fn progress(
             let mut groups = catalog.groups().filter(|group| group.keyspace == *keyspace);
             groups.all(|group| !shared.roles.is_changing_acks(group)).then_some(Ok(()))
         }
+        Goal::Swapped(swap) if catalog.pending_swap() == Some(*swap) => None,
+        Goal::Swapped(swap) if catalog.last_finished_swap() == Some(*swap) => Some(Ok(())),
+        Goal::Swapped(_) => Some(Err(
+            "the databases were not swapped: one of their partitions is unavailable, or busy with a long command".to_owned(),
+        )),
         Goal::Dropped(keyspace) => catalog.keyspace(*keyspace).is_none().then_some(Ok(())),
         Goal::Split(source) => {
             catalog.topology().split().is_none_or(|split| split.source != *source).then_some(Ok(()))

@@ -81,6 +81,7 @@ enum Message {
     },
     Observation(Observation),
     Announcement(Announcement),
+    Clients(super::cluster_clients::Message),
 }
 
 pub(crate) struct Console {
@@ -205,6 +206,10 @@ fn send(core: &mut Core, to: NodeId, message: &Message) {
     core.node.send_to_peer(to, Traffic::Bulk, PeerFrame::for_driver(encode(message)), &mut core.world);
 }
 
+pub(super) fn send_to_clients(core: &mut Core, to: NodeId, message: super::cluster_clients::Message) {
+    send(core, to, &Message::Clients(message));
+}
+
 pub(super) fn broadcast_observation(core: &mut Core, observation: &Observation) {
     let bytes = encode(&Message::Observation(observation.clone()));
     // The bulk connection may be busy with the very snapshot that the observation is about.
@@ -247,6 +252,7 @@ pub(crate) fn receive(core: &mut Core, from: NodeId, payload: &[u8]) {
         }
         Ok(Message::Observation(observation)) => return core.health.receive(from, observation),
         Ok(Message::Announcement(announcement)) => return core.sentinel.receive(from, announcement),
+        Ok(Message::Clients(message)) => return super::cluster_clients::receive(core, from, message),
         Err(error) => return tracing::debug!(peer = from.0, %error, "ignored a console message"),
     };
     let skew_ms = clock::wall_ms().wrapping_sub(now_ms);

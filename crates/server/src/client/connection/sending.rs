@@ -39,6 +39,12 @@ impl Connection {
 
     /// Writes without waiting, up to about `budget` bytes or until `until_ns`. Returns how many were written.
     pub(in crate::client) fn write(&mut self, budget: usize, until_ns: u64) -> (usize, Written) {
+        let (bytes, written) = self.write_socket(budget, until_ns);
+        self.totals.output_bytes += bytes as u64;
+        (bytes, written)
+    }
+
+    fn write_socket(&mut self, budget: usize, until_ns: u64) -> (usize, Written) {
         let mut total = 0;
         while self.has_output() && !self.is_full {
             if total >= budget.min(WRITE_BYTES) || (total > 0 && clock::now_ns() > until_ns) {

@@ -1,0 +1,116 @@
+//! Finishes a `SWAPDB`.
+//!
+//! ```text
+//! Begin ─▶ live nodes store it and drain ─▶ an entry in each group ─▶ Finish
+//!                   └──────────── too slow ────────────┴────────────▶ Cancel
+//! ```
+//! No command is in flight when the numbers change, so the swap is atomic. A node that is down or cut off cannot drain, and may return with
+//! the old numbers. The entries make sure that it leads none of the groups then, and cannot be elected with the log that it has. Their
+//! leaders refuse what it routes by the old numbers ([`Catalog::is_renumbered_since`](crate::Catalog::is_renumbered_since)).
+//!
+//! Only the swap itself is in the catalog, so a new leader starts from the first step.
+
+use std::collections::BTreeSet;
+
+use keypact_data::entry;
+use keypact_protocol::{GroupId, NodeId};
+
+use super::calls::Call;
+use super::{RETRY_NS, Shared};
+use crate::catalog::{Change, Swap, SwapStep};
+use crate::controller::MILLISECOND_NS;
+use crate::replica::keeps_own_state;
+use crate::services::Services;
+use crate::{LogLevel, Member};
+
+/// The most entries in flight.
+const CALLS_MAX: usize = 256;
+
+#[derive(Debug)]
+struct Task {
+    swap: Swap,
+    /// A revision that has the swap.
+    revision: u64,
+    cancel_at_ns: u64,
+    drained: BTreeSet<NodeId>,
+    /// The groups that lack their entry, each with its call or the time for the next.
+    groups: Vec<(GroupId, Option<Call>, u64)>,
+    commit: Vec<Call>,
+    commit_ns: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Swaps(Option<Task>);
+
+impl Swaps {
+    fn task(&mut self, cx: &Services<'_>) -> Option<&mut Task> {
+        let catalog = cx.catalog();
+        self.0.take_if(|task| Some(task.swap) != catalog.pending_swap());
+        let swap = catalog.pending_swap()?;
+        Some(self.0.get_or_insert_with(|| {
+            let groups = swap.databases.into_iter().flat_map(|database| catalog.database_groups(database));
+            let logged = groups.filter(|group| !catalog.group(**group).is_some_and(keeps_own_state));
+            Task {
+                swap,
+                revision: catalog.revision(),
+                // Early enough that the commands which it holds do not time out.
+                cancel_at_ns: cx.now_ns() + cx.options().command_timeout_ms / 2 * MILLISECOND_NS,
+                drained: BTreeSet::new(),
+                groups: logged.map(|group| (*group, None, 0)).collect(),
+                commit: Vec::new(),
+                commit_ns: 0,
+            }
+        }))
+    }
+
+    pub(super) fn drained(&mut self, cx: &Services<'_>, node: NodeId, swap: Swap) {
+        if let Some(task) = self.task(cx).filter(|task| task.swap == swap) {
+            task.drained.insert(node);
+        }
+    }
+
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
+        let Some(task) = self.task(cx) else { return };
+        if shared.calls.any_running(&mut task.commit) || cx.now_ns() < task.commit_ns {
+            return;
+        }
+        // Checked again after the entries, in case a node has returned meanwhile.
+        let members = cx.roster().nodes().iter().map(Member::node_id);
+        let mut live = members.filter(|node| shared.nodes.is_alive(*node) || cx.is_alive(*node));
+        let is_drained =
+            live.all(|node| task.drained.contains(&node)) && shared.nodes.have_reached(0, task.revision);
+        if is_drained {
+            task.write_entries(cx, shared);
+        }
+        let [a, b] = task.swap.databases;
+        let (step, outcome) = match is_drained && task.groups.is_empty() {
+            true => (SwapStep::Finish(task.swap), "are swapped"),
+            false if cx.now_ns() < task.cancel_at_ns => return,
+            false if is_drained => {
+                (SwapStep::Cancel(task.swap), "are not swapped: a partition takes no writes")
+            }
+            false => (SwapStep::Cancel(task.swap), "are not swapped: a node still has commands in flight"),
+        };
+        cx.log(LogLevel::Info, "keyspace", None, format!("databases {a} and {b} {outcome}"));
+        task.commit.push(shared.calls.change(cx, Change::Swap(step)));
+        task.commit_ns = cx.now_ns() + RETRY_NS;
+    }
+}
+
+impl Task {
+    fn write_entries(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
+        self.groups.retain_mut(|(group, call, not_before_ns)| {
+            let reply = call.and_then(|call| shared.calls.poll(call));
+            if reply.is_some() {
+                (*call, *not_before_ns) = (None, cx.now_ns() + RETRY_NS);
+            }
+            cx.catalog().group(*group).is_some() && !reply.is_some_and(|reply| reply.is_ok())
+        });
+        for (group, call, not_before_ns) in self.groups.iter_mut().take(CALLS_MAX) {
+            if call.is_none() && cx.now_ns() >= *not_before_ns {
+                // It changes nothing: no watch has this id.
+                *call = Some(shared.calls.submit(cx, *group, entry::unwatch(0)));
+            }
+        }
+    }
+}
