@@ -16,7 +16,10 @@ use crate::tls::tls_config;
 const IMPORT_HELP: &str = "\
 Examples:
   keypact import redis://old-host:6379 --port 7001
-  keypact import dump.rdb --replace
+  keypact import redis://old-host:6379/3            only database 3
+  keypact import dump.rdb.gz --replace
+  keypact import /var/lib/redis/appendonlydir
+  redis-cli -h old-host --rdb - | keypact import -
   keypact import --config redis.conf --acl users.acl
 
 Stop writes to a running source first: it is read key by key.
@@ -31,11 +34,11 @@ Stop writes to the cluster first: it is read key by key.
 
 Exit codes: 0 all copied; 1 some keys were not copied, each named on standard error; 2 stopped early.";
 
-/// Copy all keys and functions from a running Redis or Valkey, or from an RDB file
+/// Copy all keys and functions from a running Redis or Valkey, or from its files
 #[derive(Args)]
 #[command(after_help = IMPORT_HELP)]
 pub(crate) struct Import {
-    /// An RDB file, HOST:PORT, or a redis:// or rediss:// URL
+    /// HOST:PORT, a redis:// or rediss:// URL, an RDB or append-only file, a directory with those, or - for standard input
     #[arg(required_unless_present = "files", conflicts_with = "files")]
     source: Option<PathBuf>,
     #[command(flatten)]
@@ -111,9 +114,22 @@ fn percent_decode(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
+/// Splits `/N` or `?db=N` off the end of a URL.
+fn split_database(location: &str) -> Result<(&str, Option<u64>), Failure> {
+    let (address, rest) = location.split_at(location.find(['/', '?']).unwrap_or(location.len()));
+    let rest = rest.trim_matches('/');
+    let number = Some(rest.strip_prefix("?db=").unwrap_or(rest)).filter(|_| !rest.is_empty());
+    let invalid = |_| Failure::cannot("end the URL after the port, or after a database number as in /3");
+    Ok((address, number.map(str::parse).transpose().map_err(invalid)?))
+}
+
 impl Shared {
     fn cluster(&self) -> Result<Server, Failure> {
-        Ok(Server { addresses: self.connect.addresses(), credentials: self.connect.credentials()? })
+        Ok(Server {
+            addresses: self.connect.addresses(),
+            credentials: self.connect.credentials()?,
+            database: None,
+        })
     }
 
     /// Errors never repeat the URL, which may hold a password.
@@ -129,10 +145,7 @@ impl Shared {
             }
         };
         let (login, location) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let location = location.trim_end_matches('/');
-        if location.contains(['/', '?']) {
-            return Err(Failure::cannot("end the URL after the port: all databases are copied"));
-        }
+        let (location, database) = split_database(location)?;
         let default_port = if location.contains(':') && !location.ends_with(']') { "" } else { ":6379" };
         let (host, port) = address::parse(&format!("{location}{default_port}")).map_err(Failure::cannot)?;
         let (user, password) = match login.split_once(':') {
@@ -145,7 +158,7 @@ impl Shared {
         let is_secure = is_secure || self.redis_cacert.is_some() || identity.is_some();
         let tls = is_secure.then(|| tls_config(self.redis_cacert.as_deref(), identity)).transpose()?;
         let credentials = Credentials { user: Some(percent_decode(user)), password, tls };
-        Ok(Server { addresses: vec![format!("{host}:{port}")], credentials })
+        Ok(Server { addresses: vec![format!("{host}:{port}")], credentials, database })
     }
 
     fn copy(&self, source: &Source, target: Server) -> Result<(), Failure> {

@@ -1,14 +1,16 @@
 //! Copies data between Redis and Keypact.
 //!
 //! ```text
-//! RDB file ──────────────┐
+//! files (RDB, AOF) ──────┐
 //!                        ├─▶ rdb (decode) ─▶ writer (commands, in batches) ─▶ target (send, retry, check, report)
 //! scan (SCAN and DUMP) ──┘
 //! ```
 //!
 //! Values are decoded as they arrive, so memory does not grow with the size of a collection.
 
+mod files;
 mod ledger;
+mod locate;
 mod peer;
 mod rdb;
 mod scan;
@@ -16,8 +18,7 @@ mod spool;
 mod target;
 mod writer;
 
-use std::fs::File;
-use std::io::{self, BufReader, Seek};
+use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::sync_channel;
 
@@ -25,7 +26,7 @@ pub(crate) use peer::Server;
 pub(crate) use target::Report;
 
 use crate::failure::Failure;
-use crate::output::note;
+use files::Files;
 use peer::Peer;
 use target::Target;
 use writer::Writer;
@@ -38,43 +39,34 @@ pub(crate) enum Source {
 }
 
 enum Opened {
-    File(BufReader<File>),
+    Files(Box<Files>),
     Server(Peer),
 }
 
 impl Source {
-    /// A file is read once in full, so that a damaged one changes nothing.
     fn open(&self) -> io::Result<Opened> {
-        let path = match self {
-            Source::Server(server) => return server.connect().map(Opened::Server),
-            Source::File(path) => path,
-        };
-        let verify = || {
-            if !path.metadata()?.is_file() {
-                return Err(io::Error::other("not a regular file"));
-            }
-            let mut file = BufReader::with_capacity(1 << 16, File::open(path)?);
-            note(format!("checking {}", path.display()));
-            if !rdb::read_file(&mut file, &mut Writer::discarding())? {
-                note("warning: the file was saved without a checksum");
-            }
-            file.rewind().map(|()| Opened::File(file))
-        };
-        verify().map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
+        match self {
+            Source::Server(server) => server.connect().map(Opened::Server),
+            Source::File(path) => Files::open(path).map(|files| Opened::Files(Box::new(files))),
+        }
     }
 }
 
-/// Copies every key and function library. Unless `replace` is set, the target must hold no keys.
+/// Copies every key, or those of the database that a URL names, and every function library.
+/// Unless `replace` is set, the target must hold no keys.
 pub(crate) fn copy(source: &Source, target: Server, replace: bool) -> Result<Report, Failure> {
+    let only_database =
+        if let Source::Server(server) = source { server.database } else { None }.or(target.database);
+    let target = Server { database: only_database, ..target };
     let unchanged = |error| Failure::cannot(format!("{error}; nothing was changed"));
     let mut target = Target::open(target, replace).map_err(unchanged)?;
     let max_argument_bytes = target.max_argument_bytes().map_err(unchanged)?;
     let source = source.open().map_err(unchanged)?;
     let (batches, queue) = sync_channel(QUEUED_BATCHES);
     let sender = std::thread::spawn(move || target.run(queue));
-    let mut writer = Writer::new(batches, max_argument_bytes, replace);
+    let mut writer = Writer::new(batches, max_argument_bytes, replace).restricted_to(only_database);
     let read = match source {
-        Opened::File(mut file) => rdb::read_file(&mut file, &mut writer).map(drop),
+        Opened::Files(files) => files.copy(&mut writer),
         Opened::Server(mut peer) => scan::copy(&mut peer, &mut writer),
     };
     let read = read.and_then(|()| writer.flush());

@@ -24,6 +24,8 @@ const KEYPACT_DATABASES: u64 = 16;
 pub(crate) struct Server {
     pub(crate) addresses: Vec<String>,
     pub(crate) credentials: Credentials,
+    /// The only database to copy.
+    pub(crate) database: Option<u64>,
 }
 
 trait Socket: Read + Write + Send {}

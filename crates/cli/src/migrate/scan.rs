@@ -8,6 +8,7 @@ use keypact_resp::encode_command;
 use super::peer::{Head, Peer, unexpected};
 use super::rdb;
 use super::writer::{Collection, Writer};
+use crate::output::note;
 
 /// The source buffers the replies of one pipeline, whose length adapts to keep them near this size.
 const WINDOW_BYTES: u64 = 4 << 20;
@@ -21,8 +22,13 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
     }
     copy_functions(peer, writer)?;
     for database in peer.databases()? {
+        if !writer.enter(database)? {
+            note(format!(
+                "database {database} also holds keys; to copy all databases, end the URL after the port"
+            ));
+            continue;
+        }
         peer.require(&[b"SELECT", database.to_string().as_bytes()])?;
-        writer.select(database)?;
         let (mut cursor, mut window) = (b"0".to_vec(), 1);
         loop {
             let reply = peer.require(&[b"SCAN", &cursor, b"COUNT", b"1000"])?;

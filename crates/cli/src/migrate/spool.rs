@@ -13,7 +13,7 @@ pub(super) struct Spool<const N: usize> {
     tail: Vec<u8>,
 }
 
-fn temporary_file() -> io::Result<File> {
+pub(super) fn temporary_file() -> io::Result<File> {
     let path = std::env::temp_dir().join(format!("keypact-spool-{:x}", crate::random::number()?));
     let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
     fs::remove_file(path).map(|()| file)

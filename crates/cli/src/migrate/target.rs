@@ -78,7 +78,8 @@ fn quoted(name: &[u8]) -> String {
 impl Target {
     pub(super) fn open(server: Server, replace: bool) -> io::Result<Target> {
         let mut peer = server.connect()?;
-        if !replace && let Some(database) = peer.databases()?.first() {
+        let is_copied = |database: &u64| server.database.is_none_or(|only| only == *database);
+        if !replace && let Some(database) = peer.databases()?.into_iter().find(is_copied) {
             return Err(io::Error::other(format!(
                 "database {database} of the target holds keys; pass --replace to overwrite those with the same names"
             )));

@@ -91,6 +91,10 @@ struct Current {
     collection: Option<Collection>,
     items_sent: u64,
     items_in_chunk: usize,
+    /// The deadlines and names of the chunk's expiring fields.
+    deadlines: Vec<(u64, Vec<u8>)>,
+    expiring_fields: u64,
+    last_deadline_ms: u64,
 }
 
 #[derive(Default)]
@@ -98,6 +102,7 @@ pub(super) struct Writer {
     batches: Option<SyncSender<Batch>>,
     max_argument_bytes: usize,
     replace: bool,
+    only_database: Option<u64>,
     in_transaction: bool,
     batch: Batch,
     current: Current,
@@ -108,6 +113,11 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(batches: SyncSender<Batch>, max_argument_bytes: usize, replace: bool) -> Writer {
         Writer { batches: Some(batches), max_argument_bytes, replace, ..Writer::default() }
+    }
+
+    /// Makes [`Writer::enter`] refuse all other databases.
+    pub(super) fn restricted_to(self, only_database: Option<u64>) -> Writer {
+        Writer { only_database, ..self }
     }
 
     /// For checking a file.
@@ -137,6 +147,15 @@ impl Writer {
 
     pub(super) fn select(&mut self, database: u64) -> io::Result<()> {
         self.flush().map(|()| self.batch.database = database)
+    }
+
+    /// Selects the database of the next keys, if that is another. Returns false if its keys are not to be copied.
+    pub(super) fn enter(&mut self, database: u64) -> io::Result<bool> {
+        let is_copied = self.only_database.is_none_or(|only| only == database);
+        if is_copied && database != self.batch.database {
+            self.select(database)?;
+        }
+        Ok(is_copied)
     }
 
     /// Reports something other than a key that is not copied.
@@ -239,6 +258,31 @@ impl Writer {
         Ok(())
     }
 
+    /// Adds a hash field, unless its deadline, in Unix milliseconds, has passed.
+    pub(super) fn field(&mut self, name: &[u8], value: &[u8], deadline_ms: Option<u64>) -> io::Result<()> {
+        if deadline_ms.is_some_and(|at_ms| at_ms <= now_ms() as u64) {
+            return Ok(());
+        }
+        self.item(Collection::Hash, name, value)?;
+        self.current.deadlines.extend(deadline_ms.map(|at_ms| (at_ms, name.to_vec())));
+        Ok(())
+    }
+
+    /// Follows the `HSET` of a chunk.
+    fn send_deadlines(&mut self) -> io::Result<()> {
+        let mut deadlines = std::mem::take(&mut self.current.deadlines);
+        deadlines.sort_unstable();
+        for equal in deadlines.chunk_by(|first, second| first.0 == second.0) {
+            let (at_ms, count) = (equal[0].0.to_string(), equal.len().to_string());
+            let mut arguments = vec![at_ms.as_bytes(), b"FIELDS", count.as_bytes()];
+            arguments.extend(equal.iter().map(|(_, name)| &name[..]));
+            self.command("HPEXPIREAT", &arguments, Expect::Success)?;
+            self.current.last_deadline_ms = self.current.last_deadline_ms.max(equal[0].0);
+        }
+        self.current.expiring_fields += deadlines.len() as u64;
+        Ok(())
+    }
+
     fn send_chunk(&mut self) -> io::Result<()> {
         let Some(collection) = self.current.collection.filter(|_| !self.is_ignoring()) else { return Ok(()) };
         match (self.current.items_sent, collection) {
@@ -257,10 +301,12 @@ impl Writer {
             Collection::Hash => ("HSET", Expect::Success, "HLEN"),
             Collection::SortedSet => ("ZADD", Expect::Success, "ZCARD"),
         };
-        self.expect_length(length, self.current.items_sent);
         self.start_command(name, items * collection.width(), expect);
         self.batch.commands.extend_from_slice(&self.chunk);
         self.chunk.clear();
+        self.send_deadlines()?;
+        // Only the fields without a deadline must still exist at the end.
+        self.expect_length(length, self.current.items_sent - self.current.expiring_fields);
         Ok(())
     }
 
@@ -272,8 +318,13 @@ impl Writer {
         {
             self.command("PEXPIREAT", &[at_ms.to_string().as_bytes()], Expect::Success)?;
         }
-        let Current { key, expiry: expires_ms, check, is_expired, error, commands, .. } =
+        let Current { expiring_fields, items_sent, last_deadline_ms, .. } = self.current;
+        let Current { key, expiry, check, is_expired, error, commands, .. } =
             std::mem::take(&mut self.current);
+        // A hash also expires with its last field.
+        let emptied_ms =
+            (expiring_fields > 0 && expiring_fields == items_sent).then_some(last_deadline_ms as i64);
+        let expires_ms = expiry.into_iter().chain(emptied_ms).min();
         let is_multipart = commands + u64::from(error.is_some()) > 1;
         let is_gone = is_expired || (commands == 0 && error.is_none());
         self.batch.steps.push(if is_gone {

@@ -82,11 +82,9 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(535 "function|stats" 2, WHILE_BUSY, NONE &[], Scripting "7.0.0" "O(1)",
         "Counts libraries and functions.", "", &[VARIES, SHARDS, "response_policy:special"], Node),
     row!(536 "function|dump" 2, Flags::NOSCRIPT, NONE &[], Scripting "7.0.0" "O(N)",
-        "Serializes all libraries.", "", &[], Node)
-        .differs("The payload is not in Redis's format."),
+        "Serializes all libraries.", "", &[], Node),
     row!(537 "function|restore" -3, LIBRARY.and(Flags::DENYOOM), NONE &[], Scripting "7.0.0" "O(N)",
-        "Installs the libraries of a dump.", "payload [FLUSH | APPEND | REPLACE]", &[SHARDS, ALL_OK], Node)
-        .differs("Reads only Keypact's payloads."),
+        "Installs the libraries of a dump.", "payload [FLUSH | APPEND | REPLACE]", &[SHARDS, ALL_OK], Node),
     row!(538 "function|kill" 2, WHILE_BUSY, NONE &[], Scripting "7.0.0" "O(1)",
         "Stops the running function.", "", &[SHARDS, "response_policy:one_succeeded"], Node)
         .differs(KILLS),

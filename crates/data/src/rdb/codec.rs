@@ -1,6 +1,7 @@
 //! RDB lengths and strings, LZF decompression and the checksum.
 
-use super::{Element, MAX_RESTORED_BYTES};
+use super::Element;
+use super::restore::ORIGINAL_MAX_BYTES;
 
 pub(super) fn crc64(bytes: &[u8]) -> u64 {
     crc64_update(0, bytes)
@@ -47,9 +48,10 @@ pub(super) fn decimal<'a>(number: i64) -> Element<'a> {
     itoa::Buffer::new().format(number).as_bytes().to_vec().into()
 }
 
+#[derive(Clone)]
 pub(super) struct Reader<'a> {
     pub(super) rest: &'a [u8],
-    pub(super) max_string_bytes: usize,
+    max_string_bytes: usize,
     decompressed_bytes: usize,
 }
 
@@ -100,7 +102,7 @@ impl<'a> Reader<'a> {
             3 => {
                 let (compressed, len) = (self.string_length()?, self.string_length()?);
                 self.decompressed_bytes =
-                    Some(self.decompressed_bytes + len).filter(|sum| *sum <= MAX_RESTORED_BYTES)?;
+                    Some(self.decompressed_bytes + len).filter(|sum| *sum <= ORIGINAL_MAX_BYTES)?;
                 decompress_lzf(self.take(compressed)?, len).map(Element::from)
             }
             _ => None,

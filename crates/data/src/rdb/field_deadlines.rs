@@ -5,18 +5,19 @@
 //! for each field: 0 or (its deadline - the earliest + 1), field, value
 //! ```
 
-use super::codec::{crc64, put_length, put_string};
+use super::codec::{put_length, put_string};
+use super::seal;
+use super::tag::EXPIRING_HASH;
 use crate::types::collection::Collection;
 use crate::types::expiring::MAX_FIELD_DEADLINE_MS;
 
-const HASH_WITH_DEADLINES: u8 = 24;
 /// The version of Redis 7.4.
 const VERSION: u16 = 12;
 
 pub(super) fn dump(hash: &Collection<'_>, clock_offset_ms: u64) -> Vec<u8> {
     let unix_ms = |stamp_ms: u64| stamp_ms.saturating_sub(clock_offset_ms).clamp(1, MAX_FIELD_DEADLINE_MS);
     let earliest_ms = unix_ms(hash.nth_deadline(0).expect("the hash has a deadline"));
-    let mut out = vec![HASH_WITH_DEADLINES];
+    let mut out = vec![EXPIRING_HASH];
     out.extend(earliest_ms.to_le_bytes());
     put_length(&mut out, hash.len() as u64);
     for (field, value) in hash.fields() {
@@ -25,7 +26,5 @@ pub(super) fn dump(hash: &Collection<'_>, clock_offset_ms: u64) -> Vec<u8> {
         put_string(&mut out, field);
         put_string(&mut out, value);
     }
-    out.extend(VERSION.to_le_bytes());
-    out.extend(crc64(&out).to_le_bytes());
-    out
+    seal(out, VERSION)
 }

@@ -18,6 +18,7 @@ fn back_length(size: usize) -> impl ExactSizeIterator<Item = u8> {
     (0..width).map(move |at| (size >> (7 * (width - 1 - at))) as u8 & 0x7f | u8::from(at > 0) << 7)
 }
 
+#[derive(Clone)]
 pub struct Elements<'a> {
     reader: Reader<'a>,
     reads_narrow: bool,
@@ -31,8 +32,8 @@ impl<'a> Elements<'a> {
         Some(Elements { reader, reads_narrow: true, has_read_narrow: false })
     }
 
-    /// Takes every back-length to be wide. Replicas of all releases must decode a logged `RESTORE` alike, so this cannot change.
-    pub(super) fn logged(bytes: &'a [u8]) -> Option<Elements<'a>> {
+    /// Takes every back-length to be wide, as the [original](super::Edition::Original) `RESTORE` does.
+    pub(super) fn wide(bytes: &'a [u8]) -> Option<Elements<'a>> {
         Some(Elements { reads_narrow: false, ..Elements::new(bytes)? })
     }
 

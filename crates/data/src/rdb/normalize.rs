@@ -1,18 +1,18 @@
-//! Rewrites the `RESTORE` payloads of newer servers before they are replicated.
+//! Prepares a `RESTORE` for replication.
 //!
-//! Every replica decodes a logged payload itself, also a replica of an earlier release. So the decoder stays as it is, and
-//! the node that receives the command converts what that decoder would refuse or misread.
+//! Every replica decodes a logged payload itself, also a replica of an earlier release. So the [original](super::Edition) command
+//! accepts what it always did. Until the cluster has version 3, the node that receives the command converts what that one would
+//! refuse or misread.
 
-use super::codec::{Reader, crc64, put_string};
+use super::codec::{Reader, put_string};
+use super::restore::{ORIGINAL_MAX_BYTES, is_original_type};
 use super::tag::*;
-use super::{MAX_RESTORED_BYTES, MAX_VERSION, listpack};
+use super::{MAX_VERSION, listpack, seal, unseal};
 use crate::table::CommandId;
 use crate::{Command, once};
 
 const RESTORE: CommandId = CommandId(247);
 const PAYLOAD_ARGUMENT: usize = 3;
-/// Those of Redis 7.4 to 8.8, and of Valkey 9. They add types, and leave the encoding of the earlier ones unchanged.
-const NEWER_VERSIONS: [u16; 4] = [12, 13, 14, 80];
 
 impl Command {
     /// Converts the payload of a `RESTORE`, also inside `ONCE`, to the form that all releases decode alike. Every command from
@@ -41,22 +41,17 @@ impl Command {
 
 /// `None` if the payload needs no change, or is invalid and will be refused as it is.
 fn normalize(payload: &[u8]) -> Option<Vec<u8>> {
-    let (checked, checksum) = payload.split_last_chunk()?;
-    let (body, version) = checked.split_last_chunk()?;
-    let version = u16::from_le_bytes(*version);
-    let is_newer = NEWER_VERSIONS.contains(&version) && *body.first()? <= STREAM_3;
-    if version > MAX_VERSION && !is_newer {
-        return None;
-    }
-    let mut out = widen_listpacks(body).or_else(|| is_newer.then(|| body.to_vec()))?;
-    out.extend(MAX_VERSION.to_le_bytes());
-    out.extend(crc64(&out).to_le_bytes());
-    (u64::from_le_bytes(*checksum) == crc64(checked)).then_some(out)
+    let (body, version) = payload.split_last_chunk::<8>()?.0.split_last_chunk()?;
+    // Newer versions add types, and leave the encoding of the earlier ones unchanged.
+    let is_newer = u16::from_le_bytes(*version) > MAX_VERSION;
+    is_original_type(*body.first()?).then_some(())?;
+    let out = widen_listpacks(body).or_else(|| is_newer.then(|| body.to_vec()))?;
+    unseal(payload).map(|_| seal(out, MAX_VERSION))
 }
 
 /// `None` if no listpack of the value has a narrow back-length.
 fn widen_listpacks(body: &[u8]) -> Option<Vec<u8>> {
-    let mut reader = Reader::new(body, MAX_RESTORED_BYTES);
+    let mut reader = Reader::new(body, ORIGINAL_MAX_BYTES);
     let tag = reader.byte()?;
     let nodes = match tag {
         HASH_LISTPACK | SORTED_SET_LISTPACK | SET_LISTPACK => 1,
@@ -96,9 +91,7 @@ mod tests {
             [&[0; 6][..], &[0xf0], &length, element, back_length, b"\x82ok\x03\x81y\x02\xff"].concat();
         let mut out = vec![QUICKLIST, 1, 2];
         put_string(&mut out, &listpack);
-        out.extend(version.to_le_bytes());
-        out.extend(crc64(&out).to_le_bytes());
-        out
+        seal(out, version)
     }
 
     fn normalized(parts: &[&[u8]]) -> Command {

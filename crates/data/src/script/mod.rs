@@ -23,6 +23,7 @@ pub(crate) use call::{incidental_arguments, restore_sources, unpack_transaction}
 pub use engine::{Engine, Evaluation};
 pub use host::{Attempt, Called, Environment};
 pub use limits::Limits;
+pub(crate) use source::parse_library;
 pub use source::{Digest, FunctionInfo, Library, declares_no_writes, digest};
 
 #[cfg(test)]

@@ -94,7 +94,7 @@ pub fn declares_no_writes(source: &[u8]) -> bool {
 }
 
 /// A library's name and its code.
-pub(super) fn parse_library(source: &[u8]) -> Result<(String, &[u8]), ErrorReply> {
+pub(crate) fn parse_library(source: &[u8]) -> Result<(String, &[u8]), ErrorReply> {
     let source = source.strip_prefix(b"#!").ok_or(ErrorReply::err("Missing library metadata"))?;
     let (header, body) = split_header(source).ok_or(ErrorReply::err("Invalid library metadata"))?;
     let (engine, options) = header.split_once([' ', '\t']).unwrap_or((&header, ""));

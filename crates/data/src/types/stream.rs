@@ -121,6 +121,7 @@ impl Extent {
         }
     }
 
+    /// How many entries were ever added up to `id`, where the header is enough to tell.
     fn added_until(&self, id: Id) -> Option<u64> {
         let Extent { header, first, len, revised } = *self;
         if revised && len > 0 && id != 0 && id < header.max_deleted {
@@ -393,11 +394,6 @@ impl Collection<'_> {
 
     fn extent(&self, revised: bool) -> Extent {
         Extent { header: self.header(), first: self.first_id(), len: self.len(), revised }
-    }
-
-    /// How many entries were ever added up to `id`, where the header is enough to tell.
-    pub(crate) fn added_until(&self, id: Id) -> Option<u64> {
-        self.extent(false).added_until(id)
     }
 
     /// Moves a group past each of the entries `ids`.

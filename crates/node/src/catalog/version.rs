@@ -65,6 +65,8 @@ features! {
     HealthReports = 3,
     /// Servers announce their leadership, their stopping and their Sentinel address to each other.
     Announcements = 3,
+    /// `FUNCTION DUMP` answers in Redis's format, which every node then restores.
+    RedisFunctionDumps = 3,
     /// Messages that tell a waiting router or transaction that long work is progressing.
     ProgressReports = 3,
     /// Script effects that are staged in several entries, and snapshots that hold such parts.

@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keypact_data::glob;
 use keypact_data::script::{self, Digest, Engine};
+use keypact_data::{glob, rdb};
 use keypact_resp::{ErrorReply, Value};
 use serde::{Deserialize, Serialize};
 
 use super::scripts::{Change, is_flush_mode, put};
-use crate::catalog::{Catalog, RecordChange, Table};
+use crate::catalog::{Catalog, Feature, RecordChange, Table};
 
-/// A dump is this, the libraries, and the digest of both.
+/// A dump of cluster version 2 is this, the libraries, and the digest of both.
 const DUMP_MAGIC: &[u8] = b"KPFN1";
 /// How long a library's top level may run, as in Redis.
 const LOAD_MS: u64 = 500;
@@ -36,8 +36,33 @@ pub fn library_source(row: &[u8]) -> Option<Vec<u8>> {
     postcard::from_bytes::<Library>(row).ok().map(|library| library.source)
 }
 
+/// The libraries that a `FUNCTION LOAD` or `FUNCTION RESTORE` adds.
+pub(super) type Loaded = Result<Vec<Library>, ErrorReply>;
+
+/// Runs the top level of a library, or of each one in a dump.
+pub(super) fn load(engine: &mut Engine, argument: &[u8], is_dump: bool) -> Loaded {
+    if !is_dump {
+        return Ok(vec![Library::load(engine, argument)?]);
+    }
+    let own_format = argument
+        .split_last_chunk()
+        .filter(|(body, digest)| body.starts_with(DUMP_MAGIC) && script::digest(body) == **digest)
+        .and_then(|(body, _)| postcard::from_bytes(&body[DUMP_MAGIC.len()..]).ok());
+    if let Some(libraries) = own_format {
+        return Ok(libraries);
+    }
+    let mut libraries = BTreeMap::new();
+    for source in rdb::read_libraries(argument)? {
+        let library = Library::load(engine, &source)?;
+        if let Some(repeated) = libraries.insert(library.name.clone(), library) {
+            return Err(ErrorReply::err(format!("Library '{}' already exists", repeated.name)));
+        }
+    }
+    Ok(libraries.into_values().collect())
+}
+
 impl Library {
-    pub(super) fn load(engine: &mut Engine, source: &[u8]) -> Result<Library, ErrorReply> {
+    fn load(engine: &mut Engine, source: &[u8]) -> Result<Library, ErrorReply> {
         let loaded = engine.load_library_within(LOAD_MS, &script::digest(source), source)?;
         let functions = loaded.functions.into_iter().map(|function| Function {
             name: function.name,
@@ -138,12 +163,21 @@ impl Functions {
         map(vec![("running_script", running), ("engines", map(vec![("LUA", lua)]))])
     }
 
-    /// `loaded` is the library of a `FUNCTION LOAD`.
+    /// Earlier releases restore only their own format.
+    pub(super) fn dump(&self, catalog: &Catalog) -> Vec<u8> {
+        if catalog.supports(Feature::RedisFunctionDumps) {
+            return rdb::dump_libraries(self.libraries.iter().map(|library| &library.source[..]));
+        }
+        let mut dump = [DUMP_MAGIC, &encode(&self.libraries)].concat();
+        dump.extend(script::digest(&dump));
+        dump
+    }
+
     pub(super) fn plan(
         &self,
         name: &str,
         arguments: &[&[u8]],
-        loaded: Option<&Result<Library, ErrorReply>>,
+        loaded: &Loaded,
     ) -> Result<Change, ErrorReply> {
         let table = Table::Functions;
         match (name, arguments) {
@@ -152,9 +186,10 @@ impl Functions {
                     return Err(ErrorReply::err(format!("Unknown option given: {}", option.escape_ascii())));
                 }
                 let library = loaded
-                    .expect("a library is loaded before it is installed")
                     .as_ref()
-                    .map_err(Clone::clone)?;
+                    .map_err(Clone::clone)?
+                    .first()
+                    .expect("a library is loaded before it is installed");
                 if options.is_empty() && self.contains(library.name.as_bytes()) {
                     return Err(ErrorReply::err(format!("Library '{}' already exists", library.name)));
                 }
@@ -169,13 +204,8 @@ impl Functions {
                 Ok((vec![RecordChange::Clear { table }], Value::ok()))
             }
             ("function|flush", [_]) => Err(ErrorReply::err("FUNCTION FLUSH only supports SYNC|ASYNC option")),
-            ("function|restore", [payload]) => self.restore(payload, b"append"),
-            ("function|restore", [payload, policy]) => self.restore(payload, policy),
-            ("function|dump", _) => {
-                let mut dump = [DUMP_MAGIC, &encode(&self.libraries)].concat();
-                dump.extend(script::digest(&dump));
-                Ok((Vec::new(), Value::bulk(dump)))
-            }
+            ("function|restore", [_]) => self.restore(loaded, b"append"),
+            ("function|restore", [_, policy]) => self.restore(loaded, policy),
             ("function|list", _) => Ok((Vec::new(), self.list(arguments)?)),
             _ => Err(ErrorReply::err(format!(
                 "unknown subcommand or wrong number of arguments for '{}'. Try FUNCTION HELP.",
@@ -209,7 +239,7 @@ impl Functions {
         Ok(changes)
     }
 
-    fn restore(&self, payload: &[u8], policy: &[u8]) -> Result<Change, ErrorReply> {
+    fn restore(&self, loaded: &Loaded, policy: &[u8]) -> Result<Change, ErrorReply> {
         let existing = match &policy.to_ascii_lowercase()[..] {
             b"append" => Existing::Keep,
             b"replace" => Existing::Replace,
@@ -220,12 +250,7 @@ impl Functions {
                 ));
             }
         };
-        let libraries: Vec<Library> = payload
-            .split_last_chunk()
-            .filter(|(body, digest)| script::digest(body) == **digest)
-            .and_then(|(body, _)| postcard::from_bytes(body.strip_prefix(DUMP_MAGIC)?).ok())
-            .ok_or(ErrorReply::err("DUMP payload version or checksum are wrong"))?;
-        Ok((self.install(&libraries, existing)?, Value::ok()))
+        Ok((self.install(loaded.as_ref().map_err(Clone::clone)?, existing)?, Value::ok()))
     }
 
     fn list(&self, arguments: &[&[u8]]) -> Result<Value, ErrorReply> {

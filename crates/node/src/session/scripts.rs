@@ -9,7 +9,7 @@ use keypact_data::{Command, Family, Flags, once};
 use keypact_resp::{ErrorReply, Value};
 
 use super::compiler::Compiler;
-use super::functions::{Functions, Library};
+use super::functions::{self, Functions, Loaded};
 use super::{Caller, Completion, Started, require_upgrade, tag};
 use crate::SessionId;
 use crate::catalog::{Catalog, RecordChange, Table, Update};
@@ -35,8 +35,7 @@ pub(super) type Change = (Vec<RecordChange>, Value);
 struct Request {
     caller: Caller,
     command: Command,
-    /// What `FUNCTION LOAD` has loaded.
-    library: Option<Result<Library, ErrorReply>>,
+    libraries: Loaded,
     retries: u32,
 }
 
@@ -151,16 +150,20 @@ impl Scripts {
         if command.spec().flags.contains(Flags::DENYOOM) && cx.is_out_of_memory(crate::DEFAULT) {
             return Ok(Started::Answered(crate::errors::out_of_memory()));
         }
-        let request = Request { caller, command, library: None, retries: 0 };
-        if request.command.spec().name != "function|load" {
+        let request = Request { caller, command, libraries: Ok(Vec::new()), retries: 0 };
+        let is_dump = request.command.spec().name == "function|restore";
+        if !is_dump && request.command.spec().name != "function|load" {
             return Ok(self.run(cx, request).map_or(Started::Pending, |(_, reply)| Started::Answered(reply)));
         }
         // Loading runs the library's top level, which may take long however short it is.
         let arguments = request.command.arguments();
-        let (source, mut engine, tag) =
-            (arguments.slice(arguments.len() - 1), cx.borrow_engine(), self.draw_tag());
+        let (source, mut engine, tag) = (
+            arguments.slice(if is_dump { 2 } else { arguments.len() - 1 }),
+            cx.borrow_engine(),
+            self.draw_tag(),
+        );
         cx.submit_job(tag, Lane::Compilation, source.len() as u64 * COMPILE_NS_PER_BYTE, move || {
-            (Library::load(&mut engine, &source), engine)
+            (functions::load(&mut engine, &source, is_dump), engine)
         });
         self.loading.insert(tag, request);
         Ok(Started::Pending)
@@ -172,10 +175,10 @@ impl Scripts {
         tag: u64,
         output: Output,
     ) -> Option<Completion> {
-        let (library, engine): (Result<Library, ErrorReply>, Engine) = output.take();
+        let (libraries, engine): (Loaded, Engine) = output.take();
         cx.return_engine(engine);
         let request = self.loading.remove(&tag)?;
-        self.run(cx, Request { library: Some(library), ..request })
+        self.run(cx, Request { libraries, ..request })
     }
 
     fn draw_tag(&mut self) -> u64 {
@@ -241,7 +244,8 @@ impl Scripts {
             "script|debug" if arguments[0].eq_ignore_ascii_case(b"no") => Ok((Vec::new(), Value::ok())),
             "script|debug" => Err(ErrorReply::fixed("UNSUPPORTED", "there is no script debugger")),
             "function|stats" => Ok((Vec::new(), self.functions.statistics(running_function(cx)))),
-            name => self.functions.plan(name, &arguments, request.library.as_ref()),
+            "function|dump" => Ok((Vec::new(), Value::bulk(self.functions.dump(cx.catalog())))),
+            name => self.functions.plan(name, &arguments, &request.libraries),
         }
     }
 }

@@ -41,9 +41,9 @@ pub(super) fn restore(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     }
     let ttl_ms =
         u64::try_from(integer_at(arguments, 2)?).map_err(|_| error("Invalid TTL value, must be >= 0"))?;
-    let body =
-        rdb::verify(argument(arguments, 3)).ok_or(error("DUMP payload version or checksum are wrong"))?;
-    let slot = rdb::restore(key, body, write.store).ok_or(error("Bad data format"))?;
+    let payload = rdb::Payload::verify(argument(arguments, 3), rdb::Edition::Original)
+        .ok_or(error("DUMP payload version or checksum are wrong"))?;
+    let slot = payload.restore(key, write.store).ok_or(error("Bad data format"))?;
     let base_ms = if options.absolute { write.store.clock_offset_ms } else { write.stamp_ms };
     let slot = slot.with_deadline((ttl_ms > 0).then(|| ttl_ms.saturating_add(base_ms).min(i64::MAX as u64)));
     if slot.is_visible(write.stamp_ms) {

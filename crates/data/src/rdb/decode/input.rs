@@ -1,0 +1,164 @@
+//! RDB lengths and strings from a byte stream, with a running checksum.
+
+use std::io::{self, BufRead};
+
+use super::{damaged, invalid};
+use crate::rdb::codec::{crc64_update, decompress_lzf};
+use crate::rdb::listpack::Elements;
+
+/// A longer string gets its memory as it arrives.
+const PREALLOCATED_BYTES: u64 = 64 << 10;
+
+/// What the decoder accepts.
+#[derive(Clone, Copy)]
+pub(in crate::rdb) struct Rules {
+    /// A longer string is skipped. A listpack counts as one string.
+    pub(in crate::rdb) max_string_bytes: u64,
+    /// For all compressed strings together.
+    pub(in crate::rdb) max_decompressed_bytes: u64,
+    /// Whether listpacks may have narrow back-lengths.
+    pub(in crate::rdb) reads_narrow: bool,
+    /// False if the caller has verified the checksum.
+    pub(in crate::rdb) has_checksum: bool,
+}
+
+impl Rules {
+    pub(in crate::rdb) const IMPORT: Rules = Rules {
+        max_string_bytes: 32 << 20,
+        max_decompressed_bytes: u64::MAX,
+        reads_narrow: true,
+        has_checksum: true,
+    };
+}
+
+/// Consumes no byte beyond those that are asked for.
+pub(in crate::rdb) struct Input<'a> {
+    source: &'a mut dyn BufRead,
+    pub(super) rules: Rules,
+    /// The bytes consumed so far.
+    pub(super) offset: u64,
+    checksum: u64,
+    decompressed_bytes: u64,
+}
+
+impl<'a> Input<'a> {
+    pub(in crate::rdb) fn new(source: &'a mut dyn BufRead, rules: Rules) -> Input<'a> {
+        Input { source, rules, offset: 0, checksum: 0, decompressed_bytes: 0 }
+    }
+
+    fn consume(&mut self, mut count: u64, mut take: impl FnMut(&[u8])) -> io::Result<()> {
+        while count > 0 {
+            let buffer = match self.source.fill_buf() {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                buffer => buffer?,
+            };
+            let length = (buffer.len() as u64).min(count) as usize;
+            if length == 0 {
+                return Err(invalid("the data is truncated"));
+            }
+            take(&buffer[..length]);
+            if self.rules.has_checksum {
+                self.checksum = crc64_update(self.checksum, &buffer[..length]);
+            }
+            self.source.consume(length);
+            self.offset += length as u64;
+            count -= length as u64;
+        }
+        Ok(())
+    }
+
+    pub(super) fn skip(&mut self, count: u64) -> io::Result<()> {
+        self.consume(count, |_| {})
+    }
+
+    pub(super) fn bytes(&mut self, count: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(count.min(PREALLOCATED_BYTES) as usize);
+        self.consume(count, |part| bytes.extend_from_slice(part)).map(|()| bytes)
+    }
+
+    pub(super) fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+        let (mut bytes, mut filled) = ([0; N], 0);
+        self.consume(N as u64, |part| {
+            bytes[filled..][..part.len()].copy_from_slice(part);
+            filled += part.len();
+        })?;
+        Ok(bytes)
+    }
+
+    pub(in crate::rdb) fn byte(&mut self) -> io::Result<u8> {
+        self.array().map(|[byte]| byte)
+    }
+
+    /// Unix milliseconds. Redis writes -1 for "never".
+    pub(super) fn time(&mut self) -> io::Result<u64> {
+        self.array().map(u64::from_le_bytes)
+    }
+
+    pub(super) fn length(&mut self) -> io::Result<u64> {
+        let first = self.byte()?;
+        self.length_after(first)
+    }
+
+    pub(super) fn skip_lengths(&mut self, count: usize) -> io::Result<()> {
+        (0..count).try_for_each(|_| self.length().map(drop))
+    }
+
+    fn length_after(&mut self, first: u8) -> io::Result<u64> {
+        Ok(match first {
+            0..0x40 => first.into(),
+            0x40..0x80 => u16::from_be_bytes([first & 0x3f, self.byte()?]).into(),
+            0x80 => u32::from_be_bytes(self.array()?).into(),
+            0x81 => u64::from_be_bytes(self.array()?),
+            _ => return Err(damaged()),
+        })
+    }
+
+    /// A count, and then that many items. `item` must consume input.
+    pub(super) fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> io::Result<T>) -> io::Result<Vec<T>> {
+        let mut items = Vec::new();
+        (0..self.length()?).try_for_each(|_| item(self).map(|item| items.push(item)))?;
+        Ok(items)
+    }
+
+    /// `None` if it was too long, and has been skipped.
+    pub(super) fn string(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let decimal = |number: i32| Ok(Some(itoa::Buffer::new().format(number).into()));
+        let (stored, expanded) = match self.byte()? {
+            0xc0 => return decimal(i8::from_le_bytes(self.array()?).into()),
+            0xc1 => return decimal(i16::from_le_bytes(self.array()?).into()),
+            0xc2 => return decimal(i32::from_le_bytes(self.array()?)),
+            0xc3 => (self.length()?, Some(self.length()?)),
+            first => (self.length_after(first)?, None),
+        };
+        self.decompressed_bytes = self.decompressed_bytes.saturating_add(expanded.unwrap_or(0));
+        if stored.max(expanded.unwrap_or(0)) > self.rules.max_string_bytes
+            || self.decompressed_bytes > self.rules.max_decompressed_bytes
+        {
+            return self.skip(stored).map(|()| None);
+        }
+        let bytes = self.bytes(stored)?;
+        match expanded {
+            Some(length) => decompress_lzf(&bytes, length as usize).map(Some).ok_or_else(damaged),
+            None => Ok(Some(bytes)),
+        }
+    }
+
+    /// A string that the caller cannot do without.
+    pub(in crate::rdb) fn name(&mut self) -> io::Result<Vec<u8>> {
+        let limit = self.rules.max_string_bytes;
+        self.string()?.ok_or_else(|| invalid(format!("a name or library exceeds the limit of {limit} bytes")))
+    }
+
+    pub(super) fn listpack<'b>(&self, bytes: &'b [u8]) -> io::Result<Elements<'b>> {
+        if self.rules.reads_narrow { Elements::new(bytes) } else { Elements::wide(bytes) }.ok_or_else(damaged)
+    }
+
+    /// Reads the checksum of all bytes so far. Returns false if the server was set to write none.
+    pub(super) fn verify_checksum(&mut self) -> io::Result<bool> {
+        let (computed, stored) = (self.checksum, u64::from_le_bytes(self.array()?));
+        if stored != 0 && stored != computed {
+            return Err(invalid("the checksum does not match, so the data is damaged"));
+        }
+        Ok(stored != 0)
+    }
+}

@@ -1,0 +1,225 @@
+"""`keypact import` of Redis's and Valkey's files as they are found, and `RESTORE` of their payloads."""
+
+import gzip
+import os
+import shutil
+import struct
+import subprocess
+
+import pytest
+import test_migration
+from harness import BINARY, Error, encode, wait_for
+from test_migration import FUTURE_MS, LIBRARY, VALKEY, contents, copy, populate, run_all
+
+REDIS_8 = os.environ.get("KEYPACT_REDIS_8", "KEYPACT_REDIS_8 is not set")
+NEWEST = pytest.mark.parametrize("program", [REDIS_8, VALKEY], ids=["redis8", "valkey"])
+start_redis = test_migration.start_redis
+
+
+def imported(node, *args, code=0):
+    """What an empty cluster holds after the import."""
+    with node.connect() as ours:
+        run_all(ours, ["FLUSHALL", "FUNCTION FLUSH"])
+        copy(node, "import", *args, code=code)
+        return contents(ours)
+
+
+def string(data):
+    return bytes([len(data)]) + data if len(data) < 64 else b"\x80" + struct.pack(">I", len(data)) + data
+
+
+def ziplist(*entries):
+    """Each entry is given with its encoding."""
+    body, previous = b"", 0
+    for entry in entries:
+        entry = (bytes([previous]) if previous < 254 else b"\xfe" + struct.pack("<I", previous)) + entry
+        body, previous = body + entry, len(entry)
+    return string(struct.pack("<IIH", len(body) + 11, len(body) + 10 - previous, len(entries)) + body + b"\xff")
+
+
+INTEGERS = [b"\xf1", b"\xfd", b"\xfe\x80", b"\xc0\0\x80", b"\xf0\0\0\x80", b"\xd0\0\0\0\x80", b"\xe0" + b"\x80" * 8]
+# The types that no current server writes, but all load.
+OLD_VALUES = {
+    3: b"\x03\x01a\x030.1\x01b\xfe\x01c\xff",
+    9: string(b"\x02\x01f\x01\x02v??\x01g\xfe" + struct.pack("<I", 300) + b"\0" + b"w" * 300 + b"\xff"),
+    10: ziplist(b"\0", b"\x41\x2c" + b"x" * 300, b"\x80\0\0\x40\0" + b"y" * 0x4000, *INTEGERS),
+    12: ziplist(b"\x01a", b"\xf3", b"\x01b", b"\x04-inf"),
+    13: ziplist(b"\x01f", b"\x01v", b"\xf2", b"\0"),
+    14: b"\x02" + ziplist(b"\x01a", b"\xf5") + ziplist(b"\x01b"),
+}
+
+
+def sealed(body, version):
+    """A `DUMP` payload."""
+    body, crc = body + struct.pack("<H", version), 0
+    for byte in body:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ (crc & 1) * 0x95AC9329AC4BC9B5
+    return body + struct.pack("<Q", crc)
+
+
+@pytest.mark.parametrize("header", [b"REDIS0002", b"REDIS0006", b"REDIS0009"])
+def test_old_encodings_import_as_redis_loads_them(node, start_redis, tmp_path, header):
+    records = [bytes([tag]) + string(b"type%d" % tag) + value for tag, value in OLD_VALUES.items()]
+    # An expiry time in seconds, an idle time and an access counter.
+    records += [b"\xfe\x03\xfd" + struct.pack("<I", 2_000_000_000) + b"\xf8\x05\xf9\x05\0\x01k\xc1\x39\x30"]
+    path = tmp_path / "old.rdb"
+    path.write_bytes(header + b"\xfe\0" + b"".join(records) + b"\xff" + (bytes(8) if header > b"REDIS0004" else b""))
+    control = start_redis(REDIS_8, "--dbfilename", path.name)
+    wait_for(lambda: control("PING") == "PONG", "the file to load")
+    expected = contents(control)
+    assert len(expected) == len(records) and imported(node, path) == expected
+
+
+@NEWEST
+def test_files_import_however_they_were_saved(node, start_redis, tmp_path, program):
+    options = ["--rdbchecksum", "no", "--rdbcompression", "no", "--maxmemory-policy", "allkeys-lfu"]
+    source = start_redis(program, *options, "--repl-diskless-sync-delay", "0")
+    populate(source)
+    expected = contents(source)
+    assert source("SAVE") == "OK"
+    packed, framed, mark = tmp_path / "packed", tmp_path / "framed", b"5f" * 20
+    packed.write_bytes(gzip.compress(source.rdb.read_bytes()))
+    framed.write_bytes(b"\n$EOF:" + mark + b"\r\n" + source.rdb.read_bytes() + mark)
+    for path in (source.rdb, packed, framed, tmp_path):
+        assert imported(node, path) == expected, path
+
+    piped = subprocess.run(["redis-cli", "-u", f"redis://{source.address}", "--rdb", "-"], capture_output=True).stdout
+    for data, name in ((piped, "-"), (gzip.compress(piped), "/dev/stdin")):
+        assert node("FLUSHALL") == "OK"
+        command = [BINARY, "import", name, "--replace", "--host", node.host, "--port", str(node.port)]
+        subprocess.run(command, input=data, check=True)
+        with node.connect() as ours:
+            assert contents(ours) == expected
+
+    packed.write_bytes(packed.read_bytes()[:-3])
+    assert imported(node, packed, code=2) == {}
+
+
+def test_a_cluster_nodes_file_imports(node, start_redis):
+    source = start_redis(REDIS_8, "--cluster-enabled", "yes", "--cluster-port", str(test_migration.free_port()))
+    assert source("CLUSTER", "ADDSLOTSRANGE", 0, 16383) == "OK"
+    wait_for(lambda: source("SET", "a", 1) == "OK", "the cluster to start")
+    run_all(source, ["SET b 2", "SAVE"])
+    assert imported(node, source.rdb) == {(0, b"a"): (b"1", -1), (0, b"b"): (b"2", -1)}
+
+
+def test_arrays_are_named_and_other_keys_copied(node, start_redis):
+    source = start_redis(REDIS_8)
+    run_all(source, ["ARSET a 0 x 12 1.5 a-longer-string", "ARSET a 100000 y", "ARINSERT b q", "SET fine 1", "SAVE"])
+    report = copy(node, "import", source.rdb, code=1)
+    assert [problem["reason"] for problem in report["problems"]] == ["arrays are not supported"] * 2
+    assert node("KEYS", "*") == [b"fine"]
+
+
+def test_a_url_selects_one_database(node, start_redis):
+    source, target = start_redis(), start_redis()
+    run_all(source, ["SET zero 0", "SELECT 3", "SET three 3"])
+    only = {(3, b"three"): (b"3", -1)}
+    for suffix in ("/3", "?db=3"):
+        assert imported(node, f"redis://{source.address}{suffix}") == only
+    assert copy(node, "import", f"redis://{source.address}/0")["keys"] == 1
+    copy(node, "export", f"redis://{target.address}/3")
+    assert contents(target) == only
+    assert "database number" in copy(node, "import", f"redis://{source.address}/x", code=2)
+
+
+def start_logging(start_redis, program, *options):
+    """A server whose append-only file has a base with every type, and increments that change those keys."""
+    source = start_redis(program, "--appendonly", "yes", "--appendfsync", "always", *options)
+    populate(source)
+    run_all(source, ["SELECT 7", "SET flushed 1", "SELECT 8", "SET swapped 1", "SELECT 0", "BGREWRITEAOF"])
+    wait_for(lambda: b"aof_rewrite_in_progress:0" in source("INFO", "persistence"), "the rewrite")
+    commands = ["INCR 300", "RPUSH list:large end", "LPOP list:large", "SPOP set:large 9", "RENAME hash:large renamed"]
+    commands += ["MULTI", "INCRBYFLOAT f 0.1", "SELECT 2", "SETEX other 9999 1", "EXEC", "SELECT 7", "FLUSHDB"]
+    commands += ["SELECT 0", "SWAPDB 8 9", "MOVE 007 4", "COPY zset:large copied DB 5", "DEL ints:7", "PFADD visitors d"]
+    commands += ["XADD log * a b", "XREADGROUP GROUP g cy COUNT 3 STREAMS log >", "XACK log g 1-1"]
+    commands += [("EVAL", "redis.call('incr', KEYS[1])", 1, "scripted"), "FUNCTION DELETE greetings"]
+    run_all(source, [*commands, ("FUNCTION", "LOAD", LIBRARY.replace("greetings", "later"))])
+    return source
+
+
+def reloaded(source):
+    """What the server holds after loading its append-only file. A consumer's times depend on when that happens."""
+    assert source("DEBUG", "LOADAOF") == "OK"
+    return without_consumer_times(contents(source))
+
+
+def without_consumer_times(found):
+    for value, _ in found.values():
+        for group in value[4:] if isinstance(value, list) else []:
+            if isinstance(group, tuple):
+                group[4][:] = [consumer[:2] for consumer in group[4]]
+    return found
+
+
+@NEWEST
+@pytest.mark.parametrize("preamble", ["yes", "no"])
+def test_append_only_files_import_as_the_server_loads_them(node, start_redis, tmp_path, program, preamble):
+    options = ["--aof-use-rdb-preamble", preamble, "--aof-timestamp-enabled", "yes", "--enable-debug-command", "yes"]
+    expected = reloaded(start_logging(start_redis, program, *options))
+    directory, single = tmp_path / "appendonlydir", tmp_path / "single.aof"
+    wait_for(lambda: len(list(directory.iterdir())) == 3, "the old parts to be deleted")
+    base, increment, manifest = sorted(directory.iterdir())
+    single.write_bytes(base.read_bytes() + increment.read_bytes())
+    for path in (tmp_path, manifest, base, single):
+        assert without_consumer_times(imported(node, path)) == expected, path
+        assert [library[1] for library in node("FUNCTION", "LIST")] == [b"later"]
+    # A second run repeats no increment.
+    copy(node, "import", directory, "--replace")
+    assert node("GET", 300) == b"301"
+
+    alone = tmp_path / "alone"
+    alone.mkdir()
+    assert "only one part" in node.cli("import", shutil.copy(base, alone), "--replace").stderr
+    shutil.copy(increment, alone)
+    assert "no manifest" in copy(node, "import", alone / base.name, "--replace", code=2)
+    increment.unlink()
+    assert increment.name in copy(node, "import", directory, "--replace", code=2)
+
+
+def log(tmp_path, *commands, tail=b""):
+    path = tmp_path / "appendonly.aof"
+    path.write_bytes(b"".join(encode(*(c.split() if isinstance(c, str) else c)) for c in commands) + tail)
+    return path
+
+
+def test_no_key_expires_during_a_replay_and_flushes_spare_the_target(node, tmp_path):
+    past, script = 1_600_000_000_000, "redis.call('incr', KEYS[1]) redis.call('expire', KEYS[1], 9999)"
+    commands = ["SET flushed 1", "FLUSHALL", f"SET renewed 1 PXAT {past}", f"PEXPIREAT renewed {FUTURE_MS}"]
+    commands += [f"SET gone 1 PXAT {past}", "INCR gone", "XADD s 1 a b", f"PEXPIREAT s {past}", "XADD s 2 a b"]
+    commands += ["PERSIST s", ("EVAL", script, 1, "scripted")]
+    assert node("SET", "mine", 1) == "OK"
+    assert copy(node, "import", log(tmp_path, *commands), "--replace")["expired"] == 1
+    assert sorted(node("KEYS", "*")) == [b"mine", b"renewed", b"s", b"scripted"]
+    assert (node("PEXPIRETIME", "renewed"), node("XLEN", "s")) == (FUTURE_MS, 2)
+    assert 9000 < node("TTL", "scripted") <= 9999
+
+
+def test_a_truncated_tail_is_dropped_and_damage_changes_nothing(node, tmp_path):
+    transaction = encode("MULTI") + encode("INCR", "n") + encode("EXEC")
+    for length in (1, 16, 30, len(transaction) - len(encode("EXEC")), len(transaction) - 1):
+        done = node.cli("import", log(tmp_path, "INCR n", tail=transaction[:length]), "--replace")
+        assert f"last {length} bytes" in done.stderr and node("GET", "n") == b"1"
+    for tail in (b"\0" * 9, b"*1\r\n$2\r\nPING\r\n", b"*-1\r\n", b"*1\r\n$99999999999\r\n"):
+        assert imported(node, log(tmp_path, "INCR n", tail=tail + transaction), code=2) == {}
+
+
+def test_keys_of_unknown_commands_are_named(node, tmp_path):
+    path = log(tmp_path, "JSON.SET doc $ 1", "JSON.SET deleted $ 1", "DEL deleted", "SET fine 1")
+    (problem,) = copy(node, "import", path, code=1)["problems"]
+    assert '"doc"' in problem["what"] and "JSON.SET" in problem["reason"] and node("KEYS", "*") == [b"fine"]
+
+
+@pytest.mark.parametrize("program", ["redis-server", REDIS_8, VALKEY], ids=["redis", "redis8", "valkey"])
+def test_function_payloads_are_interchangeable(node, start_redis, program):
+    other = start_redis(program)
+    assert other("FUNCTION", "LOAD", LIBRARY + " " * 99) == b"greetings"
+    payload = other("FUNCTION", "DUMP")
+    assert (node("FUNCTION", "RESTORE", payload), node("FCALL", "hello", 0)) == ("OK", b"hi")
+    for arguments in ([payload], [payload[1:]], [sealed(b"\0\0", 10)]):
+        reply = node("FUNCTION", "RESTORE", *arguments)
+        assert isinstance(reply, Error) and str(reply) == str(other("FUNCTION", "RESTORE", *arguments))
+    assert other("FUNCTION", "RESTORE", node("FUNCTION", "DUMP"), "FLUSH") == "OK"
+    assert other("FCALL", "hello", 0) == b"hi"
