@@ -9,7 +9,7 @@ use std::fmt::Display;
 /// | 0 | done |
 /// | 1 | checked, and it does not hold: a history that is not linearizable, a lost write, a violated property, no leader |
 /// | 2 | could not be done, nothing was judged: usage, configuration, a taken port, a missing file |
-/// | 3 | `serve` only: damage or failure of the disk |
+/// | 3 | `serve`: damage or failure of the disk; `import --compare`: some keys kept changing |
 /// | 70 | `serve` only: a bug ended the node |
 /// | 130 | stopped by Ctrl-C before it was done |
 #[derive(Debug)]

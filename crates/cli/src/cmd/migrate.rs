@@ -8,13 +8,15 @@ use clap::Args;
 use crate::address;
 use crate::connect::{Connect, Credentials};
 use crate::failure::Failure;
-use crate::migrate::{self, Server, Source};
+use crate::migrate::{self, FollowOptions, Server, Source};
 use crate::output::{grouped, say, say_json};
 use crate::redis_config;
 use crate::tls::tls_config;
 
 const IMPORT_HELP: &str = "\
 Examples:
+  keypact import --follow redis://old-host:6379     copy, then apply its writes until Ctrl-C
+  keypact import --compare redis://old-host:6379
   keypact import redis://old-host:6379 --port 7001
   keypact import redis://old-host:6379/3            only database 3
   keypact import dump.rdb.gz --replace
@@ -22,9 +24,11 @@ Examples:
   redis-cli -h old-host --rdb - | keypact import -
   keypact import --config redis.conf --acl users.acl
 
-Stop writes to a running source first: it is read key by key.
+Without --follow, stop writes to a running source first: it is read key by key.
 
-Exit codes: 0 all copied; 1 some keys were not copied, each named on standard error; 2 stopped early.";
+Exit codes: 0 all copied; 1 some keys were not copied, each named on standard error; 2 stopped early.
+With --follow: 0 caught up after Ctrl-C; 1 could not catch up; 2 failed; 130 stopped. Run it again after 2 or 130.
+With --compare: 0 equal; 1 different; 2 failed; 3 equal, except keys that kept changing.";
 
 const EXPORT_HELP: &str = "\
 Example:
@@ -43,6 +47,15 @@ pub(crate) struct Import {
     source: Option<PathBuf>,
     #[command(flatten)]
     configuration: redis_config::Flags,
+    /// After the copy, apply the source's writes until Ctrl-C; with --replace, first delete the target's keys
+    #[arg(long)]
+    follow: bool,
+    /// Follow by SCAN and keyspace events even if the source allows PSYNC
+    #[arg(long, requires = "follow")]
+    scan: bool,
+    /// Copy nothing, and compare both sides key by key
+    #[arg(long, conflicts_with_all = ["follow", "replace"])]
+    compare: bool,
     #[command(flatten)]
     shared: Shared,
 }
@@ -91,7 +104,41 @@ impl Import {
             Some(url) if !path.exists() => Source::Server(self.shared.redis(url)?),
             _ => Source::File(path),
         };
-        self.shared.copy(&source, self.shared.cluster()?)
+        let target = self.shared.cluster()?;
+        let Shared { replace, json, .. } = self.shared;
+        match source {
+            Source::Server(source) if self.follow => {
+                let (database, scan) = (None, self.scan);
+                migrate::follow(FollowOptions { source, target, database, replace, scan, json })
+            }
+            Source::Server(source) if self.compare => compare(&source, &target, json),
+            Source::File(_) if self.follow || self.compare => Err(Failure::cannot(
+                "--follow and --compare need a running server: HOST:PORT or redis://HOST",
+            )),
+            source => self.shared.copy(&source, target),
+        }
+    }
+}
+
+fn compare(source: &Server, target: &Server, json: bool) -> Result<(), Failure> {
+    let result = migrate::compare(source, target, None).map_err(Failure::cannot)?;
+    let [keys, libraries, different, changing] =
+        [result.keys, result.libraries, result.different, result.changing].map(grouped);
+    if json {
+        say_json(&result)?;
+    } else {
+        say(format!(
+            "compared {keys} keys and {libraries} function libraries in {:.1} s: {different} differ, {changing} kept changing",
+            result.seconds
+        ));
+    }
+    match (result.different, result.changing) {
+        (0, 0) => Ok(()),
+        (0, _) => Err(Failure {
+            code: 3,
+            text: format!("{changing} keys could not be compared while they are written"),
+        }),
+        _ => Err(Failure::wrong(format!("{different} differ; see above"))),
     }
 }
 

@@ -7,21 +7,29 @@
 //! ```
 //!
 //! Values are decoded as they arrive, so memory does not grow with the size of a collection.
+//! `follow` keeps applying a running source's writes after such a copy, and `compare` checks the result.
 
+mod compare;
 mod files;
+mod follow;
 mod ledger;
+mod libraries;
+mod link;
 mod locate;
 mod peer;
 mod rdb;
 mod scan;
 mod spool;
 mod target;
+mod topology;
 mod writer;
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::sync_channel;
 
+pub(crate) use compare::compare;
+pub(crate) use follow::{Options as FollowOptions, follow};
 pub(crate) use peer::Server;
 pub(crate) use target::Report;
 

@@ -21,6 +21,7 @@ const MAX_BULK_BYTES: u64 = 512 << 20;
 const KEYPACT_DATABASES: u64 = 16;
 
 /// A Redis server, or the nodes of a Keypact cluster.
+#[derive(Clone)]
 pub(crate) struct Server {
     pub(crate) addresses: Vec<String>,
     pub(crate) credentials: Credentials,
@@ -32,7 +33,7 @@ trait Socket: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Socket for T {}
 
-pub(super) struct Peer(BufReader<Box<dyn Socket>>);
+pub(super) struct Peer(BufReader<Box<dyn Socket>>, TcpStream);
 
 /// The first line of a reply.
 pub(super) enum Head {
@@ -88,7 +89,7 @@ impl Server {
                 socket,
             ));
         }
-        let mut peer = Peer(BufReader::with_capacity(1 << 16, socket));
+        let mut peer = Peer(BufReader::with_capacity(1 << 16, socket), tcp.try_clone()?);
         let user = self.credentials.user.as_deref().filter(|user| !user.is_empty());
         let password = self.credentials.password.as_deref().map(trim_secret).unwrap_or_default();
         if user.is_some() || !password.is_empty() {
@@ -100,6 +101,26 @@ impl Server {
 }
 
 impl Peer {
+    pub(super) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.1.set_read_timeout(Some(timeout))
+    }
+
+    /// Appends whatever has arrived. Returns `false` if nothing did before the timeout.
+    pub(super) fn read_into(&mut self, input: &mut BytesMut) -> io::Result<bool> {
+        let length = match self.0.fill_buf() {
+            Ok([]) => return Err(io::Error::other("the server closed the connection")),
+            Ok(bytes) => {
+                input.extend_from_slice(bytes);
+                bytes.len()
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return self.read_into(input),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+            Err(error) => return Err(error),
+        };
+        self.0.consume(length);
+        Ok(length > 0)
+    }
+
     pub(super) fn send_encoded(&mut self, commands: &[u8]) -> io::Result<()> {
         self.0.get_mut().write_all(commands)?;
         self.0.get_mut().flush()

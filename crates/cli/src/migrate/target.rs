@@ -70,7 +70,11 @@ fn lacks_field_expiry(error: &str) -> bool {
     error.strip_prefix("ERR unknown command ").is_some_and(|rest| rest.get(1..11) == Some("HPEXPIREAT"))
 }
 
-fn quoted(name: &[u8]) -> String {
+pub(super) fn is_fatal(error: &str) -> bool {
+    has_code(error, &FATAL)
+}
+
+pub(super) fn quoted(name: &[u8]) -> String {
     let (shown, rest) = name.split_at(name.len().min(MAX_NAME_BYTES));
     format!("\"{}\"{}", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
 }

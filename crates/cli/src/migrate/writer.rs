@@ -104,6 +104,7 @@ pub(super) struct Writer {
     replace: bool,
     only_database: Option<u64>,
     in_transaction: bool,
+    keeps_expired: bool,
     batch: Batch,
     current: Current,
     /// Encoded items that wait for their command.
@@ -123,6 +124,11 @@ impl Writer {
     /// For checking a file.
     pub(super) fn discarding() -> Writer {
         Writer::default()
+    }
+
+    /// For a snapshot that commands will follow, which may extend a deadline that has passed by now.
+    pub(super) fn keep_expired(&mut self, keeps_expired: bool) {
+        self.keeps_expired = keeps_expired;
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
@@ -179,7 +185,7 @@ impl Writer {
     }
 
     pub(super) fn begin(&mut self, key: Vec<u8>, expiry: Option<i64>) {
-        let is_expired = expiry.is_some_and(|at_ms| at_ms <= now_ms());
+        let is_expired = !self.keeps_expired && expiry.is_some_and(|at_ms| at_ms <= now_ms());
         self.current = Current { key, expiry, is_expired, ..Current::default() };
         self.chunk.clear();
     }

@@ -1,0 +1,65 @@
+//! What the target's keyspaces and limits allow.
+
+use std::io;
+
+use super::state::state_key;
+use crate::migrate::link::{Link, bytes, field, integer, item, items, number};
+
+const DEFAULT_ARGUMENT_BYTES: usize = 16 << 20;
+pub(super) const DATABASES: u64 = 16;
+
+struct Keyspace {
+    database: u64,
+    /// Empty for the keyspace of a whole database.
+    prefix: Vec<u8>,
+    has_transactions: bool,
+}
+
+pub(super) struct Layout {
+    /// The longest prefixes first.
+    keyspaces: Vec<Keyspace>,
+    /// Whether the keyspace of the stored position has transactions. If not, no key can be written together with it.
+    pub(super) has_transactions: bool,
+    pub(super) is_all_transactional: bool,
+    pub(super) is_partitioned: bool,
+    pub(super) max_argument_bytes: usize,
+}
+
+impl Layout {
+    pub(super) fn read(target: &mut Link, state_database: u64) -> io::Result<Layout> {
+        // A user who may not list keyspaces learns of their limits from refused transactions.
+        let list = target.call(&[b"KEYSPACE", b"LIST"])?;
+        let describe = |policy| Keyspace {
+            database: integer(field(policy, "database")).unwrap_or(0) as u64,
+            prefix: bytes(field(policy, "prefix")).to_vec(),
+            has_transactions: match bytes(field(policy, "replication")) {
+                b"gossip" => false,
+                b"leader-follower" => {
+                    integer(field(policy, "acks")) != Some(0)
+                        && bytes(field(policy, "durability")) == b"always"
+                }
+                _ => true,
+            },
+        };
+        let mut keyspaces: Vec<Keyspace> = items(&list).iter().map(describe).collect();
+        keyspaces.sort_by_key(|keyspace| std::cmp::Reverse(keyspace.prefix.len()));
+        let limit = target.call(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
+        let mut layout = Layout {
+            has_transactions: true,
+            is_all_transactional: keyspaces.iter().all(|keyspace| keyspace.has_transactions),
+            is_partitioned: keyspaces.len() != 1 || integer(field(item(&list, 0), "partitions")) != Some(1),
+            max_argument_bytes: number(bytes(item(&limit, 1))).unwrap_or(DEFAULT_ARGUMENT_BYTES),
+            keyspaces,
+        };
+        layout.has_transactions = layout.is_transactional(state_database, &state_key(0));
+        Ok(layout)
+    }
+
+    /// Whether the key can be written in one transaction with the stored position.
+    pub(super) fn is_transactional(&self, database: u64, key: &[u8]) -> bool {
+        let owns = |keyspace: &&Keyspace| keyspace.database == database && key.starts_with(&keyspace.prefix);
+        self.is_all_transactional
+            || (self.has_transactions
+                && self.keyspaces.iter().find(owns).is_none_or(|owner| owner.has_transactions))
+    }
+}

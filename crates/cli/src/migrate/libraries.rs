@@ -1,0 +1,37 @@
+//! Function libraries of a running server.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use super::link::{Link, bytes, error_in, field, items, text};
+
+/// Code by name, or the server's refusal.
+pub(super) fn list(link: &mut Link) -> io::Result<Result<BTreeMap<String, Vec<u8>>, String>> {
+    let reply = link.call(&[b"FUNCTION", b"LIST", b"WITHCODE"])?;
+    let entry =
+        |library| (text(field(library, "library_name")), bytes(field(library, "library_code")).to_vec());
+    Ok(error_in(&reply).map_or_else(|| Ok(items(&reply).iter().map(entry).collect()), Err))
+}
+
+/// Gives the target the `wanted` libraries, and deletes those that were `copied` earlier and are no longer wanted.
+pub(super) fn mirror(
+    wanted: &BTreeMap<String, Vec<u8>>,
+    target: &mut Link,
+    copied: &mut BTreeSet<String>,
+) -> io::Result<()> {
+    if wanted.is_empty() && copied.is_empty() {
+        return Ok(());
+    }
+    let present = list(target)?.unwrap_or_default();
+    // A function may have moved to another library, so the outdated ones go first.
+    for (name, code) in &present {
+        if copied.contains(name) && wanted.get(name) != Some(code) {
+            target.call(&[b"FUNCTION", b"DELETE", name.as_bytes()])?;
+        }
+    }
+    for (_, code) in wanted.iter().filter(|(name, code)| present.get(*name) != Some(code)) {
+        target.require(&[b"FUNCTION", b"LOAD", b"REPLACE", code])?;
+    }
+    *copied = wanted.keys().cloned().collect();
+    Ok(())
+}
