@@ -45,7 +45,7 @@ type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
 const DAMAGE: FaultSet =
     FaultSet::of(&[FaultKind::BitRot, FaultKind::DiskLost, FaultKind::MisdirectedWrite, FaultKind::DiskFull]);
 
-const SOMETIMES: [&str; 34] = [
+const SOMETIMES: [&str; 35] = [
     "read-on-clones",
     "job-completed",
     "crash-during-job",
