@@ -241,7 +241,8 @@ impl Command {
         let before = out.len();
         out.reserve(length);
         let marks = (u16::from(self.resp3) * RESP3_BIT)
- | (u16::from(self.revised) * REVISED_BIT) | (u16::from(self.no_touch) * NO_TOUCH_BIT);
+            | (u16::from(self.revised) * REVISED_BIT)
+            | (u16::from(self.no_touch) * NO_TOUCH_BIT);
         out.put_u16_le(self.spec.id.0 | marks);
         out.put_u32_le(u32::try_from(self.arguments.len().saturating_sub(1)).expect("bounded by the parser"));
         let mut end = 0u32;
@@ -296,7 +297,8 @@ impl Command {
         Ok(Command {
             spec,
             arguments: Arguments { buffer: bytes, spans },
-            resp3, revised,
+            resp3,
+            revised,
             no_touch: number & NO_TOUCH_BIT != 0,
             caller: None,
         })

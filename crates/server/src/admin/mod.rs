@@ -69,7 +69,8 @@ pub(crate) fn answers(spec: &Spec) -> bool {
 
 pub(crate) fn is_allowed_in_transaction(command: &Command) -> bool {
     match command.spec().name {
-        "monitor" | "sync" | "save" | "shutdown" | "client|reply" | "acl|setuser" | "acl|deluser" | "sentinel|failover" => false,
+        "monitor" | "sync" | "save" | "shutdown" | "client|reply" | "acl|setuser" | "acl|deluser"
+        | "sentinel|failover" => false,
         "config|set" => !config::changes_catalog(command),
         _ => true,
     }
