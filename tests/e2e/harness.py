@@ -194,9 +194,15 @@ class Node:
         return keypact(*args, "--host", self.host, "--port", self.port, env=env, **options)
 
     def lead(self):
-        """Makes this node the leader of `default`."""
-        done = self.cli("node", "transfer", self.id, check=False)
-        assert done.returncode == 0 or "leads already" in done.stderr, done.stderr
+        """Makes this node the leader of `default`. A leader that runs a release refuses until this node has caught up."""
+
+        def transfer():
+            done = self.cli("node", "transfer", self.id, check=False)
+            leads = done.returncode == 0 or "leads already" in done.stderr
+            assert leads or "has not caught up" in done.stderr, done.stderr
+            return leads
+
+        wait_for(transfer, f"node {self.id} to catch up")
 
     def http(self, path):
         """Status code and body."""

@@ -143,7 +143,12 @@ fn refusal(refusal: &OrderRefusal) -> ErrorReply {
         OrderRefusal::Group(ChangeRefusal::NotLeader { leader }) => {
             ErrorReply::new("NOTLEADER", format!("{leader} {text}"))
         }
-        OrderRefusal::Group(ChangeRefusal::NotReady | ChangeRefusal::UnderWay)
+        // A node that is unreachable is reported with no missing entries.
+        OrderRefusal::Group(
+            ChangeRefusal::NotReady
+            | ChangeRefusal::UnderWay
+            | ChangeRefusal::NotCaughtUp { missing: 1.., .. },
+        )
         | OrderRefusal::UnderWay
         | OrderRefusal::NotFounded => ErrorReply::new("TRYAGAIN", text),
         _ => ErrorReply::new("REFUSED", text),
