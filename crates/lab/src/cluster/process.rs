@@ -155,6 +155,10 @@ impl Process for ClusterProcess {
         counters.add("checkpoint", node.checkpoints);
         counters.add("snapshot-installed", node.snapshots_installed);
         counters.add("full-disk-bypassed", self.driver.logged("disk"));
+        for (_, statistics) in self.node().partition_statistics() {
+            counters.add("key-evicted", statistics.evicted);
+            counters.add("field-expired", statistics.expired_fields);
+        }
         let memory = self.node().memory_report();
         counters.add("snapshot-reloaded", memory.reloads);
         counters.add("checkpoint-for-memory", memory.forced_checkpoints);

@@ -228,6 +228,10 @@ impl NodeDriver {
         if command.spec().name == "client|tracking" {
             let options = TrackingOptions::parse(&command, &|_| None).expect("clients give valid options");
             self.world.tracked.insert(session, place);
+            // One node's table overflows. At the others, that must not hide a missed invalidation.
+            if self.node.id() == NodeId(3) {
+                self.node.set_tracking_keys_max(8);
+            }
             if let Err(error) = self.node.set_tracking(session, options, context, &mut self.world) {
                 self.world.reply(session, place, error.into());
                 return None;

@@ -45,6 +45,8 @@ pub(super) struct Connection {
     pub(super) is_opt_in: bool,
     pub(super) is_read_only: bool,
     pub(super) cache: BTreeMap<String, Entry>,
+    /// The last key that an invalidation took from the cache, until it is read again.
+    pub(super) dropped: Option<String>,
     /// When the pipeline in flight was sent, and the one before it.
     pub(super) sent_ns: [u64; 2],
     next_place: u64,
@@ -110,8 +112,10 @@ impl Connection {
             return self.cache.clear();
         };
         for key in keys.iter().filter_map(Value::as_bytes) {
-            let was_cached = self.cache.remove(&*String::from_utf8_lossy(key)).is_some();
-            counters.add("key-invalidated", was_cached.into());
+            if let Some((key, _)) = self.cache.remove_entry(&*String::from_utf8_lossy(key)) {
+                counters.add("key-invalidated", 1);
+                self.dropped = Some(key);
+            }
         }
     }
 

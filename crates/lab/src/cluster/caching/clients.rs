@@ -84,29 +84,31 @@ impl CachingClients {
         connection.send(id, &format!("CLIENT TRACKING ON{mode}"), Purpose::Start, out);
     }
 
-    /// Reads the recent keys that are not cached.
+    /// Reads recent keys that are not cached, and the one that was just invalidated.
     fn fill(&mut self, id: ClientId, now_ns: u64, random: &mut Random, out: &mut Out) {
         let connection = &mut self.connections[id.0 as usize].0;
         for keyspace in &self.keyspaces {
-            let key = keyspace.recent_key(3, now_ns, random);
+            let dropped = connection.dropped.take_if(|key| keyspace.holds(key));
+            let key = dropped.unwrap_or_else(|| keyspace.recent_key(3, now_ns, random));
             if connection.cache.contains_key(&key) {
                 continue;
             }
             if connection.is_opt_in {
                 connection.send(id, "CLIENT CACHING YES", Purpose::Nothing, out);
             }
+            let read = keyspace.read(&key);
             let command = match random.below(8) {
                 0 => {
                     connection.send(id, "MULTI", Purpose::Nothing, out);
-                    connection.send(id, &format!("GET {key}"), Purpose::Nothing, out);
+                    connection.send(id, &read, Purpose::Nothing, out);
                     "EXEC".to_owned()
                 }
                 // The script reads a key that it does not declare.
                 1 => {
                     let declared = keyspace.recent_key(3, now_ns, random);
-                    format!("EVAL return(redis.call(unpack(ARGV))) 1 {declared} GET {key}")
+                    format!("EVAL return(redis.call(unpack(ARGV))) 1 {declared} {read}")
                 }
-                _ => format!("GET {key}"),
+                _ => read,
             };
             let is_from_leader = keyspace.is_read_at_leader && !connection.is_read_only;
             connection.send(id, &command, Purpose::Fill(key, is_from_leader), out);
@@ -123,7 +125,9 @@ impl CachingClients {
             keys.truncate(1);
         }
         for key in keys {
-            connection.send(id, &format!("GET {key}"), Purpose::Compare(key), out);
+            let keyspace = self.keyspaces.iter().find(|keyspace| keyspace.holds(&key));
+            let read = keyspace.expect("each key belongs to a keyspace").read(&key);
+            connection.send(id, &read, Purpose::Compare(key), out);
         }
     }
 
@@ -143,6 +147,10 @@ impl CachingClients {
         let pause_ns = match self.change_gap_ns {
             _ if self.healed_ns.is_some() => 400 * MILLISECOND_NS,
             gap_ns if id.0 == 0 && !is_creating => gap_ns.unwrap_or(TIMEOUT_NS),
+            // A read right after an invalidation may find a follower that does not have the write yet.
+            _ if self.connections[id.0 as usize].0.dropped.is_some() && random.chance(500_000) => {
+                MILLISECOND_NS
+            }
             _ => 150 * MILLISECOND_NS,
         };
         let (connection, token) = &mut self.connections[id.0 as usize];
@@ -206,13 +214,15 @@ impl Clients<ClusterProcess> for CachingClients {
         if reply.connection != connection.number {
             return;
         }
+        let had_dropped = connection.dropped.is_some();
         let (was_waiting, is_error) =
             (connection.is_waiting(), matches!(reply.value, keypact_resp::Value::Error(_)));
         *if is_error { &mut self.tally.failed } else { &mut self.tally.ok } += 1;
         if let Some(at) = connection.receive(reply.place, reply.value, now_ns, &mut self.counters) {
             self.keyspaces[at].must_be_created = false;
         }
-        if was_waiting && !connection.is_waiting() {
+        let has_dropped = !had_dropped && connection.dropped.is_some();
+        if (was_waiting || has_dropped) && !connection.is_waiting() {
             if let Some(detail) = connection.overdue_key() {
                 self.violation.get_or_insert(Violation::new("cache-is-fresh", detail));
             }

@@ -1,4 +1,5 @@
-//! Scenario `caching`: clients with `CLIENT TRACKING` cache keys of every replication, under faults, moves, splits, flushes and drops.
+//! Scenario `caching`: clients with `CLIENT TRACKING` cache keys of every replication, under faults, expiry, eviction, moves,
+//! splits, flushes and drops.
 //!
 //! Each key is written during a fraction of a second and never again, so a missed invalidation is not hidden by a later one. Clients
 //! compare cached values with fresh reads. A difference must be followed by an invalidation: within five seconds if the read was
@@ -76,6 +77,14 @@ impl Scenario for CachingScenario {
     }
 
     fn sometimes(&self) -> &'static [&'static str] {
-        &["key-invalidated", "cache-flushed", "invalidation-held", "cached-value-confirmed", "job-completed"]
+        &[
+            "key-invalidated",
+            "cache-flushed",
+            "invalidation-held",
+            "cached-value-confirmed",
+            "key-evicted",
+            "field-expired",
+            "job-completed",
+        ]
     }
 }

@@ -6,6 +6,8 @@ use keypact_simulator::{MILLISECOND_NS, Random};
 const KEY_GAP_NS: u64 = 250 * MILLISECOND_NS;
 /// and the newest so many are written.
 const WRITTEN_KEYS: u64 = 2;
+/// Enough for a few keys.
+const MEMORY_LIMIT: &str = " MAXMEMORY 1000 EVICTION allkeys-random";
 
 /// Each with whether a leader answers its reads.
 const REPLICATIONS: [(&str, bool); 9] = [
@@ -25,6 +27,7 @@ pub(super) struct Keyspace {
     pub(super) name: String,
     options: String,
     pub(super) is_read_at_leader: bool,
+    holds_hashes: bool,
     /// Whether it may be missing.
     pub(super) must_be_created: bool,
 }
@@ -32,10 +35,25 @@ pub(super) struct Keyspace {
 impl Keyspace {
     pub(super) fn draw(number: usize, random: &mut Random) -> Keyspace {
         let (replication, is_read_at_leader) = random.pick(&REPLICATIONS);
-        let layouts = ["hash", "hash PARTITIONS 2", "range"];
-        let layout = random.pick(&layouts[..if replication.starts_with("gossip") { 2 } else { 3 }]);
-        let options = format!("REPLICATION {replication} PARTITIONING {layout}");
-        Keyspace { name: format!("s{number}"), options, is_read_at_leader, must_be_created: true }
+        // Gossip has no ranges, no eviction and no field expiry.
+        let has_log = !replication.starts_with("gossip");
+        let layout = random.pick(&["hash", "hash PARTITIONS 2", "range"][..if has_log { 3 } else { 2 }]);
+        let limit = if has_log && random.chance(250_000) { MEMORY_LIMIT } else { "" };
+        Keyspace {
+            name: format!("s{number}"),
+            options: format!("REPLICATION {replication} PARTITIONING {layout}{limit}"),
+            is_read_at_leader,
+            holds_hashes: has_log && random.chance(250_000),
+            must_be_created: true,
+        }
+    }
+
+    pub(super) fn holds(&self, key: &str) -> bool {
+        key.starts_with(&self.name)
+    }
+
+    pub(super) fn read(&self, key: &str) -> String {
+        if self.holds_hashes { format!("HGET {key} f") } else { format!("GET {key}") }
     }
 
     pub(super) fn create(&self) -> String {
@@ -52,6 +70,11 @@ impl Keyspace {
         let [key, other] = [(); 2].map(|()| self.recent_key(WRITTEN_KEYS, now_ns, random));
         let command = match random.below(8) {
             0 => format!("DEL {key}"),
+            // The other field keeps the key alive.
+            1..=3 if self.holds_hashes => {
+                format!("HSETEX {key} PX {} FIELDS 1 f {value}", random.between(100, 900))
+            }
+            _ if self.holds_hashes => format!("HSET {key} f {value} other {value}"),
             1 => format!("SET {key} {value} PX {}", random.between(100, 900)),
             2 => format!("EVAL return(redis.call(unpack(ARGV))) 1 {key} SET {key} {value}"),
             3 => format!("MSET {key} {value} {other} {value}"),
