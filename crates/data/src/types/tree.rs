@@ -18,6 +18,8 @@ const PAGE_BYTES: usize = 2048;
 const MAX_CHILDREN: usize = 32;
 /// A leaf's buffer grows in steps of this size, which bounds its unused space.
 const GROWTH_BYTES: usize = 256;
+/// Below that, it doubles from this size, because even a hash with one field is paged if the field has a deadline.
+const MIN_LEAF_BYTES: usize = 64;
 const CACHE_LINE_BYTES: usize = 64;
 /// How much of a leaf a search loads on each side of its guess.
 const PREFETCH_BYTES: usize = 4 * CACHE_LINE_BYTES;
@@ -441,7 +443,8 @@ impl Leaf {
         let new_len = self.data.len() - span.len() + added;
         assert!(new_len <= PAGE_BYTES || self.starts.is_empty(), "an oversize item has its own page");
         if new_len > self.data.capacity() {
-            self.data.reserve_exact(new_len.next_multiple_of(GROWTH_BYTES) - self.data.len());
+            let step = new_len.next_power_of_two().clamp(MIN_LEAF_BYTES, GROWTH_BYTES);
+            self.data.reserve_exact(new_len.next_multiple_of(step) - self.data.len());
         }
         let shift = added.wrapping_sub(span.len()) as u16;
         self.starts[ranks.end..].iter_mut().for_each(|start| *start = start.wrapping_add(shift));
