@@ -5,12 +5,14 @@ import socket
 import ssl
 import subprocess
 import time
+from collections import defaultdict
 from contextlib import ExitStack, contextmanager
 from itertools import pairwise
+from statistics import median
 
 import pytest
 import redis
-from harness import ROOT, Connection, Error, keypact, wait_for
+from harness import BINARY, ROOT, Connection, Error, keypact, wait_for
 from ports import free_port
 
 PASSWORD = "for the data"
@@ -123,10 +125,104 @@ def test_a_failed_node_is_not_named_and_a_lone_node_names_none(cluster):
         while not subscriber.read()[3].startswith(b"master mymaster"):
             pass
     assert named_by(asked) in [address(asked), address(other)]
-    other.kill()
+    with asked.connect() as blocked:
+        blocked.send("BLPOP", "empty", 0)
+        other.kill()
+        with pytest.raises(ConnectionError):
+            while True:
+                assert isinstance(blocked.read(), Error)
     wait_for(lambda: named_by(asked) is None)
     assert "s_down" in fields(asked("SENTINEL", "MASTER", "mymaster"))["flags"]
     assert asked("SENTINEL", "CKQUORUM", "mymaster").startswith("NOQUORUM")
+
+
+@pytest.mark.long
+def test_clients_leave_a_primary_that_is_cut_off(network, make_cluster):
+    cluster = make_cluster(network=network, start=False, password=PASSWORD)
+    for node in cluster.nodes:
+        node.password = PASSWORD
+    old = settled_primary(cluster.start())
+    seeds = [(node.host, node.port) for node in cluster.nodes]
+    # Without a timeout, redis-py keeps a connection for as long as the server does.
+    client = redis.Sentinel(seeds, sentinel_kwargs={"password": PASSWORD}).master_for("mymaster", password=PASSWORD)
+    assert client.set("k", 1)
+    network.partition([old], [node for node in cluster.nodes if node is not old])
+    began = time.time()
+    wait_for(lambda: client.set("k", 2))
+    print(f"paused for {time.time() - began:.2f} s")
+
+
+@pytest.mark.long
+def test_upgraded_nodes_answer_beside_the_last_release(make_cluster):
+    cluster = make_cluster(binary=os.environ["KEYPACT_RELEASE_9c97376"])
+    old, *upgraded = cluster.nodes
+    for node in upgraded:
+        node.stop()
+        node.binary = BINARY
+        node.start().wait_ready()
+    old.lead()
+    sentinel = redis.Sentinel([(node.host, node.port) for node in upgraded])
+    wait_for(lambda: sentinel.discover_master("mymaster") == (old.host, old.port))
+    client = sentinel.master_for("mymaster")
+    assert client.set("k", 1)
+    old.kill()
+    agreed_primary(upgraded)
+    wait_for(lambda: client.set("k", 2))
+
+
+def test_applications_that_subscribe_to_everything_get_no_events(make_cluster):
+    cluster = with_sentinel_ports(make_cluster(start=False)).start()
+    node = cluster.nodes[0]
+    wait_for(lambda: node("KEYSPACE", "FAILOVER", "default", "TO", 1) == "OK")
+    with node.connect() as application, node.connect() as watcher:
+        assert application("PSUBSCRIBE", "*")[2] == watcher("SUBSCRIBE", "+switch-master")[2] == 1
+        with Connection(node.host, node.sentinel_port) as discovery:
+            wait_for(lambda: named_by(discovery) == address(node))
+        wait_for(lambda: node("KEYSPACE", "FAILOVER", "default", "TO", 2) == "OK")
+        wait_for_switch(watcher, node)
+        node("PUBLISH", "news", "first")
+        assert application.read()[2:] == [b"news", b"first"]
+
+        # Where Sentinel clients use the client port, the subscriber may be one of them.
+        wait_for(lambda: named_by(node) == address(cluster.node(2)))
+        wait_for(lambda: node("KEYSPACE", "FAILOVER", "default", "TO", 3) == "OK")
+        wait_for_switch(application, cluster.node(2))
+
+
+def test_announced_addresses_replace_the_advertised_ones(make_cluster):
+    cluster = with_sentinel_ports(make_cluster(start=False, replica_roles=True))
+    for node in cluster.nodes:
+        node.configure(sentinel_announce_resp=f"n{node.id}.invalid:{node.id}")
+    first, second, third = cluster.nodes
+    third.configure(sentinel_announce="[2001:db8::3]:33")
+    cluster.start()
+    wait_for(lambda: first("KEYSPACE", "FAILOVER", "default", "TO", 1) == "OK")
+    wait_for(lambda: [named_by(node) for node in cluster.nodes] == [[b"n1.invalid", b"1"]] * 3)
+    assert second("ROLE")[:3] == [b"slave", b"n1.invalid", 1]
+    with Connection(first.host, first.sentinel_port) as client:
+
+        def listed(subcommand):
+            return [f"{row['ip']} {row['port']}" for row in map(fields, client("SENTINEL", subcommand, "mymaster"))]
+
+        wait_for(lambda: listed("REPLICAS") == ["n2.invalid 2", "n3.invalid 3"])
+        assert listed("SENTINELS") == [f"n2.invalid {second.sentinel_port}", "2001:db8::3 33"]
+        client("SUBSCRIBE", "+switch-master")
+        wait_for(lambda: first("KEYSPACE", "FAILOVER", "default", "TO", 2) == "OK")
+        assert client.read()[2] == b"mymaster n1.invalid 1 n2.invalid 2"
+
+
+def test_a_user_may_be_limited_to_discovery(shared_cluster):
+    node = shared_cluster.nodes[0]
+    rules = "on >pw &+switch-master +subscribe +sentinel|masters +sentinel|get-master-addr-by-name"
+    assert node("ACL", "SETUSER", "discovery", *rules.split()) == "OK"
+    login = {"username": "discovery", "password": "pw"}
+    sentinel = redis.Sentinel([(node.host, node.port)], sentinel_kwargs=login)
+    assert wait_for(lambda: sentinel.master_for("mymaster").set("k", 1))
+    with node.connect() as client:
+        assert client("AUTH", *login.values()) == "OK"
+        assert client("SENTINEL", "FAILOVER", "mymaster").startswith("NOPERM")
+        assert client("GET", "k").startswith("NOPERM")
+        assert client("SUBSCRIBE", "+switch-master")[2] == 1
 
 
 @pytest.mark.long
@@ -217,6 +313,7 @@ def test_invalid_settings_are_refused(make_cluster):
         (["--sentinel-names", "my master"], "sentinel_names"),
         (["--sentinel-names", "a,a"], "sentinel_names"),
         (["--sentinel-password", "unused"], "sentinel_password"),
+        (["--sentinel-announce", "a.invalid:1"], "sentinel_announce"),
         (["--sentinel", f"{node.host}:{node.port}"], "Sentinel clients"),
         (["--standalone", "--local-scans"], "local_scans"),
     ]:
@@ -245,7 +342,7 @@ def test_standalone_with_replica_roles(make_cluster):
 
 @contextmanager
 def writers(cluster, names):
-    """Runs the writers of tests/apps. Yields a function that waits until all write again, and prints their longest pauses."""
+    """Runs the writers of tests/apps. Yields a function that waits until all write again, and returns their longest pauses."""
     ports = ",".join(str(node.sentinel_port) for node in cluster.nodes)
     env = os.environ | {"SENTINEL_PORTS": ports, "PASSWORD": PASSWORD, "APP_SECONDS": "600"}
     seed = str(settled_primary(cluster).port)
@@ -256,11 +353,12 @@ def writers(cluster, names):
             reply = observer("LRANGE", name, 0, -1)
             return [] if isinstance(reply, Error) else sorted(filter(None, map(float, reply)))
 
-        now = time.time()
+        now, pauses = time.time(), {}
         for name in names:
             wait_for(lambda name=name: sum(at > now for at in times(name)) > 20, f"{name} after {what}", timeout)
-            pause = max(later - at for at, later in pairwise(times(name)) if later > since)
-            print(f"{what}: {name} paused for {pause:.2f} s")
+            pauses[name] = max(later - at for at, later in pairwise(times(name)) if later > since)
+            print(f"{what}: {name} paused for {pauses[name]:.2f} s")
+        return pauses
 
     try:
         resumed("the start", cluster.nodes[0], time.time(), timeout=900)
@@ -280,14 +378,18 @@ def test_sentinel_clients_resume_writing(make_cluster, fault):
     cluster = with_sentinel_ports(make_cluster(start=False)).start()
     # node-redis has no timeout for a server that hangs.
     names = ["redis-py", "ioredis", "ruby"] + ["node-redis"] * (fault != "pause")
+    pauses = defaultdict(list)
     with writers(cluster, [f"sentinel-{name}" for name in names]) as resumed:
         for turn in range(len(cluster.nodes)):
             node = cluster.nodes[turn] if fault == "rolling restart" else agreed_primary(cluster.nodes)
             began = time.time()
             {"kill": node.kill, "pause": node.pause, "rolling restart": node.stop}[fault]()
-            resumed(f"{fault} of {node}", next(other for other in cluster.nodes if other is not node), began)
+            observer = next(other for other in cluster.nodes if other is not node)
+            for name, pause in resumed(f"{fault} of {node}", observer, began).items():
+                pauses[name].append(pause)
             node.resume() if fault == "pause" else node.start()
             node.wait_ready()
+    assert all(median(seconds) < 2 for seconds in pauses.values()), pauses
 
 
 @pytest.mark.long

@@ -79,7 +79,13 @@ struct File {
     #[serde(deserialize_with = "secret")]
     sentinel_password: Option<String>,
     sentinel_password_file: Option<PathBuf>,
+    #[serde(deserialize_with = "address")]
+    sentinel_announce: Option<String>,
+    #[serde(deserialize_with = "address")]
+    sentinel_announce_resp: Option<String>,
     cluster_clients: bool,
+    #[serde(deserialize_with = "parsed")]
+    parameters: Option<keypact_server::Parameters>,
     #[serde(deserialize_with = "parsed")]
     default_keyspace: Option<Policy>,
     #[serde(deserialize_with = "parsed")]
@@ -262,9 +268,11 @@ impl File {
         let sentinel = &mut options.sentinel;
         sentinel.password =
             read_secret(base, "sentinel_password", &self.sentinel_password, &self.sentinel_password_file)?;
-        sentinel.address = self.sentinel;
+        (sentinel.address, sentinel.announced_address) = (self.sentinel, self.sentinel_announce);
+        sentinel.announced_client_address = self.sentinel_announce_resp;
         sentinel.names = self.sentinel_names.unwrap_or_else(|| sentinel.names.clone());
         options.cluster_clients = self.cluster_clients;
+        options.parameters = self.parameters.unwrap_or_default();
         options.default_policy = self.default_keyspace;
         *first_start = FirstStart {
             advertise: self.advertise,

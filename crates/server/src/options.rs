@@ -54,6 +54,8 @@ pub struct Options {
     pub tls: Option<TlsFiles>,
     /// Writes are refused while the data directory's file system has less space than this. `None` chooses by its size.
     pub disk_reserve_bytes: Option<u64>,
+    /// The values that parameters of `CONFIG SET` have at start.
+    pub parameters: crate::Parameters,
     /// How the node answers Sentinel clients.
     pub sentinel: SentinelOptions,
     /// Whether `CLUSTER` is refused, as a standalone Redis does.
@@ -72,11 +74,21 @@ pub struct SentinelOptions {
     pub address: Option<String>,
     /// What those clients must send in `AUTH`.
     pub password: Option<String>,
+    /// Where Sentinel clients reach the client port, `host:port`, if not at the advertised address.
+    pub announced_client_address: Option<String>,
+    /// Where they reach `address`, `host:port`, if not at its port on that host.
+    pub announced_address: Option<String>,
 }
 
 impl Default for SentinelOptions {
     fn default() -> SentinelOptions {
-        SentinelOptions { names: vec!["mymaster".to_owned()], address: None, password: None }
+        SentinelOptions {
+            names: vec!["mymaster".to_owned()],
+            address: None,
+            password: None,
+            announced_client_address: None,
+            announced_address: None,
+        }
     }
 }
 
@@ -147,6 +159,7 @@ impl Default for Options {
             release_memory: None,
             tls: None,
             disk_reserve_bytes: None,
+            parameters: crate::Parameters::default(),
             sentinel: SentinelOptions::default(),
             standalone: false,
             replica_roles: false,
@@ -185,6 +198,10 @@ impl Options {
             (
                 self.sentinel.password.is_none() || self.sentinel.address.is_some(),
                 "sentinel_password protects only the `sentinel` address, which is not set",
+            ),
+            (
+                self.sentinel.announced_address.is_none() || self.sentinel.address.is_some(),
+                "sentinel_announce stands for the `sentinel` address, which is not set",
             ),
             (
                 !(self.standalone && self.local_scans),

@@ -48,14 +48,17 @@ impl Node {
         self.shared.keeps_default_leader = true;
     }
 
-    /// Sends a message to this node's subscribers only.
+    /// Sends a message to this node's subscribers only. Patterns that start with `*` get it only with `to_catch_alls`.
     pub fn publish_locally(
         &mut self,
         channel: &Bytes,
         payload: &Bytes,
+        to_catch_alls: bool,
         context: Context,
         io: &mut dyn NodeIo,
     ) {
-        self.with_sessions(context, io, |sessions, cx| sessions.publish_locally(cx, channel, payload));
+        self.with_sessions(context, io, |sessions, cx| {
+            sessions.publish_locally(cx, channel, payload, to_catch_alls);
+        });
     }
 }

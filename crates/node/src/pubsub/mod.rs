@@ -211,8 +211,15 @@ impl PubSub {
         self.deliver(cx, publish);
     }
 
-    pub(crate) fn publish_locally(&self, cx: &mut Services<'_>, channel: &Bytes, payload: &Bytes) {
-        self.subscriptions.deliver(cx, Kind::Channel, channel, payload);
+    pub(crate) fn publish_locally(
+        &self,
+        cx: &mut Services<'_>,
+        channel: &Bytes,
+        payload: &Bytes,
+        to_catch_alls: bool,
+    ) {
+        let accepts = |pattern: &Bytes| to_catch_alls || !pattern.starts_with(b"*");
+        self.subscriptions.deliver_filtered(cx, Kind::Channel, channel, payload, accepts);
     }
 
     pub(crate) fn asked(&self, cx: &mut Services<'_>, from: NodeId, id: Option<u64>, command: &Command) {

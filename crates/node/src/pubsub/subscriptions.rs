@@ -82,9 +82,22 @@ impl Subscriptions {
 
     /// Pushes a message to its receivers, and counts them.
     pub(super) fn deliver(&self, cx: &mut Services<'_>, kind: Kind, channel: &Bytes, payload: &Bytes) -> u32 {
+        self.deliver_filtered(cx, kind, channel, payload, |_| true)
+    }
+
+    /// Leaves out the patterns that `accepts` refuses.
+    pub(super) fn deliver_filtered(
+        &self,
+        cx: &mut Services<'_>,
+        kind: Kind,
+        channel: &Bytes,
+        payload: &Bytes,
+        accepts: impl Fn(&Bytes) -> bool,
+    ) -> u32 {
         let plain = if matches!(kind, Kind::Shard) { "smessage" } else { "message" };
         let mut count = 0;
-        for (session, pattern) in self.matching(kind, channel) {
+        let receivers = self.matching(kind, channel).filter(|(_, pattern)| pattern.is_none_or(&accepts));
+        for (session, pattern) in receivers {
             let mut parts = Vec::with_capacity(4);
             parts.push(Value::bulk(if pattern.is_some() { "pmessage" } else { plain }));
             parts.extend(pattern.into_iter().chain([channel, payload]).cloned().map(Value::Bulk));

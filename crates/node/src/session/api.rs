@@ -74,8 +74,14 @@ impl Sessions {
         self.pubsub.subscriptions().names_of(session)
     }
 
-    pub(crate) fn publish_locally(&self, cx: &mut Services<'_>, channel: &Bytes, payload: &Bytes) {
-        self.pubsub.publish_locally(cx, channel, payload);
+    pub(crate) fn publish_locally(
+        &self,
+        cx: &mut Services<'_>,
+        channel: &Bytes,
+        payload: &Bytes,
+        to_catch_alls: bool,
+    ) {
+        self.pubsub.publish_locally(cx, channel, payload, to_catch_alls);
     }
 
     pub(crate) fn stats(&self, catalog: &Catalog) -> SessionStats {

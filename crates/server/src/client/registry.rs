@@ -150,7 +150,7 @@ impl Clients {
     }
 
     /// Has a connection read and dispatched by the next batch.
-    pub(super) fn schedule(&mut self, id: SessionId) {
+    pub(crate) fn schedule(&mut self, id: SessionId) {
         if let Some(connection) = self.get_mut(id).filter(|connection| !connection.is_scheduled) {
             connection.is_scheduled = true;
             self.scheduled.push_back(id);

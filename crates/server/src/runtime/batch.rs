@@ -86,7 +86,7 @@ impl Core {
             inbox: vec![Event::Start],
             context: clock::context(),
             classes: Classes::new(options.standalone),
-            sentinel: Sentinel::new(options.sentinel.password.as_deref()),
+            sentinel: Sentinel::new(&options.sentinel),
             files: descriptors::raise_limit(settings.limits.connections),
             client_limits: settings.limits.clone(),
             limits: settings.limits,

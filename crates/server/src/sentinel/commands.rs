@@ -23,7 +23,7 @@ pub(crate) fn must_wait(core: &mut Core, command: &Command) -> bool {
 
 pub(crate) fn execute(core: &mut Core, id: SessionId, subcommand: &str, command: &Command) -> Outcome {
     let is_on_sentinel_port = core.world.clients.current(id).profile.sentinel.is_some();
-    core.sentinel.own.has_clients = true;
+    core.sentinel.record_use(is_on_sentinel_port);
     let view = View { core, is_on_sentinel_port };
     let (names, argument) = (&core.options.sentinel.names, command.argument(2).unwrap_or_default());
     let name = names.iter().find(|name| name.as_bytes() == argument);
@@ -76,8 +76,14 @@ pub(super) struct View<'a> {
 
 impl<'a> View<'a> {
     /// The node that was last named; before the first, this one.
-    pub(super) fn named(&self) -> &'a Member {
+    fn named(&self) -> &'a Member {
         self.core.sentinel.primary.as_ref().unwrap_or(self.core.identity.me())
+    }
+
+    /// Where clients reach it.
+    pub(super) fn named_address(&self) -> &'a str {
+        let primary = self.core.sentinel.primary.as_ref();
+        primary.map_or_else(|| self.core.client_address(self.named()), |primary| &primary.resp)
     }
 
     pub(super) fn replicas(&self) -> impl Iterator<Item = &'a Member> {
@@ -91,7 +97,7 @@ impl<'a> View<'a> {
         let others = core.node.roster().nodes().iter().filter(|member| member.node_id() != core.node.id());
         others.filter_map(move |member| match is_on_sentinel_port {
             true => Some((member, core.sentinel.peers.get(&member.node_id())?.address.as_deref()?)),
-            false => Some((member, member.resp.as_str())),
+            false => Some((member, core.client_address(member))),
         })
     }
 
@@ -125,7 +131,7 @@ impl<'a> View<'a> {
     fn primary(&self, name: &str) -> Value {
         let (primary, sentinel) = (self.named(), &self.core.sentinel);
         let flags = if sentinel.serving().is_some() { "master" } else { "s_down,master,disconnected" };
-        let mut fields = self.instance(name, primary, &primary.resp, flags);
+        let mut fields = self.instance(name, primary, self.named_address(), flags);
         fields.extend([
             ("info-refresh", "0".to_owned()),
             ("role-reported", "master".to_owned()),
@@ -144,8 +150,9 @@ impl<'a> View<'a> {
         let is_up = self.is_usable(member);
         let flags = if is_up { "slave" } else { "s_down,slave,disconnected" };
         let is_linked = is_up && self.core.sentinel.serving().is_some();
-        let (host, port) = endpoint(&self.named().resp);
-        let mut fields = self.instance(&member.resp, member, &member.resp, flags);
+        let (host, port) = endpoint(self.named_address());
+        let address = self.core.client_address(member);
+        let mut fields = self.instance(address, member, address, flags);
         fields.extend(
             [
                 ("info-refresh", "0"),

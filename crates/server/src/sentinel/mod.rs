@@ -1,7 +1,7 @@
 //! Failover for Sentinel clients. Every node serves every command, so the "primary" is only advice on where to connect.
 //!
 //! Each node derives it from the leadership of keyspace `default` (`choice`), and publishes Sentinel's events to its own
-//! subscribers. Nodes announce to each other what their replicas do not show: who leads, who stops, and their Sentinel addresses.
+//! subscribers. Nodes announce to each other what their replicas do not show: who leads, who stops, and where clients reach them.
 //! See `docs/decisions/0055-sentinel-without-sentinels.md`.
 
 mod choice;
@@ -20,6 +20,7 @@ use self::choice::{Choice, Situation, choose};
 pub(crate) use self::commands::{execute, must_wait};
 pub(crate) use self::port::{Subscriptions, change_subscriptions, refusal};
 pub(crate) use self::roles::{info_replication, info_sentinel, is_replica, role};
+use crate::SentinelOptions;
 use crate::access::Users;
 use crate::platform::clock;
 use crate::runtime::Core;
@@ -39,10 +40,21 @@ pub(crate) struct Announcement {
     is_stopping: bool,
     /// Where clients reach its Sentinel port.
     address: Option<String>,
+    /// Where clients reach its client port, if not at the advertised address.
+    client_address: Option<String>,
     /// When its process started, by its wall clock.
     started_ms: Option<u64>,
-    /// Sentinel clients use the cluster. Nodes adopt this from each other, so it lasts until all are down at once.
-    has_clients: bool,
+    /// Nodes adopt the greatest from each other, so it lasts until all are down at once.
+    usage: Usage,
+}
+
+/// Where Sentinel clients have been seen. Whatever could surprise other clients waits for them.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+enum Usage {
+    #[default]
+    Unused,
+    SentinelPort,
+    ClientPort,
 }
 
 pub(crate) struct Sentinel {
@@ -50,7 +62,7 @@ pub(crate) struct Sentinel {
     pub(crate) users: Users,
     own: Announcement,
     peers: BTreeMap<NodeId, Announcement>,
-    /// The node that was last named, which may have failed or left since.
+    /// The node that was last named, with the address that clients were given. It may have failed or left since.
     primary: Option<Member>,
     choice: Choice,
     /// The members that accept clients.
@@ -64,10 +76,15 @@ pub(crate) struct Sentinel {
 }
 
 impl Sentinel {
-    pub(crate) fn new(password: Option<&str>) -> Sentinel {
+    pub(crate) fn new(options: &SentinelOptions) -> Sentinel {
         Sentinel {
-            users: Users::new(password, None),
-            own: Announcement { started_ms: Some(clock::wall_ms()), ..Announcement::default() },
+            users: Users::new(options.password.as_deref(), None),
+            own: Announcement {
+                address: options.announced_address.clone(),
+                client_address: options.announced_client_address.clone(),
+                started_ms: Some(clock::wall_ms()),
+                ..Announcement::default()
+            },
             peers: BTreeMap::new(),
             primary: None,
             choice: Choice::Undecided,
@@ -79,17 +96,26 @@ impl Sentinel {
         }
     }
 
-    /// Records where clients reach this node's Sentinel port. If it is bound to all interfaces, that is at the advertised host.
+    /// Records where clients reach this node's Sentinel port, unless that is configured. By default it is at the client port's host.
     pub(crate) fn set_address(&mut self, configured: &str, bound: std::net::SocketAddr, own: &Member) {
-        let address = if bound.ip().is_unspecified() { &own.resp } else { configured };
+        let listening = if bound.ip().is_unspecified() { &own.resp } else { configured };
+        let address = self.own.client_address.as_deref().unwrap_or(listening);
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        self.own.address = Some(format!("{host}:{}", bound.port()));
+        let address = format!("{host}:{}", bound.port());
+        self.own.address.get_or_insert(address);
     }
 
     pub(crate) fn receive(&mut self, from: NodeId, announcement: Announcement) {
-        self.own.has_clients |= announcement.has_clients;
+        self.own.usage = self.own.usage.max(announcement.usage);
         self.peers.insert(from, announcement);
         self.next_review_ns = 0;
+    }
+
+    fn record_use(&mut self, is_on_sentinel_port: bool) {
+        let usage = if is_on_sentinel_port { Usage::SentinelPort } else { Usage::ClientPort };
+        if usage > self.own.usage {
+            (self.own.usage, self.next_review_ns, self.next_repeat_ns) = (usage, 0, 0);
+        }
     }
 
     /// The primary, unless it is being replaced or this node knows of none that can serve.
@@ -103,6 +129,15 @@ impl Sentinel {
 }
 
 impl Core {
+    /// Where Sentinel clients reach a member's client port.
+    fn client_address<'a>(&'a self, member: &'a Member) -> &'a str {
+        let announcement = match member.node_id() == self.node.id() {
+            true => Some(&self.sentinel.own),
+            false => self.sentinel.peers.get(&member.node_id()),
+        };
+        announcement.and_then(|announcement| announcement.client_address.as_deref()).unwrap_or(&member.resp)
+    }
+
     #[inline]
     pub(crate) fn review_primary_if_due(&mut self) {
         if self.context.now_ns >= self.sentinel.next_review_ns {
@@ -113,7 +148,7 @@ impl Core {
     /// Chooses the primary, and tells subscribers and peers what has changed. O(nodes).
     pub(crate) fn review_primary(&mut self) {
         self.sentinel.next_review_ns = self.context.now_ns + REVIEW_INTERVAL_NS;
-        if self.sentinel.own.has_clients {
+        if self.sentinel.own.usage != Usage::Unused {
             self.node.keep_default_leader();
         }
         let usable = self.usable_members();
@@ -125,10 +160,12 @@ impl Core {
             let channel = if was_usable.contains(&node) { "+sdown" } else { "-sdown" };
             self.publish_about(channel, node);
         }
-        if std::mem::replace(&mut self.sentinel.choice, choice) == Choice::Undecided
-            && choice != Choice::Undecided
-        {
+        let previous = std::mem::replace(&mut self.sentinel.choice, choice);
+        if previous == Choice::Undecided && choice != previous {
             self.world.clients.resume_held();
+        }
+        if choice == Choice::Nobody && choice != previous {
+            self.disconnect_clients();
         }
         if let Choice::Node(node) = choice {
             self.switch_to(node);
@@ -136,19 +173,41 @@ impl Core {
         }
     }
 
+    /// Most clients ask a Sentinel only when they connect, and would stay with a node that is cut off from the others.
+    fn disconnect_clients(&mut self) {
+        if self.sentinel.own.usage == Usage::Unused || self.sentinel.primary.is_none() || self.is_stopping {
+            return;
+        }
+        tracing::warn!(
+            "this node cannot serve; closing its connections so that Sentinel clients look for another"
+        );
+        let clients = &mut self.world.clients;
+        for id in clients.ids() {
+            let connection = clients.current(id);
+            let is_inspecting =
+                ["sentinel", "keypact"].iter().any(|name| connection.last_command.starts_with(name));
+            if connection.profile.sentinel.is_none() && !is_inspecting {
+                connection.close_after_replies();
+                clients.schedule(id);
+            }
+        }
+    }
+
     fn usable_members(&mut self) -> BTreeSet<NodeId> {
         let (node, peers) = (&self.node, &mut self.sentinel.peers);
+        let is_behind_nat = self.sentinel.own.client_address.is_some();
         peers.retain(|id, _| node.roster().node(*id).is_some());
-        // A peer that returns announces itself again. Its address is still listed meanwhile.
+        // A peer that returns announces itself again. Its addresses are still listed meanwhile.
         for (_, announcement) in peers.iter_mut().filter(|(id, _)| !node.is_alive(**id)) {
-            *announcement = Announcement { address: announcement.address.take(), ..Announcement::default() };
+            (announcement.led_term, announcement.is_stopping, announcement.started_ms) = (None, false, None);
         }
-        let is_stopping = |id: &NodeId| match *id == node.id() {
-            true => self.is_stopping,
-            false => peers.get(id).is_some_and(|announcement| announcement.is_stopping),
+        let accepts_clients = |id: &NodeId| match *id == node.id() {
+            true => !self.is_stopping,
+            // Behind NAT, a peer's advertised address is of no use to clients.
+            false => peers.get(id).map_or(!is_behind_nat, |announcement| !announcement.is_stopping),
         };
         let members = node.roster().nodes().iter().map(Member::node_id);
-        members.filter(|id| node.is_alive(*id) && !is_stopping(id)).collect()
+        members.filter(|id| node.is_alive(*id) && accepts_clients(id)).collect()
     }
 
     fn announce(&mut self, has_new_peer: bool) {
@@ -174,7 +233,8 @@ impl Core {
         let election_ns = (node.config().election_timeout_ms + node.config().election_jitter_ms) * MS;
         // A leader that stops answers its clients before it hands over, which can take seconds.
         let is_draining = newest.is_some_and(|(_, leader)| node.is_alive(leader));
-        let patience_ns = if is_draining { election_ns } else { 4 * election_ns };
+        let is_cut_off = sentinel.usable.len() <= node.roster().nodes().len() / 2;
+        let patience_ns = if is_draining || is_cut_off { election_ns } else { 4 * election_ns };
         let started_ms = |id: NodeId| match id == node.id() {
             true => sentinel.own.started_ms.filter(|_| node.shares_announcements()),
             false => sentinel.peers.get(&id)?.started_ms,
@@ -195,10 +255,11 @@ impl Core {
 
     fn switch_to(&mut self, node: NodeId) {
         let new = self.node.roster().node(node).expect("only members are chosen");
-        if self.sentinel.primary.as_ref().is_some_and(|old| old.id == new.id && old.resp == new.resp) {
+        let address = self.client_address(new);
+        if self.sentinel.primary.as_ref().is_some_and(|old| old.id == new.id && old.resp == address) {
             return;
         }
-        let new = new.clone();
+        let new = Member { resp: address.to_owned(), ..new.clone() };
         let Some(old) = self.sentinel.primary.replace(new.clone()) else { return };
         self.sentinel.epoch += 1;
         tracing::info!(from = old.id, to = new.id, "Sentinel clients are sent to another node");
@@ -216,10 +277,11 @@ impl Core {
         else {
             return;
         };
-        let ((primary_host, primary_port), (host, port)) = (endpoint(&primary.resp), endpoint(&member.resp));
+        let address = self.client_address(member);
+        let ((primary_host, primary_port), (host, port)) = (endpoint(&primary.resp), endpoint(address));
         let subject = match member.id == primary.id {
             true => "master".to_owned(),
-            false => format!("slave {} {host} {port} @", member.resp),
+            false => format!("slave {address} {host} {port} @"),
         };
         self.publish(channel, &|name| format!("{subject} {name} {primary_host} {primary_port}"));
     }
@@ -229,8 +291,10 @@ impl Core {
         let channel = Bytes::from(channel);
         let payloads: Vec<Bytes> =
             self.options.sentinel.names.iter().map(|name| message(name).into()).collect();
+        // Some Sentinel clients subscribe to `*`, and so do applications that expect only their own messages.
+        let to_catch_alls = self.sentinel.own.usage == Usage::ClientPort;
         for payload in payloads {
-            self.node.publish_locally(&channel, &payload, self.context, &mut self.world);
+            self.node.publish_locally(&channel, &payload, to_catch_alls, self.context, &mut self.world);
             port::publish(&mut self.world, &channel, &payload);
         }
     }

@@ -18,7 +18,7 @@ pub(crate) fn is_replica(core: &Core) -> bool {
 fn connected_replicas(core: &Core) -> Vec<(&str, &str)> {
     let view = View { core, is_on_sentinel_port: false };
     let listed = view.replicas().filter(|member| core.options.replica_roles && view.is_usable(member));
-    listed.map(|member| endpoint(&member.resp)).collect()
+    listed.map(|member| endpoint(core.client_address(member))).collect()
 }
 
 pub(crate) fn role(core: &Core, is_on_sentinel_port: bool, offset: Value) -> Value {
@@ -29,7 +29,7 @@ pub(crate) fn role(core: &Core, is_on_sentinel_port: bool, offset: Value) -> Val
             Value::Array(core.options.sentinel.names.iter().map(|name| text(name)).collect()),
         ]
     } else if is_replica(core) {
-        let (host, port) = endpoint(&View { core, is_on_sentinel_port }.named().resp);
+        let (host, port) = endpoint(View { core, is_on_sentinel_port }.named_address());
         let state = if core.sentinel.serving().is_some() { "connected" } else { "connect" };
         vec![text("slave"), text(host), Value::Integer(port.parse().unwrap_or(0)), text(state), offset]
     } else {
@@ -42,7 +42,7 @@ pub(crate) fn role(core: &Core, is_on_sentinel_port: bool, offset: Value) -> Val
 pub(crate) fn info_replication(core: &Core, offset: u64) -> Lines {
     let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
     if is_replica(core) {
-        let (host, port) = endpoint(&View { core, is_on_sentinel_port: false }.named().resp);
+        let (host, port) = endpoint(View { core, is_on_sentinel_port: false }.named_address());
         let offset = offset.to_string();
         let lines = [
             ("role", "slave"),
@@ -71,7 +71,7 @@ pub(crate) fn info_sentinel(core: &Core, is_on_sentinel_port: bool) -> Lines {
     let (view, names) = (View { core, is_on_sentinel_port }, &core.options.sentinel.names);
     let status = if core.sentinel.serving().is_some() { "ok" } else { "sdown" };
     let (address, replicas, sentinels) =
-        (&view.named().resp, view.replicas().count(), view.sentinels().count() + 1);
+        (view.named_address(), view.replicas().count(), view.sentinels().count() + 1);
     let mut lines = vec![("sentinel_masters".to_owned(), names.len().to_string())];
     let unused = ["sentinel_tilt", "sentinel_running_scripts", "sentinel_scripts_queue_length"];
     lines.extend(unused.map(|name| (name.to_owned(), "0".to_owned())));
