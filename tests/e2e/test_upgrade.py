@@ -186,6 +186,48 @@ def test_a_rolling_upgrade_from_9c97376_loses_nothing(make_cluster, tmp_path):
     release_fixtures_2.check(target, written_s)
 
 
+NEWER_FORMS = [
+    "SET s 2 IFEQ 1",
+    "DELEX s IFEQ 0",
+    "MSETEX 2 s 1 chain:s 1",
+    "BITOP ONE chain:bits s",
+    "ONCE token SET s 2 IFNE 0",
+    "ZRANK z m WITHSCORE",
+    "XREADGROUP GROUP g c BLOCK 0 CLAIM 0 STREAMS x >",
+    "EVAL return(redis.call('SET',KEYS[1],2,'IFNE',0)) 1 s",
+]
+
+
+def test_newer_commands_and_behaviour_wait_for_the_last_node(make_cluster, tmp_path):
+    source = make_cluster(1).nodes[0]
+    with source.connect() as c:
+        run(c, "XADD x 1 f v", "XGROUP CREATE x g 0", "XNACK x g FAIL IDS 1 1 FORCE")
+    source.cli("backup", tmp_path)
+    one, two, three = nodes = make_cluster(binary=release("9c97376")).nodes
+    restart(one, BINARY)
+    assert "uses XNACK or CLAIM; upgrade all nodes first" in one.cli("restore", tmp_path, check=False).stderr
+    one.cli("restore", "--abort")
+    with one.connect() as c:
+        run(c, "KEYSPACE CREATE chain REPLICATION chain", "SET s 1", "ZADD z 0.1 m", "XADD x 1 f v")
+        run(c, "XGROUP CREATE x g 0", "XGROUP CREATE x idle $")
+        for leader in (two, one):
+            leader.lead()
+            for line in NEWER_FORMS[: None if leader is one else -1]:
+                assert c(*line.split()).startswith("UNSUPPORTED"), line
+            run(c, "MULTI", "INCR s", NEWER_FORMS[0])
+            assert isinstance(c("EXEC"), Error)
+            older = ["GET s", "ZSCORE z m", "XREADGROUP GROUP idle c STREAMS x >", "XINFO CONSUMERS x idle"]
+            assert run(c, *older) == [b"1", b"0.10000000000000001", None, []]
+    # These restarts replay the log.
+    for node in (two, three):
+        restart(node, BINARY)
+    wait_for_newest(nodes)
+    wait_for(lambda: one.cli("verify", check=False).returncode == 0, "equal replicas")
+    with one.connect() as c:
+        run(c, *NEWER_FORMS)
+        assert run(c, "XINFO CONSUMERS x idle", "ZSCORE z m") == [[], b"0.1"]
+
+
 def test_a_node_that_joins_during_an_upgrade_with_etcd_can_be_downgraded(make_cluster, tmp_path):
     released = release("9c97376")
     with Etcd(tmp_path / "etcd") as etcd:

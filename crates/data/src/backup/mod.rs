@@ -21,7 +21,9 @@ pub use self::export::Page;
 pub use self::restore::{Operation, entry};
 use crate::Command;
 use crate::commands::internal::ONCE_RECORD;
-use crate::snapshot::records::Record;
+use crate::snapshot::records::{INDEX, Record};
+use crate::types::packed;
+use crate::types::stream::idle::is_list_marker;
 
 const DATABASE: u8 = 0x40;
 const ROW: u8 = 0x41;
@@ -50,6 +52,14 @@ pub(crate) fn put_command(command: &Command, out: &mut BytesMut) {
 #[doc(hidden)]
 pub fn has_field_deadlines(record: &[u8]) -> bool {
     record.first() == Some(&crate::snapshot::records::FIELD_DEADLINES)
+}
+
+/// Whether an encoded record belongs to a consumer group that has used `XNACK` or `XREADGROUP CLAIM`. Earlier releases would not
+/// keep that group's list of idle entries up to date.
+#[doc(hidden)]
+pub fn has_idle_list(record: &[u8]) -> bool {
+    let index = Record::parse(record).filter(|record| record.tag == INDEX);
+    index.is_some_and(|record| packed::Reader(record.value).any(is_list_marker))
 }
 
 fn parse_command(bytes: &[u8]) -> Result<Command, ErrorReply> {

@@ -37,9 +37,12 @@ impl Command {
         Command { revised: false, ..self.clone() }
     }
 
-    /// Gives a command that was derived from `original` the same behaviour and reply shape.
+    /// Gives a command that was derived from `original` the same marks.
     pub fn inherit_from(&mut self, original: &Command) {
         self.set_resp3(original.resp3);
+        if original.no_touch {
+            self.set_no_touch();
+        }
         if original.is_revised() {
             self.revise();
         }
@@ -139,6 +142,19 @@ mod tests {
         assert_eq!(partition.read(1, &command), Value::bulk("0.10000000000000001"));
         command.revise();
         assert_eq!(partition.read(1, &command), Value::bulk("0.1"));
+    }
+
+    #[test]
+    fn the_marks_of_the_header_are_independent_and_inherited() {
+        let marks = |command: &Command| [command.resp3, command.revised, command.no_touch];
+        for bits in 0..8 {
+            let [resp3, revised, no_touch] = [1, 2, 4].map(|bit| bits & bit != 0);
+            let bytes = Command { resp3, revised, no_touch, ..parse("ZSCORE z m") }.to_bytes();
+            assert_eq!(Command::first_key(&bytes), Some(&b"z"[..]));
+            let (decoded, mut derived) = (Command::decode(bytes).unwrap(), parse("ZCARD z"));
+            derived.inherit_from(&decoded);
+            assert_eq!([marks(&decoded), marks(&derived)], [[resp3, revised, no_touch]; 2]);
+        }
     }
 
     #[test]

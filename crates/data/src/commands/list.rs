@@ -241,6 +241,9 @@ fn occurrences(
 
 fn lrem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let count = integer_at(arguments, 2)?;
+    if write.revised {
+        parse::negatable(count)?;
+    }
     write.edit(argument(arguments, 1), Kind::List, "lrem", |list| {
         let found = occurrences(list, argument(arguments, 3), count < 0, usize::MAX);
         let mut ranks: Vec<usize> = found.take(zero_is_all(count.unsigned_abs() as usize)).collect();
@@ -271,7 +274,11 @@ fn parse_lpos(arguments: &Arguments) -> Result<(i64, Option<usize>, usize), Erro
 }
 
 fn lpos(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let ((rank, count, limit), list) = (parse_lpos(arguments)?, list(view, arguments)?);
+    let (rank, count, limit) = parse_lpos(arguments)?;
+    if view.revised {
+        parse::negatable(rank)?;
+    }
+    let list = list(view, arguments)?;
     let mut found = occurrences(&list, argument(arguments, 2), rank < 0, limit)
         .skip(rank.unsigned_abs() as usize - 1)
         .map(number);

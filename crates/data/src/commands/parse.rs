@@ -66,7 +66,10 @@ pub(crate) fn zero_is_all(limit: usize) -> usize {
 
 /// An integer that can be negated.
 pub(crate) fn symmetric(text: &[u8]) -> Result<i64, ErrorReply> {
-    let number = integer_or_error(text)?;
+    negatable(integer_or_error(text)?)
+}
+
+pub(crate) fn negatable(number: i64) -> Result<i64, ErrorReply> {
     require(
         number != i64::MIN,
         "value is out of range, value must between -9223372036854775807 and 9223372036854775807",

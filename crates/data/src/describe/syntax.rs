@@ -72,7 +72,10 @@ fn run(rest: &mut &[&str]) -> Vec<Part> {
 
 /// A name, or a token with the name behind it.
 fn plain(word: &str, rest: &mut &[&str]) -> Part {
-    let is_token = |word: &str| word.chars().all(|c| c.is_ascii_uppercase() || "-*=~$".contains(c));
+    let is_token = |word: &str| {
+        let letters = word.strip_suffix('1').filter(|letters| !letters.is_empty()).unwrap_or(word);
+        letters.chars().all(|c| c.is_ascii_uppercase() || "-*=~$".contains(c))
+    };
     if !is_token(word) {
         return Part { name: word.to_owned(), ..Part::default() };
     }

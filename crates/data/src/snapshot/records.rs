@@ -28,7 +28,7 @@ use crate::types::{Kind, packed, tail};
 pub(super) const HEADER_BYTES: usize = 17;
 pub(crate) const STRING: u8 = 1;
 const ITEMS: u8 = 2;
-const INDEX: u8 = 3;
+pub(crate) const INDEX: u8 = 3;
 pub(crate) const SECTION: u8 = 4;
 pub(crate) const FIELD_DEADLINES: u8 = 5;
 const PACKED: u8 = 0x10;

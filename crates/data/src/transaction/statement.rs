@@ -314,9 +314,11 @@ impl Statement {
                 .or_default()
                 .extend((index..=index + usize::from(name.starts_with("mset"))).map(|at| self.argument(at)));
         }
-        steps.extend(shares.into_iter().map(|(group, arguments)| match name {
-            "msetex" => (group, self.msetex_of(&arguments)),
-            _ => (group, build(name, &arguments)),
+        steps.extend(shares.into_iter().map(|(group, arguments)| {
+            let mut share =
+                if name == "msetex" { self.msetex_of(&arguments) } else { build(name, &arguments) };
+            share.inherit_from(&self.command);
+            (group, share)
         }));
     }
 

@@ -12,7 +12,7 @@
 //! `<group>` and `<consumer>` are numbers, so that a long name is not repeated for every pending entry. [`idle`] and
 //! [`producers`] add further keys.
 
-mod idle;
+pub(crate) mod idle;
 pub(crate) mod producers;
 
 use core::ops::Range;
@@ -230,16 +230,6 @@ impl Collection<'_> {
     pub(crate) fn consumers(&self, group: Group) -> impl Iterator<Item = (&[u8], Consumer)> {
         let ranks = self.index.with_prefix(&group.key(b'c', &[]));
         self.index.range(ranks).map(|(key, value)| (tail(key, 9), Consumer::decode(value)))
-    }
-
-    /// For formats in which every pending entry has a consumer: one more, with an unused name, holds the released entries.
-    pub(crate) fn consumers_with_released(&self, group: Group) -> Vec<(&[u8], Consumer)> {
-        const NAMES: &[u8] = &[b'?'; 1024];
-        let name =
-            (0..=NAMES.len()).map(|len| &NAMES[..len]).find(|name| self.consumer(group, name).is_none());
-        let name = name.filter(|_| self.pending_count(group, Some(NO_CONSUMER)) > 0);
-        let holder = Consumer { number: NO_CONSUMER, seen_ms: 0, active_ms: None };
-        self.consumers(group).chain(name.map(|name| (name, holder))).collect()
     }
 
     pub(crate) fn consumer_name(&self, group: Group, consumer: u64) -> &[u8] {

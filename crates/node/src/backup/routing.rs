@@ -91,6 +91,12 @@ impl Sink for Dividing<'_> {
             let key = quoted(key);
             return Err(ErrorReply::err(format!("fields of {key} have an expiry; upgrade all nodes first")));
         }
+        if !self.catalog.supports(Feature::RevisedCommands) && keypact_data::backup::has_idle_list(record) {
+            let key = quoted(key);
+            return Err(ErrorReply::err(format!(
+                "stream {key} uses XNACK or CLAIM; upgrade all nodes first"
+            )));
+        }
         if !layout::is_gossip(self.catalog, group) {
             self.shares.records.entry(group).or_default().extend_from_slice(record);
             return Ok(());

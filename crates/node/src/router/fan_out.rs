@@ -199,7 +199,8 @@ impl FanOut {
         };
         let groups = databases.flat_map(|database| shared.catalog.database_groups(database)).copied();
         let is_local = shared.options.local_scans && self.database == 0 && !spec.is_write();
-        let Some(default) = shared.catalog.database(0).filter(|_| is_local) else { return groups.collect() };
+        let default = shared.catalog.database(shared.catalog.default_database());
+        let Some(default) = default.filter(|_| is_local) else { return groups.collect() };
         // Cluster clients ask only the leaders of `default`, so the first of those answers for the other keyspaces.
         let covers_others = default.groups.first().is_some_and(is_led_here);
         let is_default =
@@ -366,7 +367,9 @@ fn plan_range(command: &Command, catalog: &Catalog) -> Result<(Vec<GroupId>, usi
 
 fn with_arguments<'a>(command: &Command, arguments: impl Iterator<Item = &'a [u8]>) -> Command {
     let parts: Vec<&[u8]> = [command.spec().name.as_bytes()].into_iter().chain(arguments).collect();
-    Command::from_parts(&parts).expect("a part keeps at least one key or the cursor")
+    let mut part = Command::from_parts(&parts).expect("a part keeps at least one key or the cursor");
+    part.inherit_from(command);
+    part
 }
 
 fn number(text: &[u8]) -> Option<u64> {

@@ -10,16 +10,17 @@ fn inspect(view: &View<'_>, arguments: &Arguments, describe: &dyn Fn(&Slot) -> R
 }
 
 /// Redis's name for the closest of its encodings.
-fn encoding_name(slot: &Slot) -> &'static str {
+fn encoding_name(slot: &Slot, revised: bool) -> &'static str {
     match (slot.kind(), slot.paged().is_some()) {
         (Kind::String, false) if integer(slot.inline_value()).is_some() => "int",
         (Kind::String, false) if slot.inline_value().len() <= 44 => "embstr",
         (Kind::String, _) => "raw",
-        (Kind::List, _) => "quicklist",
         (Kind::Set, false) if slot.collection().iter().all(|(member, _)| integer(member).is_some()) => {
             "intset"
         }
         (Kind::Hash | Kind::SortedSet, false) => "listpack",
+        (Kind::List | Kind::Set, false) if revised => "listpack",
+        (Kind::List, _) => "quicklist",
         (Kind::Hash | Kind::Set, _) => "hashtable",
         (Kind::SortedSet, true) => "skiplist",
         (Kind::Stream, _) => "stream",
@@ -27,7 +28,7 @@ fn encoding_name(slot: &Slot) -> &'static str {
 }
 
 pub(super) fn encoding(view: &View<'_>, arguments: &Arguments) -> Reply {
-    inspect(view, arguments, &|slot| Ok(Value::bulk(encoding_name(slot))))
+    inspect(view, arguments, &|slot| Ok(Value::bulk(encoding_name(slot, view.revised))))
 }
 
 pub(super) fn refcount(view: &View<'_>, arguments: &Arguments) -> Reply {

@@ -11,6 +11,12 @@
 use core::ops::Range;
 
 use super::{Collection, Group, Id, Pending, join, u128_at};
+use crate::types::Item;
+
+/// Whether an item of a collection's index says that a group has the list. No other type has items without a value there.
+pub(crate) fn is_list_marker((key, value): Item<'_>) -> bool {
+    key.first() == Some(&b'i') && value.is_empty()
+}
 
 impl Collection<'_> {
     pub(crate) fn has_idle_list(&self, group: Group) -> bool {

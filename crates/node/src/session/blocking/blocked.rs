@@ -87,7 +87,9 @@ impl Blocked {
         // The router refuses a command whose keys are in several partitions.
         let is_within =
             |group| blocked.command.keys().skip(1).all(|key| cx.locate(routing.database, key) == Some(group));
-        match blocked.target(cx) {
+        // It also refuses a newer option, which a leader of an earlier release could not decode.
+        let is_supported = !blocked.command.is_revised() || cx.catalog().supports(Feature::RevisedCommands);
+        match blocked.target(cx).filter(|_| is_supported) {
             Some((group, Some(leader))) if blocked.command.spec().is_write() && is_within(group) => {
                 let message = match blocked.has_turns {
                     true => Message::Enter { group, ticket, session: caller.session.0 },
@@ -177,7 +179,15 @@ impl Blocked {
         }
     }
 
-    fn is_group_read(&self) -> bool {
+    /// Whether it is registered at a group that `SWAPDB` has given to another database.
+    pub(super) fn is_swapped_out(&self, cx: &Services<'_>) -> bool {
+        let catalog = cx.catalog();
+        let keyspace =
+            self.registered.and_then(|(group, _)| catalog.keyspace(catalog.group(group)?.keyspace));
+        keyspace.is_some_and(|keyspace| catalog.database_of(keyspace) != self.routing.database)
+    }
+
+    pub(super) fn is_group_read(&self) -> bool {
         self.command.spec().name == "xreadgroup"
     }
 
