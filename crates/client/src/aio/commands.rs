@@ -43,12 +43,12 @@ const TABLE: &[(Kind, Keys, &str)] = &[
     (
         Kind::Read,
         Keys::First,
-        "bitcount bitfield_ro bitpos dump expiretime geodist geohash geopos georadius_ro \
-         georadiusbymember_ro geosearch get getbit getrange hexists hget hgetall hkeys hlen hmget \
-         hrandfield hscan hstrlen hvals lindex llen lpos lrange pexpiretime pttl scard sismember smembers \
-         smismember srandmember sscan strlen substr ttl type xlen xpending xrange xrevrange zcard zcount \
-         zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank zrevrange zrevrangebylex \
-         zrevrangebyscore zrevrank zscan zscore",
+        "bitcount bitfield_ro bitpos digest dump expiretime geodist geohash geopos georadius_ro \
+         georadiusbymember_ro geosearch get getbit getrange hexists hexpiretime hget hgetall hkeys hlen \
+         hmget hpexpiretime hpttl hrandfield hscan hstrlen httl hvals lindex llen lpos lrange pexpiretime \
+         pttl scard sismember smembers smismember srandmember sscan strlen substr ttl type xlen xpending \
+         xrange xrevrange zcard zcount zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank \
+         zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore",
     ),
     (
         Kind::Read,
@@ -64,16 +64,17 @@ const TABLE: &[(Kind, Keys, &str)] = &[
     (
         Kind::Write,
         Keys::First,
-        "append bitfield decr decrby expire expireat geoadd getdel getex getset hdel hincrby hincrbyfloat \
-         hmset hset hsetnx incr incrby incrbyfloat linsert lpop lpush lpushx lrem lset ltrim move persist \
+        "append bitfield decr decrby delex delifeq expire expireat geoadd getdel getex getset hdel hexpire \
+         hexpireat hgetdel hgetex hincrby hincrbyfloat hmset hpersist hpexpire hpexpireat hset hsetex \
+         hsetnx incr incrby incrbyfloat increx linsert lpop lpush lpushx lrem lset ltrim move persist \
          pexpire pexpireat pfadd psetex restore rpop rpush rpushx sadd set setbit setex setnx setrange spop \
-         srem xack xadd xautoclaim xclaim xdel xsetid xtrim zadd zincrby zpopmax zpopmin zrem \
-         zremrangebylex zremrangebyrank zremrangebyscore",
+         srem xack xackdel xadd xautoclaim xcfgset xclaim xdel xdelex xidmprecord xnack xsetid xtrim zadd \
+         zincrby zpopmax zpopmin zrem zremrangebylex zremrangebyrank zremrangebyscore",
     ),
     (
         Kind::Write,
         Keys::Any,
-        "bitop copy del georadius georadiusbymember geosearchstore lmove lmpop pfmerge rename \
+        "bitop copy del georadius georadiusbymember geosearchstore lmove lmpop msetex pfmerge rename \
          renamenx rpoplpush sdiffstore sinterstore smove sort sunionstore unlink xgroup xreadgroup \
          zdiffstore zinterstore zmpop zrangestore zunionstore",
     ),
