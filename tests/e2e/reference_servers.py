@@ -11,10 +11,10 @@ REDIS_8, VALKEY = "redis-8", "valkey"
 
 
 @contextmanager
-def reference_server(program, directory, config=None):
+def reference_server(program, directory, config=None, flags=("--save", "")):
     """Yields a connection to a server that runs in `directory`."""
     path, port = os.environ["KEYPACT_REDIS_8"] if program == REDIS_8 else "valkey-server", free_port()
-    command = [path, *([config] if config else []), "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    command = [path, *([config] if config else []), "--bind", "127.0.0.1", "--port", str(port), *flags]
     with subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL) as process:
         try:
             with wait_for(lambda: Connection("127.0.0.1", port), program) as connection:

@@ -24,6 +24,23 @@ def test_every_name_of_the_server_is_accepted_and_kept(node, tmp_path, program):
             assert replies[0] == replies[1], rule
 
 
+@pytest.mark.parametrize("program", [REDIS_8, VALKEY])
+def test_every_name_of_a_sentinel_is_accepted(node, tmp_path, program):
+    (tmp_path / "sentinel.conf").touch()
+    with reference_server(program, tmp_path, tmp_path / "sentinel.conf", ["--sentinel"]) as sentinel:
+        names = sentinel("COMMAND", "LIST")
+    assert b"sentinel|monitor" in names
+    assert [name for name in names if node("ACL", "SETUSER", "u", b"+" + name, b"-" + name) != "OK"] == []
+
+
+def test_any_command_of_a_known_module_is_accepted(node):
+    rules = ["+@all", "-json.numpowby", "-ft.cursor|del", "-_ft.debug", "-ts.add"]
+    assert node("ACL", "SETUSER", "u", *rules) == "OK"
+    assert node("ACL", "GETUSER", "u")[5].decode().split() == rules
+    for rule in ["-json.", "-json.a b", "-json.a|b|c", "-json.a)", "+json.a|", "-nosuch.get"]:
+        assert isinstance(node("ACL", "SETUSER", "u", rule), Error), rule
+
+
 def test_valkeys_restriction_to_databases_is_refused(node):
     assert node("ACL", "SETUSER", "u", "alldbs", "(alldbs +get)", "-@json", "+ft.search") == "OK"
     assert all("Syntax error" in node("ACL", "SETUSER", "u", rule) for rule in ["db=1", "resetdbs"])
@@ -51,6 +68,7 @@ def test_users_during_and_after_an_upgrade(make_cluster, tmp_path):
     for user, rules in STORED.items():
         assert old("ACL", "SETUSER", user, "on", "nopass", "~*", "&*", *rules.split()) == "OK"
     released = set(old("COMMAND", "LIST"))
+    categories = {name: set(old("ACL", "CAT", name)) for name in old("ACL", "CAT")}
 
     def upgrade(node):
         assert node.stop() == 0
@@ -59,8 +77,11 @@ def test_users_during_and_after_an_upgrade(make_cluster, tmp_path):
 
     upgrade(new)
     wait_for(lambda: new("ACL", "SETUSER", "known", "+@all", "-get", "-config|set", "+select|1") == "OK")
+    # The release refused SWAPDB, and counted it as a read.
+    moved = {one for name, members in categories.items() for one in members ^ (set(new("ACL", "CAT", name)) & released)}
+    assert moved == {b"swapdb"}
     added = sorted(set(new("COMMAND", "LIST")) - released)
-    for name in [b"debug", b"@array", b"config|rewrite", *added]:
+    for name in [b"debug", b"@array", b"json.set", b"config|rewrite", *added]:
         for rule in (b"+" + name, b"(+@all -" + name + b")"):
             assert "needs cluster version 3" in new("ACL", "SETUSER", "later", rule), rule
     source = make_cluster(1).nodes[0]
@@ -71,6 +92,9 @@ def test_users_during_and_after_an_upgrade(make_cluster, tmp_path):
 
     upgrade(old)
     wait_for(lambda: new("ACL", "SETUSER", "later", "+@all", "-debug", "-bgsave") == "OK", "cluster version 3")
+    for command in ["SHUTDOWN", "SYNC", "SAVE", "SWAPDB 0 1", "SENTINEL FAILOVER mymaster"]:
+        assert [new("ACL", "DRYRUN", user, *command.split()) == "OK" for user in ("all", "safe")] == [True, False]
+    assert not allowed(new, "reader", b"swapdb")
     assert all(node("ACL", "GETUSER", "later")[5] == b"+@all -debug -bgsave" for node in nodes)
     for program in (REDIS_8, VALKEY):
         with reference_server(program, tmp_path) as theirs, new.connect() as ours:

@@ -21,35 +21,41 @@ const COMMANDS: &str = "
     shutdown slaveof sync trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem
     vsetattr vsim waitaof xackdel xcfgset xdelex xidmprecord xnack";
 
-/// Of the modules that are distributed with Redis 8.
-const MODULE_COMMANDS: &str = "
-    bf.add bf.card bf.exists bf.info bf.insert bf.loadchunk bf.madd bf.mexists bf.reserve bf.scandump cf.add
-    cf.addnx cf.count cf.del cf.exists cf.info cf.insert cf.insertnx cf.loadchunk cf.mexists cf.reserve cf.scandump
-    cms.incrby cms.info cms.initbydim cms.initbyprob cms.merge cms.query ft._list ft.aggregate ft.aliasadd
-    ft.aliasdel ft.aliasupdate ft.alter ft.config ft.create ft.cursor ft.dictadd ft.dictdel ft.dictdump ft.dropindex
-    ft.explain ft.explaincli ft.hybrid ft.info ft.profile ft.search ft.spellcheck ft.sugadd ft.sugdel ft.sugget
-    ft.suglen ft.syndump ft.synupdate ft.tagvals json.arrappend json.arrindex json.arrinsert json.arrlen json.arrpop
-    json.arrtrim json.clear json.debug json.del json.forget json.get json.merge json.mget json.mset json.numincrby
-    json.nummultby json.objkeys json.objlen json.resp json.set json.strappend json.strlen json.toggle json.type
-    tdigest.add tdigest.byrank tdigest.byrevrank tdigest.cdf tdigest.create tdigest.info tdigest.max tdigest.merge
-    tdigest.min tdigest.quantile tdigest.rank tdigest.reset tdigest.revrank tdigest.trimmed_mean topk.add topk.count
-    topk.incrby topk.info topk.list topk.query topk.reserve ts.add ts.alter ts.create ts.createrule ts.decrby ts.del
-    ts.deleterule ts.get ts.incrby ts.info ts.madd ts.mget ts.mrange ts.mrevrange ts.queryindex ts.range ts.revrange";
+/// From `COMMAND LIST` of both servers in Sentinel mode.
+const SENTINEL_COMMANDS: &str = "
+    sentinel sentinel|ckquorum sentinel|config sentinel|debug sentinel|failover sentinel|flushconfig
+    sentinel|get-master-addr-by-name sentinel|get-primary-addr-by-name sentinel|help sentinel|info-cache
+    sentinel|is-master-down-by-addr sentinel|is-primary-down-by-addr sentinel|master sentinel|masters sentinel|monitor
+    sentinel|myid sentinel|pending-scripts sentinel|primaries sentinel|primary sentinel|remove sentinel|replicas
+    sentinel|reset sentinel|sentinels sentinel|set sentinel|simulate-failure sentinel|slaves";
+
+/// The modules of Redis 8 and Valkey name their commands `prefix.name`. Their sets differ between versions, so any name is accepted.
+const MODULE_PREFIXES: [&str; 11] =
+    ["_ft", "bf", "cf", "cms", "ft", "json", "search", "tdigest", "timeseries", "topk", "ts"];
 
 const CATEGORIES: [&str; 9] =
     ["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
 
 fn commands() -> impl Iterator<Item = &'static str> {
-    COMMANDS.split_ascii_whitespace().chain(MODULE_COMMANDS.split_ascii_whitespace())
+    COMMANDS.split_ascii_whitespace().chain(SENTINEL_COMMANDS.split_ascii_whitespace())
 }
 
 /// `name` is a command or `command|subcommand`, in lower case.
 pub(super) fn is_command(name: &str) -> bool {
-    commands().any(|known| known == name)
+    is_of_module(name) || commands().any(|known| known == name)
+}
+
+fn is_of_module(name: &str) -> bool {
+    let is_word = |word: &str| {
+        !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
+    };
+    name.split_once('.')
+        .is_some_and(|(prefix, rest)| MODULE_PREFIXES.contains(&prefix) && rest.splitn(2, '|').all(is_word))
 }
 
 pub(super) fn has_subcommands(command: &str) -> bool {
-    commands().any(|known| known.split_once('|').is_some_and(|(container, _)| container == command))
+    is_of_module(command)
+        || commands().any(|known| known.split_once('|').is_some_and(|(container, _)| container == command))
 }
 
 pub(super) fn is_category(name: &str) -> bool {

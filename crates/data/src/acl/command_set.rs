@@ -1,5 +1,6 @@
 //! The commands that a list of `+` and `-` rules allows.
 
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use super::{RuleError, SYNTAX, absent, has_space};
@@ -13,6 +14,8 @@ pub const CATEGORIES: &[&str] = &[
     "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction", "scripting",
 ];
 const UNKNOWN: RuleError = "Unknown command or category name in ACL";
+/// The ids of the commands that the server answers and that cluster version 2 lacks.
+const VERSION_3_SERVER_IDS: Range<u16> = 338..512;
 
 /// The commands of each of [`CATEGORIES`].
 static MEMBERS: LazyLock<Vec<Vec<CommandId>>> = LazyLock::new(|| {
@@ -141,5 +144,9 @@ fn is_known_to_version_2(full_name: &str) -> bool {
         Some(word) if spec.flags.contains(Flags::CONTAINER) => table::find_subcommand(name, word.as_bytes()),
         _ => Some(spec),
     });
-    row.is_some_and(|row| row.id.0 < FIRST_VERSION_3_ID && !absent::is_command(row.name))
+    row.is_some_and(|row| {
+        row.id.0 < FIRST_VERSION_3_ID
+            && !VERSION_3_SERVER_IDS.contains(&row.id.0)
+            && !absent::is_command(row.name)
+    })
 }
