@@ -36,6 +36,7 @@ mod settings;
 mod testing;
 mod tls;
 
+pub use admin::config::Parameters;
 pub use disk::{Identity, identity_of, init, peek_identity};
 pub use error::ServeError;
 pub use etcd::check_etcd;

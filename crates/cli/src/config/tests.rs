@@ -106,6 +106,11 @@ fn mistakes_are_told_with_their_place() {
         ("id = 1\ndir = \"d\nhttp = 3\n", "2:9: "),
         ("id = 1\ndir = \"d\"\npassword = 12345\n", "3:12: put the password in quotes"),
         ("id = 1\ndir = \"d\"\nmaxmemory = \"1,5 GB\"\n", "3:13: \"1,5 GB\" is not a size"),
+        ("parameters = \"timeout 5\"\n", "1:14: expected NAME=VALUE"),
+        ("parameters = \"hz=5\"\n", "1:14: \"hz\" is not a parameter"),
+        ("parameters = \"timeout=-1\"\n", "1:14: timeout: argument must be between 0"),
+        ("parameters = \"timeout=1, TIMEOUT=2\"\n", "1:14: timeout is set twice"),
+        ("parameters = \"maxmemory=1\"\n", "1:14: maxmemory has a setting of its own"),
         ("id = 1\n", " no data directory is set"),
         ("id = 1\nid = 2\n", "2:1: duplicate key"),
     ];

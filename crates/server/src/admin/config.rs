@@ -1,12 +1,16 @@
 //! `CONFIG GET` and `CONFIG SET`.
 
+mod parameters;
+
 use std::collections::BTreeMap;
 
 use keypact_data::acl::DEFAULT_USER;
+use keypact_data::internal::FileFormat;
 use keypact_data::{Command, EventClasses, glob};
 use keypact_node::{Durability, Eviction, Policy, SessionId};
 use keypact_resp::{ErrorReply, Value};
 
+pub use self::parameters::Parameters;
 use super::command_log::{LARGE_REPLY, LARGE_REQUEST, SLOW};
 use super::{SYNTAX, argument, keyword, number, quotable};
 use crate::client::CONNECTIONS_MAX;
@@ -17,12 +21,13 @@ const EVICTION: &str = "maxmemory-policy";
 const PASSWORD: &str = "requirepass";
 const NOTIFICATIONS: &str = "notify-keyspace-events";
 const LOCAL_SCANS: &str = "keypact-local-scans";
+const RDB_FORMAT: &str = "keypact-rdb-format";
 const CLUSTER_CLIENTS: &str = "keypact-cluster-clients";
 /// Patterns of one `CONFIG GET`.
 const PATTERNS_MAX: usize = 1_024;
 
 /// Redis's encoding and `BUSY` thresholds with its defaults. They are stored and have no effect. `ziplist` is an alias of `listpack`.
-const THRESHOLDS: [(&str, i64); 12] = [
+const THRESHOLDS: [(&str, i64); 14] = [
     ("busy-reply-threshold", 5_000),
     ("lua-time-limit", 5_000),
     ("hash-max-listpack-entries", 512),
@@ -30,6 +35,8 @@ const THRESHOLDS: [(&str, i64); 12] = [
     ("list-max-listpack-size", -2),
     ("list-compress-depth", 0),
     ("set-max-intset-entries", 512),
+    ("set-max-listpack-entries", 128),
+    ("set-max-listpack-value", 64),
     ("zset-max-listpack-entries", 128),
     ("zset-max-listpack-value", 64),
     ("hll-sparse-max-bytes", 3_000),
@@ -37,17 +44,23 @@ const THRESHOLDS: [(&str, i64); 12] = [
     ("stream-node-max-entries", 100),
 ];
 
-/// Parameters that only `CONFIG SET` changes.
+/// Parameters that have no setting of their own.
 pub(crate) struct Tunables {
     pub(crate) keepalive_seconds: u64,
     /// Idle clients are disconnected after this long; 0 for never.
     pub(crate) idle_timeout_seconds: u64,
+    pub(crate) rdb_format: FileFormat,
     thresholds: BTreeMap<&'static str, i64>,
 }
 
 impl Default for Tunables {
     fn default() -> Tunables {
-        Tunables { keepalive_seconds: 300, idle_timeout_seconds: 0, thresholds: THRESHOLDS.into() }
+        Tunables {
+            keepalive_seconds: 300,
+            idle_timeout_seconds: 0,
+            rdb_format: FileFormat::default(),
+            thresholds: THRESHOLDS.into(),
+        }
     }
 }
 
@@ -137,6 +150,7 @@ fn parameters(core: &Core, id: SessionId) -> BTreeMap<String, String> {
         (NOTIFICATIONS, &core.node.notifications()),
         (LOCAL_SCANS, &if options.local_scans { "yes" } else { "no" }),
         (CLUSTER_CLIENTS, &if core.options.cluster_clients { "yes" } else { "no" }),
+        (RDB_FORMAT, &core.tunables.rdb_format.name()),
         ("keypact-cluster", &config.cluster),
         ("keypact-node", &config.id.0),
         ("keypact-zone", &options.location.zone()),
@@ -173,6 +187,7 @@ enum Change {
     Numeric(fn(&mut Core, i64), i64),
     Threshold(&'static str, i64),
     LocalScans(bool),
+    RdbFormat(FileFormat),
     ClusterClients(bool),
     Notifications(String),
     /// The `KEYSPACE ALTER` that sets the eviction policy.
@@ -233,6 +248,7 @@ pub(super) fn set(core: &mut Core, id: SessionId, command: &Command) -> Result<O
         match change {
             Change::Numeric(set, number) => set(core, number),
             Change::Threshold(name, number) => core.tunables.thresholds.extend([(name, number)]),
+            Change::RdbFormat(format) => core.tunables.rdb_format = format,
             Change::LocalScans(is_on) => core.node.set_local_scans(is_on),
             Change::ClusterClients(is_on) => core.options.cluster_clients = is_on,
             Change::Notifications(classes) => {
@@ -258,6 +274,9 @@ fn parse(core: &Core, id: SessionId, name: &str, value: &str) -> Result<Change, 
         (LOCAL_SCANS, switch @ ("yes" | "no")) => Ok(Change::LocalScans(switch == "yes")),
         (CLUSTER_CLIENTS, switch @ ("yes" | "no")) => Ok(Change::ClusterClients(switch == "yes")),
         (LOCAL_SCANS | CLUSTER_CLIENTS, _) => Err("argument must be 'yes' or 'no'".to_owned()),
+        (RDB_FORMAT, format) => FileFormat::from_name(format)
+            .map(Change::RdbFormat)
+            .ok_or_else(|| "argument(s) must be one of the following: redis, valkey".to_owned()),
         (NOTIFICATIONS, _) if EventClasses::parse(value.as_bytes()).is_some() => {
             Ok(Change::Notifications(value.to_owned()))
         }

@@ -6,7 +6,7 @@ mod client_filter;
 mod clients;
 mod cluster_clients;
 mod command_log;
-mod config;
+pub(crate) mod config;
 pub(crate) mod console;
 mod health;
 mod histogram;
@@ -16,6 +16,7 @@ mod latency;
 mod memory;
 mod monitor;
 mod operator;
+mod redirects;
 mod report;
 mod save;
 mod shutdown;
@@ -27,6 +28,7 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use keypact_data::describe::REDIS_VERSION;
+use keypact_data::internal::Owner;
 use keypact_data::table::Spec;
 use keypact_data::{Command, describe};
 use keypact_node::SessionId;
@@ -38,6 +40,7 @@ pub(crate) use config::Tunables;
 pub(crate) use health::HealthMonitor;
 pub(crate) use histogram::Log2;
 pub(crate) use monitor::{feed_monitors, may_hold_secret, redacted, report_script_commands};
+pub(crate) use redirects::Redirects;
 pub(crate) use statistics::Statistics;
 pub(crate) use tasks::{Task, Tasks};
 
@@ -59,12 +62,7 @@ pub(crate) enum Outcome {
 
 /// Whether [`execute`] answers this command.
 pub(crate) fn answers(spec: &Spec) -> bool {
-    let is_operation = (1_620..1_700).contains(&spec.id.0) && !matches!(spec.name, "waitaof" | "script|show");
-    is_operation
-        || (256..512).contains(&spec.id.0)
-        || matches!(spec.name, "client|tracking" | "client|getredir" | "client|trackinginfo")
-        || matches!(spec.container(), Some("acl" | "sentinel"))
-        || spec.name.ends_with("|help")
+    matches!(spec.owner(), Some(Owner::Server | Owner::Acl)) || spec.name.ends_with("|help")
 }
 
 pub(crate) fn is_allowed_in_transaction(command: &Command) -> bool {

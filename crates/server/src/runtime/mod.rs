@@ -104,14 +104,18 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
         tracing::info!("using the portable platform path: no io_uring, direct I/O or CLOCK_BOOTTIME");
     }
     let opened = disk::recover(&settings, &identity, node_options, &files, folder)?;
-    serve(settings, options, opened, identity, tls, (listeners, sentinel), shutdown)
+    let (served, awaiting_exit) = serve(settings, options, opened, identity, tls, (listeners, sentinel), shutdown)?;
+    // In this order, so that whoever has sent `SHUTDOWN` can start the node again at once.
+    drop(files);
+    drop(awaiting_exit);
+    Ok(served)
 }
 
 fn system(operation: &'static str) -> impl Fn(io::Error) -> ServeError {
     move |source| ServeError::System { operation, source }
 }
 
-/// Starts the threads and runs the event loop.
+/// Starts the threads and runs the event loop. Also returns the sockets of the clients that have sent `SHUTDOWN`.
 fn serve(
     settings: Settings,
     options: Options,
@@ -120,7 +124,7 @@ fn serve(
     tls: Option<Arc<Tls>>,
     (listeners, sentinel): (Listeners, Option<std::net::TcpListener>),
     shutdown: &Shutdown,
-) -> Result<Served, ServeError> {
+) -> Result<(Served, Vec<std::os::fd::OwnedFd>), ServeError> {
     let Opened { node, recovered, checkpoints, folder, witness } = opened;
     let (credentials, directory) = (credentials(&identity, &node), settings.folder.clone());
     let runtime = build_runtime().map_err(system("start the runtime"))?;
@@ -139,6 +143,7 @@ fn serve(
     let world = World::new(node.id(), links, recovered.appender, checkpoints, workers, &options);
     let mut core = Core::new(node, identity, world, log, witness, settings, options);
     core.tls.clone_from(&tls);
+    core.set_initial_parameters();
     core.access.exposure = Exposure::new(&listeners, &core.access.users);
     let http =
         http::spawn(listeners.http, questions, console, core.access.subscribe(), tls, http_shutdown.clone());
@@ -177,11 +182,12 @@ fn serve(
     // A panic of that thread has been printed.
     let _ = http.join();
     result?;
-    let core = Rc::into_inner(engine).expect("the tasks ended with the runtime").into_core();
+    let mut core = Rc::into_inner(engine).expect("the tasks ended with the runtime").into_core();
     let clients = &core.world.clients;
     let served = Served { connections: clients.accepted, commands: clients.statistics.lifetime_commands };
+    let awaiting_exit = std::mem::take(&mut core.tasks.awaiting_exit);
     core.finish()?;
-    Ok(served)
+    Ok((served, awaiting_exit))
 }
 
 fn build_runtime() -> io::Result<LocalRuntime> {
