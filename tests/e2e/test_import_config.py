@@ -16,6 +16,8 @@ notify-keyspace-events 'Ex'
 requirepass "SECRET \\x41\\"#"
 masterauth SECRET-of-the-primary
 rename-command FLUSHALL SECRET-name
+rename-command KEYS ""
+tracking-table-max-keys 50
 appendfsync everysec
 acl-pubsub-default allchannels
 user app on ">SECRET of app" ~app:* +@all -@dangerous -debug (+get %R~shared:*)
@@ -25,6 +27,7 @@ user app on ">SECRET of app" ~app:* +@all -@dangerous -debug (+get %R~shared:*)
     "conf.d/.hidden.conf": "timeout 8\n",
 }
 CARRIED = "maxmemory maxmemory-policy maxclients timeout slowlog-log-slower-than notify-keyspace-events"
+CARRIED += " tracking-table-max-keys"
 
 
 def write(directory, files):
@@ -69,7 +72,8 @@ def test_every_node_gets_the_settings_and_users_that_redis_reads(cluster, tmp_pa
     assert outcomes(items) == {
         **dict.fromkeys(["maxmemory-policy", "notify-keyspace-events", "requirepass", "user app"], "applied"),
         **dict.fromkeys(["maxmemory", "maxclients", "timeout", "slowlog-log-slower-than"], "temporary"),
-        **dict.fromkeys(["rename-command", "appendfsync"], "manual"),
+        "tracking-table-max-keys": "temporary",
+        **dict.fromkeys(["rename-command flushall", "rename-command keys", "appendfsync"], "manual"),
         **dict.fromkeys(["masterauth", "hz"], "ignored"),
     }
     assert (items["timeout"]["file"], items["timeout"]["line"]) == (str(tmp_path / "conf.d/1.conf"), 2)
@@ -84,6 +88,35 @@ def test_every_node_gets_the_settings_and_users_that_redis_reads(cluster, tmp_pa
     (tmp_path / "one.conf").write_text("timeout 9")
     assert str(cluster.nodes[0].port) in run(node, "--config", tmp_path / "one.conf", code=1)["timeout"]["detail"]
     assert node("CONFIG", "GET", "timeout")[1] == b"9"
+
+
+def test_the_printed_settings_keep_the_values_after_a_restart(make_cluster, tmp_path):
+    node = make_cluster(1).nodes[0]
+    values = {"commandlog-reply-larger-than": "-1", "maxmemory": "100000000", "slowlog-max-len": "7", "timeout": "300"}
+    lines = ["commandlog-slow-execution-max-len 5", *map(" ".join, values.items())]
+    write(tmp_path, {"valkey.conf": "\n".join(lines)})
+    settings = json.loads(node.cli("import", "--config", tmp_path / "valkey.conf", "--json").stdout)["node_settings"]
+    assert node.stop() == 0
+    node.config.write_text("\n".join([*settings, node.config.read_text()]))
+    node.start().wait_ready()
+    assert {name: node("CONFIG", "GET", name)[1].decode() for name in values} == values
+
+
+def test_a_sentinels_file_changes_nothing(node, tmp_path):
+    text = """port 26380
+requirepass SECRET
+user default on >SECRET +@all
+sentinel monitor jobs 127.0.0.1 6379 2
+sentinel auth-pass jobs SECRET
+SENTINEL MONITOR cache 127.0.0.1 6380 2
+"""
+    write(tmp_path, {"sentinel.conf": text})
+    before = node("ACL", "LIST")
+    items = outcomes(run(node, "--config", tmp_path / "sentinel.conf"))
+    manual = ["port", "requirepass", "user", "sentinel monitor jobs", "sentinel monitor cache"]
+    assert items == dict.fromkeys(manual, "manual") | {"sentinel": "ignored"} and node("ACL", "LIST") == before
+    printed = node.cli("import", "--config", tmp_path / "sentinel.conf").stdout
+    assert 'sentinel_names = ["jobs", "cache"]' in printed and 'sentinel = "[::]:26380"' in printed
 
 
 @pytest.mark.parametrize("program", [REDIS_8, VALKEY])
@@ -141,3 +174,5 @@ def test_a_file_that_cannot_be_read_changes_nothing(node, tmp_path):
     )
     for args in [(), ("dump.rdb", "--dry-run"), ("dump.rdb", "--acl", "users.acl")]:
         assert "Usage" in keypact("import", *args, "--port", node.port, check=False).stderr
+    for flag in ["--compare", "--follow"]:
+        assert "cannot be used with" in node.cli("import", "--config", "redis.conf", flag, check=False).stderr

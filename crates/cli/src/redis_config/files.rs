@@ -24,6 +24,16 @@ impl Directive {
         format!("{}:{}", self.file.display(), self.line)
     }
 
+    /// The name, unless the line does not look like a directive: then it may be part of a password.
+    pub(super) fn title(&self) -> &str {
+        if self.is_well_formed() { &self.name } else { "(unreadable)" }
+    }
+
+    pub(super) fn is_well_formed(&self) -> bool {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        !self.arguments.is_empty() && self.name.bytes().all(is_plain)
+    }
+
     /// The arguments, separated by spaces.
     pub(super) fn value(&self) -> String {
         String::from_utf8_lossy(&self.arguments.join(&b' ')).into_owned()

@@ -5,6 +5,7 @@
 
 mod files;
 mod report;
+mod sentinel;
 mod settings;
 mod users;
 
@@ -22,9 +23,9 @@ const HEADING: &str = "Settings and users, instead of keys";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
-#[command(group = ArgGroup::new("files").multiple(true))]
+#[command(group = ArgGroup::new("files").multiple(true).conflicts_with_all(["follow", "compare"]))]
 pub(crate) struct Flags {
-    /// Carry over the settings and users of a redis.conf or valkey.conf, and list what does not apply
+    /// Carry over the settings and users of a redis.conf or valkey.conf, and list what does not apply; for a sentinel.conf, only list
     #[arg(long, value_name = "FILE", group = "files", help_heading = HEADING)]
     config: Option<PathBuf>,
     /// Carry over the users of an ACL file; takes the place of the configuration's `aclfile`
@@ -43,17 +44,22 @@ impl Flags {
     pub(crate) fn import(&self, connect: &Connect, replace: bool, json: bool) -> Result<(), Failure> {
         let unchanged = |text: String| Failure::cannot(format!("{text}; nothing was changed"));
         let directives = files::read(self.config.as_deref(), self.acl.as_deref()).map_err(unchanged)?;
+        let mut report = Report::new(self.dry_run);
+        if sentinel::is_of_a_sentinel(&directives) {
+            sentinel::list(&directives, &mut report);
+            return report.print(json);
+        }
         let definitions = users::definitions(&directives).map_err(unchanged)?;
         let connection = connect.open(REPLY_TIMEOUT).map_err(|failure| unchanged(failure.text))?;
         let mut target = Target { connection, is_dry_run: self.dry_run };
         let allows_open_users = self.allow_no_password || connect.anonymous().open(REPLY_TIMEOUT).is_ok();
         let policy = users::Policy { replace, allows_open_users, credentials: connect.credentials()? };
-        let mut report = Report::new(self.dry_run);
         let done = settings::carry_over(&directives, connect, &mut target, &mut report)
             .and_then(|()| users::carry_over(definitions, &policy, &mut target, &mut report));
+        let failed = report.failed();
         report.print(json)?;
         done?;
-        match report.failed() {
+        match failed {
             0 => Ok(()),
             failed => Err(Failure::wrong(format!("{failed} not carried over; see above"))),
         }

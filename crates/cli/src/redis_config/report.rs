@@ -49,11 +49,14 @@ pub(super) struct Report {
     items: Vec<Item>,
     /// Lines for each node's `keypact.toml`.
     node_settings: Vec<String>,
+    /// The assignments of the setting `parameters`.
+    #[serde(skip)]
+    parameters: Vec<String>,
 }
 
 impl Report {
     pub(super) fn new(dry_run: bool) -> Report {
-        Report { dry_run, items: Vec::new(), node_settings: Vec::new() }
+        Report { dry_run, items: Vec::new(), node_settings: Vec::new(), parameters: Vec::new() }
     }
 
     pub(super) fn add(&mut self, directive: &Directive, name: &str, outcome: Outcome, detail: &str) {
@@ -66,14 +69,21 @@ impl Report {
         self.node_settings.push(line);
     }
 
+    pub(super) fn add_parameter(&mut self, name: &str, number: &str) {
+        self.parameters.push(format!("{name}={number}"));
+    }
+
     pub(super) fn failed(&self) -> usize {
         self.items.iter().filter(|item| item.outcome == Outcome::Failed).count()
     }
 
-    pub(super) fn print(&mut self, json: bool) -> Result<(), Failure> {
+    pub(super) fn print(mut self, json: bool) -> Result<(), Failure> {
+        if !self.parameters.is_empty() {
+            self.node_settings.push(format!("parameters = \"{}\"", self.parameters.join(", ")));
+        }
         self.items.sort_by_key(|item| item.outcome);
         if json {
-            return say_json(self);
+            return say_json(&self);
         }
         let row = |item: &Item| {
             let place = format!("{}:{}", item.file, item.line);
@@ -85,7 +95,7 @@ impl Report {
             &self.items.iter().map(row).collect::<Vec<_>>(),
         ));
         if !self.node_settings.is_empty() {
-            say("\nTo keep these after a restart, set them in each node's keypact.toml:");
+            say("\nSet these in each node's keypact.toml, which it reads at start:");
             self.node_settings.iter().for_each(|line| say(format!("  {line}")));
         }
         if self.dry_run {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use keypact_data::{EventClasses, glob};
 use keypact_node::Eviction;
-use keypact_server::parse_bytes;
+use keypact_server::{Parameters, parse_bytes};
 
 use super::files::Directive;
 use super::report::{Outcome, Report};
@@ -29,7 +29,7 @@ enum Treatment {
 const TREATMENTS: &[(&str, Treatment)] = &[
     ("maxmemory-policy notify-keyspace-events", Treatment::Cluster),
     ("maxmemory maxclients timeout tcp-keepalive slowlog-log-slower-than slowlog-max-len latency-monitor-threshold \
-      acllog-max-len", Treatment::EachNode),
+      acllog-max-len tracking-table-max-keys commandlog-*-than commandlog-*-max-len", Treatment::EachNode),
     ("user requirepass aclfile acl-pubsub-default", Treatment::Users),
     ("bind port tls-port", Treatment::Manual("set `resp` and `advertise` on each node")),
     ("tls-cert-file", Treatment::Manual("set `tls_cert` on each node, to a certificate for its host")),
@@ -41,7 +41,10 @@ const TREATMENTS: &[(&str, Treatment)] = &[
     ("client-output-buffer-limit", Treatment::Manual("set `output_bytes` and `subscriber_output_bytes` on each node")),
     ("proto-max-bulk-len", Treatment::Manual("set `value_limit_bytes` on each node; at most 16 MiB")),
     ("rename-command", Treatment::Manual("the command keeps its name and stays available; forbid it with an ACL rule")),
-    ("cluster-enabled", Treatment::Manual("for Redis Cluster clients, set `local_scans` on each node")),
+    ("cluster-enabled", Treatment::Manual("set `local_scans` for Redis Cluster clients, or `standalone` to refuse CLUSTER")),
+    ("*-announce-ip *-announce-port cluster-announce-hostname", Treatment::Manual("set `advertise` on each node")),
+    ("availability-zone", Treatment::Manual("set `zone` on each node")),
+    ("shutdown-timeout", Treatment::Manual("set `drain_ms` on each node")),
     ("appendfsync", Treatment::Manual("every write is synced, unless its keyspace has another DURABILITY")),
     ("min-replicas-* min-slaves-*", Treatment::Manual("choose the keyspace's REPLICATION and ACKS")),
     ("lua-time-limit busy-reply-threshold", Treatment::Ignored("there is no BUSY state; see `script_time_limit_ms`")),
@@ -65,10 +68,17 @@ fn treatment(name: &str) -> Option<Treatment> {
     TREATMENTS.iter().find(|(patterns, _)| matches(patterns)).map(|(_, treatment)| *treatment)
 }
 
-/// A line that does not look like a directive may be part of a password.
-fn is_well_formed(directive: &Directive) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    !directive.arguments.is_empty() && directive.name.bytes().all(is_plain)
+/// Directives with the same title replace each other, as aliases do. Each renamed command needs its own ACL rule, so it gets its own line.
+fn title(directive: &Directive) -> String {
+    match directive.arguments.first().filter(|_| directive.name == "rename-command") {
+        Some(command) => format!("rename-command {}", command.to_ascii_lowercase().escape_ascii()),
+        None => match directive.title() {
+            "commandlog-execution-slower-than" => "slowlog-log-slower-than",
+            "commandlog-slow-execution-max-len" => "slowlog-max-len",
+            other => other,
+        }
+        .to_owned(),
+    }
 }
 
 pub(super) fn carry_over(
@@ -79,14 +89,11 @@ pub(super) fn carry_over(
 ) -> Result<(), Failure> {
     // Ordered by name, `maxmemory` would start to evict under the previous policy.
     let effective: BTreeMap<_, _> =
-        directives.iter().map(|line| ((line.name == "maxmemory", &line.name), line)).collect();
+        directives.iter().map(|line| ((line.name == "maxmemory", title(line)), line)).collect();
     let mut nodes = None;
-    for directive in effective.into_values() {
-        if !is_well_formed(directive) {
-            report.add(directive, "(unreadable)", Outcome::Ignored, "not a directive with a value");
-            continue;
-        }
+    for ((_, title), directive) in effective {
         let (outcome, detail) = match treatment(&directive.name) {
+            _ if !directive.is_well_formed() => (Outcome::Ignored, "not a directive with a value".to_owned()),
             Some(Treatment::Users) => continue,
             Some(Treatment::Cluster) => set_for_cluster(directive, target, report)?,
             Some(Treatment::EachNode) => set_at_nodes(
@@ -98,7 +105,7 @@ pub(super) fn carry_over(
             Some(Treatment::Ignored(reason)) => (Outcome::Ignored, reason.to_owned()),
             None => (Outcome::Ignored, "Keypact has no such setting".to_owned()),
         };
-        report.add(directive, &directive.name, outcome, &detail);
+        report.add(directive, &title, outcome, &detail);
     }
     Ok(())
 }
@@ -147,6 +154,12 @@ fn set_at_nodes(directive: &Directive, nodes: &mut Nodes, report: &mut Report) -
     let Some(number) = number.map(|number: i128| number.to_string()) else {
         return (Outcome::Failed, "the value is not a number".to_owned());
     };
+    // A dry run asks no node, and must not recommend a line that would keep one from starting.
+    if !matches!(name, "maxmemory" | "maxclients")
+        && let Err(why) = format!("{name}={number}").parse::<Parameters>()
+    {
+        return (Outcome::Failed, why);
+    }
     let set = |node: &mut Result<(String, Target), String>| {
         let (address, target) = node.as_mut().map_err(|error| error.clone())?;
         let reply = target.change(&[b"CONFIG", b"SET", name.as_bytes(), number.as_bytes()]);
@@ -157,7 +170,7 @@ fn set_at_nodes(directive: &Directive, nodes: &mut Nodes, report: &mut Report) -
         match name {
             "maxmemory" => report.add_node_setting(format!("maxmemory = {number}")),
             "maxclients" => report.add_node_setting(format!("connections = {number}  # in [limits]")),
-            _ => {}
+            _ => report.add_parameter(name, &number),
         }
     }
     match problems.is_empty() {

@@ -1,0 +1,51 @@
+//! A `sentinel.conf`. It changes nothing, because its password and users are those of the Sentinel and not of the data.
+
+use std::collections::BTreeMap;
+
+use super::files::{Directive, last};
+use super::report::{Outcome, Report};
+
+const DEFAULT_PORT: u16 = 26_379;
+
+/// The name in `sentinel monitor NAME HOST PORT QUORUM`.
+fn monitored(directive: &Directive) -> Option<String> {
+    match &directive.arguments[..] {
+        [option, name, ..] if directive.name == "sentinel" && option.eq_ignore_ascii_case(b"monitor") => {
+            Some(name.escape_ascii().to_string())
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn is_of_a_sentinel(directives: &[Directive]) -> bool {
+    directives.iter().any(|directive| monitored(directive).is_some())
+}
+
+/// Lists the node settings that take the Sentinel's place.
+pub(super) fn list(directives: &[Directive], report: &mut Report) {
+    let (mut names, mut others) = (Vec::new(), BTreeMap::new());
+    for directive in directives {
+        if let Some(name) = monitored(directive) {
+            let advice = "add the name to `sentinel_names` on each node";
+            report.add(directive, &format!("sentinel monitor {name}"), Outcome::Manual, advice);
+            names.push(name);
+        } else {
+            others.insert(directive.title(), directive);
+        }
+    }
+    for (title, directive) in others {
+        let (outcome, detail) = match title {
+            "bind" | "port" | "tls-port" => (Outcome::Manual, "set `sentinel` on each node"),
+            "requirepass" => (Outcome::Manual, "set `sentinel_password` on each node"),
+            "user" | "aclfile" => {
+                (Outcome::Manual, "the `sentinel` address has no users, only `sentinel_password`")
+            }
+            _ => (Outcome::Ignored, "the nodes answer as Sentinels, and fail over by themselves"),
+        };
+        report.add(directive, title, outcome, detail);
+    }
+    let port_of = |name| last(directives, name)?.value().parse::<u16>().ok().filter(|port| *port != 0);
+    let port = port_of("tls-port").or_else(|| port_of("port")).unwrap_or(DEFAULT_PORT);
+    report.add_node_setting(format!("sentinel_names = {names:?}"));
+    report.add_node_setting(format!("sentinel = \"[::]:{port}\""));
+}
