@@ -49,6 +49,8 @@ def test_the_chart_passes_lint_and_matches_the_kubernetes_schemas(tmp_path):
         ({"maxmemory": "2gb"}, "at least 3328Mi"),
         ({"settings": {"password": "x"}}, "password"),
         ({"tls": {"clientAuth": True}}, "needs tls.enabled"),
+        ({"sentinel": {"names": ["a,b"]}}, "names"),
+        ({"sentinel": {"passwordKey": "discovery"}}, "needs sentinel.enabled"),
         ({"zones": {"names": ["a"]}}, "needs zones.enabled"),
     ],
 )
@@ -62,9 +64,11 @@ def start_pods(network, tmp_path):
     pods = []
 
     def start(manifests, name, domain=""):
-        stateful_set = find(manifests, "StatefulSet", name)
-        pods.extend(Pod(stateful_set, n, network, tmp_path, domain) for n in range(stateful_set["spec"]["replicas"]))
-        for pod in reversed(pods):
+        """Starts the pods that do not exist yet, and returns all."""
+        stateful_set, running = find(manifests, "StatefulSet", name), len(pods)
+        ordinals = range(running, stateful_set["spec"]["replicas"])
+        pods.extend(Pod(stateful_set, n, network, tmp_path, domain) for n in ordinals)
+        for pod in reversed(pods[running:]):
             pod.start()
         for pod in pods:
             pod.wait_ready()
@@ -103,9 +107,20 @@ def test_pods_form_one_cluster_and_survive_a_lost_volume(start_pods):
         assert pod("GET", "k") == b"kept"
 
 
-def test_one_pod_is_a_cluster(start_pods):
-    [pod] = start_pods(render("one", {"size": 1, "clusterDomain": ""}), "one")
-    assert pod("INCR", "n") == 1
+def assert_may_stop(pod):
+    with pod.pre_stop() as hook:
+        try:
+            assert hook.wait(60) == 0, hook.stderr.read()
+        finally:
+            hook.kill()
+
+
+def test_one_pod_is_a_cluster_that_can_grow(start_pods):
+    [first] = start_pods(render("one", {"size": 1, "clusterDomain": ""}), "one")
+    assert first("INCR", "n") == 1
+    assert_may_stop(first)
+    pods = start_pods(render("one", {"size": 3, "clusterDomain": ""}), "one")
+    assert [pod("INCR", "n") for pod in pods] == [2, 3, 4]
 
 
 def test_pods_with_tls_zones_and_sentinel(start_pods, tmp_path):
@@ -122,20 +137,37 @@ def test_pods_with_tls_zones_and_sentinel(start_pods, tmp_path):
     pods = start_pods(manifests, "store", domain)
     wait_for(lambda: len(json.loads(pods[4]("KEYPACT", "STATUS"))["nodes"]) == 5, "five members")
     for pod, zone in zip(pods, "abcab", strict=True):
-        names = ["client-query-buffer-limit", "keypact-zone", "maxmemory", "maxmemory-policy"]
-        assert pod("CONFIG", "GET", *names)[1::2] == [b"200000000", zone.encode(), b"100000000", b"allkeys-lru"]
+        names = ["client-query-buffer-limit", "keypact-zone", "maxmemory", "maxmemory-policy", "timeout"]
+        expected = f"200000000 {zone} 100000000 allkeys-lru 300"
+        assert pod("CONFIG", "GET", *names)[1::2] == expected.encode().split()
     [port] = find(manifests, "Service", "store-sentinel")["spec"]["ports"]
     question = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "cache")
-    host, client_port = pods[3](*question, port=port["targetPort"], password=SECRET["discovery"])
-    [master] = [pod for pod in pods if (pod.address, pod.ports["client"]) == (host.decode(), int(client_port))]
+
+    def ask(pod, *question):
+        return pod(*question, port=port["targetPort"], password=SECRET["discovery"])
+
+    def master_at(asked):
+        address = ask(asked, *question)
+        return next((pod for pod in pods if address == [pod.address.encode(), b"%d" % pod.ports["client"]]), None)
+
+    master = wait_for(lambda: master_at(pods[3]), "a master")
     assert master("INCR", "n") == 1
     with pytest.raises(redis.AuthenticationError):
         pods[3](*question, port="sentinel", password=None)
-    with pods[4].pre_stop() as hook:
-        try:
-            assert hook.wait(60) == 0, hook.stderr.read()
-        finally:
-            hook.kill()
+
+    def other_sentinels():
+        entries = [
+            dict(zip(entry[::2], entry[1::2], strict=True)) for entry in ask(pods[0], "SENTINEL", "SENTINELS", "jobs")
+        ]
+        return {(entry[b"ip"].decode(), int(entry[b"port"])) for entry in entries}
+
+    wait_for(lambda: other_sentinels() == {(pod.address, port["port"]) for pod in pods[1:]}, "the other Sentinels")
+    assert_may_stop(master)
+    master.process.terminate()
+    assert master.process.wait(60) == 0
+    survivor = next(pod for pod in pods if pod is not master)
+    successor = wait_for(lambda: (named := master_at(survivor)) is not master and named, "another master")
+    assert successor("INCR", "n") == 2
 
 
 def add_machine(api, name, zone):

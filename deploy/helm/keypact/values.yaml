@@ -49,8 +49,11 @@ storage:
   # Empty for the default class.
   className: ""
 
-# Further node settings by their keys, such as `maxmemory_policy: allkeys-lru`. See docs/configuration.md.
+# Further node settings by their keys, such as `maxmemory_policy: allkeys-lru` or `standalone: true`. See docs/configuration.md.
 settings: {}
+
+# `error`, `warn`, `info` or `debug`. Empty for `info`.
+logLevel: ""
 
 podAnnotations: {}
 nodeSelector: {}

@@ -39,6 +39,7 @@
 {{- end }}
 {{- if and .Values.zones.names (not .Values.zones.enabled) }}{{ fail "zones.names needs zones.enabled" }}{{ end }}
 {{- if and .Values.tls.clientAuth (not .Values.tls.enabled) }}{{ fail "tls.clientAuth needs tls.enabled" }}{{ end }}
+{{- if and .Values.sentinel.passwordKey (not .Values.sentinel.enabled) }}{{ fail "sentinel.passwordKey needs sentinel.enabled" }}{{ end }}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" .Release.Name) }}
 {{- fail "the release's name must start with a letter, and have at most 52 letters, digits and hyphens" }}
 {{- end }}

@@ -76,7 +76,13 @@ spec:
             - --dir=/data/node
             - --advertise=$(POD_NAME).{{ include "keypact.domain" . }}:7001
             - --bootstrap
+            {{- if gt (int .Values.size) 1 }}
             - --join={{ include "keypact.seeds" . }}
+            {{- end }}
+            {{- /* A node refuses an unknown flag, but would ignore an unknown variable. */}}
+            {{- range $key, $value := .Values.settings }}
+            - {{ printf "--%s=%s" (replace "_" "-" $key) (include "keypact.text" $value | replace "$" "$$") | quote }}
+            {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
@@ -114,9 +120,9 @@ spec:
                 secretKeyRef: {name: {{ $secret }}, key: {{ quote . }}}
             {{- end }}
             {{- end }}
-            - {name: KEYPACT_SENTINEL_NAMES, value: {{ join "," .Values.sentinel.names | quote }}}
-            {{- range $key, $value := .Values.settings }}
-            - {name: KEYPACT_{{ upper $key }}, value: {{ include "keypact.text" $value | replace "$" "$$" | quote }}}
+            - {name: KEYPACT_SENTINEL_NAMES, value: {{ join "," .Values.sentinel.names | replace "$" "$$" | quote }}}
+            {{- with .Values.logLevel }}
+            - {name: KEYPACT_LOG, value: {{ quote . }}}
             {{- end }}
           ports:
             - {name: client, containerPort: 7001}
